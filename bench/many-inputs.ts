@@ -5,6 +5,7 @@ import * as m from '../src/gateway/reapi/messages.ts'
 import { refOfBytes } from '../src/wire/core/digest.ts'
 import { CAS, type RemoteClient } from '../test/gateway/reapi/remote-client.ts'
 import { timed } from './subject.ts'
+import * as proto from '../src/gateway/reapi/fields.ts'
 
 const DIRECTORIES = 500
 const FILES = 100
@@ -24,26 +25,26 @@ export class ManyInputs {
       Array.from({ length: count }, (_, at) => node(String(at).padStart(3, '0'), digestOf(at)))
     const directories = numbered(DIRECTORIES, (directory) => {
       const files = numbered(FILES, (file) => this.#add(Buffer.from(`${directory} ${file}\n`)))
-      return this.#add(encode(set(m.DIRECTORY.files, files)))
+      return this.#add(encode(set(proto.DIRECTORY.files, files)))
     })
-    this.#toolchain = this.#add(encode(set(m.DIRECTORY.directories, directories)))
+    this.#toolchain = this.#add(encode(set(proto.DIRECTORY.directories, directories)))
   }
 
   /** Milliseconds until the result of a new command, whose inputs are the many files and one with this text. */
   run(source: string): Promise<number> {
     const root = this.#add(
       encode(
-        set(m.DIRECTORY.files, [node('source', this.#add(Buffer.from(source)))]),
-        set(m.DIRECTORY.directories, [node('tools', this.#toolchain)]),
+        set(proto.DIRECTORY.files, [node('source', this.#add(Buffer.from(source)))]),
+        set(proto.DIRECTORY.directories, [node('tools', this.#toolchain)]),
       ),
     )
     const digests = [...this.#blobs.values()].map(({ digest }) => digest)
-    const question = encode(set(m.FIND_MISSING.digests, digests))
+    const question = encode(set(proto.FIND_MISSING_BLOBS_REQUEST.blobDigests, digests))
     return timed(async () => {
       await this.#uploadMissing(question)
       const { outputs, message } = await this.#client.run(
         `cat tools/499/099 source > o # ${++this.#runCount}`,
-        { outputs: ['o'], action: [set(m.ACTION.inputRoot, root)] },
+        { outputs: ['o'], action: [set(proto.ACTION.inputRootDigest, root)] },
       )
       assert.equal(outputs['o'], `499 99\n${source}`, message)
     })
@@ -60,13 +61,18 @@ export class ManyInputs {
     const { grpc } = this.#client
     const [answer = encode()] = (await grpc.call(`${CAS}/FindMissingBlobs`, question)).messages
     const missing = new Message(answer)
-      .get(m.FIND_MISSING_ANSWER.missing)
+      .get(proto.FIND_MISSING_BLOBS_RESPONSE.missingBlobDigests)
       .flatMap((digest) => this.#blobs.get(m.refOf(digest).digest) ?? [])
       .map(({ digest, data }) =>
-        encode(set(m.BATCH_UPDATE_ONE.digest, digest), set(m.BATCH_UPDATE_ONE.data, data)),
+        encode(
+          set(proto.BATCH_UPDATE_BLOBS_REQUEST_REQUEST.digest, digest),
+          set(proto.BATCH_UPDATE_BLOBS_REQUEST_REQUEST.data, data),
+        ),
       )
     while (missing.length > 0) {
-      const batch = encode(set(m.BATCH_UPDATE.requests, missing.splice(0, BLOBS_PER_BATCH)))
+      const batch = encode(
+        set(proto.BATCH_UPDATE_BLOBS_REQUEST.requests, missing.splice(0, BLOBS_PER_BATCH)),
+      )
       assert.equal((await grpc.call(`${CAS}/BatchUpdateBlobs`, batch)).status, 0)
     }
   }
@@ -74,4 +80,4 @@ export class ManyInputs {
 
 /** A `FileNode` and a `DirectoryNode` have the same numbers for these fields. */
 const node = (name: string, digest: Uint8Array): Uint8Array =>
-  encode(set(m.FILE_NODE.name, name), set(m.FILE_NODE.digest, digest))
+  encode(set(proto.FILE_NODE.name, name), set(proto.FILE_NODE.digest, digest))

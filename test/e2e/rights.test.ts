@@ -12,6 +12,7 @@ import { framed } from '../gateway/reapi/grpc-client.ts'
 import { CAS, RemoteClient } from '../gateway/reapi/remote-client.ts'
 import { ask, contextOf, memberOf, startNode } from '../node/nodes-here.ts'
 import { until } from './meshes.ts'
+import * as proto from '../../src/gateway/reapi/fields.ts'
 
 const PROXIED = { 'x-forwarded-for': '192.0.2.1' }
 const SECRET = 'what-ann-printed'
@@ -67,10 +68,13 @@ test(
     const waitingAction = await annsClient.action(`echo ${SECRET}`, {
       action: [
         set(
-          m.ACTION.platform,
+          proto.ACTION.platform,
           encode(
-            set(m.PLATFORM.properties, [
-              encode(set(m.PAIR.name, 'features'), set(m.PAIR.value, 'absent')),
+            set(proto.PLATFORM.properties, [
+              encode(
+                set(proto.PLATFORM_PROPERTY.name, 'features'),
+                set(proto.PLATFORM_PROPERTY.value, 'absent'),
+              ),
             ]),
           ),
         ),
@@ -81,10 +85,14 @@ test(
       ':path': `/${m.API}.Execution/Execute`,
       ...ann,
     })
-    stream.on('error', () => undefined).end(framed(encode(set(m.EXECUTE.action, waitingAction))))
+    stream
+      .on('error', () => undefined)
+      .end(framed(encode(set(proto.EXECUTE_REQUEST.actionDigest, waitingAction))))
     const waiting = await new Promise<string>((resolve) =>
       stream.on('data', (bytes: Buffer) =>
-        resolve(new Message(bytes.subarray(5, 5 + bytes.readUInt32BE(1))).get(m.OPERATION.name)),
+        resolve(
+          new Message(bytes.subarray(5, 5 + bytes.readUInt32BE(1))).get(proto.OPERATION.name),
+        ),
       ),
     )
     const jobs = JobView.array().parse(JSON.parse((await call(ann, 'GET', '/api/jobs')).text))
@@ -143,7 +151,7 @@ test(
         )
       }
     }
-    const named = (name: string): Uint8Array => encode(set(m.OPERATION_NAME.name, name))
+    const named = (name: string): Uint8Array => encode(set(proto.GET_OPERATION_REQUEST.name, name))
     const [GET, WAIT, CANCEL] = [
       `/${m.OPERATIONS}/GetOperation`,
       `/${m.API}.Execution/WaitExecution`,

@@ -86,9 +86,23 @@ export const parts = (no: number): Field<Message[], readonly Uint8Array[]> => ({
   },
 })
 
-/** The same for very many: each is decoded when its turn comes, and may be garbage before the next one is. */
-export const manyParts = (no: number): Field<IteratorObject<Message>, readonly Uint8Array[]> => ({
-  ...parts(no),
+/** A repeated integer or enum. mesh only writes such fields, unpacked, which every parser has to accept. */
+export const ints = (no: number): Field<undefined, readonly number[]> => ({
+  no,
+  read: () => undefined,
+  write(writer, all) {
+    for (const value of all) writer.tag(no, WireType.Varint).int64(value)
+  },
+})
+
+/** Reads and writes a `bytes` field as UTF-8 text. */
+export const asText = ({ no }: Field<Uint8Array>): Field<string> => text(no)
+
+/** Decodes the messages of a long repeated field one by one, so that they need not all be in memory. */
+export const lazily = (
+  field: Field<Message[], readonly Uint8Array[]>,
+): Field<IteratorObject<Message>, readonly Uint8Array[]> => ({
+  ...field,
   read: (values) => values.values().map((value) => new Message(bytesOf(value))),
 })
 

@@ -17,12 +17,13 @@ import type { Wanted } from './action-result.ts'
 import { ACTION_SCRIPT, outputWords } from './action-script.ts'
 import type { Blobs } from './blob-methods.ts'
 import { MissingBlobs, type InputRoots } from './input-roots.ts'
-import { ACTION, COMMAND, DIRECTORY_FORMAT, DURATION, PAIR, parseRef, refOf } from './messages.ts'
+import { parseRef, refOf } from './messages.ts'
 import { imageIn, kernelIn, wantedBy } from './platform.ts'
 import { readStored } from './stored-blobs.ts'
 import { placesOf, segmentsOf, workingTree } from './working-tree.ts'
 import { unsupported } from './node-properties.ts'
 import { ACTION_VARIABLE } from '../../wire/jobs/remote-action.ts'
+import * as proto from './fields.ts'
 
 /** Words of environment, command and outputs that one derivation may have; beyond it, the first two are in a file. */
 const WORDS_MAX = ARGS_MAX - 16
@@ -86,16 +87,16 @@ export async function derivationOf(
 ): Promise<ActionDerivation> {
   const { roots, system } = deps
   const action = await readMessage(deps, ref)
-  const command = await readMessage(deps, refOf(action.get(ACTION.command)))
+  const command = await readMessage(deps, refOf(action.get(proto.ACTION.commandDigest)))
   const read = (text: string): string => roots.text.read(text)
-  const directory = segmentsOf(read(command.get(COMMAND.workingDirectory))).join('/')
-  const paths = command.get(COMMAND.outputPaths)
+  const directory = segmentsOf(read(command.get(proto.COMMAND.workingDirectory))).join('/')
+  const paths = command.get(proto.COMMAND.outputPaths)
   const isTyped = paths.length === 0
-  const directories = command.get(COMMAND.outputDirectories).map(read)
-  const typed = [...command.get(COMMAND.outputFiles).map(read), ...directories]
+  const directories = command.get(proto.COMMAND.outputDirectories).map(read)
+  const typed = [...command.get(proto.COMMAND.outputFiles).map(read), ...directories]
   const outputs = [...new Set(isTyped ? typed : paths.map(read))].toSorted()
   checkCommand(command)
-  const root = await roots.entryOf(refOf(action.get(ACTION.inputRoot)))
+  const root = await roots.entryOf(refOf(action.get(proto.ACTION.inputRootDigest)))
   const inputs = await workingTree(roots, root, {
     directory,
     outputs,
@@ -103,10 +104,13 @@ export async function derivationOf(
   })
   const kept = outputWords(placesOf(outputs))
   const environment = command
-    .get(COMMAND.environment)
-    .map((variable) => `${variable.get(PAIR.name)}=${variable.get(PAIR.value)}`)
+    .get(proto.COMMAND.environmentVariables)
+    .map(
+      (variable) =>
+        `${variable.get(proto.COMMAND_ENVIRONMENT_VARIABLE.name)}=${variable.get(proto.COMMAND_ENVIRONMENT_VARIABLE.value)}`,
+    )
   // Clients before version 2.2 of the API have it in the command.
-  const platform = [action.get(ACTION.platform), command.get(COMMAND.platform)].find(
+  const platform = [action.get(proto.ACTION.platform), command.get(proto.COMMAND.platform)].find(
     (one) => one !== undefined && one.encoded.byteLength > 0,
   )
   const imageName = imageIn(platform)
@@ -116,24 +120,26 @@ export async function derivationOf(
       : await imageNamed(imageName, wantedBy(platform, system).system)
   const words = [
     ...Object.entries(image?.env ?? {}).map(([variable, value]) => `${variable}=${value}`),
-    ...[...environment, ...envCommand(command.get(COMMAND.arguments))].map(read),
+    ...[...environment, ...envCommand(command.get(proto.COMMAND.arguments))].map(read),
   ]
   const isLong = words.length + kept.length > WORDS_MAX
   const isForAny = image === undefined || image.system === 'any'
-  const timeoutMs = millisecondsOf(action.get(ACTION.timeout)) || TIMEOUT_MS
+  const timeoutMs = millisecondsOf(action.get(proto.ACTION.timeout)) || TIMEOUT_MS
   const asked = wantedBy(platform, isForAny ? system : image.system)
   const kernelName = kernelIn(platform)
   const kernel =
     kernelName === undefined ? {} : { kernel: inputOf(await imageNamed(kernelName, asked.system)) }
   const wanted = asked.vm ? inVirtualMachine(asked, { ...asked.vm, ...kernel }) : asked
-  const format = command.get(COMMAND.outputDirectoryFormat)
-  const isCacheable = !action.get(ACTION.doNotCache)
+  const format = command.get(proto.COMMAND.outputDirectoryFormat)
+  const isCacheable = !action.get(proto.ACTION.doNotCache)
   return {
     isCacheable,
     hasMovableImage: [imageName, kernelName].some(
       (one) => one !== undefined && !/@sha256:[0-9a-f]{64}$/.test(one),
     ),
-    hasDirectoryBlobs: format === DIRECTORY_FORMAT.directory || format === DIRECTORY_FORMAT.both,
+    hasDirectoryBlobs:
+      format === proto.COMMAND_OUTPUT_DIRECTORY_FORMAT.directoryOnly ||
+      format === proto.COMMAND_OUTPUT_DIRECTORY_FORMAT.treeAndDirectory,
     directory,
     outputs,
     isTyped,
@@ -183,12 +189,12 @@ const inputOf = ({ digest, size }: BlobRef): InputRef => ({
 
 /** Throws MESH0210. */
 function checkCommand(command: Message): void {
-  const properties = command.get(COMMAND.outputNodeProperties)
+  const properties = command.get(proto.COMMAND.outputNodeProperties)
   if (properties.length > 0) throw unsupported('output_node_properties', properties)
-  if (command.get(COMMAND.arguments).length === 0)
+  if (command.get(proto.COMMAND.arguments).length === 0)
     throw new MeshError('MESH0210', 'arguments of the command is empty: it has no program to run')
-  for (const variable of command.get(COMMAND.environment)) {
-    const name = variable.get(PAIR.name)
+  for (const variable of command.get(proto.COMMAND.environmentVariables)) {
+    const name = variable.get(proto.COMMAND_ENVIRONMENT_VARIABLE.name)
     if (name === '' || name.includes('='))
       throw new MeshError(
         'MESH0210',
@@ -212,4 +218,5 @@ async function readMessage({ store }: Deps, ref: BlobRef): Promise<Message> {
 const millisecondsOf = (duration: Message | undefined): number =>
   duration === undefined
     ? 0
-    : duration.get(DURATION.seconds) * 1000 + Math.ceil(duration.get(DURATION.nanos) / 1e6)
+    : duration.get(proto.DURATION.seconds) * 1000 +
+      Math.ceil(duration.get(proto.DURATION.nanos) / 1e6)

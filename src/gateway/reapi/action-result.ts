@@ -5,20 +5,10 @@ import { entryIn, type Entry, type Tree } from '../../wire/core/tree.ts'
 import { encode, set } from '../grpc/protobuf.ts'
 import { LEFT, WORK } from './action-script.ts'
 import type { DirEntry, InputRoots } from './input-roots.ts'
-import {
-  ACTION_RESULT,
-  digestMessage,
-  DIRECTORY,
-  DIRECTORY_NODE,
-  FILE_NODE,
-  OUTPUT_DIRECTORY,
-  OUTPUT_FILE,
-  OUTPUT_SYMLINK,
-  SYMLINK_NODE,
-  TREE,
-} from './messages.ts'
+import { digestMessage } from './messages.ts'
 import type { Result } from './known-results.ts'
 import { placesOf, segmentsOf } from './working-tree.ts'
+import * as proto from './fields.ts'
 
 /** Printed text of this size travels with the result. */
 const INLINE_BYTES_MAX = 64 * 1024
@@ -92,8 +82,8 @@ export class ActionResults {
         directories.push(await this.#directoryOf(path, entry, { refs, roots }, wanted))
       if (entry?.kind !== 'symlink') continue
       const link = encode(
-        set(OUTPUT_SYMLINK.path, write(path)),
-        set(OUTPUT_SYMLINK.target, write(entry.target)),
+        set(proto.OUTPUT_SYMLINK.path, write(path)),
+        set(proto.OUTPUT_SYMLINK.target, write(entry.target)),
       )
       const to = [...segments.slice(0, -1), ...entry.target.split('/')]
       const from = segmentsOf(wanted.directory)
@@ -108,17 +98,17 @@ export class ActionResults {
       this.#printed(entryIn(found, LEFT.stderr), refs),
     ])
     const bytes = encode(
-      set(ACTION_RESULT.outputFiles, files),
-      set(ACTION_RESULT.outputDirectories, directories),
-      set(ACTION_RESULT.outputSymlinks, links),
-      set(ACTION_RESULT.outputFileSymlinks, fileLinks),
-      set(ACTION_RESULT.outputDirectorySymlinks, directoryLinks),
-      set(ACTION_RESULT.exitCode, exitCode),
-      set(ACTION_RESULT.stdoutRaw, stdout.raw),
-      set(ACTION_RESULT.stdoutDigest, stdout.digest),
-      set(ACTION_RESULT.stderrRaw, left === undefined ? Buffer.from(logTail) : stderr.raw),
-      set(ACTION_RESULT.stderrDigest, stderr.digest),
-      set(ACTION_RESULT.metadata, metadata),
+      set(proto.ACTION_RESULT.outputFiles, files),
+      set(proto.ACTION_RESULT.outputDirectories, directories),
+      set(proto.ACTION_RESULT.outputSymlinks, links),
+      set(proto.ACTION_RESULT.outputFileSymlinks, fileLinks),
+      set(proto.ACTION_RESULT.outputDirectorySymlinks, directoryLinks),
+      set(proto.ACTION_RESULT.exitCode, exitCode),
+      set(proto.ACTION_RESULT.stdoutRaw, stdout.raw),
+      set(proto.ACTION_RESULT.stdoutDigest, stdout.digest),
+      set(proto.ACTION_RESULT.stderrRaw, left === undefined ? Buffer.from(logTail) : stderr.raw),
+      set(proto.ACTION_RESULT.stderrDigest, stderr.digest),
+      set(proto.ACTION_RESULT.executionMetadata, metadata),
     )
     return { bytes, refs }
   }
@@ -226,9 +216,9 @@ export class ActionResults {
     const children = new Map<Digest, Uint8Array>()
     const root = await this.#describe(entry, children, to)
     const tree = encode(
-      set(TREE.root, root),
+      set(proto.TREE.root, root),
       set(
-        TREE.children,
+        proto.TREE.children,
         [...children].toSorted(([a], [b]) => (a < b ? -1 : 1)).map(([, bytes]) => bytes),
       ),
     )
@@ -237,10 +227,10 @@ export class ActionResults {
     if (hasDirectoryBlobs)
       for (const bytes of [root, ...children.values()]) to.refs.push(await this.#store.put(bytes))
     return encode(
-      set(OUTPUT_DIRECTORY.path, this.#roots.text.write(path)),
-      set(OUTPUT_DIRECTORY.treeDigest, digestMessage(ref)),
+      set(proto.OUTPUT_DIRECTORY.path, this.#roots.text.write(path)),
+      set(proto.OUTPUT_DIRECTORY.treeDigest, digestMessage(ref)),
       set(
-        OUTPUT_DIRECTORY.rootDigest,
+        proto.OUTPUT_DIRECTORY.rootDirectoryDigest,
         hasDirectoryBlobs ? digestMessage(refOfBytes(root)) : undefined,
       ),
     )
@@ -263,21 +253,27 @@ export class ActionResults {
         to.refs.push(child)
       } else if (child.kind === 'symlink')
         symlinks.push(
-          encode(set(SYMLINK_NODE.name, name), set(SYMLINK_NODE.target, text.write(child.target))),
+          encode(
+            set(proto.SYMLINK_NODE.name, name),
+            set(proto.SYMLINK_NODE.target, text.write(child.target)),
+          ),
         )
       else {
         const bytes = await this.#describe(child, children, to)
         const ref = refOfBytes(bytes)
         children.set(ref.digest, bytes)
         directories.push(
-          encode(set(DIRECTORY_NODE.name, name), set(DIRECTORY_NODE.digest, digestMessage(ref))),
+          encode(
+            set(proto.DIRECTORY_NODE.name, name),
+            set(proto.DIRECTORY_NODE.digest, digestMessage(ref)),
+          ),
         )
       }
     }
     return encode(
-      set(DIRECTORY.files, files),
-      set(DIRECTORY.directories, directories),
-      set(DIRECTORY.symlinks, symlinks),
+      set(proto.DIRECTORY.files, files),
+      set(proto.DIRECTORY.directories, directories),
+      set(proto.DIRECTORY.symlinks, symlinks),
     )
   }
 }
@@ -319,16 +315,16 @@ type FileEntry = Extract<Entry, { kind: 'file' }>
 
 const fileOf = (path: string, file: FileEntry): Uint8Array =>
   encode(
-    set(OUTPUT_FILE.path, path),
-    set(OUTPUT_FILE.digest, digestMessage(file)),
-    set(OUTPUT_FILE.isExecutable, file.executable),
+    set(proto.OUTPUT_FILE.path, path),
+    set(proto.OUTPUT_FILE.digest, digestMessage(file)),
+    set(proto.OUTPUT_FILE.isExecutable, file.executable),
   )
 
 const nodeOf = (name: string, file: FileEntry): Uint8Array =>
   encode(
-    set(FILE_NODE.name, name),
-    set(FILE_NODE.digest, digestMessage(file)),
-    set(FILE_NODE.isExecutable, file.executable),
+    set(proto.FILE_NODE.name, name),
+    set(proto.FILE_NODE.digest, digestMessage(file)),
+    set(proto.FILE_NODE.isExecutable, file.executable),
   )
 
 /** Without `.` and `..`. */

@@ -7,38 +7,16 @@ import type { BlobStore } from '../../store/blob-store.ts'
 import type { Uploads } from '../../store/uploads.ts'
 import { openVerified } from '../../store/verified-blob.ts'
 import { EMPTY_DIGEST, type BlobRef, type Digest } from '../../wire/core/digest.ts'
-import { around, encode, Message, set } from '../grpc/protobuf.ts'
+import { lazily, around, encode, Message, set } from '../grpc/protobuf.ts'
 import type { Call, Method } from '../grpc/server.ts'
 import { GrpcError, grpcErrorOf, STATUS } from '../grpc/status.ts'
 import { requestOf, unary } from '../grpc/unary.ts'
 import { CompressedBlobs } from './compressed-blobs.ts'
-import {
-  API,
-  BATCH_READ,
-  BATCH_READ_ANSWER,
-  BATCH_READ_DONE,
-  BATCH_UPDATE,
-  BATCH_UPDATE_ANSWER,
-  BATCH_UPDATE_DONE,
-  BATCH_UPDATE_ONE,
-  COMPRESSOR,
-  digestMessage,
-  DIRECTORY,
-  DIRECTORY_NODE,
-  FIND_MISSING,
-  FIND_MISSING_ANSWER,
-  GET_TREE,
-  GET_TREE_ANSWER,
-  INSTANCE,
-  READ,
-  READ_ANSWER,
-  refOf,
-  STATUS_MESSAGE,
-  withSha256,
-} from './messages.ts'
+import { API, digestMessage, INSTANCE, refOf, withSha256 } from './messages.ts'
 import { blobToRead } from './resource-name.ts'
 import { DIRECTORY_BYTES_MAX, missingOf } from './stored-blobs.ts'
 import { queryWrite, write } from './stream-uploads.ts'
+import * as proto from './fields.ts'
 
 /** What a batch may hold. Messages of 4 MiB are what clients take. */
 export const BLOBS_BYTES_MAX = 4 * 1024 * 1024 - 64 * 1024
@@ -117,9 +95,14 @@ export function blobMethods(
 type PackingOf = (call: Call, instance: string) => Promise<Packing>
 
 async function findMissing(blobs: ClientBlobs, request: Message): Promise<Uint8Array> {
-  const refs = withSha256(request, FIND_MISSING).get(FIND_MISSING.digests).map(refOf).toArray()
+  const refs = withSha256(request, proto.FIND_MISSING_BLOBS_REQUEST)
+    .get(lazily(proto.FIND_MISSING_BLOBS_REQUEST.blobDigests))
+    .map(refOf)
+    .toArray()
   const absent = await absentOf(blobs, refs)
-  return encode(set(FIND_MISSING_ANSWER.missing, absent.map(digestMessage)))
+  return encode(
+    set(proto.FIND_MISSING_BLOBS_RESPONSE.missingBlobDigests, absent.map(digestMessage)),
+  )
 }
 
 /** The blobs that are not in the store, and cannot be gathered. */
@@ -130,7 +113,7 @@ export async function absentOf(blobs: ReadBlobs, refs: readonly BlobRef[]): Prom
 
 const statusMessage = (error: unknown): Uint8Array => {
   const { status, message } = grpcErrorOf(error)
-  return encode(set(STATUS_MESSAGE.code, status), set(STATUS_MESSAGE.message, message))
+  return encode(set(proto.STATUS.code, status), set(proto.STATUS.message, message))
 }
 /** Some clients want a status also where all is well. */
 const OK = encode()
@@ -141,32 +124,34 @@ async function updateBatch(
   signal: AbortSignal,
 ): Promise<Uint8Array> {
   const responses = await mapLimited(
-    withSha256(request, BATCH_UPDATE).get(BATCH_UPDATE.requests),
+    withSha256(request, proto.BATCH_UPDATE_BLOBS_REQUEST).get(
+      proto.BATCH_UPDATE_BLOBS_REQUEST.requests,
+    ),
     AT_ONCE,
     async (one) => {
-      const ref = refOf(one.get(BATCH_UPDATE_ONE.digest))
+      const ref = refOf(one.get(proto.BATCH_UPDATE_BLOBS_REQUEST_REQUEST.digest))
       let status: Uint8Array = OK
       try {
-        const compressor = one.get(BATCH_UPDATE_ONE.compressor)
-        const data = one.get(BATCH_UPDATE_ONE.data)
-        if (compressor === COMPRESSOR.zstd)
+        const compressor = one.get(proto.BATCH_UPDATE_BLOBS_REQUEST_REQUEST.compressor)
+        const data = one.get(proto.BATCH_UPDATE_BLOBS_REQUEST_REQUEST.data)
+        if (compressor === proto.COMPRESSOR.zstd)
           await store.put(compressed.unpacked(Readable.from([data]), ref, signal), ref)
-        else if (compressor === COMPRESSOR.identity) await store.put(data, ref)
+        else if (compressor === proto.COMPRESSOR.identity) await store.put(data, ref)
         else
           throw new GrpcError(
             STATUS.invalidArgument,
-            `the compressor ${compressor} is not known here, only zstd (${COMPRESSOR.zstd}) is`,
+            `the compressor ${compressor} is not known here, only zstd (${proto.COMPRESSOR.zstd}) is`,
           )
       } catch (error) {
         status = statusMessage(error)
       }
       return encode(
-        set(BATCH_UPDATE_DONE.digest, digestMessage(ref)),
-        set(BATCH_UPDATE_DONE.status, status),
+        set(proto.BATCH_UPDATE_BLOBS_RESPONSE_RESPONSE.digest, digestMessage(ref)),
+        set(proto.BATCH_UPDATE_BLOBS_RESPONSE_RESPONSE.status, status),
       )
     },
   )
-  return encode(set(BATCH_UPDATE_ANSWER.responses, responses))
+  return encode(set(proto.BATCH_UPDATE_BLOBS_RESPONSE.responses, responses))
 }
 
 /** Without compression, which clients have to take. */
@@ -175,7 +160,9 @@ async function readBatch(
   request: Message,
   signal: AbortSignal,
 ): Promise<Uint8Array> {
-  const refs = withSha256(request, BATCH_READ).get(BATCH_READ.digests).map(refOf)
+  const refs = withSha256(request, proto.BATCH_READ_BLOBS_REQUEST)
+    .get(proto.BATCH_READ_BLOBS_REQUEST.digests)
+    .map(refOf)
   const sizeBytes = refs.reduce((sum, { size }) => sum + size, 0)
   if (sizeBytes > BLOBS_BYTES_MAX)
     throw new GrpcError(
@@ -183,15 +170,22 @@ async function readBatch(
       `the blobs have ${sizeBytes} bytes, at most ${BLOBS_BYTES_MAX} are read at once`,
     )
   const responses = await mapLimited(refs, AT_ONCE, async (ref) => {
-    const digest = set(BATCH_READ_DONE.digest, digestMessage(ref))
+    const digest = set(proto.BATCH_READ_BLOBS_RESPONSE_RESPONSE.digest, digestMessage(ref))
     try {
       const data = await readWhole(blobs, ref, signal)
-      return encode(digest, set(BATCH_READ_DONE.data, data), set(BATCH_READ_DONE.status, OK))
+      return encode(
+        digest,
+        set(proto.BATCH_READ_BLOBS_RESPONSE_RESPONSE.data, data),
+        set(proto.BATCH_READ_BLOBS_RESPONSE_RESPONSE.status, OK),
+      )
     } catch (error) {
-      return encode(digest, set(BATCH_READ_DONE.status, statusMessage(error)))
+      return encode(
+        digest,
+        set(proto.BATCH_READ_BLOBS_RESPONSE_RESPONSE.status, statusMessage(error)),
+      )
     }
   })
-  return encode(set(BATCH_READ_ANSWER.responses, responses))
+  return encode(set(proto.BATCH_READ_BLOBS_RESPONSE.responses, responses))
 }
 
 /** The bytes of a small blob, from wherever they are. Throws MESH0501. */
@@ -228,9 +222,12 @@ async function* damageAsAbsence(reader: AsyncIterable<Uint8Array>): AsyncGenerat
 
 /** All directories below one, each once, in pages. A page token is the number of directories before that page. */
 async function* getTree(packingOf: PackingOf, call: Call): AsyncGenerator<Uint8Array> {
-  const request = withSha256(await requestOf(call), GET_TREE)
+  const request = withSha256(await requestOf(call), proto.GET_TREE_REQUEST)
   const blobs = await packingOf(call, request.get(INSTANCE))
-  const [asked, token] = [request.get(GET_TREE.pageSize), request.get(GET_TREE.pageToken)]
+  const [asked, token] = [
+    request.get(proto.GET_TREE_REQUEST.pageSize),
+    request.get(proto.GET_TREE_REQUEST.pageToken),
+  ]
   if (asked < 0 || !/^\d{0,15}$/.test(token))
     throw new GrpcError(
       STATUS.invalidArgument,
@@ -242,7 +239,7 @@ async function* getTree(packingOf: PackingOf, call: Call): AsyncGenerator<Uint8A
   let count = 0
   for await (const bytes of directoriesBelow(
     blobs,
-    refOf(request.get(GET_TREE.root)),
+    refOf(request.get(proto.GET_TREE_REQUEST.rootDigest)),
     call.signal,
   )) {
     if (
@@ -250,8 +247,8 @@ async function* getTree(packingOf: PackingOf, call: Call): AsyncGenerator<Uint8A
       (page.length > 0 && pageBytes + bytes.byteLength > BLOBS_BYTES_MAX)
     ) {
       yield encode(
-        set(GET_TREE_ANSWER.directories, page),
-        set(GET_TREE_ANSWER.nextPageToken, String(count)),
+        set(proto.GET_TREE_RESPONSE.directories, page),
+        set(proto.GET_TREE_RESPONSE.nextPageToken, String(count)),
       )
       page = []
       pageBytes = 0
@@ -260,7 +257,7 @@ async function* getTree(packingOf: PackingOf, call: Call): AsyncGenerator<Uint8A
     page.push(bytes)
     pageBytes += bytes.byteLength
   }
-  yield encode(set(GET_TREE_ANSWER.directories, page))
+  yield encode(set(proto.GET_TREE_RESPONSE.directories, page))
 }
 
 /** Leaves out the directories that no node has, as the API demands. Throws where the root is one of them. */
@@ -276,8 +273,8 @@ async function* directoriesBelow(
     })
     if (bytes === undefined) continue
     yield bytes
-    for (const node of new Message(bytes).get(DIRECTORY.directories)) {
-      const child = refOf(node.get(DIRECTORY_NODE.digest))
+    for (const node of new Message(bytes).get(proto.DIRECTORY.directories)) {
+      const child = refOf(node.get(proto.DIRECTORY_NODE.digest))
       if (!found.has(child.digest)) found.set(child.digest, child)
     }
   }
@@ -287,9 +284,16 @@ async function* directoriesBelow(
 
 async function* read(packingOf: PackingOf, call: Call): AsyncGenerator<readonly Uint8Array[]> {
   const request = await requestOf(call)
-  const { instance, blob: ref, isCompressed } = blobToRead(request.get(READ.resource))
+  const {
+    instance,
+    blob: ref,
+    isCompressed,
+  } = blobToRead(request.get(proto.READ_REQUEST.resourceName))
   const blobs = await packingOf(call, instance)
-  const [offset, limit] = [request.get(READ.offset), request.get(READ.limit)]
+  const [offset, limit] = [
+    request.get(proto.READ_REQUEST.readOffset),
+    request.get(proto.READ_REQUEST.readLimit),
+  ]
   if (limit < 0) throw new GrpcError(STATUS.invalidArgument, `a limit of ${limit} bytes`)
   if (offset < 0 || offset > ref.size)
     throw new GrpcError(STATUS.outOfRange, `byte ${offset} of a blob with ${ref.size}`)
@@ -307,5 +311,5 @@ async function* read(packingOf: PackingOf, call: Call): AsyncGenerator<readonly 
     : bytes
   for await (const piece of pieces)
     for (let at = 0; at < piece.byteLength; at += PIECE_BYTES_MAX)
-      yield around(READ_ANSWER.data, piece.subarray(at, at + PIECE_BYTES_MAX))
+      yield around(proto.READ_RESPONSE.data, piece.subarray(at, at + PIECE_BYTES_MAX))
 }

@@ -20,23 +20,17 @@ import { isDigest, type BlobRef } from '../../wire/core/digest.ts'
 import { DerivationName } from '../../wire/core/names.ts'
 import { derivationOfSource } from '../../wire/jobs/source-derivation.ts'
 import type { Entry } from '../../wire/core/tree.ts'
-import { encode, int, part, parts, set, text, texts, type Message } from '../grpc/protobuf.ts'
+import { encode, set, type Message } from '../grpc/protobuf.ts'
 import type { Call, Method } from '../grpc/server.ts'
 import { GrpcError, STATUS } from '../grpc/status.ts'
 import { unary } from '../grpc/unary.ts'
 import { eventsOf, type Requests } from '../requests.ts'
-import { digestMessage, PAIR, SHA256, STATUS_MESSAGE, withSha256 } from './messages.ts'
+import { digestMessage, SHA256, withSha256 } from './messages.ts'
 import { RootDeadline } from '../../jobs/root-deadline.ts'
 import { ROOT_PATIENCE } from './job-port.ts'
+import * as proto from './fields.ts'
 
 const ASSETS = 'build.bazel.remote.asset.v1'
-export const FETCH_BLOB = { uris: texts(4), qualifiers: parts(5), digestFunction: int(6) }
-export const FETCH_BLOB_ANSWER = {
-  status: part(1),
-  uri: text(2),
-  digest: part(5),
-  digestFunction: int(6),
-}
 /** Hashes of the file, as browsers write them. Any one of them is enough. */
 const CHECKSUM = 'checksum.sri'
 /** Qualifiers that name a commit or a part of what is at the URL. */
@@ -72,13 +66,15 @@ export const downloadMethods = (deps: DownloadDeps): [path: string, Method][] =>
   [
     `/${ASSETS}.Fetch/FetchBlob`,
     unary(async (request, call) => {
-      const urls = withSha256(request, FETCH_BLOB).get(FETCH_BLOB.uris).slice(0, URLS_MAX)
+      const urls = withSha256(request, proto.FETCH_BLOB_REQUEST)
+        .get(proto.FETCH_BLOB_REQUEST.uris)
+        .slice(0, URLS_MAX)
       const ref = await download(deps, { urls, checksums: checksumsIn(request) }, call)
       return encode(
-        set(FETCH_BLOB_ANSWER.status, encode(set(STATUS_MESSAGE.code, STATUS.ok))),
-        set(FETCH_BLOB_ANSWER.uri, urls[0] ?? ''),
-        set(FETCH_BLOB_ANSWER.digest, digestMessage(ref)),
-        set(FETCH_BLOB_ANSWER.digestFunction, SHA256),
+        set(proto.FETCH_BLOB_RESPONSE.status, encode(set(proto.STATUS.code, STATUS.ok))),
+        set(proto.FETCH_BLOB_RESPONSE.uri, urls[0] ?? ''),
+        set(proto.FETCH_BLOB_RESPONSE.blobDigest, digestMessage(ref)),
+        set(proto.FETCH_BLOB_RESPONSE.digestFunction, SHA256),
       )
     }),
   ],
@@ -86,8 +82,8 @@ export const downloadMethods = (deps: DownloadDeps): [path: string, Method][] =>
 
 /** Throws MESH0210 for a qualifier that asks for other bytes than the URL gives, or for a hash that cannot be checked. */
 function checksumsIn(request: Message): Checksum[] {
-  const qualifiers = request.get(FETCH_BLOB.qualifiers)
-  const names = qualifiers.map((qualifier) => qualifier.get(PAIR.name))
+  const qualifiers = request.get(proto.FETCH_BLOB_REQUEST.qualifiers)
+  const names = qualifiers.map((qualifier) => qualifier.get(proto.QUALIFIER.name))
   const refused = names.find((name) => SELECTS_CONTENT.test(name))
   if (refused !== undefined)
     throw new MeshError(
@@ -95,8 +91,8 @@ function checksumsIn(request: Message): Checksum[] {
       `the qualifier ${refused} is not supported; name a file by its URL`,
     )
   const words = qualifiers
-    .filter((qualifier) => qualifier.get(PAIR.name) === CHECKSUM)
-    .flatMap((qualifier) => qualifier.get(PAIR.value).split(/\s+/))
+    .filter((qualifier) => qualifier.get(proto.QUALIFIER.name) === CHECKSUM)
+    .flatMap((qualifier) => qualifier.get(proto.QUALIFIER.value).split(/\s+/))
     .filter((word) => word !== '')
   const checksums = words.flatMap((word) => {
     const [, algorithm = '', hash = ''] =

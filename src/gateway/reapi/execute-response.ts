@@ -13,14 +13,9 @@ import { metadataOf } from './executed-metadata.ts'
 import { MissingBlobs, type InputRoots } from './input-roots.ts'
 import type { Ending } from '../../jobs/port.ts'
 import type { Result } from './known-results.ts'
-import {
-  anyMessage,
-  EXECUTE_RESPONSE,
-  PRECONDITION_FAILURE,
-  STATUS_MESSAGE,
-  VIOLATION,
-} from './messages.ts'
+import { anyMessage } from './messages.ts'
 import { asProperties } from './platform.ts'
+import * as proto from './fields.ts'
 
 /** How long the outputs of a failed action are looked for, and how often. */
 const KEPT_MS = 3_000
@@ -73,10 +68,10 @@ export async function responseOf(
   })
   if (outcome.left !== undefined) deps.onOutputs(outcome.left, result.refs)
   const bytes = encode(
-    set(EXECUTE_RESPONSE.result, result.bytes),
-    set(EXECUTE_RESPONSE.isCached, ending.cached),
-    set(EXECUTE_RESPONSE.status, statusMessage(status, status === STATUS.ok ? '' : message)),
-    set(EXECUTE_RESPONSE.message, message),
+    set(proto.EXECUTE_RESPONSE.result, result.bytes),
+    set(proto.EXECUTE_RESPONSE.cachedResult, ending.cached),
+    set(proto.EXECUTE_RESPONSE.status, statusMessage(status, status === STATUS.ok ? '' : message)),
+    set(proto.EXECUTE_RESPONSE.message, message),
   )
   return { bytes, result }
 }
@@ -147,27 +142,30 @@ function statusOf({ code, message }: Failure): number {
 
 const statusMessage = (status: number, message: string, ...details: Uint8Array[]): Uint8Array =>
   encode(
-    set(STATUS_MESSAGE.code, status),
-    set(STATUS_MESSAGE.message, message),
-    set(STATUS_MESSAGE.details, details),
+    set(proto.STATUS.code, status),
+    set(proto.STATUS.message, message),
+    set(proto.STATUS.details, details),
   )
 
 /** The response for an action that could not be submitted or followed. */
 export function errorResponse(error: unknown): Uint8Array {
   if (error instanceof MissingBlobs) return missingResponse(error.refs)
   const { status, message } = grpcErrorOf(error)
-  return encode(set(EXECUTE_RESPONSE.status, statusMessage(status, message)))
+  return encode(set(proto.EXECUTE_RESPONSE.status, statusMessage(status, message)))
 }
 
 /** Clients upload what is named here, and try again. */
 function missingResponse(refs: readonly BlobRef[]): Uint8Array {
   const violations = refs.map(({ digest, size }) =>
-    encode(set(VIOLATION.type, 'MISSING'), set(VIOLATION.subject, `blobs/${digest}/${size}`)),
+    encode(
+      set(proto.PRECONDITION_FAILURE_VIOLATION.type, 'MISSING'),
+      set(proto.PRECONDITION_FAILURE_VIOLATION.subject, `blobs/${digest}/${size}`),
+    ),
   )
-  const failure = encode(set(PRECONDITION_FAILURE.violations, violations))
+  const failure = encode(set(proto.PRECONDITION_FAILURE.violations, violations))
   const details = anyMessage('google.rpc.PreconditionFailure', failure)
   const message = `the action lacks ${plural(refs.length, 'blob')}`
   return encode(
-    set(EXECUTE_RESPONSE.status, statusMessage(STATUS.failedPrecondition, message, details)),
+    set(proto.EXECUTE_RESPONSE.status, statusMessage(STATUS.failedPrecondition, message, details)),
   )
 }

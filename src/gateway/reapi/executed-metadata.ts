@@ -1,7 +1,7 @@
 /** Where and when an action ran, as `ExecutedActionMetadata`: clients tell the times of tests and builds by it. */
 import { encode, set } from '../grpc/protobuf.ts'
 import type { Ending } from '../../jobs/port.ts'
-import { DURATION, EXECUTED } from './messages.ts'
+import * as proto from './fields.ts'
 
 export function metadataOf(
   queuedMs: number,
@@ -16,18 +16,21 @@ export function metadataOf(
   // An attempt may have waited at its machine for a processor first.
   const beganMs = readyMs - fetch
   return encode(
-    set(EXECUTED.worker, node ?? ''),
-    set(EXECUTED.queued, timestamp(Math.min(beganMs, queuedMs))),
-    set(EXECUTED.workerStart, timestamp(beganMs)),
-    set(EXECUTED.workerCompleted, timestamp(endedMs)),
-    set(EXECUTED.inputFetchStart, timestamp(beganMs)),
-    set(EXECUTED.inputFetchCompleted, timestamp(readyMs)),
-    set(EXECUTED.executionStart, timestamp(readyMs)),
-    set(EXECUTED.executionCompleted, timestamp(builtMs)),
-    set(EXECUTED.outputUploadStart, timestamp(builtMs)),
-    set(EXECUTED.outputUploadCompleted, timestamp(endedMs)),
+    set(proto.EXECUTED_ACTION_METADATA.worker, node ?? ''),
+    set(proto.EXECUTED_ACTION_METADATA.queuedTimestamp, timestamp(Math.min(beganMs, queuedMs))),
+    set(proto.EXECUTED_ACTION_METADATA.workerStartTimestamp, timestamp(beganMs)),
+    set(proto.EXECUTED_ACTION_METADATA.workerCompletedTimestamp, timestamp(endedMs)),
+    set(proto.EXECUTED_ACTION_METADATA.inputFetchStartTimestamp, timestamp(beganMs)),
+    set(proto.EXECUTED_ACTION_METADATA.inputFetchCompletedTimestamp, timestamp(readyMs)),
+    set(proto.EXECUTED_ACTION_METADATA.executionStartTimestamp, timestamp(readyMs)),
+    set(proto.EXECUTED_ACTION_METADATA.executionCompletedTimestamp, timestamp(builtMs)),
+    set(proto.EXECUTED_ACTION_METADATA.outputUploadStartTimestamp, timestamp(builtMs)),
+    set(proto.EXECUTED_ACTION_METADATA.outputUploadCompletedTimestamp, timestamp(endedMs)),
   )
 }
 
 const timestamp = (ms: number): Uint8Array =>
-  encode(set(DURATION.seconds, Math.floor(ms / 1000)), set(DURATION.nanos, (ms % 1000) * 1e6))
+  encode(
+    set(proto.TIMESTAMP.seconds, Math.floor(ms / 1000)),
+    set(proto.TIMESTAMP.nanos, (ms % 1000) * 1e6),
+  )

@@ -32,22 +32,12 @@ import { InputRoots, MissingBlobs } from './input-roots.ts'
 import { Invocations, type Connection, type Invocation } from './invocations.ts'
 import { portOf, ROOT_PATIENCE } from './job-port.ts'
 import { KnownResults, type Result } from './known-results.ts'
-import {
-  anyMessage,
-  API,
-  digestMessage,
-  EXECUTE,
-  EXECUTION_POLICY,
-  INSTANCE,
-  OPERATION,
-  OPERATION_METADATA,
-  refOf,
-  STAGE,
-} from './messages.ts'
+import { anyMessage, API, digestMessage, INSTANCE, refOf } from './messages.ts'
 import { callerOf, type Caller } from './request-metadata.ts'
 import { originOf, type ExecutedResults } from '../cache/executed-results.ts'
 import type { OpenCache } from '../cache/open-cache.ts'
 import { CacheName } from '../../wire/caches/caches.ts'
+import * as proto from './fields.ts'
 
 /** A client hears of its action at least this often: some give up a connection that is silent. */
 const TELL_MS = 20_000
@@ -98,7 +88,7 @@ interface Operation {
   readonly action: BlobRef
   /** The named cache that gets the result. */
   cache?: OpenCache | undefined
-  stage: (typeof STAGE)[keyof typeof STAGE]
+  stage: (typeof proto.EXECUTION_STAGE)[keyof typeof proto.EXECUTION_STAGE]
   response: Uint8Array | undefined
   /** Clients that wait for it. */
   watchers: number
@@ -160,11 +150,17 @@ export class Executions {
     const caller = callerOf(headers)
     const invocation = this.#invocations.of(user, caller, connection)
     return this.#start(
-      { name: id, user, action: refOf(request.get(EXECUTE.action)), caller, invocation },
+      {
+        name: id,
+        user,
+        action: refOf(request.get(proto.EXECUTE_REQUEST.actionDigest)),
+        caller,
+        invocation,
+      },
       async (operation) => {
         const queuedMs = clock.wallMs()
         operation.cache = await writableCache(client, request.get(INSTANCE))
-        const isFresh = request.get(EXECUTE.skipCacheLookup)
+        const isFresh = request.get(proto.EXECUTE_REQUEST.skipCacheLookup)
         const action = await this.#derive(operation, requests, {
           // A request runs a name once, and a client may send an action again.
           name: invocation === undefined ? caller.derivation : randomId(random, caller.job, 10),
@@ -227,7 +223,7 @@ export class Executions {
         shared?.has(derivation.name) === false
           ? shared
           : new JobQueue(this.#deps, portOf(requests), { ...kind, id, patience: ROOT_PATIENCE })
-      this.#setStage(operation, STAGE.queued)
+      this.#setStage(operation, proto.EXECUTION_STAGE.queued)
       const ending = await queue.resume(this.#jobOf(operation, action), portOf(requests), request)
       return { action, ending, queuedMs: Date.parse(request.submittedAt), isDerivedHere: false }
     }
@@ -246,7 +242,7 @@ export class Executions {
     const operation: Operation = {
       ...given,
       speaker: this.#speakerOf(given.caller),
-      stage: STAGE.unknown,
+      stage: proto.EXECUTION_STAGE.unknown,
       response: undefined,
       watchers: 0,
       leaving: undefined,
@@ -264,22 +260,25 @@ export class Executions {
       title: operation.caller.request,
       signal: operation.abort.signal,
       onAccepted: (id) => {
-        if (operation.stage !== STAGE.unknown) return
+        if (operation.stage !== proto.EXECUTION_STAGE.unknown) return
         this.#operations.delete(operation.name)
         const place = operation.invocation === undefined ? id : `${id}/${derivation.name}`
         operation.name = operation.cache === undefined ? place : `${operation.cache.name}:${place}`
         this.#operations.set(operation.name, operation)
-        this.#setStage(operation, STAGE.queued)
+        this.#setStage(operation, proto.EXECUTION_STAGE.queued)
       },
       onRunning: (isRunning) => {
-        if (operation.stage !== STAGE.unknown)
-          this.#setStage(operation, isRunning ? STAGE.executing : STAGE.queued)
+        if (operation.stage !== proto.EXECUTION_STAGE.unknown)
+          this.#setStage(
+            operation,
+            isRunning ? proto.EXECUTION_STAGE.executing : proto.EXECUTION_STAGE.queued,
+          )
       },
     }
   }
 
   #setStage(operation: Operation, stage: Operation['stage']): void {
-    if (operation.stage === stage || operation.stage === STAGE.completed) return
+    if (operation.stage === stage || operation.stage === proto.EXECUTION_STAGE.completed) return
     operation.stage = stage
     for (const listener of operation.listeners) listener()
   }
@@ -337,7 +336,7 @@ export class Executions {
       for (;;) {
         const changed = this.#change(operation, signal)
         // Its name is told once the mesh has it: a client whose connection breaks before begins anew.
-        if (operation.stage !== STAGE.unknown) yield operationMessage(operation)
+        if (operation.stage !== proto.EXECUTION_STAGE.unknown) yield operationMessage(operation)
         if (operation.response !== undefined) return
         await changed
         signal.throwIfAborted()
@@ -406,7 +405,7 @@ export class Executions {
     } catch (error) {
       operation.response = errorResponse(error)
     }
-    this.#setStage(operation, STAGE.completed)
+    this.#setStage(operation, proto.EXECUTION_STAGE.completed)
     this.#ended.add(operation.name)
     for (const name of this.#ended) {
       if (this.#ended.size <= ENDED_MAX) return
@@ -457,15 +456,15 @@ function placeOf(name: string): {
 
 export function operationMessage({ name, action, stage, response }: Operation): Uint8Array {
   const metadata = encode(
-    set(OPERATION_METADATA.stage, stage),
-    set(OPERATION_METADATA.action, digestMessage(action)),
+    set(proto.EXECUTE_OPERATION_METADATA.stage, stage),
+    set(proto.EXECUTE_OPERATION_METADATA.actionDigest, digestMessage(action)),
   )
   return encode(
-    set(OPERATION.name, name),
-    set(OPERATION.metadata, anyMessage(`${API}.ExecuteOperationMetadata`, metadata)),
-    set(OPERATION.isDone, response !== undefined),
+    set(proto.OPERATION.name, name),
+    set(proto.OPERATION.metadata, anyMessage(`${API}.ExecuteOperationMetadata`, metadata)),
+    set(proto.OPERATION.done, response !== undefined),
     set(
-      OPERATION.response,
+      proto.OPERATION.response,
       response === undefined ? undefined : anyMessage(`${API}.ExecuteResponse`, response),
     ),
   )
@@ -473,6 +472,7 @@ export function operationMessage({ name, action, stage, response }: Operation): 
 
 /** Smaller numbers come first there, and greater ones here. */
 function priorityOf(request: Message): number {
-  const priority = request.get(EXECUTE.policy)?.get(EXECUTION_POLICY.priority) ?? 0
+  const priority =
+    request.get(proto.EXECUTE_REQUEST.executionPolicy)?.get(proto.EXECUTION_POLICY.priority) ?? 0
   return Math.min(100, Math.max(0, PRIORITY_DEFAULT - priority))
 }

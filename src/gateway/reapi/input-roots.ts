@@ -15,9 +15,10 @@ import {
 } from '../../wire/core/tree.ts'
 import { Message } from '../grpc/protobuf.ts'
 import { UNICODE, type ClientText } from './client-text.ts'
-import { DIRECTORY, DIRECTORY_NODE, FILE_NODE, refOf, SYMLINK_NODE } from './messages.ts'
+import { refOf } from './messages.ts'
 import { DIRECTORY_BYTES_MAX, missingOf, readStored } from './stored-blobs.ts'
 import { checkNodeProperties } from './node-properties.ts'
+import * as proto from './fields.ts'
 
 /** Directories that are known as trees: of a build most stay as they are from action to action. */
 const KNOWN_MAX = 50_000
@@ -114,23 +115,26 @@ export class InputRoots {
     const bytes = await readStored(this.#store, ref)
     if (bytes === undefined) return { entry: { kind: 'dir', ...ref }, missing: [ref] }
     const directory = new Message(bytes)
-    checkNodeProperties(directory.get(DIRECTORY.properties), { name: 'a directory', mode: 0o755 })
+    checkNodeProperties(directory.get(proto.DIRECTORY.nodeProperties), {
+      name: 'a directory',
+      mode: 0o755,
+    })
     const missing: BlobRef[] = []
     const { text } = this
-    const files = directory.get(DIRECTORY.files).map((node): TreeEntry => {
-      const executable = node.get(FILE_NODE.isExecutable)
-      const file = refOf(node.get(FILE_NODE.digest))
-      const name = text.read(node.get(FILE_NODE.name))
-      checkNodeProperties(node.get(FILE_NODE.properties), {
+    const files = directory.get(proto.DIRECTORY.files).map((node): TreeEntry => {
+      const executable = node.get(proto.FILE_NODE.isExecutable)
+      const file = refOf(node.get(proto.FILE_NODE.digest))
+      const name = text.read(node.get(proto.FILE_NODE.name))
+      checkNodeProperties(node.get(proto.FILE_NODE.nodeProperties), {
         name,
         mode: executable ? 0o755 : 0o644,
       })
       return { name, entry: { kind: 'file', ...file, executable } }
     })
-    const symlinks = directory.get(DIRECTORY.symlinks).map((node): TreeEntry => {
-      const target = text.read(node.get(SYMLINK_NODE.target))
-      const name = text.read(node.get(SYMLINK_NODE.name))
-      checkNodeProperties(node.get(SYMLINK_NODE.properties), { name, mode: 0o777 })
+    const symlinks = directory.get(proto.DIRECTORY.symlinks).map((node): TreeEntry => {
+      const target = text.read(node.get(proto.SYMLINK_NODE.target))
+      const name = text.read(node.get(proto.SYMLINK_NODE.name))
+      checkNodeProperties(node.get(proto.SYMLINK_NODE.nodeProperties), { name, mode: 0o777 })
       return { name, entry: { kind: 'symlink', target } }
     })
     const blobs = files.flatMap(({ entry }) => blobOf(entry) ?? [])
@@ -139,12 +143,12 @@ export class InputRoots {
     if (files.some(({ entry }) => entry.kind === 'file' && entry.digest === EMPTY_DIGEST))
       await this.#putEmpty()
     const directories = await mapLimited(
-      directory.get(DIRECTORY.directories),
+      directory.get(proto.DIRECTORY.directories),
       AT_ONCE,
       async (node): Promise<TreeEntry> => {
-        const made = await this.#make(refOf(node.get(DIRECTORY_NODE.digest)))
+        const made = await this.#make(refOf(node.get(proto.DIRECTORY_NODE.digest)))
         missing.push(...made.missing)
-        return { name: text.read(node.get(DIRECTORY_NODE.name)), entry: made.entry }
+        return { name: text.read(node.get(proto.DIRECTORY_NODE.name)), entry: made.entry }
       },
     )
     if (missing.length > 0) return { entry: { kind: 'dir', ...ref }, missing }

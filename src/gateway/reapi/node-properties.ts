@@ -1,7 +1,7 @@
 /** Times, modes and other properties of files: the trees of the mesh hold none, so an action that asks for one is refused. */
 import { MeshError } from '../../base/errors.ts'
 import type { Message } from '../grpc/protobuf.ts'
-import { NODE_PROPERTIES, NUMBER, PAIR } from './messages.ts'
+import * as proto from './fields.ts'
 
 /** Bazel marks the inputs that a persistent worker would keep. That asks nothing of a server without such workers. */
 const HINTS: readonly string[] = ['bazel_tool_input']
@@ -12,9 +12,12 @@ export function checkNodeProperties(
   { name, mode }: { readonly name: string; readonly mode: number },
 ): void {
   if (properties === undefined) return
-  const asked = properties.get(NODE_PROPERTIES.named).map((pair) => pair.get(PAIR.name))
-  if (properties.get(NODE_PROPERTIES.mtime) !== undefined) asked.push('mtime')
-  const unixMode = properties.get(NODE_PROPERTIES.unixMode)?.get(NUMBER.value) ?? mode
+  const asked = properties
+    .get(proto.NODE_PROPERTIES.properties)
+    .map((pair) => pair.get(proto.NODE_PROPERTY.name))
+  if (properties.get(proto.NODE_PROPERTIES.mtime) !== undefined) asked.push('mtime')
+  const unixMode =
+    properties.get(proto.NODE_PROPERTIES.unixMode)?.get(proto.UINT32_VALUE.value) ?? mode
   if ((unixMode & 0o7777) !== mode) asked.push('unix_mode')
   const refused = asked.filter((property) => !HINTS.includes(property))
   if (refused.length > 0) throw unsupported(`node_properties of ${name}`, refused)

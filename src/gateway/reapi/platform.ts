@@ -9,7 +9,7 @@ import { DEFAULT_NEEDS, type Derivation } from '../../wire/jobs/derivation.ts'
 import { Feature } from '../../wire/core/names.ts'
 import { systemNamed } from '../../wire/core/systems.ts'
 import type { Message } from '../grpc/protobuf.ts'
-import { PAIR, PLATFORM } from './messages.ts'
+import * as proto from './fields.ts'
 
 type Wanted = Pick<Derivation, 'system' | 'needs' | 'network' | 'env' | 'vm'>
 type Rule = (wanted: Wanted, value: string) => Wanted | undefined
@@ -130,9 +130,13 @@ export const kernelIn = (platform: Message | undefined): string | undefined =>
 
 function nameIn(platform: Message | undefined, key: string): string | undefined {
   const property = platform
-    ?.get(PLATFORM.properties)
-    .find((one) => one.get(PAIR.name) === key && one.get(PAIR.value) !== '')
-  return property?.get(PAIR.value).replace(/^docker:\/\//, '')
+    ?.get(proto.PLATFORM.properties)
+    .find(
+      (one) =>
+        one.get(proto.PLATFORM_PROPERTY.name) === key &&
+        one.get(proto.PLATFORM_PROPERTY.value) !== '',
+    )
+  return property?.get(proto.PLATFORM_PROPERTY.value).replace(/^docker:\/\//, '')
 }
 
 const shown = (text: string): string => JSON.stringify(shortened(text, 200))
@@ -140,8 +144,11 @@ const shown = (text: string): string => JSON.stringify(shortened(text, 200))
 /** Throws MESH0210. */
 export function wantedBy(platform: Message | undefined, system: string): Wanted {
   let wanted: Wanted = { system, needs: DEFAULT_NEEDS, network: false, env: {} }
-  for (const property of platform?.get(PLATFORM.properties) ?? []) {
-    const [name, value] = [property.get(PAIR.name), property.get(PAIR.value)]
+  for (const property of platform?.get(proto.PLATFORM.properties) ?? []) {
+    const [name, value] = [
+      property.get(proto.PLATFORM_PROPERTY.name),
+      property.get(proto.PLATFORM_PROPERTY.value),
+    ]
     if (isReuseHint(name)) continue
     const rule = Object.hasOwn(RULES, name) ? RULES[name] : undefined
     const next = rule?.(wanted, value)

@@ -10,27 +10,7 @@ import { requestOf, unary } from '../grpc/unary.ts'
 import { absentOf, BLOBS_BYTES_MAX, blobMethods, readWhole } from './blob-methods.ts'
 import { downloadMethods, type DownloadDeps } from './downloads.ts'
 import { Executions, operationMessage, type Client, type ExecutionDeps } from './execution.ts'
-import {
-  ACTION_RESULT,
-  API,
-  CACHE_CAPABILITIES,
-  CAPABILITIES,
-  COMPRESSOR,
-  EXECUTE,
-  EXECUTION_CAPABILITIES,
-  GET_ACTION_RESULT,
-  INSTANCE,
-  OPERATION_NAME,
-  OPERATIONS,
-  PRIORITY_CAPABILITIES,
-  PRIORITY_RANGE,
-  refOf,
-  SHA256,
-  UPDATE_ACTION_RESULT,
-  UPDATE_CAPABILITIES,
-  VERSION,
-  withSha256,
-} from './messages.ts'
+import { API, INSTANCE, OPERATIONS, refOf, SHA256, withSha256 } from './messages.ts'
 import { blobsNamedBy } from './named-blobs.ts'
 import { callerOf } from './request-metadata.ts'
 import { blobsOfCache, findResult } from './named-cache.ts'
@@ -40,10 +20,11 @@ import { putResult } from '../cache/bazel-results.ts'
 import { readStored } from './stored-blobs.ts'
 import type { ClientText } from './client-text.ts'
 import type { Digest } from '../../wire/core/digest.ts'
+import * as proto from './fields.ts'
 
 /** Versions of the API: clients refuse a server that is for none of theirs. */
-const LOW = encode(set(VERSION.major, 2))
-const HIGH = encode(set(VERSION.major, 2), set(VERSION.minor, 3))
+const LOW = encode(set(proto.SEM_VER.major, 2))
+const HIGH = encode(set(proto.SEM_VER.major, 2), set(proto.SEM_VER.minor, 3))
 /** Absolute targets of links are taken as they are. */
 const SYMLINKS_ALLOWED = 2
 
@@ -77,7 +58,7 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
     assert(client !== undefined)
     return client
   }
-  const nameIn = (request: Message): string => request.get(OPERATION_NAME.name)
+  const nameIn = (request: Message): string => request.get(proto.GET_OPERATION_REQUEST.name)
   const methods: [string, Method][] = [
     [
       `/${API}.Capabilities/GetCapabilities`,
@@ -91,7 +72,9 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
       `/${API}.ActionCache/GetActionResult`,
       unary(async (request, call) => {
         const { digest } = refOf(
-          withSha256(request, GET_ACTION_RESULT).get(GET_ACTION_RESULT.action),
+          withSha256(request, proto.GET_ACTION_RESULT_REQUEST).get(
+            proto.GET_ACTION_RESULT_REQUEST.actionDigest,
+          ),
         )
         const { client, cacheNamed } = admittedOf(call)
         const cache = await cacheNamed(request.get(INSTANCE)).catch(unlessDenied)
@@ -114,9 +97,12 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
       `/${API}.ActionCache/UpdateActionResult`,
       unary(async (request, call) => {
         const { digest } = refOf(
-          withSha256(request, UPDATE_ACTION_RESULT).get(UPDATE_ACTION_RESULT.action),
+          withSha256(request, proto.UPDATE_ACTION_RESULT_REQUEST).get(
+            proto.UPDATE_ACTION_RESULT_REQUEST.actionDigest,
+          ),
         )
-        const result = request.get(UPDATE_ACTION_RESULT.result) ?? new Message(encode())
+        const result =
+          request.get(proto.UPDATE_ACTION_RESULT_REQUEST.actionResult) ?? new Message(encode())
         const { client, cacheNamed } = admittedOf(call)
         const cache = await cacheNamed(request.get(INSTANCE))
         // A member has uploaded its outputs to the store, and others have uploaded them to the cache.
@@ -128,7 +114,7 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
           throw new GrpcError(STATUS.failedPrecondition, 'the result names blobs that are missing')
         // A view would keep the connection's whole read buffer in memory.
         const bytes = new Uint8Array(result.encoded)
-        if (result.get(ACTION_RESULT.exitCode) !== 0) return bytes
+        if (result.get(proto.ACTION_RESULT.exitCode) !== 0) return bytes
         if (cache !== undefined) await putResult({ store, cache }, `ac/${digest}`, { bytes, refs })
         else
           executions.known.add(
@@ -142,7 +128,7 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
     [
       `/${API}.Execution/Execute`,
       async function* execute(call) {
-        const request = withSha256(await requestOf(call), EXECUTE)
+        const request = withSha256(await requestOf(call), proto.EXECUTE_REQUEST)
         const client = clientOf(call)
         yield* executions.watch(executions.begin(request, client), call.signal, client)
       },
@@ -231,28 +217,34 @@ function unlessDenied(error: unknown): undefined {
 }
 
 function capabilities({ mayExecute }: { readonly mayExecute: boolean }): Uint8Array {
-  const range = encode(set(PRIORITY_RANGE.min, -50), set(PRIORITY_RANGE.max, 50))
-  const priority = encode(set(PRIORITY_CAPABILITIES.ranges, [range]))
+  const range = encode(
+    set(proto.PRIORITY_CAPABILITIES_PRIORITY_RANGE.minPriority, -50),
+    set(proto.PRIORITY_CAPABILITIES_PRIORITY_RANGE.maxPriority, 50),
+  )
+  const priority = encode(set(proto.PRIORITY_CAPABILITIES.priorities, [range]))
   const cache = encode(
-    set(CACHE_CAPABILITIES.digestFunction, SHA256),
+    set(proto.CACHE_CAPABILITIES.digestFunctions, [SHA256]),
     // Bazel 4 fails its build if it is told that it may not write, but survives each refused write.
-    set(CACHE_CAPABILITIES.update, encode(set(UPDATE_CAPABILITIES.isEnabled, true))),
-    set(CACHE_CAPABILITIES.priority, priority),
-    set(CACHE_CAPABILITIES.batchBytesMax, BLOBS_BYTES_MAX),
-    set(CACHE_CAPABILITIES.absoluteSymlinks, SYMLINKS_ALLOWED),
-    set(CACHE_CAPABILITIES.compressor, COMPRESSOR.zstd),
-    set(CACHE_CAPABILITIES.batchCompressor, COMPRESSOR.zstd),
+    set(
+      proto.CACHE_CAPABILITIES.actionCacheUpdateCapabilities,
+      encode(set(proto.ACTION_CACHE_UPDATE_CAPABILITIES.updateEnabled, true)),
+    ),
+    set(proto.CACHE_CAPABILITIES.cachePriorityCapabilities, priority),
+    set(proto.CACHE_CAPABILITIES.maxBatchTotalSizeBytes, BLOBS_BYTES_MAX),
+    set(proto.CACHE_CAPABILITIES.symlinkAbsolutePathStrategy, SYMLINKS_ALLOWED),
+    set(proto.CACHE_CAPABILITIES.supportedCompressors, [proto.COMPRESSOR.zstd]),
+    set(proto.CACHE_CAPABILITIES.supportedBatchUpdateCompressors, [proto.COMPRESSOR.zstd]),
   )
   const execution = encode(
-    set(EXECUTION_CAPABILITIES.digestFunction, SHA256),
-    set(EXECUTION_CAPABILITIES.isEnabled, mayExecute),
-    set(EXECUTION_CAPABILITIES.priority, priority),
-    set(EXECUTION_CAPABILITIES.digestFunctions, SHA256),
+    set(proto.EXECUTION_CAPABILITIES.digestFunction, SHA256),
+    set(proto.EXECUTION_CAPABILITIES.execEnabled, mayExecute),
+    set(proto.EXECUTION_CAPABILITIES.executionPriorityCapabilities, priority),
+    set(proto.EXECUTION_CAPABILITIES.digestFunctions, [SHA256]),
   )
   return encode(
-    set(CAPABILITIES.cache, cache),
-    set(CAPABILITIES.execution, execution),
-    set(CAPABILITIES.low, LOW),
-    set(CAPABILITIES.high, HIGH),
+    set(proto.SERVER_CAPABILITIES.cacheCapabilities, cache),
+    set(proto.SERVER_CAPABILITIES.executionCapabilities, execution),
+    set(proto.SERVER_CAPABILITIES.lowApiVersion, LOW),
+    set(proto.SERVER_CAPABILITIES.highApiVersion, HIGH),
   )
 }

@@ -1,19 +1,12 @@
 /** What a client tells of itself and of an action beside it. */
 import type { IncomingHttpHeaders } from 'node:http2'
 import { DerivationName } from '../../wire/core/names.ts'
-import { Message, part, text } from '../grpc/protobuf.ts'
+import { Message } from '../grpc/protobuf.ts'
 import { textOf, type ClientText } from './client-text.ts'
 import { API } from './messages.ts'
+import * as proto from './fields.ts'
 
 const HEADER = `${API}.requestmetadata-bin`
-const METADATA = {
-  tool: part(1),
-  action: text(2),
-  invocation: text(3),
-  mnemonic: text(5),
-  target: text(6),
-}
-const TOOL = { name: text(1), version: text(2) }
 const LABEL = /^\/\/.*$/s
 const HEADER_CHARS_MAX = 8 * 1024
 const NAME_CHARS_MAX = 256
@@ -73,15 +66,16 @@ function metadataIn(headers: IncomingHttpHeaders): typeof NOTHING {
   if (typeof header !== 'string' || header.length > HEADER_CHARS_MAX) return NOTHING
   try {
     const metadata = new Message(Buffer.from(header, 'base64'))
-    const tool = metadata.get(METADATA.tool)
+    const tool = metadata.get(proto.REQUEST_METADATA.toolDetails)
     return {
-      tool: tool?.get(TOOL.name) ?? '',
-      version: tool?.get(TOOL.version) ?? '',
-      invocation: metadata.get(METADATA.invocation),
-      mnemonic: metadata.get(METADATA.mnemonic),
+      tool: tool?.get(proto.TOOL_DETAILS.toolName) ?? '',
+      version: tool?.get(proto.TOOL_DETAILS.toolVersion) ?? '',
+      invocation: metadata.get(proto.REQUEST_METADATA.toolInvocationId),
+      mnemonic: metadata.get(proto.REQUEST_METADATA.actionMnemonic),
       // Please has its label in the place for the name of the action, where others have a digest.
       target:
-        metadata.get(METADATA.target) || (LABEL.exec(metadata.get(METADATA.action))?.[0] ?? ''),
+        metadata.get(proto.REQUEST_METADATA.targetId) ||
+        (LABEL.exec(metadata.get(proto.REQUEST_METADATA.actionId))?.[0] ?? ''),
     }
   } catch {
     return NOTHING

@@ -10,9 +10,9 @@ import { encode, Message, set } from '../grpc/protobuf.ts'
 import type { Call } from '../grpc/server.ts'
 import { GrpcError, STATUS } from '../grpc/status.ts'
 import type { CompressedBlobs } from './compressed-blobs.ts'
-import { QUERY_WRITE, QUERY_WRITE_ANSWER, WRITE, WRITE_ANSWER } from './messages.ts'
 import { blobToWrite } from './resource-name.ts'
 import { isStored } from './stored-blobs.ts'
+import * as proto from './fields.ts'
 
 /** A smaller blob is sent again from its start. */
 const RESUMED_BYTES_MIN = 1024 * 1024
@@ -41,15 +41,15 @@ export async function* write(
   }
   const first = await next()
   if (first === undefined) throw new GrpcError(STATUS.invalidArgument, 'the upload has no message')
-  const name = first.get(WRITE.resource)
+  const name = first.get(proto.WRITE_REQUEST.resourceName)
   const { instance, blob: ref, isCompressed } = blobToWrite(name)
   const { store } = await blobsOf(call, instance)
   if (await isStored(store, ref)) {
     // By -1 a client is told that its compressed blob was here already.
-    yield encode(set(WRITE_ANSWER.committedBytes, isCompressed ? -1 : ref.size))
+    yield encode(set(proto.WRITE_RESPONSE.committedSize, isCompressed ? -1 : ref.size))
     return
   }
-  const startBytes = first.get(WRITE.offset)
+  const startBytes = first.get(proto.WRITE_REQUEST.writeOffset)
   const position = { bytes: startBytes }
   const data = dataOf(first, next, position)
   const body = isCompressed ? compressed.unpacked(data, ref, call.signal) : data
@@ -66,8 +66,14 @@ export async function* write(
       `a small upload begins at byte 0, and this one at ${startBytes}`,
     )
   // One piece is a small file: it needs no stream.
-  else await store.put(!isCompressed && first.get(WRITE.isLast) ? first.get(WRITE.data) : body, ref)
-  yield encode(set(WRITE_ANSWER.committedBytes, isCompressed ? position.bytes : ref.size))
+  else
+    await store.put(
+      !isCompressed && first.get(proto.WRITE_REQUEST.finishWrite)
+        ? first.get(proto.WRITE_REQUEST.data)
+        : body,
+      ref,
+    )
+  yield encode(set(proto.WRITE_RESPONSE.committedSize, isCompressed ? position.bytes : ref.size))
 }
 
 /** Advances `position`. Throws where the client ends before its last message, or does not go on where it was. */
@@ -76,20 +82,23 @@ async function* dataOf(
   next: () => Promise<Message | undefined>,
   position: { bytes: number },
 ): AsyncGenerator<Uint8Array> {
-  const name = first.get(WRITE.resource)
+  const name = first.get(proto.WRITE_REQUEST.resourceName)
   for (let message: Message | undefined = first; ; message = await next()) {
     if (message === undefined)
       throw new GrpcError(STATUS.invalidArgument, 'the upload ended before its last message')
-    const resource = message.get(WRITE.resource)
-    if (message.get(WRITE.offset) !== position.bytes || (resource !== '' && resource !== name))
+    const resource = message.get(proto.WRITE_REQUEST.resourceName)
+    if (
+      message.get(proto.WRITE_REQUEST.writeOffset) !== position.bytes ||
+      (resource !== '' && resource !== name)
+    )
       throw new GrpcError(
         STATUS.invalidArgument,
-        `the upload goes on at byte ${message.get(WRITE.offset)} of ${resource}, not at ${position.bytes}`,
+        `the upload goes on at byte ${message.get(proto.WRITE_REQUEST.writeOffset)} of ${resource}, not at ${position.bytes}`,
       )
-    const data = message.get(WRITE.data)
+    const data = message.get(proto.WRITE_REQUEST.data)
     position.bytes += data.byteLength
     yield data
-    if (message.get(WRITE.isLast)) return
+    if (message.get(proto.WRITE_REQUEST.finishWrite)) return
   }
 }
 
@@ -98,13 +107,13 @@ export async function queryWrite(
   request: Message,
   call: Call,
 ): Promise<Uint8Array> {
-  const name = request.get(QUERY_WRITE.resource)
+  const name = request.get(proto.QUERY_WRITE_STATUS_REQUEST.resourceName)
   const { instance, blob: ref } = blobToWrite(name)
   const { store } = await blobsOf(call, instance)
   const receivedBytes = await uploads.receivedOf(idOf(call, name))
   const isComplete = await isStored(store, ref)
   return encode(
-    set(QUERY_WRITE_ANSWER.committedBytes, isComplete ? ref.size : receivedBytes),
-    set(QUERY_WRITE_ANSWER.isComplete, isComplete),
+    set(proto.QUERY_WRITE_STATUS_RESPONSE.committedSize, isComplete ? ref.size : receivedBytes),
+    set(proto.QUERY_WRITE_STATUS_RESPONSE.complete, isComplete),
   )
 }

@@ -28,6 +28,7 @@ import {
   type RootsState,
 } from './roots-state.ts'
 import { Term } from './term.ts'
+import * as proto from './etcd-fields.ts'
 
 /** A standby looks more often, since a planned move waits for it. */
 const TICK_MS = 200
@@ -250,11 +251,11 @@ export class Election implements AsyncDisposable {
       return
     const answer = await space.client.call(
       'Lease/LeaseKeepAlive',
-      encode(set(m.LEASE.id, this.#lease)),
+      encode(set(proto.LEASE_KEEP_ALIVE_REQUEST.id, this.#lease)),
       CALL_MS,
     )
     this.#renewedAtMs = nowMs
-    if (answer.get(m.LEASE_ANSWER.ttlSeconds) > 0) return
+    if (answer.get(proto.LEASE_KEEP_ALIVE_RESPONSE.ttl) > 0) return
     this.#lease = undefined
     this.#isLive = false
   }
@@ -274,7 +275,10 @@ export class Election implements AsyncDisposable {
   async #grant(ttlSeconds: number): Promise<number> {
     const { random, space } = this.#deps
     const id = Buffer.from(random.bytes(6)).readUIntBE(0, 6) + 1
-    const request = encode(set(m.LEASE_GRANT.ttlSeconds, ttlSeconds), set(m.LEASE_GRANT.id, id))
+    const request = encode(
+      set(proto.LEASE_GRANT_REQUEST.ttl, ttlSeconds),
+      set(proto.LEASE_GRANT_REQUEST.id, id),
+    )
     await space.client.call('Lease/LeaseGrant', request, CALL_MS)
     return id
   }
@@ -282,7 +286,7 @@ export class Election implements AsyncDisposable {
   /** A lease that cannot be revoked expires. */
   async #revoke(lease: number): Promise<void> {
     await this.#deps.space.client
-      .call('Lease/LeaseRevoke', encode(set(m.LEASE.id, lease)), CALL_MS)
+      .call('Lease/LeaseRevoke', encode(set(proto.LEASE_REVOKE_REQUEST.id, lease)), CALL_MS)
       .catch(() => undefined)
   }
 

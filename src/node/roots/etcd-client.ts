@@ -8,7 +8,7 @@ import { textOf } from '../../base/text.ts'
 import { formatDuration } from '../../base/units.ts'
 import { encode, Message, set } from '../../gateway/grpc/protobuf.ts'
 import type { EtcdAccess } from '../config/ha-settings.ts'
-import { LOGIN, LOGIN_ANSWER } from './etcd-messages.ts'
+import * as proto from './etcd-fields.ts'
 
 const FRAME_HEAD_BYTES = 5
 const WINDOW_BYTES = 8 * 1024 ** 2
@@ -59,11 +59,11 @@ export class EtcdClient implements Disposable {
 
   async #logIn(): Promise<string> {
     const request = encode(
-      set(LOGIN.user, this.access.user ?? ''),
-      set(LOGIN.password, this.#password()),
+      set(proto.AUTHENTICATE_REQUEST.name, this.access.user ?? ''),
+      set(proto.AUTHENTICATE_REQUEST.password, this.#password()),
     )
     return (await this.#call('Auth/Authenticate', request, LOGIN_MS, undefined)).get(
-      LOGIN_ANSWER.token,
+      proto.AUTHENTICATE_RESPONSE.token,
     )
   }
 

@@ -5,9 +5,10 @@
 import { createCipheriv, createDecipheriv, hkdfSync } from 'node:crypto'
 import { MeshError } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
-import { encode, set } from '../../gateway/grpc/protobuf.ts'
+import { asText, encode, set } from '../../gateway/grpc/protobuf.ts'
 import type { EtcdClient } from './etcd-client.ts'
 import * as m from './etcd-messages.ts'
+import * as proto from './etcd-fields.ts'
 
 const FORMAT = 1
 const NONCE_BYTES = 12
@@ -55,25 +56,25 @@ export class EtcdSpace {
     let { revision = 0 } = how
     for (let from = start; ; from = `${rows.at(-1)?.key}\0`) {
       const range = encode(
-        set(m.RANGE.key, this.prefix + from),
-        set(m.RANGE.end, this.prefix + endOf(start)),
-        set(m.RANGE.limit, ROWS_AT_ONCE),
-        set(m.RANGE.revision, revision),
+        set(asText(proto.RANGE_REQUEST.key), this.prefix + from),
+        set(asText(proto.RANGE_REQUEST.rangeEnd), this.prefix + endOf(start)),
+        set(proto.RANGE_REQUEST.limit, ROWS_AT_ONCE),
+        set(proto.RANGE_REQUEST.revision, revision),
       )
       const answer = await this.client.call('KV/Range', range, how.limitMs)
       revision ||= m.revisionOf(answer)
-      for (const row of answer.get(m.RANGE_ANSWER.rows)) {
-        const key = row.get(m.ROW.key).slice(this.prefix.length)
-        const value = this.#decrypted(key, row.get(m.ROW.value))
+      for (const row of answer.get(proto.RANGE_RESPONSE.kvs)) {
+        const key = row.get(asText(proto.KEY_VALUE.key)).slice(this.prefix.length)
+        const value = this.#decrypted(key, row.get(proto.KEY_VALUE.value))
         rows.push({
           key,
           value,
-          createdAt: row.get(m.ROW.createdAt),
-          modifiedAt: row.get(m.ROW.modifiedAt),
-          lease: row.get(m.ROW.lease),
+          createdAt: row.get(proto.KEY_VALUE.createRevision),
+          modifiedAt: row.get(proto.KEY_VALUE.modRevision),
+          lease: row.get(proto.KEY_VALUE.lease),
         })
       }
-      if (!answer.get(m.RANGE_ANSWER.hasMore)) return { rows, revision }
+      if (!answer.get(proto.RANGE_RESPONSE.more)) return { rows, revision }
       const last = rows.at(-1)?.key
       if (last === undefined || Buffer.compare(Buffer.from(last), Buffer.from(from)) < 0)
         throw new MeshError(
@@ -96,9 +97,12 @@ export class EtcdSpace {
         : m.deleteOf(prefix + change.delete, change.end === undefined ? '' : prefix + change.end),
     )
     const compares = conditions.map((condition) => m.compareOf(prefix, condition))
-    const txn = encode(set(m.TXN.conditions, compares), set(m.TXN.changes, operations))
+    const txn = encode(
+      set(proto.TXN_REQUEST.compare, compares),
+      set(proto.TXN_REQUEST.success, operations),
+    )
     const answer = await this.client.call('KV/Txn', txn, limitMs)
-    return answer.get(m.TXN_ANSWER.succeeded) ? m.revisionOf(answer) : undefined
+    return answer.get(proto.TXN_RESPONSE.succeeded) ? m.revisionOf(answer) : undefined
   }
 
   #encrypted(key: string, value: Uint8Array): Uint8Array {

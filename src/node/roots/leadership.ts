@@ -9,7 +9,6 @@ import type { RootList, RootsView } from '../../wire/trust/roots.ts'
 import type { Roots, RootsHealth } from '../coordinator/fleet/roots.ts'
 import type { Candidate } from './candidate.ts'
 import type { Election } from './election.ts'
-import { COMPACTION } from './etcd-messages.ts'
 import {
   knownChange,
   REMOVED,
@@ -18,6 +17,7 @@ import {
   type RootsState,
 } from './roots-state.ts'
 import type { Term } from './term.ts'
+import * as proto from './etcd-fields.ts'
 
 /** etcd keeps every old value until its history is compacted. The leader does so up to the revision of this time ago. */
 const HISTORY_MS = 60_000
@@ -188,7 +188,7 @@ export class Leadership implements Roots {
   async #compact(revision: number): Promise<void> {
     const { log } = this.#deps
     const reason = await this.#candidate.space.client
-      .call('KV/Compact', encode(set(COMPACTION.revision, revision)), CALL_MS)
+      .call('KV/Compact', encode(set(proto.COMPACTION_REQUEST.revision, revision)), CALL_MS)
       .then(() => undefined, messageOf)
     // Another client may have compacted further, and an outage is reported by the election.
     if (reason === undefined || reason.includes('has been compacted')) this.#uncompacted = undefined

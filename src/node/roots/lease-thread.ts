@@ -4,8 +4,8 @@ import { sleep, systemClock } from '../../base/clock.ts'
 import { keepAlive } from '../../base/keep-alive.ts'
 import { encode, set } from '../../gateway/grpc/protobuf.ts'
 import { EtcdClient } from './etcd-client.ts'
-import { LEASE } from './etcd-messages.ts'
 import type { GuardData } from './lease-guard.ts'
+import * as proto from './etcd-fields.ts'
 
 const LOOK_MS = 500
 const RENEW_MS = 1_000
@@ -20,6 +20,10 @@ for (let seen = 0, seenAtMs = clock.nowMs(); ; await sleep(clock, LOOK_MS)) {
   else if (clock.nowMs() - seenAtMs < stallMsMax)
     // The main thread learns the outcome by its own next call.
     await client
-      .call('Lease/LeaseKeepAlive', encode(set(LEASE.id, Number(Atomics.load(lease, 0)))), RENEW_MS)
+      .call(
+        'Lease/LeaseKeepAlive',
+        encode(set(proto.LEASE_KEEP_ALIVE_REQUEST.id, Number(Atomics.load(lease, 0)))),
+        RENEW_MS,
+      )
       .catch(() => undefined)
 }

@@ -11,6 +11,7 @@ import { checkActions, SMALL_LOGS } from '../../gateway/reapi/action-cases.ts'
 import { invocationHeaders, RemoteClient } from '../../gateway/reapi/remote-client.ts'
 import { ownClient } from '../../node/nodes-here.ts'
 import { freePort, openMesh, tcp, until, type Daemon } from '../meshes.ts'
+import * as proto from '../../../src/gateway/reapi/fields.ts'
 
 const options = { timeout: 120_000 }
 const RANDOM = 'cat /proc/sys/kernel/random/uuid > o'
@@ -63,8 +64,8 @@ test('reapi: an invocation is one request, which closes with a report', options,
     all.map(({ outputs }) => outputs['o']),
     ['1\n', '2\n', '3\n', '4\n', '5\n'],
   )
-  const metadata = all[0]?.result.get(m.ACTION_RESULT.metadata)
-  assert.equal(metadata?.get(m.EXECUTED.worker), 'worker')
+  const metadata = all[0]?.result.get(proto.ACTION_RESULT.executionMetadata)
+  assert.equal(metadata?.get(proto.EXECUTED_ACTION_METADATA.worker), 'worker')
   const [first = encode()] = actions
   assert.equal((await client.execute(first)).isCached, true)
   assert.deepEqual(await client.cached(first), { o: '1\n' })
@@ -79,7 +80,7 @@ test('reapi: an invocation is one request, which closes with a report', options,
   assert.notDeepEqual(tries[0]?.outputs, tries[1]?.outputs)
   const uncached = await client.action(`sleep 0.3; ${RANDOM}`, {
     outputs: ['o'],
-    action: [set(m.ACTION.doNotCache, true)],
+    action: [set(proto.ACTION.doNotCache, true)],
   })
   const both = await Promise.all([client.execute(uncached), client.execute(uncached)])
   assert.notDeepEqual(both[0].outputs, both[1].outputs)
@@ -96,10 +97,13 @@ test('reapi: an invocation is one request, which closes with a report', options,
   // A request has one priority, and either replaces cached results or does not.
   const fresh = clientOf(t, dev, 'fresh')
   const random = await fresh.action(RANDOM, { outputs: ['o'] })
-  const skip = set(m.EXECUTE.skipCacheLookup, true)
+  const skip = set(proto.EXECUTE_REQUEST.skipCacheLookup, true)
   const runs = [await fresh.execute(random, skip), await fresh.execute(random, skip)]
   assert.notDeepEqual(runs[0]?.outputs, runs[1]?.outputs)
-  const urgent = set(m.EXECUTE.policy, encode(set(m.EXECUTION_POLICY.priority, -20)))
+  const urgent = set(
+    proto.EXECUTE_REQUEST.executionPolicy,
+    encode(set(proto.EXECUTION_POLICY.priority, -20)),
+  )
   assert.deepEqual((await fresh.execute(random, urgent)).outputs, runs[1]?.outputs)
   assert.deepEqual(
     (await requestsOf('fresh')).map(({ priority, counts: { total } }) => [priority, total]),
@@ -117,9 +121,9 @@ test('reapi: one action of an invocation is cancelled, or all of them', options,
     [1, 2].map(async (at) => client.begin(await client.action(`sleep 10${at}`))),
   )
   assert(one !== undefined && other !== undefined)
-  await other.untilStage(m.STAGE.executing)
+  await other.untilStage(proto.EXECUTION_STAGE.executing)
   const cancel = `/${m.OPERATIONS}/CancelOperation`
-  await client.grpc.call(cancel, encode(set(m.OPERATION_NAME.name, one.name)))
+  await client.grpc.call(cancel, encode(set(proto.GET_OPERATION_REQUEST.name, one.name)))
   assert.equal((await client.wait(one.name)).status, STATUS.cancelled)
   await untilOnly('left', ({ counts }) => counts.cancelled === 1 && counts.running === 1)
   assert.equal((await client.run('echo more')).stdout, 'more\n')

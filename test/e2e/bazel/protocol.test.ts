@@ -10,6 +10,7 @@ import { checkActions, SMALL_LOGS, timeoutOf } from '../../gateway/reapi/action-
 import { framed } from '../../gateway/reapi/grpc-client.ts'
 import { CAS, RemoteClient } from '../../gateway/reapi/remote-client.ts'
 import { openMesh, until, type Daemon, type Mesh } from '../meshes.ts'
+import * as proto from '../../../src/gateway/reapi/fields.ts'
 
 const options = { timeout: 120_000 }
 const RANDOM = 'cat /proc/sys/kernel/random/uuid > o'
@@ -54,7 +55,7 @@ test(
     const again = await other.execute(action)
     assert.deepEqual([again.isCached, again.outputs], [true, first.outputs])
 
-    const second = await client.execute(action, set(m.EXECUTE.skipCacheLookup, true))
+    const second = await client.execute(action, set(proto.EXECUTE_REQUEST.skipCacheLookup, true))
     assert.notDeepEqual(second.outputs, first.outputs)
     assert.deepEqual(await client.cached(action), second.outputs)
     assert.deepEqual((await client.execute(action)).outputs, second.outputs)
@@ -67,9 +68,9 @@ test(
       assert.equal((await client.run(RANDOM, { outputs: ['o'], action: [field] })).isCached, false)
     const uncached = await client.action(RANDOM, {
       outputs: ['o'],
-      action: [set(m.ACTION.doNotCache, true)],
+      action: [set(proto.ACTION.doNotCache, true)],
     })
-    await client.execute(uncached, set(m.EXECUTE.skipCacheLookup, true))
+    await client.execute(uncached, set(proto.EXECUTE_REQUEST.skipCacheLookup, true))
     assert.equal(await client.cached(uncached), undefined)
     assert.equal((await client.execute(uncached)).isCached, false)
   },
@@ -98,14 +99,19 @@ test('reapi: other fields are honoured, or refused by name', options, async (t) 
       /digest_function is BLAKE3/,
       method,
     )
-  const properties = [set(m.COMMAND.outputNodeProperties, ['mtime'])]
+  const properties = [set(proto.COMMAND.outputNodeProperties, ['mtime'])]
   assert.match(
     refusal(await client.run('true', { command: properties })),
     /output_node_properties has mtime/,
   )
-  const mode = encode(set(m.NODE_PROPERTIES.unixMode, encode(set(m.NUMBER.value, 0o600))))
-  const file = encode(set(m.FILE_NODE.name, 'key'), set(m.FILE_NODE.properties, mode))
-  const root = set(m.ACTION.inputRoot, await client.put(encode(set(m.DIRECTORY.files, [file]))))
+  const mode = encode(
+    set(proto.NODE_PROPERTIES.unixMode, encode(set(proto.UINT32_VALUE.value, 0o600))),
+  )
+  const file = encode(set(proto.FILE_NODE.name, 'key'), set(proto.FILE_NODE.nodeProperties, mode))
+  const root = set(
+    proto.ACTION.inputRootDigest,
+    await client.put(encode(set(proto.DIRECTORY.files, [file]))),
+  )
   assert.match(
     refusal(await client.run('true', { action: [root] })),
     /node_properties of key has unix_mode/,
@@ -113,24 +119,28 @@ test('reapi: other fields are honoured, or refused by name', options, async (t) 
 
   const { result } = await client.run('mkdir -p d/a d/b; touch d/a/1 d/b/2', {
     outputs: ['d'],
-    command: [set(m.COMMAND.outputDirectoryFormat, m.DIRECTORY_FORMAT.directory)],
+    command: [
+      set(proto.COMMAND.outputDirectoryFormat, proto.COMMAND_OUTPUT_DIRECTORY_FORMAT.directoryOnly),
+    ],
   })
-  const top = result.get(m.ACTION_RESULT.outputDirectories)[0]?.get(m.OUTPUT_DIRECTORY.rootDigest)
+  const top = result
+    .get(proto.ACTION_RESULT.outputDirectories)[0]
+    ?.get(proto.OUTPUT_DIRECTORY.rootDirectoryDigest)
   const pages = async (
     digest: Uint8Array | undefined,
     token: string,
   ): Promise<[number, string][]> => {
     const request = encode(
-      set(m.GET_TREE.root, digest),
-      set(m.GET_TREE.pageSize, 2),
-      set(m.GET_TREE.pageToken, token),
+      set(proto.GET_TREE_REQUEST.rootDigest, digest),
+      set(proto.GET_TREE_REQUEST.pageSize, 2),
+      set(proto.GET_TREE_REQUEST.pageToken, token),
     )
     const { messages } = await client.grpc.call(`${CAS}/GetTree`, request)
     return messages
       .map((page) => new Message(page))
       .map((page) => [
-        page.get(m.GET_TREE_ANSWER.directories).length,
-        page.get(m.GET_TREE_ANSWER.nextPageToken),
+        page.get(proto.GET_TREE_RESPONSE.directories).length,
+        page.get(proto.GET_TREE_RESPONSE.nextPageToken),
       ])
   }
   assert.deepEqual(await pages(top?.encoded, ''), [
@@ -139,11 +149,11 @@ test('reapi: other fields are honoured, or refused by name', options, async (t) 
   ])
   assert.deepEqual(await pages(top?.encoded, '2'), [[1, '']])
   const absent = encode(
-    set(m.DIRECTORY_NODE.name, 'x'),
-    set(m.DIRECTORY_NODE.digest, m.digestMessage(refOfBytes(Buffer.from('absent')))),
+    set(proto.DIRECTORY_NODE.name, 'x'),
+    set(proto.DIRECTORY_NODE.digest, m.digestMessage(refOfBytes(Buffer.from('absent')))),
   )
   assert.deepEqual(
-    await pages(await client.put(encode(set(m.DIRECTORY.directories, [absent]))), ''),
+    await pages(await client.put(encode(set(proto.DIRECTORY.directories, [absent]))), ''),
     [[1, '']],
   )
 
@@ -153,7 +163,10 @@ test('reapi: other fields are honoured, or refused by name', options, async (t) 
     ':path': '/google.bytestream.ByteStream/Write',
   })
   const piece = framed(
-    encode(set(m.WRITE.resource, 'nonsense'), set(m.WRITE.data, Buffer.alloc(1024 * 1024))),
+    encode(
+      set(proto.WRITE_REQUEST.resourceName, 'nonsense'),
+      set(proto.WRITE_REQUEST.data, Buffer.alloc(1024 * 1024)),
+    ),
   )
   stream.end(Buffer.concat(Array.from({ length: 8 }, () => piece))).resume()
   const [[headers]] = await Promise.all([once(stream, 'response'), once(stream, 'close')])

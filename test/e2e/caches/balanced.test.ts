@@ -18,6 +18,7 @@ import { until } from '../meshes.ts'
 import { openNix } from '../nix/nix.ts'
 import { CacheClient, makeToken, order, send } from './cache-client.ts'
 import { openTwoEndpoints } from './two-endpoints.ts'
+import * as proto from '../../../src/gateway/reapi/fields.ts'
 
 test(
   'endpoints: Bazel executes and caches through nginx',
@@ -249,7 +250,7 @@ test(
     // The action outlasts the time after which an endpoint cancels what its client has left.
     const moving = await atA.begin(await atB.action('sleep 2; echo moved'))
     const waiting = atB.wait(moving.name)
-    await moving.untilStage(m.STAGE.executing)
+    await moving.untilStage(proto.EXECUTION_STAGE.executing)
     await moving.giveUp()
     await atA[Symbol.asyncDispose]()
     assert.equal((await waiting).stdout, 'moved\n')
@@ -260,16 +261,20 @@ test(
 
     await clientAt(a).run('echo output > o', {
       outputs: ['o'],
-      action: [set(m.ACTION.doNotCache, true)],
+      action: [set(proto.ACTION.doNotCache, true)],
     })
     await a.kill()
     const refs = ['output\n', 'absent\n'].map((text) => refOfBytes(Buffer.from(text)))
     const { messages } = await clientAt(b).grpc.call(
       `${CAS}/FindMissingBlobs`,
-      encode(set(m.FIND_MISSING.digests, refs.map(m.digestMessage))),
+      encode(set(proto.FIND_MISSING_BLOBS_REQUEST.blobDigests, refs.map(m.digestMessage))),
     )
     assert.deepEqual(
-      [...new Message(messages[0] ?? encode()).get(m.FIND_MISSING_ANSWER.missing)].map(m.refOf),
+      [
+        ...new Message(messages[0] ?? encode()).get(
+          proto.FIND_MISSING_BLOBS_RESPONSE.missingBlobDigests,
+        ),
+      ].map(m.refOf),
       refs.slice(1),
     )
   },
@@ -306,7 +311,7 @@ test(
     assert.equal(await reader.cached(other), undefined, 'only writers fill the cache')
     assert.equal(await new CacheClient(b.file.http, { token }).get(`cas/${sha256('secret')}`), 404)
 
-    await submitter.execute(action, set(m.EXECUTE.skipCacheLookup, true))
+    await submitter.execute(action, set(proto.EXECUTE_REQUEST.skipCacheLookup, true))
     await untilMiss()
     assert.notDeepEqual(await publish(), first)
 

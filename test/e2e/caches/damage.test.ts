@@ -15,6 +15,7 @@ import { joinRoot } from '../join-root.ts'
 import { openMesh, until } from '../meshes.ts'
 import { openNix } from '../nix/nix.ts'
 import { CacheClient, makeToken, order, send, untilReplicas } from './cache-client.ts'
+import * as proto from '../../../src/gateway/reapi/fields.ts'
 
 /** Undefined unless the download succeeds. */
 type Download = (value: Buffer) => Promise<Uint8Array | undefined>
@@ -24,11 +25,16 @@ const SKIPPED = 1_000
 function grpcDownloads(grpc: GrpcClient): Record<string, Download> {
   const read = async (kind: string, value: Buffer): Promise<Buffer | undefined> => {
     const name = `main/${kind}/${sha256(value)}/${value.byteLength}`
-    const request = encode(set(m.READ.resource, name), set(m.READ.offset, SKIPPED))
+    const request = encode(
+      set(proto.READ_REQUEST.resourceName, name),
+      set(proto.READ_REQUEST.readOffset, SKIPPED),
+    )
     const { status, messages } = await grpc.call('/google.bytestream.ByteStream/Read', request)
     if (status === 5) return undefined
     assert.equal(status, 0)
-    const data = Buffer.concat(messages.map((one) => new Message(one).get(m.READ_ANSWER.data)))
+    const data = Buffer.concat(
+      messages.map((one) => new Message(one).get(proto.READ_RESPONSE.data)),
+    )
     return Buffer.concat([
       value.subarray(0, SKIPPED),
       kind === 'blobs' ? data : zstdDecompressSync(data),
@@ -42,12 +48,15 @@ function grpcDownloads(grpc: GrpcClient): Record<string, Download> {
         `/${m.API}.ContentAddressableStorage/BatchReadBlobs`,
         encode(
           set(m.INSTANCE, 'main'),
-          set(m.BATCH_READ.digests, [m.digestMessage(refOfBytes(value))]),
+          set(proto.BATCH_READ_BLOBS_REQUEST.digests, [m.digestMessage(refOfBytes(value))]),
         ),
       )
-      const [one] = new Message(messages[0] ?? assert.fail()).get(m.BATCH_READ_ANSWER.responses)
-      const isOk = one?.get(m.BATCH_READ_DONE.status)?.get(m.STATUS_MESSAGE.code) === 0
-      return isOk ? one.get(m.BATCH_READ_DONE.data) : undefined
+      const [one] = new Message(messages[0] ?? assert.fail()).get(
+        proto.BATCH_READ_BLOBS_RESPONSE.responses,
+      )
+      const isOk =
+        one?.get(proto.BATCH_READ_BLOBS_RESPONSE_RESPONSE.status)?.get(proto.STATUS.code) === 0
+      return isOk ? one.get(proto.BATCH_READ_BLOBS_RESPONSE_RESPONSE.data) : undefined
     },
   }
 }

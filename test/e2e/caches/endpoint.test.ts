@@ -19,6 +19,7 @@ import { joinRoot } from '../join-root.ts'
 import { openMesh, until, type Daemon } from '../meshes.ts'
 import { openNix } from '../nix/nix.ts'
 import { CacheClient, makeToken, order, send, untilReplicas } from './cache-client.ts'
+import * as proto from '../../../src/gateway/reapi/fields.ts'
 
 const httpsOf = ({ file }: Daemon): string => (file.http ?? '').replace('http:', 'https:')
 const bearer = (token: string) => ({ authorization: `Bearer ${token}` })
@@ -99,12 +100,12 @@ test(
         const secret = Buffer.from('a source file of a member')
         const digest = await member.put(secret)
         const { digest: hex, size } = refOfBytes(secret)
-        const read = encode(set(m.READ.resource, `main/blobs/${hex}/${size}`))
+        const read = encode(set(proto.READ_REQUEST.resourceName, `main/blobs/${hex}/${size}`))
         assert.equal((await holder.grpc.call('/google.bytestream.ByteStream/Read', read)).status, 5)
         assert.equal(await client.get(`cas/${hex}`), 404)
         const execute = await holder.grpc.call(
           `/${m.API}.Execution/Execute`,
-          encode(set(m.EXECUTE.action, digest)),
+          encode(set(proto.EXECUTE_REQUEST.actionDigest, digest)),
         )
         assert.deepEqual([execute.status, /only for caches/.test(execute.text)], [7, true])
       },
@@ -121,11 +122,11 @@ test(
           encode(instance),
         )
         const update = new Message(told.messages[0] ?? Buffer.alloc(0))
-          .get(m.CAPABILITIES.cache)
-          ?.get(m.CACHE_CAPABILITIES.update)
-        assert.equal(update?.get(m.UPDATE_CAPABILITIES.isEnabled), true)
+          .get(proto.SERVER_CAPABILITIES.cacheCapabilities)
+          ?.get(proto.CACHE_CAPABILITIES.actionCacheUpdateCapabilities)
+        assert.equal(update?.get(proto.ACTION_CACHE_UPDATE_CAPABILITIES.updateEnabled), true)
         const action = set(
-          m.UPDATE_ACTION_RESULT.action,
+          proto.UPDATE_ACTION_RESULT_REQUEST.actionDigest,
           m.digestMessage(refOfBytes(Buffer.from('a'))),
         )
         const written = await reader.grpc.call(

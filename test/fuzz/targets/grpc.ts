@@ -19,6 +19,7 @@ import { mutateProtobuf } from '../mutate-protobuf.ts'
 import { mutated } from '../mutate.ts'
 import { BYTES, type Started, type Target } from '../target.ts'
 import { Node } from './daemon.ts'
+import * as proto from '../../../src/gateway/reapi/fields.ts'
 
 /** Libraries of gRPC refuse larger trailers by default. */
 const TRAILER_CHARS_MAX = 8_000
@@ -26,9 +27,9 @@ const STREAM = '/google.bytestream.ByteStream'
 const EXECUTE = `/${m.API}.Execution/Execute`
 
 const pair = (name: string, value: string): Uint8Array =>
-  encode(set(m.PAIR.name, name), set(m.PAIR.value, value))
+  encode(set(proto.PLATFORM_PROPERTY.name, name), set(proto.PLATFORM_PROPERTY.value, value))
 const PLATFORM = encode(
-  set(m.PLATFORM.properties, [
+  set(proto.PLATFORM.properties, [
     pair('cpus', '2'),
     pair('memory', '1GB'),
     pair('ISA', 'x86-64'),
@@ -106,34 +107,41 @@ type Request = readonly [path: string, ...messages: Uint8Array[]]
 function requestsFor(data: Buffer, stored: (bytes: Uint8Array) => Uint8Array): Request[] {
   const file = stored(Buffer.from('input'))
   const named = (name: string, ...more: readonly Pair[]): Uint8Array =>
-    encode(set(m.FILE_NODE.name, name), ...more)
-  const inner = encode(set(m.DIRECTORY.files, [named('f', set(m.FILE_NODE.digest, file))]))
+    encode(set(proto.FILE_NODE.name, name), ...more)
+  const inner = encode(set(proto.DIRECTORY.files, [named('f', set(proto.FILE_NODE.digest, file))]))
   const root = stored(
     encode(
-      set(m.DIRECTORY.directories, [named('d', set(m.DIRECTORY_NODE.digest, stored(inner)))]),
-      set(m.DIRECTORY.symlinks, [named('l', set(m.SYMLINK_NODE.target, 'd/f'))]),
+      set(proto.DIRECTORY.directories, [
+        named('d', set(proto.DIRECTORY_NODE.digest, stored(inner))),
+      ]),
+      set(proto.DIRECTORY.symlinks, [named('l', set(proto.SYMLINK_NODE.target, 'd/f'))]),
     ),
   )
   const command = stored(
     encode(
-      set(m.COMMAND.arguments, ['true', 'x']),
-      set(m.COMMAND.environment, [pair('A', 'b')]),
-      set(m.COMMAND.workingDirectory, 'd'),
-      set(m.COMMAND.outputPaths, ['o/p', 'q']),
+      set(proto.COMMAND.arguments, ['true', 'x']),
+      set(proto.COMMAND.environmentVariables, [pair('A', 'b')]),
+      set(proto.COMMAND.workingDirectory, 'd'),
+      set(proto.COMMAND.outputPaths, ['o/p', 'q']),
     ),
   )
   const action = stored(
     encode(
-      set(m.ACTION.command, command),
-      set(m.ACTION.inputRoot, root),
-      set(m.ACTION.timeout, encode(set(m.DURATION.seconds, 9), set(m.DURATION.nanos, 1))),
-      set(m.ACTION.platform, PLATFORM),
+      set(proto.ACTION.commandDigest, command),
+      set(proto.ACTION.inputRootDigest, root),
+      set(
+        proto.ACTION.timeout,
+        encode(set(proto.DURATION.seconds, 9), set(proto.DURATION.nanos, 1)),
+      ),
+      set(proto.ACTION.platform, PLATFORM),
     ),
   )
-  const tree = stored(encode(set(m.TREE.root, inner)))
+  const tree = stored(encode(set(proto.TREE.root, inner)))
   const result = encode(
-    set(m.ACTION_RESULT.outputFiles, [named('o', set(m.OUTPUT_FILE.digest, file))]),
-    set(m.ACTION_RESULT.outputDirectories, [named('q', set(m.OUTPUT_DIRECTORY.treeDigest, tree))]),
+    set(proto.ACTION_RESULT.outputFiles, [named('o', set(proto.OUTPUT_FILE.digest, file))]),
+    set(proto.ACTION_RESULT.outputDirectories, [
+      named('q', set(proto.OUTPUT_DIRECTORY.treeDigest, tree)),
+    ]),
   )
   const inCache = (...fields: readonly Pair[]): Uint8Array =>
     encode(set(m.INSTANCE, 'main'), ...fields)
@@ -141,40 +149,62 @@ function requestsFor(data: Buffer, stored: (bytes: Uint8Array) => Uint8Array): R
   const upload = (kind: string, bytes: Buffer): Request => [
     `${STREAM}/Write`,
     encode(
-      set(m.WRITE.resource, `uploads/u/${kind}/${name}`),
-      set(m.WRITE.data, bytes.subarray(0, 4)),
+      set(proto.WRITE_REQUEST.resourceName, `uploads/u/${kind}/${name}`),
+      set(proto.WRITE_REQUEST.data, bytes.subarray(0, 4)),
     ),
-    encode(set(m.WRITE.offset, 4), set(m.WRITE.data, bytes.subarray(4)), set(m.WRITE.isLast, true)),
+    encode(
+      set(proto.WRITE_REQUEST.writeOffset, 4),
+      set(proto.WRITE_REQUEST.data, bytes.subarray(4)),
+      set(proto.WRITE_REQUEST.finishWrite, true),
+    ),
   ]
   const one = encode(
-    set(m.BATCH_UPDATE_ONE.digest, m.digestMessage(refOfBytes(data))),
-    set(m.BATCH_UPDATE_ONE.data, data),
+    set(proto.BATCH_UPDATE_BLOBS_REQUEST_REQUEST.digest, m.digestMessage(refOfBytes(data))),
+    set(proto.BATCH_UPDATE_BLOBS_REQUEST_REQUEST.data, data),
   )
-  const priority = set(m.EXECUTE.policy, encode(set(m.EXECUTION_POLICY.priority, 1)))
+  const priority = set(
+    proto.EXECUTE_REQUEST.executionPolicy,
+    encode(set(proto.EXECUTION_POLICY.priority, 1)),
+  )
   return [
-    [EXECUTE, encode(set(m.EXECUTE.action, action))],
-    [EXECUTE, inCache(set(m.EXECUTE.action, action), priority)],
+    [EXECUTE, encode(set(proto.EXECUTE_REQUEST.actionDigest, action))],
+    [EXECUTE, inCache(set(proto.EXECUTE_REQUEST.actionDigest, action), priority)],
     [
       `/${m.API}.ActionCache/UpdateActionResult`,
       inCache(
-        set(m.UPDATE_ACTION_RESULT.action, action),
-        set(m.UPDATE_ACTION_RESULT.result, result),
+        set(proto.UPDATE_ACTION_RESULT_REQUEST.actionDigest, action),
+        set(proto.UPDATE_ACTION_RESULT_REQUEST.actionResult, result),
       ),
     ],
-    [`/${m.API}.ActionCache/GetActionResult`, inCache(set(m.GET_ACTION_RESULT.action, action))],
-    [`${CAS}/FindMissingBlobs`, inCache(set(m.FIND_MISSING.digests, [file, root]))],
-    [`${CAS}/BatchReadBlobs`, inCache(set(m.BATCH_READ.digests, [file, root]))],
-    [`${CAS}/GetTree`, inCache(set(m.GET_TREE.root, root), set(m.GET_TREE.pageToken, '1'))],
+    [
+      `/${m.API}.ActionCache/GetActionResult`,
+      inCache(set(proto.GET_ACTION_RESULT_REQUEST.actionDigest, action)),
+    ],
+    [
+      `${CAS}/FindMissingBlobs`,
+      inCache(set(proto.FIND_MISSING_BLOBS_REQUEST.blobDigests, [file, root])),
+    ],
+    [`${CAS}/BatchReadBlobs`, inCache(set(proto.BATCH_READ_BLOBS_REQUEST.digests, [file, root]))],
+    [
+      `${CAS}/GetTree`,
+      inCache(
+        set(proto.GET_TREE_REQUEST.rootDigest, root),
+        set(proto.GET_TREE_REQUEST.pageToken, '1'),
+      ),
+    ],
     upload('compressed-blobs/zstd', zstdCompressSync(data)),
     upload('blobs', data),
-    [`${CAS}/BatchUpdateBlobs`, inCache(set(m.BATCH_UPDATE.requests, [one]))],
-    [`${STREAM}/QueryWriteStatus`, encode(set(m.QUERY_WRITE.resource, `uploads/u/blobs/${name}`))],
+    [`${CAS}/BatchUpdateBlobs`, inCache(set(proto.BATCH_UPDATE_BLOBS_REQUEST.requests, [one]))],
+    [
+      `${STREAM}/QueryWriteStatus`,
+      encode(set(proto.QUERY_WRITE_STATUS_REQUEST.resourceName, `uploads/u/blobs/${name}`)),
+    ],
     [
       `${STREAM}/Read`,
       encode(
-        set(m.READ.resource, `blobs/${sha256('input')}/5`),
-        set(m.READ.offset, 1),
-        set(m.READ.limit, 2),
+        set(proto.READ_REQUEST.resourceName, `blobs/${sha256('input')}/5`),
+        set(proto.READ_REQUEST.readOffset, 1),
+        set(proto.READ_REQUEST.readLimit, 2),
       ),
     ],
   ]

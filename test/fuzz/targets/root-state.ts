@@ -9,12 +9,12 @@ import { freePort } from '../../../scripts/free-port.ts'
 import { MeshError } from '../../../src/base/errors.ts'
 import * as pb from '../../../src/gateway/grpc/protobuf.ts'
 import { EtcdClient } from '../../../src/node/roots/etcd-client.ts'
-import { RANGE_ANSWER, ROW, TXN } from '../../../src/node/roots/etcd-messages.ts'
 import { EtcdSpace } from '../../../src/node/roots/etcd-space.ts'
 import { backupOf, readBackup } from '../../../src/node/state/backup-file.ts'
 import { ManualClock } from '../../node/manual-clock.ts'
 import { mutated } from '../mutate.ts'
 import { BYTES, type Started, type Target } from '../target.ts'
+import * as proto from '../../../src/node/roots/etcd-fields.ts'
 
 const BACKUP = await buffer(
   backupOf(
@@ -76,21 +76,21 @@ async function startEtcdClient(): Promise<Started> {
     1,
   )
   const rows = new pb.Message(Buffer.concat(requests).subarray(5))
-    .get(TXN.changes)
+    .get(proto.TXN_REQUEST.success)
     .map((change) => {
       const put = new pb.Message(change.get(pb.bytes(2)))
       return pb.encode(
-        pb.set(ROW.key, put.get(pb.text(1))),
-        pb.set(ROW.createdAt, 5),
-        pb.set(ROW.value, put.get(pb.bytes(2))),
+        pb.set(proto.KEY_VALUE.key, put.get(proto.PUT_REQUEST.key)),
+        pb.set(proto.KEY_VALUE.createRevision, 5),
+        pb.set(proto.KEY_VALUE.value, put.get(proto.PUT_REQUEST.value)),
       )
     })
   const header = pb.set(pb.bytes(1), pb.encode(pb.set(pb.int(1), 2 ** 50), pb.set(pb.int(3), 9)))
-  const whole = pb.encode(header, pb.set(RANGE_ANSWER.rows, rows))
+  const whole = pb.encode(header, pb.set(proto.RANGE_RESPONSE.kvs, rows))
   const samples = [
     whole,
     pb.encode(header),
-    Buffer.concat([whole, pb.encode(pb.set(RANGE_ANSWER.hasMore, true))]),
+    Buffer.concat([whole, pb.encode(pb.set(proto.RANGE_RESPONSE.more, true))]),
   ]
   return {
     async play(dice) {

@@ -2,13 +2,13 @@
 import assert from 'node:assert/strict'
 import { encode, set } from '../../../src/gateway/grpc/protobuf.ts'
 import { STATUS } from '../../../src/gateway/grpc/status.ts'
-import { ACTION, COMMAND, DURATION } from '../../../src/gateway/reapi/messages.ts'
 import type { RemoteClient } from './remote-client.ts'
+import * as proto from '../../../src/gateway/reapi/fields.ts'
 
 /** The worker must be started with these. */
 export const SMALL_LOGS = ['--keep-logs-size', '40 MiB']
 export const timeoutOf = (seconds: number) =>
-  set(ACTION.timeout, encode(set(DURATION.seconds, seconds)))
+  set(proto.ACTION.timeout, encode(set(proto.DURATION.seconds, seconds)))
 
 export async function checkActions(client: RemoteClient): Promise<void> {
   const inputs = {
@@ -53,7 +53,10 @@ export async function checkActions(client: RemoteClient): Promise<void> {
   assert.deepEqual(whole.outputs, { './in': 'i', './made': 'x\n' })
   const typed = await client.run('echo x > made', {
     inputs: { sub: {}, beside: '' },
-    command: [set(COMMAND.outputDirectories, ['']), set(COMMAND.workingDirectory, 'sub')],
+    command: [
+      set(proto.COMMAND.outputDirectories, ['']),
+      set(proto.COMMAND.workingDirectory, 'sub'),
+    ],
   })
   assert.deepEqual(typed.outputs, { '/made': 'x\n' })
   const linked = await client.run('rmdir foo; mkdir baz; echo x > baz/bar; ln -s baz foo', {

@@ -14,25 +14,7 @@ import { WORK } from '../../../src/gateway/reapi/action-script.ts'
 import { derivationOf } from '../../../src/gateway/reapi/action-derivation.ts'
 import { Executions } from '../../../src/gateway/reapi/execution.ts'
 import { InputRoots, MissingBlobs } from '../../../src/gateway/reapi/input-roots.ts'
-import {
-  ACTION,
-  ACTION_RESULT,
-  API,
-  COMMAND,
-  digestMessage,
-  DIRECTORY,
-  DIRECTORY_NODE,
-  DURATION,
-  EXECUTE,
-  EXECUTE_RESPONSE,
-  FILE_NODE,
-  OUTPUT_FILE,
-  OUTPUT_SYMLINK,
-  PAIR,
-  PLATFORM,
-  STATUS_MESSAGE,
-  SYMLINK_NODE,
-} from '../../../src/gateway/reapi/messages.ts'
+import { API, digestMessage } from '../../../src/gateway/reapi/messages.ts'
 import { describeLimit } from '../../../src/build/executor/limit-failure.ts'
 import type { Clock } from '../../../src/base/clock.ts'
 import type { Failure } from '../../../src/wire/api/api.ts'
@@ -42,6 +24,7 @@ import type { Entry, TreeEntry } from '../../../src/wire/core/tree.ts'
 import { ManualClock } from '../../node/manual-clock.ts'
 import type { BlobStore } from '../../../src/store/blob-store.ts'
 import { openStore } from './real-store.ts'
+import * as proto from '../../../src/gateway/reapi/fields.ts'
 
 class Client {
   readonly store: BlobStore
@@ -59,12 +42,12 @@ class Client {
 
   async file(name: string, text: string): Promise<Uint8Array> {
     const digest = await this.put(Buffer.from(text))
-    return encode(set(FILE_NODE.name, name), set(FILE_NODE.digest, digest))
+    return encode(set(proto.FILE_NODE.name, name), set(proto.FILE_NODE.digest, digest))
   }
 
   async directory(name: string, ...pairs: readonly Pair[]): Promise<Uint8Array> {
     const digest = await this.put(encode(...pairs))
-    return encode(set(DIRECTORY_NODE.name, name), set(DIRECTORY_NODE.digest, digest))
+    return encode(set(proto.DIRECTORY_NODE.name, name), set(proto.DIRECTORY_NODE.digest, digest))
   }
 
   /** Entries of a tree with all below it: what is a link, and to where. */
@@ -105,7 +88,7 @@ const ANN = {
   headers: {},
   connection: { destroyed: false, once: () => undefined },
 }
-const TRUE = set(COMMAND.arguments, ['true'])
+const TRUE = set(proto.COMMAND.arguments, ['true'])
 
 /** A mesh in which each request ends with these. */
 const endingWith = (failures: readonly Failure[]): Requests => ({
@@ -144,15 +127,15 @@ async function statusAfter(
   command: readonly Pair[],
 ): Promise<{ code: number; message: string }> {
   const ref = await client.put(encode(...command))
-  const action = await client.put(encode(set(ACTION.command, ref)))
-  const request = new Message(encode(set(EXECUTE.action, action)))
+  const action = await client.put(encode(set(proto.ACTION.commandDigest, ref)))
+  const request = new Message(encode(set(proto.EXECUTE_REQUEST.actionDigest, action)))
   const executions = executionsOf(client)
   const operation = executions.begin(request, { ...ANN, requests })
   for await (const _ of executions.watch(operation, new AbortController().signal, ANN));
-  const status = new Message(operation.response ?? encode()).get(EXECUTE_RESPONSE.status)
+  const status = new Message(operation.response ?? encode()).get(proto.EXECUTE_RESPONSE.status)
   return {
-    code: status?.get(STATUS_MESSAGE.code) ?? 0,
-    message: status?.get(STATUS_MESSAGE.message) ?? '',
+    code: status?.get(proto.STATUS.code) ?? 0,
+    message: status?.get(proto.STATUS.message) ?? '',
   }
 }
 
@@ -181,28 +164,45 @@ test('reapi: an action finds its inputs where it works, with a directory for eac
   const client = new Client(here)
   const app = await client.directory(
     'app',
-    set(DIRECTORY.files, [await client.file('a.c', 'int a;'), await client.file('a.o', 'old')]),
-    set(DIRECTORY.symlinks, [
-      encode(set(SYMLINK_NODE.name, 'b.c'), set(SYMLINK_NODE.target, 'a.c')),
+    set(proto.DIRECTORY.files, [
+      await client.file('a.c', 'int a;'),
+      await client.file('a.o', 'old'),
+    ]),
+    set(proto.DIRECTORY.symlinks, [
+      encode(set(proto.SYMLINK_NODE.name, 'b.c'), set(proto.SYMLINK_NODE.target, 'a.c')),
     ]),
   )
-  const lib = await client.directory('lib', set(DIRECTORY.files, [await client.file('l.h', '')]))
-  const inputRoot = await client.put(encode(set(DIRECTORY.directories, [app, lib])))
+  const lib = await client.directory(
+    'lib',
+    set(proto.DIRECTORY.files, [await client.file('l.h', '')]),
+  )
+  const inputRoot = await client.put(encode(set(proto.DIRECTORY.directories, [app, lib])))
   const command = await client.put(
     encode(
-      set(COMMAND.arguments, ['cc', '-c', 'a.c']),
-      set(COMMAND.environment, [encode(set(PAIR.name, 'PATH'), set(PAIR.value, '/bin'))]),
-      set(COMMAND.workingDirectory, 'app'),
-      set(COMMAND.outputPaths, ['a.o', 'made/here/a.d', 'made']),
+      set(proto.COMMAND.arguments, ['cc', '-c', 'a.c']),
+      set(proto.COMMAND.environmentVariables, [
+        encode(
+          set(proto.PLATFORM_PROPERTY.name, 'PATH'),
+          set(proto.PLATFORM_PROPERTY.value, '/bin'),
+        ),
+      ]),
+      set(proto.COMMAND.workingDirectory, 'app'),
+      set(proto.COMMAND.outputPaths, ['a.o', 'made/here/a.d', 'made']),
     ),
   )
-  const arm = encode(set(PAIR.name, 'ISA'), set(PAIR.value, 'arm-a64'))
-  const cores = encode(set(PAIR.name, 'min-cores'), set(PAIR.value, '4'))
+  const arm = encode(
+    set(proto.PLATFORM_PROPERTY.name, 'ISA'),
+    set(proto.PLATFORM_PROPERTY.value, 'arm-a64'),
+  )
+  const cores = encode(
+    set(proto.PLATFORM_PROPERTY.name, 'min-cores'),
+    set(proto.PLATFORM_PROPERTY.value, '4'),
+  )
   const action = encode(
-    set(ACTION.command, command),
-    set(ACTION.inputRoot, inputRoot),
-    set(ACTION.timeout, encode(set(DURATION.seconds, 90))),
-    set(ACTION.platform, encode(set(PLATFORM.properties, [arm, cores]))),
+    set(proto.ACTION.commandDigest, command),
+    set(proto.ACTION.inputRootDigest, inputRoot),
+    set(proto.ACTION.timeout, encode(set(proto.DURATION.seconds, 90))),
+    set(proto.ACTION.platform, encode(set(proto.PLATFORM.properties, [arm, cores]))),
   )
   await client.put(action)
   const { derivation, outputs } = await derive(client, action)
@@ -237,11 +237,11 @@ test('reapi: a directory that an action is to fill is there where its client mak
   await using here = await openStore()
   const client = new Client(here)
   const command = encode(
-    set(COMMAND.arguments, ['touch', 'made/a']),
-    set(COMMAND.outputFiles, ['b']),
-    set(COMMAND.outputDirectories, ['made']),
+    set(proto.COMMAND.arguments, ['touch', 'made/a']),
+    set(proto.COMMAND.outputFiles, ['b']),
+    set(proto.COMMAND.outputDirectories, ['made']),
   )
-  const action = encode(set(ACTION.command, await client.put(command)))
+  const action = encode(set(proto.ACTION.commandDigest, await client.put(command)))
   await client.put(action)
   const workOf = async (hasDirectories: boolean) => {
     const { inputs } = (await derive(client, action, { hasDirectories })).derivation
@@ -255,10 +255,12 @@ test('reapi: a directory that an action is to fill is there where its client mak
 /** The arguments of the shell for a command with one variable. */
 async function argsOf(client: Client, variable: string, argv: readonly string[]) {
   const command = encode(
-    set(COMMAND.arguments, argv),
-    set(COMMAND.environment, [encode(set(PAIR.name, variable), set(PAIR.value, 'x'))]),
+    set(proto.COMMAND.arguments, argv),
+    set(proto.COMMAND.environmentVariables, [
+      encode(set(proto.PLATFORM_PROPERTY.name, variable), set(proto.PLATFORM_PROPERTY.value, 'x')),
+    ]),
   )
-  const action = encode(set(ACTION.command, await client.put(command)))
+  const action = encode(set(proto.ACTION.commandDigest, await client.put(command)))
   await client.put(action)
   return (await derive(client, action)).derivation.args
 }
@@ -277,10 +279,13 @@ test('reapi: an image that the platform names is what the action runs in', async
   await using here = await openStore()
   const client = new Client(here)
   const within = async (image: string) => {
-    const property = encode(set(PAIR.name, 'container-image'), set(PAIR.value, image))
-    const command = await client.put(encode(set(COMMAND.arguments, ['cc', image])))
-    const platform = set(ACTION.platform, encode(set(PLATFORM.properties, [property])))
-    const action = encode(set(ACTION.command, command), platform)
+    const property = encode(
+      set(proto.PLATFORM_PROPERTY.name, 'container-image'),
+      set(proto.PLATFORM_PROPERTY.value, image),
+    )
+    const command = await client.put(encode(set(proto.COMMAND.arguments, ['cc', image])))
+    const platform = set(proto.ACTION.platform, encode(set(proto.PLATFORM.properties, [property])))
+    const action = encode(set(proto.ACTION.commandDigest, command), platform)
     await client.put(action)
     return { action, derived: derive(client, action) }
   }
@@ -300,8 +305,11 @@ test('reapi: an image that the mesh does not have is no blob that the client cou
   const client = new Client(here)
   const absent = { title: '', status: 404, code: 'MESH0601', detail: 'there is no image "none"' }
   const ask = () => Promise.resolve({ status: 404, body: JSON.stringify(absent) })
-  const property = encode(set(PAIR.name, 'container-image'), set(PAIR.value, 'none'))
-  const platform = set(COMMAND.platform, encode(set(PLATFORM.properties, [property])))
+  const property = encode(
+    set(proto.PLATFORM_PROPERTY.name, 'container-image'),
+    set(proto.PLATFORM_PROPERTY.value, 'none'),
+  )
+  const platform = set(proto.COMMAND.platform, encode(set(proto.PLATFORM.properties, [property])))
   const { code, message } = await statusAfter(client, { ...endingWith([]), ask }, [TRUE, platform])
   assert.equal(code, STATUS.invalidArgument)
   assert.equal(message, 'MESH0210: there is no image "none"; mesh image ls lists all')
@@ -312,11 +320,17 @@ test('reapi: all that an action lacks is named at once, and it runs when that ha
   const client = new Client(here)
   const absent = ['one', 'two'].map((text) => Buffer.from(text))
   const files = absent.map((bytes, at) =>
-    encode(set(FILE_NODE.name, `f${at}`), set(FILE_NODE.digest, digestMessage(refOfBytes(bytes)))),
+    encode(
+      set(proto.FILE_NODE.name, `f${at}`),
+      set(proto.FILE_NODE.digest, digestMessage(refOfBytes(bytes))),
+    ),
   )
-  const inputRoot = await client.put(encode(set(DIRECTORY.files, files)))
-  const command = await client.put(encode(set(COMMAND.arguments, ['true'])))
-  const action = encode(set(ACTION.command, command), set(ACTION.inputRoot, inputRoot))
+  const inputRoot = await client.put(encode(set(proto.DIRECTORY.files, files)))
+  const command = await client.put(encode(set(proto.COMMAND.arguments, ['true'])))
+  const action = encode(
+    set(proto.ACTION.commandDigest, command),
+    set(proto.ACTION.inputRootDigest, inputRoot),
+  )
   await client.put(action)
   await assert.rejects(derive(client, action), (error) => {
     assert(error instanceof MissingBlobs)
@@ -330,10 +344,13 @@ test('reapi: all that an action lacks is named at once, and it runs when that ha
 test('reapi: an empty input is in the store for those who build, though no client sends it', async () => {
   await using here = await openStore()
   const client = new Client(here)
-  const empty = encode(set(FILE_NODE.name, '__init__.py'))
-  const inputRoot = await client.put(encode(set(DIRECTORY.files, [empty])))
-  const command = await client.put(encode(set(COMMAND.arguments, ['true'])))
-  const action = encode(set(ACTION.command, command), set(ACTION.inputRoot, inputRoot))
+  const empty = encode(set(proto.FILE_NODE.name, '__init__.py'))
+  const inputRoot = await client.put(encode(set(proto.DIRECTORY.files, [empty])))
+  const command = await client.put(encode(set(proto.COMMAND.arguments, ['true'])))
+  const action = encode(
+    set(proto.ACTION.commandDigest, command),
+    set(proto.ACTION.inputRootDigest, inputRoot),
+  )
   await client.put(action)
   await derive(client, action)
   assert.equal(await here.store.sizeOf(EMPTY_DIGEST), 0)
@@ -343,8 +360,8 @@ test('reapi: paths that lead out of the action are refused', async () => {
   await using here = await openStore()
   const client = new Client(here)
   for (const path of ['../a', '/a', 'a/../../b']) {
-    const command = await client.put(encode(TRUE, set(COMMAND.outputPaths, [path])))
-    const action = encode(set(ACTION.command, command))
+    const command = await client.put(encode(TRUE, set(proto.COMMAND.outputPaths, [path])))
+    const action = encode(set(proto.ACTION.commandDigest, command))
     await client.put(action)
     await assert.rejects(derive(client, action), { code: 'MESH0210' }, path)
   }
@@ -352,8 +369,8 @@ test('reapi: paths that lead out of the action are refused', async () => {
 
 /** An action that ends when it is cancelled, and what its mesh was told to cancel. */
 async function endless(client: Client, clock: Clock) {
-  const command = await client.put(encode(set(COMMAND.arguments, ['sleep', '100'])))
-  const action = await client.put(encode(set(ACTION.command, command)))
+  const command = await client.put(encode(set(proto.COMMAND.arguments, ['sleep', '100'])))
+  const action = await client.put(encode(set(proto.ACTION.commandDigest, command)))
   const cancelled: string[] = []
   const submitted = Promise.withResolvers<void>()
   const requests: Requests = {
@@ -369,7 +386,7 @@ async function endless(client: Client, clock: Clock) {
     log: () => assert.fail(),
     announce: () => assert.fail(),
   }
-  const request = new Message(encode(set(EXECUTE.action, action)))
+  const request = new Message(encode(set(proto.EXECUTE_REQUEST.actionDigest, action)))
   const executions = executionsOf(client, clock)
   return { executions, request, requests, cancelled, submitted: submitted.promise }
 }
@@ -433,8 +450,8 @@ test('reapi: an action goes on without a client that says when it is to end', as
   await executions.cancel(operation.name, { ...ANN, requests })
   for await (const _ of executions.watch(operation, new AbortController().signal, ANN));
   assert.deepEqual(cancelled, [operation.name])
-  const status = new Message(operation.response ?? encode()).get(EXECUTE_RESPONSE.status)
-  assert.equal(status?.get(STATUS_MESSAGE.code), STATUS.cancelled)
+  const status = new Message(operation.response ?? encode()).get(proto.EXECUTE_RESPONSE.status)
+  assert.equal(status?.get(proto.STATUS.code), STATUS.cancelled)
 })
 
 test('reapi: a client hears whether another try may help, and that a test ran for too long', async () => {
@@ -444,7 +461,7 @@ test('reapi: a client hears whether another try may help, and that a test ran fo
   const told = (...failures: readonly Pick<Failure, 'code' | 'message'>[]) => {
     const failure = { job: 'j-1', name: 'action', node: 'worker', logTail: '' }
     const requests = endingWith(failures.map((one) => ({ ...failure, ...one })))
-    return statusAfter(client, requests, [set(COMMAND.arguments, ['sleep', '9'])])
+    return statusAfter(client, requests, [set(proto.COMMAND.arguments, ['sleep', '9'])])
   }
   const limited = (limit: Parameters<typeof describeLimit>[0]['limit']) => {
     const { message } = describeLimit({ kind: 'limit', limit, value: 1 }, limits)
@@ -479,9 +496,9 @@ test('reapi: an action does not wait for ever for a root that is lost', async ()
       await new Promise((resolve) => signal.addEventListener('abort', resolve))
     },
   }
-  const command = await client.put(encode(set(COMMAND.arguments, ['true'])))
-  const action = await client.put(encode(set(ACTION.command, command)))
-  const request = new Message(encode(set(EXECUTE.action, action)))
+  const command = await client.put(encode(set(proto.COMMAND.arguments, ['true'])))
+  const action = await client.put(encode(set(proto.ACTION.commandDigest, command)))
+  const request = new Message(encode(set(proto.EXECUTE_REQUEST.actionDigest, action)))
   const executions = executionsOf(client, clock)
   const operation = executions.begin(request, { ...ANN, requests })
   await waiting.promise
@@ -489,9 +506,9 @@ test('reapi: an action does not wait for ever for a root that is lost', async ()
   assert.equal(operation.abort.signal.aborted, false)
   clock.step(2_000)
   for await (const _ of executions.watch(operation, new AbortController().signal, ANN));
-  const status = new Message(operation.response ?? encode()).get(EXECUTE_RESPONSE.status)
-  assert.equal(status?.get(STATUS_MESSAGE.code), STATUS.failedPrecondition)
-  assert.match(status.get(STATUS_MESSAGE.message), /^MESH0120: the root was not reached for 5 min/)
+  const status = new Message(operation.response ?? encode()).get(proto.EXECUTE_RESPONSE.status)
+  assert.equal(status?.get(proto.STATUS.code), STATUS.failedPrecondition)
+  assert.match(status.get(proto.STATUS.message), /^MESH0120: the root was not reached for 5 min/)
 })
 
 test('reapi: a command with more words than a derivation may have is a script among the inputs', async () => {
@@ -502,8 +519,8 @@ test('reapi: a command with more words than a derivation may have is a script am
     '%s\n',
     ...Array.from({ length: 20_000 }, (_, at) => `it's ${at}`),
   ]
-  const command = await client.put(encode(set(COMMAND.arguments, words)))
-  const action = encode(set(ACTION.command, command))
+  const command = await client.put(encode(set(proto.COMMAND.arguments, words)))
+  const action = encode(set(proto.ACTION.commandDigest, command))
   await client.put(action)
   const { derivation } = await derive(client, action)
   assert.deepEqual(derivation.args.slice(2), ['action', '', '0', '/bin/sh', '/build/in/command'])
@@ -516,7 +533,7 @@ test('reapi: a command with more words than a derivation may have is a script am
 
 test('reapi: a word that no program could be given is refused, and not tried again', async () => {
   await using here = await openStore()
-  const words = set(COMMAND.arguments, ['echo', 'x'.repeat(140_000)])
+  const words = set(proto.COMMAND.arguments, ['echo', 'x'.repeat(140_000)])
   const { code, message } = await statusAfter(new Client(here), endingWith([]), [words])
   assert.equal(code, STATUS.invalidArgument)
   assert.match(message, /^MESH0210: the action at derivations.0.args.6: Too big/)
@@ -552,15 +569,17 @@ test('reapi: an output that leads to an input has its bytes, also where the acti
     { exitCode: 1, left: undefined, work, metadata: encode() },
   )
   const result = new Message(bytes)
-  const files = result.get(ACTION_RESULT.outputFiles).map((file) => file.get(OUTPUT_FILE.path))
+  const files = result
+    .get(proto.ACTION_RESULT.outputFiles)
+    .map((file) => file.get(proto.OUTPUT_FILE.path))
   assert.deepEqual(files, ['copy', 'place'])
   assert.deepEqual(
     refs.map(({ digest }) => digest),
     [ref.digest, ref.digest],
   )
-  const links = result.get(ACTION_RESULT.outputSymlinks)
+  const links = result.get(proto.ACTION_RESULT.outputSymlinks)
   assert.deepEqual(
-    links.map((one) => one.get(OUTPUT_SYMLINK.path)),
+    links.map((one) => one.get(proto.OUTPUT_SYMLINK.path)),
     ['lost', 'near'],
   )
 })
@@ -569,11 +588,18 @@ test('reapi: what Please names a program is executable, as where it builds it it
   await using here = await openStore()
   const client = new Client(here)
   const { store, roots } = client
-  const variable = encode(set(PAIR.name, '_BINARY'), set(PAIR.value, 'true'))
-  const command = await client.put(
-    encode(TRUE, set(COMMAND.environment, [variable]), set(COMMAND.outputPaths, ['run.sh'])),
+  const variable = encode(
+    set(proto.PLATFORM_PROPERTY.name, '_BINARY'),
+    set(proto.PLATFORM_PROPERTY.value, 'true'),
   )
-  const action = encode(set(ACTION.command, command))
+  const command = await client.put(
+    encode(
+      TRUE,
+      set(proto.COMMAND.environmentVariables, [variable]),
+      set(proto.COMMAND.outputPaths, ['run.sh']),
+    ),
+  )
+  const action = encode(set(proto.ACTION.commandDigest, command))
   await client.put(action)
   const ref = await store.put(Buffer.from('#!/bin/sh\n'))
   const work = await roots.put([
@@ -582,6 +608,6 @@ test('reapi: what Please names a program is executable, as where it builds it it
   const { bytes } = await new ActionResults(store, roots).resultOf(await derive(client, action), {
     ...{ exitCode: 0, left: undefined, work, metadata: encode() },
   })
-  const [file] = new Message(bytes).get(ACTION_RESULT.outputFiles)
-  assert.equal(file?.get(OUTPUT_FILE.isExecutable), true)
+  const [file] = new Message(bytes).get(proto.ACTION_RESULT.outputFiles)
+  assert.equal(file?.get(proto.OUTPUT_FILE.isExecutable), true)
 })

@@ -8,32 +8,7 @@ import { MeshError } from '../../../src/base/errors.ts'
 import { encode, Message, set } from '../../../src/gateway/grpc/protobuf.ts'
 import { STATUS } from '../../../src/gateway/grpc/status.ts'
 import { BLOBS_BYTES_MAX, blobMethods } from '../../../src/gateway/reapi/blob-methods.ts'
-import {
-  API,
-  BATCH_READ,
-  BATCH_READ_ANSWER,
-  BATCH_READ_DONE,
-  BATCH_UPDATE,
-  BATCH_UPDATE_ANSWER,
-  BATCH_UPDATE_DONE,
-  BATCH_UPDATE_ONE,
-  COMPRESSOR,
-  digestMessage,
-  DIRECTORY,
-  DIRECTORY_NODE,
-  FIND_MISSING,
-  FIND_MISSING_ANSWER,
-  GET_TREE,
-  GET_TREE_ANSWER,
-  QUERY_WRITE,
-  QUERY_WRITE_ANSWER,
-  READ,
-  READ_ANSWER,
-  refOf,
-  STATUS_MESSAGE,
-  WRITE,
-  WRITE_ANSWER,
-} from '../../../src/gateway/reapi/messages.ts'
+import { API, digestMessage, refOf } from '../../../src/gateway/reapi/messages.ts'
 import type { FsBlobStore } from '../../../src/store/fs-blob-store.ts'
 import { Uploads } from '../../../src/store/uploads.ts'
 import {
@@ -45,6 +20,7 @@ import {
 import { framed, openClient, type GrpcClient } from './grpc-client.ts'
 import { openStore } from './real-store.ts'
 import { ManualClock } from '../../node/manual-clock.ts'
+import * as proto from '../../../src/gateway/reapi/fields.ts'
 
 const CAS = `/${API}.ContentAddressableStorage`
 const BYTES = '/google.bytestream.ByteStream'
@@ -86,10 +62,10 @@ async function open(clock?: ManualClock): Promise<Place> {
 
 const piece = (resource: string, offset: number, data: Uint8Array, isLast: boolean): Uint8Array =>
   encode(
-    set(WRITE.resource, resource),
-    set(WRITE.offset, offset),
-    set(WRITE.data, data),
-    set(WRITE.isLast, isLast),
+    set(proto.WRITE_REQUEST.resourceName, resource),
+    set(proto.WRITE_REQUEST.writeOffset, offset),
+    set(proto.WRITE_REQUEST.data, data),
+    set(proto.WRITE_REQUEST.finishWrite, isLast),
   )
 
 test('reapi: an upload in pieces is read back, whole and in part, under any instance name', async () => {
@@ -105,22 +81,37 @@ test('reapi: an upload in pieces is read back, whole and in part, under any inst
     piece('', 3_000_000, new Uint8Array(), true),
   )
   assert.equal(written.status, STATUS.ok, written.text)
-  assert.equal(new Message(written.messages[0] ?? bytes).get(WRITE_ANSWER.committedBytes), ref.size)
+  assert.equal(
+    new Message(written.messages[0] ?? bytes).get(proto.WRITE_RESPONSE.committedSize),
+    ref.size,
+  )
   const read = async (offset: number, limit: number): Promise<Buffer> => {
     const resource = nameOf(ref, 'a/b/')
     const { status, messages } = await call(
       `${BYTES}/Read`,
-      encode(set(READ.resource, resource), set(READ.offset, offset), set(READ.limit, limit)),
+      encode(
+        set(proto.READ_REQUEST.resourceName, resource),
+        set(proto.READ_REQUEST.readOffset, offset),
+        set(proto.READ_REQUEST.readLimit, limit),
+      ),
     )
     assert.equal(status, STATUS.ok)
-    return Buffer.concat(messages.map((message) => new Message(message).get(READ_ANSWER.data)))
+    return Buffer.concat(
+      messages.map((message) => new Message(message).get(proto.READ_RESPONSE.data)),
+    )
   }
   assert.deepEqual(await read(0, 0), bytes)
   assert.deepEqual(await read(2_999_990, 0), bytes.subarray(2_999_990))
   assert.deepEqual(await read(5, 10), bytes.subarray(5, 15))
   assert.deepEqual(await read(ref.size, 0), Buffer.alloc(0))
-  const asked = await call(`${BYTES}/QueryWriteStatus`, encode(set(QUERY_WRITE.resource, name)))
-  assert.equal(new Message(asked.messages[0] ?? bytes).get(QUERY_WRITE_ANSWER.isComplete), true)
+  const asked = await call(
+    `${BYTES}/QueryWriteStatus`,
+    encode(set(proto.QUERY_WRITE_STATUS_REQUEST.resourceName, name)),
+  )
+  assert.equal(
+    new Message(asked.messages[0] ?? bytes).get(proto.QUERY_WRITE_STATUS_RESPONSE.complete),
+    true,
+  )
 })
 
 test('reapi: what is not the blob that it is called is refused, and nothing of it stays', async () => {
@@ -146,7 +137,10 @@ test('reapi: what is not the blob that it is called is refused, and nothing of i
   await wrong()
   assert.equal(place.store.stats().count, 0)
   const read = async (resource: string, offset: number): Promise<number> => {
-    const message = encode(set(READ.resource, resource), set(READ.offset, offset))
+    const message = encode(
+      set(proto.READ_REQUEST.resourceName, resource),
+      set(proto.READ_REQUEST.readOffset, offset),
+    )
     return (await call(`${BYTES}/Read`, message)).status
   }
   assert.equal(await read(nameOf(ref), 0), STATUS.notFound)
@@ -171,9 +165,11 @@ for (const isCompressed of [false, true])
     const committed = async (resource = name) => {
       const { messages } = await call(
         `${BYTES}/QueryWriteStatus`,
-        encode(set(QUERY_WRITE.resource, resource)),
+        encode(set(proto.QUERY_WRITE_STATUS_REQUEST.resourceName, resource)),
       )
-      return new Message(messages[0] ?? assert.fail()).get(QUERY_WRITE_ANSWER.committedBytes)
+      return new Message(messages[0] ?? assert.fail()).get(
+        proto.QUERY_WRITE_STATUS_RESPONSE.committedSize,
+      )
     }
     await call(`${BYTES}/Write`, piece(name, 0, from(0).subarray(0, 1_000_000), false))
     const at = await committed()
@@ -191,7 +187,7 @@ for (const isCompressed of [false, true])
     )
     assert.equal(status, STATUS.ok, text)
     assert.equal(
-      new Message(messages[0] ?? bytes).get(WRITE_ANSWER.committedBytes),
+      new Message(messages[0] ?? bytes).get(proto.WRITE_RESPONSE.committedSize),
       at - 100 + rest.byteLength,
     )
     assert(bytes.equals((await place.store.read(ref.digest, Infinity)) ?? assert.fail()))
@@ -211,7 +207,7 @@ test('reapi: a blob that comes compressed is stored as it is, and read back in e
       piece('', 500_000, packed.subarray(500_000), true),
     )
     assert.equal(status, STATUS.ok, text)
-    return new Message(messages[0] ?? bytes).get(WRITE_ANSWER.committedBytes)
+    return new Message(messages[0] ?? bytes).get(proto.WRITE_RESPONSE.committedSize)
   }
   assert.equal(await write(), packed.byteLength)
   assert.equal(await write(), -1)
@@ -219,9 +215,15 @@ test('reapi: a blob that comes compressed is stored as it is, and read back in e
   const read = async (resource: string, offset: number, limit = 0) => {
     const { status, messages } = await call(
       `${BYTES}/Read`,
-      encode(set(READ.resource, resource), set(READ.offset, offset), set(READ.limit, limit)),
+      encode(
+        set(proto.READ_REQUEST.resourceName, resource),
+        set(proto.READ_REQUEST.readOffset, offset),
+        set(proto.READ_REQUEST.readLimit, limit),
+      ),
     )
-    const data = Buffer.concat(messages.map((one) => new Message(one).get(READ_ANSWER.data)))
+    const data = Buffer.concat(
+      messages.map((one) => new Message(one).get(proto.READ_RESPONSE.data)),
+    )
     return { status, data }
   }
   const whole = await read(compressedOf(ref), 0)
@@ -265,9 +267,11 @@ test('reapi: compressed bytes that are damaged, wrong or endless are refused, an
 })
 
 async function missingOf({ client }: Place, refs: readonly BlobRef[]): Promise<BlobRef[]> {
-  const request = encode(set(FIND_MISSING.digests, refs.map(digestMessage)))
+  const request = encode(set(proto.FIND_MISSING_BLOBS_REQUEST.blobDigests, refs.map(digestMessage)))
   const { messages } = await client.call(`${CAS}/FindMissingBlobs`, request)
-  return new Message(messages[0] ?? request).get(FIND_MISSING_ANSWER.missing).map(refOf)
+  return new Message(messages[0] ?? request)
+    .get(proto.FIND_MISSING_BLOBS_RESPONSE.missingBlobDigests)
+    .map(refOf)
 }
 
 test('reapi: a blob is missing under another size, and the empty one never is', async () => {
@@ -288,25 +292,41 @@ test('reapi: batches answer for each blob, up to the size that is told', async (
   const ref = refOfBytes(bytes)
   const wrong = refOfBytes(randomBytes(9))
   const one = (digest: BlobRef): Uint8Array =>
-    encode(set(BATCH_UPDATE_ONE.digest, digestMessage(digest)), set(BATCH_UPDATE_ONE.data, bytes))
+    encode(
+      set(proto.BATCH_UPDATE_BLOBS_REQUEST_REQUEST.digest, digestMessage(digest)),
+      set(proto.BATCH_UPDATE_BLOBS_REQUEST_REQUEST.data, bytes),
+    )
   const updated = await call(
     `${CAS}/BatchUpdateBlobs`,
-    encode(set(BATCH_UPDATE.requests, [one(ref), one(wrong)])),
+    encode(set(proto.BATCH_UPDATE_BLOBS_REQUEST.requests, [one(ref), one(wrong)])),
   )
   const codes = new Message(updated.messages[0] ?? bytes)
-    .get(BATCH_UPDATE_ANSWER.responses)
-    .map((response) => response.get(BATCH_UPDATE_DONE.status)?.get(STATUS_MESSAGE.code))
+    .get(proto.BATCH_UPDATE_BLOBS_RESPONSE.responses)
+    .map((response) =>
+      response.get(proto.BATCH_UPDATE_BLOBS_RESPONSE_RESPONSE.status)?.get(proto.STATUS.code),
+    )
   assert.deepEqual(codes, [STATUS.ok, STATUS.invalidArgument])
   const read = (...refs: readonly BlobRef[]) =>
-    call(`${CAS}/BatchReadBlobs`, encode(set(BATCH_READ.digests, refs.map(digestMessage))))
+    call(
+      `${CAS}/BatchReadBlobs`,
+      encode(set(proto.BATCH_READ_BLOBS_REQUEST.digests, refs.map(digestMessage))),
+    )
   const { messages } = await read(ref)
-  const [response] = new Message(messages[0] ?? bytes).get(BATCH_READ_ANSWER.responses)
-  assert.deepEqual(Buffer.from(response?.get(BATCH_READ_DONE.data) ?? []), bytes)
+  const [response] = new Message(messages[0] ?? bytes).get(
+    proto.BATCH_READ_BLOBS_RESPONSE.responses,
+  )
+  assert.deepEqual(
+    Buffer.from(response?.get(proto.BATCH_READ_BLOBS_RESPONSE_RESPONSE.data) ?? []),
+    bytes,
+  )
   assert.equal((await read(ref, wrong)).status, STATUS.invalidArgument)
   const [absent] = new Message((await read(wrong)).messages[0] ?? bytes).get(
-    BATCH_READ_ANSWER.responses,
+    proto.BATCH_READ_BLOBS_RESPONSE.responses,
   )
-  assert.equal(absent?.get(BATCH_READ_DONE.status)?.get(STATUS_MESSAGE.code), STATUS.notFound)
+  assert.equal(
+    absent?.get(proto.BATCH_READ_BLOBS_RESPONSE_RESPONSE.status)?.get(proto.STATUS.code),
+    STATUS.notFound,
+  )
 })
 
 test('reapi: a batch may have blobs that are compressed beside others', async () => {
@@ -314,23 +334,25 @@ test('reapi: a batch may have blobs that are compressed beside others', async ()
   const bytes = Buffer.alloc(9_000, 'text')
   const others = ['one', 'two', 'three'].map((text) => Buffer.from(text))
   const sent = [
-    [refOfBytes(bytes), zstdCompressSync(bytes), COMPRESSOR.zstd],
+    [refOfBytes(bytes), zstdCompressSync(bytes), proto.COMPRESSOR.zstd],
     ...others.map((other, at) => [refOfBytes(other), other, at] as const),
   ] as const
   const requests = sent.map(([ref, data, compressor]) =>
     encode(
-      set(BATCH_UPDATE_ONE.digest, digestMessage(ref)),
-      set(BATCH_UPDATE_ONE.data, data),
-      set(BATCH_UPDATE_ONE.compressor, compressor),
+      set(proto.BATCH_UPDATE_BLOBS_REQUEST_REQUEST.digest, digestMessage(ref)),
+      set(proto.BATCH_UPDATE_BLOBS_REQUEST_REQUEST.data, data),
+      set(proto.BATCH_UPDATE_BLOBS_REQUEST_REQUEST.compressor, compressor),
     ),
   )
   const { messages } = await place.client.call(
     `${CAS}/BatchUpdateBlobs`,
-    encode(set(BATCH_UPDATE.requests, requests)),
+    encode(set(proto.BATCH_UPDATE_BLOBS_REQUEST.requests, requests)),
   )
   const codes = new Message(messages[0] ?? bytes)
-    .get(BATCH_UPDATE_ANSWER.responses)
-    .map((response) => response.get(BATCH_UPDATE_DONE.status)?.get(STATUS_MESSAGE.code))
+    .get(proto.BATCH_UPDATE_BLOBS_RESPONSE.responses)
+    .map((response) =>
+      response.get(proto.BATCH_UPDATE_BLOBS_RESPONSE_RESPONSE.status)?.get(proto.STATUS.code),
+    )
   assert.deepEqual(codes, [STATUS.ok, STATUS.ok, STATUS.invalidArgument, STATUS.invalidArgument])
   assert.equal(place.store.stats().count, 2)
 })
@@ -340,19 +362,19 @@ test('reapi: a tree is told with each of its directories once', async () => {
   const leaf = encode()
   const node = (name: string, bytes: Uint8Array): Uint8Array =>
     encode(
-      set(DIRECTORY_NODE.name, name),
-      set(DIRECTORY_NODE.digest, digestMessage(refOfBytes(bytes))),
+      set(proto.DIRECTORY_NODE.name, name),
+      set(proto.DIRECTORY_NODE.digest, digestMessage(refOfBytes(bytes))),
     )
-  const middle = encode(set(DIRECTORY.directories, [node('a', leaf), node('b', leaf)]))
-  const root = encode(set(DIRECTORY.directories, [node('x', middle), node('y', middle)]))
+  const middle = encode(set(proto.DIRECTORY.directories, [node('a', leaf), node('b', leaf)]))
+  const root = encode(set(proto.DIRECTORY.directories, [node('x', middle), node('y', middle)]))
   for (const directory of [middle, root]) await place.store.put(directory)
   const { messages } = await place.client.call(
     `${CAS}/GetTree`,
-    encode(set(GET_TREE.root, digestMessage(refOfBytes(root)))),
+    encode(set(proto.GET_TREE_REQUEST.rootDigest, digestMessage(refOfBytes(root)))),
   )
   const told = messages.flatMap((message) =>
     new Message(message)
-      .get(GET_TREE_ANSWER.directories)
+      .get(proto.GET_TREE_RESPONSE.directories)
       .map(({ encoded }) => Buffer.from(encoded)),
   )
   assert.deepEqual(

@@ -7,17 +7,14 @@ import { test } from 'node:test'
 import { systemRandom } from '../../../src/base/random.ts'
 import { encode, Message, set } from '../../../src/gateway/grpc/protobuf.ts'
 import { STATUS } from '../../../src/gateway/grpc/status.ts'
-import {
-  downloadMethods,
-  FETCH_BLOB,
-  FETCH_BLOB_ANSWER,
-} from '../../../src/gateway/reapi/downloads.ts'
-import { PAIR, refOf } from '../../../src/gateway/reapi/messages.ts'
+import { downloadMethods } from '../../../src/gateway/reapi/downloads.ts'
+import { refOf } from '../../../src/gateway/reapi/messages.ts'
 import type { Requests } from '../../../src/gateway/requests.ts'
 import { Submission } from '../../../src/wire/api/api.ts'
 import { refOfBytes, sha256, type Digest } from '../../../src/wire/core/digest.ts'
 import { openClient } from './grpc-client.ts'
 import { ManualClock } from '../../node/manual-clock.ts'
+import * as proto from '../../../src/gateway/reapi/fields.ts'
 
 const PATH = '/build.bazel.remote.asset.v1.Fetch/FetchBlob'
 const URL = 'https://example.org/a/x.tar.gz?raw=1'
@@ -84,13 +81,19 @@ class Mesh {
       clientOf: () => ({ requests: this.requests, isRemote: false }),
     })
     await using client = await openClient(new Map(methods))
-    const checksum = encode(set(PAIR.name, 'checksum.sri'), set(PAIR.value, hashes.join(' ')))
+    const checksum = encode(
+      set(proto.QUALIFIER.name, 'checksum.sri'),
+      set(proto.QUALIFIER.value, hashes.join(' ')),
+    )
     const { status, text, messages } = await client.call(
       PATH,
-      encode(set(FETCH_BLOB.uris, [URL]), set(FETCH_BLOB.qualifiers, [checksum])),
+      encode(
+        set(proto.FETCH_BLOB_REQUEST.uris, [URL]),
+        set(proto.FETCH_BLOB_REQUEST.qualifiers, [checksum]),
+      ),
     )
     const [answer] = messages
-    const digest = answer && new Message(answer).get(FETCH_BLOB_ANSWER.digest)
+    const digest = answer && new Message(answer).get(proto.FETCH_BLOB_RESPONSE.blobDigest)
     return { status, text, ref: digest && refOf(digest) }
   }
 }

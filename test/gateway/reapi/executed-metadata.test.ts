@@ -3,9 +3,9 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { Message } from '../../../src/gateway/grpc/protobuf.ts'
 import { metadataOf } from '../../../src/gateway/reapi/executed-metadata.ts'
-import { DURATION, EXECUTED } from '../../../src/gateway/reapi/messages.ts'
 import type { AttemptView } from '../../../src/wire/api/api.ts'
 import { EMPTY_DIGEST } from '../../../src/wire/core/digest.ts'
+import * as proto from '../../../src/gateway/reapi/fields.ts'
 
 const at = (ms: number): string => new Date(ms).toISOString()
 
@@ -18,17 +18,17 @@ function timesOf(attempt: Pick<AttemptView, 'startedAt' | 'endedAt' | 'phases'>)
     ...attempt,
   }
   const metadata = new Message(metadataOf(1_000, { node: ran.node, attempt: ran }))
-  assert.equal(metadata.get(EXECUTED.worker), 'w1')
+  assert.equal(metadata.get(proto.EXECUTED_ACTION_METADATA.worker), 'w1')
   return [
-    EXECUTED.queued,
-    EXECUTED.workerStart,
-    EXECUTED.executionStart,
-    EXECUTED.executionCompleted,
-    EXECUTED.outputUploadCompleted,
+    proto.EXECUTED_ACTION_METADATA.queuedTimestamp,
+    proto.EXECUTED_ACTION_METADATA.workerStartTimestamp,
+    proto.EXECUTED_ACTION_METADATA.executionStartTimestamp,
+    proto.EXECUTED_ACTION_METADATA.executionCompletedTimestamp,
+    proto.EXECUTED_ACTION_METADATA.outputUploadCompletedTimestamp,
   ].map((field) => {
     const time = metadata.get(field)
     assert(time !== undefined)
-    return time.get(DURATION.seconds) * 1000 + time.get(DURATION.nanos) / 1e6
+    return time.get(proto.TIMESTAMP.seconds) * 1000 + time.get(proto.TIMESTAMP.nanos) / 1e6
   })
 }
 

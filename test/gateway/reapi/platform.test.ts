@@ -2,15 +2,15 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { encode, Message, set } from '../../../src/gateway/grpc/protobuf.ts'
-import { PAIR, PLATFORM } from '../../../src/gateway/reapi/messages.ts'
 import { wantedBy } from '../../../src/gateway/reapi/platform.ts'
 import { DEFAULT_NEEDS } from '../../../src/wire/jobs/derivation.ts'
+import * as proto from '../../../src/gateway/reapi/fields.ts'
 
 const wanted = (properties: Readonly<Record<string, string>>): ReturnType<typeof wantedBy> => {
   const pairs = Object.entries(properties).map(([name, value]) =>
-    encode(set(PAIR.name, name), set(PAIR.value, value)),
+    encode(set(proto.PLATFORM_PROPERTY.name, name), set(proto.PLATFORM_PROPERTY.value, value)),
   )
-  return wantedBy(new Message(encode(set(PLATFORM.properties, pairs))), 'x86_64-linux')
+  return wantedBy(new Message(encode(set(proto.PLATFORM.properties, pairs))), 'x86_64-linux')
 }
 
 test('reapi: a pool is a feature of its machines, beside the others', () => {

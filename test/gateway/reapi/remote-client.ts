@@ -13,9 +13,13 @@ import {
 import * as m from '../../../src/gateway/reapi/messages.ts'
 import { refOfBytes } from '../../../src/wire/core/digest.ts'
 import { connectTo, framed, type Answer, type GrpcClient } from './grpc-client.ts'
+import * as proto from '../../../src/gateway/reapi/fields.ts'
 
 export const CAS = `/${m.API}.ContentAddressableStorage`
-const PATH = encode(set(m.PAIR.name, 'PATH'), set(m.PAIR.value, '/usr/bin:/bin'))
+const PATH = encode(
+  set(proto.PLATFORM_PROPERTY.name, 'PATH'),
+  set(proto.PLATFORM_PROPERTY.value, '/usr/bin:/bin'),
+)
 
 /** A text is a file, and a list of one target a symbolic link. */
 export interface Files {
@@ -74,10 +78,13 @@ export class RemoteClient implements AsyncDisposable {
   /** Returns the `Digest`. */
   async put(data: Uint8Array): Promise<Uint8Array> {
     const digest = m.digestMessage(refOfBytes(data))
-    const one = encode(set(m.BATCH_UPDATE_ONE.digest, digest), set(m.BATCH_UPDATE_ONE.data, data))
+    const one = encode(
+      set(proto.BATCH_UPDATE_BLOBS_REQUEST_REQUEST.digest, digest),
+      set(proto.BATCH_UPDATE_BLOBS_REQUEST_REQUEST.data, data),
+    )
     const answer = await this.grpc.call(
       `${CAS}/BatchUpdateBlobs`,
-      encode(set(m.BATCH_UPDATE.requests, [one])),
+      encode(set(proto.BATCH_UPDATE_BLOBS_REQUEST.requests, [one])),
     )
     assert.equal(answer.status, 0, answer.text)
     return digest
@@ -86,31 +93,36 @@ export class RemoteClient implements AsyncDisposable {
   async read(digest: Message | undefined): Promise<Buffer> {
     const { digest: hash, size } = m.refOf(digest)
     const request = encode(
-      set(m.READ.resource, `${this.instance && `${this.instance}/`}blobs/${hash}/${size}`),
+      set(
+        proto.READ_REQUEST.resourceName,
+        `${this.instance && `${this.instance}/`}blobs/${hash}/${size}`,
+      ),
     )
     const { status, text, messages } = await this.grpc.call(
       '/google.bytestream.ByteStream/Read',
       request,
     )
     assert.equal(status, 0, text)
-    return Buffer.concat(messages.map((bytes) => new Message(bytes).get(m.READ_ANSWER.data)))
+    return Buffer.concat(messages.map((bytes) => new Message(bytes).get(proto.READ_RESPONSE.data)))
   }
 
   async directory(files: Files): Promise<Uint8Array> {
     const [plain, directories, links]: [Uint8Array[], Uint8Array[], Uint8Array[]] = [[], [], []]
     for (const [name, value] of Object.entries(files)) {
-      const named = set(m.FILE_NODE.name, name)
+      const named = set(proto.FILE_NODE.name, name)
       if (typeof value === 'string')
-        plain.push(encode(named, set(m.FILE_NODE.digest, await this.put(Buffer.from(value)))))
-      else if (isLink(value)) links.push(encode(named, set(m.SYMLINK_NODE.target, value[0])))
+        plain.push(encode(named, set(proto.FILE_NODE.digest, await this.put(Buffer.from(value)))))
+      else if (isLink(value)) links.push(encode(named, set(proto.SYMLINK_NODE.target, value[0])))
       else
-        directories.push(encode(named, set(m.DIRECTORY_NODE.digest, await this.directory(value))))
+        directories.push(
+          encode(named, set(proto.DIRECTORY_NODE.digest, await this.directory(value))),
+        )
     }
     return this.put(
       encode(
-        set(m.DIRECTORY.files, plain),
-        set(m.DIRECTORY.directories, directories),
-        set(m.DIRECTORY.symlinks, links),
+        set(proto.DIRECTORY.files, plain),
+        set(proto.DIRECTORY.directories, directories),
+        set(proto.DIRECTORY.symlinks, links),
       ),
     )
   }
@@ -120,18 +132,18 @@ export class RemoteClient implements AsyncDisposable {
     script: string,
     { inputs = {}, outputs = [], command = [], action = [] }: ActionOptions = {},
   ): Promise<Uint8Array> {
-    const words = set(m.COMMAND.arguments, ['/bin/sh', '-c', script])
+    const words = set(proto.COMMAND.arguments, ['/bin/sh', '-c', script])
     const bytes = encode(
       words,
-      set(m.COMMAND.environment, [PATH]),
-      set(m.COMMAND.outputPaths, outputs),
+      set(proto.COMMAND.environmentVariables, [PATH]),
+      set(proto.COMMAND.outputPaths, outputs),
       ...command,
     )
     const root = await this.directory(inputs)
     return this.put(
       encode(
-        set(m.ACTION.command, await this.put(bytes)),
-        set(m.ACTION.inputRoot, root),
+        set(proto.ACTION.commandDigest, await this.put(bytes)),
+        set(proto.ACTION.inputRootDigest, root),
         ...action,
       ),
     )
@@ -144,7 +156,11 @@ export class RemoteClient implements AsyncDisposable {
   async execute(action: Uint8Array, ...fields: readonly Pair[]): Promise<Executed> {
     const answer = await this.grpc.call(
       `/${m.API}.Execution/Execute`,
-      encode(set(m.EXECUTE.action, action), set(m.INSTANCE, this.instance), ...fields),
+      encode(
+        set(proto.EXECUTE_REQUEST.actionDigest, action),
+        set(m.INSTANCE, this.instance),
+        ...fields,
+      ),
     )
     return this.#executed(answer)
   }
@@ -156,7 +172,9 @@ export class RemoteClient implements AsyncDisposable {
       ':path': `/${m.API}.Execution/Execute`,
       ...this.#headers,
     })
-    stream.on('error', () => undefined).end(framed(encode(set(m.EXECUTE.action, action))))
+    stream
+      .on('error', () => undefined)
+      .end(framed(encode(set(proto.EXECUTE_REQUEST.actionDigest, action))))
     let unread = Buffer.alloc(0)
     stream.on('data', (piece: Buffer) => (unread = Buffer.concat([unread, piece])))
     const next = async (): Promise<Message> => {
@@ -167,12 +185,12 @@ export class RemoteClient implements AsyncDisposable {
       return new Message(message)
     }
     const stageOf = (operation: Message): number =>
-      new Message(operation.get(m.OPERATION.metadata)?.get(m.ANY.value) ?? encode()).get(
-        m.OPERATION_METADATA.stage,
+      new Message(operation.get(proto.OPERATION.metadata)?.get(proto.ANY.value) ?? encode()).get(
+        proto.EXECUTE_OPERATION_METADATA.stage,
       )
     let last = await next()
     return {
-      name: last.get(m.OPERATION.name),
+      name: last.get(proto.OPERATION.name),
       async untilStage(stage) {
         while (stageOf(last) !== stage) last = await next()
       },
@@ -185,23 +203,25 @@ export class RemoteClient implements AsyncDisposable {
   }
 
   async wait(name: string): Promise<Executed> {
-    const request = encode(set(m.OPERATION_NAME.name, name))
+    const request = encode(set(proto.GET_OPERATION_REQUEST.name, name))
     return this.#executed(await this.grpc.call(`/${m.API}.Execution/WaitExecution`, request))
   }
 
   async #executed(answer: Answer): Promise<Executed> {
     const operation = new Message(answer.messages.at(-1) ?? encode())
-    const response = new Message(operation.get(m.OPERATION.response)?.get(m.ANY.value) ?? encode())
-    const status = response.get(m.EXECUTE_RESPONSE.status)
-    const result = response.get(m.EXECUTE_RESPONSE.result) ?? new Message(encode())
+    const response = new Message(
+      operation.get(proto.OPERATION.response)?.get(proto.ANY.value) ?? encode(),
+    )
+    const status = response.get(proto.EXECUTE_RESPONSE.status)
+    const result = response.get(proto.EXECUTE_RESPONSE.result) ?? new Message(encode())
     return {
-      name: operation.get(m.OPERATION.name),
-      status: answer.status || (status?.get(m.STATUS_MESSAGE.code) ?? 0),
-      message: answer.text || (status?.get(m.STATUS_MESSAGE.message) ?? ''),
-      isCached: response.get(m.EXECUTE_RESPONSE.isCached),
-      exitCode: result.get(m.ACTION_RESULT.exitCode),
-      stdout: String(await this.read(result.get(m.ACTION_RESULT.stdoutDigest))),
-      stderr: String(await this.read(result.get(m.ACTION_RESULT.stderrDigest))),
+      name: operation.get(proto.OPERATION.name),
+      status: answer.status || (status?.get(proto.STATUS.code) ?? 0),
+      message: answer.text || (status?.get(proto.STATUS.message) ?? ''),
+      isCached: response.get(proto.EXECUTE_RESPONSE.cachedResult),
+      exitCode: result.get(proto.ACTION_RESULT.exitCode),
+      stdout: String(await this.read(result.get(proto.ACTION_RESULT.stdoutDigest))),
+      stderr: String(await this.read(result.get(proto.ACTION_RESULT.stderrDigest))),
       outputs: await this.outputsOf(result),
       result,
     }
@@ -209,7 +229,10 @@ export class RemoteClient implements AsyncDisposable {
 
   /** The outputs in the action cache; undefined for a miss. */
   async cached(action: Uint8Array): Promise<Executed['outputs'] | undefined> {
-    const request = encode(set(m.GET_ACTION_RESULT.action, action), set(m.INSTANCE, this.instance))
+    const request = encode(
+      set(proto.GET_ACTION_RESULT_REQUEST.actionDigest, action),
+      set(m.INSTANCE, this.instance),
+    )
     const { messages } = await this.grpc.call(`/${m.API}.ActionCache/GetActionResult`, request)
     return messages[0] && this.outputsOf(new Message(messages[0]))
   }
@@ -218,32 +241,37 @@ export class RemoteClient implements AsyncDisposable {
     const outputs: Executed['outputs'] = {}
     const add = async (files: Message[], links: Message[], prefix: string): Promise<void> => {
       for (const file of files)
-        outputs[prefix + file.get(m.FILE_NODE.name)] = String(
-          await this.read(file.get(m.FILE_NODE.digest)),
+        outputs[prefix + file.get(proto.FILE_NODE.name)] = String(
+          await this.read(file.get(proto.FILE_NODE.digest)),
         )
       for (const link of links)
-        outputs[prefix + link.get(m.SYMLINK_NODE.name)] = `-> ${link.get(m.SYMLINK_NODE.target)}`
+        outputs[prefix + link.get(proto.SYMLINK_NODE.name)] =
+          `-> ${link.get(proto.SYMLINK_NODE.target)}`
     }
     await add(
-      result.get(m.ACTION_RESULT.outputFiles),
-      result.get(m.ACTION_RESULT.outputSymlinks),
+      result.get(proto.ACTION_RESULT.outputFiles),
+      result.get(proto.ACTION_RESULT.outputSymlinks),
       '',
     )
-    for (const output of result.get(m.ACTION_RESULT.outputDirectories)) {
-      const tree = new Message(await this.read(output.get(m.OUTPUT_DIRECTORY.treeDigest)))
+    for (const output of result.get(proto.ACTION_RESULT.outputDirectories)) {
+      const tree = new Message(await this.read(output.get(proto.OUTPUT_DIRECTORY.treeDigest)))
       const children = new Map(
-        tree.get(m.TREE.children).map((child) => [refOfBytes(child.encoded).digest, child]),
+        tree.get(proto.TREE.children).map((child) => [refOfBytes(child.encoded).digest, child]),
       )
       const walk = async (directory: Message | undefined, prefix: string): Promise<void> => {
         assert(directory !== undefined)
-        await add(directory.get(m.DIRECTORY.files), directory.get(m.DIRECTORY.symlinks), prefix)
-        for (const node of directory.get(m.DIRECTORY.directories))
+        await add(
+          directory.get(proto.DIRECTORY.files),
+          directory.get(proto.DIRECTORY.symlinks),
+          prefix,
+        )
+        for (const node of directory.get(proto.DIRECTORY.directories))
           await walk(
-            children.get(m.refOf(node.get(m.DIRECTORY_NODE.digest)).digest),
-            `${prefix}${node.get(m.DIRECTORY_NODE.name)}/`,
+            children.get(m.refOf(node.get(proto.DIRECTORY_NODE.digest)).digest),
+            `${prefix}${node.get(proto.DIRECTORY_NODE.name)}/`,
           )
       }
-      await walk(tree.get(m.TREE.root), `${output.get(m.OUTPUT_DIRECTORY.path)}/`)
+      await walk(tree.get(proto.TREE.root), `${output.get(proto.OUTPUT_DIRECTORY.path)}/`)
     }
     return outputs
   }
