@@ -140,8 +140,6 @@ const SCHEMAS = {
   LoginCode: z.object({ code: z.string(), http: z.string(), isProxied: z.boolean() }),
 }
 
-export type SchemaName = keyof typeof SCHEMAS
-
 export const schemaUri = (name: string): string => `#/components/schemas/${name}`
 
 /**

@@ -1,25 +1,31 @@
 /** Writes docs/openapi.json, the reference of the HTTP API that nodes serve, from the route table and the zod schemas. */
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import type * as z from 'zod'
-import { API_ROUTES } from '../src/node/coordinator/routes/api-routes.ts'
+import * as z from 'zod'
+import { HANDLERS } from '../src/node/coordinator/routes/handlers.ts'
 import { packageVersion } from '../src/node/process/version.ts'
 import { PART_HEADER } from '../src/wire/api/api.ts'
 import { OPERATIONS, ROLES, type Role } from '../src/wire/trust/roles.ts'
-import { PATH_VARIABLES, ROUTE_DOCS, type Content, type RouteDoc } from './openapi-routes.ts'
+import { ROUTES_BY_TAG } from '../src/node/routes/route-table.ts'
+import type { Content, Permission, Route } from '../src/node/routes/route.ts'
+import { DigestHex } from '../src/wire/core/digest.ts'
 import { jsonSchemaOf, namedSchemas, schemaUri } from './openapi-schemas.ts'
 
-type Permission = NonNullable<RouteDoc['needs']> | 'steer'
+/** What the variables of the paths mean, by the segment before them or by their name. */
+const PATH_VARIABLES: Readonly<Record<string, z.ZodType>> = {
+  'requests/{id}': z.string().describe('The id of a request, or a unique prefix of it.'),
+  'jobs/{id}': z.string().describe('The id of a job, or a unique prefix of it.'),
+  'logs/{id}': z.string().describe('The id of a job, or a unique prefix of it.'),
+  'tokens/{id}': z.string().describe('The id of a join token.'),
+  '{id}': z.string().describe('The name.'),
+  '{hex}': DigestHex,
+  '{name}': z.string().describe('The store path of a derivation, without the store directory.'),
+  '{file}': z.string().describe('A file of a binary cache, such as `HASH.narinfo` or `nar/NAME`.'),
+  '{machine}': z.enum(['x86_64', 'aarch64']),
+}
 
 const TAG_TEXTS: Readonly<Record<string, string>> = {
   Internal: 'Nodes and `mesh` use these routes among themselves.',
-}
-
-function permissionOf(route: string, { needs }: RouteDoc): Permission {
-  const permission =
-    needs ?? API_ROUTES.get(route.replace('/api/', '').replace('{id}', 'ID'))?.needs
-  if (permission === undefined) throw new Error(`the coordinator has no route ${route}`)
-  return permission
 }
 
 /** Who may call a route. `roles` is absent where roles do not decide. */
@@ -67,9 +73,9 @@ function pathParametersOf(path: string): object[] {
   })
 }
 
-function responsesOf({ status = 200, response, others = {}, needs }: RouteDoc): object {
+function responsesOf(route: string, { status = 200, response, others = {} }: Route): object {
   const isLines = response?.endsWith(' lines') === true
-  const isOfCoordinator = needs === undefined && !isLines
+  const isOfCoordinator = route in HANDLERS
   return {
     [status]: {
       description: isLines ? 'A stream of JSON values, one per line.' : 'Success.',
@@ -85,8 +91,8 @@ function responsesOf({ status = 200, response, others = {}, needs }: RouteDoc): 
   }
 }
 
-function operationOf(tag: string, route: string, doc: RouteDoc): object {
-  const permission = permissionOf(route, doc)
+function operationOf(tag: string, route: string, doc: Route): object {
+  const permission = doc.needs
   const access = accessOf(permission)
   const parameters = [
     ...pathParametersOf(route),
@@ -107,14 +113,14 @@ function operationOf(tag: string, route: string, doc: RouteDoc): object {
     security: access.roles === undefined ? [] : undefined,
     parameters: parameters.length === 0 ? undefined : parameters,
     requestBody: doc.body && { required: !doc.isBodyOptional, content: contentOf(doc.body) },
-    responses: responsesOf(doc),
+    responses: responsesOf(route, doc),
   }
 }
 
 /** The document as JSON. */
 export function openApiText(): string {
   const paths: Record<string, Record<string, object>> = {}
-  for (const [tag, routes] of Object.entries(ROUTE_DOCS))
+  for (const [tag, routes] of Object.entries(ROUTES_BY_TAG))
     for (const [route, doc] of Object.entries(routes)) {
       const [method = '', path = ''] = route.split(' ')
       paths[path] = { ...paths[path], [method.toLowerCase()]: operationOf(tag, route, doc) }
@@ -130,7 +136,7 @@ export function openApiText(): string {
     },
     servers: [{ url: '/' }],
     security: [{ bearer: [] }],
-    tags: Object.keys(ROUTE_DOCS).map((name) => ({ name, description: TAG_TEXTS[name] })),
+    tags: Object.keys(ROUTES_BY_TAG).map((name) => ({ name, description: TAG_TEXTS[name] })),
     paths,
     components: {
       securitySchemes: {

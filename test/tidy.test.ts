@@ -127,6 +127,7 @@ const ROOMS: Record<string, readonly string[]> = {
     'config',
     'links',
     'process',
+    'routes',
     'state',
     'power',
     'trust',

@@ -13,7 +13,7 @@ import { z } from 'zod'
 import document from '../../docs/openapi.json' with { type: 'json' }
 import { openApiText } from '../../scripts/openapi.ts'
 import { systemOfKernel } from '../../src/build/probe/systems.ts'
-import { API_ROUTES } from '../../src/node/coordinator/routes/api-routes.ts'
+import { HANDLERS } from '../../src/node/coordinator/routes/handlers.ts'
 import { JobView, RequestView, Status } from '../../src/wire/api/api.ts'
 import { batchHead } from '../../src/wire/blobs/blob-batch.ts'
 import { CacheTokenChanged } from '../../src/wire/caches/caches.ts'
@@ -58,15 +58,15 @@ test('openapi: the document is valid OpenAPI 3.1, and its references resolve', a
   assert.equal(ids.size, OPERATIONS.size)
 })
 
-test('openapi: the document has the routes of a node with their permissions, and no others', async (t) => {
-  const served = new Map<string, string | undefined>()
+test('openapi: the document has the routes of a node, and no others', async (t) => {
+  const served = new Set(Object.keys(HANDLERS))
   const listener = (message: unknown): void => {
     const { fastify } = z.object({ fastify: z.custom<FastifyInstance>() }).parse(message)
-    fastify.addHook('onRoute', ({ method, url, config }) => {
+    fastify.addHook('onRoute', ({ method, url }) => {
       // The coordinator answers what this pattern matches.
       if (url === '/api/*') return
       const path = url.replaceAll(/:(\w+)/g, '{$1}').replace('*', '{file}')
-      for (const verb of [method].flat()) served.set(`${verb} ${path}`, config?.needs)
+      for (const verb of [method].flat()) served.add(`${verb} ${path}`)
     })
   }
   subscribe('fastify.initialization', listener)
@@ -74,16 +74,10 @@ test('openapi: the document has the routes of a node with their permissions, and
   const root = await startNode(t, 'root')
   const { text } = await ask('http://mesh/api/openapi.json', { socketPath: root.ready.socket })
   assert.deepEqual(JSON.parse(text), document)
-  for (const { name, needs } of API_ROUTES.values())
-    served.set(name.replace(' ', ' /api/').replace('ID', '{id}'), needs)
 
   // Public routes are answered before the router. The next test calls each of them.
   const routed = [...OPERATIONS].filter(([, operation]) => operation['x-permission'] !== 'public')
-  assert.deepEqual(routed.map(([route]) => route).toSorted(), [...served.keys()].toSorted())
-  for (const [route, operation] of routed)
-    // Such a route calls routes of the coordinator, which check the permission.
-    if (served.get(route) !== 'owner')
-      assert.equal(operation['x-permission'], served.get(route), route)
+  assert.deepEqual(routed.map(([route]) => route).toSorted(), [...served].toSorted())
 })
 
 /** The same schemas, except that a field which they do not name is an error. */

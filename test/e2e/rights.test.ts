@@ -6,7 +6,8 @@ import { encode, Message, set } from '../../src/gateway/grpc/protobuf.ts'
 import { STATUS } from '../../src/gateway/grpc/status.ts'
 import * as m from '../../src/gateway/reapi/messages.ts'
 import { METHOD_RIGHTS } from '../../src/gateway/reapi/method-rights.ts'
-import { API_ROUTES } from '../../src/node/coordinator/routes/api-routes.ts'
+import { ROUTES } from '../../src/node/routes/route-table.ts'
+import { HANDLERS } from '../../src/node/coordinator/routes/handlers.ts'
 import { JobView, RequestView } from '../../src/wire/api/api.ts'
 import { framed } from '../gateway/reapi/grpc-client.ts'
 import { CAS, RemoteClient } from '../gateway/reapi/remote-client.ts'
@@ -109,16 +110,17 @@ test(
       (await requestOf(failed.name)).failures[0]?.kept ?? assert.fail('nothing is kept'),
     ]
 
-    const routes = [...API_ROUTES.values(), { name: 'GET jobs/ID/log', needs: 'read' }]
-    for (const { name, needs } of routes) {
+    const streams = ['GET /api/jobs/{id}/log', 'GET /api/requests/{id}/events']
+    for (const name of [...Object.keys(HANDLERS), ...streams]) {
+      const needs = ROUTES.get(name)?.needs
       const [method = '', pattern = ''] = name.split(' ')
-      const ids = pattern.startsWith('requests/ID')
+      const ids = pattern.startsWith('/api/requests/{id}')
         ? [built.name, failed.name, waiting]
-        : pattern.startsWith('jobs/ID')
+        : pattern.startsWith('/api/jobs/{id}')
           ? jobs.map(({ id }) => id)
           : ['nothing']
       for (const id of ids) {
-        const path = `/api/${pattern.replace('ID', id)}`
+        const path = pattern.replace('{id}', id)
         for (const stranger of strangers)
           assert.equal((await call(stranger, method, path)).status, 403, `stranger: ${name}`)
         const { status, text } = await call(bob, method, path)

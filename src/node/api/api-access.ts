@@ -1,27 +1,26 @@
 /** Authorization for the routes that a node serves itself. The node's own Unix user may use all of them. */
 import { MeshError } from '../../base/errors.ts'
-import { may, type OperationName } from '../../wire/trust/roles.ts'
+import { may } from '../../wire/trust/roles.ts'
+import { ROUTES } from '../routes/route-table.ts'
+import type { Permission } from '../routes/route.ts'
 import { denied } from '../trust/denied.ts'
 import type { Principal } from '../trust/principals.ts'
 
-/** `owner`: the owner of requests decides. `machine`: for processes of this machine, and not over TCP. */
-export type RouteRule = OperationName | 'owner' | 'machine'
+/** The pattern of the routes that a node forwards to the coordinator, which checks their permissions. */
+export const FORWARDED = '/api/*'
 
-declare module 'fastify' {
-  interface FastifyContextConfig {
-    /** A route without one is not answered to anybody but the node's own user. */
-    needs?: RouteRule
-  }
+/** Looks up a route by its pattern in Fastify's syntax. Throws MESH0001 if the route table lacks it. */
+export function permissionOf(method: string, pattern: string): Permission {
+  if (pattern === FORWARDED) return 'nothing'
+  const name = `${method} ${pattern.replaceAll(/:(\w+)/g, '{$1}').replace('*', '{file}')}`
+  const route = ROUTES.get(name)
+  if (route === undefined) throw new MeshError('MESH0001', `the route table has no ${name}`)
+  return route.needs
 }
-
-/** Options of a route: who may use it. */
-export const needs = (rule: RouteRule): { readonly config: { readonly needs: RouteRule } } => ({
-  config: { needs: rule },
-})
 
 /** Throws MESH0603. */
 export function checkAccess(
-  { route, needs: rule }: { readonly route: string; readonly needs: RouteRule | undefined },
+  { route, needs: rule }: { readonly route: string; readonly needs: Permission },
   principal: Principal,
   node: {
     readonly name: string
@@ -30,11 +29,13 @@ export function checkAccess(
     readonly isStore: boolean
   },
 ): void {
-  if (rule === undefined || (rule === 'machine' && node.door === 'tcp'))
+  if (rule === 'machine' && node.door === 'tcp')
     throw new MeshError('MESH0603', `${route} is not served over TCP`, {
       hints: [`use the socket of the daemon on ${node.name} itself`],
     })
-  if (rule === 'owner' || rule === 'machine') return
+  if (rule === 'nothing' || rule === 'public' || rule === 'machine') return
+  // Only the coordinator knows whose request it is.
+  if (rule === 'read' || rule === 'steer') return
   if (!may(principal.roles, rule)) throw denied(principal, rule)
   if (rule === 'writeBlobs' && !node.isStore)
     throw new MeshError('MESH0603', `${node.name} keeps no blobs for others`, {

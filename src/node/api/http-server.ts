@@ -24,12 +24,13 @@ import type { DirectPort } from '../../jobs/port.ts'
 import { DirectJob, Release } from '../../wire/api/direct-jobs.ts'
 import { HitQuery, type Hits } from '../../wire/jobs/cache-hits.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
-import { needs, type RouteRule } from './api-access.ts'
+import type { Permission } from '../routes/route.ts'
+import { FORWARDED, permissionOf } from './api-access.ts'
 import { isDigest, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import { MirrorTestQuery, type MirrorTest, type MirrorView } from '../../wire/blobs/mirrors.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import { API_BODY_BYTES_MAX, type ApiAnswer } from '../../wire/work/work-messages.ts'
-import { parseLogQuery } from '../logs/log-query.ts'
+import { parseLogQuery } from '../routes/log-query.ts'
 import { BACKUP_PATH } from '../../wire/trust/roots.ts'
 import type { Caller } from '../trust/principals.ts'
 import type { LogOptions } from '../logs/logs.ts'
@@ -52,7 +53,7 @@ export interface ApiBackend {
   /** Who asks. `route` is the one of the router, such as `GET /api/pins`. Throws for a user who may not use it here. */
   askerOf(
     from: Incoming,
-    call: Asked & { readonly route: string; readonly needs: RouteRule | undefined },
+    call: Asked & { readonly route: string; readonly needs: Permission },
   ): Caller
   /** Whatever is not answered here: by this node, or by the owner. */
   answer(call: { verb: 'GET' | 'POST'; path: string; body: string; by: Caller }): Promise<ApiAnswer>
@@ -192,9 +193,12 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
     const { method, url: path = '' } = request.raw
     const verb = method ?? 'GET'
     if (verb === 'PUT' && path.startsWith('/api/requests/')) return
-    const { url = path, config } = request.routeOptions
+    const { url = path } = request.routeOptions
     // What does not exist is denied to strangers alone.
-    const route = { route: `${verb} ${url}`, needs: request.is404 ? 'owner' : config.needs }
+    const route = {
+      route: `${verb} ${url}`,
+      needs: request.is404 ? 'nothing' : permissionOf(verb, url),
+    }
     const body = texts.get(request.raw) ?? ''
     askers.set(request, backend.askerOf(incoming(request), { verb, path, body, ...route }))
   })
@@ -214,8 +218,8 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
     ),
   )
 
-  app.get('/api/status', needs('look'), (request) => backend.status(askerOf(request)))
-  app.get('/api/openapi.json', needs('look'), async () => {
+  app.get('/api/status', (request) => backend.status(askerOf(request)))
+  app.get('/api/openapi.json', async () => {
     return (await import('../../../docs/openapi.json', { with: { type: 'json' } })).default
   })
   addStorageRoutes(app, backend.storage)
@@ -225,71 +229,62 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
     () => backend.nix(),
     (request) => requestsOf(backend, incoming(request), askerOf(request)),
   )
-  app.get('/api/mirrors', needs('look'), async () => backend.mirrors())
-  app.post('/api/sessions', needs('owner'), async (request) =>
-    backend.invite(askerOf(request), request.body),
-  )
-  app.post('/api/passes', needs('machine'), async (request) =>
-    backend.pass(askerOf(request), request.body),
-  )
-  app.post(BACKUP_PATH, needs('machine'), (request, reply) => {
+  app.get('/api/mirrors', async () => backend.mirrors())
+  app.post('/api/sessions', async (request) => backend.invite(askerOf(request), request.body))
+  app.post('/api/passes', async (request) => backend.pass(askerOf(request), request.body))
+  app.post(BACKUP_PATH, (request, reply) => {
     void streamTo(reply, 'application/octet-stream', backend.backup(incoming(request)), backend.log)
   })
-  app.post('/api/mirrors/test', needs('tend'), async (request, reply) =>
+  app.post('/api/mirrors/test', async (request, reply) =>
     backend.testMirrors(
       parseWith(MirrorTestQuery, request.body, 'mirror test'),
       whenClientLeaves(reply.raw),
     ),
   )
-  app.get('/ac/:hex', needs('readResults'), async (request, reply) => {
+  app.get('/ac/:hex', async (request, reply) => {
     reply.hijack()
     await backend.cas(request.raw, reply.raw)
   })
-  app.post('/api/cache-hits', needs('submit'), async (request, reply) =>
+  app.post('/api/cache-hits', async (request, reply) =>
     backend.hits(
       parseWith(HitQuery, request.body, 'cache lookup'),
       askerOf(request),
       whenClientLeaves(reply.raw),
     ),
   )
-  app.post('/api/direct-jobs', needs('submit'), async (request, reply) => {
+  app.post('/api/direct-jobs', async (request, reply) => {
     const job = parseWith(DirectJob, request.body, 'direct job')
     return withSmallOutputs(
       backend.store,
       await backend.direct(askerOf(request)).run(job, whenClientLeaves(reply.raw)),
     )
   })
-  app.post('/api/direct-jobs/release', needs('submit'), async (request) => {
+  app.post('/api/direct-jobs/release', async (request) => {
     const release = parseWith(Release, request.body, 'release of slots')
     await backend.direct(askerOf(request)).release(release.session)
     return release
   })
-  app.post('/api/blobs/missing', needs('writeBlobs'), async (request) => {
+  app.post('/api/blobs/missing', async (request) => {
     const refs = parseWith(BlobRefs, request.body, 'blob references')
     return (await backend.store.missing(refs)).map((ref) => ref.digest)
   })
-  app.post('/api/blobs/announce', needs('writeBlobs'), async (request) =>
+  app.post('/api/blobs/announce', async (request) =>
     backend.announceBlobs(parseWith(BlobRefs, request.body, 'blob references')),
   )
-  app.post('/api/blobs/fetch', needs('readBlobs'), async (request, reply) => {
+  app.post('/api/blobs/fetch', async (request, reply) => {
     const entries = parseWith(Entries, request.body, 'entries')
     await backend.obtainAll(entries, whenClientLeaves(reply.raw))
     return { fetched: entries.length }
   })
-  app.post(
-    '/api/blobs',
-    needs('writeBlobs'),
-    async (request): Promise<z.infer<typeof BatchAnswer>> => {
-      const isBatch =
-        request.headers['content-type']?.toLowerCase().startsWith(BATCH_CONTENT_TYPE) === true
-      if (!isBatch || !(request.body instanceof Readable))
-        throw new MeshError('MESH0210', `a blob batch has the content type ${BATCH_CONTENT_TYPE}`)
-      return { stored: await storeBatch(backend.store, request.body) }
-    },
-  )
+  app.post('/api/blobs', async (request): Promise<z.infer<typeof BatchAnswer>> => {
+    const isBatch =
+      request.headers['content-type']?.toLowerCase().startsWith(BATCH_CONTENT_TYPE) === true
+    if (!isBatch || !(request.body instanceof Readable))
+      throw new MeshError('MESH0210', `a blob batch has the content type ${BATCH_CONTENT_TYPE}`)
+    return { stored: await storeBatch(backend.store, request.body) }
+  })
   app.put<{ Params: { hex: string } }>(
     '/cas/:hex',
-    needs('writeBlobs'),
     async (request): Promise<z.infer<typeof BatchAnswer>> => {
       const { hex } = request.params
       const length = Number(request.headers['content-length'])
@@ -318,7 +313,6 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
   }>({
     method: ['GET', 'HEAD'],
     url: '/cas/:hex',
-    ...needs('readBlobs'),
     async handler(request, reply) {
       const { hex } = request.params
       if (request.query.fetch === '1' && isDigest(hex)) {
@@ -337,32 +331,23 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
       await backend.cas(request.raw, reply.raw)
     },
   })
-  app.put<{ Params: { id: string } }>(
-    '/api/requests/:id',
-    needs('submit'),
-    async (request, reply) => {
-      sendAnswer(reply, await backend.submit(request.params.id, request.body, incoming(request)))
-      return reply
-    },
-  )
-  app.get<{ Params: { id: string } }>('/api/jobs/:id/shell', needs('machine'), (request, reply) => {
+  app.put<{ Params: { id: string } }>('/api/requests/:id', async (request, reply) => {
+    sendAnswer(reply, await backend.submit(request.params.id, request.body, incoming(request)))
+    return reply
+  })
+  app.get<{ Params: { id: string } }>('/api/jobs/:id/shell', (request, reply) => {
     const signal = whenClientLeaves(reply.raw)
     const answer = backend.shell(request.params.id, request.query, askerOf(request), signal)
     void streamTo(reply, 'application/x-ndjson', lines(answer), backend.log)
   })
-  app.get<{ Params: { id: string } }>(
-    '/api/requests/:id/events',
-    needs('owner'),
-    (request, reply) => {
-      const signal = whenClientLeaves(reply.raw)
-      const isBrief = request.headers['prefer'] === PREFER_BRIEF
-      const events = backend.events(request.params.id, askerOf(request), signal, isBrief)
-      void streamTo(reply, 'application/x-ndjson', lines(events), backend.log)
-    },
-  )
+  app.get<{ Params: { id: string } }>('/api/requests/:id/events', (request, reply) => {
+    const signal = whenClientLeaves(reply.raw)
+    const isBrief = request.headers['prefer'] === PREFER_BRIEF
+    const events = backend.events(request.params.id, askerOf(request), signal, isBrief)
+    void streamTo(reply, 'application/x-ndjson', lines(events), backend.log)
+  })
   app.get<{ Querystring: { watch?: string | string[]; after?: string } }>(
     '/api/live',
-    needs('owner'),
     (request, reply) => {
       const { watch = [], after = '' } = request.query
       const last = request.headers['last-event-id']
@@ -377,7 +362,7 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
   )
   app.get<{
     Params: { id: string }
-  }>('/api/jobs/:id/log', needs('owner'), (request, reply) => {
+  }>('/api/jobs/:id/log', (request, reply) => {
     const question = parseLogQuery(request.query)
     const signal = whenClientLeaves(reply.raw)
     const bytes = backend.readLog(request.params.id, {
@@ -387,7 +372,7 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
     })
     void streamTo(reply, 'application/octet-stream', bytes, backend.log)
   })
-  app.get<{ Params: { id: string } }>(`${LOG_PAGES}:id`, needs('owner'), (request, reply) => {
+  app.get<{ Params: { id: string } }>(`${LOG_PAGES}:id`, (request, reply) => {
     const signal = whenClientLeaves(reply.raw)
     const by = askerOf(request)
     const { attempt } = parseLogQuery(request.query)
@@ -398,8 +383,7 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
   })
   app.route({
     method: ['GET', 'POST'],
-    url: '/api/*',
-    ...needs('owner'),
+    url: FORWARDED,
     async handler(request, reply) {
       if (request.body instanceof Readable)
         throw new MeshError('MESH0210', `${request.method} ${request.url} takes JSON`)

@@ -2,7 +2,6 @@
 import type { ServerResponse } from 'node:http'
 import type { FastifyInstance } from 'fastify'
 import { parseWith } from '../../wire/codec/cbor.ts'
-import { needs } from './api-access.ts'
 import { LOCAL_BUILDS_PATH, LocalBuild, type LocalShare } from '../../wire/machines/local-build.ts'
 import type { LocalTakers } from '../worker/local-takers.ts'
 
@@ -11,7 +10,7 @@ export function addLocalBuildRoutes(
   app: FastifyInstance,
   takers: () => LocalTakers | undefined,
 ): void {
-  app.post(LOCAL_BUILDS_PATH, needs('machine'), (request, reply) => {
+  app.post(LOCAL_BUILDS_PATH, (request, reply) => {
     const { cpus, pid } = parseWith(LocalBuild, request.body, 'local build')
     const share = new ShareStream(reply.raw)
     const taking = takers()?.take({ cpus, pid, onShare: (now) => share.tell(now) })

@@ -18,7 +18,6 @@ import { printedIn } from '../../wire/logs/log-record.ts'
 import type { FastifyInstance, FastifyRequest } from 'fastify'
 import { Readable } from 'node:stream'
 import { problemOf } from '../process/problem.ts'
-import { needs } from './api-access.ts'
 import { hashIn, isDerivation, parseStorePath } from '../../nix/store-path.ts'
 import { answered } from '../../wire/work/api-answer.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
@@ -40,7 +39,7 @@ export function addNixRoutes(
   endpoint: () => NixEndpoint,
   requestsOf: (request: FastifyRequest) => Requests,
 ): void {
-  app.post('/api/nix/objects', needs('submit'), async (request, reply): Promise<FoundObjects> => {
+  app.post('/api/nix/objects', async (request, reply): Promise<FoundObjects> => {
     const { paths } = parseWith(PathsQuery, request.body, 'question for store objects')
     const found = await endpoint().objects.locate(paths, whenClientLeaves(reply.raw))
     return {
@@ -55,7 +54,6 @@ export function addNixRoutes(
     app.route<{ Params: { name: string } }>({
       method: ['GET', 'HEAD'],
       url: `${prefix}:name`,
-      ...needs('owner'),
       async handler(request, reply) {
         const log = await logOf(requestsOf(request), `${store}/${request.params.name}`)
         const printed = await endpoint().objects.log(log, whenClientLeaves(reply.raw))
@@ -67,7 +65,7 @@ export function addNixRoutes(
     // Nix gives each kind of file its own type.
     uploads.removeAllContentTypeParsers()
     uploads.addContentTypeParser('*', (_request, payload, done) => done(null, payload))
-    uploads.put<{ Params: { '*': string } }>('/nix/*', needs('submit'), async (request, reply) => {
+    uploads.put<{ Params: { '*': string } }>('/nix/*', async (request, reply) => {
       const { body } = request
       if (!(body instanceof Readable)) throw new MeshError('MESH0210', 'an upload has a body')
       try {
@@ -86,7 +84,7 @@ export function addNixRoutes(
       return reply.code(201).send()
     })
   })
-  app.post('/api/nix/serve', needs('submit'), (request, reply) => {
+  app.post('/api/nix/serve', (request, reply) => {
     const { body } = request
     if (!(body instanceof Readable))
       throw new MeshError('MESH0210', 'POST /api/nix/serve takes application/octet-stream')

@@ -8,7 +8,6 @@ import type { Space as StoreSpace } from '../../store/retention/space.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import type { Pin as StoredPin } from '../../store/retention/pins.ts'
 import type { BucketSaver } from '../bucket/bucket-saver.ts'
-import { needs } from './api-access.ts'
 import { cidOf, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import {
   GcRequest,
@@ -36,15 +35,15 @@ export interface StorageDeps {
 }
 
 export function addStorageRoutes(app: FastifyInstance, deps: StorageDeps): void {
-  app.get('/api/storage', needs('look'), () => storageOf(deps))
-  app.post('/api/gc', needs('tend'), (request) =>
+  app.get('/api/storage', () => storageOf(deps))
+  app.post('/api/gc', (request) =>
     collect(deps, parseWith(GcRequest, request.body ?? {}, 'gc request')),
   )
-  app.get('/api/pins', needs('look'), async () => pinsOf(deps))
-  app.post('/api/pins', needs('tend'), (request, reply) =>
+  app.get('/api/pins', async () => pinsOf(deps))
+  app.post('/api/pins', (request, reply) =>
     pin(deps, parseWith(PinRequest, request.body, 'pin'), whenClientLeaves(reply.raw)),
   )
-  app.post('/api/pins/remove', needs('tend'), async (request): Promise<Pin> => {
+  app.post('/api/pins/remove', async (request): Promise<Pin> => {
     const { digest } = parseWith(UnpinRequest, request.body, 'unpin')
     const own = deps.store.pins.find(digest)
     deps.store.pins.remove(digest)

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { z } from 'zod'
-import { API_ROUTES } from '../../../src/node/coordinator/routes/api-routes.ts'
+import { HANDLERS } from '../../../src/node/coordinator/routes/handlers.ts'
 import type { Principal } from '../../../src/node/trust/principals.ts'
 import { JobView, Problem, RequestView } from '../../../src/wire/api/api.ts'
 import { cidOf, sha256 } from '../../../src/wire/core/digest.ts'
@@ -50,7 +50,6 @@ const KEYS: Readonly<Record<string, readonly string[]>> = {
   read: [
     'GET requests/ID/outlook',
     'GET requests/ID/graph',
-    'GET requests/ID/events',
     'GET requests/ID/report',
     'GET jobs/ID/diff',
     'GET jobs/ID/shell-target',
@@ -141,7 +140,10 @@ async function allowed(bench: Bench, key: string, user: string): Promise<readonl
 const keysOf = (operation: string): readonly string[] => KEYS[operation] ?? []
 
 test('api-rules: every question has a rule, and is in the table of this test', () => {
-  assert.deepEqual(Object.values(KEYS).flat().toSorted(), [...API_ROUTES.keys()].toSorted())
+  const served = Object.keys(HANDLERS).map((name) =>
+    name.replace('/api/', '').replace('{id}', 'ID'),
+  )
+  assert.deepEqual(Object.values(KEYS).flat().toSorted(), served.toSorted())
 })
 
 test('api-rules: each role may ask what its operations cover, and is denied the rest', async () => {

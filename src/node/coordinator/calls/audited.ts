@@ -2,19 +2,13 @@
 import { MeshError } from '../../../base/errors.ts'
 import { TokenBuckets } from '../../../base/token-bucket.ts'
 import { memberOf } from '../../../scheduler/state/crowding.ts'
+import type { Route } from '../../routes/route.ts'
 import type { AuditLog } from '../../trust/audit-log.ts'
 import { checkWait } from './callers.ts'
 import { byOf, type UserCall } from './user-call.ts'
 
 /** Of one member: the log has a bounded size, and nobody is to push out what others did within the last days. */
 const ORDERS = { perSecond: 5, burst: 10_000 }
-
-interface Audited {
-  /** The name of the order in the log; undefined for what is not in it. */
-  readonly deed?: string
-  /** The body is in no log. */
-  readonly isSecret?: true
-}
 
 export class AuditedOrders {
   readonly #log: AuditLog
@@ -26,10 +20,15 @@ export class AuditedOrders {
 
   /** Does the work of an order, and records who gave it. Throws MESH0605 for a member that gives too many orders. */
   async obey<T>(
-    { route, to, call, nowMs }: { route: Audited; to: string; call: UserCall; nowMs: number },
+    {
+      route,
+      to,
+      call,
+      nowMs,
+    }: { route: Pick<Route, 'audit' | 'isSecret'>; to: string; call: UserCall; nowMs: number },
     work: () => Promise<T>,
   ): Promise<T> {
-    const { deed: did, isSecret } = route
+    const { audit: did, isSecret } = route
     if (did === undefined) return work()
     const deed = { by: byOf(call), did, to, note: isSecret === true ? '' : call.body }
     const member = memberOf(deed.by)

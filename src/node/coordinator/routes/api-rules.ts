@@ -1,14 +1,13 @@
 /** Authorization for the coordinator's API: who may make a call, and which parts of a response they may see. */
+import assert from 'node:assert/strict'
 import { MeshError } from '../../../base/errors.ts'
 import type { JobView, RequestView } from '../../../wire/api/api.ts'
-import { may, type OperationName } from '../../../wire/trust/roles.ts'
+import { may } from '../../../wire/trust/roles.ts'
+import type { Permission } from '../../routes/route.ts'
 import { denied, isSubmitter, type Submitter } from '../../trust/denied.ts'
 import type { Principal } from '../../trust/principals.ts'
 import type { NameResolver } from '../queries/name-resolver.ts'
 import { EMPTY_DIGEST } from '../../../wire/core/digest.ts'
-
-/** `read` and `steer` are about one request or job: those of other users need more. */
-export type Rule = OperationName | 'read' | 'steer' | 'nothing'
 
 export interface ApiRulesDeps {
   readonly names: Pick<NameResolver, 'request' | 'step'>
@@ -25,16 +24,17 @@ export class ApiRules {
 
   /** Throws MESH0603. */
   check(
-    { name, needs: rule }: { readonly name: string; readonly needs: Rule },
+    { name, needs: rule }: { readonly name: string; readonly needs: Permission },
     id: string,
     principal: Principal,
   ): void {
+    assert(rule !== 'public' && rule !== 'machine', `the coordinator cannot serve ${name}`)
     if (rule === 'nothing') return
     if (rule !== 'read' && rule !== 'steer') {
       if (!may(principal.roles, rule)) throw denied(principal, rule)
       return
     }
-    const submitter = this.#submitterOf(name.includes(' requests/') ? 'request' : 'job', id)
+    const submitter = this.#submitterOf(name.includes(' /api/requests/') ? 'request' : 'job', id)
     // The answer itself will say that there is no such request or job.
     if (submitter === undefined) return
     if (rule === 'steer') checkSteer(principal, submitter)

@@ -6,7 +6,8 @@ import type { ApiAnswer } from '../../../wire/work/work-messages.ts'
 import { problemAnswer } from '../../process/problem.ts'
 import type { Principal } from '../../trust/principals.ts'
 import { decodeWord, urlOfPath } from '../calls/api-path.ts'
-import { API_ROUTES, type CoordinatorApiDeps, type RouteParts } from './api-routes.ts'
+import { ROUTES } from '../../routes/route-table.ts'
+import { HANDLERS, type CoordinatorApiDeps, type RouteParts } from './handlers.ts'
 import { ApiRules } from './api-rules.ts'
 import { AuditedOrders } from '../calls/audited.ts'
 import { OperatorApi } from './operator-api.ts'
@@ -61,24 +62,24 @@ export class CoordinatorApi {
     const { pathname, searchParams: query } = urlOfPath(path)
     const [, , collection = '', id = '', action = ''] = pathname.split('/').map(decodeWord)
     const isOfNodes = verb === 'POST' && collection === 'nodes'
-    const words = [collection, id === '' || isOfNodes ? id : 'ID', action]
-    const name = `${verb} ${words.filter((word) => word !== '').join('/')}`
-    const route = API_ROUTES.get(name)
-    if (route === undefined) throw new MeshError('MESH0601', `the API has no ${name}`)
+    const words = [collection, id === '' || isOfNodes ? id : '{id}', action]
+    const name = `${verb} /api/${words.filter((word) => word !== '').join('/')}`
+    const route = ROUTES.get(name)
+    const handler = HANDLERS[name]
+    if (route === undefined || handler === undefined)
+      throw new MeshError('MESH0601', `the API has no ${name}`)
     // The body of an order about nodes says which ones.
     const to = collection === 'nodes' ? '' : id
     const { nowMs } = this.#parts.driver.moment()
     return this.#orders.obey({ route, to, call, nowMs }, async () => {
-      this.#parts.rules.check(route, id, principal)
-      if (route.answer === undefined)
-        throw new MeshError('MESH0601', `the API has no ${verb} ${pathname}`)
-      return route.answer(this.#parts, { call, id, query })
+      this.#parts.rules.check({ name, needs: route.needs }, id, principal)
+      return handler(this.#parts, { call, id, query })
     })
   }
 
   /** Throws MESH0603. */
   checkEvents(id: string, principal: Principal): void {
-    this.#parts.rules.check({ name: 'GET requests/ID/events', needs: 'read' }, id, principal)
+    this.#parts.rules.check({ name: 'GET /api/requests/{id}/events', needs: 'read' }, id, principal)
   }
 
   /** By id or unique prefix. Throws MESH0601, MESH0602. */

@@ -1,0 +1,348 @@
+/** The coordinator's handlers for the routes of node/routes/route-table.ts. The caller's permission is already checked. */
+import type { Clock } from '../../../base/clock.ts'
+import { checkGraph } from '../../../scheduler/state/check-request.ts'
+import type { Request } from '../../../scheduler/state/model.ts'
+import { memberOf } from '../../../scheduler/state/crowding.ts'
+import { jobView, outputsOf, requestView, totals } from '../../../scheduler/explain/views.ts'
+import {
+  type CacheStamp,
+  Submission,
+  type JobView,
+  type RequestView,
+} from '../../../wire/api/api.ts'
+import { sha256 } from '../../../wire/core/digest.ts'
+import type { ActionCache } from '../../../store/results/action-cache.ts'
+import { MeshError } from '../../../base/errors.ts'
+import { parseStorePath } from '../../../nix/store-path.ts'
+import { BringOrder, BucketTurn } from '../../../wire/blobs/bucket.ts'
+import type { CopiesState } from '../../../wire/blobs/copies.ts'
+import type { BucketFeed } from '../blobs/bucket-feed.ts'
+import type { BuiltObjects } from '../blobs/built-objects.ts'
+import type { UploadedObjects } from '../blobs/uploaded-objects.ts'
+import { ReportOrder, type BuildReport } from '../../../wire/jobs/build-report.ts'
+import { parseWith } from '../../../wire/codec/cbor.ts'
+import { DeedQuery } from '../../../wire/trust/audit-entries.ts'
+import { Doubt, type Doubted } from '../../../wire/jobs/invalidation.ts'
+import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
+import { NewObjects, ObjectsQuery, type ObjectPlaces } from '../../../wire/jobs/store-objects.ts'
+import type { MachineBook } from '../../power/machine-book.ts'
+import type { AuditLog } from '../../trust/audit-log.ts'
+import type { LogTickets } from '../../trust/log-tickets.ts'
+import { may } from '../../../wire/trust/roles.ts'
+import type { SecretStore } from '../../trust/secret-store.ts'
+import type { CachesApi } from '../caches/caches-api.ts'
+import type { RootsApi } from '../fleet/roots.ts'
+import type { ApiRules } from './api-rules.ts'
+import { auditsView, jobDiff } from '../queries/comparison-views.ts'
+import { dryRun, mayBeHopeless, NO_OUTLOOK, outlookOf, programsIn } from '../queries/dry-run.ts'
+import type { Departures } from '../fleet/departures.ts'
+import { forgetNodes } from '../fleet/forget-nodes.ts'
+import type { ImageApi } from '../fleet/image-api.ts'
+import type { ImagePulls } from '../pulls/image-pulls.ts'
+import type { PowerApi, PowerApiDeps } from '../fleet/power-api.ts'
+import { OPERATOR_VERBS, type OperatorApi } from './operator-api.ts'
+import { listJobs, listRequests, type Lists } from '../queries/lists.ts'
+import { logTarget } from '../queries/log-target.ts'
+import type { MembersApi } from '../fleet/members-api.ts'
+import type { NameResolver } from '../queries/name-resolver.ts'
+import type { Driver } from '../driver/driver.ts'
+import type { SecretsApi } from './secrets-api.ts'
+import { shellTarget } from '../queries/shell-target.ts'
+import type { SlotsApi } from './slots-api.ts'
+import type { Survey } from '../children/survey.ts'
+import type { TopApi } from './top-api.ts'
+import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
+import { earlyReportsTaken, takeSlotReport, type OnWork } from './direct-api.ts'
+import { ReturnedJobs } from '../../../wire/jobs/direct.ts'
+import { graphOf } from '../../../scheduler/state/make-request.ts'
+
+export interface CoordinatorApiDeps extends Pick<
+  PowerApiDeps,
+  'checkPower' | 'partFrom' | 'saveOutputs' | 'tellPower'
+> {
+  readonly driver: Driver
+  readonly actions: ActionCache
+  readonly self: () => PeerRecord
+  /** For what only nodes further below can say. */
+  readonly survey: Survey
+  readonly images: ImageApi
+  readonly copies: () => CopiesState
+  readonly bucket: Pick<BucketFeed, 'turn' | 'bring' | 'currentSummary'>
+  readonly departures: Pick<Departures, 'plan' | 'offer' | 'check'>
+  readonly pulls: Pick<ImagePulls, 'answer'>
+  readonly objects: Pick<BuiltObjects, 'find'>
+  readonly uploads: Pick<UploadedObjects, 'take'>
+  readonly members: MembersApi
+  /** At the root alone. */
+  readonly secrets: SecretStore | undefined
+  /** Called when a secret was set or removed. */
+  readonly onTags: () => void
+  readonly machines: MachineBook | undefined
+  /** Throws MESH0120 at a node that is not the root. */
+  readonly caches: () => CachesApi
+  readonly roots: RootsApi
+  readonly clock: Clock
+  /** The client of a request will not take its outputs, and may be gone soon. */
+  readonly onLeft: (request: Request) => void
+  readonly onWork?: OnWork
+  readonly audit: AuditLog
+  readonly tickets: LogTickets
+  /** Clients may read logs and outputs of each other. */
+  readonly openLogs: () => boolean
+  /** Ends with the node. */
+  readonly signal: AbortSignal
+}
+
+/** Dependencies of the route handlers. */
+export interface RouteParts extends CoordinatorApiDeps {
+  readonly names: NameResolver
+  readonly rules: ApiRules
+  readonly operator: OperatorApi
+  readonly slots: SlotsApi
+  readonly top: TopApi
+  readonly secretsApi: SecretsApi
+  readonly power: PowerApi
+}
+
+interface RouteCall {
+  readonly call: UserCall
+  /** The value of `{id}` in the path; empty where the path has none. */
+  readonly id: string
+  readonly query: URLSearchParams
+}
+
+type Handler = (parts: RouteParts, call: RouteCall) => unknown
+
+const listsOf = ({ driver, names, self }: RouteParts): Lists => ({
+  scheduler: driver.scheduler,
+  find: names,
+  ownerName: self().name,
+  moment: driver.moment(),
+})
+
+const viewOf = ({ driver, self }: RouteParts, request: Request): RequestView =>
+  requestView(driver.scheduler, request, self().name, driver.moment())
+
+const operatorHandlers = OPERATOR_VERBS.flatMap((verb): [string, Handler][] => [
+  [
+    `POST /api/requests/{id}/${verb}`,
+    ({ operator }, { id, call }) => operator.ofRequest(id, verb, call),
+  ],
+  [`POST /api/jobs/{id}/${verb}`, ({ operator }, { id, call }) => operator.ofJob(id, verb, call)],
+])
+
+export const HANDLERS: Readonly<Record<string, Handler>> = {
+  'GET /api/whoami': ({ members }, { call }) => members.whoami(call.principal),
+  async 'GET /api/totals'({ driver, self, machines, roots, bucket, copies }) {
+    const { name, peerId } = self()
+    const isRecovering = driver.moment().nowMs < driver.scheduler.recoveringUntilMs
+    const brokenMachines = machines?.machines.filter(({ broken }) => broken !== null).length
+    return {
+      ...totals(driver.scheduler),
+      root: { name, peerId },
+      isRecovering,
+      brokenMachines,
+      copies: copies(),
+      problems: roots.view().problems,
+      bucket: await bucket.currentSummary(),
+    }
+  },
+  'GET /api/top': ({ top }) => top.view(),
+  'GET /api/timeline': ({ driver }, { query }) =>
+    driver.timeline.view(query.get('after') ?? '', driver.moment()),
+  'GET /api/history': ({ driver }, { query }) => driver.history.view(query.get('minutes')),
+
+  // Nodes.
+  'GET /api/nodes': ({ survey, signal }) => survey.nodes({ depth: 0, signal }),
+  'GET /api/drains': ({ operator }) => operator.drains(),
+  'POST /api/nodes/drain': ({ operator }, { call }) => operator.drain(call),
+  'POST /api/nodes/undrain': ({ operator }, { call }) => operator.undrain(call),
+  'POST /api/nodes/forget': ({ driver, members }, { call }) => forgetNodes(driver, members, call),
+  'POST /api/nodes/check': ({ departures }, { call }) => departures.check(call),
+  'GET /api/slots': ({ slots }) => slots.view(),
+  'POST /api/nodes/slots': ({ slots }, { call }) => slots.ofNodes(call),
+
+  // Requests.
+  async 'POST /api/dry-run'({ driver, actions }, { call }) {
+    const { graph } = parseWith(Submission, bodyOf(call), 'submission')
+    checkGraph(graph)
+    await driver.learnPrograms(programsIn(graph))
+    return dryRun(driver.scheduler, graph, actions)
+  },
+  'GET /api/requests': (parts, { query, call }) =>
+    listRequests(listsOf(parts), query).map((view) => parts.rules.seen(view, call.principal)),
+  'GET /api/requests/{id}'(parts, { id, query, call }) {
+    const request = parts.names.request(id)
+    const view = viewOf(parts, request)
+    if (query.get('outputs') !== '1') return parts.rules.seen(view, call.principal)
+    parts.rules.checkRead(request.wire.id, call.principal)
+    return { ...view, outputs: outputsOf(request) }
+  },
+  'GET /api/requests/{id}/outlook'({ driver: { scheduler }, names, actions }, { id, query }) {
+    const request = names.request(id)
+    const isWanted = query.get('if') !== 'hopeless' || mayBeHopeless(scheduler, request)
+    return isWanted ? outlookOf(scheduler, request, actions) : NO_OUTLOOK
+  },
+  'GET /api/requests/{id}/graph'({ names }, { id, query }) {
+    const request = names.request(id)
+    const { wire, steps } = request
+    const name = query.get('derivation')
+    if (name === null) return graphOf(request)
+    const step = steps.get(name)
+    if (step === undefined)
+      throw new MeshError('MESH0601', `request ${wire.id} has no derivation "${name}"`)
+    return { ...wire.graph, derivations: [step.derivation], wanted: [name] }
+  },
+  'GET /api/requests/{id}/report'({ names }, { id }): BuildReport {
+    const { wire, inParts } = names.request(id)
+    if (inParts?.report !== undefined) return inParts.report
+    throw new MeshError('MESH0601', `request ${wire.id} has no report`)
+  },
+  async 'POST /api/requests/{id}/report'(parts, { id, call }) {
+    const request = parts.names.request(id)
+    const order = parseWith(ReportOrder, bodyOf(call), 'report')
+    if (request.inParts === undefined)
+      throw new MeshError('MESH0604', `request ${request.wire.id} was not submitted in parts`)
+    if (order.isLast) await earlyReportsTaken(parts.driver, request)
+    parts.driver.apply({ type: 'report', request: request.wire.id, ...order })
+    if (order.isLast) await parts.driver.synced()
+    return parts.rules.seen(viewOf(parts, request), call.principal)
+  },
+  async 'POST /api/requests/{id}/return'({ names, driver }, { id, call }) {
+    const request = names.request(id).wire.id
+    const jobs = parseWith(ReturnedJobs, bodyOf(call), 'returned jobs')
+    await driver.applyDurably({ type: 'returned', request, ...jobs })
+    return {}
+  },
+  'POST /api/slot-reports': ({ driver, self, onWork }, { call }) =>
+    takeSlotReport(driver, call, { selfId: self().peerId, onWork }),
+  async 'POST /api/requests/{id}/leave'(parts, { id }) {
+    const request = parts.names.request(id)
+    await parts.driver.applyDurably({ type: 'left', request: request.wire.id })
+    parts.onLeft(request)
+    return viewOf(parts, request)
+  },
+  async 'POST /api/requests/{id}/lost'(parts, { id, query }) {
+    const request = parts.names.request(id)
+    const derivation = query.get('derivation') ?? ''
+    await parts.driver.applyDurably({ type: 'lost', request: request.wire.id, derivation })
+    return viewOf(parts, request)
+  },
+
+  // Jobs.
+  'GET /api/jobs': (parts, { query, call }) =>
+    listJobs(listsOf(parts), query).map((view) => parts.rules.seenJob(view, call.principal)),
+  'GET /api/jobs/{id}'({ driver, names, rules }, { id, call }): JobView {
+    return rules.seenJob(jobView(driver.scheduler, names.step(id), driver.moment()), call.principal)
+  },
+  'GET /api/jobs/{id}/why': ({ survey, names, signal }, { id, query }) =>
+    survey.why(names.step(id), query.get('node') ?? undefined, { depth: 0, signal }),
+  'GET /api/jobs/{id}/diff'({ driver, names, rules }, { id, call }) {
+    const diff = jobDiff(driver.scheduler, names, id)
+    rules.checkRead(diff.request, call.principal)
+    return diff
+  },
+  'GET /api/jobs/{id}/shell-target': ({ names }, { id, query }) =>
+    shellTarget(names.step(id), Number(query.get('attempt') ?? 0)),
+  'GET /api/jobs/{id}/log-target': ({ names, tickets }, { id, query, call }) =>
+    logTarget(names.step(id), query.get('attempt') ?? '0', (attempt) =>
+      tickets.mint(attempt, memberOf(call.principal.user)),
+    ),
+  'POST /api/jobs/{id}/slots': ({ slots }, { id, call }) => slots.ofJob(id, call),
+  ...Object.fromEntries(operatorHandlers),
+  'GET /api/audits': ({ driver }) => auditsView(driver.scheduler, driver.moment()),
+
+  // Objects of Nix and Guix.
+  'GET /api/cache-stamp': ({ driver, actions, self, secrets }): CacheStamp => ({
+    stamp: driver.scheduler.freshness.stamp,
+    hosts: driver.scheduler.freshness.hosts,
+    invalidations:
+      secrets === undefined ? null : sha256(`${self().peerId} ${actions.invalidations}`),
+  }),
+  'POST /api/objects'({ objects, rules }, { call }): Promise<ObjectPlaces> {
+    const { hashes } = parseWith(ObjectsQuery, bodyOf(call), 'question for store objects')
+    return objects.find(hashes, (user) => rules.mayRead(call.principal, user))
+  },
+  'POST /api/object-places'({ uploads }, { call }) {
+    const told = parseWith(NewObjects, bodyOf(call), 'new store objects')
+    const wrong = told.objects.find(({ path }) => parseStorePath(path) === undefined)
+    if (wrong !== undefined) throw new MeshError('MESH0210', `${wrong.path} is in no store`)
+    return uploads.take(told, byOf(call))
+  },
+
+  // Images. To change what a name means may need more: see ImageApi.
+  'GET /api/images': ({ images }, { call }) => images.list(call),
+  'GET /api/images/{id}': ({ images }, { id, query, call: { principal } }) =>
+    images.find(id, { principal, system: query.get('system') ?? undefined }),
+  'POST /api/images/{id}/pull': ({ pulls }, { id, call }) => pulls.answer(id, call),
+  'POST /api/images/{id}': ({ images }, { id, call }) => images.put(id, call),
+  'POST /api/images/{id}/remove': ({ images }, { id, call }) => images.remove(id, call),
+
+  // Members.
+  'GET /api/tokens': ({ members }) => members.tokens(),
+  'POST /api/tokens': ({ members }, { call }) => members.createToken(call),
+  'POST /api/tokens/{id}/revoke': ({ members }, { id, call }) => members.revokeToken(id, call),
+  'POST /api/renewals': ({ members }, { call }) => members.renew(call),
+  'GET /api/members': ({ members }) => members.members(),
+  'POST /api/members/{id}/revoke': ({ members, driver }, { id, call }) =>
+    members.revoke(id, call, driver),
+  'GET /api/deeds': ({ audit }, { query }) =>
+    audit.read(parseWith(DeedQuery, Object.fromEntries(query), 'question for the audit log')),
+
+  // Secrets.
+  'GET /api/secrets': ({ secretsApi }) => secretsApi.list(),
+  'POST /api/secrets/{id}': ({ secretsApi }, { id, call }) => secretsApi.set(id, call),
+  'POST /api/secrets/{id}/remove': ({ secretsApi }, { id }) => secretsApi.remove(id),
+
+  // Several roots.
+  'GET /api/roots': ({ roots }, { call }) => ({
+    ...roots.view(),
+    ...(may(call.principal.roles, 'manageRoots') && { settings: roots.settings() }),
+  }),
+  'POST /api/confirm-restore': ({ roots }) => roots.confirmRestore(),
+  'POST /api/roots/{id}/lead': ({ roots }, { id }) => roots.move(id),
+  'POST /api/roots/{id}/remove': ({ roots }, { id }) => roots.remove(id),
+
+  // Named caches.
+  'GET /api/caches': ({ caches }) => caches().list(),
+  'GET /api/caches/{id}': ({ caches }, { id, query }) => caches().show(id, query),
+  'POST /api/caches/{id}': ({ caches }, { id, call }) => caches().create(id, call),
+  'POST /api/caches/{id}/set': ({ caches }, { id, call }) => caches().set(id, call),
+  'POST /api/caches/{id}/clear': ({ caches }, { id, call }) => caches().clear(id, call),
+  'POST /api/caches/{id}/remove': ({ caches }, { id }) => caches().remove(id),
+  'GET /api/cache-tokens': ({ caches }, { call }) => caches().tokens.list(call.principal),
+  'POST /api/cache-tokens': ({ caches }, { call }) => caches().tokens.create(call),
+  'POST /api/cache-tokens/{id}/revoke': ({ caches }, { id, call }) =>
+    caches().tokens.revoke(id, call),
+
+  // Machines that can be switched.
+  'GET /api/machines': ({ power }) => power.machines(),
+  'POST /api/machines/{id}': ({ power }, { id, call }) => power.put(id, call),
+  'GET /api/machines/{id}': ({ power }, { id }) => power.machine(id),
+  'POST /api/machines/{id}/remove': ({ power }, { id }) => power.remove(id),
+  'POST /api/machines/{id}/boot': ({ power }, { id, call }) => power.boot(id, call),
+  'POST /api/machines/{id}/provision': ({ power }, { id, call }) => power.provision(id, call),
+  'POST /api/machines/{id}/clear': ({ power }, { id }) => power.clear(id),
+  'GET /api/autoscale': ({ power }) => power.scale(),
+  'POST /api/autoscale': ({ power }, { call }) => power.setScale(call),
+  'GET /api/power': ({ power }) => power.commands(),
+  'POST /api/power': ({ power }, { call }) => power.order(call),
+
+  // Orders of nodes.
+  'POST /api/hand-over-plan': ({ departures }, { call }) => departures.plan(call),
+  'POST /api/hand-over-offer': ({ departures }, { call }) => departures.offer(call),
+  'POST /api/bucket-turn': ({ bucket }, { call }) =>
+    bucket.turn(parseWith(BucketTurn, bodyOf(call), 'report of a bucket'), call.principal.user),
+  'POST /api/bucket-bring': ({ bucket }, { call }) =>
+    bucket.bring(parseWith(BringOrder, bodyOf(call), 'outputs to copy'), call.principal.user),
+  'POST /api/cache-sync': ({ caches }, { call }) => caches().sync(call),
+  'POST /api/cache-report': ({ caches }, { call }) => caches().report(call),
+  'POST /api/oidc-grants': ({ caches }, { call }) => caches().grant(call),
+  'POST /api/power-work': ({ power }, { call }) => power.work(call),
+  'POST /api/releases': ({ secretsApi }, { call }) => secretsApi.release(call),
+  async 'POST /api/doubts'({ actions }, { call }): Promise<Doubted> {
+    const doubt = parseWith(Doubt, bodyOf(call), 'doubt')
+    // A worker takes back only results that it built itself.
+    return { forgotten: await actions.withdraw(call.principal.user, doubt) }
+  },
+}

@@ -1,0 +1,657 @@
+/**
+ * The routes of a node's HTTP API, each with its permission, audit name and OpenAPI description. The HTTP server, the
+ * coordinator and scripts/openapi.ts all read this table.
+ */
+import * as z from 'zod'
+import { LogQuery } from './log-query.ts'
+import {
+  BATCH_CONTENT_TYPE,
+  JobState,
+  PREFER_BRIEF,
+  RequestState,
+  ShellQuery,
+} from '../../wire/api/api.ts'
+import { Span } from '../../wire/caches/caches.ts'
+import { DeedQuery } from '../../wire/trust/audit-entries.ts'
+import { HISTORY_MINUTES_MAX } from '../../wire/work/timeline.ts'
+import { TokenQuery } from '../../wire/api/members.ts'
+import type { Content, Permission, Route } from './route.ts'
+
+const BYTES = 'application/octet-stream'
+const CBOR = 'application/vnd.ipld.dag-cbor'
+const TEXT = 'text/plain'
+
+const text = (description: string): z.ZodType => z.string().optional().describe(description)
+const flag = (description: string): z.ZodType => z.literal('1').optional().describe(description)
+const states = ({ options }: { readonly options: readonly string[] }): z.ZodType =>
+  text(`A comma-separated list of: ${options.join(', ')}.`)
+const limit = z.int().min(0).optional().describe('The maximum number of rows.')
+const user = text('A glob that the user has to match.')
+const attempt = text('The number of an attempt, from 1, or its id. The default is the last one.')
+
+const get = (
+  needs: Permission,
+  summary: string,
+  response: Content,
+  more: Partial<Route> = {},
+): Route => ({ needs, summary, response, ...more })
+const post = (
+  needs: Permission,
+  summary: string,
+  body: Content | undefined,
+  response: Content,
+  more: Partial<Route> = {},
+): Route => ({ needs, summary, ...(body === undefined ? {} : { body }), response, ...more })
+
+/** Requests and jobs have the same operator actions. */
+function actions(noun: 'request' | 'job', view: Content): Record<string, Route> {
+  const action = (verb: string, summary: string, more: Partial<Route> = {}): [string, Route] => [
+    `POST /api/${noun}s/{id}/${verb}`,
+    post('steer', summary, undefined, view, { audit: verb, ...more }),
+  ]
+  return Object.fromEntries([
+    action('boost', `Set the priority of a ${noun}`, { body: 'BoostOrder' }),
+    action('hold', `Keep a ${noun} from starting`, { body: 'HoldOrder', isBodyOptional: true }),
+    action('release', `Release a held ${noun}`),
+    action('retry', `Retry a ${noun}`, { body: 'RetryOrder', isBodyOptional: true }),
+    action('cancel', `Cancel a ${noun}`),
+  ])
+}
+
+/** A route that also answers HEAD. */
+const withHead = (path: string, { response, ...doc }: Route): Record<string, Route> => ({
+  [`GET ${path}`]: { ...doc, ...(response === undefined ? {} : { response }) },
+  [`HEAD ${path}`]: { ...doc, summary: `${doc.summary} (headers only)` },
+})
+
+/** By tag, then by method and path. */
+export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Route>>>> = {
+  Status: {
+    'GET /api/status': get('look', 'Get the status of this node and the mesh', 'Status'),
+    'GET /api/totals': get('look', 'Count nodes, CPUs and jobs', 'Totals'),
+    'GET /api/top': get('look', 'Get the current load and the queue', 'Top'),
+    'GET /api/timeline': get('look', 'List recent attempts by node and time', 'Timeline', {
+      query: z.object({ after: text('The cursor of an earlier response: list only changes.') }),
+    }),
+    'GET /api/history': get('look', 'Get the load over time', 'History', {
+      query: z.object({ minutes: z.int().min(1).max(HISTORY_MINUTES_MAX).default(60) }),
+    }),
+    'GET /api/live': get('nothing', 'Watch routes for changes', 'text/event-stream', {
+      description:
+        'The event `rows` has the rows of a watched response that changed; `beat` keeps the connection alive. Each watched route checks its own permission.',
+      query: z.object({
+        watch: z.array(z.string()).describe('The path and query of a GET route.'),
+        after: text('The id of the last event received.'),
+      }),
+      headers: z.object({ 'Last-Event-ID': text('Takes precedence over `after`.') }),
+    }),
+    'GET /api/openapi.json': get('look', 'Get this document', 'application/json'),
+    'GET /healthz': get('public', 'Check that the daemon runs', TEXT),
+    'GET /livez': get('public', 'Check that the daemon runs (alias)', TEXT),
+    'GET /readyz': get('public', 'Check that the node is ready', TEXT, {
+      description: 'The text is JSON with `ready` and `failing`, the list of failing checks.',
+      others: { 503: 'A check fails.' },
+    }),
+    'GET /metrics': get('public', 'Get Prometheus metrics', TEXT),
+  },
+  Requests: {
+    'PUT /api/requests/{id}': post('submit', 'Submit a graph', 'Submission', 'RequestView', {
+      description:
+        'The client chooses the full id: `r-` and 6 to 32 lower-case letters or digits. Submitting the same id again returns the same request. With `partOf` the graph is a part of an open request, and the response is that request.',
+    }),
+    'POST /api/dry-run': post('submit', 'Show what a graph would build', 'Submission', 'DryRun'),
+    'GET /api/requests': get('look', 'List requests, newest first', 'RequestView[]', {
+      query: z.object({
+        ...{ state: states(RequestState), user, limit },
+        outputs: z.literal('0').optional().describe('Omit the outputs.'),
+      }),
+    }),
+    'GET /api/requests/{id}': get('look', 'Get a request', 'RequestView', {
+      description:
+        'Outputs and failure messages are empty for a caller who may not read them. A request in parts has outputs only with `outputs=1`, and lists its first 20 failures.',
+      query: z.object({ outputs: flag('Fail with 403 instead of omitting the outputs.') }),
+    }),
+    'GET /api/requests/{id}/graph': get('read', 'Get the submitted graph', 'Graph', {
+      query: z.object({ derivation: text('Return only the derivation with this name.') }),
+    }),
+    'GET /api/requests/{id}/outlook': get(
+      'read',
+      'Show what a request still has to build',
+      'DryRun',
+      {
+        query: z.object({
+          if: z
+            .literal('hopeless')
+            .optional()
+            .describe('Return an empty result unless a derivation matches no node.'),
+        }),
+      },
+    ),
+    'GET /api/requests/{id}/events': get('read', 'Follow a request until it ends', 'Event lines', {
+      headers: z.object({
+        Prefer: z
+          .literal(PREFER_BRIEF)
+          .optional()
+          .describe(
+            'Omit the events of jobs. A request in parts has `results` events instead, and no outputs in `end`.',
+          ),
+      }),
+    }),
+    ...actions('request', 'RequestView'),
+    'POST /api/requests/{id}/return': post(
+      'steer',
+      'Have the root run jobs of a session',
+      'ReturnedJobs',
+      'Empty',
+    ),
+    'GET /api/requests/{id}/report': get('read', 'Get the last report of a build', 'BuildReport'),
+    'POST /api/requests/{id}/report': post(
+      'steer',
+      'Keep an open request open, or close it',
+      'ReportOrder',
+      'RequestView',
+    ),
+    'POST /api/requests/{id}/leave': post(
+      'steer',
+      'Report that the client will not download the outputs',
+      undefined,
+      'RequestView',
+    ),
+    'POST /api/requests/{id}/lost': post(
+      'steer',
+      'Report a lost output',
+      undefined,
+      'RequestView',
+      {
+        query: z.object({ derivation: z.string().describe('The derivation to build again.') }),
+      },
+    ),
+  },
+  Jobs: {
+    'GET /api/jobs': get('look', 'List jobs, newest request first', 'JobView[]', {
+      query: z.object({
+        request: text('The id of a request, or a unique prefix of it.'),
+        ...{ state: states(JobState), user, limit },
+        node: text('A glob that the node of an attempt has to match.'),
+        name: text('A glob that the name of the derivation has to match.'),
+        after: text('The id of a job; the list begins behind it.'),
+      }),
+    }),
+    'GET /api/jobs/{id}': get('look', 'Get a job', 'JobView'),
+    'GET /api/jobs/{id}/why': get('look', 'Explain why a job waits', 'Why', {
+      query: z.object({ node: text('Explain it for this node only.') }),
+    }),
+    'GET /api/jobs/{id}/diff': get('read', 'Compare the builds of a job', 'JobDiff'),
+    'GET /api/jobs/{id}/log': get('read', 'Read the log of a job as records', BYTES, {
+      description:
+        'A record is a u8 stream (1 stdout, 2 stderr, 3 mesh, 4 a u64 offset at which to resume), u32 milliseconds since the start, a u32 length and the bytes, all big-endian. `follow` and `ignoreCase` take `1`; `stream` is a comma-separated list of stdout, stderr and mesh; `since` is in milliseconds, `offset` in bytes and `tail` in lines.',
+      query: LogQuery,
+    }),
+    'GET /logs/{id}': get('read', 'Follow the log of a job as text', TEXT, {
+      query: z.object({ attempt }),
+    }),
+    'GET /api/jobs/{id}/shell': get(
+      'machine',
+      'Prepare a shell in the sandbox of a job',
+      'ShellReady lines',
+      {
+        description:
+          'The sandbox exists until the connection closes. `pid` is that of the client, and `argv` is a JSON array. The caller must be allowed to read the job.',
+        query: ShellQuery,
+      },
+    ),
+    ...actions('job', 'JobView'),
+    'POST /api/jobs/{id}/slots': post(
+      'steer',
+      'Set the CPUs of a job',
+      'JobSlotsOrder',
+      'JobView',
+      { audit: 'slots' },
+    ),
+    'GET /api/audits': get('look', 'List reproducibility checks and differing results', 'Audits'),
+  },
+  Nodes: {
+    'GET /api/nodes': get('look', 'List nodes', 'NodeView[]'),
+    'GET /api/drains': get('look', 'List drains', 'DrainView[]'),
+    'POST /api/nodes/drain': post('drain', 'Drain nodes', 'DrainOrder', 'DrainView', {
+      audit: 'drain',
+      description: 'The drain also applies to matching nodes that connect later.',
+    }),
+    'POST /api/nodes/undrain': post('drain', 'End a drain', 'UndrainOrder', 'Undrained', {
+      audit: 'undrain',
+    }),
+    'POST /api/nodes/forget': post('drain', 'Forget offline nodes', 'ForgetOrder', 'Forgotten', {
+      audit: 'forget',
+    }),
+    'POST /api/nodes/check': post(
+      'drain',
+      'Find the data that only one node has',
+      'CheckOrder',
+      'CheckProgress',
+    ),
+    'GET /api/slots': get('look', 'List CPU overrides', 'SlotsView'),
+    'POST /api/nodes/slots': post(
+      'slots',
+      'Set the CPUs that nodes offer',
+      'SlotsOrder',
+      'SlotsView',
+      { audit: 'slots' },
+    ),
+    'POST /api/local-builds': post(
+      'machine',
+      'Reserve CPUs for a build outside the mesh',
+      'LocalBuild',
+      'LocalShare lines',
+      {
+        description: 'Each line is the current share. Closing the connection releases the CPUs.',
+      },
+    ),
+  },
+  Blobs: {
+    ...withHead(
+      '/cas/{hex}',
+      get('readBlobs', 'Download a blob', BYTES, {
+        query: z.object({
+          fetch: flag('Fetch the blob from the mesh if this node lacks it.'),
+          size: z.int().min(0).optional().describe('The size of the blob, if known.'),
+          tree: flag('The blob is a tree: fetch its contents too.'),
+          within: text('The digest of a tree that contains the blob.'),
+        }),
+        headers: z.object({
+          Range: text('One range of bytes.'),
+          'If-None-Match': text('An ETag.'),
+        }),
+        others: {
+          206: 'The requested range.',
+          304: 'The ETag matches.',
+          400: 'The digest is malformed.',
+          404: 'The node does not have the blob.',
+          416: 'The range is outside the blob.',
+          503: 'The blob is unavailable for now.',
+        },
+      }),
+    ),
+    'PUT /cas/{hex}': post('writeBlobs', 'Upload a blob', BYTES, 'BatchAnswer', {
+      headers: z.object({
+        'Content-Range': text(
+          '`bytes */SIZE` with an empty body asks where to resume; `bytes START-LAST/SIZE` sends the rest.',
+        ),
+      }),
+    }),
+    'POST /api/blobs': post('writeBlobs', 'Upload small blobs', BATCH_CONTENT_TYPE, 'BatchAnswer', {
+      description:
+        'Each blob is preceded by its SHA-256 digest (32 bytes) and its size (u64, big-endian).',
+    }),
+    'POST /api/blobs/missing': post(
+      'writeBlobs',
+      'Find the blobs that this node lacks',
+      'BlobRefs',
+      'Digests',
+    ),
+    'POST /api/blobs/announce': post(
+      'writeBlobs',
+      'Announce blobs to other nodes',
+      'BlobRefs',
+      'Digests',
+      {
+        description: 'The response lists those that this node has.',
+      },
+    ),
+    'POST /api/blobs/fetch': post(
+      'readBlobs',
+      'Fetch files and trees to this node',
+      'Entries',
+      'FetchAnswer',
+    ),
+    'POST /api/cache-hits': post(
+      'submit',
+      'Look up jobs at a keeper, and fetch their outputs',
+      'HitQuery',
+      'Hits',
+    ),
+    'POST /api/direct-jobs': post(
+      'submit',
+      'Run a job in a slot of its session',
+      'DirectJob',
+      'DirectOutcome',
+    ),
+    'POST /api/direct-jobs/release': post(
+      'submit',
+      'End the slots of a session',
+      'SlotRelease',
+      'SlotRelease',
+    ),
+    'GET /ac/{hex}': get(
+      'readResults',
+      'Get the signed action cache entry of an action',
+      'application/cbor',
+      {
+        others: { 400: 'The digest is malformed.', 404: 'The action cache has no entry.' },
+      },
+    ),
+  },
+  Storage: {
+    'GET /api/storage': get('look', 'Get the disk usage of this node', 'Storage'),
+    'POST /api/gc': post('tend', 'Collect garbage', 'GcRequest', 'GcReport', {
+      isBodyOptional: true,
+    }),
+    'GET /api/pins': get('look', 'List pins', 'Pin[]'),
+    'POST /api/pins': post('tend', 'Pin a blob or a tree', 'PinRequest', 'Pin'),
+    'POST /api/pins/remove': post('tend', 'Remove a pin', 'UnpinRequest', 'Pin'),
+    'GET /api/mirrors': get('look', 'List mirrors', 'MirrorView[]'),
+    'POST /api/mirrors/test': post('tend', 'Test mirrors', 'MirrorTestQuery', 'MirrorTest[]'),
+  },
+  Images: {
+    'GET /api/images': get('look', 'List images', 'ImageView[]'),
+    'GET /api/images/{id}': get('look', 'Get an image', 'ImageView', {
+      query: z.object({ system: text('Chooses among the pulled images of a reference.') }),
+    }),
+    // Clients repeat this call, so its handler writes to the audit log only when an image was pulled.
+    'POST /api/images/{id}/pull': post(
+      'submit',
+      'Pull an image from a registry',
+      'PullOrder',
+      'PullState',
+      {
+        description:
+          'The id is a reference. Repeat the call until the response has the image; until then it has the progress.',
+      },
+    ),
+    'POST /api/images/{id}': post(
+      'nameImages',
+      'Name a tree as an image',
+      'ImageOrder',
+      'ImageView',
+      {
+        audit: 'image put',
+        description: 'Only an operator can replace an image that another user named.',
+      },
+    ),
+    'POST /api/images/{id}/remove': post('nameImages', 'Remove an image', undefined, 'ImageView', {
+      audit: 'image rm',
+      description: 'Only an operator can remove an image that another user named.',
+    }),
+  },
+  Members: {
+    'GET /api/whoami': get('nothing', 'Get the name and the roles of the caller', 'WhoAmI'),
+    'POST /api/renewals': post(
+      'submit',
+      'Renew the certificate of a login',
+      'RenewalOrder',
+      'Renewed',
+      { audit: 'login renew', isSecret: true },
+    ),
+    'POST /api/passes': post('machine', 'Create a bearer token', 'PassOrder', 'PassMade'),
+    'POST /api/sessions': post(
+      'nothing',
+      'Create a login code for a browser',
+      'Invitation',
+      'LoginCode',
+      {
+        description: 'A remote caller has to send a bearer token in the body.',
+        isBodyOptional: true,
+      },
+    ),
+    'POST /login': post('public', 'Exchange a login code for a session cookie', TEXT, 'Empty'),
+    'POST /logout': { summary: 'End the session of a browser', needs: 'public', status: 303 },
+    'GET /api/tokens': get('members', 'List join tokens', 'TokenView[]'),
+    'POST /api/tokens': post('members', 'Create a join token', 'TokenOrder', 'TokenMade', {
+      audit: 'token create',
+      description: 'The token is encrypted for `key`, a public key of the caller.',
+      query: TokenQuery,
+    }),
+    'POST /api/tokens/{id}/revoke': post('members', 'Revoke a join token', undefined, 'TokenView', {
+      audit: 'token revoke',
+    }),
+    'GET /api/members': get('members', 'List members', 'MemberView[]'),
+    'POST /api/members/{id}/revoke': post('members', 'Revoke a member', 'RevokeOrder', 'Revoked', {
+      audit: 'revoke',
+      isBodyOptional: true,
+    }),
+    'GET /api/deeds': get('audit', 'Read the audit log, newest first', 'Deed[]', {
+      query: DeedQuery,
+    }),
+    'GET /install/{machine}': get('public', 'Download mesh as a single file', BYTES),
+  },
+  Secrets: {
+    'GET /api/secrets': get('look', 'List secrets, without their values', 'SecretView[]'),
+    'POST /api/secrets/{id}': post('secrets', 'Set a secret', 'SecretOrder', 'SecretView', {
+      audit: 'secret set',
+      isSecret: true,
+      description: 'Send this to the root itself: other nodes do not forward it.',
+    }),
+    'POST /api/secrets/{id}/remove': post('secrets', 'Remove a secret', undefined, 'SecretView', {
+      audit: 'secret rm',
+    }),
+  },
+  Power: {
+    'GET /api/machines': get('look', 'List machines with power control', 'MachineView[]'),
+    'GET /api/machines/{id}': get('look', 'Get a machine', 'MachineView'),
+    'POST /api/machines/{id}': post(
+      'machines',
+      'Add or change a machine',
+      'MachineOrder',
+      'MachineView',
+      { audit: 'machine add' },
+    ),
+    'POST /api/machines/{id}/remove': post(
+      'machines',
+      'Remove a machine',
+      undefined,
+      'MachineView',
+      { audit: 'machine rm' },
+    ),
+    'POST /api/machines/{id}/clear': post(
+      'machines',
+      'Mark a machine as repaired',
+      undefined,
+      'MachineView',
+      { audit: 'machine clear' },
+    ),
+    'POST /api/machines/{id}/boot': post(
+      'machines',
+      'Reboot into a boot entry',
+      'BootOrder',
+      'PowerView[]',
+      { audit: 'machine boot' },
+    ),
+    'POST /api/machines/{id}/provision': post(
+      'machines',
+      'Boot an image from the network',
+      'ProvisionOrder',
+      'PowerView[]',
+      { audit: 'machine provision' },
+    ),
+    'GET /api/power': get('look', 'List power commands', 'PowerView[]'),
+    'POST /api/power': post('machines', 'Switch machines on or off', 'PowerOrder', 'PowerView[]', {
+      audit: 'power',
+    }),
+    'GET /api/autoscale': get('look', 'Get the autoscaling policy and the demand', 'ScaleView'),
+    'POST /api/autoscale': post(
+      'machines',
+      'Change the autoscaling policy',
+      'ScaleOrder',
+      'ScaleView',
+      { audit: 'autoscale' },
+    ),
+  },
+  Roots: {
+    'GET /api/roots': get('look', 'List the roots', 'RootsView'),
+    'POST /api/roots/{id}/lead': post('manageRoots', 'Let a root lead', undefined, 'RootsView', {
+      audit: 'root move',
+    }),
+    'POST /api/roots/{id}/remove': post('manageRoots', 'Remove a root', undefined, 'RootsView', {
+      audit: 'root rm',
+    }),
+    'POST /api/confirm-restore': post(
+      'manageRoots',
+      'Resume the tokens that a restore has suspended',
+      undefined,
+      'RootsView',
+      { audit: 'root confirm-restore' },
+    ),
+    'POST /api/backup': post('machine', 'Back the root up', undefined, BYTES, {
+      description:
+        "Only the daemon's own user may ask, since the response has the keys of the mesh.",
+    }),
+  },
+  'Named caches': {
+    'GET /api/caches': get('look', 'List named caches', 'CacheView[]'),
+    'GET /api/caches/{id}': get(
+      'look',
+      'Get a cache with its traffic, writers and nodes',
+      'CacheDetail',
+      {
+        query: z.object({
+          span: Span.optional().describe('The period of the history; 1d by default.'),
+        }),
+      },
+    ),
+    'POST /api/caches/{id}': post('writeCaches', 'Create a cache', 'CacheOrder', 'CacheChanged', {
+      audit: 'cache create',
+    }),
+    'POST /api/caches/{id}/set': post(
+      'writeCaches',
+      'Change the quota or age of a cache',
+      'CacheOrder',
+      'CacheChanged',
+      { audit: 'cache set' },
+    ),
+    'POST /api/caches/{id}/clear': post(
+      'writeCaches',
+      'Remove all entries, or those of a writer',
+      'ClearOrder',
+      'CacheChanged',
+      { audit: 'cache clear' },
+    ),
+    'POST /api/caches/{id}/remove': post(
+      'writeCaches',
+      'Remove a cache and its tokens',
+      undefined,
+      'CacheChanged',
+      { audit: 'cache rm' },
+    ),
+    'GET /api/cache-tokens': get('readCaches', 'List cache tokens', 'CacheTokenView[]'),
+    'POST /api/cache-tokens': post(
+      'readCaches',
+      'Register a cache token by its digest',
+      'CacheTokenOrder',
+      'CacheTokenChanged',
+      { audit: 'token pass' },
+    ),
+    'POST /api/cache-tokens/{id}/revoke': post(
+      'readCaches',
+      'Revoke a cache token',
+      undefined,
+      'CacheTokenChanged',
+      { audit: 'token revoke' },
+    ),
+  },
+  'Nix and Guix': {
+    'POST /api/nix/objects': post('submit', 'Locate store paths', 'PathsQuery', 'FoundObjects'),
+    'POST /api/nix/serve': post('submit', 'Run a `nix-store --serve` session', BYTES, BYTES, {
+      description:
+        'The response is a sequence of frames: a u8 kind (1 stdout, 2 stderr), a u32 length (little-endian) and the bytes.',
+    }),
+    'PUT /nix/{file}': {
+      summary: 'Upload a file to the binary cache',
+      needs: 'submit',
+      body: '*/*',
+      status: 201,
+    },
+    ...withHead('/nix/log/{name}', get('read', 'Get the log of a Nix build', TEXT)),
+    ...withHead('/guix/log/{name}', get('read', 'Get the log of a Guix build', TEXT)),
+  },
+  Internal: {
+    'POST /greeting': post('public', 'Join or log in by a signed handshake', CBOR, CBOR),
+    'GET /api/jobs/{id}/log-target': get('read', 'Locate the log of an attempt', 'LogTarget', {
+      query: z.object({ attempt }),
+    }),
+    'GET /api/jobs/{id}/shell-target': get(
+      'read',
+      'Get the action of a job for a shell',
+      'ShellTarget',
+      {
+        query: z.object({ attempt: z.int().min(0).default(0) }),
+      },
+    ),
+    'GET /api/cache-stamp': get(
+      'look',
+      'Get a stamp that changes with invalidations',
+      'CacheStamp',
+    ),
+    'POST /api/objects': post(
+      'look',
+      'Look up store objects by hash',
+      'ObjectsQuery',
+      'ObjectPlaces',
+    ),
+    'POST /api/object-places': post(
+      'submit',
+      'Report uploaded store objects',
+      'NewObjects',
+      'ObjectsTaken',
+    ),
+    'POST /api/cache-sync': post('look', 'Wait for the catalog of caches', 'SyncOrder', 'Synced'),
+    'POST /api/hand-over-plan': post(
+      'find',
+      'Ask for the successors of a node',
+      'PlanOrder',
+      'PackedAnswer',
+    ),
+    'POST /api/hand-over-offer': post(
+      'writeBlobs',
+      'Offer data to a successor',
+      'OfferOrder',
+      'PackedAnswer',
+    ),
+    'POST /api/bucket-turn': post(
+      'holdCaches',
+      'Report a bucket, and wait for outputs to save',
+      'BucketTurn',
+      'BucketWork',
+    ),
+    'POST /api/bucket-bring': post(
+      'holdCaches',
+      'Have outputs copied to a node with a bucket',
+      'BringOrder',
+      'Brought',
+    ),
+    'POST /api/cache-report': post('look', 'Report the use of caches', 'CacheReport', 'Empty'),
+    'POST /api/oidc-grants': post(
+      'look',
+      'Exchange an OIDC token for a grant',
+      'GrantOrder',
+      'GrantMade',
+    ),
+    'POST /api/power-work': post(
+      'power',
+      'Report and fetch power commands',
+      'PowerReport',
+      'PowerWork',
+    ),
+    'POST /api/releases': post(
+      'build',
+      'Fetch the secrets of an attempt',
+      'ReleaseOrder',
+      'ReleaseAnswer',
+    ),
+    'POST /api/slot-reports': post(
+      'build',
+      'Report the jobs of slots',
+      'SlotReport',
+      'SlotsReported',
+    ),
+    'POST /api/doubts': post(
+      'build',
+      'Invalidate results that this worker built',
+      'Doubt',
+      'Doubted',
+    ),
+  },
+}
+
+/** The routes by method and path, such as `GET /api/jobs/{id}`. */
+export const ROUTES: ReadonlyMap<string, Route> = new Map(
+  Object.values(ROUTES_BY_TAG).flatMap((routes) => Object.entries(routes)),
+)

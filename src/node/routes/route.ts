@@ -1,0 +1,33 @@
+/** One row of the route table. */
+import type * as z from 'zod'
+import type { OperationName } from '../../wire/trust/roles.ts'
+
+/**
+ * The permission that a route requires: an operation of the role table, or one of these.
+ * - `read`, `steer`: access to the request or job in the path, which the coordinator checks.
+ * - `nothing`: any member. `public`: no credentials. `machine`: only on the Unix sockets.
+ */
+export type Permission = OperationName | 'read' | 'steer' | 'nothing' | 'public' | 'machine'
+
+/** A media type, or JSON by a schema of scripts/openapi-schemas.ts: `Name`, `Name[]`, or `Name lines` for a stream. */
+export type Content = string
+
+export interface Route {
+  readonly summary: string
+  readonly description?: string
+  readonly needs: Permission
+  /** The name of the command in the audit log; absent for routes that are not logged. */
+  readonly audit?: string
+  /** The body must appear in no log. */
+  readonly isSecret?: true
+  readonly query?: z.ZodObject
+  readonly headers?: z.ZodObject
+  readonly body?: Content
+  readonly isBodyOptional?: true
+  /** Absent for a response without a body. */
+  readonly response?: Content
+  /** The status of success; 200 by default. */
+  readonly status?: number
+  /** Further statuses that have no problem document, with their meaning. */
+  readonly others?: Readonly<Record<number, string>>
+}
