@@ -12,7 +12,6 @@ import { MeshError } from '../base/errors.ts'
 import { formatSize } from '../base/units.ts'
 import { inlineFileWorkers, runJob, type FileWorkers } from '../files/threads/file-workers.ts'
 import { entriesOfAction, type Action } from '../wire/jobs/action.ts'
-import { isCompile } from '../wire/jobs/compile-action.ts'
 import { diskSpace } from '../io/fs/disk-space.ts'
 import type { Usage } from '../wire/jobs/result.ts'
 import type { Signer } from '../wire/core/signature.ts'
@@ -30,27 +29,22 @@ import type { AttemptRecords } from './attempt/attempt-records.ts'
 import { Attempt, type LiveLog } from './attempt/attempt.ts'
 import { credentialsFor, type GiveCredentials } from './attempt/credentials.ts'
 import { AttemptDirectories } from './attempt/directories.ts'
-import { isWell, measuredOf, outcomeOfEnd, outcomeOfError, refusalOf } from './attempt/ends.ts'
+import { isWell, measuredOf, outcomeOfEnd, outcomeOfError } from './attempt/ends.ts'
 import { ExpectedInputs } from './attempt/expected-inputs.ts'
 import { layInputs, obtainInputs, type Obtain } from './attempt/inputs.ts'
+import {
+  produceOutputs,
+  withoutOutputs,
+  type AttemptEnd,
+  type Builder,
+  type JobContext,
+} from './attempt/job-kinds.ts'
 import { KnownClosures } from './attempt/known-closures.ts'
 import { KeptLogs, type KeptLogsDeps } from './attempt/kept-logs.ts'
-import { signedResult, storeOutputs, type Outputs } from './attempt/results.ts'
+import { signedResult } from './attempt/results.ts'
 import { InputMeter } from './attempt/input-meter.ts'
-import { obtainSource } from './attempt/source.ts'
-import {
-  openStoreBuild,
-  placedAction,
-  storeCommand,
-  type StoreBuild,
-} from './attempt/store-build.ts'
-import { isBuiltin } from '../nix/download.ts'
-import { downloadObject } from './attempt/store-download.ts'
-import { fetchObjects } from './attempt/store-fetch.ts'
-import { storeObjects } from './attempt/store-objects.ts'
 import type { BuildEnd, BuildSpec, Isolator } from './executor/executor.ts'
 import { withoutSecrets } from './credentials/censor.ts'
-import { CREDENTIALS_DIRECTORY, JOBS_FILE } from './executor/executor-protocol.ts'
 import { diskLimitOf } from './executor/limit-failure.ts'
 import { shareOut, type Share } from './host/local-share.ts'
 import type { MaterializedTrees } from './inputs/materialized.ts'
@@ -62,7 +56,6 @@ import type { StartedJob } from './slots/slot.ts'
 import type { Userland } from '../wire/jobs/environment.ts'
 import { HOST_BYTES_PER_DISK_BYTE } from './vm/guest-size.ts'
 import type { Digest } from '../wire/core/digest.ts'
-import { OVERLAID_VARIABLE } from '../wire/jobs/remote-action.ts'
 
 /** With less than this free on its disk a build that fails has failed for want of room. */
 const DISK_FULL_BYTES = 256 * 1024
@@ -123,11 +116,6 @@ export interface Orders {
   /** Processors for attempts that run; those that are not named go on with what they have. */
   readonly allotments?: readonly { readonly attempt: string; readonly cpus: number }[] | undefined
 }
-
-/** How an attempt ended, before it is signed or concluded. */
-type Made =
-  | { readonly kind: 'stored'; readonly outputs: Outputs; readonly usage: Usage }
-  | { readonly kind: 'ended'; readonly outcome: AttemptOutcome; readonly usage: Usage | null }
 
 type OnFinished = (finished: FinishedAttempt) => void
 
@@ -390,30 +378,29 @@ export class Worker {
     }
   }
 
-  async #make(attempt: Attempt, action: Action): Promise<Made> {
+  async #make(attempt: Attempt, action: Action): Promise<AttemptEnd> {
     const { directory, lease, signal } = attempt
     if (this.#finished.size >= FINISHED_MAX)
       throw new MeshError('MESH0505', `${FINISHED_MAX} outcomes wait for their owner already`)
     this.#directories.make(directory, { isSealed: lease.isolation !== 'host' })
     const refused = await this.#deps.checks?.ask(lease, action, { directory, signal })
-    if (refused !== undefined) return ended(refused)
-    if (lease.urls.length === 0 && action.fetch === undefined) return this.#build(attempt, action)
-    attempt.enter('fetching')
-    const end = await obtainSource(this.#deps, attempt, action, this.#options.mirrors)
-    return end.kind === 'stored' ? end : ended(end)
+    if (refused !== undefined) return withoutOutputs(refused)
+    const { clock, store, hold, credentials: give } = this.#deps
+    using _ = hold(entriesOfAction(action))
+    const askCredentials = credentialsFor(lease, { give, node: this.#options.name })
+    const context: JobContext = {
+      ...{ clock, store, closures: this.#closures, node: this.#options },
+      fetchInputs: () => this.#fetchInputs(attempt, action),
+      runBuilder: (builder) => this.#build(attempt, builder, askCredentials),
+    }
+    return await produceOutputs(context, attempt, action)
   }
 
-  async #build(attempt: Attempt, action: Action): Promise<Made> {
+  async #fetchInputs(attempt: Attempt, action: Action): Promise<void> {
     const { lease, signal } = attempt
-    const { obtain, hold, trees, systems = [], speed, store, credentials: give } = this.#deps
-    using holding = hold(entriesOfAction(action))
-    void holding
-    const refusal = refusalOf(action)
-    if (refusal !== undefined) return ended(refusal)
-    const askCredentials = credentialsFor(lease, { give, node: this.#options.name })
     attempt.enter('fetching')
     attempt.inputMeter = new InputMeter(this.#deps.clock)
-    await obtainInputs(obtain, action, {
+    await obtainInputs(this.#deps.obtain, action, {
       name: lease.name,
       hints: lease,
       signal,
@@ -423,17 +410,17 @@ export class Worker {
       },
     })
     attempt.inputMeter = undefined
-    const storeBuild = await openStoreBuild(this.#closures, action)
-    if (storeBuild?.kind === 'fetch') {
-      const end = await fetchObjects(this.#deps, attempt, action, storeBuild)
-      return end.kind === 'stored' ? end : ended(end)
-    }
-    if (storeBuild !== undefined && isBuiltin(storeBuild.derivation)) {
-      const end = await downloadObject(this.#deps, attempt, storeBuild)
-      return end.kind === 'stored' ? end : ended(end)
-    }
-    const placed = placedAction(action, storeBuild)
-    using laid = await layInputs({ trees, systems }, placed, lease.host ?? action.system)
+  }
+
+  async #build(
+    attempt: Attempt,
+    builder: Builder,
+    askCredentials: ReturnType<typeof credentialsFor>,
+  ): Promise<AttemptEnd> {
+    const { lease, signal } = attempt
+    const { action } = builder
+    const { trees, systems = [], speed } = this.#deps
+    using laid = await layInputs({ trees, systems }, action, lease.host ?? action.system)
     const credentials = await askCredentials(signal)
     attempt.credentials = credentials
     signal.throwIfAborted()
@@ -445,7 +432,7 @@ export class Worker {
       keepsFailed: attempt.limits.keepFailed,
     }
     const given = { inputs, image, overlay, guest, credentials }
-    const { usage, ...done } = await this.#execute(attempt, action, { ...given, storeBuild })
+    const { usage, ...done } = await this.#execute(attempt, builder, given)
     attempt.measured = measuredOf(done, usage, speed?.())
     attempt.enter('uploading')
     this.#share()
@@ -456,27 +443,19 @@ export class Worker {
       node: this.#options.name,
       signal,
     })
-    if (outcome !== undefined) return ended(outcome, usage)
+    if (outcome !== undefined) return withoutOutputs(outcome, usage)
     const sizeBytes = done.diskBytes ?? 0
     attempt.waitFor(`space in the store for its outputs, up to ${formatSize(sizeBytes)}`)
     await this.#deps.untilRoom?.(sizeBytes, signal)
     attempt.waitFor(undefined)
-    const outputs =
-      storeBuild === undefined
-        ? await storeOutputs(store, action, attempt.directory)
-        : await storeObjects(store, storeBuild, attempt.directory)
-    return outputs.kind === 'stored' ? { ...outputs, usage } : ended(outputs, usage)
+    const outputs = await builder.storeOutputs()
+    return outputs.kind === 'stored' ? { ...outputs, usage } : withoutOutputs(outputs, usage)
   }
 
   #execute(
     attempt: Attempt,
-    action: Action,
-    {
-      storeBuild,
-      ...given
-    }: Pick<BuildSpec, 'inputs' | 'image' | 'overlay' | 'guest' | 'credentials'> & {
-      readonly storeBuild: StoreBuild | undefined
-    },
+    builder: Builder,
+    given: Pick<BuildSpec, 'inputs' | 'image' | 'overlay' | 'guest' | 'credentials'>,
   ): ReturnType<Isolator['start']>['outcome'] {
     const { lease, signal } = attempt
     const jobs = this.#sharesWith(attempt).at(-1)?.jobs ?? attempt.cpus
@@ -485,27 +464,9 @@ export class Worker {
       attempt: attempt.id,
       isolation: lease.isolation,
       directory: attempt.directory,
-      ...(storeBuild === undefined
-        ? {
-            argv: action.argv,
-            env: {
-              ...(action.network ? this.#options.proxies : {}),
-              ...action.env,
-              MESH_JOBS: String(jobs),
-              MESH_JOBS_FILE: JOBS_FILE,
-              MESH_JOB: lease.job,
-              MESH_NODE: this.#options.name,
-              MESH_SYSTEM: action.system,
-              ...(lease.traceparent === undefined ? {} : { TRACEPARENT: lease.traceparent }),
-              ...(given.overlay === undefined ? {} : { [OVERLAID_VARIABLE]: '1' }),
-              ...(given.credentials === undefined ? {} : { CREDENTIALS_DIRECTORY }),
-            },
-            cwd: action.cwd,
-          }
-        : storeCommand(storeBuild, jobs, this.#options.proxies)),
+      ...builder.command({ ...given, jobs }),
       ...(lease.features?.includes('kvm') === true ? { devices: ['/dev/kvm'] } : {}),
-      ...(isCompile(action) ? { isInMemory: true, mayRunMake: false } : {}),
-      network: action.network,
+      network: builder.action.network,
       limits: attempt.limits,
       jobs,
       isHard: this.#slots !== undefined,
@@ -543,7 +504,7 @@ export class Worker {
   async #resultOf(
     attempt: Attempt,
     action: Action,
-    { outputs, usage }: Extract<Made, { kind: 'stored' }>,
+    { outputs, usage }: Extract<AttemptEnd, { kind: 'stored' }>,
   ): Promise<AttemptOutcome> {
     const log = await this.#keptLogs.keepBuilt(attempt)
     this.#made.push({ atMs: this.#deps.clock.nowMs(), entries: Object.values(outputs) })
@@ -554,9 +515,3 @@ export class Worker {
     return { kind: 'built', result: signedResult(this.#deps, attempt.lease, of) }
   }
 }
-
-const ended = (outcome: AttemptOutcome, usage: Usage | null = null): Made => ({
-  kind: 'ended',
-  outcome,
-  usage,
-})

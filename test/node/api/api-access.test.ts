@@ -116,7 +116,7 @@ test('api-access: every route is in the table of this test', async (t) => {
   const root = await startNode(t, 'root')
   assert.deepEqual(found, [], 'the first request opens the API')
   await ask(`${root.https}/api/status`)
-  assert.deepEqual(found.toSorted(), operationsOf.map(([route]) => route).toSorted())
+  assert.deepEqual(new Set(found), new Set(Object.values(ROUTES).flat()))
 })
 
 const Initialised = z.object({ fastify: z.custom<FastifyInstance>() })

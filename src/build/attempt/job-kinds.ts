@@ -1,0 +1,110 @@
+/** Decides how a worker produces the outputs of each kind of job: sources, commands, and objects of Nix and Guix. */
+import type { Clock } from '../../base/clock.ts'
+import type { BlobStore } from '../../store/blob-store.ts'
+import type { Action } from '../../wire/jobs/action.ts'
+import { isCompile } from '../../wire/jobs/compile-action.ts'
+import type { Usage } from '../../wire/jobs/result.ts'
+import type { AttemptOutcome } from '../../wire/work/work-messages.ts'
+import type { Attempt } from './attempt.ts'
+import { refusalOf } from './ends.ts'
+import type { KnownClosures } from './known-closures.ts'
+import { storeOutputs, type Outputs } from './results.ts'
+import { obtainSource, type SourceEnd } from './source.ts'
+import { openStoreBuild, placedAction, storeCommand } from './store-build.ts'
+import { isBuiltin } from '../../nix/download.ts'
+import { downloadObject } from './store-download.ts'
+import { fetchObjects } from './store-fetch.ts'
+import { storeObjects } from './store-objects.ts'
+import type { BuildSpec } from '../executor/executor.ts'
+import { CREDENTIALS_DIRECTORY, JOBS_FILE } from '../executor/executor-protocol.ts'
+import { OVERLAID_VARIABLE } from '../../wire/jobs/remote-action.ts'
+
+export interface JobContext {
+  readonly clock: Clock
+  readonly store: BlobStore
+  readonly closures: KnownClosures
+  readonly node: {
+    readonly name: string
+    readonly mirrors: readonly string[]
+    readonly proxies?: Readonly<Record<string, string>>
+  }
+  /** Downloads the action's inputs into the store. */
+  fetchInputs(): Promise<void>
+  runBuilder(builder: Builder): Promise<AttemptEnd>
+}
+
+/** The parts of a build that depend on the kind of its job. */
+export interface Builder {
+  /** The action with its inputs at the paths that the builder sees. */
+  readonly action: Action
+  command(
+    sandbox: Pick<BuildSpec, 'overlay' | 'credentials'> & { readonly jobs: number },
+  ): Pick<BuildSpec, 'argv' | 'env' | 'cwd' | 'store' | 'isInMemory' | 'mayRunMake'>
+  storeOutputs(): ReturnType<typeof storeOutputs>
+}
+
+/** The end of an attempt, before its result is signed. */
+export type AttemptEnd =
+  | { readonly kind: 'stored'; readonly outputs: Outputs; readonly usage: Usage }
+  | { readonly kind: 'ended'; readonly outcome: AttemptOutcome; readonly usage: Usage | null }
+
+export const withoutOutputs = (
+  outcome: AttemptOutcome,
+  usage: Usage | null = null,
+): AttemptEnd => ({ kind: 'ended', outcome, usage })
+
+const endOfDownload = (end: SourceEnd): AttemptEnd =>
+  end.kind === 'stored' ? end : withoutOutputs(end)
+
+export async function produceOutputs(
+  context: JobContext,
+  attempt: Attempt,
+  action: Action,
+): Promise<AttemptEnd> {
+  if (attempt.lease.urls.length > 0 || action.fetch !== undefined) {
+    attempt.enter('fetching')
+    return endOfDownload(await obtainSource(context, attempt, action, context.node.mirrors))
+  }
+  const refusal = refusalOf(action)
+  if (refusal !== undefined) return withoutOutputs(refusal)
+  await context.fetchInputs()
+  const build = await openStoreBuild(context.closures, action)
+  if (build === undefined) return context.runBuilder(commandBuilder(context, attempt, action))
+  if (build.kind === 'fetch')
+    return endOfDownload(await fetchObjects(context, attempt, action, build))
+  if (isBuiltin(build.derivation))
+    return endOfDownload(await downloadObject(context, attempt, build))
+  return context.runBuilder({
+    action: placedAction(action, build),
+    command: ({ jobs }) => storeCommand(build, jobs, context.node.proxies),
+    storeOutputs: () => storeObjects(context.store, build, attempt.directory),
+  })
+}
+
+function commandBuilder(
+  { store, node }: JobContext,
+  { lease, directory }: Attempt,
+  action: Action,
+): Builder {
+  return {
+    action,
+    command: ({ jobs, overlay, credentials }) => ({
+      argv: action.argv,
+      env: {
+        ...(action.network ? node.proxies : {}),
+        ...action.env,
+        MESH_JOBS: String(jobs),
+        MESH_JOBS_FILE: JOBS_FILE,
+        MESH_JOB: lease.job,
+        MESH_NODE: node.name,
+        MESH_SYSTEM: action.system,
+        ...(lease.traceparent === undefined ? {} : { TRACEPARENT: lease.traceparent }),
+        ...(overlay === undefined ? {} : { [OVERLAID_VARIABLE]: '1' }),
+        ...(credentials === undefined ? {} : { CREDENTIALS_DIRECTORY }),
+      },
+      cwd: action.cwd,
+      ...(isCompile(action) ? { isInMemory: true, mayRunMake: false } : {}),
+    }),
+    storeOutputs: () => storeOutputs(store, action, directory),
+  }
+}
