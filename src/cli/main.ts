@@ -1,4 +1,4 @@
-/** `mesh`: the process. Builds the real streams, clock and random numbers; the rest is run-command-line.ts. */
+/** The entry point of `mesh`. Sets up the real streams, clock and randomness, then calls run-command-line.ts. */
 import { systemClock } from '../base/clock.ts'
 import { hasCode } from '../base/errors.ts'
 import { keepAlive } from '../base/keep-alive.ts'
@@ -10,7 +10,7 @@ import { styleOf } from '../client/text/style.ts'
 
 /** Exit code of a program that writes to a closed pipe (128 + SIGPIPE). */
 const EXIT_BROKEN_PIPE = 141
-/** After the end of its command a process waits so long for what is still open, such as a timer of a generator. */
+/** How long to wait for open handles, such as a generator's timer, before forcing an exit. */
 const LINGER_MS = 1_000
 const COLUMNS_DEFAULT = 80
 const ROWS_DEFAULT = 24
@@ -24,7 +24,7 @@ function makeContext(argv: readonly string[]): Context {
     pid: process.pid,
     stdout: makeOutput(process.stdout, argv),
     stderr: makeOutput(process.stderr, argv),
-    // Touching it costs time; few commands do.
+    // Lazy, because initializing stdin is slow and few commands need it.
     get stdin() {
       return process.stdin
     },
@@ -51,7 +51,7 @@ function makeContext(argv: readonly string[]): Context {
   }
 }
 
-/** A removed working directory keeps its name: commands that need no file work, and others say which file they miss. */
+/** Returns the working directory, or `$PWD` if it was deleted, so that commands that need no files still work. */
 function workingDirectory(): string {
   try {
     return process.cwd()
@@ -63,7 +63,7 @@ function workingDirectory(): string {
 function makeOutput(stream: NodeJS.WriteStream, argv: readonly string[]): Output {
   stream.on('error', (error) => {
     if (!hasCode(error, 'EPIPE')) throw error
-    // Nobody reads stdout any more, as in `mesh jobs | head`. Progress that nobody reads is no reason to stop.
+    // Exit when stdout is closed, as in `mesh jobs | head`. A closed stderr only loses progress output.
     if (stream === process.stdout) process.exit(EXIT_BROKEN_PIPE)
   })
   return {
@@ -71,7 +71,7 @@ function makeOutput(stream: NodeJS.WriteStream, argv: readonly string[]): Output
       if (!stream.write(text)) await drained(stream)
     },
     isTty: stream.isTTY,
-    // A terminal that was never told its size says 0.
+    // A terminal whose size was never set reports 0.
     columns: () => (stream.isTTY ? stream.columns || COLUMNS_DEFAULT : undefined),
     rows: () => (stream.isTTY ? stream.rows || ROWS_DEFAULT : undefined),
     style: styleOf(argv, process.env, stream.isTTY),
@@ -87,15 +87,15 @@ async function endWith(error: unknown): Promise<void> {
 }
 function linger(): void {
   context.clock.setTimer(LINGER_MS, () => {
-    // A slow reader of a pipe still gets all that was written.
+    // Do not exit while output is still buffered for a slow reader.
     if (process.stdout.writableLength + process.stderr.writableLength > 0) linger()
     else process.exit()
   })
 }
-// Node takes back what `nohup` has said, so bin/mesh tells it.
+// Node resets the SIGHUP disposition set by `nohup`, so bin/mesh passes it in a variable.
 if (process.env['MESH_NOHUP'] === '1') process.on('SIGHUP', () => undefined)
 process.on('uncaughtException', (error) => void endWith(error))
-// In a bundle this module is a part of a script, which cannot wait.
+// The bundle is a script, so top-level await is not available.
 void runCommandLine(context, argv).then((code) => {
   process.exitCode = code
   running[Symbol.dispose]()

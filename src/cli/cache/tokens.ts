@@ -1,4 +1,4 @@
-/** The part of `mesh token` that is about the tokens of named caches. */
+/** The `mesh token` subcommands for named cache tokens. */
 import * as z from 'zod'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { formatLimit, parseDuration } from '../../base/units.ts'
@@ -34,7 +34,7 @@ const SECRET_BYTES = 32
 export const fetchCacheTokens = (client: Client): Promise<CacheTokenView[]> =>
   client.json(z.array(CacheTokenView), PATH)
 
-/** The token never leaves this process except on stdout: the root gets its digest. */
+/** Creates a cache token and prints it. Only the token's digest is sent to the root. */
 export async function makeCacheToken(
   context: Context,
   args: Arguments,
@@ -90,7 +90,7 @@ export async function listCacheTokens(
   using client = await openClient(context, args)
   const all = await orTooOld(client, fetchCacheTokens(client))
   const tokens = all.filter((token) => token.cache === name)
-  // A misspelt name is an error, and not a cache without tokens.
+  // Fail on a misspelled cache name instead of printing an empty list.
   if (tokens.length === 0 && name !== BINARY_CACHE) await fetchCache(client, name, SPAN_DEFAULT)
   return printList(context, args, tokens, {
     empty: `you can see no token of the cache ${name}: mesh token pass --cache ${name}`,

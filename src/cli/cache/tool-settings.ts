@@ -1,4 +1,4 @@
-/** The settings by which each build tool uses a named cache. None of them has the token, so they can be committed. Pure. */
+/** Generates each build tool's settings for a named cache. They never contain the token, so they can be committed. */
 import { quoted } from '../../base/quote.ts'
 import { CACHE_PATH, TOOLS, type Tool } from '../../wire/caches/caches.ts'
 import { isPlain } from './origin.ts'
@@ -10,7 +10,7 @@ export const TOKEN_VARIABLE = 'MESH_CACHE_TOKEN'
 const TOKEN = `"$${TOKEN_VARIABLE}"`
 const BAZEL_TOKEN_FILE = 'mesh-token.bazelrc'
 
-/** Name and origin are checked: they have no character that a quoted string of any of these languages would mind. */
+/** The cache to configure. `name` and `origin` are validated and need no escaping in quoted strings. */
 interface Target {
   readonly name: string
   readonly origin: string
@@ -18,7 +18,7 @@ interface Target {
 }
 
 export interface Settings {
-  /** Where the lines belong; null for commands of a POSIX shell. */
+  /** The file to add the lines to; null if the lines are POSIX shell commands. */
   readonly file: string | null
   readonly lines: readonly string[]
   /** Advice that is printed beside the lines. */
@@ -27,7 +27,7 @@ export interface Settings {
 
 const urlOf = ({ origin, name }: Target): string => `${origin}${CACHE_PATH}${name}`
 
-/** The values are words of a shell. */
+/** Returns `export` commands. The values must already be shell-quoted. */
 const variables = (
   values: Readonly<Record<string, string>>,
   ...notes: readonly string[]
@@ -40,7 +40,7 @@ const variables = (
 const ONLY_READS = 'these settings only read; with a token that writes, add --write'
 const readNote = ({ mayWrite }: Target): string[] => (mayWrite ? [] : [ONLY_READS])
 
-/** Without an origin the program uses the socket of this machine's node. The program asks what its token may do. */
+/** Returns Go's settings. `mesh cache go` defaults to the local socket and discovers its token's permissions itself. */
 export const goSettings = (name: string, origin: string | undefined): Settings =>
   variables({
     GOCACHEPROG: quoted(`mesh cache go ${name}${origin === undefined ? '' : ` --url ${origin}`}`),
@@ -91,8 +91,8 @@ export const TOOL_SETTINGS: Readonly<Record<SetupTool, (target: Target) => Setti
       'the last line starts the server of sccache, or falls back to its local cache',
       'a server that is already running keeps its old settings: sccache --stop-server',
     )
-    // Every compile fails while the server cannot start, which takes an answer of the cache. Unlike --start-server,
-    // --dist-status also succeeds if the server is running.
+    // sccache's server cannot start without a response from the cache, and then every compile fails. Unlike
+    // --start-server, --dist-status also succeeds if the server is already running.
     const fallback = 'sccache --dist-status >/dev/null || unset SCCACHE_WEBDAV_ENDPOINT'
     return { ...rest, lines: [...lines, fallback] }
   },
@@ -124,7 +124,7 @@ export const TOOL_SETTINGS: Readonly<Record<SetupTool, (target: Target) => Setti
       },
       ...readNote(target),
     ),
-  // Nx has no setting for reading only, and takes a refused write silently.
+  // Nx has no read-only setting, and ignores rejected writes.
   nx: (target) =>
     variables({
       NX_SELF_HOSTED_REMOTE_CACHE_SERVER: quoted(urlOf(target)),

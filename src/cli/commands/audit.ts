@@ -1,4 +1,4 @@
-/** `mesh audit`: who did what; and what builds of the same on other nodes have shown. */
+/** `mesh audit`: shows the audit log, and the results of rebuilding jobs on other nodes. */
 import * as z from 'zod'
 import { formatDuration, plural } from '../../base/units.ts'
 import { MeshError } from '../../base/errors.ts'

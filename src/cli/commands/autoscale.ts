@@ -1,4 +1,4 @@
-/** `mesh autoscale`: which machines should be on, and whether they are switched by themselves. */
+/** `mesh autoscale`: shows and configures automatic power management of machines. */
 import { EXIT, MeshError } from '../../base/errors.ts'
 import { formatLimit, parseDuration, plural } from '../../base/units.ts'
 import { hoursText, parseHours } from '../../base/week-hours.ts'
@@ -59,7 +59,7 @@ function hoursOf(written: string): string | null | undefined {
   return hours && hoursText(hours)
 }
 
-/** Undefined for what the root would refuse. */
+/** Returns a duration parser that yields undefined for values the root would reject. */
 const timeFor =
   (field: 'idleMs' | 'waitMs') =>
   (text: string): number | undefined =>
@@ -73,7 +73,7 @@ function switchedOf({ wake, sleep }: ScaleView['machines'][number]): string {
   return wake ? 'on' : sleep ? 'off' : 'no'
 }
 
-/** Tells the rule for all times, then those of certain hours. */
+/** Formats the default rule, followed by the rules for specific hours. */
 function rulesOf({ hours, holds, ...always }: ScaleView): string[] {
   return [
     wordsOf({ ...always, awake: always.awake || undefined }).join(', '),

@@ -65,7 +65,7 @@ async function encryptionOf(
   return (plain) => encrypter.encrypt(ReadableStream.from(plain))
 }
 
-/** An earlier backup of that name stays until the new one is whole and on the disk. Returns the size. */
+/** Writes the backup atomically and durably, and returns its size. */
 async function writeWhole({ random }: Context, file: string, source: Bytes): Promise<number> {
   if ((await stat(file).catch(() => undefined))?.isFile() === false)
     throw new MeshError('MESH0002', 'mesh backup writes a regular file, and this is none', {

@@ -36,7 +36,7 @@ import { viewOptions } from '../views/query-views.ts'
 interface Verb {
   readonly operands: readonly string[]
   readonly options: readonly string[]
-  /** The arguments begin after the verb. */
+  /** Runs the subcommand with the arguments that follow it. */
   readonly run: CommandRun
 }
 
@@ -73,7 +73,7 @@ export async function cache(context: Context, args: Arguments): Promise<number> 
   if (verb === undefined) throw wrong(`expected one of ${[...VERBS.keys()].join(', ')}`)
   if (operands.length !== verb.operands.length)
     throw wrong(`expected ${verb.operands.join(' ') || 'no argument'}`)
-  // An option that is ignored would do harm: rm with --by would remove everything.
+  // Reject options of other subcommands: if `rm` ignored --by, it would remove everything.
   const stray = [...VERBS.values()]
     .flatMap(({ options }) => options)
     .find((name) => args.flag(name) && !verb.options.includes(name))
@@ -167,11 +167,11 @@ function limitsOf(args: Arguments): CacheOrder {
 }
 
 interface Change {
-  /** The end of the path. */
+  /** Suffix of the API path. */
   readonly action: string
   readonly body: CacheOrder | ClearOrder
   readonly linesOf: (changed: CacheChanged) => string[]
-  /** Says how a node behaves until it has the change. */
+  /** Describes how a node behaves until it receives the change. */
   readonly meanwhile: string
 }
 

@@ -12,7 +12,7 @@ import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { isLauncher } from '../../compile/cc/launchers.ts'
 
-/** Programs that run a compiler themselves. */
+/** Matches the compiler wrappers ccache and sccache. */
 const CACHE = /(?:^|\/)s?ccache$/
 const STATS_ROWS_MAX = 10
 
@@ -23,7 +23,7 @@ export async function cc(context: Context, args: Arguments): Promise<number> {
     throw new MeshError('MESH0002', 'mesh cc: COMPILER [ARG]... is missing', {
       hints: ['mesh cc --help'],
     })
-  // A build that names a cache before its compiler gets the cache of mesh instead.
+  // Drop a ccache or sccache prefix, since mesh's cache replaces it.
   const words = CACHE.test(given[0] ?? '') ? given.slice(1) : given
   if (isLauncher(words[0] ?? '', context.env)) return await context.become(words)
   const expanded = expandResponseFiles(words, context.cwd)

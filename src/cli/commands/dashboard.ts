@@ -14,15 +14,15 @@ import { printJson, printLines, type Context } from '../../client/invocation/con
 const Invited = z.object({
   code: z.string(),
   http: z.string(),
-  /** `http` is that of a reverse proxy, whose certificate browsers know. */
+  /** Whether `http` is the URL of a reverse proxy, whose certificate browsers trust. */
   isProxied: z.boolean().default(false),
 })
-/** As long as the browser may stay logged in. */
+/** Lifetime of a browser session. */
 const PASS_MS = 12 * 3600_000
 
 export async function dashboard(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)
-  // Good for whatever its user may do: the pages give orders too.
+  // The token has all of the user's permissions, because the dashboard also makes changes.
   const pass = await client.pass(PASS_MS, null)
   const { code, http, isProxied } = await client.send(Invited, 'POST', '/api/sessions', { pass })
   if (http === '')
@@ -30,7 +30,7 @@ export async function dashboard(context: Context, args: Arguments): Promise<numb
       hints: ['start it without --http none'],
     })
   const place = await placeOf(client, args.operands[0])
-  // The code is behind the #, where no server and no log sees it.
+  // The code goes in the URL fragment, which never reaches servers or their logs.
   const url = `${http}/login${place === '/' ? '' : `?to=${encodeURIComponent(place)}`}#${code}`
   if (args.flag('json')) {
     await printJson(context.stdout, { v: 1, url })
@@ -49,7 +49,7 @@ export async function dashboard(context: Context, args: Arguments): Promise<numb
   return 0
 }
 
-/** The page of a request, a Bazel invocation, a job or a node; the overview where nothing is named. */
+/** Returns the dashboard path for a request, Bazel invocation, job or node. Defaults to the overview. */
 async function placeOf(client: Client, name: string | undefined): Promise<string> {
   if (name === undefined) return '/'
   if (isInvocationId(name)) {
@@ -63,8 +63,8 @@ async function placeOf(client: Client, name: string | undefined): Promise<string
 }
 
 /**
- * False where there is no screen. Everybody on a machine can read the arguments of a command: the browser is given a
- * file that only its user can read, and the file leads to the link.
+ * Opens the URL in a browser, or returns false if there is no display. Passes the URL through a private redirect file,
+ * because all local users can read command lines.
  */
 async function openBrowser({ env }: Context, url: string): Promise<boolean> {
   const isMac = process.platform === 'darwin'

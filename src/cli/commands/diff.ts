@@ -1,4 +1,4 @@
-/** `mesh diff` and `mesh jobs diff`: the builds of one job that were compared, and where they differ. */
+/** `mesh diff` and `mesh jobs diff`: show the differences between repeated builds of one job. */
 import { EXIT } from '../../base/errors.ts'
 import { JobDiff } from '../../wire/jobs/comparisons.ts'
 import type { Entry } from '../../wire/core/tree.ts'
@@ -36,13 +36,13 @@ export async function diff(context: Context, args: Arguments): Promise<number> {
   return EXIT.notReproducible
 }
 
-/** By whatever names a job; of a job that its owner has forgotten by its id alone. */
+/** Fetches a job's comparison. A job that the coordinator has forgotten can be found only by its id. */
 async function fetchDiff(client: Client, text: string): Promise<JobDiff> {
   const id = text.startsWith('j-') ? text : (await resolveJob(client, text)).id
   return await client.json(JobDiff, `/api/jobs/${encodeURIComponent(id)}/diff`)
 }
 
-/** The object of `mesh diff --json`. Part of the public interface. */
+/** Returns the output of `mesh diff --json`, which is a public interface. */
 function diffJson(
   { job, name, request, found, agree, votes }: JobDiff,
   compared: (VotePair & { readonly comparison: Comparison }) | undefined,

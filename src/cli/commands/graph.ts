@@ -1,4 +1,4 @@
-/** `mesh graph`: the derivations of a file, without a daemon, or of a request, and their edges. */
+/** `mesh graph`: prints the dependency graph of a derivation file (without a daemon) or of a request. */
 import { existsSync } from 'node:fs'
 import { resolve } from 'node:path'
 import * as z from 'zod'
@@ -16,14 +16,14 @@ import { readGraphFile } from '../graph-file/read-graph-file.ts'
 import { thisSystem } from '../../client/submit/submission.ts'
 import { entryCid } from '../../client/api/entry-cid.ts'
 
-/** What is drawn; dependencies come before what needs them. */
+/** The graph to print, with derivations in dependency order. */
 interface Drawn {
   readonly wanted: readonly string[]
   readonly derivations: readonly {
     readonly name: string
     readonly system: string
     readonly outputs: readonly string[]
-    /** Its images, as people know them. */
+    /** Display names of the derivation's images. */
     readonly images: readonly string[]
     readonly edges: readonly { readonly derivation: string; readonly output: string }[]
   }[]
@@ -31,7 +31,7 @@ interface Drawn {
 
 export async function graph(context: Context, args: Arguments): Promise<number> {
   if (args.flag('schema')) {
-    // Sizes and times have more spellings than a schema can say.
+    // JSON Schema cannot express all accepted formats of sizes and durations.
     const schema = z.toJSONSchema(GraphDescription, { io: 'input', unrepresentable: 'any' })
     await printJson(context.stdout, schema)
     return 0
@@ -48,7 +48,7 @@ export async function graph(context: Context, args: Arguments): Promise<number> 
   return 0
 }
 
-/** What can only be a request: its id, or the beginning of one. */
+/** Matches a request id or id prefix. */
 const REQUEST = /^r-[a-z0-9]{1,32}$/
 
 async function ofFile(context: Context, args: Arguments): Promise<Drawn> {
@@ -88,7 +88,7 @@ function draw(wanted: readonly string[], derivations: readonly Drawable[]): Draw
   }
 }
 
-/** Of all its variants, as people know them. */
+/** Returns the display names of the images of a derivation and all its variants. */
 function imagesOf({ image = [], variants }: Drawable): string[] {
   const layers = [...image, ...variants.flatMap((variant) => variant.image ?? [])]
   const texts = layers.map((layer) => {
@@ -120,7 +120,7 @@ function graphJson(plan: Drawn): unknown {
   }
 }
 
-/** One line for each derivation, after those that it needs. */
+/** Formats one line per derivation, in dependency order. */
 function textLines(plan: Drawn): string[] {
   const wanted = new Set(plan.wanted)
   return plan.derivations.map((derivation) => {

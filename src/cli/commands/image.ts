@@ -1,4 +1,4 @@
-/** `mesh image`: root file systems that builds run in: put, pull, ls, show, rm, and capture, which makes one of this machine's tools. */
+/** `mesh image`: manages the root file systems that builds run in (put, pull, ls, show, rm, capture). */
 import { statSync } from 'node:fs'
 import { resolve } from 'node:path'
 import * as z from 'zod'
@@ -117,7 +117,7 @@ async function readImage(
   return { entry, warnings: [] }
 }
 
-/** Undefined where there is nothing. */
+/** Returns whether `path` is a directory, or undefined if it does not exist. */
 function isDirectoryAt(path: string): boolean | undefined {
   try {
     return statSync(path).isDirectory()
@@ -181,7 +181,7 @@ async function rm(context: Context, args: Arguments): Promise<number> {
   return EXIT.ok
 }
 
-/** Just these operands. Throws MESH0002. */
+/** Returns the operands. Throws MESH0002 unless there is exactly one per name. */
 function operandsOf(args: Arguments, verb: string, names: readonly string[]): readonly string[] {
   const { operands } = args
   if (operands.length === names.length) return operands

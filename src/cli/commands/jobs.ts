@@ -1,4 +1,4 @@
-/** `mesh jobs` and `mesh requests`: lists with filters, one job in full, and the levers under their other names. */
+/** `mesh jobs` and `mesh requests`: filtered lists, job details, and aliases of the operator actions. */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { JobState, JobView, LIST_MAX, RequestView } from '../../wire/api/api.ts'
@@ -37,7 +37,7 @@ export async function jobs(context: Context, args: Arguments): Promise<number> {
   const [first, ...rest] = args.operands
   const verb = first !== undefined && Object.hasOwn(VERBS, first) ? VERBS[first] : undefined
   if (verb !== undefined && rest.length > 0) return await verb(context, args.withOperands(rest))
-  // Ids and REQUEST/NAME are how other commands print jobs, so they are what people give it.
+  // Treat a lone job id or REQUEST/NAME as `show`, since users copy these from other commands' output.
   if (rest.length === 0 && /^[ja]-|\//.test(first ?? '')) return await show(context, args)
   if (rest.length > 0)
     throw new MeshError('MESH0002', `mesh jobs: ${JSON.stringify(first)} is not one of its verbs`, {
@@ -72,7 +72,7 @@ export async function requests(context: Context, args: Arguments): Promise<numbe
     if (value !== undefined)
       throw new MeshError('MESH0002', `--${name} is a filter of jobs: a request has many of them`)
   using client = await openClient(context, args)
-  // What is counted is what is left when the prefix was looked at, and that is done here.
+  // The prefix filter runs on the client, so the limit must be applied after it.
   const query = filterQuery(prefix === undefined ? args : args.without('limit'), REQUEST_STATES)
   const all = await client.json(z.array(RequestView), `/api/requests${query}`, { isShown: true })
   const rows = all.filter(
@@ -82,7 +82,7 @@ export async function requests(context: Context, args: Arguments): Promise<numbe
       id.startsWith(`r-${prefix}`) ||
       name === prefix,
   )
-  // Requests of that name may all have other states: only the owner knows whether there are any.
+  // The state filter may hide all matches, so check with the coordinator whether the name exists.
   if (prefix !== undefined && rows.length === 0)
     await checkKnown(client.json(RequestView, `/api/requests/${encodeURIComponent(prefix)}`))
   const answer = askedRows(args, REQUEST_STATES, { rows, wordOf: requestStateWord })

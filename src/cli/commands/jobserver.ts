@@ -1,8 +1,8 @@
 /**
- * `mesh jobserver`: a build of one's own, outside of the mesh, under the same job control as those in it.
+ * `mesh jobserver`: runs a local build under the same job control as builds in the mesh.
  *
- * With a daemon on this machine it is a build among others: the node counts the processors it has as taken
- * and says, as that changes, how many it should use. Without one the number stays.
+ * A local daemon counts the build's CPUs as used, and adjusts the job count as load changes. Without a daemon the job
+ * count is fixed.
  */
 import { execFile } from 'node:child_process'
 import { mkdtemp, rm } from 'node:fs/promises'
@@ -22,7 +22,7 @@ import { runCommand } from '../jobserver/command-process.ts'
 import { followShare } from '../jobserver/local-share.ts'
 import { paint } from '../../client/text/style.ts'
 
-/** For make 4.2 and 4.3: far from those that scripts use. */
+/** Jobserver file descriptors for make 4.2 and 4.3, high enough to avoid those that scripts use. */
 const DESCRIPTORS = [198, 199] as const
 const PROBE_MS = 5000
 
@@ -61,7 +61,7 @@ export async function jobserver(context: Context, args: Arguments): Promise<numb
       { clock: context.clock, random: context.random, pool, makeFifo },
       { id: 'local', directory, jobs },
     )
-    // The daemon may have said another number meanwhile.
+    // The daemon may have changed the job count in the meantime.
     server.setJobs(jobs)
     const style = await probeMake(context)
     const seen = { directory, descriptors: DESCRIPTORS }
@@ -84,7 +84,7 @@ export async function jobserver(context: Context, args: Arguments): Promise<numb
   }
 }
 
-/** What the daemon gives; undefined where there is none, unless one was asked for by name. */
+/** Returns the CPU share granted by the daemon. Without a daemon, returns undefined, or throws if one was specified. */
 async function shareOf(
   context: Context,
   args: Arguments,
@@ -115,7 +115,7 @@ async function shareOf(
   }
 }
 
-/** Variables of a jobserver above us are of another pool, and go. */
+/** Builds the command's environment, removing the variables of any enclosing jobserver. */
 function environment(
   { env }: Context,
   variables: Readonly<Record<string, string>>,
@@ -124,7 +124,7 @@ function environment(
   const { MFLAGS: _flags, MAKELEVEL: _level, CARGO_MAKEFLAGS: _cargo, ...rest } = env
   const own = withoutJobserver(env['MAKEFLAGS'] ?? '')
   const ours = variables['MAKEFLAGS']
-  // Ours first: behind a `--` in theirs are no options.
+  // Put the jobserver flags first, because the user's MAKEFLAGS may contain `--`, which ends the options.
   const flags = [ours, own].filter((text) => text !== undefined && text !== '').join(' ')
   return {
     ...rest,
@@ -136,7 +136,7 @@ function environment(
   }
 }
 
-/** How the make in PATH is told of a jobserver. */
+/** Detects which jobserver protocol the make in PATH supports. */
 async function probeMake({ env }: Context): Promise<MakeStyle> {
   try {
     const options = { env: { PATH: env['PATH'], LC_ALL: 'C' }, timeout: PROBE_MS }

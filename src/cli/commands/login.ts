@@ -1,4 +1,4 @@
-/** `mesh login` and `mesh logout`: to belong to a mesh without a daemon here. */
+/** `mesh login` and `mesh logout`: membership in a mesh without a local daemon. */
 import { hostname } from 'node:os'
 import { MeshError } from '../../base/errors.ts'
 import { textOf } from '../../base/text.ts'
@@ -58,13 +58,13 @@ const isNodeHere = (context: Context, args: Arguments): Promise<boolean> =>
     () => false,
   )
 
-/** Each login is a user of its own, also where one person made both. */
+/** Explains that the name was taken. Each login is a separate user, even if one person created both. */
 const takenLines = (wanted: string, name: string): string[] => [
   `note: the name "${wanted}" is taken, and "${name}" is another user: the requests of "${wanted}" are not yours`,
   `  where the login of "${wanted}" is lost, an operator frees the name: mesh nodes revoke ${wanted}, then mesh nodes forget ${wanted}`,
 ]
 
-/** From a pipe or file to its end; of a terminal the first line. */
+/** Reads the token from stdin, prompting for one line on a terminal. */
 async function askToken({ stdin, stderr }: Context): Promise<string> {
   if (!stdin.isTTY) return textOf(await collectBytes(stdin, TOKEN_BYTES_MAX), 'stdin')
   await stderr.write('The token that "mesh token create --role client" printed: ')
@@ -92,7 +92,7 @@ export async function logout(context: Context, args: Arguments): Promise<number>
 
 const nameOf = (text: string): string | undefined => NodeName.safeParse(text).data
 
-/** The user name, with the host name for root, which every machine has. Other characters become `-`. */
+/** Returns the default member name: the user name, or `root-HOST` for root. Invalid characters become `-`. */
 function ownName(): string {
   const user = userName()
   const name = user === 'root' ? `root-${hostname()}` : user

@@ -1,4 +1,4 @@
-/** `mesh logs`: what jobs printed, in the order in which they printed it, live or from long ago. */
+/** `mesh logs`: prints the live or stored output of jobs. */
 import { EXIT, MeshError } from '../../base/errors.ts'
 import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
 import type { AttemptView, JobView } from '../../wire/api/api.ts'
@@ -13,7 +13,7 @@ import { readLog } from '../../client/api/read-log.ts'
 import { isRequest, resolveJob, resolveJobs } from '../../client/api/resolve-job.ts'
 import { paint, printable, printableLine } from '../../client/text/style.ts'
 
-/** Logs of failed jobs that are shown one after the other. */
+/** Maximum number of logs that `--failed` prints. */
 const FAILED_MAX = 1_000
 
 interface Reading {
@@ -46,13 +46,13 @@ export async function logs(context: Context, args: Arguments): Promise<number> {
       )
     : undefined
   await show(reading, { job, attempt }, wanted)
-  // Who follows a job wants it to its end, also when its first node was lost.
+  // Follow later attempts too, for example after the first node was lost.
   if (args.flag('follow') && number === undefined && attempt?.id !== text)
     await followOn(reading, job, attempt, wanted)
   return EXIT.ok
 }
 
-/** What is asked for, but for the time, which counts from the beginning of each attempt. */
+/** The log filters. `sinceWall` is separate because log times are relative to the start of each attempt. */
 interface Wanted {
   readonly view: LogView
   readonly sinceWall: number | undefined
@@ -94,7 +94,7 @@ function splitNumber(text: string): { readonly text: string; readonly n: number 
   return { text: match[1], n: Number(match[2]) }
 }
 
-/** Undefined before the first one, and for a result that was in the cache. */
+/** Selects the attempt to show. Returns undefined if the job has not started or was a cache hit. */
 function attemptOf(
   job: JobView,
   number: number | undefined,
@@ -138,7 +138,7 @@ async function show(
   await printer.end()
 }
 
-/** Further attempts, as long as the job goes on. */
+/** Follows the logs of subsequent attempts until the job ends. */
 async function followOn(
   reading: Reading,
   before: JobView,
@@ -150,7 +150,7 @@ async function followOn(
   for (;;) {
     const job = await resolveJob(client, before.id)
     const at = job.attempts.findIndex(({ id }) => id === last?.id)
-    // The log of a first attempt was followed before it was known which one it is.
+    // If no attempt was known yet, the log just followed was that of the first attempt.
     const next = last === undefined ? job.attempts[1] : job.attempts[at + 1]
     if (next !== undefined) {
       if (!args.flag('json')) await printHead(context, { job, attempt: next })
@@ -177,7 +177,7 @@ async function awaitNews(client: Client, job: JobView): Promise<void> {
   }
 }
 
-/** The logs of all that failed of a request, each behind a line that says whose it is. */
+/** Prints the log of each failed job of a request, under a header line. */
 async function failedLogs(reading: Reading, text: string, wanted: Wanted): Promise<number> {
   const { client, context, args } = reading
   const meant = await resolveJobs(client, text)

@@ -1,4 +1,4 @@
-/** `mesh machine`: what the mesh can switch on and off. */
+/** `mesh machine`: manages the machines that the mesh can power on and off. */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { imageNameOf } from '../../wire/images/image-reference.ts'
@@ -35,7 +35,7 @@ export async function machine(context: Context, args: Arguments): Promise<number
   return 0
 }
 
-/** Throws MESH0002. */
+/** Sends a provision or boot command. Throws MESH0002 if its required option is missing. */
 function started(
   verb: 'provision' | 'boot',
   args: Arguments,
@@ -56,14 +56,14 @@ function started(
 
 function saidOf(verb: string, { name, via, power }: MachineView): string {
   if (verb === 'rm') return `${name} is no longer power-managed`
-  // Scripts and packets that wake a machine cannot tell whether it is on.
+  // The script and Wake-on-LAN drivers cannot report the power state.
   const next = `mesh power ${/^(?:script|wol):/.test(power) ? 'on' : 'status'} ${name}`
   return verb === 'clear'
     ? `${name} may be switched again: ${next}`
     : `${via} switches ${name}: ${next}`
 }
 
-/** Throws MESH0002. */
+/** Builds the request for `mesh machine add`. Throws MESH0002 for invalid options. */
 function orderOf(args: Arguments): MachineOrder {
   const power = args.text('power')
   if (power === undefined)
@@ -140,6 +140,6 @@ async function list(context: Context, args: Arguments): Promise<number> {
   })
 }
 
-/** The note on a machine; on a broken one with the command that ends that state. */
+/** Returns a machine's note. For a broken machine, adds the command that clears the state. */
 const noteOf = ({ name, state, note }: MachineView): string =>
   state === 'broken' ? `${note}; once it is repaired: mesh machine clear ${name}` : note

@@ -1,4 +1,4 @@
-/** `mesh mirror`: writes a static mirror, lists the mirrors of a node, tries them. */
+/** `mesh mirror`: exports a static mirror, and lists or tests a node's mirrors. */
 import { resolve } from 'node:path'
 import * as z from 'zod'
 import { EXIT, MeshError } from '../../base/errors.ts'

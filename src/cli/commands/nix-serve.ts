@@ -1,4 +1,4 @@
-/** `mesh nix-serve`: what warm/mesh-serve.c does, for machines where that was not compiled. */
+/** `mesh nix-serve`: the fallback for machines where warm/mesh-serve.c was not compiled. */
 import { readFileSync } from 'node:fs'
 import { request, type IncomingMessage } from 'node:http'
 import { pipeline } from 'node:stream/promises'
@@ -12,7 +12,7 @@ import { findSocket } from '../../client/remote/find-socket.ts'
 const HEAD_BYTES = 5
 const STANDARD_ERROR = 2
 const PROBLEM_BYTES_MAX = 64 * 1024
-/** How often it looks whether Nix is there. */
+/** How often to check that Nix is still running. */
 const LOOK_MS = 1_000
 
 export async function nixServe(context: Context, args: Arguments): Promise<number> {
@@ -32,7 +32,7 @@ export async function nixServe(context: Context, args: Arguments): Promise<numbe
     throw new MeshError('MESH0603', Problem.parse(JSON.parse(Buffer.from(text).toString())).detail)
   }
   endWithNix(context)
-  // Nix may end before all is sent.
+  // Nix may exit before all data is sent.
   const sending = pipeline(context.stdin, asked).catch(() => undefined)
   await passOn(context, answer)
   const isAtEnd = asked.writableEnded
@@ -46,8 +46,8 @@ export async function nixServe(context: Context, args: Arguments): Promise<numbe
 }
 
 /**
- * Ends the process when Nix was killed: a build may print nothing for hours after that. Nix waits behind the process that
- * started this one, which then gets another parent.
+ * Exits when Nix is killed, which a silent build would not reveal for hours. Nix is this process's grandparent, so its
+ * death shows as the parent being reparented.
  */
 function endWithNix(context: Context, nix = parentOf(process.ppid)): void {
   context.clock.setTimer(LOOK_MS, () => {
@@ -56,7 +56,7 @@ function endWithNix(context: Context, nix = parentOf(process.ppid)): void {
   })
 }
 
-/** Undefined where this machine does not tell. */
+/** Returns a process's parent pid, or undefined if /proc is unavailable. */
 function parentOf(pid: number): string | undefined {
   try {
     return /^PPid:\s*(\d+)/m.exec(readFileSync(`/proc/${pid}/status`, 'latin1'))?.[1]
@@ -65,7 +65,7 @@ function parentOf(pid: number): string | undefined {
   }
 }
 
-/** Each frame to where it belongs. */
+/** Demultiplexes the response's frames to stdout and stderr. */
 async function passOn({ stdout, stderr }: Context, answer: IncomingMessage): Promise<void> {
   let rest = Buffer.alloc(0)
   for await (const piece of answer as AsyncIterable<Buffer>) {

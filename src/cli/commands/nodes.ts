@@ -56,7 +56,7 @@ export async function nodes(context: Context, args: Arguments): Promise<number> 
     })
   const nodeName = found[0]?.name ?? name
   const query = new URLSearchParams({ node: nodeName, state: 'leased,running' })
-  // An earlier attempt that ended there may be why a job is in the list.
+  // The node filter also matches jobs whose attempt on this node has already ended.
   const running = (await client.json(z.array(JobView), `/api/jobs?${query.toString()}`)).filter(
     ({ attempts }) => attempts.some((one) => one.node === nodeName && one.endedAt === null),
   )
@@ -93,7 +93,7 @@ async function check(context: Context, args: Arguments, name: string): Promise<n
   return isSafe ? 0 : 1
 }
 
-/** A node that will not come back is no longer listed, and no job waits for it. */
+/** Removes a node that will not return, so that it is no longer listed and no job waits for it. */
 async function forget(context: Context, args: Arguments, name: string): Promise<number> {
   using client = await openClient(context, args)
   const order: ForgetOrder = { name }

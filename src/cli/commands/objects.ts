@@ -103,7 +103,7 @@ export async function get(context: Context, args: Arguments): Promise<number> {
   return 0
 }
 
-/** An output that no node gives can be built again, which mesh get leaves to the user. */
+/** Adds a hint on rebuilding to the error for a lost output. `mesh get` itself never rebuilds. */
 function withRebuild(error: unknown, { id, state }: RequestView): unknown {
   if (!(error instanceof MeshError) || error.code !== 'MESH0501' || state === 'cancelled')
     return error
@@ -192,7 +192,7 @@ function describe(entry: Entry): Record<string, unknown> {
 
 type Reader = Pick<Client, 'blob'>
 
-/** The entry that `CID/PATH` names, and who reads what is in it. Throws MESH0601. */
+/** Resolves `CID/PATH` to an entry and a reader for its contents. Throws MESH0601. */
 async function entryAt(
   client: Client,
   text: string,

@@ -108,7 +108,7 @@ async function pull(
     kind === 'job'
       ? [JobView, `/api/jobs/${encodeURIComponent(id)}`]
       : [RequestView, `/api/requests/${encodeURIComponent(id)}`]
-  // The answer has only what is so afterwards.
+  // Fetch the previous state, because the response has only the new state.
   const before = lever === 'release' ? await client.json<Pulled>(View, path) : undefined
   const view = await client.send<Pulled>(View, 'POST', `${path}/${lever}`, body)
   if (args.flag('json')) await printJson(context.stdout, view)

@@ -1,4 +1,4 @@
-/** `mesh power`: switches machines on and off, and waits until they obey. */
+/** `mesh power`: powers machines on and off, and waits for the result. */
 import * as z from 'zod'
 import { sleep } from '../../base/clock.ts'
 import { EXIT, MeshError } from '../../base/errors.ts'
@@ -9,7 +9,7 @@ import { printJson, printLines, type Context } from '../../client/invocation/con
 import { printList } from '../views/print-list.ts'
 import { since, viewOptions } from '../views/query-views.ts'
 
-/** The others have commands of their own. */
+/** The actions of `mesh power`. `provision` and `boot` belong to `mesh machine`. */
 const Switching = PowerAction.exclude(['provision', 'boot'])
 const LOOK_MS = 500
 const SHOWN_MAX = 50
@@ -30,7 +30,7 @@ export async function power(context: Context, args: Arguments): Promise<number> 
   return await followed(context, args, client, given)
 }
 
-/** Waits until the commands have ended, unless that is not wanted, and tells how. */
+/** Waits for power commands to finish, unless `--detach` is given, and prints their outcomes. */
 export async function followed(
   context: Context,
   args: Arguments,
@@ -45,7 +45,7 @@ export async function followed(
     : EXIT.buildFailed
 }
 
-/** Tells on stderr what it waits for. */
+/** Polls until the commands finish, printing progress notes to stderr. */
 async function untilEnded(
   { clock, stderr }: Context,
   client: Client,
@@ -56,7 +56,7 @@ async function untilEnded(
   for (;;) {
     const all = await client.json(z.array(PowerView), '/api/power')
     const ours = all.filter(({ id }) => ids.has(id)).toReversed()
-    // The commands of a machine go with it.
+    // Removing a machine also removes its commands.
     const gone = given.find(({ id }) => !ours.some((one) => one.id === id))
     if (gone !== undefined)
       throw new MeshError(

@@ -1,4 +1,4 @@
-/** The command that shows this node and the mesh around it on one screen. */
+/** `mesh status`: a one-screen summary of this node and the mesh. */
 import { Status } from '../../wire/api/api.ts'
 import { openClient } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
@@ -16,7 +16,7 @@ export async function status(context: Context, args: Arguments): Promise<number>
   if (args.flag('json')) await printJson(context.stdout, answer)
   else {
     const { stdout } = context
-    // The rest has commands to copy, which a terminal keeps whole only where it wraps them itself.
+    // Wrap only the first line. The others contain commands to copy, which inserted line breaks would split.
     const [head = '', ...rest] = statusLines(answer, stdout.style)
     await printFolded(stdout, [head])
     await printLines(stdout, rest)

@@ -26,7 +26,7 @@ export async function report(context: Context, args: Arguments): Promise<number>
     readDashboard(),
   ])
   const told = {
-    // The page leaves out what the request made: that is in the mesh.
+    // The report omits the request's outputs, which stay in the mesh.
     request: { ...request, outputs: {} },
     jobs,
     // The graph of a build is large, has no edges, and cannot be compared with an earlier one.

@@ -1,4 +1,4 @@
-/** `mesh nodes revoke NAME`: a machine or person belongs to the mesh no more, and what it made is looked at. */
+/** `mesh nodes revoke NAME`: revokes the membership of a machine or user, and can invalidate its results. */
 import { Revoked, type RevokeOrder } from '../../wire/api/members.ts'
 import { openClient } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
@@ -12,7 +12,7 @@ export async function revoke(context: Context, args: Arguments, name: string): P
     args.text('since') === 'ever' ? 0 : momentOption(args, 'since', { nowWallMs, side: 'past' })
   const order: RevokeOrder = {
     reason: args.text('reason') ?? '',
-    // A machine that is only retired has made nothing wrong.
+    // Without `--since`, earlier results stay valid.
     sinceWallMs: sinceWallMs ?? nowWallMs,
     rebuild: args.flag('rebuild'),
   }

@@ -11,9 +11,9 @@ import { viewOptions } from '../views/query-views.ts'
 
 const MOVE_MS_MAX = 30_000
 const LOOK_MS = 100
-/** A leader that has handed over lists itself until it next reads etcd, which takes less than this. */
+/** Delay before repeating the request. It exceeds the time a former leader keeps listing itself before it reads etcd. */
 const REPEAT_MS = 1_000
-/** A change of the leader causes these errors: a lost or stopping node, an ended term, a slow etcd, and a closed link. */
+/** Errors expected during a leader change: a lost or stopping node, an ended term, slow etcd, or a closed link. */
 const CHANGING = ['MESH0101', 'MESH0108', 'MESH0116', 'MESH0117', 'MESH0120', 'MESH0505'] as const
 
 export async function root(context: Context, args: Arguments): Promise<number> {
@@ -84,8 +84,8 @@ function notesOf({ engine, roots }: RootsView, removed: string | undefined): str
 }
 
 /**
- * The old leader may be gone before it answers, and no root answers for a moment. The order may also be lost with it, or
- * another root may win, so the order is repeated while another root leads. A leader ignores an order that names itself.
+ * Transfers leadership to the named root and waits until it leads. Repeats the idempotent request while another root
+ * leads, because the request may be lost with the old leader or another root may win the election.
  */
 export async function move(
   client: Pick<Client, 'context' | 'json'>,
@@ -105,7 +105,7 @@ export async function move(
     })
   using _ = keepAlive()
   await order().catch((error: unknown) => {
-    // A standby refuses every order. Behind a member, the same code comes from a leader whose term has just ended.
+    // A standby's rejection is final. The same code is transient if it comes from a leader whose term just ended.
     if (hasCode(error, 'MESH0116') && messageOf(error).includes(' is a standby')) throw error
     unlessChanging(error)
   })

@@ -1,11 +1,9 @@
 /**
- * `mesh run`: one command on the mesh as if it ran here. Its output comes out of its own descriptors,
- * byte for byte, and its exit code is ours.
+ * `mesh run`: runs one command on the mesh as if it ran locally, passing through stdout, stderr and the exit code.
  *
- * It becomes a derivation with one input tree (all inputs at their relative paths) and one output
- * directory (all outputs at theirs). A shell script copies the first into the working directory, runs
- * the command and moves the outputs away; the command's words are the script's arguments, so that no
- * quoting is ever needed.
+ * The command becomes a derivation with one input tree and one output directory, both using relative paths. A shell
+ * script copies the inputs into the working directory, runs the command and collects the outputs. The command is passed
+ * as the script's arguments, so no quoting is needed.
  */
 import { existsSync } from 'node:fs'
 import { dirname, join } from 'node:path'
@@ -55,12 +53,12 @@ import {
 import { virtualMachineOf } from '../run/run-vm.ts'
 import { withProgram } from '../run/run-program.ts'
 
-/** Exit codes beside those of the command, as `docker run`, `env` and shells have them. */
+/** Exit codes for failures outside the command, following `docker run`, `env` and shells. */
 const EXIT_MESH_FAILED = 125
 const EXIT_NOT_FOUND = 127
 
 interface Caching {
-  /** The command runs even if it has a cached result, and replaces that. */
+  /** Runs the command even if it has a cached result, and replaces that result. */
   readonly isUncached: boolean
 }
 
@@ -89,12 +87,12 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
   for (const path of outputs) await checkWritable(dirname(join(context.cwd, path)))
   const project = new ProjectFiles(context.cwd)
   const inputs = [
-    // The first run makes what later ones change.
+    // A path that is both input and output may be missing on the first run.
     ...args
       .all('input')
       .map((path) => relativePath('-i', path))
       .filter((path) => !outputs.includes(path) || existsSync(join(context.cwd, path))),
-    // An output of an earlier run is no input by itself.
+    // An output of an earlier run never becomes an input implicitly.
     ...commandFiles(context.cwd, args.operands, args.all('input'), project).filter(
       (path) => !outputs.includes(path),
     ),
@@ -109,7 +107,7 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
     )
   for (const warning of project.warnings)
     say(`warning: ${warning}; mesh cc compiles as this machine does`)
-  // In a script the command's own words stay alone.
+  // Print notices only on a terminal, so that scripts see just the command's output.
   const notice = (text: string): void => {
     if (context.stderr.isTty) say(text)
   }
@@ -144,7 +142,7 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
   const output = new CommandOutput(client, context)
   const deps = { client, context, output, say, notice }
   const execute = async (caching: Caching): Promise<readonly [Followed, number]> => {
-    // Where no worker has the program, the command runs anyway: the shell there gives the usual message and exit code.
+    // If no worker has the program, run anyway, so that the worker's shell produces the usual message and exit code.
     const result =
       (await followRun(deps, await submit(true, caching))) ??
       (await followRun(deps, await submit(false, caching)))
@@ -169,7 +167,7 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
       : missingInput(context.cwd, args.operands, { inputs, stderr: output.stderrTail })
   if (hint !== undefined) say(hint)
   const exitCode = followed.isInterrupted && ended.state === 'cancelled' ? EXIT_INTERRUPTED : code
-  // One line of its own, the last one, whatever the command printed.
+  // The JSON result is always the last line, and on a line of its own.
   if (args.flag('json')) {
     if (output.isMidLine) await context.stdout.write('\n')
     await printJson(context.stdout, { ...resultJson(ended), exitCode })
@@ -177,7 +175,7 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
   return exitCode
 }
 
-/** A path below the working directory, in its shortest form. Throws MESH0002 for any other. */
+/** Normalizes a relative path. Throws MESH0002 if it is outside the working directory. */
 function relativePath(flag: string, path: string): string {
   const segments = segmentsOf(path)
   if (segments === undefined)
@@ -264,14 +262,14 @@ function describe(
       timeoutMs:
         args.parsed('timeout', parseDuration, 'a duration such as "30m"') ??
         DEFAULT_LIMITS.timeoutMs,
-      // What a command reads from the network is in no key.
+      // Network input is not part of the cache key, so such commands are not cached.
       ...(args.flag('network') || isUncached ? { cache: false } : {}),
       ...(args.flag('keep-failed') ? { keepFailed: true } : {}),
     },
   }
 }
 
-/** The exit code of the command, or that of our own failure. */
+/** Delivers the command's output and files. Returns its exit code, or mesh's own if mesh failed. */
 async function finish(
   { client, context, output, say }: RunDeps,
   { request, job }: Followed,

@@ -1,4 +1,4 @@
-/** `mesh secret`: what builds are given that is in no derivation and in no store. */
+/** `mesh secret`: manages secrets, which builds receive outside of derivations and the store. */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { readText } from '../../base/text.ts'
@@ -77,9 +77,8 @@ async function list(context: Context, args: Arguments): Promise<number> {
 }
 
 /**
- * The value of a secret as it was meant, from a file or input that an editor or a shell wrote: without a byte-order
- * mark and Windows line ends. A single line loses its line end, which echo adds; a key of several lines needs its last
- * one. A value with control characters is binary and stays as it is.
+ * Normalizes a secret written by an editor or shell: removes a byte-order mark and converts CRLF. A single line loses
+ * its trailing newline, while a multi-line key keeps it. Binary values (with control characters) are unchanged.
  */
 export function secretOf(given: Uint8Array): { readonly value: Uint8Array; readonly note: string } {
   const read = readText(given)

@@ -1,4 +1,4 @@
-/** `mesh shell`: the place in which a job ran, opened again with a shell in it. */
+/** `mesh shell`: recreates a job's sandbox and opens a shell in it. */
 import { spawn } from 'node:child_process'
 import { Readable } from 'node:stream'
 import { EXIT, hasCode, MeshError, messageOf } from '../../base/errors.ts'
@@ -36,7 +36,7 @@ export async function shell(context: Context, args: Arguments): Promise<number> 
   if (attempt !== undefined) query.set('attempt', attempt)
   const path = `/api/jobs/${encodeURIComponent(job.id)}/shell?${query.toString()}`
   try {
-    // The place is kept for as long as this stream is open.
+    // The daemon keeps the sandbox's files while this stream is open.
     for await (const line of linesOf(client.stream(path, leaving.signal)))
       return await enter(context, parseWith(ShellReady, JSON.parse(line), 'shell'), argv)
     throw new MeshError('MESH0505', 'the daemon gave no shell')
@@ -67,7 +67,7 @@ async function enter(
       : []),
   ]
   await printLines(context.stderr, lines)
-  // What the terminal sends is for the shell; this process waits for its end.
+  // Ctrl-C is meant for the shell, so this process ignores it.
   using ignoring = context.onInterrupt(() => undefined)
   void ignoring
   const child = spawn(ready.program, [], {
@@ -79,7 +79,7 @@ async function enter(
   const channel = child.stdio[3]
   if (channel instanceof Readable && 'end' in channel && typeof channel.end === 'function') {
     channel.on('error', () => {
-      // It ended before it read all: its report or exit tells why.
+      // The spawner exited before reading its input. Its report or exit code gives the reason.
     })
     channel.on('data', (bytes: Buffer) => {
       if (report.length < REPORT_CHARS_MAX) report += bytes.toString('latin1')
@@ -99,7 +99,7 @@ async function enter(
   return exitCodeOf(report, code)
 }
 
-/** What the sandbox says of the shell's end. Throws MESH0505 where it came to none. */
+/** Extracts the shell's exit code from the sandbox's report. Throws MESH0505 if the sandbox failed. */
 function exitCodeOf(report: string, code: number | null): number {
   const text = Buffer.from(report, 'latin1').toString()
   const failed = /^failed (.*)$/m.exec(text)?.[1]

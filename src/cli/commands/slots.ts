@@ -1,4 +1,4 @@
-/** `mesh slots`: how many processors nodes give builds and jobs have, as people want it. */
+/** `mesh slots`: shows or overrides the number of CPUs that a node offers or a job uses. */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { JobView, NodeView } from '../../wire/api/api.ts'
@@ -61,7 +61,7 @@ export async function slots(context: Context, args: Arguments): Promise<number> 
   return 0
 }
 
-/** What is set, of all or of what `target` names. */
+/** Prints the current overrides, optionally only those for `target`. */
 async function show(
   context: Context,
   args: Arguments,
@@ -89,7 +89,7 @@ async function show(
   return 0
 }
 
-/** A number of processors, or null for `auto`. Throws MESH0002. */
+/** Parses a CPU count; `auto` yields null. Throws MESH0002. */
 function cpusOf(text: string): number | null {
   if (text === 'auto') return null
   const cpus = /^\d{1,4}$/.test(text) ? Number(text) : Number.NaN
@@ -101,10 +101,7 @@ function cpusOf(text: string): number | null {
   )
 }
 
-/**
- * Nodes by name, pattern or KEY=VALUE, a job as everywhere. A name that both a node and a job have is refused.
- * Throws MESH0601, MESH0602.
- */
+/** Resolves a node selector or a job reference. Throws MESH0601, or MESH0602 if a name matches both a node and a job. */
 async function targetOf(client: Client, text: string): Promise<Target> {
   if (text.startsWith('j-') || text.startsWith('r-') || text.includes('/'))
     return { kind: 'job', id: jobIdOf(text, await resolveJobs(client, text)) }
@@ -113,7 +110,7 @@ async function targetOf(client: Client, text: string): Promise<Target> {
   const isNode = (await client.json(z.array(NodeView), '/api/nodes')).some(
     ({ name }) => name === text,
   )
-  // Nodes are given orders while the root is away too.
+  // A node's CPU count can be set even while the root is offline.
   const jobs = await orNothing(
     resolveJobs(client, text),
     ...(isNode ? (['MESH0120'] as const) : []),

@@ -1,4 +1,4 @@
-/** The commands on the disk of this node: du, gc, pin, unpin. */
+/** The commands that manage this node's disk usage: du, gc, pin, unpin. */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { formatSize, parseSize } from '../../base/units.ts'
@@ -41,7 +41,7 @@ export async function gc(context: Context, args: Arguments): Promise<number> {
   return 0
 }
 
-/** Without a CID lists the pins. */
+/** Pins a CID, or lists the pins if no CID is given. */
 export async function pin(context: Context, args: Arguments): Promise<number> {
   const [cid] = args.operands
   using client = await openClient(context, args)

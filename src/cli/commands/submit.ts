@@ -1,4 +1,4 @@
-/** `mesh submit`: a file becomes a graph, the graph a request, its outputs files again. */
+/** `mesh submit`: reads a derivation file, submits its graph as a request, and writes the outputs. */
 import { resolve } from 'node:path'
 import {
   DryRun,
@@ -110,7 +110,7 @@ export async function submit(context: Context, args: Arguments): Promise<number>
 interface Read {
   readonly upload: Upload
   readonly submission: Submission
-  /** Derivations that follow in later requests. */
+  /** Number of derivations deferred to later requests. */
   readonly laterCount: number
 }
 
@@ -120,8 +120,8 @@ interface Sent {
 }
 
 /**
- * Sends what is too big for one request in parts, each when the one before is built. Gives the last that was sent, and
- * whether its end is waited for here. Throws MESH0501 for outputs of a part that nobody finds.
+ * Submits an oversized graph as a sequence of requests, each after the previous one is built. Returns the last request
+ * sent and whether to wait for it. Throws MESH0501 if a part's outputs are lost.
  */
 async function sendParts(
   following: Following,
@@ -152,7 +152,7 @@ function parseVerify(text: string): number | undefined {
   return count >= 1 && count <= VERIFY_MAX ? count : undefined
 }
 
-/** For every derivation, whatever the file says. */
+/** Overrides run options on every derivation. */
 function withRun(graph: Graph, run: Pick<RunLimits, 'verify' | 'keepFailed'>): Graph {
   const derivations = graph.derivations.map((derivation) => ({
     ...derivation,
@@ -166,17 +166,17 @@ function parseWaitLimit(text: string): number | undefined {
   return ms === undefined || ms === 0 ? undefined : WaitLimitMs.safeParse(ms).data
 }
 
-/** Says that no copy of the outputs is taken here, so that another is made. */
+/** Reports that this client will not download the outputs, so that the mesh makes another replica. */
 async function leave(client: Client, id: string): Promise<void> {
   try {
     await client.send(RequestViewSchema, 'POST', `/api/requests/${id}/leave`)
   } catch (error) {
-    // The request goes on all the same, with one copy less.
+    // If the root is unreachable, the request continues with one replica fewer.
     if (!(error instanceof MeshError) || error.code !== 'MESH0120') throw error
   }
 }
 
-/** Returns once no further byte is needed from here. */
+/** Waits until the request needs no more data from this machine. */
 async function waitDetachable(client: Client, accepted: RequestView): Promise<void> {
   if (accepted.detachable) return
   const stop = new AbortController()
@@ -205,8 +205,8 @@ async function dryRun(
 }
 
 /**
- * The owner knows only the size of the listing of a directory that it was not sent, and counts nothing for a derivation
- * that needs what is not built yet.
+ * Corrects the input sizes of a dry run. The coordinator counts only the listing of a directory that was not uploaded,
+ * and nothing for a derivation with unbuilt dependencies.
  */
 async function withTreeSizes(
   { derivations }: DryRun,

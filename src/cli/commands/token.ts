@@ -1,4 +1,4 @@
-/** `mesh token`: words that let machines and people into the mesh, and build tools into a cache. */
+/** `mesh token`: manages join tokens for machines and users, and cache tokens for build tools. */
 import * as z from 'zod'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { parseDuration } from '../../base/units.ts'
@@ -33,12 +33,12 @@ import { cacheTokenColumns } from '../views/cache-views.ts'
 import { tokenLines, tokenMadeLines } from '../views/member-views.ts'
 import { viewOptions } from '../views/query-views.ts'
 
-/** What a machine mostly is: it builds, keeps what it has built, and whoever works there may submit. */
+/** Roles of a typical machine: it builds, stores its outputs, and lets its users submit. */
 const ROLES_DEFAULT: readonly Role[] = ['worker', 'store', 'client']
-/** A machine that may go at any time keeps nothing for others. */
+/** Roles of an ephemeral machine, which may disappear at any time and so stores nothing for others. */
 const EPHEMERAL_ROLES: readonly Role[] = ['worker']
 const EPHEMERAL_MS_DEFAULT = 3600_000
-/** Below it, a short interruption of the network would end a membership; above it, nodes are forgotten in any case. */
+/** Bounds of `--forget-after`. Less would let a brief outage end a membership; after more, nodes are forgotten anyway. */
 const EPHEMERAL_MS_MIN = 60_000
 const EPHEMERAL_MS_MAX = 14 * 24 * 3600_000
 
@@ -59,7 +59,7 @@ export async function token(context: Context, args: Arguments): Promise<number> 
       `mesh token pass --cache takes no --${stray}, which is for join tokens`,
     )
   }
-  // A user who asks for the token of a cache must not get one with other rights.
+  // Reject cache options here, so that a user who wants a cache token never gets broader permissions.
   const stray = OF_CACHE_TOKENS.find((name) => args.flag(name))
   if (stray !== undefined)
     throw new MeshError('MESH0002', `mesh token ${verb}: --${stray} is for the token of a cache`, {
@@ -143,7 +143,7 @@ async function create(context: Context, args: Arguments): Promise<number> {
     const code = args.flag('qr') ? await codeOf(made.token) : []
     await printLines(context.stdout, tokenMadeLines(made, code, viewOptions(context)))
   }
-  // Also of those who take only the token.
+  // Print notices even with --quiet.
   if (!args.flag('json'))
     await printLines(
       context.stderr,
@@ -152,7 +152,7 @@ async function create(context: Context, args: Arguments): Promise<number> {
   return 0
 }
 
-/** A bearer token in the name of who asks, for scripts that have no key. */
+/** Creates a bearer token for the current user, for scripts that have no key. */
 async function pass(context: Context, args: Arguments): Promise<number> {
   const stray = OF_JOIN_TOKENS.find((name) => args.flag(name))
   if (stray !== undefined)
@@ -190,7 +190,7 @@ async function pass(context: Context, args: Arguments): Promise<number> {
   return 0
 }
 
-/** Given once each or in one list. Throws MESH0002. */
+/** Parses repeated or comma-separated `--role` values. Throws MESH0002. */
 function rolesOf(given: readonly string[], otherwise: readonly Role[]): Role[] {
   const words = given.flatMap((text) => text.split(',')).map((word) => word.trim())
   if (words.length === 0) return [...otherwise]
@@ -211,7 +211,7 @@ function tagsOf(given: readonly string[]): string[] {
     })
 }
 
-/** For cameras: two rows of the code in a line of text. */
+/** Renders a QR code, with two rows per line of text. */
 async function codeOf(text: string): Promise<string[]> {
   const { renderUnicodeCompact } = await import('uqr')
   return renderUnicodeCompact(text, { border: 2 }).split('\n')

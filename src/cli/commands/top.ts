@@ -1,4 +1,4 @@
-/** `mesh top`: everything that moves, on the whole screen and again each second; one snapshot where there is none. */
+/** `mesh top`: a full-screen view of the mesh's activity, refreshed each second. Prints one snapshot without a terminal. */
 import { sleep } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
 import { Top } from '../../wire/api/api.ts'
@@ -38,7 +38,7 @@ export async function top(context: Context, args: Arguments): Promise<number> {
   return 0
 }
 
-/** Until somebody quits. A daemon that does not answer is told about, and asked again. */
+/** Refreshes the screen until the user quits. If the daemon does not respond, marks the view as stale and retries. */
 async function follow(context: Context, client: Client, first: Top): Promise<void> {
   const { clock, stdout } = context
   const quit = new AbortController()

@@ -1,4 +1,4 @@
-/** `mesh trace`: a request as a file that trace viewers open. */
+/** `mesh trace`: exports a request's timeline for trace viewers. */
 import { formatDuration, plural } from '../../base/units.ts'
 import { RequestView } from '../../wire/api/api.ts'
 import { GraphJson } from '../../wire/jobs/derivation.ts'

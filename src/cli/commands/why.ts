@@ -53,7 +53,7 @@ export async function why(context: Context, args: Arguments): Promise<number> {
   return 0
 }
 
-/** What waits for inputs has its reason in another job: last. */
+/** Ranks waiting jobs. Jobs that wait for inputs come last, since the real cause is in another job. */
 const rank = ({ why: reason }: JobView): number =>
   reason?.class === 'unsatisfiable' ? 0 : reason?.class === 'inputs' ? 2 : 1
 

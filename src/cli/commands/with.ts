@@ -21,7 +21,7 @@ const SUMMARY_ROWS_MAX = 3
 const INTERRUPTED: ReadonlySet<number> = new Set([129, 130, 143])
 const CLOSE_MS_MAX = 3_000
 const POLL_MS = 5
-/** Options of `mesh` that choose a daemon, and the variables that say the same to each compile. */
+/** Maps the options that select a daemon to the environment variables that pass them to each compile. */
 const ROUTES = { node: 'MESH_NODE', socket: 'MESH_SOCKET', data: 'MESH_DATA' } as const
 
 export const make = (context: Context, args: Arguments): Promise<number> =>
@@ -59,7 +59,7 @@ export async function withMesh(context: Context, args: Arguments): Promise<numbe
   return code
 }
 
-/** A mesh that cannot be asked has no CPUs: the build still runs, from the cache and on this machine. */
+/** Returns the mesh's CPU count, or 0 if the mesh is unreachable and the build may fall back to this machine. */
 async function meshCpus(context: Context, args: Arguments, hasFallback: boolean): Promise<number> {
   try {
     using client = await openClient(context, args)
@@ -71,7 +71,7 @@ async function meshCpus(context: Context, args: Arguments, hasFallback: boolean)
   }
 }
 
-/** Compiles run in other directories, so a path becomes absolute. */
+/** Returns the variables that select the daemon. Paths are made absolute, since compiles run in other directories. */
 function routeOf({ cwd, env }: Context, args: Arguments): Record<string, string | undefined> {
   const isGiven = Object.keys(ROUTES).some((option) => args.flag(option))
   return Object.fromEntries(
@@ -82,14 +82,14 @@ function routeOf({ cwd, env }: Context, args: Arguments): Record<string, string 
   )
 }
 
-/** If the wait runs out, the resident process still closes the request later. */
+/** Signals the resident process to close the request, and waits briefly. After a timeout it is still closed later. */
 async function closeByResident({ clock }: Context, log: BuildLog): Promise<void> {
   const untilMs = clock.nowMs() + CLOSE_MS_MAX
   log.add({ ended: 'command' })
   while (log.residentRequest() === 'open' && clock.nowMs() < untilMs) await sleep(clock, POLL_MS)
 }
 
-/** The request ends with the command, and not only when the root finds it idle. */
+/** Sends the final report and closes the request, instead of waiting for the root's idle timeout. */
 async function close(
   context: Context,
   args: Arguments,
@@ -103,6 +103,6 @@ async function close(
     await client.send(RequestView, 'POST', `/api/requests/${id}/report`, order)
     if (isInterrupted) await client.send(RequestView, 'POST', `/api/requests/${id}/cancel`)
   } catch {
-    // The root closes the request by itself. The build's own exit status is what counts.
+    // Keep the build's exit status. The root eventually closes the request itself.
   }
 }

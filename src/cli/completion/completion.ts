@@ -1,4 +1,4 @@
-/** `mesh completion`: prints the script of a shell, and answers that script at each Tab. */
+/** `mesh completion`: prints a shell's completion script, and computes completions for that script. */
 import { ERRORS, MeshError } from '../../base/errors.ts'
 import { homePath } from '../../base/home-path.ts'
 import { Arguments, type CommandRun } from '../../client/invocation/command.ts'
@@ -12,7 +12,7 @@ import { SCRIPTS } from './scripts.ts'
 const FILES = ['FILE', 'PATH', 'DIR', 'ARG']
 const PROGRAMS = ['CMD', 'COMPILER', 'TOOL']
 
-/** The command, for the table that it is part of. */
+/** Returns the `completion` command for a command table. */
 export function completionOf(table: CommandTable): CommandRun {
   return async (context, args) => {
     const [shell = '', ...words] = args.operands
@@ -30,7 +30,7 @@ export function completionOf(table: CommandTable): CommandRun {
   }
 }
 
-/** The lines that scripts.ts describes. */
+/** Returns the completions in the line format described in scripts.ts. */
 async function answerTo(
   context: Context,
   table: CommandTable,
@@ -40,7 +40,7 @@ async function answerTo(
   const expected = expectedAfter(table, words)
   const { choices, before } = expected
   if (choices.some((choice) => PROGRAMS.includes(choice))) return ['programs']
-  // Where a file or a request may stand, a request is meant by the beginning of its id.
+  // If both a file and a request are allowed, the prefix `r-` selects requests.
   const isRequest = choices.includes('REQUEST') && word.startsWith('r-')
   if (!isRequest && choices.some((choice) => FILES.includes(choice))) return ['files']
   const rows = [
@@ -54,14 +54,14 @@ async function answerTo(
   ]
 }
 
-/** The words for a choice that are known without asking a node. */
+/** Returns the static completions for a choice, which need no node. */
 function rowsOf(choice: string, { texts }: Expected): Row[] {
   if (choice === 'CODE') return Object.entries(ERRORS).map(([code, { title }]) => [code, title])
   if (choice === 'TOPIC') return Object.entries(TOPICS).map(([topic, { title }]) => [topic, title])
   return isPlaceholder(choice) ? [] : [[choice, texts?.get(choice) ?? '']]
 }
 
-/** Asks the node that the line names. Where that fails, the other choices are still offered. */
+/** Fetches completions from the node that the command line selects. Returns none on failure. */
 async function askNode(context: Context, { choices, globals }: Expected): Promise<Row[]> {
   if (!choices.some(isPlaceholder)) return []
   const { KNOWN_NAMES } = await import('./known-names.ts')

@@ -7,13 +7,13 @@ import {
 } from '../../client/invocation/command.ts'
 
 export interface Expected {
-  /** Words as they are, and placeholders in upper case such as `JOB`. */
+  /** Literal words, and upper-case placeholders such as `JOB`. */
   readonly choices: readonly string[]
   /** The description of each choice that is a command or an option. */
   readonly texts?: ReadonlyMap<string, string>
-  /** The beginning of the word that is no part of a choice: `--state=done,`. */
+  /** Prefix of the word that precedes the completed part, such as `--state=done,`. */
   readonly before: string
-  /** Values of the global options on the line, which say what node to ask. */
+  /** Values of the global options on the line, which select the node to query. */
   readonly globals: ReadonlyMap<string, string>
 }
 
@@ -74,7 +74,7 @@ export function expectedAfter(
   return { choices, before: '', globals }
 }
 
-/** The option and the value in a word such as `--name`, `--name=VALUE`, `-n` or `-nVALUE`. */
+/** Splits `--name`, `--name=VALUE`, `-n` or `-nVALUE` into option and value. */
 function optionIn(
   options: readonly OptionSpec[],
   word: string,
@@ -84,7 +84,7 @@ function optionIn(
   return { option: options.find((option) => option[key] === given), value }
 }
 
-/** `typed` is what there is of the value, behind `before`. */
+/** Returns the choices for an option's value. `typed` is the partial value that follows the prefix `before`. */
 function valuesOf(
   { value = '', completes = value.replace(',…', '') }: OptionSpec,
   before: string,
@@ -96,7 +96,7 @@ function valuesOf(
 
 export const isPlaceholder = (choice: string): boolean => /^[A-Z]/.test(choice)
 
-/** The choices for the operand after the `given` ones, by a usage such as `on|off MACHINE... | ls`. */
+/** Returns the choices for the next operand, from a usage string such as `on|off MACHINE... | ls`. */
 function operandsAfter(usage: string, given: readonly string[]): string[] {
   return usage.split(' | ').flatMap((form) => {
     const places = form.split(' ').filter((place) => !/^\[?--$/.test(place))
@@ -113,6 +113,6 @@ function operandsAfter(usage: string, given: readonly string[]): string[] {
   })
 }
 
-/** A first operand that the usage spells out is that word, and no name of something. */
+/** Returns whether the word is a subcommand: a first operand that appears literally in the usage string. */
 const isVerb = (usage: string, word: string, at: number): boolean =>
   at === 0 && !isPlaceholder(word) && usage.split(/[ |[\]]/).includes(word)

@@ -1,4 +1,4 @@
-/** Ids and names of what the mesh has, each with what it stands for, by the placeholders of usage lines. */
+/** Fetches the ids and names, with descriptions, that complete placeholders such as `JOB` and `NODE`. */
 import * as z from 'zod'
 import { JobView, NodeView, RequestView } from '../../wire/api/api.ts'
 import type { Client } from '../../client/api/client.ts'
@@ -6,7 +6,7 @@ import { jobStateWord, requestStateWord } from '../views/query-views.ts'
 
 export type Row = readonly [word: string, text: string]
 
-/** Ids in one answer: nobody reads more below a prompt. */
+/** Maximum number of ids offered for completion. */
 const LIMIT = 100
 
 const namesAt =

@@ -1,7 +1,7 @@
 /**
- * The scripts by which shells complete `mesh`. Each hands the words up to the cursor to `mesh completion words`. The first
- * line of the answer is `files` or `programs`, which the shell lists itself, or `words`: then each further line is a word,
- * a tab, and what the word stands for.
+ * The shell completion scripts. Each passes the words up to the cursor to `mesh completion words`. The first line of
+ * the output is `files` or `programs`, which the shell completes itself, or `words`, followed by lines with a word, a
+ * tab and a description.
  */
 
 const BASH = `# Completion of mesh. In ~/.bashrc: source <(mesh completion bash)

@@ -10,7 +10,7 @@ const OUT: OptionSpec = {
   value: 'PATH',
   text: 'where to write it; PATH must not exist',
 }
-/** Of lists of jobs and of requests. */
+/** Options shared by `mesh jobs` and `mesh requests`. */
 const LIST_OPTIONS: readonly OptionSpec[] = [
   { name: 'user', value: 'USER', text: 'only of this user' },
   { name: 'limit', short: 'n', value: 'N', text: 'at most N (default: 10000)' },
@@ -116,7 +116,7 @@ export const COMMANDS: readonly CommandSpec[] = [
   {
     name: 'nix-serve',
     process: 'always',
-    // Nix adds words of its own.
+    // Nix appends its own arguments.
     operands: '[WORD]...',
     operandsMin: 0,
     operandsMax: Infinity,
@@ -1265,7 +1265,7 @@ export const COMMANDS: readonly CommandSpec[] = [
   },
 ]
 
-/** Names that people know from other tools. */
+/** Command aliases familiar from other tools. */
 export const SYNONYMS: Readonly<Record<string, string>> = {
   attach: 'wait',
   build: 'submit',

@@ -1,8 +1,8 @@
 /**
- * The command line of `mesh`, without its process: finds the command, runs it, and turns what it throws into a message
- * and an exit code.
+ * Dispatches a `mesh` command line independently of the process: finds the command, runs it, and converts errors to a
+ * message and an exit code.
  *
- * Only what `mesh version` needs is imported here; the commands load the rest.
+ * Imports only what `mesh version` needs; commands load the rest lazily.
  */
 import { EXIT, MeshError } from '../../base/errors.ts'
 import { nearest } from '../../base/nearest.ts'
@@ -23,7 +23,7 @@ import {
 import { errorJson } from '../../base/error-report.ts'
 import { errorLines, reportOf } from '../../client/invocation/report-error.ts'
 
-/** Gives the exit code. `argv` begins after the name of the program. */
+/** Runs a command line and returns the exit code. `argv` excludes the program name. */
 export async function runCommandLine(context: Context, argv: readonly string[]): Promise<number> {
   try {
     return await findAndRun(context, argv)
@@ -32,7 +32,7 @@ export async function runCommandLine(context: Context, argv: readonly string[]):
   }
 }
 
-/** Says what ended a command, also where it was thrown outside of it, and gives the exit code. */
+/** Prints a fatal or uncaught error and returns its exit code. */
 export async function tellError(
   context: Context,
   argv: readonly string[],
@@ -44,7 +44,7 @@ export async function tellError(
   return report.exit
 }
 
-/** The command that a command line names; undefined where there is none of that name. */
+/** Returns the specification of the command in `argv`, or undefined for an unknown command. */
 export function specOf(argv: readonly string[]): CommandSpec | undefined {
   const name = nameAt(argv, commandIndex(argv))
   return COMMANDS.find((command) => command.name === name)
@@ -56,7 +56,7 @@ function nameAt(argv: readonly string[], at: number | undefined): string | undef
 }
 
 async function findAndRun(context: Context, given: readonly string[]): Promise<number> {
-  // People and scripts try these options first with any program.
+  // Accept the conventional version flags.
   const argv = given[0] === '--version' || given[0] === '-V' ? ['version'] : given
   const at = commandIndex(argv)
   const name = nameAt(argv, at)
@@ -99,7 +99,7 @@ async function findAndRun(context: Context, given: readonly string[]): Promise<n
 
 async function hintsFor(name: string): Promise<string[]> {
   const { isCompiler } = await import('../../compile/cc/command/compile-command.ts')
-  // Build tools that take the first word of CC for a program beside the compiler keep this in their logs.
+  // Some build tools split CC and run `mesh COMPILER`. This hint ends up in their logs.
   if (isCompiler(name))
     return [
       `mesh cc ${name} has the mesh compile`,
@@ -110,7 +110,7 @@ async function hintsFor(name: string): Promise<string[]> {
   return [close === undefined ? 'mesh --help' : `did you mean "mesh ${close}"?`]
 }
 
-/** Where the command's name stands: the first word that is no global option and no value of one. */
+/** Returns the index of the command name, skipping global options and their values. */
 function commandIndex(argv: readonly string[]): number | undefined {
   for (let at = 0; at < argv.length; at++) {
     const arg = argv[at] ?? ''

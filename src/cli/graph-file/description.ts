@@ -1,6 +1,6 @@
 /**
- * The derivation file as people write it: the strict schema of `*.mesh.toml`, of its JSON twin, and of
- * what `defineGraph` makes. docs/derivations.md describes it.
+ * The strict schema of derivation files: `*.mesh.toml`, its JSON equivalent, and the output of `defineGraph`. See
+ * docs/derivations.md.
  */
 import * as z from 'zod'
 import {
@@ -29,7 +29,7 @@ import { ImageNeed, IsolationNeed, Layer } from './image-description.ts'
 import { nearest } from '../../base/nearest.ts'
 import { parseDuration, parseSize } from '../../base/units.ts'
 
-/** What people write for a key of ours. */
+/** Maps common wrong keys to the correct key, for suggestions. */
 const SYNONYMS: Readonly<Record<string, string>> = {
   requirements: 'needs',
   requires: 'needs',
@@ -50,7 +50,7 @@ const SYNONYMS: Readonly<Record<string, string>> = {
   cores: 'cpus',
 }
 
-/** A strict object whose complaint about an unknown key names the nearest known one, or the table that has it. */
+/** Returns a strict object schema whose unknown-key error suggests the closest key or the correct table. */
 function strict<Shape extends z.core.$ZodLooseShape>(shape: Shape) {
   const known = Object.keys(shape).filter((key) => shape[key] !== later)
   return z.strictObject(shape, {
@@ -68,7 +68,7 @@ function strict<Shape extends z.core.$ZodLooseShape>(shape: Shape) {
   })
 }
 
-/** Where a key belongs that another table of a derivation has. */
+/** Describes where a misplaced key belongs, if another table of the derivation accepts it. */
 function placeOf(key: string, known: readonly string[]): string | undefined {
   if (known.includes(key)) return undefined
   if (Object.hasOwn(DerivationDescription.shape, key)) return `"${key}" of the derivation itself`
@@ -92,7 +92,7 @@ const duration = converted(parseDuration, 'a duration such as "30m" or "1h30m"')
   'expected a duration from 1ms to 30d',
 )
 
-/** A key that a later version will know: an error, for ignoring it would change what the file means. */
+/** Schema of a key reserved for a later version. It is rejected, because ignoring it would change the file's meaning. */
 const later = z
   .unknown()
   .refine((value) => value === undefined, 'this key is not supported yet')
@@ -108,7 +108,7 @@ const StoredObject = {
     .string()
     .refine((value) => parseCid(value) !== undefined, 'expected a CID (bafkrei…, bafyrei…)')
     .optional(),
-  /** A CID names bytes; whether they may be executed is said here. */
+  /** The executable bit, which a CID does not include. */
   executable: z.boolean().optional(),
 }
 const Source = strict({
@@ -154,18 +154,18 @@ const Input = strict({
   /** `DERIVATION.OUTPUT`, or DERIVATION for its output `out`. */
   output: text(256).min(1).optional(),
   source: text(128).min(1).optional(),
-  /** A directory put together from several places. */
+  /** A directory composed of several files and directories, keyed by path. */
   files: z.record(path, Part).optional(),
-  /** At `./NAME` of the working directory as well. */
+  /** Also exposes the input at `./NAME` in the working directory. */
   placed: z.boolean().optional(),
-  /** The same, as a copy that the build may change. */
+  /** Provides a writable copy of the input at `./NAME`. */
   writable: z.boolean().optional(),
 }).superRefine(checkInput)
 export type Input = z.infer<typeof Input>
 
 const args = z.array(text(ARG_BYTES_MAX)).max(ARGS_MAX)
 const env = z.record(VariableName, text(ARG_BYTES_MAX))
-/** A file name: only inputs that are placed may have one that is no `InputName`. */
+/** An input name that is a file name. Only placed inputs may use names that are not a valid `InputName`. */
 const PlacedName = z
   .string()
   .regex(
@@ -200,11 +200,11 @@ const Needs = strict({
   disk: size.optional(),
   features: z.array(Feature).max(64).optional(),
   tools: z.array(ToolName).max(256).optional(),
-  /** Systems of the machines that may run it. */
+  /** Systems of the machines that may run the build. */
   host: z.array(AnySystem).max(16).optional(),
   image: ImageNeed.optional(),
   isolation: IsolationNeed.optional(),
-  /** An image with the kernel of its virtual machine. */
+  /** The image that provides the virtual machine's kernel. */
   kernel: Layer.optional(),
 })
 
@@ -221,14 +221,14 @@ const Run = strict({
   retries: z.int().min(0).max(20).optional(),
   network: z.boolean().optional(),
   verify: z.int().min(1).max(VERIFY_MAX).optional(),
-  /** Names of secrets, which the mesh knows. */
+  /** Names of secrets stored in the mesh. */
   credentials: z
     .array(CredentialName)
     .max(CREDENTIALS_MAX)
     .refine((names) => new Set(names).size === names.length, 'a credential is named twice')
     .optional(),
   cache: z.boolean().optional(),
-  /** The build is root in its virtual machine. */
+  /** Runs the build as root inside its virtual machine. */
   root: z.boolean().optional(),
   nice: later,
 })
@@ -258,10 +258,10 @@ const DerivationDescription = strict({
     .array(
       strict({
         host: AnySystem,
-        /** The machine's own system, where the host is emulated on it. */
+        /** The machine's native system, if it emulates `host`. */
         machine: AnySystem.optional(),
         system: AnySystem.optional(),
-        /** In the place of the derivation's; an empty list means the host's own tools. */
+        /** Overrides the derivation's image. An empty list selects the host's own tools. */
         image: ImageNeed.optional(),
         args: args.optional(),
         env: env.optional(),
@@ -305,5 +305,5 @@ export const GraphDescription = strict({
     .optional(),
 })
 export type GraphDescription = z.infer<typeof GraphDescription>
-/** Before it is parsed: what a file or a generator gives. */
+/** The unparsed description, as produced by a file or a generator. */
 export type GraphDescriptionInput = z.input<typeof GraphDescription>

@@ -50,7 +50,7 @@ export function hookGenerator(): Disposable {
   }
 }
 
-/** Projects in TypeScript import `./lib.ts` as `./lib` or `./lib.js`, which Node does not find. */
+/** Resolves `./lib` or `./lib.js` to `./lib.ts`, as TypeScript does and Node does not. */
 function typeScriptOf(specifier: string, parent = ''): string | undefined {
   if (!specifier.startsWith('.') || !parent.startsWith('file:')) return undefined
   return [

@@ -1,18 +1,18 @@
-/** `needs.image` as people write it: one layer, or a list of them with the uppermost first. */
+/** The schema of `needs.image`: one layer, or a list of layers with the topmost first. */
 import * as z from 'zod'
 import { LAYERS_MAX } from '../../wire/jobs/derivation.ts'
 import { parseCid } from '../../wire/core/digest.ts'
 import { ImageReference } from '../../wire/images/image-reference.ts'
 import { text } from '../../wire/core/names.ts'
 
-/** How strong the walls must be at least. */
+/** The minimum isolation level. */
 export const IsolationNeed = z.enum(['host', 'namespace', 'image', 'vm'])
 export type IsolationNeed = z.infer<typeof IsolationNeed>
 
 const EXPECTED =
   'expected the name of an image, {path = "./rootfs"}, {cid = "bafyrei…"}, {output = "rootfs"}, or a list of those'
 
-/** A tree by its place, its CID, or as what another derivation makes. */
+/** A layer given as a local path, a CID, or another derivation's output. */
 const LayerObject = z.union([
   z.strictObject({ path: text(4096).min(1) }),
   z.strictObject({

@@ -1,6 +1,6 @@
 /**
- * The image of a derivation and its variants on their way from the file to the graph: references checked
- * against what the file says of isolation, names looked up at the mesh, directories taken in.
+ * Resolves the images of a derivation and its variants: checks them against the isolation level, looks up names in the
+ * mesh, and ingests local directories.
  */
 import { statSync } from 'node:fs'
 import { resolve } from 'node:path'
@@ -28,7 +28,7 @@ export type PlannedLayer =
       readonly path: Path
     }
 
-/** What the file says, in the words of the plan; `reference` reads `DERIVATION.OUTPUT`. */
+/** Converts `needs.image` to planned layers. `reference` parses `DERIVATION.OUTPUT`. */
 export function planLayers(
   need: ImageNeed,
   path: Path,
@@ -45,7 +45,7 @@ export function planLayers(
     : [layer(need, path)]
 }
 
-/** What a derivation says of its walls, each as written: undefined where it is silent. */
+/** A derivation's isolation settings as written; omitted settings are undefined. */
 export interface WallsAsked {
   readonly isolation: IsolationNeed | undefined
   readonly sealed: boolean | undefined
@@ -53,7 +53,7 @@ export interface WallsAsked {
   readonly variantImages: readonly (readonly PlannedLayer[] | undefined)[]
 }
 
-/** Whether it is built sealed; `problem` where what it says contradicts itself, with the key that is wrong. */
+/** Determines whether the build is hermetic. For conflicting settings, returns the problem and the offending key. */
 export function wallsOf({
   isolation,
   sealed,
@@ -98,15 +98,15 @@ const everyVariantHasOne = (images: WallsAsked['variantImages']): boolean =>
   images.length > 0 && images.every((layers) => layers !== undefined && layers.length > 0)
 
 export interface LayerContext {
-  /** What relative paths are relative to. */
+  /** Base directory for relative paths. */
   readonly directory: string
   readonly upload: Upload
   readonly entryOfCid: (cid: string) => Promise<Entry>
-  /** Throws MESH0601 for a name that no image has. */
+  /** Looks up an image by name. Throws MESH0601 if it does not exist. */
   readonly imageOf: (name: string, system: string | undefined) => Promise<ImageView>
 }
 
-/** A layer with its tree, and the system and the variables of a named one. `host` chooses among the platforms of a registry's image. */
+/** Resolves a layer to an input, plus a named image's system and environment. `host` selects the registry platform. */
 export async function readLayer(
   context: LayerContext,
   layer: PlannedLayer,

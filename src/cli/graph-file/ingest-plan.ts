@@ -1,4 +1,4 @@
-/** The last step before a graph is submitted: local files become entries, and their blobs an upload. */
+/** The last step before submission: hashes local files into entries and collects their blobs for upload. */
 import { readdirSync, realpathSync, statSync } from 'node:fs'
 import { join, relative, resolve } from 'node:path'
 import { hasCode, MeshError } from '../../base/errors.ts'
@@ -18,16 +18,16 @@ import type { Plan, PlannedInput, PlannedInputs } from './plan.ts'
 
 export interface IngestContext {
   readonly located: Located
-  /** What relative paths are relative to. */
+  /** Base directory for relative paths. */
   readonly directory: string
   readonly upload: Upload
-  /** The entry that a CID stands for: its size is asked of the daemon. */
+  /** Resolves a CID to an entry, querying the daemon for its size. */
   readonly entryOfCid: (cid: string) => Promise<Entry>
-  /** The image of a name, asked of the daemon. Throws MESH0601 with the nearest names. */
+  /** Looks up an image by name. Throws MESH0601 with suggestions. */
   readonly imageOf: LayerContext['imageOf']
 }
 
-/** Throws MESH0203, MESH0205, MESH0207 with the line of the input. */
+/** Converts a plan to a graph. Throws MESH0203, MESH0205 or MESH0207, with the input's source line. */
 export async function ingestPlan(context: IngestContext, plan: Plan, name: string): Promise<Graph> {
   // Derivations often share inputs: each is read once.
   const known = new Map<string, Promise<Entry>>()
@@ -63,7 +63,7 @@ export async function ingestPlan(context: IngestContext, plan: Plan, name: strin
       knownLayers.set(key, reading)
       try {
         const { ref, system } = await reading
-        // What lies above may be tools of the machine itself, in the place of slow ones.
+        // Check only the bottom layer. Upper layers may hold native tools that replace slow emulated ones.
         if (layer === layers.at(-1)) checkSystem(layer, system, derivation, hosts)
         if (ref.kind === 'entry' && ref.entry.kind !== 'dir')
           throw new MeshError('MESH0203', 'an image is a directory')
@@ -74,7 +74,7 @@ export async function ingestPlan(context: IngestContext, plan: Plan, name: strin
     }
     return refs
   }
-  /** What `convertLayers` has read of them. */
+  /** Returns the results that `convertLayers` cached for these layers. */
   const readOf = (
     layers: readonly PlannedLayer[],
     hosts: readonly string[],
@@ -102,11 +102,11 @@ export async function ingestPlan(context: IngestContext, plan: Plan, name: strin
     const others = hosts.filter((host) => !withOwn.has(host))
     const layers = image && (await convertLayers(image, derivation, others))
     const read = image === undefined ? [] : await readOf(image, others)
-    // That of the lowest layer whose system is known.
+    // Use the system of the lowest layer that has one.
     const system = read.findLast((layer) => (layer.system ?? 'any') !== 'any')?.system
     const converted = {
       ...rest,
-      // What depends on no machine runs where the programs of its image do.
+      // A system-independent derivation must still run on its image's system.
       ...(hosts.length === 1 && hosts[0] === 'any' && system !== undefined
         ? { hosts: [system] }
         : {}),
@@ -127,7 +127,7 @@ export async function ingestPlan(context: IngestContext, plan: Plan, name: strin
 const hostOf = (hosts: readonly string[]): string | undefined =>
   hosts.find((host) => host !== 'any')
 
-/** Equal for layers that name the same thing at different lines. A reference may mean another image on each host. */
+/** Returns a layer's cache key. It omits the source position, and includes the host because images vary by platform. */
 const keyOf = (layer: PlannedLayer, hosts: readonly string[]): string =>
   JSON.stringify({
     ...layer,
@@ -147,7 +147,7 @@ const LOCATED_CODES = [
   'MESH0610',
 ]
 
-/** What is known about a file gets the line that names it. */
+/** Adds the input's source position to an error. */
 function located(
   { located: file }: IngestContext,
   { path }: Pick<PlannedInput, 'path'>,
@@ -172,7 +172,7 @@ function located(
   )
 }
 
-/** Throws MESH0203 for an image whose programs run on none of the hosts, or not on one of them. */
+/** Throws MESH0203 unless the image's system matches every host. */
 function checkSystem(
   layer: PlannedLayer,
   system: string | undefined,
@@ -212,10 +212,7 @@ export interface PathFilter {
   readonly exclude?: readonly string[] | undefined
 }
 
-/**
- * The entry of what a person names: the path itself may be a symbolic link and is followed, those below
- * it are not. Throws MESH0205.
- */
+/** Ingests a user-given path. Follows the path itself if it is a symlink, but not symlinks below it. Throws MESH0205. */
 export async function ingestPath(
   upload: Upload,
   directory: string,
@@ -249,7 +246,7 @@ export async function ingestPath(
   return composeTree(upload, parts)
 }
 
-/** Paths under `root` of all but directories that match `include` and lie in nothing excluded or left out. */
+/** Lists the non-directories under `root` that match `include` and are not excluded. */
 function filesBelow(
   root: string,
   {

@@ -1,12 +1,12 @@
-/** JSON (RFC 8259) with positions; a key that comes twice is refused. */
+/** A JSON (RFC 8259) parser that tracks source positions and rejects duplicate keys. */
 import { mistaken } from '../../base/odd-characters.ts'
 import type { Outline } from '../../formats/outline.ts'
 import { errorAt, type Located } from './located.ts'
 import { outlineOf } from './size-limits.ts'
 
-/** All but strings. */
+/** Matches any token except a string. */
 const TOKEN = /[{}[\]:,]|(?:-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?|true|false|null)(?![\w.])/y
-/** One pattern for a whole string would overflow the stack on a long one. */
+/** Matches the next special character in a string. Matching a whole long string would overflow the stack. */
 // oxlint-disable-next-line no-control-regex
 const IN_STRING = /["\\\u0000-\u001f]/g
 const BLANK = /[ \t\r\n]*/y
@@ -36,7 +36,7 @@ class Parser {
     return value
   }
 
-  /** The outline has bounded the depth of the recursion. */
+  /** Parses a value recursively. `outlineOf` has already limited the nesting depth. */
   #value(): unknown {
     const start = this.#start()
     const token = this.#token('a value')
@@ -72,7 +72,7 @@ class Parser {
     return items
   }
 
-  /** A token that is a whole JSON text itself. */
+  /** Parses a string, number or literal token. */
   #scalar(token: string, start: number): unknown {
     try {
       return JSON.parse(token)
@@ -119,7 +119,7 @@ class Parser {
     this.#at = BLANK.lastIndex
   }
 
-  /** Where the next token begins. */
+  /** Skips whitespace and returns the offset of the next token. */
   #start(): number {
     this.#skipBlank()
     return this.#at

@@ -1,4 +1,4 @@
-/** A parsed file that still knows where each of its values stands, so that every error can show the line. */
+/** A parsed file with the source position of each value, so that errors can show the line. */
 import { MeshError, type ErrorCode } from '../../base/errors.ts'
 import { shortened } from '../../base/shortened.ts'
 import type { Outline, Position } from '../../formats/outline.ts'
@@ -11,20 +11,20 @@ export interface Located {
   readonly name: string
   readonly value: unknown
   readonly positions: Pick<Outline, 'find'>
-  /** Empty for what was not read from text. */
+  /** The source lines; empty if the value was not parsed from text. */
   readonly lines: readonly string[]
 }
 
-/** `file:line:column`, or the file alone. */
+/** Formats a position as `file:line:column`, or just the file name if the position is unknown. */
 export function whereOf({ name }: Pick<Located, 'name'>, position: Position | undefined): string {
   return position === undefined ? name : `${name}:${position.line}:${position.column}`
 }
 
-/** An excerpt of a longer line is the part around the place: with its number it fits a terminal of 80 columns. */
+/** Maximum width of a source excerpt, so that it fits 80 columns together with its line number. */
 const EXCERPT_WIDTH = 70
 const BEFORE_PLACE_WIDTH = 50
 
-/** The source line with a caret below; empty where there is none. */
+/** Returns the source line with a caret under the position, or an empty string if the line is unknown. */
 function excerpt(lines: readonly string[], position: Position | undefined): string {
   const line = position === undefined ? undefined : lines[position.line - 1]
   if (position === undefined || line === undefined) return ''
@@ -35,7 +35,7 @@ function excerpt(lines: readonly string[], position: Position | undefined): stri
   const end = isLong ? start + EXCERPT_WIDTH : line.length
   const before = `${start > 0 ? '... ' : ''}${line.slice(start, at)}`
   const after = `${line.slice(at, end)}${end < line.length ? ' ...' : ''}`
-  // Tabs stay tabs, so that the caret stands below its character.
+  // Preserve tabs so that the caret lines up.
   const indent = before
     .split('\t')
     .map((part) => ' '.repeat(displayWidth(part)))
@@ -43,7 +43,7 @@ function excerpt(lines: readonly string[], position: Position | undefined): stri
   return `\n${number} | ${before}${after}\n${' '.repeat(number.length)} | ${indent}^`
 }
 
-/** An error at a place of the file, with its line. */
+/** Creates an error that points to a position and quotes its source line. */
 export function errorAt(
   located: Pick<Located, 'name' | 'lines'>,
   position: Position | undefined,

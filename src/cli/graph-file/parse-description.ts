@@ -1,4 +1,4 @@
-/** From a located value to a description; each complaint of the schema becomes an error with file, line and column. */
+/** Validates a parsed derivation file, and converts schema issues to errors with file, line and column. */
 import type { z } from 'zod'
 import type { MeshError } from '../../base/errors.ts'
 import { quoted } from '../../base/odd-characters.ts'
@@ -19,7 +19,7 @@ export function parseDescription(located: Located): GraphDescription {
   const parsed = GraphDescription.safeParse(withSingleValues(located))
   if (parsed.success) return parsed.data
   const problems = parsed.error.issues.map((issue) => problemOf(located, issue))
-  // A mistyped key first, for it is missing elsewhere; then the order of the file.
+  // Report unknown keys first, since a typo also causes a missing key. Otherwise use file order.
   const [first] = problems.toSorted(
     (a, b) => Number(isOther(a)) - Number(isOther(b)) || a.line - b.line,
   )
@@ -87,7 +87,7 @@ function valueAt(value: unknown, path: Path): unknown {
   return at
 }
 
-/** Schemas skip `__proto__` without a word; nothing of a file may vanish so. */
+/** Rejects `__proto__` keys, which the schemas would silently drop. */
 function refusePrototypeKeys(located: Located): void {
   const path = prototypeKeyIn(located.value)
   if (path === undefined) return

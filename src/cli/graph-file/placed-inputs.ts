@@ -1,21 +1,21 @@
 /**
- * Inputs at `./NAME` of a build's working directory, whatever their names are. A build finds its inputs read-only in
- * variables. For an input with `placed` or `writable`, a few lines of shell before the builder link it into the working
- * directory, or copy it there. All files of a copy keep one time, so that make and automake find nothing out of date.
- * The lines are part of the derivation: every node can run them, whatever its version is.
+ * Places inputs at `./NAME` in a build's working directory. Inputs are normally read-only and found through variables.
+ * For a `placed` or `writable` input, a shell prelude links or copies it before the builder runs. Copied files share
+ * one mtime, so make and automake see nothing as stale. The prelude is part of the derivation, so it works on nodes of
+ * any version.
  */
 import type { Derivation } from '../../wire/jobs/derivation.ts'
 
 export interface PlacedInput {
-  /** Its name in the working directory. */
+  /** The input's file name in the working directory. */
   readonly name: string
-  /** The variable with its path. */
+  /** The environment variable that holds the input's path. */
   readonly variable: string
-  /** A copy that the build may change, instead of a link. */
+  /** Whether to make a writable copy instead of a symlink. */
   readonly isWritable: boolean
 }
 
-/** Begins the variables of inputs whose names cannot be variables; the builder does not see these. */
+/** Variable prefix for inputs whose names are not valid variable names. These variables are hidden from the builder. */
 export const HIDDEN = 'mesh_input_'
 
 /**
@@ -41,7 +41,7 @@ shift
 PATH=$mesh_path
 exec "$@"`
 
-/** The builder and its arguments, with the inputs placed first. */
+/** Wraps the builder in the script that places the inputs. */
 export function placedFirst(
   { builder, args, tools, env }: Pick<Derivation, 'builder' | 'args' | 'tools' | 'env'>,
   inputs: readonly PlacedInput[],
@@ -50,10 +50,10 @@ export function placedFirst(
   const words = inputs
     .toSorted((a, b) => (a.name < b.name ? -1 : 1))
     .flatMap(({ name, variable, isWritable }) => [isWritable ? 'copy' : 'link', name, variable])
-  // Its contents decide which results are interchangeable, as those of any builder do.
+  // Declare the wrapped builder as a tool, so that its contents still affect the cache key.
   const [, program] =
     /^(?:(?:\/usr)?\/bin\/)?([A-Za-z0-9_+][A-Za-z0-9_+.-]{0,63})$/.exec(builder) ?? []
-  // Where PATH leads into the inputs, a name may be that of a program which no node has.
+  // If PATH includes input directories, a bare program name may refer to an input rather than a host tool.
   const isOfHost =
     program !== undefined && (builder.includes('/') || env['PATH']?.includes('/build/') !== true)
   return {

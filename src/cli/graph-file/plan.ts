@@ -1,6 +1,6 @@
 /**
- * From a description to the derivations to submit: defaults merged, references checked, circles found,
- * what nobody asked for pruned. Reads no file; `ingest-plan.ts` does the rest.
+ * Converts a description to the derivations to submit: merges defaults, checks references, detects cycles and prunes
+ * unneeded derivations. Reads no files; `ingest-plan.ts` does that.
  */
 import type { MeshError } from '../../base/errors.ts'
 import { inputsOf, type WithInputs } from '../../wire/jobs/derivation-inputs.ts'
@@ -43,15 +43,15 @@ interface PlannedDerivation extends Omit<Derivation, 'inputs' | 'image' | 'varia
 }
 
 export interface Plan {
-  /** Each after those whose outputs it needs. */
+  /** The derivations in dependency order. */
   readonly derivations: readonly PlannedDerivation[]
   readonly wanted: readonly string[]
 }
 
 export interface PlanOptions {
-  /** Names asked for; none: all that no other derivation of the file uses. */
+  /** The derivations to build. If empty, all that no other derivation in the file uses. */
   readonly attributes: readonly string[]
-  /** What a derivation is built for when it does not say so. */
+  /** Default system for derivations that specify none. */
   readonly system: string
 }
 
@@ -85,7 +85,7 @@ export function planGraph(
 
 type OutputInput = Extract<PlannedInput, { kind: 'output' }>
 
-/** The outputs of other derivations that it takes as inputs, images and kernel, in any variant. */
+/** Returns the outputs of other derivations that any variant uses as an input, image or kernel. */
 export function outputsUsedBy<
   I extends { readonly kind: string },
   L extends { readonly kind: string },
@@ -109,7 +109,7 @@ function planSource(
   }
 }
 
-/** One derivation with the defaults of its file. */
+/** Plans one derivation, applying the file's defaults. */
 class DerivationPlan {
   readonly #located: Located
   readonly #description: GraphDescription
@@ -176,7 +176,7 @@ class DerivationPlan {
       },
       placed,
     )
-    // Properties after a spread are added one by one, which costs ten times as much: the spreads come last.
+    // Spreads come last, because properties after a spread are added one by one, which is ten times slower.
     return {
       name: this.#name,
       builder,
@@ -214,7 +214,7 @@ class DerivationPlan {
     }
   }
 
-  /** Undefined outside of a virtual machine. Throws MESH0203 for keys that need one there. */
+  /** Returns the VM settings, if isolation is `vm`. Otherwise throws MESH0203 if VM-only keys are set. */
   #vm(own: DerivationDescription): PlannedDerivation['vm'] {
     const { defaults = {} } = this.#description
     const { isolation, kernel } = { ...defaults.needs, ...own.needs }
@@ -229,12 +229,12 @@ class DerivationPlan {
     const lacking = 'a virtual machine: add needs.isolation = "vm"'
     if (isRoot)
       throw this.#bad([...parentOf(own.run?.root), 'run', 'root'], `run.root needs ${lacking}`)
-    // The kernel in the defaults is for those derivations that have a virtual machine.
+    // A kernel in the defaults is not an error: it applies only to derivations that use a VM.
     if (own.needs?.kernel !== undefined) throw this.#bad(kernelPath, `a kernel needs ${lacking}`)
     return undefined
   }
 
-  /** Where the file asks for what a node must have: in the derivation itself, or in the defaults. */
+  /** Returns the source line of each node requirement, in the derivation or in the defaults. */
   #lines(own: DerivationDescription): NonNullable<Derivation['lines']> {
     const { defaults = {} } = this.#description
     const lines: NonNullable<Derivation['lines']> = {}
@@ -261,7 +261,7 @@ class DerivationPlan {
     return lines
   }
 
-  /** `network` of the derivation, which may stand in `run` as well. */
+  /** Returns the value of `network` or its alias `run.network`. */
   #network(
     { network, run }: Pick<DerivationDescription, 'network' | 'run'>,
     path: Path,
@@ -278,7 +278,7 @@ class DerivationPlan {
     return planLayers(need, path, (text) => this.#reference(text))
   }
 
-  /** Throws MESH0203 where sealed, isolation and image contradict each other. */
+  /** Determines whether the build is hermetic. Throws MESH0203 if `sealed`, `isolation` and `image` conflict. */
   #walls(
     own: DerivationDescription,
     image: readonly PlannedLayer[] | undefined,
@@ -299,7 +299,7 @@ class DerivationPlan {
     throw this.#bad(isWritten ? path : ['derivation', this.#name], problem)
   }
 
-  /** Adds to `placed` the inputs that the build finds in its working directory. */
+  /** Plans the inputs, and appends those that belong in the working directory to `placed`. */
   #inputs(
     path: Path,
     inputs: Readonly<Record<string, Input>>,
@@ -310,7 +310,7 @@ class DerivationPlan {
         const { writable = false, placed: isPlaced = writable, ...what } = input
         const planned = this.#input([...path, name], what)
         const isVariable = VariableName.safeParse(name).success
-        // Inputs with a dot in their names are there anyway, read-only.
+        // Inputs with a dot in their name already appear read-only in the working directory.
         if (!isPlaced || (!writable && !isVariable && InputName.safeParse(name).success))
           return [name, planned]
         const known = placed.find((one) => one.name === name && one.isWritable === writable)
@@ -348,7 +348,7 @@ class DerivationPlan {
     return { kind: 'output', ...this.#reference(input.output), path: [...path, 'output'] }
   }
 
-  /** References split at the last dot; a name with a dot alone means its output `out`. */
+  /** Splits `DERIVATION.OUTPUT` at the last dot. A bare derivation name, even with dots, refers to `out`. */
   #reference(reference: string): { derivation: string; output: string } {
     const dot = reference.lastIndexOf('.')
     const known = this.#description.derivation ?? {}
@@ -408,7 +408,7 @@ function checkReference(
     throw unknownName(located, path, `output of ${derivation} named`, output, target.outputs)
 }
 
-/** Depth first without recursion: graphs may be 20,000 derivations deep. Throws MESH0204 with the circle. */
+/** Sorts topologically without recursion, since graphs may be 20,000 levels deep. Throws MESH0204 for a cycle. */
 function sortByNeed(
   located: Located,
   all: ReadonlyMap<string, PlannedDerivation>,
@@ -452,7 +452,7 @@ function sortByNeed(
   return sorted
 }
 
-/** `names[i]` takes `edges[i]`, an output of `names[i + 1]`. */
+/** Returns the error for a dependency cycle. `edges[i]` is the output of `names[i + 1]` that `names[i]` uses. */
 function circleError(
   located: Located,
   names: readonly string[],

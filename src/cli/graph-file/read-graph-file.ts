@@ -14,16 +14,16 @@ const MODULE_EXTENSIONS = ['.ts', '.mts', '.cts', '.js', '.mjs', '.cjs']
 
 export interface GraphFile {
   readonly located: Located
-  /** What people see in lists. */
+  /** Display name of the graph. */
   readonly name: string
-  /** Paths in the file are relative to it. */
+  /** Base directory for relative paths in the file. */
   readonly directory: string
 }
 
 export const readStdin = async ({ stdin }: Pick<Context, 'stdin'>): Promise<string> =>
   textOf(await collectBytes(stdin, FILE_BYTES_MAX, 'a derivation file'), 'stdin')
 
-/** The same of what came on stdin. */
+/** Parses a derivation file that was read from stdin. */
 export const graphOfStdin = async (
   { cwd }: Pick<Context, 'cwd'>,
   text: string,
@@ -33,7 +33,7 @@ export const graphOfStdin = async (
   directory: cwd,
 })
 
-/** `-` is the text on stdin. Throws MESH0201, MESH0203, MESH0205, MESH0210, MESH0211. */
+/** Reads a derivation file, or stdin for `-`. Throws MESH0201, MESH0203, MESH0205, MESH0210 or MESH0211. */
 export async function readGraphFile(
   { cwd, stdin }: Pick<Context, 'cwd' | 'stdin'>,
   file: string,
@@ -57,7 +57,7 @@ export async function readGraphFile(
   return { located: await parseText(file, textOf(await readFile(path), file)), ...rest }
 }
 
-/** Whatever the name of the file is: no TOML begins with a brace. The parsers are loaded only when one is needed. */
+/** Parses JSON or TOML, loading the parser lazily. A leading brace means JSON regardless of the file name. */
 async function parseText(name: string, text: string): Promise<Located> {
   return /^\s*\{/.test(text) || name.toLowerCase().endsWith('.json')
     ? (await import('./json.ts')).parseJsonText(name, text)
@@ -78,7 +78,7 @@ async function check(path: string, file: string): Promise<void> {
     )
 }
 
-/** The default export, called when it is a function, and awaited. It runs with the rights of the user, as any script does. */
+/** Imports a generator and awaits its default export, calling it if it is a function. The generator is not sandboxed. */
 async function importModule(path: string, file: string): Promise<Located> {
   using _ = hookGenerator()
   try {
@@ -106,7 +106,7 @@ async function importModule(path: string, file: string): Promise<Located> {
   }
 }
 
-/** The stack of an error without the frames of Node and of mesh, which say nothing about the generator. */
+/** Returns an error's stack trace without the frames of Node and mesh. */
 function withOwnFrames({ stack, message }: Error): string {
   const ours = new URL('../..', import.meta.url).href
   const isOther = (line: string): boolean =>
@@ -118,7 +118,7 @@ function withOwnFrames({ stack, message }: Error): string {
     .join('\n')
 }
 
-/** The place of an error in TypeScript is in its stack alone, as `URL:LINE`, source lines, and carets below the last. */
+/** Locates a TypeScript syntax error. Node reports the position only in the stack: `URL:LINE`, source lines, carets. */
 async function syntaxError(error: SyntaxError, path: string, file: string): Promise<MeshError> {
   const [, url, line, indent] =
     /^((?:file:\/)?\/.+):(\d+)\n(?:.*\n)*?([ \t]*)\^+\n/.exec(error.stack ?? '') ?? []
@@ -127,6 +127,6 @@ async function syntaxError(error: SyntaxError, path: string, file: string): Prom
   const place = url.startsWith('file:') ? fileURLToPath(url) : url
   const lines = (await readFile(place, 'utf8')).split('\n')
   const position = { line: Number(line), column: indent.length + 1 }
-  const name = place === path ? file : place // a module that the file imports
+  const name = place === path ? file : place // the error may be in an imported module
   return errorAt({ name, lines }, position, 'MESH0201', messageOf(error))
 }

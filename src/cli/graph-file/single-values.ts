@@ -1,22 +1,22 @@
 /**
- * Ordinary spellings of a derivation file that mean one thing only: a single value where a list is expected, a number in
- * `env`, and a number as text. The schema then sees the form that docs/derivations.md describes.
+ * Normalizes unambiguous shorthands in a derivation file before validation: a single value instead of a list, a number
+ * in `env`, and a number written as a string.
  */
 
 import type { Located, Path } from './located.ts'
 
-/** `at` is where the value stands. */
+/** Normalizes a value. `at` is the value's location in the file. */
 type Reading = (value: unknown, at: { readonly file: Located; readonly path: Path }) => unknown
 
 const WHOLE = /^\d{1,9}$/
 
 const list: Reading = (value) => (typeof value === 'string' ? [value] : value)
-/** A text of several words stays as it is, and is refused: its author may have meant one argument or several. */
+/** Wraps a single word in a list. Text with spaces is ambiguous, and is left for the schema to reject. */
 const oneWord: Reading = (value) =>
   typeof value === 'string' && !/\s/.test(value) ? [value] : value
 const numberAsText = (value: unknown): unknown =>
   typeof value === 'number' ? String(value) : value
-/** A variable has a number as it is written: 3.10 is not 3.1 where it is a version. */
+/** Converts a scalar to a string, preserving a number's source text so that version 3.10 does not become 3.1. */
 const scalarAsText: Reading = (value, { file, path }) => {
   if (typeof value !== 'number') return typeof value === 'boolean' ? String(value) : value
   const { line = 0, column = 0 } = file.positions.find('value', path) ?? {}
@@ -26,7 +26,7 @@ const scalarAsText: Reading = (value, { file, path }) => {
 const wholeNumber = (value: unknown): unknown =>
   typeof value === 'string' && WHOLE.test(value) ? Number(value) : value
 
-/** A table whose keys are names that the author selects. */
+/** Applies `reading` to every value of a table with user-defined keys. */
 const named = (reading: Reading): Reading => mapped(() => reading)
 const table = (readings: Readonly<Record<string, Reading>>): Reading => {
   const byKey = new Map(Object.entries(readings))
@@ -39,7 +39,7 @@ const tables =
       ? value.map((one, at) => reading(one, { file, path: [...path, at] }))
       : value
 
-/** A table is copied only if one of its values changes. */
+/** Normalizes a table's values by key. Copies the table only if a value changes. */
 function mapped(readingOf: (key: string) => Reading | undefined): Reading {
   return (value, { file, path }) => {
     if (typeof value !== 'object' || value === null) return value
@@ -53,7 +53,7 @@ function mapped(readingOf: (key: string) => Reading | undefined): Reading {
       if (read !== one) (copy ??= { ...value })[key] = read
     }
     const prototype: unknown = Object.getPrototypeOf(value)
-    // A generator may give an instance of a class, which the schema would refuse.
+    // Copy class instances from generators into plain objects, since the schema would reject them.
     return copy ?? (prototype === null || prototype === Object.prototype ? value : { ...value })
   }
 }

@@ -4,14 +4,14 @@ import { DERIVATIONS_MAX, INPUTS_MAX, tooManyDerivations } from '../../wire/jobs
 import { KEYS_MAX } from '../../wire/codec/parse-first.ts'
 import { errorAt, type Located } from './located.ts'
 
-/** Each source is a derivation too. */
+/** The tables that count toward the derivation limit. Each source becomes a derivation. */
 const TABLES = ['derivation', 'sources']
 const KEYS_OF_ONE = [
   ['inputs', INPUTS_MAX],
   ['env', KEYS_MAX],
 ] as const
 
-/** Reads the text no further than to the first derivation over the limit. Throws MESH0201, MESH0210. */
+/** Scans the file's structure, stopping at the first derivation over the limit. Throws MESH0201 or MESH0210. */
 export function outlineOf(name: string, text: string, format: OutlineOptions['format']): Outline {
   const outline = new Outline(text, { format, limit: { tables: TABLES, max: DERIVATIONS_MAX } })
   if (outline.excess === undefined) return outline
@@ -22,7 +22,7 @@ export function outlineOf(name: string, text: string, format: OutlineOptions['fo
   throw errorAt(file, position, code, message, hints)
 }
 
-/** Counts in the value, which is all that a generator gives. Throws MESH0210, MESH0211. */
+/** Checks the limits on the parsed value, since a generator has no text to scan. Throws MESH0210 or MESH0211. */
 export function checkCounts(located: Located): void {
   const derivations = tableIn(located.value, 'derivation')
   const names = Object.keys(derivations)
@@ -41,7 +41,7 @@ export function checkCounts(located: Located): void {
     }
 }
 
-/** Empty where there is none. */
+/** Returns the table at `key`, or an empty object. */
 function tableIn(parent: unknown, key: string): object {
   const table: unknown = Reflect.get(Object(parent), key)
   return typeof table === 'object' && table !== null ? table : {}

@@ -1,4 +1,4 @@
-/** A derivation file in TOML. */
+/** Parses derivation files written in TOML. */
 import { TomlProblem, tomlValue } from '../../formats/toml-value.ts'
 import { errorAt, type Located } from './located.ts'
 import { outlineOf } from './size-limits.ts'

@@ -30,7 +30,7 @@ export async function explain(context: Context, args: Arguments): Promise<number
       ])
     return 0
   }
-  // Also the whole line of an error, and a code without its zero.
+  // Also accept a whole error message, or a code without its leading zero.
   const [, digits] = /^(\d{1,4})$/.exec(asked) ?? /MESH0?(\d{3,4})\b/i.exec(asked) ?? []
   const code = digits === undefined ? asked.toUpperCase() : `MESH${digits.padStart(4, '0')}`
   if (!isErrorCode(code))
@@ -52,7 +52,7 @@ export async function explain(context: Context, args: Arguments): Promise<number
   return 0
 }
 
-/** docs/errors.md. */
+/** Generates docs/errors.md. */
 export function errorsMarkdown(): string {
   const sections = codes().map(
     (code) =>

@@ -2,7 +2,7 @@
 
 interface Topic {
   readonly title: string
-  /** Those that begin with two spaces are shown as they are. */
+  /** The topic's text. Paragraphs that start with two spaces are preformatted. */
   readonly paragraphs: readonly string[]
 }
 

@@ -3,21 +3,21 @@ import { MeshError } from '../../base/errors.ts'
 import { parseReference } from '../../wire/images/image-reference.ts'
 import { platformText, systemOf, type ContainerImage } from '../../files/oci/manifests.ts'
 
-/** Images that a message lists. */
+/** Maximum number of images listed in an error message. */
 const LISTED_MAX = 20
 
 export interface WantedImage {
-  /** The name that the image is to get. */
+  /** The name under which the image will be stored. */
   readonly reference: string
-  /** What the user asked for. */
+  /** The system that the user requested, if any. */
   readonly system: string | undefined
-  /** What decides otherwise. */
+  /** The system to prefer if the user requested none. */
   readonly defaultSystem: string
 }
 
 /**
- * Images with one config are one image. Of several, the name decides, then the system. `warnings` says where the choice
- * may not be what the user means. Throws MESH0207 where none or several remain.
+ * Selects an image by name, then by system. Images with the same config count as one. Returns warnings if the choice
+ * may be unintended. Throws MESH0207 unless exactly one image matches.
  */
 export function chooseImage(
   found: readonly ContainerImage[],
@@ -61,7 +61,7 @@ export function chooseImage(
   return { image, warnings }
 }
 
-/** The first of each config, with the names and digests of all. */
+/** Deduplicates images by config, merging their names and digests. */
 function distinct(images: readonly ContainerImage[]): ContainerImage[] {
   const byId = new Map<string, ContainerImage>()
   for (const image of images) {
@@ -75,7 +75,7 @@ function distinct(images: readonly ContainerImage[]): ContainerImage[] {
   return [...byId.values()]
 }
 
-/** Those that pass the first test that any of them passes; all where none does. */
+/** Filters by the first test that matches any image. Returns all images if no test matches. */
 function firstMatching(
   images: readonly ContainerImage[],
   tests: readonly ((image: ContainerImage) => boolean)[],

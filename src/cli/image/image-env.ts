@@ -1,7 +1,7 @@
 /**
- * The variables of images (`Env` of a container image).
+ * Applies the environment variables of images (`Env` in a container image).
  *
- * The client writes them into the derivation. So they are part of its key, and a worker of any version applies them.
+ * The client writes them into the derivation, so they are part of its key and work on workers of any version.
  */
 import { MeshError } from '../../base/errors.ts'
 import { hostsOf, type Derivation } from '../../wire/jobs/derivation.ts'
@@ -9,7 +9,7 @@ import type { ImageView } from '../../wire/images/images.ts'
 
 type Env = Derivation['env']
 
-/** The variables of layers, which come with the uppermost first. An upper one overrides a lower one. */
+/** Merges the variables of layers, given topmost first. Upper layers override lower layers. */
 export function envOfLayers(layers: readonly Pick<ImageView, 'env'>[]): Env {
   const env: Env = Object.fromEntries(
     layers.toReversed().flatMap((layer) => Object.entries(layer.env ?? {})),
@@ -20,8 +20,8 @@ export function envOfLayers(layers: readonly Pick<ImageView, 'env'>[]): Env {
 }
 
 /**
- * Adds the variables of its images to a derivation, below its own variables, inputs and outputs. `variants` has those
- * of each variant with an image of its own. `system` is that of the derivation's image. Throws MESH0203.
+ * Adds image variables to a derivation; its own variables, inputs and outputs take precedence. `variants` has the
+ * variables of each variant's own image, and `system` is the main image's system. Throws MESH0203.
  */
 export function withImageEnv(
   derivation: Derivation,
@@ -39,7 +39,7 @@ export function withImageEnv(
   }
   if (derivation.variants.length === 0)
     return { ...derivation, env: { ...below(images.env), ...derivation.env } }
-  // A variant cannot unset a variable of the derivation. So each gets those of its image, and each host gets a variant.
+  // A variant cannot unset the derivation's variables, so image variables go on variants, and each host gets a variant.
   const variants = derivation.variants.map((variant, at) => ({
     ...variant,
     env: { ...below(images.variants?.[at] ?? images.env, variant.inputs), ...variant.env },

@@ -1,4 +1,4 @@
-/** Images as people see them. */
+/** Formats images for `mesh image ls` and `mesh image show`. */
 import { formatSize } from '../../base/units.ts'
 import type { ImageView } from '../../wire/images/images.ts'
 import { since, type ViewOptions } from '../views/query-views.ts'

@@ -1,10 +1,10 @@
-/** A command that runs in images. */
+/** Adds image layers to the derivation of `mesh run`. */
 import { MeshError } from '../../base/errors.ts'
 import type { Derivation } from '../../wire/jobs/derivation.ts'
 import type { ImageView } from '../../wire/images/images.ts'
 import { envOfLayers, withImageEnv } from './image-env.ts'
 
-/** Without a system of its own it is built for that of the image. Throws MESH0002 where they differ. */
+/** With `takesSystem`, the derivation adopts the images' system. Throws MESH0002 if the systems conflict. */
 export function inImages(
   derivation: Derivation,
   images: readonly ImageView[],

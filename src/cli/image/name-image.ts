@@ -1,4 +1,4 @@
-/** Gives a tree a name: sends what the daemon lacks, tells the owner, and waits until a store node has it. */
+/** Registers a tree as a named image with the coordinator, and waits until a store node has it. */
 import { sleep } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { imagePath } from '../../wire/images/image-pull.ts'
@@ -12,24 +12,24 @@ import type { Client } from '../../client/api/client.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import type { Upload } from '../../client/upload/upload.ts'
 
-/** How long a store node is waited for; it goes on without the client. */
+/** How long to wait for a store node to have the image. Replication continues after the client gives up. */
 const STORED_MS = 600_000
 const ASK_MS = 300
 
-/** What was just read here, else what the mesh has. */
+/** Returns a blob reader that prefers locally ingested blobs and falls back to the mesh. */
 export const readerOf =
   (upload: Upload, client: Pick<Client, 'blob'>): ReadBlob =>
   (ref) =>
     upload.find(ref.digest)?.open() ?? client.blob(ref)
 
-/** Throws MESH0002 for what is no system. */
+/** Parses `--system`. Throws MESH0002 for an invalid system. */
 export function systemOption(text: string | undefined): string | undefined {
   const system = text === undefined ? undefined : systemNamed(text)
   if (text === undefined || system !== undefined) return system
   throw new MeshError('MESH0002', `--system ${text}: expected ${SYSTEM_FORM}`)
 }
 
-/** Throws MESH0002. */
+/** Throws MESH0002 for an invalid image name. */
 export function checkImageName(name: string): void {
   const { error } = ImageReference.safeParse(name)
   if (error !== undefined)
@@ -43,7 +43,7 @@ interface Way {
   readonly context: Context
 }
 
-/** Tells the user where no store node has it. */
+/** Names an image and waits for it to be replicated. */
 export async function nameImage(way: Way, name: string, image: Named): Promise<ImageView> {
   const { client, context } = way
   const status = await client.json(Status, '/api/status')
@@ -56,7 +56,7 @@ export async function nameImage(way: Way, name: string, image: Named): Promise<I
   return untilStored(way, view)
 }
 
-/** Waits until a store node has the image, or none can take it, which the user is told. */
+/** Waits until a store node has the image. Prints a warning if replication fails or times out. */
 export async function untilStored({ client, context }: Way, named: ImageView): Promise<ImageView> {
   const { clock } = context
   const giveUpAtMs = clock.nowMs() + STORED_MS

@@ -13,7 +13,7 @@ import { chooseImage, type WantedImage } from './choose-image.ts'
 import { openArchive } from '../../formats/open-archive.ts'
 import { savedImages, type OpenFile } from './saved-images.ts'
 
-/** An archive of files, or of a container image: then its layers are put together. */
+/** Reads an archive of plain files, or a saved container image, whose layers are then flattened. */
 export async function readArchive(
   to: ImageSink,
   source: AsyncIterable<Uint8Array>,
@@ -27,7 +27,7 @@ export async function readArchive(
   const isPacked =
     (root.has('manifest.json') || root.has('oci-layout')) && !root.has('usr') && !root.has('bin')
   if (!isPacked) return { entry: await reader.finish(root), warnings }
-  // Digests show that a container image is complete, however its archive ends.
+  // Drop warnings about how the archive ends: digests prove that a container image is complete.
   return unpackSaved(reader, (path) => reader.open(root, path), wanted)
 }
 
@@ -64,7 +64,6 @@ async function unpackSaved(
 
 const isFile = (path: string): boolean => existsSync(path) && statSync(path).isFile()
 
-/** The bytes of the archive at `path`. */
 export async function* archiveAt(path: string): AsyncGenerator<Uint8Array> {
   yield* createReadStream(path)
 }

@@ -18,7 +18,7 @@ import {
   type Descriptor,
 } from '../../files/oci/manifests.ts'
 
-/** The bytes at a path, which are read when they are asked for; undefined where there is no file. */
+/** Returns a lazy stream of the file at `path`, or undefined if the file does not exist. */
 export type OpenFile = (path: string) => AsyncIterable<Uint8Array> | undefined
 
 const DockerManifest = listOf(
@@ -29,7 +29,7 @@ const DockerManifest = listOf(
 const BLOB_PATH = /^blobs\/(sha256|sha512)\/([0-9a-f]+)$/
 const CONFIG_PATH = /^(?:sha256:)?([0-9a-f]{64})(?:\.json)?$/
 
-/** An image may come more than once. Throws MESH0207, MESH0210 and MESH0211. */
+/** Lists the saved images, possibly with duplicates. Throws MESH0207, MESH0210 or MESH0211. */
 export async function savedImages(
   open: OpenFile,
   system: string | undefined,
@@ -40,7 +40,7 @@ export async function savedImages(
     const top = fileAt(open, 'manifest.json', 'the file')
     const { value } = await readDocument(top)
     if (!Array.isArray(value)) return imagesBelow(source, top, system)
-    // These come first, so their lists of layers count, as for `docker load`.
+    // Images from manifest.json come first, so their layer lists take precedence, as in `docker load`.
     for (const { Config, RepoTags, Layers } of parseWith(DockerManifest, value, top.what)) {
       const [, hex] = CONFIG_PATH.exec(Config) ?? []
       const config = fileAt(open, Config, 'the config')

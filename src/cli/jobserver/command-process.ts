@@ -1,4 +1,4 @@
-/** A command as a child that stands in for us: our streams, our signals, its exit code. */
+/** Runs a command as a transparent child process: it inherits the streams, and signals and the exit code are forwarded. */
 import { spawn } from 'node:child_process'
 import { closeSync, constants as fileConstants, openSync } from 'node:fs'
 import { constants } from 'node:os'
@@ -7,7 +7,7 @@ import { hasCode, messageOf } from '../../base/errors.ts'
 import { findProgram } from '../../io/fs/find-program.ts'
 import { DESCRIPTORS_VARIABLE, inheritedDescriptors } from './inherited-descriptors.ts'
 
-/** As `env` and shells have them. */
+/** Exit codes as used by `env` and shells. */
 const EXIT_NOT_FOUND = 127
 const EXIT_NOT_EXECUTABLE = 126
 /**
@@ -16,20 +16,20 @@ const EXIT_NOT_EXECUTABLE = 126
  */
 const LIMITED = 'ulimit -Sn 1024 2>/dev/null; exec /usr/bin/env -i -- "$@"'
 const FORWARDED = ['SIGTERM', 'SIGHUP', 'SIGUSR1', 'SIGUSR2'] as const
-/** A terminal sends these to all that run in it, the command too. */
+/** Signals that a terminal sends to the whole foreground process group, including the child. */
 const FROM_TERMINAL = ['SIGINT', 'SIGQUIT'] as const
 
 export interface CommandOptions {
   readonly words: readonly string[]
   readonly env: Readonly<Record<string, string | undefined>>
   readonly cwd: string
-  /** Opened for reading and writing in the command, at these descriptors. */
+  /** A file to open read-write at these two descriptors in the child. */
   readonly open?: { readonly path: string; readonly at: readonly [number, number] } | undefined
-  /** Whether ^C reaches the command without us. */
+  /** Whether the terminal delivers Ctrl-C to the child directly. */
   readonly hasTerminal: boolean
 }
 
-/** Resolves to its exit code; `problem` tells why it could not be started. */
+/** Runs the command and returns its exit code. `problem` is set if it could not be started. */
 export async function runCommand(
   options: CommandOptions,
 ): Promise<{ readonly code: number; readonly problem?: string }> {
@@ -57,7 +57,7 @@ export async function runCommand(
     process.on(signal, listener)
     forwarding.defer(() => void process.off(signal, listener))
   }
-  // After the listeners: a signal that came between the two would end us and leave the command running.
+  // Spawn after installing the handlers, or an early signal would kill this process and orphan the child.
   const variables = Object.entries(env).flatMap(([name, value]) =>
     value === undefined || name === DESCRIPTORS_VARIABLE ? [] : [`${name}=${value}`],
   )

@@ -1,7 +1,7 @@
 /**
- * The share of this machine's processors that the daemon gives a build beside the mesh, as it changes.
+ * Follows the CPU share that the daemon grants to a local build outside the mesh.
  *
- * A lost daemon ends nothing: the build goes on with what it has, and is told again once there is one.
+ * If the daemon is lost, the build keeps its current share until the client reconnects.
  */
 import { request } from 'node:http'
 import { backoffMs } from '../../base/backoff.ts'
@@ -13,20 +13,20 @@ import { LOCAL_BUILDS_PATH, LocalShare, type LocalBuild } from '../../wire/machi
 import type { Context } from '../../client/invocation/context.ts'
 
 const RETRY = { firstMs: 500, maxMs: 10_000 } as const
-/** A line of the daemon is a number; what is longer is none. */
+/** Maximum length of a line from the daemon, which should contain only a number. */
 const LINE_CHARS_MAX = 1024
 const CLOSED = 'the daemon closed the connection'
 
 export interface ShareSource {
-  /** The socket of a daemon, looked for anew after one was lost. Throws MESH0101. */
+  /** Finds the daemon's socket; called again for each reconnect. Throws MESH0101. */
   readonly locate: () => Promise<string>
   readonly onShare: (cpus: number) => void
-  /** It goes on with what it has. */
+  /** Called when the connection is lost. The build keeps its current share. */
   readonly onLost: (why: string) => void
   readonly signal: AbortSignal
 }
 
-/** Resolves with the first share; the others follow through `onShare` until `signal` aborts. Throws what the daemon refuses. */
+/** Returns the initial share, then reports updates to `onShare` until `signal` aborts. Throws the daemon's errors. */
 export async function followShare(
   { clock, random }: Pick<Context, 'clock' | 'random'>,
   build: LocalBuild,
@@ -55,7 +55,7 @@ export async function followShare(
   }
 }
 
-/** One connection: its first number, and why it ended. */
+/** Opens one connection. Returns the initial share, and a promise for the reason that the connection ends. */
 function connect(
   socketPath: string,
   build: LocalBuild,
@@ -98,7 +98,7 @@ function connect(
       response.once('error', (error) => lost.resolve(messageOf(error)))
       response.once('close', () => {
         lost.resolve(CLOSED)
-        // Of no effect where a number has come before.
+        // Has no effect if a share was already received.
         reject(refusalOf(response.statusCode ?? 500, text))
       })
     })
@@ -119,6 +119,6 @@ function parseJson(text: string): unknown {
   try {
     return JSON.parse(text)
   } catch {
-    return undefined // no problem document
+    return undefined // not a problem document
   }
 }

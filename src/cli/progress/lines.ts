@@ -1,4 +1,4 @@
-/** The words of the progress display: pure functions from state to lines, shared by all modes. */
+/** Formats the progress display: pure functions from state to lines, shared by all modes. */
 import { failedCountOf, failureNote, isBuild } from '../../views/build.ts'
 import { shortName } from '../../views/short-name.ts'
 import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
@@ -23,17 +23,17 @@ import { formatDuration, formatSize, plural } from '../../base/units.ts'
 import type { ProgressState, Transition } from './state.ts'
 
 const NAME_WIDTH = 24
-/** The column of names on the narrowest terminal; longer names are cut. */
+/** Minimum width of the name column. Longer names are truncated. */
 const NAME_WIDTH_MIN = 12
-/** The width of all beside the name of a job that runs: its sign, phase and time, and most of the name of its node. */
+/** Width reserved next to a running job's name for its symbol, phase, time and most of its node's name. */
 const BESIDE_NAME_WIDTH = 40
 const FETCHED_WIDTH = 8
 export const REGION_LINES_MAX = 8
-/** rule, counts and keys. */
+/** Number of lines always in the live region: separator, counts and key help. */
 const REGION_FIXED_LINES = 3
 const FAILURES_SHOWN_MAX = 20
 
-/** One line without its time: symbol and word, name, duration, node. */
+/** Formats a state change as symbol, state, name, duration and node, without a timestamp. */
 export function transitionLine(style: Style, transition: Transition): string {
   switch (transition.kind) {
     case 'accepted': {
@@ -128,19 +128,19 @@ function attemptTime(job: JobView): string {
   return formatDuration(Date.parse(attempt.endedAt) - Date.parse(attempt.startedAt))
 }
 
-/** The end of a failed job's log, each line behind a bar: no line of it can pass for one of ours. */
+/** Formats the tail of a failed job's log. Each line gets a `|` prefix, so that it cannot spoof mesh's output. */
 export function logTailLines(style: Style, failure: Failure, linesMax: number): string[] {
   const lines = failure.logTail
     .replace(/[\r\n]+$/, '')
     .split('\n')
     .map((line) => printable(lastDrawn(line), style))
   if (lines.length === 1 && lines[0] === '') return []
-  // A colour that a log leaves on must not run into what follows.
+  // Reset colours so that they do not leak from the log into later output.
   const reset = style.colour ? '\x1b[0m' : ''
   return lines.slice(-linesMax).map((line) => `   | ${line}${line.includes('\x1b') ? reset : ''}`)
 }
 
-/** All failures again, so that they stand together at the end; their logs were shown when they came. */
+/** Formats the final list of failures. Their logs were already printed when they occurred. */
 export function failureLines(style: Style, failures: readonly Failure[]): string[] {
   const shown = failures.slice(0, FAILURES_SHOWN_MAX).flatMap((failure) => [
     '',
@@ -148,7 +148,7 @@ export function failureLines(style: Style, failures: readonly Failure[]): string
     ...(failure.kept === undefined
       ? []
       : [`   what it left is kept: mesh get ${printableLine(failure.kept)} -o DIR`]),
-    // What never ran has no log.
+    // A job that never ran has no log.
     `   ${failure.node === null ? '' : `full log: mesh logs ${failure.job}   `}explained: mesh explain ${printableLine(failure.code)}`,
   ])
   const hidden = failures.length - FAILURES_SHOWN_MAX
@@ -157,7 +157,7 @@ export function failureLines(style: Style, failures: readonly Failure[]): string
     : shown
 }
 
-/** All that is said of a request under `--progress quiet`: nothing, unless something is missing at its end. */
+/** Returns the output of `--progress quiet`, which is empty if the request succeeded. */
 export function quietLines(style: Style, request: RequestView): string[] {
   const { id, state, failures } = request
   if (state === 'done') return []
@@ -171,10 +171,10 @@ export function quietLines(style: Style, request: RequestView): string[] {
   ]
 }
 
-/** Less than this is said of no request: its jobs ran one after the other. */
+/** Smallest speed-up worth reporting. Below it, the jobs effectively ran serially. */
 const SPEED_UP_MIN = 1.1
 
-/** The last lines: counts, where each ran, bytes moved, time; what would only say that there was nothing is left out. */
+/** Formats the final summary: counts, nodes, bytes transferred and time. Empty items are omitted. */
 export function summaryLines(style: Style, state: ProgressState, request: RequestView): string[] {
   const { counts, bytes } = request
   const tones = {
@@ -209,7 +209,7 @@ export function summaryLines(style: Style, state: ProgressState, request: Reques
     [bytes.peer, 'from peers'],
     [bytes.mirror, 'from mirrors'],
     [bytes.local, 'were there'],
-    // All that the root sent while the request lasted, for others as well.
+    // Includes bytes that the root sent for other requests during this one.
     [bytes.root, 'sent by the root meanwhile'],
   ] as const
   const movedParts = moved.flatMap(([size, how]) =>
@@ -227,7 +227,7 @@ export function summaryLines(style: Style, state: ProgressState, request: Reques
   return lines
 }
 
-/** The heartbeat of plain mode. */
+/** Formats the periodic status line of `--progress plain`. */
 export function heartbeatLine(
   state: ProgressState,
   request: RequestView,
@@ -252,7 +252,7 @@ const fractionOf = (request: RequestView): string =>
 
 const startOf = (job: JobView): string => job.attempts.at(-1)?.startedAt ?? ''
 
-/** The longest-running first. */
+/** Returns the running jobs, longest-running first. */
 function runningJobs(state: ProgressState): JobView[] {
   return [...state.jobs.values()]
     .filter(({ state: jobState }) => jobState === 'running' || jobState === 'leased')
@@ -261,18 +261,18 @@ function runningJobs(state: ProgressState): JobView[] {
 
 export interface RegionOptions {
   readonly style: Style
-  /** Columns of the terminal: no line is as long, so that none ever wraps. */
+  /** Terminal width. Lines are kept shorter so that they never wrap. */
   readonly width: number
-  /** Rows of the terminal; undefined where it is none. A region that fills them could not be replaced. */
+  /** Terminal height, if known. The region must be shorter, or it could not be redrawn. */
   readonly height?: number | undefined
   readonly nowWallMs: number
-  /** Whether single keys are read. */
+  /** Whether keyboard shortcuts are enabled. */
   readonly hasKeys: boolean
-  /** `cancel` where it is left out. */
+  /** The action of Ctrl-C. Defaults to `cancel`. */
   readonly onInterrupt?: 'cancel' | 'leave'
 }
 
-/** The live part at the bottom of a terminal: at most REGION_LINES_MAX lines. */
+/** Formats the live region at the bottom of the terminal, at most REGION_LINES_MAX lines. */
 export function regionLines(
   state: ProgressState,
   { style, width, height = Infinity, nowWallMs, hasKeys, onInterrupt = 'cancel' }: RegionOptions,
@@ -323,7 +323,7 @@ export function regionLines(
   return lines.slice(0, Math.max(0, height - 1)).map((line) => truncate(style, line, room))
 }
 
-/** How far the inputs are on a slow way. */
+/** Formats the progress of a slow input download. */
 function fetchedOf(style: Style, { fetched }: AttemptView): string | undefined {
   if (fetched === undefined) return undefined
   const { bytes, ofBytes } = fetched

@@ -6,7 +6,7 @@ import { formatSize } from '../../base/units.ts'
 import type { ReadBlob } from '../../files/materialize.ts'
 import type { Progress } from './progress.ts'
 
-/** Nothing is printed for outputs that are written sooner. */
+/** Interval between notices, and the delay before the first. */
 export const NOTICE_MS = 10_000
 
 export class OutputsNotice implements Disposable {
@@ -28,7 +28,7 @@ export class OutputsNotice implements Disposable {
     })
   }
 
-  /** The same `read` function, which also counts the bytes of the blobs. */
+  /** Wraps `read` to count the downloaded bytes. */
   counting(read: ReadBlob): ReadBlob {
     const count = (size: number): void => {
       this.#bytes += size

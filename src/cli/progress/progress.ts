@@ -1,4 +1,4 @@
-/** The progress display of `mesh submit` on stderr: which mode, and what each mode does with an event. */
+/** The progress display of `mesh submit` on stderr, in its modes tty, plain, json and quiet. */
 import type { Timer } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { isInForeground } from '../terminal/foreground.ts'
@@ -21,18 +21,18 @@ const MODES = ['auto', 'tty', 'plain', 'json', 'quiet'] as const
 const TTY_LOG_LINES = 12
 const PLAIN_LOG_LINES = 20
 const HEARTBEAT_MS = 30_000
-/** At most ten repaints a second; at least one, for the times that it shows. */
+/** Repaint at most ten times a second, and at least once a second to update elapsed times. */
 const REPAINT_MS = 100
 const TICK_MS = 1000
 const COLUMNS_DEFAULT = 80
 
 export interface Progress {
   event(event: Event): void
-  /** Something of the client's own. */
+  /** Prints a message from the client itself. */
   notice(text: string): void
-  /** Removes what is live for now: something else is about to use the terminal. */
+  /** Temporarily erases the live region so that other code can use the terminal. */
   hide(): void
-  /** Stops what is live; prints failures and the summary when the request has ended. */
+  /** Stops live updates. If the request has ended, prints its failures and summary. */
   finish(request: RequestView | undefined): void
 }
 
@@ -44,11 +44,11 @@ export const NO_PROGRESS: Progress = {
   finish: nothing,
 }
 
-/** `--progress`, else MESH_PROGRESS, else by what stderr is. Throws MESH0002. */
+/** Opens the display selected by `--progress`, MESH_PROGRESS, or whether stderr is a terminal. Throws MESH0002. */
 export function openProgress(
   context: Context,
   asked: string | undefined,
-  /** What ^C does to the request, as the last line says. */
+  /** The action of Ctrl-C, shown in the key help. */
   onInterrupt: 'cancel' | 'leave' = 'cancel',
 ): Progress {
   const mode = MODES.find(
@@ -75,15 +75,15 @@ export function openProgress(
   }
 }
 
-/** Whether nothing is shown but, at the end, what failed. */
+/** Returns whether the progress mode is `quiet`, which prints only the final failures. */
 export const isQuiet = ({ env }: Pick<Context, 'env'>, args: Arguments): boolean =>
   (args.text('progress') ?? env['MESH_PROGRESS']) === 'quiet'
 
-/** Whether stderr gets lines of text. */
+/** Returns whether the progress mode prints human-readable text. */
 export const isForPeople = ({ env }: Pick<Context, 'env'>, args: Arguments): boolean =>
   !['quiet', 'json'].includes(args.text('progress') ?? env['MESH_PROGRESS'] ?? '')
 
-/** Progress is never waited for: a terminal that is slow must not slow the work. */
+/** Writes lines without waiting, so that a slow terminal does not slow the command. */
 function writeLines(output: Output, lines: readonly string[]): void {
   if (lines.length > 0) void output.write(`${lines.join('\n')}\n`)
 }
@@ -101,7 +101,7 @@ class JsonProgress implements Progress {
   finish(): void {}
 }
 
-/** A line for each transition, and a sign of life when there was none: for files and CI. */
+/** Progress for log files and CI: one line per state change, and a periodic heartbeat when nothing changes. */
 class PlainProgress implements Progress {
   readonly #context: Context
   readonly #state = new ProgressState()
@@ -171,8 +171,8 @@ class PlainProgress implements Progress {
 }
 
 /**
- * Finished jobs scroll by; below them a few live lines, without the alternate screen. In the background there are no
- * live lines: they would replace what its user types meanwhile.
+ * Progress for terminals: finished jobs scroll above a small live region, without the alternate screen. The region is
+ * hidden while the command is in the background, where it would overwrite the user's typing.
  */
 class TtyProgress implements Progress {
   readonly #context: Context
@@ -242,11 +242,11 @@ class TtyProgress implements Progress {
     this.#timer = clock.setTimer(Math.min(dueInMs, TICK_MS), () => this.#paint([]))
   }
 
-  /** Removes the region, prints what scrolls by, draws the region again. */
+  /** Prints the `scrolled` lines and redraws the live region below them. */
   #paint(scrolled: readonly string[]): void {
     const { stderr, clock } = this.#context
     const region = this.#isFinished || !isInForeground() ? [] : this.#region()
-    // A region is written over the one before, since one that is erased first flickers.
+    // Overwrite the region in place, because erasing it first causes flicker.
     const text =
       scrolled.length === 0 && region.length > 0
         ? `${this.#toTop()}${region.map((line) => `${line}\x1b[K\n`).join('')}\x1b[J`
@@ -273,7 +273,7 @@ class TtyProgress implements Progress {
     return this.#context.stderr.columns() ?? COLUMNS_DEFAULT
   }
 
-  /** Terminal rows of what is shown. A window made narrower has wrapped its lines. */
+  /** Returns the number of rows that the region occupies, including lines wrapped by a window resize. */
   #rows(): number {
     const width = this.#width()
     return this.#shown.reduce(
@@ -288,8 +288,8 @@ class TtyProgress implements Progress {
   }
 
   /**
-   * Erases what is shown, row by row. Where it begins in the first row of the window, to erase all below at once would
-   * add it to the lines that some terminals let their user scroll back to.
+   * Returns escapes that erase the region row by row. Erasing the whole screen from its first row would push the region
+   * into the scrollback of some terminals.
    */
   #erased(): string {
     const toTop = this.#toTop()

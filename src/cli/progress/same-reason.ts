@@ -1,9 +1,9 @@
-/** Whether a job still waits for the same reason, so that a log tells each reason once. */
+/** Compares the wait reasons of a job, so that each reason is printed once. */
 import type { JobView } from '../../wire/api/api.ts'
 
 type Reason = NonNullable<JobView['why']>
 
-/** `15 s`, `4m12s`, `2 days`: these go on while the reason stays. */
+/** Matches durations such as `15 s`, `4m12s` and `2 days`, which change while the reason stays the same. */
 const TIME = /\d+(?:\.\d+)? ?(?:ms|[smhd]|days)(?![A-Za-z])/g
 
 export const isSameReason = (one: Reason | undefined, other: Reason): boolean =>

@@ -1,13 +1,13 @@
 /**
- * What is known about a request so far, out of its events; and what each event newly tells a person.
- * Pure: events that come twice (after a lost connection) tell nothing the second time.
+ * Tracks a request's state from its events, and derives the state changes to display. Events that are replayed after a
+ * reconnect produce no changes.
  */
 import { isBuild } from '../../views/build.ts'
 import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
 import type { AttemptView, Event, Failure, JobView, RequestView } from '../../wire/api/api.ts'
 import { isSameReason } from './same-reason.ts'
 
-/** Something that happened, for one line on the screen. */
+/** A state change, displayed as one line. */
 export type Transition =
   | { readonly kind: 'accepted'; readonly request: RequestView }
   | { readonly kind: 'started'; readonly job: JobView; readonly attempt: AttemptView }
@@ -17,7 +17,7 @@ export type Transition =
   | { readonly kind: 'failed'; readonly failure: Failure; readonly job: JobView | undefined }
   | { readonly kind: 'notice'; readonly text: string }
 
-/** Reasons to wait that are told once; the others are how building goes. */
+/** Wait reasons that are worth printing. Other reasons are a normal part of a build. */
 const TOLD_REASONS: ReadonlySet<string> = new Set([
   'unsatisfiable',
   'away',
@@ -44,7 +44,7 @@ export class ProgressState {
   readonly #notices = new Set<string>()
   #rootLost = ''
   readonly #failed = new Set<string>()
-  /** Failures of the request that were not told yet, by job. */
+  /** Failures that have not been reported yet, keyed by job id. */
   readonly #untold = new Map<string, Failure>()
 
   apply(event: Event): Transition[] {
@@ -79,7 +79,7 @@ export class ProgressState {
     ]
   }
 
-  /** Failures that were not told yet. One is told with its job, which comes after the request where that ended before. */
+  /** Returns the unreported failures of these jobs. A failure waits for its job's event, which may follow the request's. */
   #failures(jobIds: readonly string[]): Transition[] {
     return jobIds.flatMap((id): Transition[] => {
       const failure = this.#untold.get(id)
@@ -123,7 +123,7 @@ export class ProgressState {
       !isSameReason(before?.why, job.why)
     )
       transitions.push({ kind: 'waiting', job, reason: job.why.text })
-    // Thousands of jobs of a build may have ended before anybody looks. They are only counted.
+    // Do not print jobs of a build that ended before the client attached; there may be thousands.
     const isPast = before === undefined && this.request !== undefined && isBuild(this.request)
     if (job.state !== before?.state && !isPast) {
       if (job.state === 'done') transitions.push({ kind: job.cached ? 'cached' : 'done', job })
@@ -133,7 +133,7 @@ export class ProgressState {
   }
 }
 
-/** When it happened. An event that tells the state of something older came `eventAt`. */
+/** Returns when the transition happened: its own timestamp if that is earlier, otherwise `eventAt`. */
 export function timeOf(transition: Transition, eventAt: string): string {
   const known = knownTimeOf(transition)
   return known !== null && known !== undefined && Date.parse(known) < Date.parse(eventAt)

@@ -11,16 +11,16 @@ import { isSameReason } from '../progress/same-reason.ts'
 import { cancelOnInterrupt, followRequest, tellUnanswered } from '../../client/submit/submission.ts'
 
 export const EXIT_INTERRUPTED = 130
-/** After this time a script is told as well why its command waits. */
+/** Delay after which the wait reason is printed even without a terminal. */
 const LONG_WAIT_MS = 5_000
 
 export interface RunDeps {
   readonly client: Client
   readonly context: Context
   readonly output: CommandOutput
-  /** Prints a line of mesh on stderr. */
+  /** Prints a message from mesh to stderr. */
   readonly say: (text: string) => void
-  /** The same, on a terminal only. */
+  /** Like `say`, but only if stderr is a terminal. */
   readonly notice: (text: string) => void
 }
 
@@ -35,7 +35,7 @@ export interface Followed {
   readonly isInterrupted: boolean
 }
 
-/** Undefined for a request that was cancelled here because no worker has its program. */
+/** Follows the request. Returns undefined if it was withdrawn because no worker has the program. */
 export async function followRun(
   { client, context, output, say, notice }: RunDeps,
   { id, derivation }: Submitted,

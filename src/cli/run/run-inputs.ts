@@ -10,11 +10,11 @@ import { segmentsOf } from '../../client/upload/compose-tree.ts'
 import { ProjectFiles } from '../../compile/cc/project-files.ts'
 
 const BUILD_TOOL = /^(?:make|ninja|cargo|cmake|npm|meson|go|mvn|gradle)$/
-/** What compilers, interpreters and shells say about a file that is not there. */
+/** Matches the "file not found" messages of compilers, interpreters and shells. */
 const MISSING =
   /No such file or directory|file not found|No module named|Cannot find (?:module|package)|Can't locate |cannot load such file/
 
-/** Relative paths of files below `cwd`, each once. Throws MESH0002 where the scan for headers fails and no input is `given`. */
+/** Returns the files under `cwd` that the command uses. Throws MESH0002 if the header scan fails and `given` is empty. */
 export function commandFiles(
   cwd: string,
   words: readonly string[],
@@ -24,7 +24,7 @@ export function commandFiles(
   return reachedFiles(cwd, words, given, project).filter((path) => !path.startsWith('../'))
 }
 
-/** Also included files that are not below `cwd`. */
+/** Returns the files that the command names or includes, even those outside `cwd`. */
 function reachedFiles(
   cwd: string,
   words: readonly string[],
@@ -40,7 +40,7 @@ function reachedFiles(
   }
 }
 
-/** Words of the command that name a file below the working directory; the command itself only when it has a slash. */
+/** Returns the arguments that name files under `cwd`. The program counts only if it contains a slash. */
 function namedFiles(cwd: string, words: readonly string[]): string[] {
   return words.flatMap((word, at) => {
     const path = segmentsOf(word)?.join('/')
@@ -49,7 +49,7 @@ function namedFiles(cwd: string, words: readonly string[]): string[] {
   })
 }
 
-/** A file that the command names or includes, and that cannot be sent: it is not below `cwd`. */
+/** Returns a file that the command uses but that cannot be uploaded because it is outside `cwd`. */
 function fileAbove(
   cwd: string,
   words: readonly string[],
@@ -60,7 +60,7 @@ function fileAbove(
   )
 }
 
-/** Undefined after any error. Most words of a command are no paths, and fail in many ways: `s/a/b/` beside a file `s`. */
+/** Stats a path, ignoring all errors: most arguments are not paths and fail in many ways, such as `s/a/b/`. */
 function statOf(cwd: string, path: string): Stats | undefined {
   try {
     return statSync(join(cwd, path), { throwIfNoEntry: false })
@@ -71,7 +71,7 @@ function statOf(cwd: string, path: string): Stats | undefined {
 
 const isFile = (cwd: string, path: string): boolean => statOf(cwd, path)?.isFile() === true
 
-/** A hint for a failed command: the job was probably not given the files of this directory that it needs. */
+/** Returns a hint for a failed command about local files that probably should have been inputs. */
 export function missingInput(
   cwd: string,
   [program = '', ...words]: readonly string[],

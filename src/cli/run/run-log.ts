@@ -8,11 +8,11 @@ import { readLog } from '../../client/api/read-log.ts'
 
 const TAIL_CHARS = 8 * 1024
 
-/** How far the log of one attempt was read. */
+/** The read position in one attempt's log. */
 interface Place {
   readonly attempt: number | undefined
   endBytes: number
-  /** Bytes of the command that were read, by stream. */
+  /** Number of output bytes read, per stream. */
   readonly seen: { stdout: number; stderr: number }
 }
 
@@ -22,14 +22,14 @@ const beginOf = (attempt: number | undefined): Place => ({
   seen: { stdout: 0, stderr: 0 },
 })
 
-/** Shows the log of the command while it runs. A further attempt shows only what goes beyond the earlier ones. */
+/** Streams the command's output. After a retry, skips as many bytes as earlier attempts have printed. */
 export class CommandOutput {
   readonly #client: Client
   readonly #context: Context
   readonly #shownBytes = { stdout: 0, stderr: 0 }
-  /** Whether stdout stands behind an unfinished line. */
+  /** Whether stdout ends without a newline. */
   isMidLine = false
-  /** The end of what was shown on stderr. */
+  /** The most recent stderr output. */
   stderrTail = ''
   #place = beginOf(undefined)
   #stop = new AbortController()
@@ -40,7 +40,7 @@ export class CommandOutput {
     this.#context = context
   }
 
-  /** Begins with an attempt as soon as it builds. */
+  /** Starts streaming an attempt's log once the attempt is building. */
   show(job: JobView): void {
     const attempt = job.attempts.findLast(({ state }) => state === 'building')
     if (attempt === undefined || attempt.n === this.#place.attempt) return
@@ -56,9 +56,9 @@ export class CommandOutput {
       .catch(() => undefined)
   }
 
-  /** The rest, once the job has ended: from its stored log, which is whole. Returns the reason if no node gives it. */
+  /** Prints the remaining output from the finished job's stored log. Returns the reason if the log is lost. */
   async complete(job: JobView): Promise<string | undefined> {
-    // A cancelled command may run for two more seconds, in case that somebody else asks for it. Nobody waits here for that.
+    // Do not wait for a cancelled job, which may run two more seconds in case another request needs it.
     if (job.state === 'cancelled') this.#stop.abort()
     await this.#reading
     if (job.state === 'cancelled') return undefined
@@ -80,7 +80,7 @@ export class CommandOutput {
       ...{ job, offsetBytes, ...of },
       ...options,
     })) {
-      // The last of them may stand for a part of the log that could not be read, and which is read at the end.
+      // Notes from mesh do not advance the offset: the last may mark an unreadable part that is reread at the end.
       if (stream === 'mesh') {
         const note = Buffer.from(bytes).toString().trimEnd()
         if (isLostLogNote(note)) loss = note

@@ -17,19 +17,19 @@ interface Deps {
   readonly say: (text: string) => void
 }
 
-/** What is at one path. */
+/** One path to merge into the working directory. */
 interface Place {
-  /** As the command has left it, and where that is laid out. */
+  /** The entry after the command ran. It is materialized at `from`. */
   readonly made: Entry
   readonly from: string
-  /** As the command was given it. */
+  /** The entry that was uploaded as input, if any. */
   readonly sent: Entry | undefined
   readonly to: string
 }
 
 /**
- * Lays the outputs out in a directory beside, then moves each file to its place. `outputs` are relative to `cwd`. Throws
- * MESH0209.
+ * Materializes the outputs in a temporary directory, then moves each file into place. `outputs` are relative to `cwd`.
+ * Throws MESH0209.
  */
 export async function bringBack(
   deps: Deps,
@@ -49,9 +49,9 @@ export async function bringBack(
 const temporaryName = ({ random }: Deps): string => `.${randomId(random, 'mesh')}`
 
 /**
- * As the command would have written them: files are replaced, directories filled, and nothing is removed. What it has not
- * changed in a directory is left alone, since its user may have. The only links that are followed are those to
- * directories on the way to a named output, unless the command has replaced the link.
+ * Merges an output into the working directory: replaces files, adds to directories, and removes nothing. Skips entries
+ * that the command did not change, since the user may have edited them. Follows only directory symlinks on the way to a
+ * named output, unless the command replaced the link.
  */
 async function merge(deps: Deps, named: readonly string[], place: Place): Promise<void> {
   const { made, from, sent, to } = place
@@ -85,11 +85,11 @@ async function merge(deps: Deps, named: readonly string[], place: Place): Promis
     })
 }
 
-/** Who may read and write a file stays; who may read a program may run it. */
+/** Keeps the read and write permissions, and makes a program executable wherever it is readable. */
 const modeOf = (mode: number, isProgram: boolean): number =>
   (mode & 0o666) | (isProgram ? (mode & 0o444) >> 2 : 0)
 
-/** Also into a directory that is a mount, where a file that is half copied never has the name of the output. */
+/** Moves a path atomically. Across file systems, copies to a temporary name first. */
 async function move(deps: Deps, from: string, to: string): Promise<void> {
   try {
     await rename(from, to)

@@ -13,8 +13,8 @@ const LOCAL_BIN = '/usr/local/bin'
 const DEFAULT_DIRECTORIES = BUILD_PATH.split(':')
 
 /**
- * `found` is where the user's own shell finds the program. A directory below /usr comes first in the command's PATH, as it
- * does for the user; /usr/local/bin comes last otherwise. A program among the inputs, or in an image, requires nothing.
+ * Adds the program as a required tool, unless it comes from the inputs or an image. `found` is its path in the user's
+ * PATH. If that is below /usr, its directory goes first in the job's PATH; /usr/local/bin otherwise goes last.
  */
 export function withProgram(
   derivation: Derivation,
@@ -27,7 +27,7 @@ export function withProgram(
     return derivation
   const { env } = derivation
   const path = env['PATH'] ?? defaultPath(program.startsWith('/') ? undefined : found)
-  // The derivation's PATH says where workers look for the program. The script gives the command the other one.
+  // Workers search the derivation's PATH for the program. The script restores the command's PATH from CARRIED_PATH.
   const searched = program.startsWith('/')
     ? { PATH: dirname(program), [CARRIED_PATH]: path }
     : { PATH: path }

@@ -1,25 +1,25 @@
 /** The shell script that wraps a `mesh run` command on the worker. */
 
-/** The script needs these variables itself: a user's value comes under this name, and only the command gets it. */
+/** Renames user variables that clash with the script's own. The script restores them for the command. */
 export const carriedName = (variable: string): string =>
   variable === 'out' || variable === 'inputs' ? `mesh_own_${variable}` : variable
 
-/** The PATH of the command, where that of the derivation is another. */
+/** Variable that holds the command's PATH if it differs from the derivation's. */
 export const CARRIED_PATH = 'mesh_own_PATH'
 
 /**
- * $1 is the number of outputs, then come their paths, outer ones first, then the command. Inputs are read-only, from 1970:
- * copies are made writable. All get the same time, so that `make` takes no generated file for an old one, and it is one that
- * a zip archive can have. When a kept directory is run again, its files stay as they are. A link among the inputs that
- * leads out of them makes way for the directory of an output.
+ * The wrapper script. Arguments: the number of outputs, their paths (outermost first), then the command.
  *
- * The shell gives 126, 127 and 128+N; `exec` keeps its builtins out of the way, and what it says itself about a killed
- * command stays out of the command's stderr. Until the command has ended, all variables of the script begin with `mesh_`:
- * a shell would pass a new value of a user's variable on.
+ * Inputs are read-only and dated 1970, so the script makes writable copies. All get one mtime, which zip can represent
+ * and which keeps `make` from seeing generated files as stale. A rerun in a kept directory leaves its files unchanged.
+ * An input symlink that points outside the inputs is replaced if an output directory needs its path.
  *
- * A command without outputs may have written files all the same, which most compilers do. They stay where they are, and
- * one line names them: `$mesh_since` has the time of the inputs, so whatever is newer was written. An empty directory
- * is not searched, which saves three processes.
+ * The shell provides exit codes 126, 127 and 128+N. `exec` bypasses builtins, and the shell's message about a killed
+ * command is kept out of stderr. Until the command exits, all script variables start with `mesh_`, to avoid overwriting
+ * the user's exported variables.
+ *
+ * If no outputs are declared, the script prints a line naming the files newer than `$mesh_since`, which are not
+ * downloaded. It skips the search in an empty directory, saving three processes.
  */
 export const RUN_SCRIPT = `mesh_path=\${${CARRIED_PATH}-$PATH} mesh_since=$out.since mesh_is_new= mesh_made=
 PATH=$mesh_path:/usr/bin:/bin

@@ -5,7 +5,7 @@ import type { Client } from '../../client/api/client.ts'
 import { imageOf } from '../../client/submit/obtain-image.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 
-/** Undefined for a command that runs in the sandbox. Throws MESH0002, and MESH0601 for an unknown kernel. */
+/** Returns the VM settings, or undefined without `--isolation vm`. Throws MESH0002, or MESH0601 for an unknown kernel. */
 export async function virtualMachineOf(
   client: Client,
   args: Arguments,

@@ -28,7 +28,7 @@ async function ask(client: Client, query: PathsQuery): Promise<FoundObjects> {
   try {
     return await client.send(FoundObjects, 'POST', '/api/nix/objects', query)
   } catch (error) {
-    // A daemon of an earlier version: everything is built.
+    // An older daemon lacks this endpoint, so everything is built.
     if (error instanceof MeshError && error.code === 'MESH0601') return { objects: [] }
     throw error
   }

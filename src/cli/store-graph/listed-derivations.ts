@@ -1,4 +1,4 @@
-/** Derivations that another program lists on standard input: by their paths, or as `nix-eval-jobs` does. */
+/** Parses a list of derivations from stdin: `.drv` paths, or the output of `nix-eval-jobs`. */
 import * as z from 'zod'
 import type { GraphSource } from '../../client/upload/graph-source.ts'
 
@@ -9,11 +9,11 @@ const Line = z.union([
 
 export interface ListedDerivations {
   readonly paths: readonly string[]
-  /** What could not be evaluated. */
+  /** Messages about attributes that failed to evaluate. */
   readonly problems: GraphSource['hints']
 }
 
-/** Undefined for a text that is something else. `attributes`: those that are wanted, if not all. */
+/** Returns undefined if the text is not a derivation list. A non-empty `attributes` filters the list. */
 export function listedDerivations(
   text: string,
   attributes: readonly string[],
@@ -41,6 +41,6 @@ function parseJson(line: string): unknown {
   try {
     return JSON.parse(line)
   } catch {
-    return undefined // it is no list of derivations
+    return undefined // not a derivation list
   }
 }

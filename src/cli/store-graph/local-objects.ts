@@ -1,4 +1,4 @@
-/** Objects of the store of this machine as inputs: each with all that it refers to. */
+/** Ingests objects from the local Nix or Guix store, each with its closure. */
 import { lstatSync, readdirSync, readFileSync } from 'node:fs'
 import { basename, dirname } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
@@ -21,14 +21,14 @@ interface Names {
 export class LocalObjects {
   readonly #upload: Upload
   readonly #known = new Map<string, StoreObject>()
-  /** Names of all objects by their hashes, of each store that was looked at. */
+  /** For each scanned store directory, the names of all objects keyed by hash. */
   readonly #names = new Map<string, Names>()
 
   constructor(upload: Upload) {
     this.#upload = upload
   }
 
-  /** `root`: what stands before the paths of the store on this machine. Throws MESH0205 for what is not there. */
+  /** Ingests the closure of a store path. `root` is the store's local path prefix. Throws MESH0205 for a missing object. */
   async closure(root: string, path: string): Promise<Entry> {
     const pending = [path]
     for (let next = pending.pop(); next !== undefined; next = pending.pop()) {

@@ -1,4 +1,4 @@
-/** Derivations of Nix or Guix as they lie on this machine, each after all that it is made from. */
+/** Reads local Nix or Guix `.drv` files in dependency order. */
 import { readFileSync, realpathSync, statSync } from 'node:fs'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { TEXT_BYTES_MAX } from '../../nix/closure.ts'
@@ -7,15 +7,15 @@ import { parseDerivation, type StoreDerivation } from '../../nix/derivation-text
 import { nameOf, parseStorePath, STORES } from '../../nix/store-path.ts'
 
 export interface StoreFile {
-  /** What stands before the paths of the store on this machine: mostly nothing. */
+  /** Local prefix of store paths; usually empty. */
   readonly root: string
-  /** `/nix/store/HASH-NAME.drv`. */
+  /** The store path, such as `/nix/store/HASH-NAME.drv`. */
   readonly path: string
-  /** Where it is, if not there. */
+  /** The file's actual path, if it is a copy outside the store. */
   readonly copy?: string
 }
 
-/** The derivation that a person means by a file. Throws MESH0205 where there is none. */
+/** Resolves a `.drv` file to its store path. Throws MESH0205 if the file does not exist. */
 export function findDerivation(file: string): StoreFile {
   const real = existing(file, () => realpathSync(file))
   for (const store of STORES) {
@@ -28,7 +28,7 @@ export function findDerivation(file: string): StoreFile {
   return { root: '', path: pathOfCopy(derivation, text), copy: real }
 }
 
-/** Its outputs tell the name that it had, whatever its file is called now. */
+/** Computes the store path of a copied `.drv` file, recovering its original name from its outputs. */
 function pathOfCopy(derivation: StoreDerivation, text: string): string {
   const [output] = derivation.outputs
   const { store, base } = parseStorePath(output?.path ?? '') ?? {}
@@ -38,7 +38,7 @@ function pathOfCopy(derivation: StoreDerivation, text: string): string {
   return derivationPath(store, `${name}.drv`, derivation, text)
 }
 
-/** The text of a derivation. Throws MESH0211. */
+/** Reads a `.drv` file. Throws MESH0211 if it is too large. */
 export function readText(path: string): string {
   const { size } = statSync(path)
   if (size <= TEXT_BYTES_MAX) return readFileSync(path, 'latin1')
@@ -62,13 +62,13 @@ interface Opened {
   readonly path: string
   readonly text: string
   readonly derivation: StoreDerivation
-  /** Inputs that were looked at. */
+  /** Number of input derivations visited so far. */
   seen: number
 }
 
 /**
- * All that the files are made from, and they themselves, each once. Whatever does not follow from its text is refused:
- * throws MESH0201, MESH0203, MESH0204, MESH0205.
+ * Yields the derivations and their dependencies, each once, and verifies their paths against their contents. Throws
+ * MESH0201, MESH0203, MESH0204 or MESH0205.
  */
 export function* readDerivations(
   files: readonly StoreFile[],
@@ -81,7 +81,7 @@ export function* readDerivations(
   }
   for (const { root, path: wanted, copy } of files) {
     if (known.has(wanted)) continue
-    // Not recursive: some are made in a thousand steps.
+    // Use an explicit stack, because dependency chains can be a thousand levels deep.
     const stack = [open(wanted, copy ?? root + wanted)]
     const opening = new Set([wanted])
     for (let top = stack.at(-1); top !== undefined; top = stack.at(-1)) {

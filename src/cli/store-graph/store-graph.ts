@@ -1,6 +1,6 @@
 /**
- * Derivations of Nix and Guix as a graph of the mesh: from what is wanted down to what exists already, in the mesh or
- * in a binary cache, or lies in the store of this machine.
+ * Converts Nix and Guix derivations to a mesh graph. The graph stops at objects that already exist in the mesh, a
+ * binary cache or the local store.
  */
 import { readFileSync } from 'node:fs'
 import { MeshError } from '../../base/errors.ts'
@@ -31,16 +31,16 @@ import type { GraphPart } from '../../client/upload/graph-source.ts'
 import { LocalObjects } from './local-objects.ts'
 import { readDerivations, type StoreFile } from './read-derivations.ts'
 
-/** What is kept of a derivation while there may be 50,000. */
+/** A compact summary of a derivation, since 50,000 may be in memory. */
 interface Known {
-  /** Where it is on this machine. */
+  /** Local path of the `.drv` file. */
   readonly file: string
   readonly outputs: ReadonlyMap<string, string>
   readonly inputs: readonly (readonly [derivation: string, outputs: readonly string[]])[]
   readonly sources: readonly string[]
 }
 
-/** The derivations of one request take so much at most, as JSON. The rest of the limit is for what is around them. */
+/** Maximum JSON size of one request's derivations, leaving space for the rest of the request body. */
 const PART_BYTES_MAX = API_BODY_BYTES_MAX - 1024 * 1024
 
 export interface StoreGraphDeps {
@@ -50,9 +50,9 @@ export interface StoreGraphDeps {
 }
 
 /**
- * Reads all that the files are made from. `wanted` has the names of what they are in the graph. What is too big for one
- * request is given in parts, from the bottom up: what was built of one is found when the next is made. Throws as
- * `readDerivations` does, and MESH0205 for missing sources.
+ * Builds the graph for the files and their dependencies. `wanted` maps their store paths to names in the graph. An
+ * oversized graph is returned in parts, dependencies first; the next call finds the built outputs. Throws the errors of
+ * `readDerivations`, and MESH0205 for missing sources.
  */
 export async function storeGraph(
   { upload, find, partBytesMax = PART_BYTES_MAX }: StoreGraphDeps,
@@ -61,7 +61,7 @@ export async function storeGraph(
 ): Promise<GraphPart> {
   const copies = new Map(files.map(({ path, copy }) => [path, copy]))
   const root = files[0]?.root ?? ''
-  // Each comes after all that it is made from.
+  // This map is in dependency order.
   const known = new Map<string, Known>()
   for (const [path, derivation] of readDerivations(files))
     known.set(path, {
@@ -89,7 +89,7 @@ export async function storeGraph(
         const object = known.get(input)?.outputs.get(output) ?? missing(input)
         const derivation = names.get(input)
         seen.push(object)
-        // By the path of the object, which different derivations may make.
+        // Name inputs by store path, since different derivations may produce the same object.
         if (derivation === undefined) Object.assign(inputs, plan.inputsFor([object]))
         else inputs[inputNamed(object)] = { kind: 'output', derivation, output: variableOf(output) }
       }
@@ -126,7 +126,7 @@ export async function storeGraph(
   return { graph, laterCount }
 }
 
-/** A part is asked for what the person wants of it, and for what the derivations take that were left out. */
+/** Returns the targets of a part: the derivations that the user wants, and those that later parts depend on. */
 function neededLater(
   known: ReadonlyMap<string, Known>,
   {
@@ -144,7 +144,7 @@ function neededLater(
   return [...new Set([...inputs, ...wanted.keys()])].filter((path) => names.has(path))
 }
 
-/** What may see the machine that builds it is not what was asked for by its text. Throws MESH0203. */
+/** Rejects derivations that opt out of the sandbox, since their outputs depend on the machine. Throws MESH0203. */
 function refuseOpen(path: string, derivation: StoreDerivation): void {
   const open = ['__noChroot', '__impure'].find((name) => isSet(derivation, name))
   if (open !== undefined)
@@ -157,7 +157,7 @@ function refuseOpen(path: string, derivation: StoreDerivation): void {
     )
 }
 
-/** Derivations of which something is needed that nobody has. Asks about all of a level at once. */
+/** Returns the derivations whose needed outputs are not available. Queries one graph level at a time. */
 async function toBuild(
   known: ReadonlyMap<string, Known>,
   plan: ObjectPlan,
@@ -188,7 +188,7 @@ function missing(path: string): never {
   throw new Error(`${path} was not read`)
 }
 
-/** The name that people know, once in a graph. */
+/** Returns a derivation's readable name, with a hash suffix if the name is taken. */
 export function nameFor(path: string, taken: Set<string>): string {
   const plain = nameOfDerivation(path)
   const hash = hashIn(path)

@@ -1,4 +1,4 @@
-/** Derivations of Nix or Guix that `mesh submit` is given. */
+/** The graph source for Nix or Guix derivations passed to `mesh submit`. */
 import { basename } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import { parseDerivation } from '../../nix/derivation-text.ts'
@@ -11,20 +11,20 @@ import { findObjectsBy } from './find-objects.ts'
 import { findDerivation, readText } from './read-derivations.ts'
 import { nameFor, storeGraph } from './store-graph.ts'
 
-/** `hints` are told before anything is built. Throws MESH0205 where nothing is left, MESH0210 for too many. */
+/** `hints` are printed before the build. Throws MESH0203 for an empty list, and MESH0210 for too many derivations. */
 export function openDerivations(
   paths: readonly string[],
   hints: readonly string[] = [],
 ): GraphSource {
   if (paths.length === 0)
     throw new MeshError('MESH0203', 'none of the derivations can be evaluated', { hints })
-  // What they are made from may be more: that is submitted in parts. The last part has all that was asked for.
+  // Dependencies can be split into parts, but all requested derivations must fit into the last part.
   const { size } = new Set(paths)
   if (size > DERIVATIONS_MAX) throw tooManyDerivations('the list', size)
   const files = paths.map(findDerivation)
   const taken = new Set<string>()
   const wanted = new Map(files.map(({ path }) => [path, nameFor(path, taken)]))
-  /** Objects by the names under which they are written. */
+  /** Maps each output's file name to the name of its store object. */
   const objects = new Map<string, string>()
   for (const { root, path, copy = root + path } of files)
     for (const output of parseDerivation(readText(copy), copy).outputs)

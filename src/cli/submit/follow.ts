@@ -20,7 +20,7 @@ import { cancelOnInterrupt, followRequest } from '../../client/submit/submission
 import { differencesOf } from './report-differences.ts'
 import { printableLine } from '../../client/text/style.ts'
 
-/** How often lost outputs are asked to be built again. */
+/** Maximum number of times that lost outputs are rebuilt. */
 const LOST_MAX = 3
 
 export interface Following {
@@ -30,8 +30,8 @@ export interface Following {
 }
 
 /**
- * Has the daemon fetch the outputs. What nobody has any more is built again, as often as its owner does
- * that. Undefined when the user detached meanwhile; throws MESH0501.
+ * Makes the daemon fetch the outputs, and requests a rebuild of lost ones. Returns undefined if the user detaches.
+ * Throws MESH0501 if outputs stay lost.
  */
 export async function bringOutputs(
   following: Following,
@@ -61,7 +61,7 @@ export async function bringOutputs(
   return request
 }
 
-/** Names of the derivations whose outputs cannot be had. */
+/** Returns the names of the derivations whose outputs no node has. */
 async function lostOutputs(
   client: Client,
   outputs: RequestView['outputs'],
@@ -83,10 +83,7 @@ async function lostOutputs(
   return lost
 }
 
-/**
- * The request at its end, or undefined when its user detached. ^C cancels the request unless `onInterrupt` says what it
- * does.
- */
+/** Returns the finished request, or undefined if the user detaches. Ctrl-C cancels it unless `onInterrupt` is given. */
 export async function follow(
   { client, context, progress }: Following,
   id: string,
@@ -99,12 +96,12 @@ export async function follow(
       ? cancelOnInterrupt({ client, context }, id, { onNotice, exit: EXIT.cancelled })
       : Object.assign(context.onInterrupt(onInterrupt), { interrupt: onInterrupt })
   let isInterrupted = false
-  // Where there is a terminal to press them at, and to show the progress on.
+  // Keyboard shortcuts need a terminal on both stdin and stderr.
   const keys =
     context.stdin.isTTY && context.stderr.isTty
       ? readKeys(context, {
           onKey(key) {
-            // After ^C the end is near: a letter then is the beginning of the next command.
+            // Ignore `d` after Ctrl-C: the user is probably typing the next command.
             if (key === 'd' && !isInterrupted) detach.abort()
             if (key !== '\x03') return
             isInterrupted = true
@@ -117,7 +114,7 @@ export async function follow(
     return await followRequest(client, id, {
       async onEvent(event) {
         progress.event(event)
-        // A wait that may have no end is told also to those who want no progress.
+        // Report a lost root even in quiet mode, because the wait may never end.
         if (progress === NO_PROGRESS && event.type === 'notice' && event.root === 'lost')
           await printLines(context.stderr, [`mesh: ${printableLine(event.text)}`])
       },
@@ -181,7 +178,7 @@ export async function conclude(
   return ended.exit
 }
 
-/** The object of `mesh submit --json`. Part of the public interface. */
+/** Returns the output of `mesh submit --json`, which is a public interface. */
 export function resultJson(request: RequestView): Record<string, unknown> {
   const { built, cached, failed, cancelled } = request.counts
   const { state, bytes, wallMs, serialMs, ranLocally, failures, replicas } = request

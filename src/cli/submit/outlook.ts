@@ -3,16 +3,16 @@ import { MeshError } from '../../base/errors.ts'
 import { DryRun } from '../../wire/api/api.ts'
 import type { Client } from '../../client/api/client.ts'
 
-/** Derivations that are told of one by one. */
+/** Maximum number of derivations to report individually. */
 const TOLD_MAX = 5
 
 export interface OutlookOptions {
-  /** Also what waits already: the progress display does not tell of it. */
+  /** Also reports jobs that are already queued, for when no progress display shows them. */
   readonly isAll: boolean
   readonly notice: (text: string) => void
 }
 
-/** Asks the owner what of the request could not start anywhere, and says so. A daemon that cannot tell is no error. */
+/** Warns about the request's derivations that no node can run. Errors from the daemon are ignored. */
 export async function tellHopeless(
   client: Client,
   request: string,
@@ -22,7 +22,7 @@ export async function tellHopeless(
   try {
     answer = await client.json(DryRun, `/api/requests/${request}/outlook?if=hopeless`)
   } catch (error) {
-    // An older owner, or one that has not got the request yet.
+    // The coordinator is too old, or has not received the request yet.
     if (error instanceof MeshError) return
     throw error
   }

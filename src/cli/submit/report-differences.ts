@@ -6,19 +6,19 @@ import type { Client } from '../../client/api/client.ts'
 import { compareDiff, differingPair } from '../../client/outputs/compare-builds.ts'
 import { differenceLines, placeOf } from '../views/diff-view.ts'
 
-/** Failures that are looked into, and paths told of each; `mesh jobs diff` tells more. */
+/** Limits on the failures compared and the paths shown for each. `mesh jobs diff` shows more. */
 const FAILURES_MAX = 3
 const PATHS_MAX = 3
 
 export interface ToldDifferences {
-  /** Of the failed job. */
+  /** Id of the failed job. */
   readonly job: string
   readonly paths: readonly string[]
-  /** For people. */
+  /** Human-readable description of the differences. */
   readonly lines: readonly string[]
 }
 
-/** What cannot be read now is told as such: the request has failed in any case. */
+/** Compares the outputs of non-reproducible jobs. Read errors become notes, since the request has already failed. */
 export async function differencesOf(
   client: Client,
   failures: readonly Failure[],

@@ -1,7 +1,7 @@
 /** Whether this process may use the terminal that it was started from: see proc_pid_stat(5) and tcgetpgrp(3). */
 import { readFileSync } from 'node:fs'
 
-/** Without a terminal of its own, a process is not stopped by any: then this is true as well. */
+/** Also returns true without a controlling terminal, since job control then cannot stop the process. */
 export function isInForeground(): boolean {
   let text
   try {

@@ -7,10 +7,7 @@ const INTERRUPT_KEY = '\x03'
 const ERASE_KEYS = ['\x7f', '\b']
 const ERASE_LINE_KEY = '\x15'
 
-/**
- * All up to ^D, which `prompt` asks for once nothing more is shown. Of more than `bytesMax` bytes it gives one more than
- * that, and forgets the rest.
- */
+/** Disables echo, prints `prompt`, and reads until Ctrl-D. Input is truncated to `bytesMax + 1` bytes. */
 export async function* hiddenInput(
   context: Pick<Context, 'stdin' | 'stderr' | 'clock'>,
   prompt: string,
@@ -29,14 +26,14 @@ export async function* hiddenInput(
         process.kill(process.pid, 'SIGINT')
       } else if (ERASE_KEYS.includes(key)) eraseCharacter(typed)
       else if (key === ERASE_LINE_KEY) typed.length = typed.lastIndexOf(0x0a) + 1
-      // The key that ends a line sends a carriage return.
+      // In raw mode, Enter sends a carriage return.
       else if (typed.length <= bytesMax) typed.push(key === '\r' ? 0x0a : key.charCodeAt(0))
     },
   })
   yield await promise
 }
 
-/** The last character, which may have several bytes of UTF-8. */
+/** Removes the last character, which may span several UTF-8 bytes. */
 function eraseCharacter(typed: number[]): void {
   let last = typed.pop()
   while (last !== undefined && last >= 0x80 && last < 0xc0) last = typed.pop()

@@ -9,23 +9,23 @@ import type { Timer } from '../../base/clock.ts'
 import { isInForeground } from './foreground.ts'
 import type { Context } from '../../client/invocation/context.ts'
 
-/** The terminal gives no signals for keys while single ones are read: these two are sent from here. */
+/** Ctrl-Z and Ctrl-\. Raw mode disables their signals, so this module sends them. */
 const STOP_KEY = '\x1a'
 const QUIT_KEY = '\x1c'
 /** Signals that would end the program without its exit handlers. */
 const DEADLY = ['SIGHUP', 'SIGQUIT'] as const
-/** How often the command looks whether it is in the foreground: shells do not tell one that never stopped. */
+/** How often to check for the foreground. Shells do not signal a running job that they move there. */
 const LOOK_MS = 1000
 
 export interface KeyEvents {
   readonly onKey: (key: string) => void
-  /** The command has the terminal now: at the beginning, and each time that the shell gives it back. */
+  /** Called when the command gains the terminal: at startup and on each return to the foreground. */
   readonly onEnter?: () => void
-  /** The shell or another program has the terminal next: what is live has to go. */
+  /** Called when the command gives up the terminal, so that it can erase live output. */
   readonly onLeave?: () => void
 }
 
-/** Reads keys until it is disposed of, where standard input is a terminal. */
+/** Reads key presses until disposed, if stdin is a terminal. */
 export function readKeys(
   { stdin, clock }: Pick<Context, 'stdin' | 'clock'>,
   { onKey, onEnter, onLeave }: KeyEvents,
@@ -55,7 +55,7 @@ export function readKeys(
     if (isOurs || !isInFront) return
     isOurs = true
     if (stdin.isTTY) {
-      // Node leaves out what it believes to be so already, but the shell may have changed it meanwhile.
+      // Toggle raw mode, because Node caches the mode and the shell may have changed it.
       stdin.setRawMode(false)
       stdin.setRawMode(true)
       stdin.on('data', listener)
@@ -65,7 +65,7 @@ export function readKeys(
   }
   const stop = (): void => {
     leave()
-    // To all programs of a pipeline, as the terminal does.
+    // Signal the whole process group, as the terminal would.
     process.kill(0, 'SIGTSTP')
   }
   const continued = (): void => {

@@ -15,7 +15,7 @@ export interface Screen extends Disposable {
 
 export interface ScreenEvents {
   readonly onKey: (key: string) => void
-  /** Also when the screen is shown again. */
+  /** Called on resize, and when the screen is restored after a suspend. */
   readonly onResize: () => void
 }
 
@@ -43,7 +43,7 @@ export function openScreen(context: Context, { onKey, onResize }: ScreenEvents):
     paint(lines) {
       if (!isShown) return
       const shown = lines.slice(0, stdout.rows())
-      // Erased line by line behind the text: a screen that is emptied first flickers.
+      // Erase only the rest of each line, because clearing the screen first causes flicker.
       void stdout.write(`\x1b[H${shown.map((line) => `${line}\x1b[K`).join('\r\n')}\x1b[J`)
     },
     [Symbol.dispose]: () => keys[Symbol.dispose](),

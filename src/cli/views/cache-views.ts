@@ -24,10 +24,10 @@ import { leftOf } from './member-views.ts'
 import { since, type ViewOptions } from './query-views.ts'
 
 const BAR_COLUMNS = 10
-/** The steps of every span can be divided by both. */
+/** Chart widths. Both divide the number of steps in every time span. */
 const CHART_COLUMNS = 24
 const ROW_CHART_COLUMNS = 12
-/** The tables of tools, users and writers end here; `--json` has all rows. */
+/** Maximum rows in the tables of tools, users and writers. `--json` has all rows. */
 const ROWS_MAX = 12
 
 const rateText = (traffic: Traffic): string => {
@@ -87,7 +87,7 @@ export const removedLines = ({ cache, removed }: CacheChanged): string[] => [
   `removed the cache ${printableLine(cache.name)} with ${amountText(removed ?? cache)}`,
 ]
 
-/** For stderr. `meanwhile` says what such a node does until it has the change. */
+/** Formats a warning about nodes that did not confirm a change. `meanwhile` describes their behaviour until then. */
 export function unconfirmedLines(nodes: readonly string[], meanwhile: string): string[] {
   if (nodes.length === 0) return []
   const names = printableLine(listSome(nodes, ROWS_MAX))
@@ -130,7 +130,7 @@ export function cacheLines(cache: CacheDetail, options: ViewOptions): string[] {
     .flatMap((lines, at) => (at === 0 ? lines : ['', ...lines]))
 }
 
-/** `values` in at most `count` groups of neighbours. */
+/** Splits `values` into at most `count` consecutive groups. */
 function groupsOf<T>(values: readonly T[], count: number): T[][] {
   const size = Math.max(1, Math.ceil(values.length / count))
   return [...Map.groupBy(values, (_, at) => Math.floor(at / size)).values()]
@@ -139,7 +139,7 @@ function groupsOf<T>(values: readonly T[], count: number): T[][] {
 const sumsOf = (values: readonly number[], count: number): number[] =>
   groupsOf(values, count).map((group) => group.reduce((sum, value) => sum + value, 0))
 
-/** A step without a value has a mark of its own, since the lowest one of a sparkline means 0. */
+/** Draws a sparkline with a distinct mark for missing values, since the lowest bar means 0. */
 const chart = (style: Style, values: readonly (number | null)[], top: number): string =>
   values
     .map((value) => (value === null ? (style.unicode ? '·' : ',') : sparkline(style, [value], top)))
@@ -246,7 +246,7 @@ export const cacheTokenColumns = (options: ViewOptions): Column<CacheTokenView>[
   { ...number('AGE', ({ createdAt }) => since(createdAt, options)), spare: 2 },
 ]
 
-/** For stderr, beside the token itself. */
+/** Formats the stderr note that accompanies a new token. */
 export function cacheTokenMadeLine(token: CacheTokenView): string {
   const life = formatLimit(Date.parse(token.expiresAt) - Date.parse(token.createdAt))
   return printableLine(

@@ -22,7 +22,7 @@ export function agreeLines({ name, job, votes }: JobDiff): string[] {
   return [`${printableLine(name)} (${job}): the outputs of ${nodes} are equal`]
 }
 
-/** One of the two has no outputs to compare. */
+/** Formats a comparison in which at least one build failed. */
 export function failedLines({ name, job, votes }: JobDiff): string[] {
   return [
     `${printableLine(name)} (${job}): it succeeds on some nodes and fails on others`,
@@ -47,7 +47,7 @@ export function differLines(
   return hidden > 0 ? [...lines, `and ${plural(hidden, 'more path')}`] : lines
 }
 
-/** Where it is: the output, and the path in it. */
+/** Formats the location of a difference as `OUTPUT/PATH`. */
 export const placeOf = ({ output, path }: Difference): string =>
   printableLine(path === '' ? output : `${output}/${path}`)
 
@@ -90,7 +90,7 @@ const targetOf = (entry: Difference['first']): string =>
 const sizeOf = (entry: Difference['first']): string =>
   entry?.kind === 'file' ? formatSize(entry.size) : ''
 
-/** Bytes as a hex dump shows them, with what of them can be read. */
+/** Formats bytes as a hex dump with an ASCII column. */
 function hexText(hex: string): string {
   if (hex === '') return '(its end)'
   const bytes = Buffer.from(hex, 'hex')

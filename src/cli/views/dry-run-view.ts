@@ -4,7 +4,7 @@ import { formatDuration, formatSize, plural } from '../../base/units.ts'
 import { printableLine } from '../../client/text/style.ts'
 import { table, type TableOptions } from '../../client/text/table.ts'
 
-/** Names of nodes that are listed in a cell. */
+/** Maximum number of node names per table cell. */
 const NODES_SHOWN_MAX = 4
 
 type Derivation = DryRun['derivations'][number]
@@ -51,7 +51,7 @@ export function dryRunLines(answer: DryRun, options: TableOptions): string[] {
   return lines
 }
 
-/** "2 cached, 3 to build (1 may turn out to be cached), 1 source to fetch (12 MiB)". */
+/** Formats a summary such as "2 cached, 3 to build (1 may turn out to be cached), 1 source to fetch (12 MiB)". */
 function summary({ derivations, toFetch }: DryRun): string {
   const count = (state: Derivation['state']): number =>
     derivations.filter((one) => one.state === state).length

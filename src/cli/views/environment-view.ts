@@ -7,7 +7,7 @@ type Environment = NodeView['environments'][number]
 const byFeatures = (features: readonly string[]): string =>
   features.length === 0 ? '' : ` (${features.join(', ')})`
 
-/** `x86_64-linux namespace debian-12 (native, secure)`, and all systems whose images are alike in one line. */
+/** Formats environments, such as `x86_64-linux namespace debian-12 (native, secure)`. Similar image systems share a line. */
 export function environmentTexts(environments: readonly Environment[]): string[] {
   const texts: string[] = []
   const images = new Map<string, { readonly first: Environment; readonly systems: string[] }>()
@@ -40,14 +40,14 @@ export function environmentTexts(environments: readonly Environment[]): string[]
   return texts
 }
 
-/** `x86_64-linux,i686-linux +5 emulated`. */
+/** Formats a node's systems, such as `x86_64-linux,i686-linux +5 emulated`. */
 export function systemsText(environments: readonly Environment[]): string {
   const native = new Set<string>()
   const emulated = new Set<string>()
   for (const { system, machine, vm } of environments)
     ((vm?.isAccelerated ?? machine === undefined) ? native : emulated).add(system)
   const more = [...emulated].filter((system) => !native.has(system))
-  // The few are worth their names.
+  // List up to two emulated systems by name.
   if (more.length <= 2) return [...native, ...more].join(',')
   return `${[...native].join(',')} +${more.length} emulated`
 }

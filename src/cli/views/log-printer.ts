@@ -9,11 +9,11 @@ import { RedrawnLines } from '../../client/text/redrawn-lines.ts'
 
 export interface LogPrinter {
   print(record: ReadRecord): Promise<void>
-  /** The end of the log. */
+  /** Finishes the output after the last record. */
   end(): Promise<void>
 }
 
-/** Of whom the log is; the attempt is unknown for a result that was in the cache. */
+/** The job and attempt that a log belongs to. The attempt is undefined for a cache hit. */
 export interface LogSubject {
   readonly job: JobView
   readonly attempt: AttemptView | undefined
@@ -22,7 +22,7 @@ export interface LogSubject {
 export interface PrinterOptions {
   readonly isJson: boolean
   readonly hasTimes: boolean
-  /** Bytes as they are, whatever they do. */
+  /** Prints bytes without filtering escape sequences. */
   readonly isRaw: boolean
 }
 
@@ -37,13 +37,13 @@ export function logPrinter(
   return new TextPrinter(context, policy, hasTimes ? buildStartMs(subject.attempt) : 'none')
 }
 
-/** When its build began, by the wall clock of its owner: times in a log count from there. */
+/** Returns when the attempt's build began, by the coordinator's clock. Log times are relative to this time. */
 export function buildStartMs(attempt: AttemptView | undefined): number | undefined {
   if (attempt === undefined) return undefined
   return Date.parse(attempt.startedAt) + (attempt.phases.fetch ?? 0)
 }
 
-/** Every line says whose it is: of two nodes of one name, or two jobs, none is taken for the other. */
+/** Prints one JSON line per record, each with the full ids of its job, attempt and node. */
 class JsonPrinter implements LogPrinter {
   readonly #context: Pick<Context, 'stdout'>
   readonly #head: Readonly<Record<string, unknown>>
@@ -83,7 +83,7 @@ class JsonPrinter implements LogPrinter {
   }
 
   async end(): Promise<void> {
-    // Each line is whole.
+    // Nothing to flush.
   }
 }
 
@@ -95,7 +95,7 @@ class TextPrinter implements LogPrinter {
   #isLineStart = true
   #before: LogStream | undefined
 
-  /** Without a policy nothing is filtered; 'none': no times. */
+  /** An undefined `policy` disables filtering. A `startMs` of 'none' disables timestamps. */
   constructor(
     context: Pick<Context, 'stdout'>,
     policy: EscapePolicy | undefined,
@@ -116,7 +116,7 @@ class TextPrinter implements LogPrinter {
       this.#policy === undefined ? bytes : this.#filter(stream, this.#policy).push(bytes)
     if (clean.byteLength === 0) return
     const pieces: Uint8Array[] = []
-    // What mesh says, and where times stand before it, is a line of its own.
+    // Start a new line for a message from mesh, and for a change of stream when timestamps are shown.
     const isBroken = stream === 'mesh' || (this.#startMs !== 'none' && stream !== this.#before)
     if (!this.#isLineStart && isBroken) {
       pieces.push(Buffer.from('\n'))
@@ -130,7 +130,7 @@ class TextPrinter implements LogPrinter {
     await this.#context.stdout.write(Buffer.concat(pieces))
   }
 
-  /** A line that comes in pieces keeps its first time. */
+  /** Prefixes each line with a timestamp. A line that spans records gets the time of the first. */
   #addTimed(
     pieces: Uint8Array[],
     { atMs, stream }: ReadRecord,
@@ -164,7 +164,7 @@ class TextPrinter implements LogPrinter {
   }
 
   async end(): Promise<void> {
-    // Neither a colour that the log leaves on nor a line that it does not end must run into what follows.
+    // Reset colours and end an unfinished line, so that the log does not affect later output.
     const { stdout } = this.#context
     const reset = this.#policy?.colour === true && this.#policy.isTerminal ? '\x1b[0m' : ''
     const newline = stdout.isTty && !this.#isLineStart ? '\n' : ''

@@ -9,7 +9,7 @@ import { printableLine } from '../../client/text/style.ts'
 import { table } from '../../client/text/table.ts'
 import { SKEW_MS } from '../../wire/trust/greeting.ts'
 
-/** The one command to paste, and how to see that it was the right mesh. `code` is for a camera. */
+/** Formats a new token's join command and the mesh id to verify. `code` is an optional QR code. */
 export function tokenMadeLines(
   made: NewToken,
   code: readonly string[],
@@ -28,7 +28,7 @@ export function tokenMadeLines(
   return [
     `To add ${who}${tagged}, run this there (${times}, for ${life}):`,
     '',
-    // Through a pipe the token is in no list of processes.
+    // Piping the token keeps it out of the process list.
     `    echo ${token} | ${isNode ? `mesh-node join --run${ports}` : 'mesh login'}`,
     ...(install === undefined || !isNode
       ? []
@@ -124,7 +124,7 @@ export const leftOf = (at: string, { nowWallMs }: ViewOptions): string =>
 
 const JOBS_NAMED_MAX = 5
 
-/** What became of a member's work, and what else can be done. */
+/** Formats the effects of a revocation on the member's jobs and results, with suggested next steps. */
 export function revokedLines(
   { member, tokens, restarted, distrusted, more }: Revoked,
   {

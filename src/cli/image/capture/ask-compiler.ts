@@ -1,15 +1,15 @@
 /**
- * What a compiler needs that no header of its program names: its passes, assembler and linker, headers,
- * start files, libraries. It is asked for each, so that whatever it was configured with is what is taken.
+ * Queries a compiler for the dependencies that its ELF headers do not list: passes, assembler, linker, include
+ * directories, start files and libraries. This captures whatever the compiler was configured with.
  *
- * The idea is that of icecream's `icecc-create-env`; the questions are gcc's, which clang answers too.
+ * The idea comes from icecream's `icecc-create-env`. The options are gcc's, which clang also supports.
  */
 import { dirname, join } from 'node:path'
 import type { Clock } from '../../../base/clock.ts'
 import { namesIn } from '../../../io/fs/names-in.ts'
 import { askTool } from './ask-tool.ts'
 
-/** Programs by the names that a compiler knows them by. */
+/** Programs to locate with `-print-prog-name`. */
 const PASSES = [
   'as',
   'ar',
@@ -31,10 +31,10 @@ const PASSES = [
   'readelf',
   'strip',
 ]
-/** With the C library's, those of the compiler that are not in its own directory everywhere. */
+/** Files to locate with `-print-file-name`: the C library, and runtime files that may be outside the compiler's directory. */
 const FILES = [
   ...['crt1.o', 'Scrt1.o', 'rcrt1.o', 'gcrt1.o', 'grcrt1.o', 'Mcrt1.o', 'crti.o', 'crtn.o'],
-  // By these clang finds the gcc whose headers and libraries it uses.
+  // clang uses these files to find the gcc installation that provides its headers and libraries.
   ...['crtbegin.o', 'crtbeginS.o', 'crtbeginT.o', 'crtend.o', 'crtendS.o'],
   ...[
     'c',
@@ -69,16 +69,16 @@ const LANGUAGES = ['c', 'c++'] as const
 
 const COMPILER = /(?:^|-)(?:gcc|g\+\+|cc|c\+\+|cpp|clang|clang\+\+|gfortran)(?:-\d+(?:\.\d+)*)?$/
 
-/** Whether a program of this name answers the questions of a compiler. */
+/** Returns whether the name is that of a gcc-compatible compiler driver. */
 export const isCompiler = (name: string): boolean => COMPILER.test(name)
 
 export interface CompilerParts {
   /** Absolute paths, or names to be looked up in PATH. */
   readonly programs: readonly string[]
   readonly files: readonly string[]
-  /** Directories that are taken whole. */
+  /** Directories to capture recursively. */
   readonly trees: readonly string[]
-  /** Directories in which it looks for libraries; they are not taken. */
+  /** The compiler's library search path. These directories are not captured as a whole. */
   readonly libraryDirectories: readonly string[]
 }
 
@@ -111,7 +111,7 @@ export async function askCompiler(
   files.push(...configurationsIn((await ask('--version')) ?? ''))
   for (const language of LANGUAGES) {
     const text = await ask('-E', '-v', '-x', language, '/dev/null')
-    // A compiler of C alone is none of C++.
+    // The C++ query may fail for a compiler that supports only C.
     if (text !== undefined) trees.push(...includeDirectories(text))
     else if (language === 'c') onWarning(`${compiler} does not report its include directories`)
   }
@@ -124,7 +124,7 @@ export async function askCompiler(
   }
 }
 
-/** clang has one for each of its names, which may say where all headers are. */
+/** Lists clang's configuration files. There is one per driver name, and it may set the include directories. */
 function configurationsIn(version: string): string[] {
   const directories = [...version.matchAll(/^Configuration file: (\/.*)$/gm)].map(([, path = '']) =>
     dirname(path),
@@ -134,7 +134,7 @@ function configurationsIn(version: string): string[] {
   )
 }
 
-/** Of what `-E -v` says. */
+/** Extracts the include directories from the output of `-E -v`. */
 function includeDirectories(text: string): string[] {
   const [, list = ''] =
     /#include <\.\.\.> search starts here:\n([\s\S]*?)End of search list\./.exec(text) ?? []

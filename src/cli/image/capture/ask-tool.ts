@@ -1,4 +1,4 @@
-/** Asks a program of this machine about itself. Only programs that a person named are asked. */
+/** Runs a local program to query its configuration. Used only for tools that the user asked to capture. */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { deadline, type Clock } from '../../../base/clock.ts'
@@ -7,7 +7,7 @@ import { messageOf } from '../../../base/errors.ts'
 const ANSWER_MS = 20_000
 const ANSWER_BYTES_MAX = 4 * 1024 * 1024
 
-/** What it wrote to stdout and stderr, one behind the other; undefined where it failed, with the reason told. */
+/** Returns the program's stdout followed by its stderr. On failure, calls `onFailure` and returns undefined. */
 export async function askTool(
   clock: Clock,
   argv: readonly string[],

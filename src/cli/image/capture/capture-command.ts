@@ -1,4 +1,4 @@
-/** `mesh image capture`: tools of this machine as an image: stored, named, or written to a directory. */
+/** `mesh image capture`: packs local tools into an image, and stores it, names it or writes it to a directory. */
 import { dirname, resolve } from 'node:path'
 import { EXIT, MeshError } from '../../../base/errors.ts'
 import { formatSize, plural } from '../../../base/units.ts'

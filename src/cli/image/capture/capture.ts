@@ -1,8 +1,8 @@
 /**
- * Packs programs of this machine with all that they need to run somewhere else: links, interpreters, the
- * libraries that their headers name, and what compilers, perl and python say that they need.
+ * Collects local programs with everything they need to run elsewhere: symlinks, interpreters, shared libraries, and the
+ * files that compilers, perl and python report.
  *
- * Nothing is executed but compilers and interpreters that were asked for, and these only about themselves.
+ * Only the requested compilers and interpreters are executed, and only to query their configuration.
  */
 import { closeSync, existsSync, openSync, readFileSync, readSync } from 'node:fs'
 import { basename, dirname, join } from 'node:path'
@@ -17,16 +17,16 @@ import { developmentLibraries } from './development-libraries.ts'
 import { packageFiles } from './package-files.ts'
 import { Picked } from './picked.ts'
 
-/** What build scripts take for granted; those that are here. */
+/** Programs that build scripts expect, captured if installed. */
 const BASE_PROGRAMS = (
   'sh bash env true false echo cat cp mv rm ln ls mkdir rmdir chmod touch test [ expr printf pwd date sleep ' +
   'sort uniq head tail tee tr cut wc basename dirname readlink realpath mktemp seq split join comm paste od ' +
   'id uname nproc install stat du md5sum sha1sum sha256sum sha512sum cksum tac nl fold nice timeout xargs ' +
   'find grep egrep fgrep sed awk diff cmp patch tar gzip gunzip zcat xz unxz bzip2 bunzip2 zstd getconf which'
 ).split(' ')
-/** Of what is here. */
+/** System configuration files, captured if present. */
 const BASE_FILES = ['/etc/os-release', '/etc/nsswitch.conf', '/etc/ld.so.conf']
-/** Where a sandbox mounts, and what programs take for granted. */
+/** The sandbox's mount points, and standard directories that programs expect. */
 const FOLDERS = [
   '/build',
   '/dev',
@@ -39,12 +39,12 @@ const FOLDERS = [
   '/tmp',
   '/var/tmp',
 ]
-/** What the linker opens by itself; plugins of other compilers lie beside them, and come with those. */
+/** Plugins that the linker loads implicitly. Other plugins in that directory are captured with their compilers. */
 const LINKER_FILES = ['/usr/lib/bfd-plugins/liblto_plugin.so', '/usr/lib/bfd-plugins/libdep.so']
 const LINKER_TREES = LIBRARY_TRIPLETS.map((triplet) => `/usr/lib/${triplet}/ldscripts`)
-/** Sealed builds look for programs here. */
+/** The PATH of hermetic builds. */
 const BUILD_PATH = ['/usr/bin', '/bin']
-/** Places that each build has for itself, whatever its image has there. */
+/** Matches directories that the sandbox mounts over, hiding the image's contents. */
 const OF_BUILDS = /^\/(?:build|dev|tmp)\//
 const SEARCH_PATH = '/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin'
 const SCRIPT_LINE_BYTES = 256
@@ -58,10 +58,7 @@ export interface Captured {
   readonly warnings: readonly string[]
 }
 
-/**
- * `tools` are names of programs, or paths of files and directories; `packages` are names of installed packages. Throws
- * MESH0205 for what is not here.
- */
+/** Captures `tools` (program names or paths) and installed `packages`. Throws MESH0205 if one is not found. */
 export async function captureTools(
   deps: { readonly clock: Clock },
   tools: readonly string[],
@@ -85,10 +82,10 @@ class Capture {
   readonly #libraries = new Libraries()
   readonly #warnings = new Set<string>()
   readonly #asked = new Set<string>()
-  /** Files whose needs are to be looked at. */
+  /** Queue of files whose dependencies have not been scanned yet. */
   readonly #open: { readonly path: string; readonly rpaths: readonly string[] }[] = []
   #needsLoaderCache = false
-  /** By interpreter: a script of it that was taken. */
+  /** Maps each interpreter to one captured script that uses it. */
   readonly #scripts = new Map<string, string>()
 
   constructor(clock: Clock, path: readonly string[]) {
@@ -121,7 +118,7 @@ class Capture {
       )
   }
 
-  /** The files of an installed package, and what they need. */
+  /** Captures the files of an installed package and their dependencies. */
   async package(name: string): Promise<void> {
     for (const path of await packageFiles(this.#clock, name)) {
       const isProgram = /\/s?bin\/[^/]+$/.test(path)
@@ -160,7 +157,7 @@ class Capture {
     return candidates.find((path) => scratch.reach(path, '') !== undefined)
   }
 
-  /** A program, and what it says that it needs. */
+  /** Captures a program and the dependencies that it reports. */
   async #program(path: string, group: string): Promise<void> {
     this.#file(path, group)
     const names = this.#namesOf(path)
@@ -187,14 +184,14 @@ class Capture {
     }
   }
 
-  /** The names of the links that lead to it, and its own. */
+  /** Returns the base names of a program and of the symlinks that lead to it. */
   #namesOf(path: string): string[] {
     const links = new Picked()
     const real = links.reach(path, '')
     return [path, ...links.all.keys(), real?.path ?? path].map((one) => basename(one))
   }
 
-  /** Makefiles say `cc` to what was asked for as `gcc`. */
+  /** Captures a compiler's aliases, since makefiles may call `gcc` as `cc`. */
   #aliases(path: string, group: string): void {
     const real = this.#picked.reach(path, group)?.path
     for (const directory of new Set([...BUILD_PATH, dirname(path)]))
@@ -221,7 +218,7 @@ class Capture {
     ])
   }
 
-  /** The headers of all libraries were taken: so are the libraries. */
+  /** Captures all development libraries, to match the headers that were captured. */
   #development(directories: readonly string[]): void {
     const group = 'libraries for headers'
     const left: string[] = []
@@ -289,7 +286,7 @@ class Capture {
     }
   }
 
-  /** Scripts name their interpreter, linker scripts the libraries that they stand for. */
+  /** Captures a script's interpreter, or the libraries that a linker script refers to. */
   #followText(path: string, group: string): void {
     const head = headOf(path)
     if (head.startsWith('#!')) {
@@ -319,7 +316,7 @@ class Capture {
   }
 }
 
-/** In the scripts of a sysroot, as cross compilers and those of conda have one, paths begin there. */
+/** Returns the candidates for a path in a linker script. Cross and conda compilers resolve it against a sysroot. */
 function meantBy(word: string, script: string): string[] {
   const found = [word]
   for (let root = dirname(script); root !== '/'; root = dirname(root))
@@ -327,7 +324,7 @@ function meantBy(word: string, script: string): string[] {
   return found
 }
 
-/** The first bytes of a file; empty where it cannot be read. */
+/** Returns the first bytes of a file, or an empty string if it is unreadable. */
 function headOf(path: string): string {
   try {
     const file = openSync(path, 'r')

@@ -1,19 +1,19 @@
 /**
- * Libraries as the linker finds them by `-lNAME`: what belongs to the headers of a machine, which a compiler takes
- * whole. Found by their names, which are the same on all distributions.
+ * Finds the libraries that can be linked with `-lNAME`, to accompany the system headers captured with a compiler. They
+ * are matched by file name, which works on all distributions.
  */
 import { statSync } from 'node:fs'
 import { join } from 'node:path'
 import { namesIn } from '../../../io/fs/names-in.ts'
 
-/** A library that is larger is left out: libLLVM, which graphics drivers bring, has over 100 MiB. */
+/** Larger libraries are skipped, such as libLLVM (over 100 MiB), which graphics drivers install. */
 const LIBRARY_BYTES_MAX = 64 * 1024 * 1024
-/** Directories with files that tell a build the flags of a library. */
+/** Subdirectories with metadata about the compiler and linker flags of libraries. */
 const DESCRIPTIONS = ['pkgconfig', 'cmake']
 
 interface DevelopmentLibraries {
   readonly files: readonly string[]
-  /** Directories that are taken whole. */
+  /** Directories to capture recursively. */
   readonly trees: readonly string[]
   readonly tooLarge: readonly string[]
 }

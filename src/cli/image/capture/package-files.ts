@@ -1,20 +1,20 @@
-/** The files of an installed package of this machine's distribution. */
+/** Lists the files of an installed distribution package. */
 import { MeshError } from '../../../base/errors.ts'
 import type { Clock } from '../../../base/clock.ts'
 import { askTool } from './ask-tool.ts'
 
-/** Each prints the paths of one package, a line each. */
+/** Commands that print a package's files, one per line. */
 const LISTERS = [
   ['dpkg', '-L'],
   ['rpm', '-ql'],
   ['pacman', '-Qlq'],
 ] as const
-/** Builds do not read them. */
+/** Matches documentation and translations, which builds do not need. */
 const DOCUMENTS = /^\/usr\/share\/(?:doc|info|lintian|locale|man)\//
 
-/** Absolute paths, with those of directories. Throws MESH0205 for a package that is not installed. */
+/** Returns the absolute paths of a package's files and directories. Throws MESH0205 if it is not installed. */
 export async function packageFiles(clock: Clock, name: string): Promise<string[]> {
-  // What begins with a dash would be an option.
+  // A name with a leading dash would be parsed as an option.
   for (const lister of name.startsWith('-') ? [] : LISTERS) {
     const answer = await askTool(clock, [...lister, name])
     const paths = (answer ?? '').split('\n').filter((line) => line.startsWith('/'))

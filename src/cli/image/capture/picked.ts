@@ -1,26 +1,26 @@
 /**
- * What a capture takes, by absolute path. A path is gone through segment by segment as the kernel does it,
- * and each link on the way is taken too: so what was reached here is reached in the image by the same path.
+ * The set of files selected for a captured image. Paths are resolved segment by segment, as in the kernel, and each
+ * symlink on the way is included, so the same paths resolve inside the image.
  */
 import { lstatSync, readdirSync, readlinkSync, type Stats } from 'node:fs'
 import { join } from 'node:path'
 import { hasCode, MeshError } from '../../../base/errors.ts'
 import { IMAGE_ENTRIES_MAX } from '../../../wire/images/images.ts'
 
-/** As the kernel does. */
+/** Maximum number of symlinks followed per path, as in the kernel. */
 const LINKS_MAX = 40
 
 export type Pick =
   | { readonly kind: 'file'; readonly size: number; readonly group: string }
   | { readonly kind: 'link'; readonly target: string; readonly group: string }
-  /** One of which nothing else is taken. */
+  /** An empty directory. */
   | { readonly kind: 'dir'; readonly group: string }
 
 export class Picked {
-  /** Absolute paths without links in them, but for the last segment. */
+  /** The selected entries, keyed by absolute path. Only the last segment may be a symlink. */
   readonly all = new Map<string, Pick>()
 
-  /** The real path of a file or directory, whose links are taken; undefined where there is none. */
+  /** Resolves a path and adds the symlinks on the way. Returns undefined if the path does not exist. */
   reach(path: string, group: string): { readonly path: string; readonly stat: Stats } | undefined {
     let rest = segmentsOf(path)
     let links = 0
@@ -44,7 +44,7 @@ export class Picked {
     return stat === undefined ? undefined : { path: here, stat }
   }
 
-  /** Takes the file there; its real path where it is new, undefined where there is none or it was known. */
+  /** Adds a file and returns its real path. Returns undefined if it is missing or was already added. */
   file(path: string, group: string): string | undefined {
     const found = this.reach(path, group)
     if (found?.stat.isFile() !== true || this.all.has(found.path)) return undefined
@@ -52,7 +52,7 @@ export class Picked {
     return found.path
   }
 
-  /** Takes all that is below; gives the files that are new. What its links point to is taken too, once. */
+  /** Adds a directory recursively, including files that its symlinks point to. Yields the newly added files. */
   *tree(path: string, group: string, skip: ReadonlySet<string> = new Set()): Generator<string> {
     const root = this.reach(path, group)
     if (root?.stat.isDirectory() !== true) return
@@ -66,7 +66,7 @@ export class Picked {
         const stat = lstat(child)
         if (stat?.isDirectory() === true) open.push(child)
         else if (stat !== undefined) {
-          // A link to a directory elsewhere is taken as a link: its contents are asked for by name.
+          // A symlink to a directory is added without the target's contents, which must be requested explicitly.
           const file = this.file(child, group)
           if (file !== undefined) yield file
         }
@@ -74,7 +74,7 @@ export class Picked {
     }
   }
 
-  /** An empty directory, unless something is in it. */
+  /** Adds an empty directory, unless entries at or below `path` already exist. */
   folder(path: string): void {
     for (const known of this.all.keys()) if (known === path || known.startsWith(`${path}/`)) return
     this.#add(path, { kind: 'dir', group: 'folders' })
@@ -87,7 +87,7 @@ export class Picked {
   }
 }
 
-/** `..` is left to the walk: what is above depends on the links before it. */
+/** Splits a path, keeping `..` because its meaning depends on the symlinks before it. */
 const segmentsOf = (path: string): string[] =>
   path.split('/').filter((segment) => segment !== '' && segment !== '.')
 
