@@ -13,4 +13,3 @@ if [ ! -e node_modules ]; then
   exit 1
 fi
 [ -e dist ] || node scripts/build.ts
-node scripts/packed-manifest.ts
