@@ -6,6 +6,9 @@ import type { Figure } from '../bench/subject.ts'
 
 /** Units of results that are written as a ratio. */
 const TIMES = /^x\b/
+const MISSED = ', **missed**'
+/** Factors to milliseconds and bytes, for targets that have another unit than their figure. */
+const SCALES: Readonly<Record<string, number>> = { s: 1_000, kB: 1_000 }
 const SUMMARY = /(<!-- npm run figures -->).*(<!-- end of figures -->)/s
 
 /** The page with the figures that the last column of its tables names, as `subject: name of the figure`. */
@@ -18,7 +21,9 @@ export function withFigures(page: string): string {
       const figure = figureOf(subject, name)
       const cells = line.split('|').slice(1, -1)
       const [what = '', , , , aim = '', bench = ''] = cells
-      const filled = [what, ...cellsOf(figure), aim, bench].map((cell) => cell.trim())
+      const filled = [what, ...cellsOf(figure), markedTarget(aim, figure), bench].map((cell) =>
+        cell.trim(),
+      )
       return `| ${filled.join(' | ')} |`
     })
     .join('\n')
@@ -32,11 +37,11 @@ export function withSummary(readme: string): string {
     if (value === undefined) throw new Error(`${subject}: ${name} was measured without its peer`)
     return value.toFixed(2)
   }
-  const cached = figureOf('demo', 'all cached, wall')
   const sentences = [
-    `With all nodes on the same two cores, a clean build of Redis takes ${ratio('redis.long', 'graph (peer: make -j2)')} times as long as \`make -j2\`, and one of LevelDB ${ratio('demo', 'cold, wall')} times.`,
-    `With a cache hit for every job, LevelDB takes ${(cached.value / 1000).toFixed(1)} s.`,
-    'See [figures](docs/figures.md) for the method and all other benchmarks.',
+    `With all nodes on the same two cores, \`mesh make\` builds LevelDB in ${ratio('cc', 'LevelDB: cold, wall (peer: distcc)')} times the time of distcc, and distcc needs ${ratio('cc', 'LevelDB: ceiling (peer: distcc)')} times the CPU time on the developer's machine.`,
+    `One edited file takes ${ratio('cc', '30 ms: one edited file, by default (peer: the compiler)')} times as long as with the compiler alone.`,
+    `A Bazel action that does nothing takes ${ratio('bazel', 'an action, each (peer: without a mesh)')} times as long as a local one, and such a Nix derivation ${ratio('nix', 'mesh submit, each, one worker (peer: nix-store -r)')} times.`,
+    'See [figures](docs/figures.md) for the method, the missed targets and all other benchmarks.',
   ]
   return readme.replace(SUMMARY, `$1\n\n${sentences.join(' ')}\n\n$2`)
 }
@@ -45,6 +50,23 @@ function figureOf(subject: string, name: string): Figure {
   const figure = readFigures(subject)[name]
   if (figure === undefined) throw new Error(`bench/results has no figure ${subject}: ${name}`)
   return figure
+}
+
+/** Marks a target such as `≤ 2 s` if the figure misses it. A target without a comparison is an ideal, and stays unmarked. */
+export function markedTarget(cell: string, { value, unit, peer, ratio }: Figure): string {
+  const target = cell.replace(MISSED, '').trim()
+  const [, comparison, amount = '', targetUnit, more] =
+    /^([≤≥>]) ([\d,.]+)(?: (\S+))?( more)?$/.exec(target) ?? []
+  if (comparison === undefined) return target
+  const isRatio = targetUnit === '×' && !TIMES.test(unit) && ratio !== undefined
+  const measured = isRatio
+    ? ratio
+    : (more === undefined ? value : value - Number(peer)) * (SCALES[unit] ?? 1)
+  const bound = Number(amount.replaceAll(',', '')) * (SCALES[targetUnit ?? unit] ?? 1)
+  const isMet = { '≤': measured <= bound, '≥': measured >= bound, '>': measured > bound }[
+    comparison
+  ]
+  return isMet === true ? target : target + MISSED
 }
 
 function cellsOf({ value, unit, peer, ratio }: Figure): string[] {

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { withFigures, withSummary } from '../../scripts/figures.ts'
+import { markedTarget, withFigures, withSummary } from '../../scripts/figures.ts'
 
 const page = readFileSync(join(import.meta.dirname, '../../docs/figures.md'), 'utf8')
 /** Without the padding of table cells, which the formatter adds. */
@@ -11,6 +11,14 @@ const plain = (text: string): string[] => text.replaceAll(/ +\|/g, ' |').split('
 
 test('docs: the figures are those of bench/results; npm run figures writes them', () => {
   assert.deepEqual(plain(withFigures(page)), plain(page))
+})
+
+test('docs: a missed target is marked, in its own unit or as a ratio to the peer', () => {
+  const figure = { value: 1_500, unit: 'ms', peer: 1_000, ratio: 1.5 }
+  for (const met of ['≤ 2 s', '≤ 1.5 ×', '≤ 600 ms more', '1 ×'])
+    assert.equal(markedTarget(`${met}, **missed**`, figure), met)
+  for (const missed of ['≤ 1 s', '> 1.5 ×', '≥ 2,000 ms'])
+    assert.equal(markedTarget(missed, figure), `${missed}, **missed**`)
 })
 
 test('docs: a figure that bench/results does not have is named', () => {
