@@ -1,4 +1,4 @@
-/** The entries of `no_proxy` such as `10.0.0.0/8`, which undici ignores. As in Go, they match addresses and no names. */
+/** Handles CIDR entries in `no_proxy`, which undici ignores. As in Go, they match IP addresses, not host names. */
 import { BlockList, isIP } from 'node:net'
 
 const familyOf = (address: string): 'ipv4' | 'ipv6' => (isIP(address) === 6 ? 'ipv6' : 'ipv4')

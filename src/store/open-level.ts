@@ -1,7 +1,6 @@
 /**
- * Opens the Level databases of a node, and distinguishes the possible problems: another process has the database open,
- * the disk is full, access is denied, or the database is damaged. A damaged database that is only a cache is made anew;
- * damage of any other is reported to the operator.
+ * Opens Level databases and classifies failures: locked, disk full, access denied, or corrupt. A corrupt cache is
+ * recreated; other corruption is reported to the operator.
  */
 import { readdirSync, rmSync } from 'node:fs'
 import { open, readdir, rm } from 'node:fs/promises'
@@ -10,12 +9,11 @@ import { Level } from 'level'
 import type { Logger } from 'pino'
 import { hasCode, MeshError, messageOf } from '../base/errors.ts'
 
-/** A database keeps so many bytes of unpacked blocks for as long as it is open. The kernel caches the files anyway. */
+/** Size of each database's block cache. Small, since the kernel caches the files anyway. */
 const CACHE_BYTES = 1024 * 1024
-/** A database keeps so many bytes of new entries until it writes a table, and as many again while it does. */
+/** Size of each database's memtable. Memory use doubles during a flush. */
 const WRITE_BUFFER_BYTES = 4 * 1024 * 1024
 
-/** A database with bytes as keys and values. */
 export type Database = Level<Uint8Array, Uint8Array>
 
 export interface LevelPlace {
@@ -27,7 +25,7 @@ export interface LevelPlace {
   readonly writeBufferBytes?: number
 }
 
-/** For caches, whose damage is never reported. A node has several, and their entries are small. */
+/** Options for cache databases, whose corruption is never reported. A node has several, with small entries. */
 export const CACHE = { holds: 'a cache', without: 'it is made anew', writeBufferBytes: 1024 * 1024 }
 
 /**
@@ -52,7 +50,7 @@ export async function openLevel(place: LevelPlace): Promise<Database> {
   }
 }
 
-/** Opens a database that can be made anew, and reads it with `load`. A damaged database is deleted first. */
+/** Opens a cache database and reads it with `load`. A corrupt database is deleted and recreated. */
 export async function openCache<T>(
   deps: { readonly log: Logger },
   options: Pick<LevelPlace, 'directory' | 'writeBufferBytes'>,
@@ -78,7 +76,7 @@ export async function openCache<T>(
   }
 }
 
-/** Marks a cache that proved damaged while in use, so that it is made anew when it is opened next. */
+/** Marks a corrupt cache so that the next open recreates it. */
 export function condemnCache(db: Database): void {
   rmSync(join(db.location, 'CURRENT'), { force: true })
 }
@@ -129,7 +127,7 @@ export function isDamage(error: unknown): boolean {
   )
 }
 
-/** The error for a damaged database that is no cache. */
+/** Builds the error for a corrupt database that is not a cache. */
 function damaged(
   { directory, holds, without }: LevelPlace,
   reason: string,
@@ -159,7 +157,7 @@ function openingError(place: LevelPlace, error: unknown): unknown {
   return error
 }
 
-/** Whether there are tables or logs, but no file that says which of them are current. */
+/** Returns whether the directory has tables or logs, but no CURRENT file. */
 function hasLostItsRoot(directory: string): boolean {
   let names: string[]
   try {

@@ -8,7 +8,7 @@ import { createSecureContext, getCACertificates } from 'node:tls'
 import { Agent, Dispatcher, EnvHttpProxyAgent, interceptors } from 'undici'
 import { noProxyNetworks } from './no-proxy-networks.ts'
 
-/** As many redirects as `fetch` follows. */
+/** The same limit as `fetch` has. */
 const REDIRECTIONS_MAX = 20
 
 const THIS_MACHINE = /^(?:localhost|127(?:\.\d+){3}|\[::1\])$/
@@ -23,13 +23,12 @@ type OutwardOptions = Pick<
 }
 
 /**
- * A dispatcher for requests to `url`, which follows no redirects. Reads `http_proxy`, `https_proxy` and `no_proxy`, in
- * either case; no proxy is used for this machine itself. Loading the certificate authorities takes a tenth of a second
- * the first time. The caller destroys the dispatcher.
+ * Returns a dispatcher for `url` that follows no redirects; the caller must destroy it. Honours `http_proxy`,
+ * `https_proxy` and `no_proxy` in upper or lower case, except for localhost. The first call takes 0.1 s to load CAs.
  */
 export function openAgent(url: string, options: OutwardOptions): Dispatcher {
   const { connectMs, lookup, ...rest } = options
-  // Node has its own list of certificate authorities, which lacks those of companies.
+  // Node's bundled CA list lacks corporate CAs.
   const authorities = new Set([...getCACertificates('default'), ...getCACertificates('system')])
   const tls = { secureContext: createSecureContext({ ca: [...authorities] }), timeout: connectMs }
   const common = {
@@ -56,25 +55,25 @@ export function openAgent(url: string, options: OutwardOptions): Dispatcher {
   })
 }
 
-/** Reads a variable where undici does, so that both agree. */
+/** Reads an environment variable with the same precedence as undici. */
 const variable = (name: string): string | undefined =>
   process.env[name] ?? process.env[name.toUpperCase()]
 
-/** The same for requests to `url` and to its redirects, with the login that the URL has. */
+/** Like `openAgent`, but follows redirects and sends the URL's credentials. */
 export function openOutward(url: string, options: OutwardOptions): Dispatcher {
   const agent = openAgent(url, options).compose(
     interceptors.redirect({ maxRedirections: REDIRECTIONS_MAX }),
   )
   const authorization = authorizationIn(url)
   if (authorization === undefined) return agent
-  // Above the redirects, which take it along to the same server only.
+  // Add the header outside the redirect interceptor, which forwards it only to the same origin.
   return agent.compose((dispatch) => (request, handler) => {
     const headers = Object.assign({ authorization }, request.headers)
     return dispatch({ ...request, headers }, handler)
   })
 }
 
-/** Of a URL such as `https://user:password@mirror.lan/`. */
+/** Returns the Basic authorization header for a URL such as `https://user:password@mirror.lan/`. */
 function authorizationIn(url: string): string | undefined {
   const { username, password } = new URL(url)
   if (username === '' && password === '') return undefined
@@ -82,7 +81,7 @@ function authorizationIn(url: string): string | undefined {
   return `Basic ${Buffer.from(text).toString('base64')}`
 }
 
-/** The URL as it may be shown. */
+/** Masks a URL's password for display. */
 export function withoutPassword(url: string): string {
   const shown = new URL(url)
   if (shown.password === '') return url

@@ -1,29 +1,28 @@
-/** Compresses what goes to other machines, where that makes it smaller: text and objects do, archives do not. */
+/** Compresses data sent to other machines, unless it is incompressible. */
 import { promisify } from 'node:util'
 import { constants, zstdCompress, zstdCompressSync, zstdDecompressSync } from 'node:zlib'
 
 const FASTEST = { params: { [constants.ZSTD_c_compressionLevel]: 1 } }
 const compress = promisify(zstdCompress)
 
-/** Less is not worth the time. */
+/** Minimum size worth compressing. */
 const PACKED_BYTES_MIN = 1024
-/** What shrinks by less is sent as it is. */
+/** Data that does not shrink below this ratio is sent uncompressed. */
 const SHARE_MAX = 0.9
 const HELD_BYTES_MAX = 64 * 1024 * 1024
-/** After a try in vain so many more are saved: big blobs that do not shrink have many pieces. */
+/** Number of pieces to skip after an incompressible one, since the rest of the blob is probably similar. */
 const TRIES_SAVED = 15
 
-/** A frame of zstd. */
 export const zstd = (bytes: Uint8Array): Promise<Uint8Array> => compress(bytes, FASTEST)
 
 const isWorthIt = (result: Uint8Array, bytes: Uint8Array): boolean =>
   result.byteLength < bytes.byteLength * SHARE_MAX
 
-/** Whole blobs, a few at a time: they are held in memory meanwhile. */
+/** Compresses whole blobs in memory, within a memory budget. */
 export class BlobPacker {
   #heldBytes = 0
 
-  /** Undefined where it would be hardly smaller, or others are being compressed. */
+  /** Returns the compressed blob; undefined if it barely shrinks or the memory budget is used up. */
   async pack(
     sizeBytes: number,
     read: () => Promise<Uint8Array | undefined>,
@@ -41,11 +40,11 @@ export class BlobPacker {
   }
 }
 
-/** Pieces of a stream, each of which takes less time than a thread would take to begin. */
+/** Compresses the pieces of a stream synchronously; each is too small to be worth a thread. */
 export class Packer {
   #savedTries = 0
 
-  /** Undefined where the piece is to be sent as it is. */
+  /** Returns the compressed piece, or undefined if it should be sent uncompressed. */
   pack(bytes: Uint8Array): Uint8Array | undefined {
     if (bytes.byteLength < PACKED_BYTES_MIN) return undefined
     if (this.#savedTries > 0) {
@@ -59,6 +58,6 @@ export class Packer {
   }
 }
 
-/** Throws for a piece that is broken or too large. */
+/** Decompresses a piece. Throws if it is corrupt or exceeds `bytesMax`. */
 export const unpacked = (bytes: Uint8Array, bytesMax: number): Uint8Array =>
   zstdDecompressSync(bytes, { maxOutputLength: bytesMax })

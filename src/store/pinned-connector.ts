@@ -1,4 +1,4 @@
-/** Connections of undici to one peer over TLS. */
+/** An undici connector for TLS to a peer with a pinned certificate. */
 import { createSecureContext } from 'node:tls'
 import type { buildConnector } from 'undici'
 import type { Clock } from '../base/clock.ts'
@@ -6,20 +6,20 @@ import { certificateFault, connectPinned } from '../io/net/pinned-tls.ts'
 import type { Digest } from '../wire/core/digest.ts'
 import { CONNECT_MS, SourceError } from './blob-source.ts'
 
-/** What this node needs to read from a peer over TLS. */
+/** Credentials for reading from a peer over TLS. */
 export interface PeerAccess {
-  /** sha256 of the DER of the certificate that the peer must show. */
+  /** sha256 of the peer's expected certificate, in DER. */
   readonly certificate: Digest
-  /** What this node shows, as PEM: its token is good with this certificate alone. */
+  /** This node's client key and certificate, as PEM. The token is bound to this certificate. */
   readonly own: { readonly key: string; readonly certificate: string }
-  /** The token to show; another one than `refused`, which the peer has just not accepted. */
+  /** Returns a bearer token other than `refused`, which the peer has just rejected. */
   readonly token: (options: {
     readonly refused?: string
     readonly signal: AbortSignal
   }) => Promise<string>
 }
 
-/** Nothing is sent before the certificate is found right. Only sessions that began so are resumed. */
+/** Creates a connector that sends nothing until the certificate is verified, and resumes only verified sessions. */
 export function pinnedConnector(
   deps: { readonly clock: Clock },
   { certificate, own }: Pick<PeerAccess, 'certificate' | 'own'>,
@@ -37,7 +37,7 @@ export function pinnedConnector(
     const end = (error: Error): void => {
       timer.cancel()
       socket.off('error', end)
-      socket.on('error', () => undefined) // what else goes wrong with it is of no interest
+      socket.on('error', () => undefined) // ignore further errors
       socket.destroy()
       callback(error, null)
     }
@@ -47,7 +47,7 @@ export function pinnedConnector(
     socket.once('error', end)
     socket.once('secureConnect', () => {
       socket.off('error', end)
-      // A resumed session derives from a handshake in which the certificate was right, and shows none again.
+      // A resumed session presents no certificate; its original handshake was verified.
       const fault = socket.isSessionReused() ? undefined : certificateFault(socket, certificate)
       if (fault !== undefined) {
         end(new SourceError('failed', fault))

@@ -1,4 +1,4 @@
-/** The blobs of a store for whoever reads them one after the other. */
+/** Helpers for streaming blobs from a store. */
 import { MeshError } from '../base/errors.ts'
 import type { ReadBlob } from '../files/materialize.ts'
 import { cidOf, type BlobRef } from '../wire/core/digest.ts'
@@ -6,7 +6,7 @@ import type { BlobReader, BlobStore } from './blob-store.ts'
 
 type Store = Pick<BlobStore, 'open'>
 
-/** Throws MESH0501 for a blob that is not here. */
+/** Throws MESH0501 if the blob is missing. */
 async function openBlob(store: Store, { digest }: BlobRef): Promise<BlobReader> {
   const reader = await store.open(digest)
   if (reader !== undefined) return reader
@@ -19,7 +19,7 @@ export function readerOf(store: Store): ReadBlob {
   }
 }
 
-/** With few buffers; `take` is called as `BlobReader.pour` does. */
+/** Passes a blob's bytes to `take`, reusing buffers as `BlobReader.pour` does. */
 export async function pourBlob(
   store: Store,
   ref: BlobRef,
@@ -28,7 +28,7 @@ export async function pourBlob(
   await pourFrom(await openBlob(store, ref), take)
 }
 
-/** `BlobReader.pour` for any reader. */
+/** Calls `BlobReader.pour`, or iterates if the reader lacks that method. */
 export async function pourFrom(
   reader: BlobReader,
   take: (bytes: Uint8Array) => Promise<void>,

@@ -1,10 +1,9 @@
-/** A limit on silence: for what arrives from others piece by piece. */
+/** Timeouts for streams and promises. */
 import { setLimit, type Clock, type Timer } from '../base/clock.ts'
 
 /**
- * Passes `source` on; throws `stalled()` when one piece takes longer than `limitMs` to come. The time that
- * the reader takes between two pieces does not count. The source is ended in every case, without waiting
- * for it: one that hangs cannot hold its reader.
+ * Passes `source` through, throwing `stalled()` if an item takes longer than `limitMs`. Time spent in the consumer does
+ * not count. The source is always closed, without waiting, in case it hangs.
  */
 export async function* withStallLimit<T>(
   clock: Clock,
@@ -24,11 +23,11 @@ export async function* withStallLimit<T>(
       yield next.value
     }
   } finally {
-    if (!isEnded) iterator.return?.().catch(() => undefined) // its error would be about being left
+    if (!isEnded) iterator.return?.().catch(() => undefined) // the error would only report the abort
   }
 }
 
-/** The value of `promise`, or `late()` thrown after `limitMs`; then its later outcome is ignored. */
+/** Awaits `promise`, or throws `late()` after `limitMs` and ignores the later outcome. */
 export async function within<T>(
   clock: Clock,
   promise: Promise<T>,
@@ -43,6 +42,6 @@ export async function within<T>(
     return await Promise.race([promise, limit])
   } finally {
     timer?.cancel()
-    promise.catch(() => undefined) // nobody listens after the limit
+    promise.catch(() => undefined) // may reject after the timeout
   }
 }

@@ -1,11 +1,11 @@
-/** Archives as binary caches have them: compressed in one of many ways. */
+/** Decompresses archives from binary caches. */
 import type { ChildProcessWithoutNullStreams } from 'node:child_process'
 import { pipeline, type Readable } from 'node:stream'
 import { MeshError } from '../base/errors.ts'
 import { spawnPiped } from '../io/process/spawn-piped.ts'
 import { decoded } from './http-body.ts'
 
-/** What Node itself decodes, by the names that caches use. */
+/** Formats that Node decodes natively, keyed by their names in binary caches. */
 const ENCODINGS: Readonly<Record<string, string | undefined>> = {
   none: undefined,
   '': undefined,
@@ -13,7 +13,7 @@ const ENCODINGS: Readonly<Record<string, string | undefined>> = {
   br: 'br',
   zstd: 'zstd',
 }
-/** Programs that read the others from standard input. */
+/** External decompressors for the other formats; they read standard input. */
 const PROGRAMS: Readonly<Record<string, readonly [string, ...string[]]>> = {
   xz: ['xz', '-dc'],
   bzip2: ['bzip2', '-dc'],
@@ -21,7 +21,7 @@ const PROGRAMS: Readonly<Record<string, readonly [string, ...string[]]>> = {
   lz4: ['lz4', '-dc'],
 }
 
-/** The bytes of an archive without its compression, which has the name that caches give it. Throws MESH0504. */
+/** Decompresses `body`, given the binary cache's name for its compression. Throws MESH0504. */
 export function unpacked(body: Readable, compression: string): AsyncIterable<Uint8Array> {
   if (compression in ENCODINGS) return decoded(body, ENCODINGS[compression])
   const [program, ...args] = PROGRAMS[compression] ?? []
@@ -31,7 +31,7 @@ export function unpacked(body: Readable, compression: string): AsyncIterable<Uin
   }
   const child = spawnPiped(program, args)
   child.stderr.resume()
-  // It ends early when nobody reads any more, and its input is then of no use.
+  // Ignore pipe errors: the decompressor exits early if the reader stops.
   pipeline(body, child.stdin, () => undefined)
   const ended = new Promise<string | undefined>((resolve) => {
     child.once('error', (error) => resolve(`${program} cannot be started: ${error.message}`))
@@ -48,7 +48,7 @@ async function* outputOf(
   try {
     for await (const piece of child.stdout) yield piece
     const problem = await ended
-    // Then the program has only missed the rest.
+    // If the download failed, report that instead of the decompressor's truncated input.
     if (problem !== undefined && body.errored instanceof MeshError) throw body.errored
     if (problem !== undefined) throw new MeshError('MESH0504', problem)
   } finally {

@@ -10,13 +10,10 @@ import { drained } from '../io/async/drained.ts'
 import type { BlobStore } from './blob-store.ts'
 import type { BlobRef } from '../wire/core/digest.ts'
 
-/** How many interrupted uploads wait for their clients; beyond that the one that was interrupted first is dropped. */
+/** Maximum number of interrupted uploads kept for resuming; the oldest is dropped. */
 const WAITING_MAX = 64
 const WAITING_MS = 3600_000
-/**
- * A request that delivers no byte for this long, while another one asks where to resume, counts as abandoned by its
- * client.
- */
+/** A request counts as abandoned if it sends nothing for this long while another asks where to resume. */
 const QUIET_MS = 5_000
 
 type Body = AsyncIterable<Uint8Array>
@@ -42,7 +39,7 @@ interface Upload extends Target {
 export class Uploads implements Disposable {
   readonly #clock: Clock
   readonly #store: Pick<BlobStore, 'put'>
-  /** Uploads by id; an upload that was interrupted later comes later. */
+  /** Uploads by id, in order of interruption. */
   readonly #uploads = new Map<string, Upload>()
 
   constructor({ clock, store }: { readonly clock: Clock; readonly store: Pick<BlobStore, 'put'> }) {
@@ -50,7 +47,7 @@ export class Uploads implements Disposable {
     this.#store = store
   }
 
-  /** The offset at which a client should resume; 0 also while another client is sending the same blob. */
+  /** Returns the offset at which to resume; 0 if another client is sending the same blob. */
   async resumeAt({ digest, size }: BlobRef): Promise<number> {
     const upload = this.#uploads.get(digest)
     if (upload?.ref.size !== size) return 0
@@ -80,7 +77,7 @@ export class Uploads implements Disposable {
     await this.receiveNamed({ id: ref.digest, ref, store: this.#store }, body, startBytes)
   }
 
-  /** The bytes that an unfinished upload has so far; 0 for any other. */
+  /** Returns the bytes received for an unfinished upload, or 0 if there is none. */
   async receivedOf(id: string): Promise<number> {
     const upload = this.#uploads.get(id)
     if (upload === undefined || upload.receivedBytes < upload.ref.size)

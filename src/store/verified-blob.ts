@@ -12,8 +12,8 @@ interface Source {
 }
 
 /**
- * Undefined if no intact copy can be had. The reader throws MESH0501 if it meets damage and there is no other copy, and
- * MESH0502 if it cannot go on from one. Errors of `fetch` are passed on.
+ * Opens a verified reader; undefined if no intact copy is available. On corruption, the reader throws MESH0501 if there
+ * is no other copy, and MESH0502 if it cannot resume. Errors from `fetch` propagate.
  */
 export async function openVerified(
   { store, fetch }: Source,
@@ -58,7 +58,7 @@ export async function openVerified(
   }
 }
 
-/** A range of a stream that reports damage only at its end. The last bytes of the range wait for that end. */
+/** Extracts a range from a stream that is verified only at its end, holding back the range's last bytes until then. */
 export async function* rangeOfWhole(
   whole: AsyncIterable<Uint8Array>,
   { offsetBytes = 0, lengthBytes = Infinity }: BlobRange,

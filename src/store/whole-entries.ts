@@ -18,7 +18,7 @@ export const asEntry = ({ kind, digest, size }: KeptEntry): BlobEntry =>
 export const hasBytes = (entry: Entry): entry is BlobEntry =>
   entry.kind !== 'symlink' && entry.size > 0
 
-/** The entries of which a blob is missing. Like `missing`, it counts as a use of the others. */
+/** Returns the entries with any missing blob. Like `missing`, it marks the present blobs as used. */
 export async function lackingOf<T extends Entry>(
   store: Store,
   entries: readonly T[],

@@ -1,9 +1,8 @@
 /**
- * A store that gets what it lacks from upstream while it is read: the read side of a mirror.
+ * A pull-through cache: the read side of a mirror, which fetches missing blobs from upstream.
  *
- * A blob is pulled once however many ask; they follow the pull as it comes. Its bytes are kept only after
- * their sha256 was right, and nobody is given the last one of anything before: when upstream lied, readers
- * see a broken connection, never an end.
+ * Concurrent readers share one pull and stream from it. The blob is stored, and its last byte released, only after its
+ * sha256 is verified, so corrupt upstream data shows as a broken connection.
  */
 import { mkdirSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
@@ -24,11 +23,11 @@ import { Trail } from '../fetch/trail.ts'
 import { Absences } from './absences.ts'
 import { Spool } from './spool.ts'
 
-/** Pulls that move bytes; others wait their turn. */
+/** Maximum number of concurrent downloads; the rest are queued. */
 const PULLS_AT_ONCE = 64
-/** Pulls and questions under way; beyond it nothing new is begun (MESH0501, try later). */
+/** Maximum number of pending pulls and size queries; more fail with MESH0501. */
 const PULLS_MAX = 4_096
-/** Where a blob was seen, and how big it is said to be: for the GET that follows a HEAD. */
+/** Size of the cache of blob sizes and sources, which serves the GET that follows a HEAD. */
 const SIZES_MAX = 10_000
 const SIZE_KNOWN_MS = 60_000
 
@@ -36,19 +35,19 @@ type Stages = readonly (() => Promise<readonly BlobSource[]>)[]
 
 interface Deps {
   readonly store: BlobStore
-  /** Room for a blob that is on its way. Throws MESH0503. */
+  /** Reserves disk space for a download. Throws MESH0503. */
   readonly reserve: (sizeBytes: number) => Promise<Disposable>
   readonly clock: Clock
   readonly log: Logger
   readonly health: SourceHealth
-  /** Who may have the blob: each stage is asked when the sources of those before are used up. */
+  /** Returns the blob's candidate sources in stages; each is queried once the earlier ones are exhausted. */
   readonly stages: (digest: Digest, signal: AbortSignal) => Stages
-  /** Brings a blob into the store by every means there is; used when the sources fail. Throws MESH0501. */
+  /** Fallback that fetches a blob by any available route if streaming fails. Throws MESH0501. */
   readonly obtain: (ref: BlobRef, signal: AbortSignal) => Promise<unknown>
 }
 
 export interface PullStats {
-  /** Blobs that were read: from the store, by a pull, or not to be had. */
+  /** Number of reads served from the store. `misses` were pulled; `absent` were not found upstream either. */
   readonly hits: number
   readonly misses: number
   readonly absent: number
@@ -58,15 +57,14 @@ export interface PullStats {
   readonly upstreamErrors: number
 }
 
-/** The part of a store that answers readers. */
 export type ReadableStore = Pick<BlobStore, 'sizeOf' | 'open' | 'read'>
 
-/** Its reads throw MESH0501 when a blob that somebody has cannot be had now. */
+/** Reads throw MESH0501 if a blob exists upstream but cannot be fetched now. */
 export interface PullThrough extends ReadableStore, AsyncDisposable {
   stats(): PullStats
 }
 
-/** `directory` is emptied. It lies on the file system of the store. */
+/** Empties `directory`, which must be on the store's file system. */
 export function openPullThrough(deps: Deps, options: { readonly directory: string }): PullThrough {
   rmSync(options.directory, { recursive: true, force: true })
   mkdirSync(options.directory, { recursive: true, mode: 0o700 })
@@ -74,11 +72,11 @@ export function openPullThrough(deps: Deps, options: { readonly directory: strin
 }
 
 interface Pull {
-  /** The blob is in the store. */
+  /** Resolves once the blob is stored. */
   readonly done: Promise<void>
-  /** Bytes are there to be read, or the pull has ended. */
+  /** Resolves once the first bytes are readable, or the pull has ended. */
   readonly begun: Promise<void>
-  /** Of a blob that is read while it comes. */
+  /** Set if the blob can be read during the download. */
   spool: Spool | undefined
 }
 
@@ -174,7 +172,7 @@ class StorePullThrough implements PullThrough {
     }
   }
 
-  /** Where the blob is and how big; undefined when nobody has it, or had it a moment ago. */
+  /** Finds a blob's size and source; undefined if no source has it, or the miss is cached. */
   async #find(digest: Digest): Promise<KnownSize | undefined> {
     const nowMs = this.#deps.clock.nowMs()
     const known = this.#sizes.get(digest)
@@ -193,7 +191,7 @@ class StorePullThrough implements PullThrough {
     const { clock, health } = this.#deps
     const { signal } = this.#lifetime
     const stages = this.#deps.stages(digest, signal)
-    // Also those that lied lately: one damaged file must not hide all others of an origin.
+    // Include banned sources: one corrupt file must not hide the rest of an origin.
     const trail = this.#trail(stages, (source) => source.sizeOf !== undefined)
     const told = await firstAnswer(
       { clock, health },
@@ -201,7 +199,7 @@ class StorePullThrough implements PullThrough {
       (source, sourceSignal) => source.sizeOf?.(digest, { signal: sourceSignal }),
       {
         signal,
-        // One that failed before is not waited for: most misses would be as slow as the slowest of the dead.
+        // Use a short timeout for failing sources, or every miss would wait for the dead ones.
         limitMs: (source) => (health.isDoubtful(source) ? HEDGE_MS_MAX : SIZE_MS),
       },
     )
@@ -223,7 +221,7 @@ class StorePullThrough implements PullThrough {
     )
   }
 
-  /** One that lied lately is not followed: readers would be sent its bytes before they can be judged. */
+  /** Banned sources are not streamed from, since readers get bytes before they are verified. */
   #isTrusted(source: BlobSource): boolean {
     return !this.#deps.health.isBanned(source, this.#deps.clock.nowMs())
   }
@@ -253,12 +251,12 @@ class StorePullThrough implements PullThrough {
         begun.resolve()
       }),
     }
-    pull.done.catch(() => undefined) // whoever waits for it is told
+    pull.done.catch(() => undefined) // waiters get the error
     this.#pulls.set(ref.digest, pull)
     return pull
   }
 
-  /** Brings the blob into the store: following the sources, and by every other means when they fail. */
+  /** Downloads a blob into the store, falling back to `obtain` if streaming fails. */
   async #bring(ref: BlobRef, from: BlobSource, onSpool: (spool: Spool) => void): Promise<void> {
     const { log, obtain } = this.#deps
     const { signal } = this.#lifetime
@@ -301,7 +299,7 @@ class StorePullThrough implements PullThrough {
         if (spool === undefined) {
           spool = new Spool(join(this.#directory, String(++this.#spoolCount)))
           await spool.append(bytes)
-          onSpool(spool) // its readers wait for bytes
+          onSpool(spool) // wakes the waiting readers
         } else await spool.append(bytes)
       }
       await spool?.flush()
@@ -310,7 +308,7 @@ class StorePullThrough implements PullThrough {
         throw new MeshError('MESH0502', `what was sent as ${ref.digest} is something else`)
       }
       this.#credit(givers)
-      room[Symbol.dispose]() // the store counts it from here on
+      room[Symbol.dispose]() // the store accounts for the blob from here
       await this.#deps.store.putFile(spool.path, { move: true })
       spool.accept()
     } catch (error) {
@@ -337,13 +335,13 @@ class StorePullThrough implements PullThrough {
     })
   }
 
-  /** The last one gave it to the end. */
+  /** Credits the source that finished the download. */
   #credit(givers: ReadonlySet<BlobSource>): void {
     const last = [...givers].at(-1)
     if (last !== undefined) this.#deps.health.noteHit(last)
   }
 
-  /** Of several givers nobody knows which one lied: `obtain` finds out. */
+  /** Bans the source of corrupt data, if there was only one. Otherwise `obtain` finds the culprit. */
   #blame(givers: ReadonlySet<BlobSource>): void {
     const [only, ...others] = givers
     if (only === undefined || others.length > 0) return

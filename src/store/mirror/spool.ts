@@ -1,15 +1,13 @@
 /**
- * A file that is read while it is written: the writer appends, any number of readers follow at their own
- * pace, none of them holds up another or more than one piece in memory.
+ * An append-only file that any number of readers can stream independently while it is written.
  *
- * Nobody gets the last byte of what they read before the whole is accepted: a reader of wrong bytes sees
- * its stream break off, never end.
+ * The last byte of each read is held back until `accept`, so a read of corrupt data always ends in an error.
  */
 import { closeSync, openSync } from 'node:fs'
 import { readAt, writeAllAt } from '../../io/fs/file-io.ts'
 
 const READ_BYTES = 256 * 1024
-/** What waits for the disk at most; at this the writer waits too. */
+/** Maximum number of buffered bytes; beyond it `append` waits. */
 const UNWRITTEN_BYTES_MAX = 1024 * 1024
 
 export class Spool {
@@ -19,42 +17,42 @@ export class Spool {
   #unwritten: Uint8Array[] = []
   #unwrittenBytes = 0
   #writing: Promise<void> | undefined
-  /** Who appends is the first of them; the last one closes the file. */
+  /** Reference count of the descriptor, starting with the writer. */
   #users = 1
   #state: 'open' | 'accepted' | 'broken' = 'open'
   #error: unknown
   #changed = Promise.withResolvers<void>()
 
-  /** Throws ENOSPC and the like. The file must not exist. */
+  /** Creates the file, which must not exist. Throws file system errors such as ENOSPC. */
   constructor(path: string) {
     this.path = path
     this.#file = openSync(path, 'wx+', 0o600)
   }
 
-  /** False once no more will come that is right. */
+  /** False once the download has failed. */
   get isSound(): boolean {
     return this.#state !== 'broken'
   }
 
-  /** Whatever came while one piece was written goes to the disk together. Throws ENOSPC and the like, perhaps late. */
+  /** Queues bytes for a batched write. Errors such as ENOSPC may surface in a later call. */
   async append(bytes: Uint8Array): Promise<void> {
     this.#unwritten.push(bytes)
     this.#unwrittenBytes += bytes.byteLength
     if (this.#writing === undefined) {
       this.#writing = this.#write()
-      this.#writing.catch(() => undefined) // the next append or the flush tells
+      this.#writing.catch(() => undefined) // a later append or flush throws the error
     }
     if (this.#unwrittenBytes >= UNWRITTEN_BYTES_MAX) await this.#writing
   }
 
-  /** Resolves when all that was appended is in the file. */
+  /** Resolves once all appended bytes are written. */
   async flush(): Promise<void> {
     await this.#writing
   }
 
-  /** Leaves its promise behind when it fails: then no more is written. */
+  /** Drains the queue. On failure `#writing` keeps the rejected promise, which blocks further writes. */
   async #write(): Promise<void> {
-    this.#users++ // the descriptor outlives a write that is under way
+    this.#users++ // keep the descriptor open during the write
     try {
       while (this.#unwritten.length > 0 && this.#state === 'open') {
         const pieces = this.#unwritten
@@ -71,14 +69,14 @@ export class Spool {
     this.#writing = undefined
   }
 
-  /** The whole is right: readers get their last bytes. The writer has ended. */
+  /** Ends writing after successful verification, and releases the last bytes to readers. */
   accept(): void {
     this.#state = 'accepted'
     this.#notify()
     this.#leave()
   }
 
-  /** Readers get `error`. The writer has ended. */
+  /** Ends writing and fails all readers with `error`. */
   break(error: unknown): void {
     this.#state = 'broken'
     this.#error = error
@@ -86,7 +84,7 @@ export class Spool {
     this.#leave()
   }
 
-  /** The bytes from `start` up to `end`, as they come. Iterate it once, or dispose it. */
+  /** Streams bytes [start, end) as they arrive. The result must be iterated once or disposed. */
   read(start: number, end: number): AsyncIterable<Uint8Array> & AsyncDisposable {
     this.#users++
     let isReading = true

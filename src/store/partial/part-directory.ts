@@ -1,8 +1,8 @@
 /**
- * The partial blobs of a directory, each in two files: `<hex>.data` has its bytes, with holes, and
- * `<hex>.map` says which are there.
+ * Manages partial downloads. Each has a sparse `<hex>.data` file and a `<hex>.map` of the chunks present.
  *
- * Belongs to the process that has the store open. What nobody works at stays for a while, within bounds.
+ * Only the process that has the store open uses the directory. Inactive downloads are kept, within limits, for
+ * resuming.
  */
 import { readdir, rm } from 'node:fs/promises'
 import { mkdirSync } from 'node:fs'
@@ -14,12 +14,12 @@ import { openPart, type Part, type PartDeps, type PartPaths } from './part.ts'
 import type { PartialBlob, PartialBlobs } from './partial-blobs.ts'
 import { readPartMap } from './part-map.ts'
 
-/** Bounds of what nobody works at; beyond them what was used longest ago goes. */
+/** Limits on inactive partial blobs; the least recently used is evicted. */
 const LEFT_MAX = 256
 const LEFT_BYTES_MAX = 16 * 1024 ** 3
 const LEFT_MS_MAX = 7 * 24 * 3_600_000
 
-/** Reads the maps of what is left, and removes what cannot be resumed. */
+/** Loads leftover partial blobs, and removes those that cannot be resumed. */
 export async function openPartialBlobs(
   deps: PartDeps,
   options: { readonly directory: string; readonly leftBytesMax?: number },
@@ -38,13 +38,13 @@ export async function openPartialBlobs(
   return blobs
 }
 
-/** What nobody works at. */
+/** An inactive partial blob. */
 interface Left {
   readonly bytes: number
   readonly usedAtWallMs: number
 }
 
-/** What somebody works at, and how many do. */
+/** An open partial blob and its reference count. */
 interface Shared {
   readonly opening: Promise<Part>
   part: Part | undefined
@@ -57,7 +57,7 @@ class PartDirectory implements PartialBlobs {
   readonly #directory: string
   readonly #leftBytesMax: number
   readonly #shared = new Map<Digest, Shared>()
-  /** The one used longest ago is first. */
+  /** Inactive partial blobs, least recently used first. */
   readonly #left: Map<Digest, Left>
   readonly #removing = new Map<Digest, Promise<void>>()
   #isClosing = false
@@ -88,7 +88,7 @@ class PartDirectory implements PartialBlobs {
     }
     if (this.#isClosing) throw new MeshError('MESH0108', 'the node is stopping')
     let shared = this.#shared.get(digest)
-    // One that became a blob is of no use to who comes after, whoever still holds it.
+    // A finished partial blob cannot be reused, even if it is still referenced.
     if (shared === undefined || shared.part?.isOpen === false) shared = this.#begin(list)
     shared.users++
     return shared.opening
@@ -170,14 +170,14 @@ function pathsOf(directory: string, digest: Digest): PartPaths {
   return { directory, data: `${path}.data`, map: `${path}.map` }
 }
 
-/** The map last: data without one is removed at the next start. */
+/** Removes both files. If this is interrupted, the next start removes the other. */
 async function removeFiles(directory: string, digest: Digest): Promise<void> {
   const { data, map } = pathsOf(directory, digest)
   await rm(data, { force: true })
   await rm(map, { force: true })
 }
 
-/** Those with both files. Removes what a crash left of others; what is not ours stays. */
+/** Returns the digests that have both files. Removes crash leftovers, but not foreign files. */
 async function tidy(log: PartDeps['log'], directory: string): Promise<Digest[]> {
   const names = new Set(await readdir(directory))
   const whole: Digest[] = []

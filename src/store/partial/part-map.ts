@@ -1,7 +1,7 @@
 /**
- * The map beside the data of a partial blob: which chunks were written, and after which chunk list.
+ * The map file of a partial blob: which chunks of which chunk list were written.
  *
- * Written in batches and never synced: it names what is worth a look after a restart, not what is right.
+ * It is written in batches and never synced, so the chunks are verified again after a restart.
  */
 import { readFile, rename, writeFile } from 'node:fs/promises'
 import type { Logger } from 'pino'
@@ -20,7 +20,7 @@ const PartMap = z.object({
   v: z.literal(1),
   /** sha256 of the encoded chunk list. */
   list: DigestBytes,
-  /** Of the chunks that are here. */
+  /** Total size of the written chunks. */
   heldBytes: z.int().min(0).max(CHUNKED_BYTES_MAX),
   usedAtWallMs: z.int(),
   /** Bit n, lowest first in each byte: chunk n was written. */
@@ -28,7 +28,7 @@ const PartMap = z.object({
 })
 export type PartMap = z.infer<typeof PartMap>
 
-/** Undefined where there is none, or one that a crash left unreadable. */
+/** Returns undefined if the map is missing or corrupt. */
 export async function readPartMap(path: string): Promise<PartMap | undefined> {
   try {
     return decodeObject(PartMap, await readFile(path), path)
@@ -38,7 +38,7 @@ export async function readPartMap(path: string): Promise<PartMap | undefined> {
   }
 }
 
-/** Writes the map a while after it was touched. */
+/** Batches writes of a map file. */
 export class PartMapWriter {
   readonly #clock: Clock
   readonly #log: Logger
@@ -58,7 +58,7 @@ export class PartMapWriter {
     this.#current = options.current
   }
 
-  /** To be called when bytes were written that the map does not know. */
+  /** Schedules a write of the map after `byteCount` new bytes of data. */
   touch(byteCount: number): void {
     this.#staleBytes += byteCount
     if (this.#staleBytes >= STALE_BYTES_MAX) this.#writeLater()
@@ -66,13 +66,13 @@ export class PartMapWriter {
   }
 
   #writeLater(): void {
-    // Without it chunks are fetched again after a restart, and no more: on a full disk there is no other way.
+    // A failure, e.g. on a full disk, only means that chunks are refetched after a restart.
     this.write().catch((error: unknown) =>
       this.#log.warn({ err: error, path: this.#path }, 'map of a partial blob was not written'),
     )
   }
 
-  /** Resolves when the map on disk is as new as the call. */
+  /** Writes the current map now. */
   write(): Promise<void> {
     this.#timer?.cancel()
     this.#timer = undefined
@@ -87,7 +87,7 @@ export class PartMapWriter {
     await rename(temporary, this.#path)
   }
 
-  /** Resolves when nothing is being written, and nothing will be unless it is touched again. */
+  /** Cancels the scheduled write and waits for any running one. */
   async stop(): Promise<void> {
     this.#timer?.cancel()
     this.#timer = undefined

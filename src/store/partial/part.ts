@@ -1,7 +1,4 @@
-/**
- * One blob in the making: a file of its full size with holes, into which chunks are written in any order,
- * each checked against its digest before.
- */
+/** A partial blob: a sparse file into which verified chunks are written in any order. */
 import assert from 'node:assert/strict'
 import { closeSync, constants, ftruncate, openSync } from 'node:fs'
 import { rm } from 'node:fs/promises'
@@ -25,7 +22,7 @@ import type { PartialBlob, ReceiveOptions } from './partial-blobs.ts'
 import { PartMapWriter, readPartMap } from './part-map.ts'
 import { readRange } from './read-range.ts'
 
-/** Chunks that are hashed again in one job of a thread. */
+/** Number of chunks rehashed per file worker job. */
 const CHECKED_AT_ONCE = 256
 const COPIES_AT_ONCE = 4
 const LOOKUPS_PER_TURN = 64
@@ -34,11 +31,11 @@ export interface PartDeps {
   readonly store: Pick<BlobStore, 'open'>
   readonly chunks: Pick<ChunkIndex, 'locate' | 'keep'>
   readonly workers: FileWorkers
-  /** Hashes the whole while it arrives. Without it a file worker does so at the end. */
+  /** Hashes the blob during the download. If absent, a file worker hashes it at the end. */
   readonly thread?: Pick<BulkThread, 'hash'>
   readonly clock: Clock
   readonly log: Logger
-  /** Makes the file, whose bytes were checked, the blob. */
+  /** Moves the verified file into the store. */
   readonly adopt: (path: string, ref: BlobRef) => Promise<void>
 }
 
@@ -48,7 +45,7 @@ export interface PartPaths {
   readonly map: string
 }
 
-/** Opens the files of a partial blob, or makes them; what a former process left is hashed before it counts. */
+/** Opens or creates a partial blob. Chunks left by an earlier process are verified first. */
 export async function openPart(
   deps: PartDeps,
   options: { readonly list: ChunkList; readonly paths: PartPaths },
@@ -67,7 +64,7 @@ export async function openPart(
       const claimed = [...list.chunks.keys()].filter((chunk) => hasBit(map.bits, chunk))
       for (const chunk of await rightOf(deps.workers, paths.data, list, claimed))
         setBit(bits, chunk)
-    } else await promisify(ftruncate)(file, 0) // chunks of another list are elsewhere
+    } else await promisify(ftruncate)(file, 0) // a different list has different offsets
     await promisify(ftruncate)(file, list.size)
     return new Part(deps, { list, listDigest, paths, file, bits })
   } catch (error) {
@@ -76,7 +73,7 @@ export async function openPart(
   }
 }
 
-/** Those of the chunks that have the right bytes in the file. */
+/** Returns the `claimed` chunks whose bytes in the file match their digests. */
 async function rightOf(
   workers: FileWorkers,
   path: string,
@@ -104,10 +101,10 @@ export class Part implements PartialBlob {
   readonly #bits: Uint8Array<ArrayBuffer>
   readonly #map: PartMapWriter
   readonly #whole: GrowingHash | undefined
-  /** All chunks with the same bytes. */
+  /** Chunk indexes by digest, to find duplicates within the blob. */
   readonly #equals: ReadonlyMap<Digest, readonly number[]>
   readonly #listeners = new Set<(chunk: number) => void>()
-  /** What uses the file. */
+  /** Pending operations on the file. */
   readonly #busy = new Set<Promise<unknown>>()
   #missingCount = 0
   #heldBytes = 0
@@ -116,7 +113,7 @@ export class Part implements PartialBlob {
   #isGone = false
   #isFinishing = false
   #finishing: Promise<void> | undefined
-  /** Called for each disposal; whoever shares it out counts. */
+  /** Called on each disposal; `PartDirectory` overrides it to count references. */
   onRelease: () => Promise<void> = () => this.close()
 
   constructor(
@@ -162,11 +159,10 @@ export class Part implements PartialBlob {
   get heldBytes(): number {
     return this.#heldBytes
   }
-  /** Whether it can be read and written. */
   get isOpen(): boolean {
     return this.#isOpen
   }
-  /** Whether its files are no more: it became a blob, or was dropped. */
+  /** Whether the files have been removed, after completion or failure. */
   get isGone(): boolean {
     return this.#isGone
   }
@@ -212,7 +208,7 @@ export class Part implements PartialBlob {
   }
 
   #note(chunk: number): void {
-    if (this.has(chunk)) return // two sources sent it
+    if (this.has(chunk)) return // duplicate from a second source
     const { length } = this.#chunk(chunk)
     setBit(this.#bits, chunk)
     this.#missingCount--
@@ -290,7 +286,7 @@ export class Part implements PartialBlob {
     return takenBytes
   }
 
-  /** Takes a chunk out of a blob of the store. */
+  /** Copies a chunk from a stored blob that contains it. Returns whether that succeeded. */
   async #copy(chunk: number): Promise<boolean> {
     const { digest, length } = this.#chunk(chunk)
     const place = await this.#deps.chunks.locate(digest)
@@ -318,7 +314,7 @@ export class Part implements PartialBlob {
     return this.#finishing
   }
 
-  /** Settles when the file is nobody's any more; undefined while nobody finishes it. Never rejects. */
+  /** Resolves when the running `finish` ends; undefined if none is running. Never rejects. */
   get finishing(): Promise<unknown> | undefined {
     return this.#isFinishing ? Promise.allSettled([this.#finishing]) : undefined
   }
@@ -353,7 +349,7 @@ export class Part implements PartialBlob {
     await rm(this.#paths.data, { force: true })
   }
 
-  /** Ends it and keeps what is there for the next time. */
+  /** Closes the file, keeping the chunks so that the download can resume. */
   async close(): Promise<void> {
     await Promise.allSettled([this.#finishing])
     if (!this.#isOpen) return
@@ -391,7 +387,7 @@ export class Part implements PartialBlob {
   }
 }
 
-/** The number of the chunk that has the byte, by bisection. */
+/** Binary-searches for the chunk that contains an offset. */
 function chunkAt(chunks: readonly Chunk[], offsetBytes: number): number {
   let low = 0
   let high = chunks.length

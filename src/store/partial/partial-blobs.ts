@@ -1,6 +1,6 @@
 /**
- * The interface of blobs that are being put together out of chunks, from any number of sources, over
- * restarts. Nothing of them is a blob before the sha256 of the whole is right.
+ * Interfaces of partial blobs, which are assembled from chunks across sources and restarts. A blob enters the store
+ * only once its full sha256 is verified.
  */
 import type { ChunkList } from '../../wire/blobs/chunk-list.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
@@ -9,18 +9,15 @@ import type { Progress, RequestEnd } from '../bulk/messages.ts'
 
 export interface PartialBlobs extends AsyncDisposable {
   /**
-   * Opens or resumes. One per digest at a time, shared: it is closed when each who opened it has disposed
-   * of it. One that is open keeps its list. Throws MESH0502 for a list of another blob, MESH0503.
+   * Opens or resumes a partial blob. Instances are shared per digest and reference-counted; an open one keeps its list.
+   * Throws MESH0502 if `list` is for another blob, and MESH0503.
    */
   open(ref: BlobRef, list: ChunkList): Promise<PartialBlob>
-  /** One that is open now, for serving its parts; not to be disposed of. */
+  /** Returns an open partial blob, to serve its chunks. The caller must not dispose it. */
   find(digest: Digest): PartialBlob | undefined
-  /**
-   * Removes what nobody works at, as much as is over the bounds; with `leftBytesMax`, for a disk that is
-   * full, down to that.
-   */
+  /** Evicts inactive partial blobs down to the limits, or to `leftBytesMax` if given. */
   trim(leftBytesMax?: number): Promise<void>
-  /** Of all, whether open or left. */
+  /** Returns totals for all partial blobs, open or inactive. */
   stats(): { readonly count: number; readonly bytes: number }
 }
 
@@ -29,27 +26,27 @@ export interface PartialBlob extends AsyncDisposable {
   readonly list: ChunkList
   has(chunk: number): boolean
   readonly missingCount: number
-  /** A copy: bit n, lowest first in each byte, tells of chunk n. */
+  /** Returns a copy of the bitmap of present chunks, least significant bit first. */
   bitmap(): Uint8Array
   /**
-   * Checks bytes against the digest of the chunk and writes them, wherever the blob has them; false for
-   * wrong ones. `bytes` must not change until then. Throws MESH0503 for a full disk; what is there stays.
+   * Verifies a chunk and writes it at every offset where it occurs; returns false on a mismatch. `bytes` must not
+   * change during the call. Throws MESH0503 on a full disk, keeping earlier chunks.
    */
   write(chunk: number, bytes: Uint8Array): Promise<boolean>
   /** Has the bulk thread fetch, verify and write adjacent chunks. Throws MESH0503 for a full disk. */
   receive(from: Pick<BulkConnection, 'fetchChunks'>, options: ReceiveOptions): Promise<RequestEnd>
   /** The path of the file, if all chunks of the range are in it. */
   pathFor(offsetBytes: number, lengthBytes: number): string | undefined
-  /** Bytes of a range all of whose chunks are here; undefined otherwise, and when it was finished or closed. */
+  /** Reads a range. Returns undefined if any of its chunks is missing, or the file is closed. */
   read(offsetBytes: number, lengthBytes: number): Promise<Uint8Array | undefined>
-  /** Takes every missing chunk that blobs of the store have. Gives the number of bytes taken. */
+  /** Copies missing chunks from stored blobs. Returns the number of bytes copied. */
   fillFromLocal(): Promise<number>
   /**
-   * Checks the sha256 of the whole and moves it into the store; nothing may be missing. Throws MESH0502 when
-   * that is another: the list was forged, and nothing of it is kept.
+   * Verifies the complete blob and moves it into the store. A mismatch means a forged list: the data is discarded and
+   * MESH0502 thrown.
    */
   finish(): Promise<void>
-  /** Calls back for each chunk from when it can be read. */
+  /** Calls the listener as each chunk becomes readable. */
   onChunk(listener: (chunk: number) => void): Disposable
 }
 

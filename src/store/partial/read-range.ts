@@ -1,8 +1,8 @@
-/** A range of an open file, whole. */
+/** Reads an exact range of an open file. */
 import { MeshError } from '../../base/errors.ts'
 import { readAt } from '../../io/fs/file-io.ts'
 
-/** Throws MESH0502 when the file ends before. */
+/** Throws MESH0502 if the file is too short. */
 export async function readRange(
   file: number,
   offsetBytes: number,

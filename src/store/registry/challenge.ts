@@ -5,12 +5,12 @@
 
 export type Challenge =
   | { readonly scheme: 'basic' }
-  /** `url` gives a token for the repository. */
+  /** `url` issues a token for the repository. */
   | { readonly scheme: 'bearer'; readonly url: URL }
 
 const PARAMETER = /\b(\w+)\s*=\s*(?:"([^"]*)"|([^\s,]*))/g
 
-/** Undefined for other schemes, and for a realm that is no URL. */
+/** Parses the header. Returns undefined for other schemes, or if the realm is not a URL. */
 export function challengeOf(header: string, repository: string): Challenge | undefined {
   const [, rest] = /(?:^|,)\s*bearer\s(.*)/i.exec(header) ?? []
   if (rest === undefined) return /(?:^|,)\s*basic\b/i.test(header) ? { scheme: 'basic' } : undefined

@@ -15,23 +15,23 @@ import { isPublicAddress } from './public-address.ts'
 
 const REDIRECTS_MAX = 5
 const CONNECT_MS = 10_000
-/** A server may send nothing for this long. */
+/** Idle timeout for response headers and bodies. */
 const SILENCE_MS = 30_000
 const REDIRECT_STATUSES = [301, 302, 303, 307, 308]
 
 export interface GuardedHttpDeps {
-  /** Whether an origin such as `http://registry.lan:5000` may have any address. */
+  /** Whether an origin such as `http://registry.lan:5000` is allowed to have a private address. */
   readonly isListed: (origin: string) => boolean
   /** The default is the resolver of the machine. */
   readonly resolve?: (host: string) => Promise<LookupAddress[]>
 }
 
 export interface HttpRequest {
-  /** The origin of the registry that the request is for. An unlisted one could otherwise collect tokens of a listed one. */
+  /** Origin of the registry being pulled from. Keeps an unlisted registry from obtaining a listed one's tokens. */
   readonly registry: string
   readonly method: 'GET' | 'HEAD'
   readonly headers: Readonly<Record<string, string>>
-  /** The header goes to the origin of the URL only. */
+  /** Authorization header; dropped on cross-origin redirects. */
   readonly authorization: string | undefined
   /** The signal also ends the body of the response. */
   readonly signal: AbortSignal
@@ -97,7 +97,8 @@ export class GuardedHttp implements AsyncDisposable {
           `the registry named a URL of ${protocol.slice(0, 20)}, expected https:`,
         )
       if (protocol === 'http:') throw notListed(origin, `${origin} does not use TLS`)
-      // Sockets look up no literal address, and none at all behind a proxy, which may know names that this machine does not.
+      // Check here too: the socket's lookup is skipped for IP literals and behind a proxy. A proxy may resolve names
+      // that we cannot.
       const host = url.hostname.replace(/^\[|\]$/g, '')
       const addresses = await orAborted(
         this.#resolve(host).catch(() => []),
@@ -124,7 +125,7 @@ export class GuardedHttp implements AsyncDisposable {
     return (await this.#deps.resolve?.(host)) ?? lookup(host, { all: true })
   }
 
-  /** A name may have other addresses each time: the socket connects to those that were checked here. */
+  /** Checks the addresses that the socket actually connects to, which defeats DNS rebinding. */
   readonly #lookUpPublic: LookupFunction = (host, { all }, callback) => {
     const find = callbackify(async () => checkAddresses(host, await this.#resolve(host)))
     find((error, addresses) => {

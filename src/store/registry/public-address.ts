@@ -1,6 +1,6 @@
 /**
- * Tells addresses of the internet from those of this machine and its networks.
- * Source: the IANA registries of special-purpose addresses (RFC 6890).
+ * Distinguishes public IP addresses from local and private ones. Source: the IANA registries of special-purpose
+ * addresses (RFC 6890).
  */
 import { BlockList, isIP } from 'node:net'
 

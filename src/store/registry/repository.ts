@@ -16,12 +16,12 @@ import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { challengeOf } from './challenge.ts'
 import type { GuardedHttp, HttpRequest, HttpResponse } from './guarded-http.ts'
 
-/** Applies to a request that fails for a transient reason, and to a download that breaks off. */
+/** Maximum number of tries for a transient failure or an interrupted download. */
 const REQUEST_TRIES_MAX = 4
 const BACKOFF = { firstMs: 250, maxMs: 4_000 }
-/** A registry that asks for a longer pause fails the pull. */
+/** Maximum Retry-After; a longer one fails the pull. */
 const RETRY_AFTER_MS_MAX = 60_000
-/** Bounds the body of a token or an error. */
+/** Maximum body size of a token or error response. */
 const REPLY_BYTES_MAX = 64 * 1024
 const TRANSIENT_STATUSES = [408, 429, 500, 502, 503, 504]
 const TRANSIENT_CODES = [
@@ -77,9 +77,9 @@ export interface RepositoryDeps {
 }
 
 export interface RepositoryPlace {
-  /** `https://ghcr.io`. */
+  /** For example `https://ghcr.io`. */
   readonly origin: string
-  /** `library/debian`. */
+  /** For example `library/debian`. */
   readonly name: string
   /** `USER:PASSWORD`, which is sent only when the registry asks, to the registry or to its token service. */
   readonly login: Uint8Array | undefined
@@ -101,7 +101,7 @@ export class Repository {
     this.#signal = signal
   }
 
-  /** The digest that the registry reports for a tag, if it reports one. Registries do not count this as a pull. */
+  /** Returns the digest that the registry reports for a tag, if any. Registries do not count this as a pull. */
   async digestOf(tag: string): Promise<string | undefined> {
     const response = await this.#ask(`manifests/${tag}`, {
       method: 'HEAD',
@@ -113,7 +113,7 @@ export class Repository {
     return response.statusCode === 200 ? digestIn(response) : undefined
   }
 
-  /** By tag or digest. */
+  /** Downloads a manifest by tag or digest. */
   async manifest(version: string): Promise<AsyncIterable<Uint8Array>> {
     const response = await this.#ask(`manifests/${version}`, {
       method: 'GET',
@@ -127,7 +127,7 @@ export class Repository {
     return this.#bytesOf(response)
   }
 
-  /** A download that breaks off goes on where it was. */
+  /** Downloads a blob, resuming after interruptions. */
   async *blob(digest: string): AsyncGenerator<Uint8Array> {
     let givenBytes = 0
     for (let tryCount = 1; ; tryCount++) {
@@ -160,12 +160,12 @@ export class Repository {
     }
   }
 
-  /** Logs in at most once for a request: a token that has expired is replaced, and one that is not enough is an error. */
+  /** Sends a request, authenticating and retrying at most once after a 401. */
   async #ask(path: string, asked: Asked): Promise<HttpResponse> {
     const { origin, name } = this.#place
     const url = new URL(`/v2/${name}/${path}`, origin)
     const response = await this.#persist(url, asked, this.#authorization)
-    // A server that the registry has redirected to may not ask for the registry's login.
+    // Never send the registry's credentials in response to a redirect target's challenge.
     if (response.statusCode !== 401 || response.origin !== origin) return response
     const challenge = challengeOf(String(response.headers['www-authenticate'] ?? ''), name)
     if (challenge === undefined || (challenge.scheme === 'basic' && this.#basic === undefined))
@@ -227,7 +227,7 @@ export class Repository {
     return sleep(clock, Math.max(leastMs, backoffMs(random, tryCount, BACKOFF)), this.#signal)
   }
 
-  /** The header has seconds or a date; 0 without it. */
+  /** Parses Retry-After, in seconds or as a date; 0 if absent. */
   #retryAfterMs({ headers }: HttpResponse): number {
     const text = String(headers['retry-after'] ?? '')
     const ms = /^\d{1,9}$/.test(text)
@@ -245,7 +245,7 @@ export class Repository {
           `for a registry without TLS, write "${origin.replace('https:', 'http:')}" in registries.internal at the root`,
         ],
       })
-    // Errors of the HTTP parser carry the bytes that it read, so there is no cause.
+    // Omit `cause`: HTTP parser errors contain the raw response bytes.
     return new MeshError('MESH0508', `${what}: ${connectReason(error, origin)}`, {
       hints: [
         "the root pulls images: check the registry's address, and the root's network and https_proxy",
@@ -276,7 +276,7 @@ export class Repository {
     })
   }
 
-  /** Undefined for a body that is not short JSON. */
+  /** Parses a JSON body; undefined if it is invalid or too large. */
   async #replyOf({ body }: HttpResponse): Promise<unknown> {
     try {
       return JSON.parse(Buffer.from(await collectBytes(body, REPLY_BYTES_MAX)).toString())

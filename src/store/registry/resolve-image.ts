@@ -1,4 +1,4 @@
-/** Finds the image that a tag or a digest means in a repository, for one system. Its layers are not read yet. */
+/** Resolves a tag or digest to the image for one system, without downloading layers. */
 import { MeshError } from '../../base/errors.ts'
 import { shortened } from '../../base/shortened.ts'
 import { formatSize, listSome } from '../../base/units.ts'
@@ -12,19 +12,19 @@ import {
 import { IMAGE_BYTES_MAX } from '../../wire/images/images.ts'
 import type { Repository } from './repository.ts'
 
-/** Manifests and configs that one pull reads; they stay in memory together. */
+/** Maximum number of manifests and configs per pull; all are held in memory. */
 const DOCUMENTS_MAX = 16
 const PLATFORMS_SHOWN_MAX = 20
 const PLATFORM_CHARS_MAX = 64
 
 export interface ResolvedImage extends ContainerImage {
-  /** The digest of the index or manifest that the reference means. */
+  /** Digest of the index or manifest that the reference resolves to. */
   readonly digest: string
-  /** The size of its layers as they are downloaded. */
+  /** Total download size of the layers. */
   readonly packedBytes: number
 }
 
-/** Throws MESH0608 where there is none for the system, the errors of `Repository`, and those of `imagesBelow`. */
+/** Throws MESH0608 if there is no image for the system, and the errors of `Repository` and `imagesBelow`. */
 export async function resolveImage(
   repository: Pick<Repository, 'manifest' | 'blob'>,
   wanted: { readonly tag: string; readonly digest: string | undefined; readonly system: string },
@@ -34,7 +34,7 @@ export async function resolveImage(
   const otherPlatforms = new Set<string>()
   let documentCount = 1
   const source: ContentSource = {
-    // This is asked only for other platforms than the wanted one, which are not to be read.
+    // Called only for other platforms, which should not be downloaded.
     has({ platform }) {
       if (platform) otherPlatforms.add(platformText(platform))
       return false

@@ -38,7 +38,7 @@ export interface StoredImage extends Disposable {
   readonly warnings: readonly string[]
 }
 
-/** Updates `progress` as it goes. Throws MESH0503 for an image that does not fit, and what `FilesReader.unpack` does. */
+/** Updates `progress` as it goes. Throws MESH0503 if the image does not fit, and the errors of `FilesReader.unpack`. */
 export async function storeImage(
   { store, temporary }: StoreImageDeps,
   image: ContainerImage,
@@ -71,10 +71,10 @@ export async function storeImage(
   const { entry, env = {}, system, warnings } = await reader.unpack({ ...image, layers })
 
   progress.step = 'storing'
-  // From here on each blob reserves its own room.
+  // From here on, each blob reserves its own disk space.
   reserved.dispose()
   using held = new DisposableStack()
-  // A lease keeps what the listings in the store lead to, so they come first, from the top.
+  // A lease protects only blobs reachable through stored listings, so store those first, top down.
   for (const [digest, bytes] of [...listings].toReversed()) {
     signal.throwIfAborted()
     await store.put(bytes, { digest, size: bytes.byteLength })

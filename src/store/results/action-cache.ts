@@ -40,7 +40,7 @@ export interface CachedResult {
 /** Undefined on a node without a certificate. */
 export type Revocations = Pick<TrustBook, 'revocations' | 'revocationOf'> | undefined
 
-/** Whether the result was built before its builder was revoked, if it was. */
+/** Returns false if the result was built after its builder's revocation took effect. */
 export function isTrusted(book: Revocations, result: ActionResult): boolean {
   const revocation = book?.revocationOf(result.builder.peerId)
   return revocation === undefined || madeUntilWall(result) < revocation.sinceWallMs
@@ -48,7 +48,7 @@ export function isTrusted(book: Revocations, result: ActionResult): boolean {
 
 interface ActionCacheDeps extends SignedEntriesDeps {
   readonly book: Revocations
-  /** The root also keeps withdrawals and recent replacements in its durable state, since keepers may miss them. */
+  /** The root's durable copy of withdrawals and recent replacements, which other replicas may miss. */
   readonly state: {
     readonly withdrawals: Withdrawal[]
     readonly replaced: ReadonlyMap<Digest, number>
@@ -89,7 +89,7 @@ export class ActionCache {
     )
   }
 
-  /** The hits of each job, the latest first. `received` is a keeper's answer that the caller has fetched itself. */
+  /** Returns each job's cache hits, newest first. `received` holds entries already fetched from another replica. */
   async resultsOf(
     jobKeys: readonly Digest[],
     received?: readonly CacheEntry[],
@@ -101,14 +101,14 @@ export class ActionCache {
     return Map.groupBy(this.#hitsIn(found), ({ result }) => result.jobKey)
   }
 
-  /** The countersigned result of an action. */
+  /** Returns an action's countersigned result. */
   async find(action: Digest): Promise<SignedResult | undefined> {
     const found = await this.entries.find({ keys: [WITHDRAWALS_KEY, action] })
     const hit = this.#hitsIn(found).find(({ result }) => result.action === action)
     return hit && this.countersigned(hit.signed)
   }
 
-  /** The form in which a result travels outside its entry: to other coordinators, and into mirrors. */
+  /** Adds the coordinator's signature, which a result needs when sent to other coordinators or to mirrors. */
   countersigned(signed: SignedResult): SignedResult {
     return signed.owner === undefined ? countersignResult(signed, this.#deps.signer) : signed
   }
@@ -148,13 +148,13 @@ export class ActionCache {
       return [{ builder: old.builder.name, ...during, atWallMs: writtenAtWallMs + 1 }]
     })
     if (marks.length === 0) return
-    // A keeper that missed a replacement would give the old result to the next root.
+    // A replica that missed a replacement would serve the old result to the next root.
     const { keepers, state } = this.#deps
     const [isConfirmed] = await Promise.all([keepers.confirmWrites(), state.addReplaced(replaced)])
     if (!isConfirmed) await this.publishWithdrawals(marks)
   }
 
-  /** Invalidates the results that a node worked on in that time, and returns their number. Reads all results. */
+  /** Invalidates a builder's results from the period `during`, and counts them with a full scan. */
   async withdraw(builder: string, during: Doubt): Promise<number> {
     const marks = [{ builder, ...during, atWallMs: this.entries.nextWallMs() }]
     await this.publishWithdrawals(marks)
@@ -168,7 +168,7 @@ export class ActionCache {
     )
   }
 
-  /** Makes the durable state and the replicated entry both have all withdrawals. Either may lack some after a fail-over. */
+  /** Merges the withdrawals of the durable state and the replicated entry. Either may lack some after a fail-over. */
   async publishWithdrawals(added: readonly Withdrawal[] = []): Promise<void> {
     const { state } = this.#deps
     const found = await this.entries.find({ keys: [WITHDRAWALS_KEY] }, { mayWait: false })
@@ -188,7 +188,7 @@ const marksIn = ({ key, inline }: InlineEntry): Withdrawal[] =>
 const isSound = ({ key, inline }: InlineEntry): boolean =>
   holds(() => openResult(decodeSignedResult(inline), { countersigned: false }).action === key)
 
-/** False also if the result cannot be parsed or verified. */
+/** Runs `check`, treating a parse or verification error as false. */
 function holds(check: () => boolean): boolean {
   try {
     return check()

@@ -1,6 +1,6 @@
 /**
- * Marks that invalidate results by builder and time. Removals are not replicated, so a mark also covers the copies on a
- * keeper that is offline and in the bucket. Pure.
+ * Withdrawals are marks that invalidate results by builder and time. Unlike deletions they are replicated, so they also
+ * cover offline replicas and the bucket. Pure.
  */
 import * as z from 'zod'
 import { sha256 } from '../../wire/core/digest.ts'
@@ -42,7 +42,7 @@ const covers = (wide: Withdrawal, mark: Withdrawal): boolean =>
   wide.sinceWallMs <= mark.sinceWallMs &&
   wide.untilWallMs >= mark.untilWallMs
 
-/** Returns `known` itself if it covers all of `more`. At the limit two marks become a wider one, which only costs hits. */
+/** Adds marks; returns `known` itself if it covers them. At the limit two marks are merged, which only costs cache hits. */
 export function withMarks(known: Withdrawal[], more: readonly Withdrawal[]): Withdrawal[] {
   return more.reduce(
     (marks, mark) => (marks.some((wide) => covers(wide, mark)) ? marks : bounded([...marks, mark])),

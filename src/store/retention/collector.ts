@@ -1,9 +1,8 @@
 /**
- * Garbage collection: two passes over the index, one to plan and one to remove.
+ * Garbage collection in two passes over the index: plan, then evict.
  *
- * What is pinned or leased is marked first, directories with all that is in them; what is added to either
- * meanwhile is marked before the next batch goes. A blob is looked at once more in the turn in which it
- * goes. Other work gets its turn between batches of a thousand.
+ * Pinned and leased trees are marked first, and new pins and leases before each batch. Each blob is rechecked
+ * synchronously just before removal. Scans yield to the event loop every 1,000 blobs.
  */
 import type { Logger } from 'pino'
 import type { Digest } from '../../wire/core/digest.ts'
@@ -26,7 +25,7 @@ import type { Leases } from './leases.ts'
 import { Marker, type ReadBlob } from './marks.ts'
 import type { Pins } from './pins.ts'
 
-/** One look-up, rename and listener call each: few enough that readers do not notice. */
+/** Number of blobs evicted per batch; small enough not to delay readers. */
 const EVICT_BATCH = 256
 
 export interface GcRequest {
@@ -54,7 +53,7 @@ export interface CollectorDeps {
   readonly leases: Leases
   readonly useTimeMs: () => number
   readonly read: ReadBlob
-  /** Takes them out of the index at once, in the turn of the call. */
+  /** Removes blobs; they leave the index synchronously. */
   readonly remove: (digests: readonly Digest[], reason: 'evicted' | 'moved') => Promise<void>
 }
 
@@ -62,7 +61,7 @@ export class Collector {
   readonly #deps: CollectorDeps
   readonly #recentMs: number
   #marking: Marking | undefined
-  /** Kept since the marking began, and not yet marked. */
+  /** Pins and leases added during the collection that are not yet marked. */
   #added: { readonly entry: KeptEntry; readonly as: 'pinned' | 'leased' }[] = []
 
   constructor(deps: CollectorDeps, options: { readonly recentMs: number }) {
@@ -70,12 +69,12 @@ export class Collector {
     this.#recentMs = options.recentMs
   }
 
-  /** To be told of every pin and lease. */
+  /** Must be called for every new pin and lease. */
   added(as: 'pinned' | 'leased', entry: KeptEntry): void {
     if (this.#marking !== undefined) this.#added.push({ entry, as })
   }
 
-  /** One at a time. */
+  /** Callers must serialize calls. */
   async collect(request: GcRequest, signal: AbortSignal): Promise<GcReport> {
     const { index, log, useTimeMs } = this.#deps
     const rules = { nowMs: useTimeMs(), recentMs: this.#recentMs, takesRecent: request.takesRecent }
@@ -147,7 +146,7 @@ export class Collector {
     const marking = { pinned: new Marker({ read }), leased: new Marker({ read }) }
     this.#marking = marking
     for (const pin of pins.list()) await marking.pinned.mark(pin)
-    // What is added during the walk is in #added as well.
+    // Entries added during the walk are queued in `#added`.
     for (const entry of leases.entries()) await marking.leased.mark(entry)
     return marking
   }
@@ -201,7 +200,7 @@ export class Collector {
   }
 
   async #markAdded(): Promise<void> {
-    // In rounds, since more may come during the walk.
+    // Loop, since more entries may be added during the walk.
     while (this.#marking !== undefined && this.#added.length > 0)
       for (const { entry, as } of this.#added.splice(0)) await this.#marking[as].mark(entry)
   }

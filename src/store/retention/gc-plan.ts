@@ -1,20 +1,16 @@
 /**
- * What garbage collection will do, as a pure function of what is in the store.
+ * Plans garbage collection. Pure.
  *
- * A pass over the index sorts each blob into a class and adds it to a tally, which keeps only sums: by
- * class, and by the time of last use. From the tally the plan follows: which classes may go, and up to which
- * last use. A second pass then removes what the plan says, so nothing is ever sorted or held by the million.
+ * A pass over the index sums blob sizes by class and by time of last use. From this histogram the plan derives a cutoff
+ * time, which a second pass applies, so blobs are never sorted or held in memory.
  */
 
-/** Why a blob stays, strongest first; `idle` ones may always go. */
+/** Reason for keeping a blob, strongest first; `idle` blobs can always be evicted. */
 export type BlobClass = 'pinned' | 'leased' | 'recent' | 'idle'
 
-/**
- * A blob used this lately may be in the hands of whoever made or asked for it: it never goes. Longer than
- * the resolution of last use.
- */
+/** Blobs used within this time may still be in use and are never evicted. Exceeds the last-use granularity. */
 export const BUSY_MS = 2 * 60_000
-/** A blob used this lately goes only for the disk's sake. */
+/** Blobs used within this time are evicted only when the disk is low on space. */
 export const RECENT_MS = 60 * 60_000
 
 const MINUTE_MS = 60_000
@@ -27,10 +23,10 @@ export interface Amount {
 }
 
 export interface GcRules {
-  /** In the time of use. */
+  /** Current time on the last-use clock. */
   readonly nowMs: number
   readonly recentMs: number
-  /** Whether recent blobs may go too, when the disk itself is full. */
+  /** Whether recent blobs may be evicted too, because the disk is full. */
   readonly takesRecent: boolean
 }
 
@@ -51,13 +47,13 @@ export function mayGo(blobClass: BlobClass, usedAtMs: number, rules: GcRules): b
   return blobClass === 'recent' && rules.takesRecent && rules.nowMs - usedAtMs >= BUSY_MS
 }
 
-/** Times of use are told apart to the minute, older ones to the hour: what is equal goes in any order. */
+/** Rounds a last-use time down to the minute, or to the hour after a day. Order within a bucket is arbitrary. */
 export function bucketOf(usedAtMs: number, nowMs: number): number {
   const stepMs = nowMs - usedAtMs < DAY_MS ? MINUTE_MS : HOUR_MS
   return Math.floor(usedAtMs / stepMs) * stepMs
 }
 
-/** Sums over the blobs of a store. */
+/** Blob totals by class and by time of last use. */
 export class Tally {
   readonly amounts: Record<BlobClass, Amount> = {
     pinned: NONE,
@@ -65,7 +61,7 @@ export class Tally {
     recent: NONE,
     idle: NONE,
   }
-  /** By bucket of last use: those that may go. */
+  /** Evictable blobs by last-use bucket. */
   readonly ages = new Map<number, Amount>()
   readonly rules: GcRules
 
@@ -84,19 +80,19 @@ export class Tally {
 
 export interface GcPlan {
   readonly rules: GcRules
-  /** About how much goes: the number of blobs is estimated where only a part of a bucket goes. */
+  /** Planned eviction. The count is an estimate if only part of a bucket is evicted. */
   readonly evict: Amount
-  /** Of what may go, all that was used in an earlier bucket goes. */
+  /** Cutoff time: all evictable blobs in earlier buckets are evicted. */
   readonly allBeforeMs: number
-  /** And of the bucket that begins there this much. */
+  /** Bytes to evict from the bucket at the cutoff. */
   readonly partBytes: number
-  /** All that is in the store, by the reason why it may or may not go. */
+  /** Store totals by class. */
   readonly classes: Readonly<Record<BlobClass, Amount>>
-  /** How much less than was asked for can be freed. */
+  /** Requested bytes that cannot be freed. */
   readonly shortBytes: number
 }
 
-/** The least recently used go first, and no more of them than needed. `freeBytes` may be infinite. */
+/** Plans the smallest LRU eviction that frees `freeBytes`, which may be Infinity. */
 export function planGc({ ages, amounts, rules }: Tally, freeBytes: number): GcPlan {
   let evict = NONE
   for (const [bucketMs, amount] of [...ages].toSorted(([a], [b]) => a - b)) {

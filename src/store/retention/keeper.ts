@@ -1,10 +1,8 @@
 /**
- * Keeps room in the store: admits what is to be written, has garbage collected when the quota or the disk
- * asks for it, and says when that did not help.
+ * Manages the store's disk space: admits writes, triggers garbage collection, and reports when that is not enough.
  *
- * Room is a state that is looked at again and again, never a series of events: a check every half minute, a
- * put that crosses the high water, one that does not fit and one that hit a full disk all ask for the same
- * thing, and one answer serves all.
+ * It is level-triggered: the periodic check, crossing the high-water mark, a write that does not fit and a full disk
+ * all share the same collection run.
  */
 import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
@@ -14,11 +12,11 @@ import { Listeners } from './listeners.ts'
 import type { Reservation, Space, SpaceMeter } from './space.ts'
 
 const CHECK_MS = 30_000
-/** Puts have it looked at no more often than this. */
+/** Minimum interval between checks triggered by writes. */
 const CHECK_AGAIN_MS = 1_000
-/** When removing did not free enough, the next try: nothing becomes old or unneeded much sooner. */
+/** Delay before retrying a collection that freed too little. */
 const AGAIN_MS = 60_000
-/** For so long after the start holders of leases are waited for: only what must go now goes. */
+/** Grace period after startup for holders to restore their leases; only urgent collections run. */
 const GRACE_MS = 10 * 60_000
 
 export interface KeeperDeps {
@@ -31,9 +29,9 @@ export interface KeeperDeps {
     reason: DropReason,
     signal: AbortSignal,
   ) => Promise<Amount>
-  /** Resolves when the disk has the room of all that was removed. */
+  /** Resolves once removed files have released their disk space. */
   readonly emptyTrash: () => Promise<void>
-  /** Looks at what others write into the store's directory. */
+  /** Measures files that other components write into the store's directory. */
   readonly measure: () => Promise<void>
 }
 
@@ -65,10 +63,7 @@ export class Keeper implements AsyncDisposable {
     return this.#deps.meter.space()
   }
 
-  /**
-   * Counts bytes that are about to be written as used until it is disposed of. Removes others where they do
-   * not fit; MESH0503 when that is not enough.
-   */
+  /** Reserves space until disposed, evicting blobs if needed. Throws MESH0503 if the bytes still do not fit. */
   async reserve(sizeBytes: number): Promise<Reservation> {
     await this.#deps.meter.checkPossible(sizeBytes, this.#options.where)
     const reservation = this.#deps.meter.reserve(sizeBytes)
@@ -81,7 +76,7 @@ export class Keeper implements AsyncDisposable {
     }
   }
 
-  /** The same for bytes whose number is not known before they come: a reservation that grows with them. */
+  /** Passes on a stream of unknown length, growing the reservation with each piece. */
   async *reserveEach(
     source: AsyncIterable<Uint8Array>,
     reservation: Reservation,
@@ -95,14 +90,14 @@ export class Keeper implements AsyncDisposable {
 
   async #admit(): Promise<void> {
     const { meter } = this.#deps
-    // Twice: the first may join what began before these bytes were reserved.
+    // Try twice: the first try may join a collection that started before this reservation.
     for (let tries = 0; meter.isOver(); tries++) {
       if (tries === 2) throw meter.error(this.#options.where)
       await this.#relieve(0)
     }
   }
 
-  /** So much was stored. */
+  /** Records stored bytes, and triggers a check if space is low. */
   wrote(bytes: number): void {
     const { clock, meter } = this.#deps
     meter.wrote(bytes)
@@ -111,13 +106,13 @@ export class Keeper implements AsyncDisposable {
     if (quotaBytes > 0 || floorBytes > 0) this.#check()
   }
 
-  /** The disk was full, whatever the numbers said. */
+  /** Frees space after a write hit a full disk, regardless of the estimates. */
   async makeRoom(bytes: number): Promise<void> {
     await Promise.allSettled([this.#relieving])
     await this.#relieve(bytes)
   }
 
-  /** What somebody asked for; after what is under way. */
+  /** Runs an explicitly requested collection, after any running one. */
   async collect(request: GcRequest): Promise<GcReport> {
     const report = await this.#collect(request)
     if (request.isDryRun !== true) await this.#deps.meter.decide()
@@ -162,7 +157,7 @@ export class Keeper implements AsyncDisposable {
     })
   }
 
-  /** Joins one that is under way. */
+  /** Frees space if needed, or joins the run in progress. */
   #relieve(neededBytes: number): Promise<void> {
     this.#relieving ??= this.#relieveOnce(neededBytes).finally(() => {
       this.#relieving = undefined
@@ -176,7 +171,7 @@ export class Keeper implements AsyncDisposable {
     await meter.refresh()
     const isUrgent = neededBytes > 0 || meter.isOver() || meter.pressure().floorBytes > 0
     if (!isUrgent && clock.nowMs() - this.#openedAtMs < GRACE_MS) {
-      // Nothing is removed yet, but room that was made by others is seen.
+      // Evict nothing yet, but notice space that was freed externally.
       if (meter.space().state === 'full') await meter.decide()
       return
     }
@@ -189,7 +184,7 @@ export class Keeper implements AsyncDisposable {
     await meter.decide()
   }
 
-  /** What was used in the last hour goes only for the disk's sake, and only when the rest was not enough. */
+  /** Evicts idle blobs, then recent ones if the disk is still low. Returns true if too little was freed. */
   async #collectFor(neededBytes: number): Promise<boolean> {
     const { meter } = this.#deps
     const { quotaBytes, floorBytes } = meter.pressure()

@@ -1,4 +1,4 @@
-/** What can be kept from eviction: a file, or a directory with everything in it. */
+/** The target of a pin or lease: a file, or a directory with all its contents. */
 import * as z from 'zod'
 import { DigestHex, Size } from '../../wire/core/digest.ts'
 
@@ -7,5 +7,4 @@ export const KeptEntry = z.object({
   size: Size,
   kind: z.enum(['file', 'dir']),
 })
-/** Any entry of a tree but a symbolic link is one. */
 export type KeptEntry = z.infer<typeof KeptEntry>

@@ -1,8 +1,8 @@
 /**
- * What others asked to keep for a while, in memory: one set per holder, which ends by itself. A holder
- * sends changes, and renews its set by the set's digest; one whose set is lost here sends it whole again.
+ * In-memory leases that protect blobs from eviction: one expiring set per holder. A holder sends deltas and renews by
+ * the set's digest; if the set was lost, it resends all of it.
  *
- * Leases save work, they do not promise anything: a blob that went is fetched or built again.
+ * Leases are best effort: an evicted blob is fetched or built again.
  */
 import type { Clock } from '../../base/clock.ts'
 import type { Digest } from '../../wire/core/digest.ts'
@@ -10,7 +10,7 @@ import { SetDigest } from '../../wire/core/set-digest.ts'
 import type { KeptEntry } from './kept.ts'
 
 const HOLDERS_MAX = 4_096
-/** Of all holders together, about 100 bytes each. */
+/** Maximum number of entries across all holders, at about 100 bytes each. */
 const ENTRIES_MAX = 1_000_000
 
 export interface LeaseChange {
@@ -21,7 +21,7 @@ export interface LeaseChange {
 interface Held {
   readonly entries: Map<Digest, KeptEntry['kind']>
   readonly set: SetDigest
-  /** Monotonic; infinite for what this process itself is using. */
+  /** Expiry on the monotonic clock; Infinity for this process's own leases. */
   endsAtMs: number
 }
 
@@ -30,7 +30,7 @@ export class Leases {
   readonly #onAdded: (entry: KeptEntry) => void
   readonly #entriesMax: number
   readonly #held = new Map<string | symbol, Held>()
-  /** Digests that holders want kept, and that other nodes keep instead of this one. */
+  /** Leased digests that have been handed over to other nodes. */
   readonly #elsewhere = new Set<Digest>()
   #entryCount = 0
 
@@ -43,7 +43,7 @@ export class Leases {
     this.#entriesMax = options.entriesMax ?? ENTRIES_MAX
   }
 
-  /** Replaces the holder's whole set. False, with nothing changed, when there is no room for it. */
+  /** Replaces the holder's set. Returns false, changing nothing, if a limit would be exceeded. */
   hold(holder: string, entries: readonly KeptEntry[], ttlMs: number): boolean {
     this.#expire()
     const held: Held = { entries: new Map(), set: new SetDigest(), endsAtMs: Infinity }
@@ -56,7 +56,7 @@ export class Leases {
     return true
   }
 
-  /** Changes the set that the holder has, beginning with an empty one; like `hold` otherwise. */
+  /** Applies a delta to the holder's set, creating it if needed. Returns false if a limit would be exceeded. */
   change(holder: string, change: LeaseChange, ttlMs: number): boolean {
     this.#expire()
     const held = this.#held.get(holder)
@@ -72,7 +72,7 @@ export class Leases {
     return true
   }
 
-  /** False when the holder's set here is another one, or has ended. */
+  /** Extends a lease. Returns false if it has expired or does not match `setDigest`. */
   renew(holder: string, setDigest: Digest, ttlMs: number): boolean {
     this.#expire()
     const held = this.#held.get(holder)
@@ -86,7 +86,7 @@ export class Leases {
     this.#held.delete(holder)
   }
 
-  /** For as long as this process needs them: what a running fetch or build uses. Not bounded by time or number. */
+  /** Protects the entries of a local fetch or build until disposed. Exempt from expiry and limits. */
   use(entries: readonly KeptEntry[]): Disposable {
     const holder = Symbol('use')
     const held: Held = { entries: new Map(), set: new SetDigest(), endsAtMs: Infinity }
@@ -95,7 +95,7 @@ export class Leases {
     return { [Symbol.dispose]: () => this.drop(holder) }
   }
 
-  /** All entries that are to be kept now; an entry with two holders is given twice. */
+  /** Yields all leased entries, once per holder. */
   *entries(): Generator<Pick<KeptEntry, 'digest' | 'kind'>> {
     this.#expire()
     for (const [holder, { entries }] of this.#held)
@@ -104,7 +104,7 @@ export class Leases {
         if (typeof holder === 'symbol' || !this.#elsewhere.has(digest)) yield { digest, kind }
   }
 
-  /** Entries that are kept only for other nodes, and that this process does not use. */
+  /** Yields the entries that are leased by other nodes but not used by this process. */
   *forOthers(): Generator<Pick<KeptEntry, 'digest' | 'kind'>> {
     this.#expire()
     const seen = new Set<Digest>()
@@ -120,7 +120,7 @@ export class Leases {
     }
   }
 
-  /** To be called when another node keeps these entries from now on. The sets of their holders do not change. */
+  /** Records that another node now keeps these entries. The holders' sets do not change. */
   leaveToOthers(digests: readonly Digest[]): void {
     for (const digest of this.#elsewhere) if (!this.#isHeld(digest)) this.#elsewhere.delete(digest)
     for (const digest of digests) this.#elsewhere.add(digest)
@@ -143,7 +143,7 @@ export class Leases {
         set.include(entry.digest)
         this.#entryCount++
       }
-      // What is held as a directory anywhere is kept with all that is in it.
+      // If a digest is leased as both file and directory, the directory wins, so its contents are kept.
       if (entry.kind === 'dir' || !entries.has(entry.digest)) entries.set(entry.digest, entry.kind)
       this.#onAdded(entry)
     }

@@ -1,4 +1,4 @@
-/** Who wants to be told when something happened; in the order in which they came. */
+/** A set of event listeners, called in subscription order. */
 
 export class Listeners<T> {
   readonly #listeners = new Set<(what: T) => void | Promise<void>>()
@@ -8,7 +8,7 @@ export class Listeners<T> {
     return { [Symbol.dispose]: () => this.#listeners.delete(listener) }
   }
 
-  /** Waits for each listener; rejects with the error of the first that fails, when all have been told. */
+  /** Calls and awaits all listeners, then rethrows the first error. */
   async tell(what: T): Promise<void> {
     const told = await Promise.allSettled(
       [...this.#listeners].map(async (listener) => listener(what)),

@@ -1,4 +1,4 @@
-/** Which blobs are reached from what is kept: compact sets of digests, and the walk through trees that fills them. */
+/** The mark phase of garbage collection: a compact digest set, and the tree walk that fills it. */
 import { nextTurn } from '../../io/async/map-limited.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
 import type { Digest } from '../../wire/core/digest.ts'
@@ -6,12 +6,12 @@ import { decodeTree, type Tree } from '../../wire/core/tree.ts'
 import type { KeptEntry } from './kept.ts'
 
 const SLOTS_MIN = 1 << 12
-/** 512 MiB of table. */
+/** Limits the table to 512 MiB. */
 const SLOTS_MAX = 1 << 26
 
 /**
- * Digests by their first eight bytes, 16 bytes of memory each: of two with the same eight, one counts as
- * marked when the other is, and is kept for nothing. Full at 67 million, when everything counts as marked.
+ * A set of 8-byte digest prefixes, about 16 bytes per entry. A collision only keeps a blob needlessly. Once the table
+ * is full, every digest counts as marked.
  */
 export class Marks {
   #slots = new BigUint64Array(SLOTS_MIN)
@@ -26,7 +26,7 @@ export class Marks {
     return this.#isFull || this.#slots[this.#slotOf(fingerprintOf(digest))] !== 0n
   }
 
-  /** False when it is marked already. */
+  /** Returns false if the digest was already marked. */
   add(digest: Digest): boolean {
     if (this.#isFull) return false
     const fingerprint = fingerprintOf(digest)
@@ -37,7 +37,7 @@ export class Marks {
     return true
   }
 
-  /** Where it is, or would be: open addressing, and a digest is as random as a hash of it. */
+  /** Finds a fingerprint's slot by linear probing. Digests are already uniform, so no hash is needed. */
   #slotOf(fingerprint: bigint): number {
     const mask = this.#slots.length - 1
     let slot = Number(fingerprint & 0xffff_ffffn) & mask
@@ -60,7 +60,7 @@ export class Marks {
 /** Never 0, which stands for a free slot. */
 const fingerprintOf = (digest: Digest): bigint => BigInt(`0x${digest.slice(0, 16)}`) || 1n
 
-/** The bytes of a blob that is here, without counting as its use. */
+/** Reads a stored blob without updating its last use. */
 export type ReadBlob = (digest: Digest, bytesMax: number) => Promise<Uint8Array | undefined>
 
 /** Marks a kept entry with all that it contains. Walks each tree once. */
@@ -83,7 +83,7 @@ export class Marker {
     if (this.marks.add(digest)) this.#onMark(digest)
   }
 
-  /** What is not here, or is no tree, is marked itself and ends the walk there. */
+  /** Marks an entry recursively. A missing or invalid directory is marked but not entered. */
   async mark({ digest, kind }: Pick<KeptEntry, 'digest' | 'kind'>): Promise<void> {
     this.#add(digest)
     if (kind === 'file') return

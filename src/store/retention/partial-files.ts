@@ -1,4 +1,4 @@
-/** How much the blobs in the making take, as far as the store must know: their files are somebody else's. */
+/** Accounts for the disk space of partial downloads, whose files are managed in store/partial. */
 import { lstatSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Digest } from '../../wire/core/digest.ts'
@@ -10,9 +10,9 @@ const DATA = '.data'
 
 export class PartialFiles {
   readonly #directory: string
-  /** By the names of the files, as of the last measurement. */
+  /** Size by file name, as last measured. */
   #bytes = new Map<string, number>()
-  /** Files of blobs that are being fetched, with the bytes that they had before. */
+  /** Files being downloaded, with their sizes when the reservation began. */
   readonly #reserved = new Map<string, number>()
 
   constructor(options: { readonly directory: string }) {
@@ -26,7 +26,7 @@ export class PartialFiles {
     return sum
   }
 
-  /** Room for the rest of the blob is reserved until this is disposed of: what comes meanwhile must not count twice. */
+  /** Freezes a file's counted size until disposed, so that bytes covered by a reservation do not count twice. */
   cover(digest: Digest): Disposable & { readonly heldBytes: number } {
     const name = `${digest}${DATA}`
     this.#measureOne(name)
@@ -49,7 +49,7 @@ export class PartialFiles {
     return { count, bytes: this.#bytes.values().reduce((sum, bytes) => sum + bytes, 0) }
   }
 
-  /** Partial files have holes, so their blocks count and not their length. */
+  /** Counts allocated blocks, since partial files are sparse. */
   #measureOne(name: string): void {
     const stat = lstatSync(join(this.#directory, name), { throwIfNoEntry: false })
     if (stat === undefined) this.#bytes.delete(name)

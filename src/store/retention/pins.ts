@@ -1,7 +1,4 @@
-/**
- * What people and roots want kept for good: one small file per pin, named by the digest, so that pins
- * survive everything that the blobs themselves survive.
- */
+/** Pins protect blobs from eviction indefinitely. Each is a small file named by digest, so it is as durable as the blobs. */
 import { mkdirSync, readdirSync, readFileSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Logger } from 'pino'
@@ -17,13 +14,12 @@ const LABEL_LENGTH_MAX = 200
 const SUFFIX = '.json'
 
 export const Pin = KeptEntry.extend({
-  /** For people. */
   label: z.string().max(LABEL_LENGTH_MAX),
-  /** ISO time. It also tells one pinning of a digest from another. */
+  /** Creation time in ISO format. Also distinguishes successive pins of one digest. */
   atWall: z.string().max(40),
-  /** The time in the bucket's hold, if that was written for another pinning of the digest. */
+  /** The timestamp in the bucket's hold record, if that was written for another pin of this digest. */
   holdAtWall: z.string().max(40).optional(),
-  /** Members are not told of it. */
+  /** Whether the pin is hidden from members. */
   isPrivate: z.boolean().optional(),
 })
 export type Pin = z.infer<typeof Pin>
@@ -34,7 +30,7 @@ export class Pins {
   readonly #added = new Listeners<Pin>()
   readonly #onAdded: (entry: KeptEntry) => void
 
-  /** Reads what is there; a few milliseconds per thousand pins. */
+  /** Loads the existing pins, in a few milliseconds per thousand. */
   constructor(
     deps: { readonly log: Logger; readonly onAdded: (entry: KeptEntry) => void },
     options: { readonly directory: string },
@@ -46,7 +42,7 @@ export class Pins {
       const digest = name.slice(0, -SUFFIX.length)
       if (name.endsWith(SUFFIX) && isDigest(digest))
         this.#pins.set(digest, readPin(join(this.#directory, name), digest, deps.log))
-      else if (name.endsWith('.new')) rmSync(join(this.#directory, name)) // of a crash while pinning
+      else if (name.endsWith('.new')) rmSync(join(this.#directory, name)) // left by a crash while pinning
     }
   }
 
@@ -62,10 +58,7 @@ export class Pins {
     return [...this.#pins.values()]
   }
 
-  /**
-   * Replaces an earlier pin of the same digest; on the disk when it returns. The blobs need not be here
-   * yet. Throws MESH0211 at 10,000 pins.
-   */
+  /** Durably adds or replaces a pin. The blobs need not be stored yet. Throws MESH0211 at PINS_MAX. */
   add(pin: Pin): void {
     const parsed = Pin.parse(pin)
     if (this.#pins.size >= PINS_MAX && !this.#pins.has(parsed.digest))
@@ -83,7 +76,7 @@ export class Pins {
     return this.#added.add(listener)
   }
 
-  /** False when there was none. */
+  /** Returns false if the digest was not pinned. */
   remove(digest: Digest): boolean {
     if (!this.#pins.has(digest)) return false
     rmSync(this.#path(digest), { force: true })
@@ -96,7 +89,7 @@ export class Pins {
   }
 }
 
-/** A damaged file still pins what it is named after, as if that were a directory. */
+/** Reads a pin. A corrupt file still pins the digest in its name, as a directory. */
 function readPin(path: string, digest: Digest, log: Logger): Pin {
   try {
     const pin = Pin.parse(JSON.parse(readFileSync(path, 'utf8')))

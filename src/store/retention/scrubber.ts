@@ -1,7 +1,6 @@
 /**
- * Hashes every file of the store again from time to time, so that rot is found before somebody needs the
- * blob: one round a month, at the rate that this takes, and from where the last process stopped. A blob
- * that a reader complained about is looked at right away.
+ * Rehashes all blobs in the background to detect bit rot. A round is spread over a month and resumes across restarts.
+ * Blobs reported as corrupt are checked immediately.
  */
 import { readFileSync } from 'node:fs'
 import type { Logger } from 'pino'
@@ -14,18 +13,18 @@ import { replaceFileLater } from '../../io/fs/replace-file.ts'
 import type { Pace } from '../fs/verify.ts'
 
 const ROUND_MS = 30 * 24 * 60 * 60_000
-/** A small store is through sooner, and then rests until the month is over. */
+/** Minimum scrub rate. A small store finishes early, then idles until the next round. */
 const BYTES_PER_SECOND_MIN = 256 * 1024
-/** What a file costs however small it is. */
+/** Minimum cost of a file for rate limiting. */
 const FILE_COST_BYTES = 64 * 1024
-/** Reads in bursts this far apart, so that an idle machine is mostly left alone. */
+/** Interval between bursts of reads, so that an idle machine stays mostly idle. */
 const BURST_MS = 10_000
-/** A process that has just started has other things to do. */
+/** Delay after startup before scrubbing begins. */
 const START_MS = 60_000
 const SAVE_MS = 10 * 60_000
-/** The longest timer: the system's own reach 24 days. */
+/** Maximum length of one sleep; system timers overflow at 24 days. */
 const REST_MS = 60 * 60_000
-/** Most blobs queued for a re-hash; further ones wait for the periodic scrub. */
+/** Maximum number of blobs queued for a rehash; the rest wait for the periodic scrub. */
 const SUSPECTS_MAX = 1_000
 
 export interface ScrubberDeps {
@@ -39,14 +38,14 @@ export interface ScrubberDeps {
 }
 
 export interface ScrubberOptions {
-  /** Where it keeps how far it came. */
+  /** Path of the progress file. */
   readonly file: string
   readonly roundMs?: number | undefined
   readonly bytesPerSecondMin?: number | undefined
 }
 
 const Progress = z.object({
-  /** The last that was checked in this round; null between two rounds. */
+  /** Last digest checked in this round; null between rounds. */
   after: DigestHex.nullable(),
   roundBeganAtWallMs: z.number(),
 })
@@ -80,7 +79,7 @@ export class Scrubber implements AsyncDisposable {
     })
   }
 
-  /** Looks at the blob soon: what came from it was wrong. */
+  /** Queues a possibly corrupt blob for an immediate check. */
   suspect(digest: Digest): void {
     if (this.#suspects.size < SUSPECTS_MAX) this.#suspects.add(digest)
     this.#complaints ??= this.#checkSuspects()
@@ -121,13 +120,13 @@ export class Scrubber implements AsyncDisposable {
     }
   }
 
-  /** Until a month after the round began. A clock that was set back does not make it longer. */
+  /** Sleeps until the next round is due; never longer than one round, even if the clock was set back. */
   async #rest(signal: AbortSignal): Promise<void> {
     const { clock } = this.#deps
     const roundMs = this.#options.roundMs ?? ROUND_MS
     const sinceMs = clock.wallMs() - this.#progress.roundBeganAtWallMs
     const endsAtMs = clock.nowMs() + roundMs - Math.max(0, sinceMs)
-    // At least one timer, so that an empty store is not gone round and round.
+    // Sleep at least once, so that an empty store does not cause a busy loop.
     do await sleep(clock, Math.min(REST_MS, Math.max(BURST_MS, endsAtMs - clock.nowMs())), signal)
     while (clock.nowMs() < endsAtMs)
   }
@@ -171,7 +170,7 @@ function readProgress(file: string): Progress | undefined {
   try {
     return Progress.parse(JSON.parse(readFileSync(file, 'utf8')))
   } catch (error) {
-    // Without it, or with a damaged one, a new round begins.
+    // A missing or corrupt file starts a new round.
     if (hasCode(error, 'ENOENT') || error instanceof SyntaxError || error instanceof z.ZodError)
       return undefined
     throw error

@@ -1,47 +1,46 @@
 /**
- * How much room there is: what is stored and reserved against the quota, and what is free on the disk
- * against the floor. Free space is asked for rarely and estimated in between, so that a put costs additions.
+ * Tracks stored and reserved bytes against the quota, and free disk space against the floor. Free space is measured
+ * rarely and estimated in between, so writes stay cheap.
  *
- * Being full is a state, not an error: it begins when removing what may go did not help, and ends well
- * below the mark at which it began, so that it does not flicker.
+ * The store becomes `full` when eviction cannot free enough. Hysteresis keeps that state from flapping.
  */
 import { MeshError } from '../../base/errors.ts'
 import { formatSize } from '../../base/units.ts'
 import type { DiskSpace } from '../../io/fs/disk-space.ts'
 import { Listeners } from './listeners.ts'
 
-/** Shares of the quota: above the high water removing begins, and ends at the low water. */
+/** Fractions of the quota at which eviction starts and stops. */
 const HIGH_WATER = 0.9
 const LOW_WATER = 0.8
-/** A full store is not full any more below this share of the quota ... */
+/** To leave the `full` state, usage must fall below this fraction of the quota. */
 const QUOTA_RELIEF = 0.85
-/** ... and above this multiple of the floor, which is also what removing aims at. */
+/** To leave the `full` state, free space must exceed this multiple of the floor. Also the eviction target. */
 const FLOOR_RELIEF = 1.1
 
-/** The floor when none is set: the greater of a share of the disk and 10 GiB, but of small disks not most. */
+/** Default floor: the larger of 5% and 10 GiB, but at most a quarter of the disk. */
 const FLOOR_SHARE = 0.05
 const FLOOR_BYTES = 10 * 1024 ** 3
 const FLOOR_SHARE_MAX = 0.25
 
 export interface Space {
-  /** When full, the node should take no new work; what runs may still store its results. */
+  /** When full, the node should accept no new jobs; running jobs may still store their results. */
   readonly state: 'ok' | 'full'
   readonly usedBytes: number
-  /** By what is being written. */
+  /** Bytes reserved by writes in progress. */
   readonly reservedBytes: number
   readonly quotaBytes: number | undefined
   readonly freeBytes: number
   readonly floorBytes: number
-  /** What could be removed, as of the last look at all blobs; 0 before the first. */
+  /** Evictable bytes as of the last full scan; 0 before the first. */
   readonly freeableBytes: number
 }
 
 export interface SpaceLimits {
-  /** Most that blobs, executable copies and partial blobs may have together. */
+  /** Maximum total size of blobs, executable copies and partial blobs. */
   readonly quotaBytes?: number | undefined
-  /** What is left free on the disk; by default the greater of 5 % and 10 GiB, at most a quarter. */
+  /** Disk space to keep free; by default the larger of 5% and 10 GiB, at most a quarter. */
   readonly floorBytes?: number | undefined
-  /** The same as a part of the disk. */
+  /** Disk space to keep free, as a fraction of the disk. Overrides `floorBytes`. */
   readonly floorShare?: number | undefined
 }
 
@@ -49,7 +48,7 @@ export interface Reservation extends Disposable {
   grow(bytes: number): void
 }
 
-/** What should be removed: bytes over the high water of the quota, and bytes under the floor of the disk. */
+/** Bytes to evict in order to satisfy the quota, and the free-space floor. */
 export interface Pressure {
   readonly quotaBytes: number
   readonly floorBytes: number
@@ -62,7 +61,7 @@ export class SpaceMeter {
   readonly changes = new Listeners<Space>()
   #disk: DiskSpace
   #writtenBytes = 0
-  /** What of that the disk's own figure knows of. */
+  /** Value of `#writtenBytes` at the last disk measurement. */
   #measuredBytes = 0
   #reservedBytes = 0
   #state: Space['state'] = 'ok'
@@ -71,7 +70,7 @@ export class SpaceMeter {
   constructor(
     deps: {
       readonly measure: () => Promise<DiskSpace>
-      /** Bytes that are stored now. */
+      /** Returns the number of bytes stored. */
       readonly stored: () => number
     },
     limits: SpaceLimits & { readonly disk: DiskSpace },
@@ -104,7 +103,7 @@ export class SpaceMeter {
     this.#writtenBytes += bytes
   }
 
-  /** Counts as used, from now until it is disposed of. */
+  /** Counts bytes as used until the reservation is disposed. */
   reserve(sizeBytes: number): Reservation {
     let bytes = sizeBytes
     this.#reservedBytes += bytes
@@ -131,7 +130,7 @@ export class SpaceMeter {
     }
   }
 
-  /** Whether what is reserved does not fit into the quota, or not on the disk. */
+  /** Returns whether the reservations exceed the quota or the free disk space. */
   isOver(): boolean {
     const { quotaBytes = Infinity } = this.#limits
     return (
@@ -139,13 +138,10 @@ export class SpaceMeter {
     )
   }
 
-  /**
-   * Throws MESH0503 for what would not fit if all that is stored were gone: a size is a claim, and nothing is removed
-   * for it.
-   */
+  /** Throws MESH0503 if the size would not fit even in an empty store, so that a bogus size evicts nothing. */
   async checkPossible(sizeBytes: number, where: string): Promise<void> {
     if (sizeBytes <= this.#mostBytes) return
-    // Others may have made room since the disk was looked at.
+    // Space may have been freed since the last measurement.
     await this.refresh()
     const mostBytes = this.#mostBytes
     if (sizeBytes <= mostBytes) return
@@ -156,7 +152,7 @@ export class SpaceMeter {
     )
   }
 
-  /** MESH0503 with the numbers. */
+  /** Builds a MESH0503 error with the current usage. */
   error(where: string): MeshError {
     const { usedBytes, reservedBytes, quotaBytes, freeBytes, freeableBytes } = this.space()
     const quota = quotaBytes === undefined ? '' : ` of its quota of ${formatSize(quotaBytes)}`
@@ -172,7 +168,7 @@ export class SpaceMeter {
     )
   }
 
-  /** Decides between ok and full. To be called when all has been tried. */
+  /** Updates the state to `ok` or `full`. Call after eviction has been tried. */
   async decide(): Promise<void> {
     const { quotaBytes = Infinity } = this.#limits
     const isFull = this.#state === 'full'

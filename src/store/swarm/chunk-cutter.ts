@@ -1,4 +1,4 @@
-/** Cuts what comes from a source into the chunks of a blob, each in a buffer that is used again. */
+/** Splits a source's byte stream into a blob's chunks, using pooled buffers. */
 import type { Clock } from '../../base/clock.ts'
 import { CHUNK_BYTES_MAX, type Chunk } from '../../wire/blobs/chunk-list.ts'
 import { SourceError } from '../blob-source.ts'
@@ -6,7 +6,7 @@ import { SourceError } from '../blob-source.ts'
 export class ChunkCutter {
   readonly #clock: Clock
   readonly #chunks: readonly Chunk[]
-  /** Used again: with a new one for each chunk, memory takes more time than hashing. */
+  /** Buffer pool. Allocating a buffer per chunk would cost more than hashing it. */
   readonly #buffers: Buffer[] = []
 
   constructor(deps: { readonly clock: Clock }, chunks: readonly Chunk[]) {
@@ -15,8 +15,8 @@ export class ChunkCutter {
   }
 
   /**
-   * The chunks that the bytes are, from the first on. Each is in a buffer that belongs to whoever takes it, and comes
-   * back by `giveBack`. `onPiece` hears of each piece and of how long it was waited for.
+   * Yields chunks from index `first` on. The caller returns each buffer with `giveBack`. `onPiece` gets the size and
+   * wait time of each piece received.
    */
   async *cut(
     bytes: AsyncIterable<Uint8Array>,

@@ -1,4 +1,4 @@
-/** Which chunks of one blob: a bitmap in the form that travels (bit n, lowest first in each byte). */
+/** A set of chunk indexes, stored as the wire bitmap (least significant bit first). */
 import { MeshError } from '../../base/errors.ts'
 
 export class ChunkSet {
@@ -6,7 +6,7 @@ export class ChunkSet {
   readonly #bits: Uint8Array
   #count = 0
 
-  /** An empty set of `size` possible chunks. */
+  /** Creates an empty set for a blob of `size` chunks. */
   constructor(size: number) {
     this.size = size
     this.#bits = new Uint8Array(Math.ceil(size / 8))
@@ -41,7 +41,7 @@ export class ChunkSet {
     return (((this.#bits[chunk >> 3] ?? 0) >> (chunk & 7)) & 1) === 1
   }
 
-  /** False when it was there, or is no chunk of the blob. */
+  /** Returns false if the chunk was already present or is out of range. */
   add(chunk: number): boolean {
     if (chunk >= this.size || this.has(chunk)) return false
     this.#bits[chunk >> 3] = (this.#bits[chunk >> 3] ?? 0) | (1 << (chunk & 7))
@@ -49,7 +49,6 @@ export class ChunkSet {
     return true
   }
 
-  /** False when it was not there. */
   delete(chunk: number): boolean {
     if (!this.has(chunk)) return false
     this.#bits[chunk >> 3] = (this.#bits[chunk >> 3] ?? 0) & ~(1 << (chunk & 7))
@@ -57,12 +56,12 @@ export class ChunkSet {
     return true
   }
 
-  /** In ascending order. */
+  /** Yields the chunks in ascending order. */
   *[Symbol.iterator](): Generator<number> {
     for (let chunk = 0; chunk < this.size; chunk++) if (this.has(chunk)) yield chunk
   }
 
-  /** A copy. */
+  /** Returns a copy of the bitmap. */
   toBytes(): Uint8Array<ArrayBuffer> {
     return new Uint8Array(this.#bits)
   }

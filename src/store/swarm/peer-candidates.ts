@@ -1,11 +1,11 @@
 /**
- * The peers of a swarm that a node may connect to. It connects to a few of them, and tries a peer that had no room again
- * later. The rest of its room is for peers that connect to it: otherwise the first ones would know only each other. Pure.
+ * Chooses the swarm peers to connect to, and retries full ones later. Some capacity is left for incoming peers, or the
+ * first nodes would form a closed group. Pure.
  */
 
-/** Peers that a node connects to by itself; it accepts more (NEIGHBOURS_MAX). */
+/** Number of neighbours that a node actively seeks; it accepts up to NEIGHBOURS_MAX. */
 const SOUGHT_MAX = 12
-/** Peers of one swarm that are remembered; further ones are ignored. */
+/** Maximum number of candidates per swarm; more are ignored. */
 const KNOWN_MAX = 256
 const RETRY_MS = 1_000
 const RETRY_MS_MAX = 30_000
@@ -25,7 +25,7 @@ export class PeerCandidates {
       this.#known.set(id, { state: 'idle', retryAtMs: 0, refusals: 0 })
   }
 
-  /** The peer had no room, did not answer, or left. */
+  /** Schedules a retry for a peer that was full, did not respond, or left. */
   refused(id: string, nowMs: number): void {
     const one = this.#known.get(id)
     if (one === undefined) return
@@ -39,12 +39,12 @@ export class PeerCandidates {
     if (one !== undefined) one.state = 'idle'
   }
 
-  /** The peer is not tried again. */
+  /** Excludes a peer permanently. */
   forbid(id: string): void {
     this.#known.set(id, { state: 'idle', retryAtMs: Infinity, refusals: 0 })
   }
 
-  /** The peers to connect to now. The caller then reports each as taken, refused or forbidden. */
+  /** Returns the peers to connect to now. The caller reports each outcome with `taken`, `refused` or `forbid`. */
   next(isMember: (id: string) => boolean, memberCount: number, nowMs: number): string[] {
     let sought = memberCount
     for (const { state } of this.#known.values()) if (state === 'joining') sought++

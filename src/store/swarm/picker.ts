@@ -1,37 +1,36 @@
 /**
- * The asking half of a swarm: which chunks are asked of whom. Pure: the caller brings the time and sends.
+ * Decides which chunks to request from which swarm neighbour. Pure: the caller supplies time and does the I/O.
  *
- * As long as somebody lacks chunks, the rarest go first, ties at random (BitTorrent's rule: in order of the
- * blob everybody would want the same chunk of the same peer). When whoever is there has all of it, long runs
- * from the front: as cheap as one stream, and the whole can be hashed as it comes.
+ * While any neighbour is incomplete, it picks rarest first with random ties, as BitTorrent does. If all are complete,
+ * it requests long sequential runs, which cost no more than one stream and can be hashed as they arrive.
  */
 import { randomFraction, type Random } from '../../base/random.ts'
 import type { ChunkSet } from './chunk-set.ts'
 
-/** A neighbour is asked for the next run while one is on its way. */
+/** Number of pipelined requests per neighbour. */
 const ASKS_PER_NEIGHBOUR_MAX = 2
-/** Bytes of one ask among many; smaller for small blobs and large swarms, so that parts spread through all nodes in time. */
+/** Bounds on a rarest-first request. Small blobs and large swarms use smaller requests, so that chunks spread quickly. */
 const UNIT_BYTES_MAX = 2 * 1024 * 1024
 const UNIT_BYTES_MIN = 128 * 1024
 const UNITS_PER_NEIGHBOUR = 16
 /**
- * Bytes of one ask when the others have everything: at first and, doubling, at the most. A crowd mostly comes
- * at once, and what the first has under way then is sent twice. Two of the longest are what a CAS link takes.
+ * Size of a sequential request, doubling from MIN to MAX. It starts small because bytes in flight are sent twice if
+ * more nodes join. Two requests of maximum size fill a CAS link's window.
  */
 const RUN_BYTES_MIN = 1024 * 1024
 const RUN_BYTES_MAX = 4 * 1024 * 1024
-/** From here on chunks under way are asked of a second neighbour, and the slower one is cancelled. */
+/** With this few chunks left, each is also requested from a second neighbour, and the slower request is cancelled. */
 const ENDGAME_CHUNKS = 8
-/** Before that only of one that nothing else can be asked of, and when they have been on their way for this long. */
+/** Before the endgame, an idle neighbour duplicates a request only after it has been pending this long. */
 const SLOW_MS = 2_000
 const ASKS_PER_CHUNK_MAX = 2
-/** A neighbour that gives nothing for this long is left alone for a while. */
+/** A neighbour that sends nothing for this long is backed off. */
 const STALL_MS = 5_000
 const QUIET_MS_MAX = 30_000
-/** Stalls or failures with nothing given between them, after which a neighbour is out. */
+/** Number of consecutive stalls or failures after which a neighbour is dropped. */
 const FAILURES_MAX = 3
 
-/** `member`: tells what it has. `source`: is taken to have everything, and is spared where members can give. */
+/** A `member` announces its chunks. A `source` is assumed to have all, and is used for those that members lack. */
 type NeighbourKind = 'member' | 'source'
 
 export type AskEffect =
@@ -43,7 +42,7 @@ export type AskEffect =
       readonly count: number
     }
   | { readonly type: 'cancel'; readonly to: string; readonly ask: number }
-  /** It is of no use: the caller removes it. */
+  /** The caller must remove this unusable neighbour. */
   | { readonly type: 'drop'; readonly neighbour: string; readonly why: string }
 
 export type AskOutcome = 'done' | 'refused' | 'failed'
@@ -52,14 +51,14 @@ interface Ask {
   readonly first: number
   readonly count: number
   readonly startedAtMs: number
-  /** The supplier's `reportCount` when it was asked. */
+  /** The supplier's `reportCount` at the time of the request. */
   readonly reportCount: number
 }
 interface Supplier {
   readonly kind: NeighbourKind
   readonly has: ChunkSet
   readonly asks: Map<number, Ask>
-  /** Grows with each report of its chunks. */
+  /** Incremented for each chunk that the supplier announces. */
   reportCount: number
   runBytes: number
   progressAtMs: number
@@ -78,13 +77,13 @@ export class Picker {
   readonly #random: Random
   readonly #lengths: readonly number[]
   readonly #sizeBytes: number
-  /** Shared with the core, which adds to it before it calls `got`. */
+  /** Local chunks. `SwarmCore` updates this shared set before calling `got`. */
   readonly #have: ChunkSet
   readonly #suppliers = new Map<string, Supplier>()
-  /** By chunk: asks that hold it, and members that have it. */
+  /** Per chunk, the number of pending requests, and of members that have it. */
   readonly #asked: Uint8Array
   readonly #holders: Uint16Array
-  /** Chunks that nobody was asked for when the step began: no others are looked through for each neighbour. */
+  /** Missing chunks with no request at the start of the step; narrows the search for each neighbour. */
   #unasked: number[] = []
   readonly #effects: AskEffect[] = []
   #lastAsk = 0
@@ -101,7 +100,7 @@ export class Picker {
     this.#holders = new Uint16Array(options.lengths.length)
   }
 
-  /** `has` is changed from here on. */
+  /** Adds a supplier, taking ownership of `has`. */
   add(id: string, kind: NeighbourKind, has: ChunkSet, nowMs: number): void {
     const supplier: Supplier = {
       kind,
@@ -129,7 +128,7 @@ export class Picker {
     this.#suppliers.delete(id)
   }
 
-  /** It has this as well. */
+  /** Records that supplier `id` has `chunk`. */
   learn(id: string, chunk: number): void {
     const supplier = this.#suppliers.get(id)
     if (supplier === undefined) return
@@ -137,7 +136,7 @@ export class Picker {
     if (supplier.has.add(chunk)) bump(this.#holders, chunk, 1)
   }
 
-  /** It has, or shows, just these. What it was asked before it may still give. */
+  /** Replaces a supplier's announced chunks. Pending requests are unaffected. */
   replace(id: string, has: ChunkSet): void {
     const supplier = this.#suppliers.get(id)
     if (supplier === undefined) return
@@ -150,17 +149,17 @@ export class Picker {
     if (supplier.has.delete(chunk) && supplier.kind === 'member') bump(this.#holders, chunk, -1)
   }
 
-  /** Bytes came from it. */
+  /** Records that the supplier sent bytes, which resets its stall timer. */
   progress(id: string, nowMs: number): void {
     const supplier = this.#suppliers.get(id)
     if (supplier !== undefined) supplier.progressAtMs = nowMs
   }
 
-  /** The chunk is here. Asks that have nothing else to bring are cancelled. */
+  /** Records a received chunk, and cancels requests that are now redundant. */
   got(chunk: number, from: string): void {
     const giver = this.#suppliers.get(from)
     if (giver !== undefined) giver.failures = 0
-    if ((this.#asked[chunk] ?? 0) <= 1) return // only the giver was asked, and ends by itself
+    if ((this.#asked[chunk] ?? 0) <= 1) return // no duplicate request to cancel
     for (const [id, supplier] of this.#suppliers)
       for (const [number, ask] of supplier.asks) {
         const holdsIt = chunk >= ask.first && chunk < ask.first + ask.count
@@ -169,7 +168,7 @@ export class Picker {
       }
   }
 
-  /** `refused`: it does not give the rest of these now. */
+  /** Records the end of a request. `refused` means that the supplier will not send the remaining chunks now. */
   ended(id: string, number: number, outcome: AskOutcome, nowMs: number): void {
     const supplier = this.#suppliers.get(id)
     const ask = supplier?.asks.get(number)
@@ -208,7 +207,7 @@ export class Picker {
     return this.#effects.splice(0)
   }
 
-  /** When `step` is due although nothing came. */
+  /** Returns when `step` must next run if no event occurs. */
   nextDeadlineMs(nowMs: number): number | undefined {
     let deadlineMs: number | undefined
     const due = (atMs: number): void => {
@@ -217,7 +216,7 @@ export class Picker {
     for (const { asks, progressAtMs, quietUntilMs } of this.#suppliers.values()) {
       if (quietUntilMs > nowMs) due(quietUntilMs)
       if (asks.size > 0) due(progressAtMs + STALL_MS)
-      // Others may take over then.
+      // At that time the request may be duplicated to another supplier.
       for (const { startedAtMs } of asks.values())
         if (startedAtMs + SLOW_MS > nowMs) due(startedAtMs + SLOW_MS)
     }
@@ -285,7 +284,7 @@ export class Picker {
     return undefined
   }
 
-  /** Of those it has, one that the fewest members have, and its like after it. */
+  /** Picks a run that starts at the supplier's rarest wanted chunk. */
   #rarest(supplier: Supplier, onlyOrphans: boolean): Run | undefined {
     const salt = Math.floor(randomFraction(this.#random) * 2 ** 24)
     let best: number | undefined
@@ -306,7 +305,7 @@ export class Picker {
       : this.#extend(supplier, best, unitBytesOf(this.#sizeBytes, this.#suppliers.size))
   }
 
-  /** Adjacent wanted chunks that are no more common than the first. */
+  /** Extends a run over adjacent wanted chunks that are no more common than the first. */
   #extend(supplier: Supplier, first: number, bytesMax: number): Run {
     let bytes = this.#lengths[first] ?? 0
     let end = first + 1
@@ -323,7 +322,7 @@ export class Picker {
     return { first, count: end - first }
   }
 
-  /** Nothing new can be asked of it: a chunk that another one is slow with, the last of its ask first. */
+  /** Picks a chunk to request redundantly: the last missing one of another supplier's slow request. */
   #again(supplier: Supplier, nowMs: number): Run | undefined {
     const isEndgame = this.#lengths.length - this.#have.count <= ENDGAME_CHUNKS
     if (!isEndgame && supplier.asks.size > 0) return undefined
@@ -353,7 +352,7 @@ function bump(counts: Uint8Array | Uint16Array, chunk: number, by: number): void
   counts[chunk] = (counts[chunk] ?? 0) + by
 }
 
-/** 32 bits that look random (the finaliser of MurmurHash3). */
+/** Hashes an integer with the MurmurHash3 finalizer. */
 function mixed(value: number): number {
   let bits = Math.imul(value ^ (value >>> 16), 0x85ebca6b)
   bits = Math.imul(bits ^ (bits >>> 13), 0xc2b2ae35)

@@ -11,38 +11,35 @@ import { randomFraction, type Random } from '../../base/random.ts'
 import { ChunkSet } from './chunk-set.ts'
 import { unitBytesOf } from './picker.ts'
 
-/**
- * Shown to one neighbour and not yet taken by it: at first, and at the most. Else twice what it took since the
- * last time; what was used up is doubled.
- */
+/** Bounds on the window of bytes offered to a neighbour but not yet taken. The window is twice what was last taken. */
 const AHEAD_UNITS_MIN = 1
 const AHEAD_BYTES_MAX = 32 * 1024 * 1024
 const CROWD = 16
-/** A neighbour that got nothing from others for this long, while they had something, depends on us. */
+/** A neighbour counts as isolated if it gets nothing from other peers for this long, although they have chunks for it. */
 const ISOLATED_MS = 5_000
-/** The same for a neighbour that never got anything from others, once every chunk is out and this node would be idle. */
+/** Shorter isolation timeout for a neighbour that never got a chunk from others, once all chunks are offered. */
 const NEVER_CONNECTED_MS = 750
-/** What was shown to one that does not take it for this long is shown to others as well. */
+/** Chunks that a neighbour does not take within this time are offered to others. */
 const UNTAKEN_MS = 5_000
 
 interface Viewer {
-  /** What it has, and what it was shown besides. */
+  /** Chunks that the neighbour has; `shown` holds those offered to it in addition. */
   readonly has: ChunkSet
   readonly shown: ChunkSet
-  /** Sent to it by us: what it gains otherwise comes from others. */
+  /** Chunks that this node sent to the neighbour; any others came from other peers. */
   readonly sent: ChunkSet
   aheadBytes: number
   aheadBytesMax: number
   takenBytes: number
   seesAll: boolean
-  /** When it last gained anything, and anything that we did not send. */
+  /** When the neighbour last gained a chunk: from anywhere, and from another peer. */
   grewAtMs: number
   grewElsewhereAtMs: number
-  /** The neighbour has got a chunk from another one. */
+  /** Whether the neighbour has received a chunk from another neighbour. */
   isConnected: boolean
-  /** Undefined for an older node. */
+  /** The neighbour's own peers; undefined for older nodes, which do not report them. */
   neighbours: readonly string[] | undefined
-  /** When it first gained anything here. */
+  /** When the neighbour gained its first chunk in this swarm. */
   firstGrewAtMs: number | undefined
 }
 
@@ -52,13 +49,13 @@ export class SuperSeeding {
   readonly #random: Random
   readonly #lengths: readonly number[]
   readonly #sizeBytes: number
-  /** The smallest offer. It suits a crowd, which may still be arriving. */
+  /** Minimum offer, sized for a large swarm since more nodes may still join. */
   readonly #unitBytes: number
   readonly #viewers = new Map<string, Viewer>()
-  /** By chunk: neighbours that have it or were shown it. */
+  /** Per chunk, the number of neighbours that have it or were offered it. */
   readonly #out: Uint16Array
   #unseenBytes: number
-  /** Somebody took everything and may be reached by the others: nothing is lost when it leaves. */
+  /** Whether a neighbour left with the complete blob. Others may still reach it, so all chunks count as distributed. */
   #wasTakenWhole = false
 
   constructor(deps: { readonly random: Random }, options: { readonly lengths: readonly number[] }) {
@@ -107,7 +104,7 @@ export class SuperSeeding {
     if (viewer !== undefined) viewer.neighbours = peers
   }
 
-  /** The viewers that this one reaches, directly or not. Undefined if they reach a node whose chunks are not known here. */
+  /** Returns a neighbour's connected component; undefined if that includes an unknown or older node. */
   #groupOf(viewer: Viewer): Viewer[] | undefined {
     // The set grows while it is read.
     const group = new Set([viewer])
@@ -122,7 +119,7 @@ export class SuperSeeding {
     return [...group]
   }
 
-  /** The neighbour says that it has the chunk. */
+  /** Records that the neighbour announced the chunk. */
   has(id: string, chunk: number, nowMs: number): void {
     const viewer = this.#viewers.get(id)
     if (viewer === undefined || !viewer.has.add(chunk)) return
@@ -144,7 +141,7 @@ export class SuperSeeding {
     viewer.takenBytes += this.#lengths[chunk] ?? 0
   }
 
-  /** The neighbour, which sees everything, asked for the chunk: the others need not be shown it. */
+  /** Records a request from a neighbour that was offered everything, so the chunk is not offered to others. */
   asked(id: string, chunk: number): void {
     const viewer = this.#viewers.get(id)
     if (viewer?.seesAll !== true || !this.#lacks(viewer, chunk)) return
@@ -153,7 +150,7 @@ export class SuperSeeding {
     this.#count(chunk, 1)
   }
 
-  /** The chunk was sent to the neighbour, which may be a while before it says so. */
+  /** Records that the chunk was sent; the neighbour may not announce it for a while. */
   sent(id: string, chunk: number, nowMs: number): void {
     const viewer = this.#viewers.get(id)
     if (viewer === undefined || !viewer.sent.add(chunk)) return
@@ -178,7 +175,7 @@ export class SuperSeeding {
     )
   }
 
-  /** What the neighbour is to be shown now; undefined for nothing new. */
+  /** Returns the chunks to offer the neighbour now; undefined if there is nothing new. */
   next(id: string, nowMs: number): Shown | undefined {
     const viewer = this.#viewers.get(id)
     if (viewer === undefined || viewer.has.isFull) return undefined
@@ -189,7 +186,7 @@ export class SuperSeeding {
     }
     const added = this.#show(viewer, nowMs)
     if (viewer.seesAll) {
-      // The others came later: from now on it sees no more than they do.
+      // Other neighbours have joined, so withdraw the offer of the whole blob.
       viewer.seesAll = false
       const set = new ChunkSet(this.#lengths.length)
       for (const chunk of [...viewer.has, ...viewer.shown]) set.add(chunk)
@@ -198,7 +195,7 @@ export class SuperSeeding {
     return added.length === 0 ? undefined : { added }
   }
 
-  /** When `next` may have more although nothing was heard. */
+  /** Returns when `next` should be called again if no message arrives. */
   nextDeadlineMs(nowMs: number): number | undefined {
     const waits = [...this.#viewers.values()].filter(({ has }) => !has.isFull)
     if (waits.length < 2) return undefined
@@ -251,7 +248,7 @@ export class SuperSeeding {
     return false
   }
 
-  /** Up to a unit of adjacent chunks that nobody was shown; for a group that depends on this node, the rarest that it lacks. */
+  /** Picks a run of chunks not yet offered; for an isolated group, the rarest chunks that the group lacks. */
   #nextRun(viewer: Viewer, group: readonly Viewer[] | undefined, bytesMax: number): number[] {
     const members = group ?? [viewer]
     const isLacking = (chunk: number): boolean => members.every((one) => this.#lacks(one, chunk))
@@ -284,7 +281,7 @@ export class SuperSeeding {
     return (this.#out[chunk] ?? 0) + (this.#wasTakenWhole ? 1 : 0)
   }
 
-  /** What it did not take is for others, or for it at another time. */
+  /** Withdraws the offers that a neighbour has not taken. */
   #giveUp(viewer: Viewer): void {
     for (const chunk of [...viewer.shown]) {
       if (viewer.sent.has(chunk)) continue

@@ -1,10 +1,9 @@
 /**
- * One node in the swarm of one blob: what it asks of its neighbours, what it tells them, whom it leaves.
- * Pure: messages and the time are brought to it, `step` says what to send. swarm.ts carries that out, and
- * test/sim/swarm.test.ts runs hundreds of these on a simulated network.
+ * The state machine of one node in one blob's swarm. Pure: it receives messages and time, and `step` returns effects.
+ * swarm.ts executes them; test/sim/swarm.test.ts simulates hundreds of nodes.
  *
- * A node that had everything before the swarm began is its seed and shows chunks sparingly (super-seeding.ts);
- * every other one tells of each chunk it has. Who is complete stays for those who are not.
+ * A node that starts with the whole blob is a seed and offers chunks sparingly (super-seeding.ts); other nodes announce
+ * every chunk. Complete nodes stay to serve incomplete ones.
  */
 import { randomFraction, type Random } from '../../base/random.ts'
 import { PeerCandidates } from './peer-candidates.ts'
@@ -12,29 +11,29 @@ import { ChunkSet } from './chunk-set.ts'
 import { Picker, type AskEffect, type AskOutcome } from './picker.ts'
 import { SuperSeeding } from './super-seeding.ts'
 
-/** Members that a node exchanges chunks with; more are turned away, and come again. */
+/** Maximum number of members that a node exchanges chunks with; rejected peers retry later. */
 const NEIGHBOURS_MAX = 16
 /** The pause between two reports of new chunks to one member grows with the number of members, up to `TELL_MS`. */
 const TELL_MS_PER_MEMBER = 30
 const TELL_MS = 250
 
-/** Chunks that came since the last time, or all that may be asked for from now on. */
+/** A chunk announcement: either the newly available chunks, or the full set. */
 export type Bits =
   | { readonly added: readonly number[] }
   | { readonly bitmap: Uint8Array<ArrayBuffer> }
 
 export type SwarmEffect =
   | AskEffect
-  /** Ask to be taken in; ends in addMember, refused or ban. */
+  /** Request to join a peer. The caller reports the outcome with `addMember`, `refused` or `ban`. */
   | { readonly type: 'join'; readonly to: string }
   | { readonly type: 'bits'; readonly to: string; readonly bits: Bits }
-  /** Neither needs the other any more, or it broke the rules: forgotten here, to be told there. */
+  /** Notify a peer that it has been removed as a member. */
   | { readonly type: 'leave'; readonly to: string }
 
 interface Member {
-  /** What it told: all it has, or what it shows. */
+  /** Chunks that the member has announced. */
   readonly has: ChunkSet
-  /** How many of the chunks gained here it was told of; undefined before the first time. */
+  /** Number of `#gained` entries announced to the member; undefined before the first announcement. */
   toldCount: number | undefined
   toldAtMs: number
 }
@@ -46,12 +45,12 @@ export class SwarmCore {
   readonly #reveals: SuperSeeding | undefined
   readonly #acquaintances = new PeerCandidates()
   readonly #members = new Map<string, Member>()
-  /** To be told at the next step. */
+  /** `leave` effects for the next step. */
   readonly #left: SwarmEffect[] = []
-  /** In the order in which they came. */
+  /** Received chunks, in arrival order. */
   readonly #gained: number[] = []
 
-  /** `have` belongs to the core from now on. */
+  /** Takes ownership of `have`. */
   constructor(
     deps: { readonly random: Random },
     options: { readonly lengths: readonly number[]; readonly have: ChunkSet },
@@ -66,7 +65,7 @@ export class SwarmCore {
     return this.#members.size
   }
 
-  /** Chunks gained so far: what a bitmap that is sent now will have told. */
+  /** Number of chunks received so far. */
   get gainedCount(): number {
     return this.#gained.length
   }
@@ -84,25 +83,25 @@ export class SwarmCore {
     return this.#members.has(id)
   }
 
-  /** Somebody who may be in the swarm too. */
+  /** Adds a candidate peer. */
   know(id: string): void {
     this.#acquaintances.know(id)
   }
 
-  /** A join came to nothing. */
+  /** Records a failed join. */
   refused(id: string, nowMs: number): void {
     this.#acquaintances.refused(id, nowMs)
   }
 
-  /** It lied: it is not a neighbour any more, nor joined again. */
+  /** Removes a peer that sent invalid data, and never joins it again. */
   ban(id: string, nowMs: number): void {
     this.remove(id, nowMs)
     this.#acquaintances.forbid(id)
   }
 
-  /** False when there are enough. `toldCount`: what it was told already, in a join. */
+  /** Adds a member; returns false if full. `toldCount` is the `gainedCount` already announced in the join. */
   addMember(id: string, has: ChunkSet, toldCount: number | undefined, nowMs: number): boolean {
-    // Both may have come to each other at once.
+    // Both peers may have joined each other simultaneously.
     this.remove(id, nowMs)
     if (this.#members.size >= NEIGHBOURS_MAX && !this.#makeRoom(nowMs)) {
       this.#acquaintances.refused(id, nowMs)
@@ -116,8 +115,8 @@ export class SwarmCore {
   }
 
   /**
-   * One of the members goes for one that comes, by lot: else the first comers would know only each other.
-   * Not at a seed, which would have to show again what that one was shown.
+   * Evicts a random member for a newcomer, so that early nodes do not form a closed group. Seeds never evict, since
+   * they would have to offer that member's chunks again.
    */
   #makeRoom(nowMs: number): boolean {
     const ids = [...this.#members.keys()]
@@ -128,30 +127,30 @@ export class SwarmCore {
     return true
   }
 
-  /** Whether all of it may be asked of the member now. */
+  /** Returns whether the member offers every chunk. */
   showsAll(id: string): boolean {
     return this.#members.get(id)?.has.isFull === true
   }
 
-  /** Somebody who has everything, tells nothing and is told nothing. */
+  /** Adds a source that has the whole blob and exchanges no announcements. */
   addSource(id: string, nowMs: number): void {
     this.#picker.add(id, 'source', ChunkSet.full(this.have.size), nowMs)
   }
 
-  /** It left, or its connection ended. */
+  /** Removes a peer that left or disconnected. */
   remove(id: string, nowMs: number): void {
     this.#picker.remove(id)
     this.#reveals?.remove(id)
     if (this.#members.delete(id)) this.#acquaintances.refused(id, nowMs)
   }
 
-  /** Throws MESH0210 for a bitmap of another blob. */
+  /** Applies a member's announcement. Throws MESH0210 if the bitmap does not fit the blob. */
   heard(id: string, bits: Bits, nowMs: number): void {
     const member = this.#members.get(id)
     if (member === undefined) return
     if ('bitmap' in bits) {
       const has = ChunkSet.fromBytes(this.have.size, bits.bitmap)
-      // It may show less than before, and does not know what it gave us already.
+      // The member narrowed its offer and may not know which chunks we have, so announce them without delay.
       if (has.count < member.has.count) member.toldAtMs = nowMs - TELL_MS
       this.#picker.replace(id, has)
       if (this.#reveals !== undefined) for (const chunk of has) this.#reveals.has(id, chunk, nowMs)
@@ -162,17 +161,17 @@ export class SwarmCore {
       }
   }
 
-  /** Neighbours that are not done for: members, and sources that have not failed too often. */
+  /** Number of usable members and sources. */
   get supplierCount(): number {
     return this.#picker.supplierCount
   }
 
-  /** Bytes came from it. */
+  /** Records that the supplier sent bytes. */
   progress(id: string, nowMs: number): void {
     this.#picker.progress(id, nowMs)
   }
 
-  /** A chunk came and is right. False when it was here. */
+  /** Records a verified chunk. Returns false for a duplicate. */
   got(chunk: number, from: string): boolean {
     const isNew = this.have.add(chunk)
     if (isNew) this.#gained.push(chunk)
@@ -184,27 +183,26 @@ export class SwarmCore {
     this.#picker.ended(id, ask, outcome, nowMs)
   }
 
-  /** The neighbour asked for the chunk. */
+  /** Records that the neighbour requested the chunk. */
   asked(id: string, chunk: number): void {
     this.#reveals?.asked(id, chunk)
   }
 
-  /** The chunk was sent to the neighbour. */
   sent(id: string, chunk: number, nowMs: number): void {
     this.#reveals?.sent(id, chunk, nowMs)
   }
 
-  /** Whether the neighbour may be given the chunk; others than neighbours are not refused. */
+  /** Returns whether the peer may download the chunk. Super-seeding restricts only neighbours. */
   mayGive(id: string, chunk: number): boolean {
     return this.have.has(chunk) && (this.#reveals?.mayGive(id, chunk) ?? true)
   }
 
-  /** Members are to be told anew what is here. */
+  /** Schedules a full announcement to every member. */
   tellAll(): void {
     for (const member of this.#members.values()) member.toldCount = undefined
   }
 
-  /** What to send now. */
+  /** Returns the effects to execute now. */
   step(nowMs: number): SwarmEffect[] {
     const effects = this.#left.splice(0)
     if (!this.have.isFull) effects.push(...this.#seek(nowMs))
@@ -236,7 +234,7 @@ export class SwarmCore {
     return Math.min(TELL_MS, TELL_MS_PER_MEMBER * this.#members.size)
   }
 
-  /** The first time at once; and one that used up what it was shown does not wait for the next turn. */
+  /** Rate-limits announcements, except the first and those to a member that has used up its offer. */
   #mayTell(id: string, { toldCount, toldAtMs }: Member, nowMs: number): boolean {
     return (
       toldCount === undefined ||
@@ -245,7 +243,7 @@ export class SwarmCore {
     )
   }
 
-  /** When `step` is due although nothing came. */
+  /** Returns when `step` must next run if no event occurs. */
   nextDeadlineMs(nowMs: number): number | undefined {
     const deadlines = [
       this.have.isFull ? undefined : this.#picker.nextDeadlineMs(nowMs),
@@ -263,7 +261,7 @@ export class SwarmCore {
     if (this.#reveals !== undefined) {
       const shown = this.#reveals.next(id, nowMs)
       if (shown !== undefined && 'set' in shown) return { bitmap: shown.set.toBytes() }
-      // The first answer to a join is never left out.
+      // Always respond to a join, even with nothing to offer.
       return shown ?? (toldCount === undefined ? { added: [] } : undefined)
     }
     if (toldCount === this.#gained.length) return undefined

@@ -1,9 +1,8 @@
 /**
- * What a node does in a swarm as long as it lacks chunks: joins peers, takes ordinary sources in as far as
- * they are needed, carries out what is asked of whom, and checks every chunk before it counts.
+ * The download side of a swarm: joins peers, adds plain sources as needed, runs chunk requests and verifies each chunk.
  *
- * Who sent a wrong chunk is out at once, but is not blamed before the whole is right: had the chunk list
- * been forged, all others would seem to lie.
+ * A peer that sends a bad chunk is dropped at once, but penalized only after the whole blob is verified, since a forged
+ * chunk list would make honest peers look corrupt.
  */
 import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
@@ -23,21 +22,21 @@ import type { Seeker, Swarm } from './swarm.ts'
 import type { SwarmEffect } from './swarm-core.ts'
 import type { SwarmPeer, SwarmPeers } from './swarm-peer.ts'
 
-/** Sources without swarms that are asked side by side. */
+/** Maximum number of non-swarm sources used concurrently. */
 const SOURCES_MAX = 4
-/** The next sources are taken in when nothing came for this long; later, where members are. */
+/** More sources are added after this long without data; after STALL_MS if the swarm has members. */
 const HEDGE_MS = 250
 const SLOW_BYTES_PER_S = 64 * 1024
 const SLOW_AFTER_MS = 2_000
 const LOOK_MS = 250
-/** Without any byte for this long, and nobody else to ask, the swarm has failed. */
+/** The fetch fails after this long without data, once no sources are left. */
 const STUCK_MS = 10_000
-/** Chunks that are being checked and written at a time. */
+/** Maximum number of chunks being verified and written concurrently. */
 const WRITES_MAX = 8
-/** Peers are asked for again this soon at first, then this often: it also tells that we are still here. */
+/** First and later intervals of peer discovery, which also announces that this node is still in the swarm. */
 const PEERS_FIRST_MS = 2_000
 const PEERS_MS = 30_000
-/** When so many sent wrong chunks it is the list that is wrong. */
+/** If this many peers send bad chunks, the chunk list is assumed to be wrong. */
 const LIARS_MAX = 3
 
 export interface SwarmFetchDeps extends SwarmPeers {
@@ -47,16 +46,16 @@ export interface SwarmFetchDeps extends SwarmPeers {
 }
 
 export interface SwarmFetchOptions {
-  /** Asked for in order, each when what the former gave does not suffice. */
+  /** Groups of sources; each is queried only if the earlier ones are not enough. */
   readonly stages: readonly (() => Promise<readonly BlobSource[]>)[]
   readonly signal: AbortSignal
   readonly onBytes: (source: BlobSource, byteCount: number) => void
 }
 
-/** `done`: every chunk is here. Otherwise why not. */
+/** The outcome of a swarm fetch. */
 export type SwarmEnd = 'done' | 'no sources' | 'list is wrong'
 
-/** Neighbours that sent a wrong chunk, each with its sources. They stay out for all rounds of one fetch. */
+/** Neighbours that sent a bad chunk, with their sources. They are excluded from all rounds of the fetch. */
 export type Liars = Map<string, readonly BlobSource[]>
 
 export class SwarmFetch implements Seeker {
@@ -68,26 +67,26 @@ export class SwarmFetch implements Seeker {
   readonly #signal: AbortSignal
   readonly #ended = Promise.withResolvers<SwarmEnd>()
   readonly #peers = new Map<string, SwarmPeer>()
-  /** Taken in, by name. */
+  /** Active non-swarm sources by name. */
   readonly #sources = new Map<string, BlobSource>()
   readonly #liars: Liars
   readonly #asks = new Map<number, AbortController>()
   readonly #writeRoom = new ByteWindow({ bytesMax: WRITES_MAX })
   readonly #cutter: ChunkCutter
-  /** By chunk: whose bytes are being written. */
+  /** The sender of each chunk being written. */
   readonly #writing = new Map<number, string>()
   #stages: SwarmFetchOptions['stages']
-  /** Known, and not yet needed. */
+  /** Known sources that are not in use yet. */
   #reserve: BlobSource[] = []
-  /** Of peers with which no chunks can be exchanged: what they have is had as from anybody else. */
+  /** Sources of peers that could not be joined, which are used as plain sources instead. */
   readonly #ordinary = new Set<BlobSource>()
-  /** Those that send no parts: needed only when the others do not give enough. */
+  /** Sources without range support, used only if the others are not enough. */
   readonly #onlyWhole = new Set<BlobSource>()
-  /** They are asked. What they send first may be here already, and is no progress. */
+  /** Whether the sequential fallback is running. It may first resend known bytes, which do not count as progress. */
   #isInOrder = false
-  /** How the last ask of each source ended. */
+  /** Outcome of each source's last request. */
   readonly #outcomes = new Map<BlobSource, AskOutcome>()
-  /** Joins, look-ups of peers and stages under way: who may bring something. */
+  /** Number of pending joins, peer lookups and stages that may still yield a supplier. */
   #pendingCount = 0
   #isOpening = false
   #progressAtMs: number
@@ -113,13 +112,13 @@ export class SwarmFetch implements Seeker {
     this.#cutter = new ChunkCutter(deps, parts.partial.list.chunks)
   }
 
-  /** Throws the reason of the signal, MESH0503 for a full disk. */
+  /** Runs the fetch. Throws the signal's reason, or MESH0503 on a full disk. */
   async run(): Promise<SwarmEnd> {
     const { signal } = this.#options
     const onAbort = (): void => this.#ended.reject(signal.reason)
     signal.addEventListener('abort', onAbort, { once: true })
     using stack = new DisposableStack()
-    // Chunks with the same bytes come together.
+    // Writing one chunk also completes its duplicates.
     const onChunk = (chunk: number): void => {
       const { core } = this.#swarm
       if (!core.have.has(chunk)) core.got(chunk, this.#writing.get(chunk) ?? '')
@@ -141,7 +140,7 @@ export class SwarmFetch implements Seeker {
     }
   }
 
-  /** To be called when the whole is right: so was the list. Who sent other chunks lied, the others delivered. */
+  /** Credits and bans sources. Call only after the whole blob is verified, which proves the chunk list. */
   judge(): void {
     const { health, clock, log } = this.#deps
     for (const [source, outcome] of this.#outcomes) if (outcome === 'done') health.noteHit(source)
@@ -177,20 +176,20 @@ export class SwarmFetch implements Seeker {
       void this.#open()
   }
 
-  /** Counts what may still bring somebody to ask. */
+  /** Tracks work that may yield a new supplier. */
   async #pending(work: Promise<unknown>): Promise<void> {
     this.#pendingCount++
     await work.finally(() => this.#pendingCount--)
     this.#swarm.step()
   }
 
-  /** From time to time: is it enough what comes? */
+  /** Periodically checks progress, and adds sources if it is too slow. */
   #watch(): void {
     const { clock } = this.#deps
     const dueMs = clock.nowMs() + LOOK_MS
     this.#timer = clock.setTimer(LOOK_MS, () => {
       const nowMs = clock.nowMs()
-      // While this process could not run nobody was silent.
+      // Do not count event loop delay as source silence.
       const lateMs = nowMs - dueMs
       this.#progressAtMs += lateMs
       this.#openedAtMs += lateMs
@@ -214,7 +213,7 @@ export class SwarmFetch implements Seeker {
     return this.#reserve.length === 0 && this.#stages.length === 0 && !this.#isOpening
   }
 
-  /** Takes the next sources in. At the end of all of them with nobody left, the swarm has failed. */
+  /** Activates more sources. Fails the fetch if none are left and no supplier remains. */
   async #open(): Promise<void> {
     if (this.#isOpening) return
     if (this.#isExhausted) {
@@ -248,7 +247,7 @@ export class SwarmFetch implements Seeker {
     return [...first, ...last].filter((source) => !health.isBanned(source, nowMs))
   }
 
-  /** As many of the reserve as there is room for; gives how many. */
+  /** Activates reserve sources up to the limit, and returns how many. */
   #takeIn(): number {
     let taken = 0
     while (this.#sources.size < SOURCES_MAX) {
@@ -309,8 +308,8 @@ export class SwarmFetch implements Seeker {
       log.debug({ err: error, peer: peerId }, 'peer could not be joined')
       core.refused(peerId, clock.nowMs())
     }
-    // It speaks no swarm, or nothing but HTTP with us, or is slow today. Then it is needed only when the
-    // others do not give enough: as an ordinary source it would send everything.
+    // The peer lacks swarm support, is reachable only by HTTP, or is slow. Keep it in reserve, since as a plain source
+    // it would send the whole blob.
     const [source] = peer?.hasAll === true ? peer.sources : []
     if (source === undefined || this.#ordinary.has(source)) return
     this.#ordinary.add(source)
@@ -334,7 +333,7 @@ export class SwarmFetch implements Seeker {
     this.#swarm.step()
   }
 
-  /** From the first of the neighbour's ways that works. Throws only what ends the whole fetch. */
+  /** Fetches a run over the first working route to the neighbour. Throws only errors that are fatal to the fetch. */
   async #fetchRun(to: string, run: Run, signal: AbortSignal): Promise<AskOutcome> {
     const { health } = this.#deps
     let outcome: AskOutcome = 'refused'
@@ -392,10 +391,7 @@ export class SwarmFetch implements Seeker {
     return end.kind
   }
 
-  /**
-   * All that is missing, in the order of the blob, from the sources without swarms: as a blob is fetched that is not
-   * exchanged in parts. Never rejects.
-   */
+  /** Fallback: streams the rest of the blob sequentially from the non-swarm sources. Never rejects. */
   async #fetchInOrder(): Promise<void> {
     const { clock, health, log } = this.#deps
     const { ref, list } = this.#partial
@@ -425,14 +421,14 @@ export class SwarmFetch implements Seeker {
     } catch (error) {
       if (this.#signal.aborted) return
       if (error instanceof MeshError && error.code !== 'MESH0501') this.#ended.reject(error)
-      // Several may have given a wrong chunk: who lied shows when the blob is fetched whole.
+      // A bad chunk may span several sources; the whole-blob fetch will find the culprit.
       log.debug({ err: error }, 'blob could not be had in order')
     } finally {
       this.#isInOrder = false
     }
   }
 
-  /** Who sent wrong bytes is left. Throws what ends the whole fetch. */
+  /** Records a failure, and drops a neighbour that sent bad data. Rethrows fatal errors. */
   #noteFailure(source: BlobSource, to: string, error: unknown): SourceError['reason'] {
     const { health, clock, log } = this.#deps
     if (error instanceof MeshError) throw error
@@ -452,7 +448,7 @@ export class SwarmFetch implements Seeker {
     return reason
   }
 
-  /** Many asks for parts count as one for the blob, up to a failure. Gives whether this is another outcome than before. */
+  /** Records an outcome and returns whether it changed. Chunk requests count as one blob request until a failure. */
   #noteOutcome(source: BlobSource, outcome: AskOutcome): boolean {
     const before = this.#outcomes.get(source)
     this.#outcomes.set(source, outcome)
@@ -467,7 +463,7 @@ export class SwarmFetch implements Seeker {
     const link = this.#swarm.linkOf(id)
     const sources = this.#swarm.core.showsAll(id) ? (this.#peers.get(id)?.sources ?? []) : []
     const ways = link === undefined ? sources : [...sources.slice(0, -1), link.source]
-    // A way through a firewall takes seconds to fail, each time: it would hold up every ask.
+    // Try firewalled routes last: they take seconds to fail and would delay every request.
     const nowMs = this.#deps.clock.nowMs()
     const isClosed = (way: BlobSource): boolean => this.#deps.health.isClosed(way, nowMs)
     return [...ways.filter((way) => !isClosed(way)), ...ways.filter(isClosed)]
@@ -497,7 +493,7 @@ export class SwarmFetch implements Seeker {
     return 'done'
   }
 
-  /** Gives how many there were. What is checked and written meanwhile holds nothing up. */
+  /** Verifies and writes chunks concurrently with the download. Returns their number. */
   async #writeAll(
     chunks: AsyncIterable<[number, Buffer]>,
     from: string,
@@ -508,11 +504,11 @@ export class SwarmFetch implements Seeker {
       for await (const [chunk, content] of chunks) {
         await this.#writeRoom.acquire(1, signal)
         const write = this.#write(chunk, content, from, signal)
-        write.catch(() => undefined) // met below
+        write.catch(() => undefined) // awaited below
         writes.push(write)
       }
     } catch (error) {
-      // A wrong chunk says more than how the transfer ended.
+      // Prefer a bad-chunk error over the transfer's error.
       await Promise.allSettled(writes)
       await Promise.all(writes)
       throw error
@@ -529,7 +525,7 @@ export class SwarmFetch implements Seeker {
     this.#options.onBytes(source, byteCount)
   }
 
-  /** Gives the room and the buffer back. */
+  /** Writes a chunk, then releases its write slot and buffer. */
   async #write(chunk: number, bytes: Buffer, from: string, signal: AbortSignal): Promise<void> {
     try {
       if (this.#partial.has(chunk)) return

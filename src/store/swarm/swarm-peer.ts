@@ -1,22 +1,22 @@
-/** Somebody with whom a blob may be exchanged, as whoever knows the nodes tells it. */
+/** The interface through which swarms discover and reach peers. */
 import type { BlobRef } from '../../wire/core/digest.ts'
 import type { BlobSource } from '../blob-source.ts'
 import type { CasLink } from '../cas-link.ts'
 
 export interface SwarmPeer {
   readonly peerId: string
-  /** False for one that is fetching the blob itself. */
+  /** False if the peer is still downloading the blob. */
   readonly hasAll: boolean
-  /** Ways to get from it what it has, the cheapest first. */
+  /** Routes to the peer, cheapest first. */
   readonly sources: readonly BlobSource[]
   /** Throws SourceError. */
   link(signal: AbortSignal): Promise<CasLink>
 }
 
 export interface SwarmPeers {
-  /** The peer behind a source. */
+  /** Returns the peer that a source belongs to. */
   readonly peerOf: (source: BlobSource) => SwarmPeer | undefined
-  /** Whoever has the blob or is fetching it. */
+  /** Finds the peers that have the blob or are downloading it. */
   readonly findPeers: (
     ref: BlobRef,
     options: { readonly signal: AbortSignal },

@@ -1,6 +1,6 @@
 /**
- * One blob that this node exchanges with others: carries out what the core decides, over the links of its
- * members. A node that has all of the blob is in the swarm as long as somebody in it lacks something.
+ * One blob's swarm: executes the effects of `SwarmCore` over the members' links. A complete node stays as long as any
+ * member is incomplete.
  */
 import type { Clock, Timer } from '../../base/clock.ts'
 import type { Random } from '../../base/random.ts'
@@ -10,21 +10,21 @@ import type { SwarmLink, SwarmMessage } from '../cas/swarm-door.ts'
 import { ChunkSet } from './chunk-set.ts'
 import { SwarmCore, type Bits, type SwarmEffect } from './swarm-core.ts'
 
-/** A peer that does not answer a join for this long is in no mood for it. */
+/** A join counts as refused after this long without a response. */
 const JOIN_MS = 5_000
 
 type Seeking = Extract<SwarmEffect, { type: 'ask' | 'cancel' | 'drop' | 'join' }>
 
-/** What only a node that lacks something does (swarm-fetch.ts). */
+/** The download side of a swarm, implemented in swarm-fetch.ts. */
 export interface Seeker {
   carry(effect: Seeking): void
-  /** After each step: something may have changed. */
+  /** Called after each step to check for completion or failure. */
   look(): void
 }
 
 interface Joining {
   readonly link: SwarmLink
-  /** What the join told. */
+  /** The core's `gainedCount` when the join was sent. */
   readonly toldCount: number
   readonly timer: Timer
 }
@@ -35,7 +35,7 @@ export class Swarm {
   readonly #listDigest: Digest
   readonly #clock: Clock
   readonly #onIdle: (swarm: Swarm) => void
-  /** By peer. */
+  /** Member links by peer id. */
   readonly #links = new Map<string, SwarmLink>()
   readonly #joining = new Map<string, Joining>()
   /** The members that are seeds, each with the list of neighbours that it was sent last. */
@@ -45,7 +45,7 @@ export class Swarm {
   #isStepping = false
   #isEnded = false
 
-  /** `onIdle` is called when the node has everything, and nobody it knows lacks anything. */
+  /** `onIdle` is called when the swarm ends, normally once this node and all members are complete. */
   constructor(
     deps: { readonly clock: Clock; readonly random: Random },
     options: {
@@ -72,7 +72,7 @@ export class Swarm {
     return this.#links.get(peerId)
   }
 
-  /** With a seeker the swarm is kept until it is released; then, if it lacks something, it is over. */
+  /** Attaches a download, which keeps the swarm alive. On disposal the swarm ends if the blob is incomplete. */
   seek(seeker: Seeker): Disposable {
     this.#seeker = seeker
     return {
@@ -85,7 +85,7 @@ export class Swarm {
   }
 
   join(link: SwarmLink): void {
-    // It may have come to us while the link was opened.
+    // The peer may have joined us while the link was opening.
     if (this.core.hasMember(link.peerId)) return
     const { digest, size } = this.list
     const timer = this.#clock.setTimer(JOIN_MS, () => this.#refused(link.peerId))
@@ -118,10 +118,10 @@ export class Swarm {
   #onJoin(message: Extract<SwarmMessage, { type: 'join' }>, from: SwarmLink): void {
     const { peerId } = from
     const { digest, size } = this.list
-    // Of another size, or cut at other places, it is nothing that could be exchanged.
+    // Chunks can be exchanged only if size and chunk list match.
     const isSame = message.list === this.#listDigest && message.size === size
     const has = isSame ? ChunkSet.fromBytes(this.core.have.size, message.bitmap) : undefined
-    // Whoever comes again has forgotten what it was told.
+    // A peer that rejoins has lost our earlier announcements.
     this.#forget(peerId)
     const toldCount = this.#joined(peerId)?.toldCount
     const isTaken =
@@ -144,7 +144,7 @@ export class Swarm {
     else from.tell({ type: 'leave', digest: this.list.digest })
   }
 
-  /** The join was answered. */
+  /** Removes and returns the pending join for a peer. */
   #joined(peerId: string): Joining | undefined {
     const joining = this.#joining.get(peerId)
     joining?.timer.cancel()
@@ -170,7 +170,7 @@ export class Swarm {
     this.#links.delete(peerId)
   }
 
-  /** Ends the exchange with one that lied. */
+  /** Drops a peer that sent invalid data. */
   ban(peerId: string): void {
     this.core.ban(peerId, this.#clock.nowMs())
     this.#links.get(peerId)?.tell({ type: 'leave', digest: this.list.digest })
@@ -184,7 +184,7 @@ export class Swarm {
     return true
   }
 
-  /** The range is of whole chunks, as members ask. */
+  /** Records a member's request, which always covers whole chunks. */
   asked(peerId: string, offset: number, length: number): void {
     if (!this.core.hasMember(peerId)) return
     for (const chunk of this.#endingIn(offset, length)) this.core.asked(peerId, chunk)
@@ -207,13 +207,13 @@ export class Swarm {
     }
   }
 
-  /** Tells every member once more what is here. */
+  /** Announces all local chunks to every member again. */
   tellAll(): void {
     this.core.tellAll()
     this.step()
   }
 
-  /** Does what is due. */
+  /** Runs the core's due effects and schedules the next step. */
   step(): void {
     if (this.#isStepping || this.#isEnded) return
     this.#isStepping = true
@@ -270,7 +270,7 @@ export class Swarm {
     }
   }
 
-  /** Tells everybody. Idempotent. */
+  /** Leaves the swarm and notifies all members. Idempotent. */
   end(): void {
     if (this.#isEnded) return
     this.#isEnded = true
@@ -285,7 +285,7 @@ function wireBits(bits: Bits): { added: number[] } | { bitmap: Uint8Array<ArrayB
   return 'added' in bits ? { added: [...bits.added] } : { bitmap: bits.bitmap }
 }
 
-/** The chunk that the byte is in. */
+/** Returns the index of the chunk that contains `offset`. */
 function chunkAt(chunks: readonly Chunk[], offset: number): number {
   let [low, high] = [0, chunks.length - 1]
   while (low < high) {

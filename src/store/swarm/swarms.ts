@@ -1,7 +1,4 @@
-/**
- * The swarms of this node: those in which it fetches a big blob in parts from many, and those in which it
- * gives what it has to others that exchange a blob. Every CAS link brings its messages here.
- */
+/** Manages the swarms in which this node downloads or seeds, and routes the CAS links' swarm messages to them. */
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
@@ -23,7 +20,7 @@ import {
   type SwarmFetchOptions,
 } from './swarm-fetch.ts'
 
-/** Swarms at a time; peers that come for another blob are turned away, and come again. */
+/** Maximum number of concurrent swarms; joins for further blobs are refused and retried later. */
 const SWARMS_MAX = 256
 
 export interface SwarmsDeps extends SwarmFetchDeps {
@@ -32,7 +29,7 @@ export interface SwarmsDeps extends SwarmFetchDeps {
   readonly log: Logger
   readonly store: Pick<BlobStore, 'sizeOf' | 'pathOf'>
   readonly partials: PartialBlobs
-  /** Of a blob in the store. */
+  /** Returns a stored blob's chunk list. */
   readonly listOf: (digest: Digest) => Promise<ChunkList | undefined>
   /** Counts the bytes that go to peers without being read through the store. */
   readonly onServed: (byteCount: number) => void
@@ -40,14 +37,14 @@ export interface SwarmsDeps extends SwarmFetchDeps {
 
 export interface SwarmFetched {
   readonly end: SwarmEnd
-  /** Bytes that were here: in other blobs, or of an earlier try. */
+  /** Bytes reused from other blobs or from an earlier try. */
   readonly localBytes: number
 }
 
 export class Swarms implements SwarmDoor, RangeServer, Disposable {
   readonly #deps: SwarmsDeps
   readonly #swarms = new Map<Digest, Swarm>()
-  /** Swarms that are being entered because somebody came. */
+  /** Seed swarms being set up in response to a join. */
   readonly #entering = new Map<Digest, Promise<Swarm | undefined>>()
   readonly #listeners = new Set<(list: ChunkList) => void>()
 
@@ -59,15 +56,11 @@ export class Swarms implements SwarmDoor, RangeServer, Disposable {
     return this.#swarms.size
   }
 
-  /**
-   * Brings the blob into the store, in chunks after `list`; with `done` it is there. What came stays for the
-   * next time if it fails. Throws MESH0503 for a full disk.
-   */
+  /** Downloads a blob into the store in chunks. On failure, received chunks are kept. Throws MESH0503 on a full disk. */
   async fetch(ref: BlobRef, list: ChunkList, options: SwarmFetchOptions): Promise<SwarmFetched> {
     const liars: Liars = new Map()
     let localBytes: number | undefined
-    // A source that was lost may be back, as a laptop that has changed networks. So another round follows each one that
-    // added verified chunks. Wrong bytes and pieces of chunks are no progress, which bounds the rounds.
+    // A lost source may return, e.g. a laptop that changed networks, so retry as long as each round adds verified chunks.
     for (let bytesBefore = -1; ;) {
       await using partial = await this.#deps.partials.open(ref, list)
       await partial.fillFromLocal()
@@ -116,13 +109,13 @@ export class Swarms implements SwarmDoor, RangeServer, Disposable {
       return 'list is wrong'
     }
     fetch?.judge()
-    // Meanwhile nothing could be read, and members may have taken it that nothing is here.
+    // Reads were refused while the blob was being committed, so members may think that we have no chunks.
     this.#swarms.get(ref.digest)?.tellAll()
     return 'done'
   }
 
   #enter(list: ChunkList, have: ChunkSet): Swarm {
-    // One that is left from when the blob was here: it has been evicted since.
+    // End any stale swarm from before the blob was evicted.
     this.#swarms.get(list.digest)?.end()
     const swarm = new Swarm(this.#deps, {
       list,
@@ -144,7 +137,7 @@ export class Swarms implements SwarmDoor, RangeServer, Disposable {
     else if (message.type === 'bits') from.tell({ type: 'leave', digest: message.digest })
   }
 
-  /** Somebody wants to exchange a blob that is in the store. */
+  /** Handles a join for a blob without a swarm, by seeding the blob if it is stored. */
   async #welcome(message: Extract<SwarmMessage, { type: 'join' }>, from: SwarmLink): Promise<void> {
     const { digest, size } = message
     let entering = this.#entering.get(digest)
@@ -165,7 +158,7 @@ export class Swarms implements SwarmDoor, RangeServer, Disposable {
     try {
       if ((await store.sizeOf(ref.digest)) !== ref.size) return undefined
       const list = await listOf(ref.digest)
-      // It may be fetched since, or again.
+      // A fetch may have started a swarm during the await.
       const swarm = this.#swarms.get(ref.digest)
       if (swarm !== undefined || list === undefined) return swarm
       return this.#enter(list, ChunkSet.full(list.chunks.length))

@@ -13,12 +13,12 @@ import type { Digest } from '../../wire/core/digest.ts'
 import type { BlobStore } from '../blob-store.ts'
 import { treeOrNone } from './tree-or-none.ts'
 
-/** One answer ends when it has read this much, bases included. */
+/** Maximum bytes read for one response, including bases. */
 const READ_BYTES_MAX = 8 * LISTINGS_BYTES_MAX
-/** Each lookup counts as a read of this size too. */
+/** Fixed cost of a lookup, counted toward READ_BYTES_MAX. */
 const LOOKUP_BYTES = 512
 const READ_BYTES_PER_TURN = 64 * 1024
-/** Directories and their subdirectories in the cache, which is emptied when it is full. */
+/** Maximum number of cached directories and subdirectories; the cache is cleared when full. */
 const CACHED_MAX = 20_000
 
 type Subdirectories = ReadonlyMap<string, Digest>
@@ -39,7 +39,7 @@ export class ListingSender {
     this.#onSent = onSent
   }
 
-  /** The listings below `roots`, parents first, up to LISTINGS_BYTES_MAX. Absent ones are left out. */
+  /** Yields the listings below `roots`, parents first, up to LISTINGS_BYTES_MAX. Skips missing ones. */
   async *below(roots: readonly Digest[], bases: readonly Digest[]): AsyncGenerator<BatchBlob> {
     const skipped = new Set([...roots, ...bases])
     const queue = [...new Set(roots)].map((digest) => ({ digest, bases, isRoot: true }))

@@ -6,9 +6,9 @@ import type { Tree } from '../../wire/core/tree.ts'
 import { treeOrNone } from './tree-or-none.ts'
 
 export class ReceivedListings {
-  /** The names of the sources that sent any. */
+  /** Names of the sources that sent listings. */
   readonly senders = new Set<string>()
-  /** Saves the walk from reading and decoding them again, for the first LISTINGS_BYTES_MAX. */
+  /** Decoded listings, up to LISTINGS_BYTES_MAX, so that the tree walk need not read them again. */
   readonly decoded = new Map<Digest, Tree>()
   readonly #expectedSizes = new Map<Digest, number>()
   #bytes = 0

@@ -8,9 +8,9 @@ const SENDERS_MAX = 256
 
 export class RecentTrees {
   readonly #latest = new Map<Digest, true>()
-  /** Many small jobs must not displace the one tree that is expensive to send again. */
+  /** Kept separately, so that many small jobs cannot evict a tree that is expensive to resend. */
   readonly #large = new Map<Digest, true>()
-  /** A base helps only if the sender has it, so the jobs of other users must not displace it either. */
+  /** Kept per sender, since a base helps only if the sender has it and other users' jobs must not evict it. */
   readonly #bySender = new Map<string, Map<Digest, true>>()
 
   add(

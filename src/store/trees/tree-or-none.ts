@@ -1,8 +1,8 @@
-/** Decodes a blob that a peer calls a directory. */
+/** Lenient decoding of directory listings from peers. */
 import { hasCode } from '../../base/errors.ts'
 import { decodeTree, type Tree } from '../../wire/core/tree.ts'
 
-/** Undefined for a malformed listing. The walk of the tree reports that error; a transfer has no need to. */
+/** Returns undefined for a malformed listing; the tree walk reports the error later. */
 export function treeOrNone(bytes: Uint8Array): Tree | undefined {
   try {
     return decodeTree(bytes)

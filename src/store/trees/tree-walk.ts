@@ -8,10 +8,10 @@ import {
   type WalkedDirectory,
 } from '../fetch/complete-trees.ts'
 
-/** Blobs of the trees that are fetched together. */
+/** Maximum number of blobs in one tree fetch. */
 const TREE_BLOBS_MAX = 500_000
 
-/** A blob, and the first place where the walk met it. */
+/** A blob and the first path at which the walk found it. */
 interface Place {
   readonly ref: BlobRef
   readonly name: string
@@ -32,11 +32,11 @@ const pathOf = ({ parent, name }: Place): string =>
   parent === undefined ? '' : `${pathOf(parent)}/${name}`
 
 export class TreeWalk {
-  /** The size of all blobs met so far. */
+  /** Total size of the blobs found so far. */
   bytes = 0
   readonly #complete: CompleteTrees | undefined
   readonly #version: number
-  // A file may have the bytes of a listing, so the two kinds are counted apart.
+  // Tracked separately from files, since a file can have the same digest as a directory.
   readonly #directories = new Set<Digest>()
   readonly #files = new Map<Digest, Place>()
   readonly #entered: Directory[] = []
@@ -68,12 +68,12 @@ export class TreeWalk {
       .map((place) => ({ ref: place.ref, path: pathOf(place) }))
   }
 
-  /** The directories found since the last call. The caller enters each. */
+  /** Returns the directories found since the last call. The caller passes each to `enter`. */
   takeFound(): Directory[] {
     return this.#found.splice(0)
   }
 
-  /** Throws MESH0210 for too deep a tree, and MESH0211 for too large a one. */
+  /** Adds a directory's entries. Throws MESH0210 if the tree is too deep, and MESH0211 if it is too large. */
   enter(directory: Directory, listing: Tree): void {
     this.#entered.push(directory)
     for (const { name, entry } of listing) this.#meet(entry, name, directory)

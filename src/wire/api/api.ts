@@ -15,16 +15,16 @@ import { Traceparent } from '../core/traceparent.ts'
 import { EntryJson } from '../core/tree.ts'
 import { Role } from '../trust/roles.ts'
 
-/** Blobs as in ../blobs/blob-batch.ts. */
+/** Media type of a blob batch (../blobs/blob-batch.ts). */
 export const BATCH_CONTENT_TYPE = 'application/x-mesh-blobs'
 export const BATCH_BYTES_MAX = 16 * 1024 * 1024
 
-/** Rows of a list. */
+/** Maximum number of rows in a list response. */
 export const LIST_MAX = 10_000
 
 export const PRIORITY_DEFAULT = 50
 export const Priority = z.int().min(0).max(100)
-/** How long a job waits for a node where its request says nothing else; the longest that it may say. */
+/** Default and maximum time that a job waits for a node. */
 export const WAIT_MS_DEFAULT = 24 * 3600 * 1000
 const WAIT_MS_MAX = 30 * 24 * 3600 * 1000
 export const WaitLimitMs = z.int().min(0).max(WAIT_MS_MAX)
@@ -32,26 +32,26 @@ export const WaitLimitMs = z.int().min(0).max(WAIT_MS_MAX)
 export const Submission = z.object({
   graph: GraphJson,
   priority: Priority.default(PRIORITY_DEFAULT),
-  /** Go on with what can still be built after a failure. */
+  /** Keep building independent derivations after a failure. */
   keepGoing: z.boolean().default(false),
   /** Fail at once when no node can build a derivation, instead of waiting. */
   noWait: z.boolean().default(false),
   /** The client itself keeps a copy of the outputs, which counts as a replica. */
   takesCopy: z.boolean().default(false),
-  /** A job that no node took for so long fails. */
+  /** A job fails if no node takes it within this time. */
   waitLimitMs: WaitLimitMs.optional(),
-  /** The trace that it belongs to. */
+  /** W3C trace context of the submission. */
   traceparent: Traceparent.optional(),
   /** The results of derivations with `run.cache = false` and no credentials replace the cached ones. */
   replacesCached: z.boolean().optional(),
   /**
-   * The derivations join the open request with this id, which is created if there is none. The answer is the view of the
-   * request that took them. An older coordinator ignores the field and makes an ordinary request.
+   * Adds the derivations to the open request with this id, creating it if needed. The response describes that request.
+   * Older coordinators ignore the field and create an ordinary request.
    */
   partOf: RequestId.optional(),
-  /** With `partOf`: the client sends its jobs to slots on workers, where the root allows that. */
+  /** The client's session, for sending jobs directly to worker slots if the root allows it. Requires `partOf`. */
   session: SessionId.optional(),
-  /** With `session`: how many jobs the client waits for, those of this part included. It gets no more slots. */
+  /** Number of jobs that the client is waiting for, including this part's; caps its slots. Requires `session`. */
   sessionJobs: z.int().min(0).optional(),
 })
 export type Submission = z.infer<typeof Submission>
@@ -63,7 +63,7 @@ const JOB_STATES = ['waiting', 'leased', 'running', 'done', 'failed', 'cancelled
 export const JobState = z.enum(JOB_STATES)
 export type JobState = z.infer<typeof JobState>
 
-/** Why a job waits, in one code. */
+/** Reasons why a job is waiting. */
 const WAIT_CLASSES = [
   'inputs',
   'lookup',
@@ -75,34 +75,34 @@ const WAIT_CLASSES = [
   'retry',
   'unreachable',
   'missing',
-  /** By hand. */
+  /** Held manually. */
   'held',
-  /** Others are served first, who have had less. */
+  /** Users with less recent usage go first. */
   'share',
-  /** For a busy node that is expected to finish it sooner than a free one would. */
+  /** A busy node is expected to finish the job sooner than a free one. */
   'faster',
-  /** The nodes that have room keep it for a big job. */
+  /** Free capacity is reserved for a large job. */
   'reserved',
-  /** For a node that has its inputs already. */
+  /** Waiting for a node that already has the inputs. */
   'locality',
   'drain',
   'quarantined',
-  /** By the check scripts of the nodes. */
+  /** Refused by the nodes' check scripts. */
   'refused',
-  /** For a node that sleeps or wakes up. */
+  /** Waiting for a sleeping or waking node. */
   'power',
-  /** The nodes speak too old a protocol. */
+  /** The nodes' protocol version is too old. */
   'version',
-  /** Whether a part of the mesh could build it is not known. */
+  /** It is unknown whether some subtree of the mesh could build the job. */
   'subtree',
-  /** For as many different nodes as are to build it. */
+  /** Waiting for enough distinct nodes to verify the build. */
   'votes',
-  /** One of a newer version; the text says what. */
+  /** A reason from a newer version; see the accompanying text. */
   'other',
 ] as const
 export const WaitClass = z.enum(WAIT_CLASSES).catch('other')
 export type WaitClass = z.infer<typeof WaitClass>
-/** What waiting for a free node does not cure. */
+/** Wait reasons that do not resolve when a node becomes free. */
 export const BLOCKING: ReadonlySet<WaitClass> = new Set([
   'unsatisfiable',
   'missing',
@@ -128,14 +128,14 @@ export const AttemptView = z.object({
   id: z.string(),
   n: count,
   node: z.string(),
-  /** Of the node: two may have one name. */
+  /** The node's peer id, since names may not be unique. */
   peerId: z.string().optional(),
   host: z.string(),
   arch: z.string(),
   platform: z.string(),
   /** The isolation, with the label of the userland where it is the host's: `namespace debian-12`, `image`. */
   environment: z.string(),
-  /** System of the machine, where it emulates the other. */
+  /** The machine's native system, if the build is emulated. */
   machine: z.string().optional(),
   action: DigestHex,
   state: AttemptState,
@@ -143,16 +143,16 @@ export const AttemptView = z.object({
   endedAt: iso.nullable(),
   /** Milliseconds spent in each phase. */
   phases: z.object({ fetch: count, build: count, upload: count }).partial(),
-  /** Bytes of its inputs that have come, and that were missing at first, while it takes long to fetch them. */
+  /** Progress of a slow input download: bytes received, and total bytes to fetch. */
   fetched: z.object({ bytes: count, ofBytes: count }).optional(),
-  /** Processors that it has now, or had at its end; older nodes do not tell. */
+  /** CPUs currently or last assigned to the attempt. Older nodes omit it. */
   cpus: count.optional(),
   usage: Usage.nullable(),
-  /** What its node measured of it. */
+  /** Measurements taken by the worker. */
   measured: Measured.optional(),
-  /** Why it ended without a result. */
+  /** Why the attempt ended without a result. */
   error: z.string().nullable(),
-  /** Of the command, 128 + N for signal N; 1 for a failure that is not the command's own. */
+  /** The command's exit code: 128 + N for signal N, and 1 for failures outside the command. */
   exitCode: z.int().min(0).max(255).nullable(),
 })
 export type AttemptView = z.infer<typeof AttemptView>
@@ -167,27 +167,27 @@ export const JobView = z.object({
   key: DigestHex.nullable(),
   state: JobState,
   cached: z.boolean(),
-  /** Of the stored result that a cached job has taken. */
+  /** The action digest of the cache hit, if any. */
   action: DigestHex.optional(),
   why: z.object({ class: WaitClass, text: z.string(), brief: z.string().optional() }).optional(),
   attempts: z.array(AttemptView),
   /** The size of the log that `mesh logs` shows, once that is stored. */
   logBytes: count.optional(),
-  /** How often a lost output made it run again. */
+  /** Number of reruns caused by lost outputs. */
   rewinds: count,
-  /** Of a job that several nodes are to build: how many, those that have, and whether they agree so far. */
+  /** Progress of a multi-node verification: builds required, nodes that finished, and whether their outputs agree. */
   verify: z
     .object({ wanted: count, builders: z.array(z.string()), isEqual: z.boolean() })
     .optional(),
-  /** Its own or that of its request, as boosted. */
+  /** The job's or its request's priority, after any boost. */
   priority: Priority.optional(),
-  /** Why it failed; no attempt tells it of a job that no node could begin, or whose outputs differ. */
+  /** Why the job failed. Covers failures without a failed attempt, such as no matching node or differing outputs. */
   failure: z.object({ code: z.string(), message: z.string() }).optional(),
-  /** Held by hand: not started until it is released. */
+  /** Set if the job is held manually; it does not start until released. */
   held: HeldView.optional(),
-  /** Why its machine has paused it: the owner is there, say. */
+  /** Why the machine paused the job, e.g. because its user is active. */
   paused: z.string().optional(),
-  /** How many processors somebody wants it to have. */
+  /** Manual override of the job's CPU count. */
   slots: SlotsMark.optional(),
 })
 export type JobView = z.infer<typeof JobView>
@@ -198,7 +198,7 @@ export const Failure = z.object({
   code: z.string(),
   message: z.string(),
   node: z.string().nullable(),
-  /** The last lines of its log, at most 8 KiB. */
+  /** The end of the job's log, at most 8 KiB. */
   logTail: z.string(),
   /** CID of the build directory, where it was kept (`--keep-failed`). */
   kept: z.string().max(200).optional(),
@@ -213,13 +213,13 @@ export const Bytes = z.object({ peer: count, mirror: count, local: count, root: 
 export type Bytes = z.infer<typeof Bytes>
 
 export const RequestView = z.object({
-  /** Only in the answer to a part with a session. */
+  /** Slot updates; present only in the response to a part with a session. */
   direct: DirectUpdate.optional(),
   id: RequestId,
   name: z.string(),
   user: z.string(),
   state: RequestState,
-  /** `local`: journaled by the node that was asked; `owned`: by the node that answers for it. */
+  /** `local`: journaled by the entry node; `owned`: journaled by the coordinator. */
   accepted: z.enum(['local', 'owned']),
   owner: z.string(),
   /** True once no further byte is needed from the submitter. */
@@ -235,26 +235,26 @@ export const RequestView = z.object({
     running: count,
     waiting: count,
   }),
-  /** Of the derivations that were asked for, once they are known. */
+  /** Outputs of the requested derivations, once known. */
   outputs: z.record(DerivationName, z.record(z.string(), EntryJson)),
   bytes: Bytes,
   wallMs: count,
-  /** What the built jobs took one after the other. */
+  /** Sum of the durations of all built jobs. */
   serialMs: count,
-  /** Jobs that ran on the node that was asked. */
+  /** Number of jobs that ran on the entry node. */
   ranLocally: count,
   failures: z.array(Failure),
   /** The exit code that `mesh submit` ends with once the request has ended. */
   exit: z.int().min(0).max(255),
-  /** Copies of what was asked for, each on a store node or with the client; null before they are known. */
+  /** Number of copies of the requested outputs on store nodes or the client; null until the outputs are known. */
   replicas: count.nullable(),
   notices: z.array(z.string()),
   priority: Priority.optional(),
-  /** Why what waits of it waits, when nothing of it runs. */
+  /** Why the request's jobs are waiting, if none is running. */
   why: z.object({ class: WaitClass, text: z.string(), brief: z.string().optional() }).optional(),
-  /** Held by hand: none of its jobs is started until it is released. */
+  /** Set if the request is held manually; none of its jobs starts until it is released. */
   held: HeldView.optional(),
-  /** Only for a request that is submitted in parts: whether it still takes more. */
+  /** Whether the request accepts more parts. Set only for requests submitted in parts. */
   isOpen: z.boolean().optional(),
 })
 export type RequestView = z.infer<typeof RequestView>
@@ -267,12 +267,12 @@ export const JobResult = z.object({
   name: z.string(),
   job: z.string(),
   cached: z.boolean(),
-  /** The node that built it, and how long the builder ran; null and 0 for a cache hit. */
+  /** The node that built the job, and the build time; null and 0 for a cache hit. */
   node: z.string().nullable(),
   buildMs: count,
   outputs: z.record(z.string(), EntryJson).optional(),
   failure: Failure.optional(),
-  /** The attempt that decided it. */
+  /** The attempt that determined the result. */
   attempt: AttemptView.pick({
     startedAt: true,
     endedAt: true,
@@ -282,34 +282,34 @@ export const JobResult = z.object({
 })
 export type JobResult = z.infer<typeof JobResult>
 
-/** One stream of facts about a request, for the progress display, `--progress=json` and the dashboard. */
+/** An event in a request's stream, for the progress display, `--progress=json` and the dashboard. */
 export const Event = z.discriminatedUnion('type', [
-  /** Also the first event of each stream, and sent again when its counts change (at most 10 a second). */
+  /** Sent first in each stream, and when the request's counts change (at most 10 times a second). */
   z.object({
     type: z.literal('request'),
     at: iso,
     request: RequestView,
-    /** In a stream with `results`: the names of the running jobs that no earlier event has named. */
+    /** Names of jobs that started since the previous event. Only in streams with `results` events. */
     started: z.array(z.string()).optional(),
   }),
   /** A job changed its state, phase, node or reason to wait. */
   z.object({ type: z.literal('job'), at: iso, job: JobView }),
-  /** Something a person should see once. */
+  /** A message to show the user once. */
   z.object({
     type: z.literal('notice'),
     at: iso,
     text: z.string(),
-    /** After `lost` nothing is heard of the request until the root is `back`, however long that takes. */
+    /** Connection to the root. After `lost`, no updates arrive until `back`. */
     root: z.enum(['lost', 'back']).optional(),
   }),
-  /** Jobs of an open request that have ended. Only streams without events of jobs have it. */
+  /** Finished jobs of an open request. Sent only in streams without `job` events. */
   z.object({
     type: z.literal('results'),
     at: iso,
     results: z.array(JobResult),
     direct: z.array(DirectUpdate).optional(),
   }),
-  /** The last one of a stream. */
+  /** The last event of a stream. */
   z.object({ type: z.literal('end'), at: iso, request: RequestView }),
 ])
 export type Event = z.infer<typeof Event>
@@ -344,7 +344,7 @@ export const NodeView = z.object({
   roles: z.array(Role),
   parent: z.string().nullable(),
   environments: z.array(EnvironmentJson),
-  /** Digests of the files that builds without an image can read there: one, or those of a subtree; none during a scan. */
+  /** Digests of the host files that builds without an image can read, on the node or in its subtree. Empty during a scan. */
   hostFiles: z.array(DigestHex).optional(),
   capacity: ResourcesJson,
   allocated: ResourcesJson,
@@ -353,24 +353,24 @@ export const NodeView = z.object({
   http: z.string().nullable(),
   lastSeenAt: iso,
   note: z.string(),
-  /** Relative to the reference machine. */
+  /** Speed relative to the reference machine. */
   speed: z.number().positive().optional(),
   policy: PolicyView.optional(),
-  /** What it tells of its machine. */
+  /** Machine properties reported by the node. */
   facts: z.array(Fact).optional(),
-  /** Of an ephemeral node: how long after it was last seen it is forgotten. */
+  /** How long an ephemeral node stays listed after it was last seen. */
   forgottenAfterMs: count.optional(),
-  /** Attempts that run there. */
+  /** Number of running attempts. */
   running: count.optional(),
-  /** Who drained it, and why. */
+  /** Who drained the node, and why. */
   drain: DrainMark.optional(),
   quarantine: z.object({ reason: z.string(), until: iso }).optional(),
-  /** How many processors somebody wants it to give builds. */
+  /** Manual override of the number of CPUs that the node offers to builds. */
   slots: SlotsMark.extend({ reason: z.string(), until: iso.nullable() }).optional(),
 })
 export type NodeView = z.infer<typeof NodeView>
 
-/** A header of answers that are about a part of the mesh alone, because the root is not reached: about which. */
+/** Response header that names the part of the mesh covered by a response while the root is unreachable. */
 export const PART_HEADER = 'mesh-part'
 
 export const Status = z.object({
@@ -389,7 +389,7 @@ export const Status = z.object({
       address: z.string(),
       connected: z.boolean(),
       error: z.string().nullable(),
-      /** Of that error, and what to do about it; older nodes tell neither. */
+      /** Code and hints for `error`. Older nodes send neither. */
       code: z.string().nullable().default(null),
       hints: z.array(z.string()).readonly().default([]),
     }),
@@ -399,70 +399,69 @@ export const Status = z.object({
   jobs: z.object({ waiting: count, running: count }),
   requests: z.object({ active: count, local: count }),
   store: z.object({ blobs: count, bytes: count, freeBytes: count }),
-  /** Left out in a mesh without one. Its problems are in `problems` too. */
+  /** State of the bucket, if the mesh has one. Its problems also appear in `problems`. */
   bucket: BucketState.optional(),
   /** Replication at the root and the keepers; at this node alone while the root does not report it. */
   copies: CopiesState.optional(),
   draining: z.boolean(),
-  /** Who drained this node, and why; left out where nobody did. */
+  /** Who drained this node, and why; absent if it is not drained. */
   drain: DrainMark.optional(),
   problems: z.array(z.string()),
 })
 export type Status = z.infer<typeof Status>
 
-/** One requirement against one node, or against several that are alike in it. */
+/** The result of checking one requirement against a node or a group of similar nodes. */
 const Verdict = z.object({
   requirement: z.string(),
-  /** The requirement with what is wanted, as a row is called: `memory >= 32 GiB`. */
+  /** Row label with the required value, e.g. `memory >= 32 GiB`. */
   req: z.string().optional(),
   want: z.string(),
   have: z.string(),
-  /** `have` in a few letters, for a cell of the matrix. */
+  /** Short form of `have`, for a table cell. */
   brief: z.string().optional(),
-  /** Of an amount: what the node has in all. */
+  /** The node's total capacity, if the requirement is a resource. */
   total: z.number().min(0).optional(),
   ok: z.boolean(),
-  /** Whether waiting cannot change it. */
+  /** Whether waiting cannot change the result. */
   permanent: z.boolean(),
-  /** It would be ok if the derivation had a block "when" for this system. */
+  /** A system for which a "when" block in the derivation would satisfy the requirement. */
   cross: z.string().optional(),
 })
 export type Verdict = z.infer<typeof Verdict>
-/** Rows of nodes in one answer; over it they are told of in groups alone. */
+/** Maximum number of nodes listed individually; the rest appear only in groups. */
 export const WHY_NODES_MAX = 1_000
-/** Groups of nodes in one answer; those left over share the last one. */
+/** Maximum number of groups in a response; the last one takes the overflow. */
 export const WHY_GROUPS_MAX = 64
 export const WhyNode = z.object({
   node: z.string(),
   peerId: z.string().optional(),
-  /** The node that spoke for it, where that is not the owner. */
+  /** The relay that reported on this node; absent if the coordinator did. */
   by: z.string().optional(),
   state: NodeState,
-  /** Of its processors: in all, and those that are taken. */
   cpus: z.object({ total: count, busy: count }).optional(),
   verdicts: z.array(Verdict),
 })
 export type WhyNode = z.infer<typeof WhyNode>
-/** Nodes whose verdicts are alike. */
+/** Nodes with the same verdicts. */
 export const WhyGroup = z.object({
-  /** What they have in common, as a person would call them: `x86_64`, `ci-*`. */
+  /** Display name for what the nodes have in common, e.g. `x86_64` or `ci-*`. */
   title: z.string(),
   count,
-  /** The names of the first of them. */
+  /** Names of the first few nodes. */
   nodes: z.array(z.string()),
-  /** Of all of them together. */
+  /** CPU totals of the group. */
   cpus: z.object({ total: count, busy: count }).optional(),
   verdicts: z.array(Verdict),
 })
 export type WhyGroup = z.infer<typeof WhyGroup>
-/** What one node answers for itself and those below it. */
+/** One node's `mesh why` response for its subtree. */
 export const WhyPart = z.object({
-  /** Who answers, and when by its clock. */
+  /** The responding node; `asOf` is by its clock. */
   by: z.string(),
   asOf: iso,
   nodes: z.array(WhyNode).max(WHY_NODES_MAX),
   groups: z.array(WhyGroup).max(WHY_GROUPS_MAX),
-  /** Of all nodes. */
+  /** Total number of nodes, including unlisted ones. */
   count,
   /** Parts of the mesh that did not answer in time. */
   unknown: z.array(z.string()),
@@ -477,37 +476,37 @@ export const Why = z.object({
   class: WaitClass.nullable(),
   /** One sentence with the observed values. */
   summary: z.string(),
-  /** In a few words, for lists: `1/35 building, 3/4 away could build this`. */
+  /** Short summary for lists, e.g. `1/35 building, 3/4 away could build this`. */
   brief: z.string().optional(),
   waitedMs: count,
-  /** The first WHY_NODES_MAX. */
+  /** The first WHY_NODES_MAX nodes. */
   nodes: z.array(WhyNode),
-  /** All nodes, those that are alike together. */
+  /** All nodes, grouped by verdicts. */
   groups: z.array(WhyGroup).optional(),
   nodeCount: count.optional(),
-  /** The requirements that are worth a row, in their order. */
+  /** Requirements to show as table rows, in order. */
   rows: z.array(z.string()).optional(),
-  /** What the marks in the matrix mean. */
+  /** Legend for the table's symbols. */
   notes: z.array(z.string()).optional(),
-  /** The node that lacks least, where none has all. */
+  /** The closest match, if no node meets all requirements. */
   closest: z.string().nullable().optional(),
-  /** Its place among those that wait for the same nodes. */
+  /** Queue position among jobs that wait for the same nodes. */
   position: z.object({ n: count, of: count }).nullable().optional(),
   etaMs: count.nullable(),
-  /** When it is expected to start; null where nothing was learnt that would tell. */
+  /** Expected start time; null without enough history. */
   eta: iso.nullable().optional(),
-  /** How many measured durations the expectation hangs on. */
+  /** Number of measured durations behind the estimate. */
   etaSamples: count.optional(),
-  /** When it fails by itself, and the limit that says so. */
+  /** When the job will time out under `waitLimitMs`. */
   failsAt: iso.nullable().optional(),
   waitLimitMs: count.optional(),
   fixes: z.array(z.string()),
-  /** The fixes, each with the place or the command apart. */
+  /** Structured form of `fixes`, with the location or command in `how`. */
   advice: z.array(z.object({ text: z.string(), how: z.string() })).optional(),
   asOf: iso,
-  /** The parts of the mesh that answered for themselves. */
+  /** Subtrees that responded to the query. */
   parts: z.array(z.object({ by: z.string(), asOf: iso, count })).optional(),
-  /** Nodes whose state could not be learnt in time. */
+  /** Nodes that did not respond in time. */
   unknown: z.array(z.string()),
 })
 export type Why = z.infer<typeof Why>
@@ -516,37 +515,37 @@ export const DryRun = z.object({
   derivations: z.array(
     z.object({
       name: z.string(),
-      /** `unknown`: hangs on outputs that are not built yet. */
+      /** `unknown`: depends on outputs that are not built yet. */
       state: z.enum(['cached', 'build', 'unknown']),
       /** Names of the nodes that match. */
       nodes: z.array(z.string()),
-      /** How many match, where `nodes` names only the first of them. */
+      /** Total number of matching nodes, if `nodes` is truncated. */
       nodeCount: count.optional(),
       inputBytes: count,
       run: RunLimits,
-      /** What it will take, as learnt; null while nothing was. */
+      /** Estimated duration from past builds; null without history. */
       estimateMs: count.nullable().optional(),
-      /** Why no node can build it. */
+      /** Why no node can build the derivation. */
       reason: z.string().optional(),
     }),
   ),
   criticalPath: z.array(z.string()),
   criticalPathMs: count.nullable().optional(),
-  /** Until all is built, as far as estimates tell. */
+  /** Estimated time to build everything. */
   estimateMs: count.nullable().optional(),
   /** Declared sources that would be fetched; `bytes` is null where a size is not known. */
   toFetch: z.object({ count, bytes: count.nullable() }).optional(),
-  /** Names of derivations that no node, not even a busy or absent one, can build. */
+  /** Names of derivations that no node can build, even counting busy and offline ones. */
   unsatisfiable: z.array(z.string()).optional(),
 })
 export type DryRun = z.infer<typeof DryRun>
 
-/** A node name, a glob (`ci-*`), or `key=value` with the key role, system, feature or label; a comma means and. */
+/** A node name, a glob (`ci-*`), or `key=value` for role, system, feature or label. Commas mean AND. */
 const Selector = text(256).min(1)
 export const DrainOrder = z.object({
   selector: Selector,
   reason: text(512).default(''),
-  /** What still runs then is taken back and started elsewhere; null: it may take its time. */
+  /** Time after which running jobs are preempted and restarted elsewhere; null lets them finish. */
   deadlineMs: z
     .int()
     .min(0)
@@ -562,7 +561,7 @@ export type ForgetOrder = z.infer<typeof ForgetOrder>
 export const Forgotten = z.object({
   /** Names of the nodes that are no longer listed. */
   nodes: z.array(z.string()),
-  /** Those of them that may come back, and keep their names. */
+  /** The removed nodes that are still members, so may return under the same name. */
   members: z.array(z.string()).default([]),
 })
 export type Forgotten = z.infer<typeof Forgotten>
@@ -577,13 +576,13 @@ export const DrainView = z.object({
   by: z.string(),
   at: iso,
   deadline: iso.nullable(),
-  /** The nodes that it matches now; others may come. */
+  /** Nodes that currently match the selector. */
   nodes: z.array(
     z.object({
       name: z.string(),
       peerId: z.string(),
       state: NodeState,
-      /** What still runs there, the oldest first, at most 20. */
+      /** Up to 20 jobs still running on the node, oldest first. */
       running: z.array(z.object({ job: z.string(), name: z.string(), forMs: count })),
       runningCount: count,
     }),
@@ -593,23 +592,23 @@ export type DrainView = z.infer<typeof DrainView>
 export const Undrained = z.object({
   /** The drains that were ended. */
   drains: z.array(z.object({ id: z.string(), selector: z.string() })),
-  /** Names of the nodes that may take jobs again, also those let out of quarantine. */
+  /** Names of the nodes that accept jobs again, including those released from quarantine. */
   nodes: z.array(z.string()),
 })
 export type Undrained = z.infer<typeof Undrained>
 
-/** One look at everything that moves, for `mesh top` and the dashboard. Every list is bounded. */
+/** A snapshot of current activity, for `mesh top` and the dashboard. Every list is bounded. */
 export const Top = z.object({
   v: z.literal(1),
   at: iso,
-  /** The node that answers. */
+  /** Name of the responding node. */
   name: z.string(),
   totals: z.object({
     nodes: z.partialRecord(NodeState, count),
     cpus: z.object({ total: count, busy: count }),
     jobs: z.object({ waiting: count, running: count }),
     requests: z.object({ active: count }),
-    /** Over the last seconds. */
+    /** Job rates over the last few seconds. */
     perSecond: z.object({ started: z.number().min(0), ended: z.number().min(0) }).optional(),
   }),
   nodes: z.array(
@@ -619,14 +618,14 @@ export const Top = z.object({
       state: NodeState,
       cpus: count,
       busy: count,
-      /** Attempts that run there. */
+      /** Number of running attempts. */
       running: count,
-      /** Why it is not ready. */
+      /** Why the node is not ready. */
       note: z.string(),
       policy: PolicyView.optional(),
     }),
   ),
-  /** The longest first. */
+  /** Running jobs, longest-running first. */
   running: z.array(
     z.object({
       job: z.string(),
@@ -636,13 +635,13 @@ export const Top = z.object({
       node: z.string(),
       phase: AttemptState,
       forMs: count,
-      /** What it will take in all, as learnt; null while nothing was. */
+      /** Estimated total duration from past builds; null without history. */
       estimateMs: count.nullable(),
     }),
   ),
-  /** Why jobs wait, the commonest first. */
+  /** Wait reasons, most common first. */
   waiting: z.array(z.object({ class: WaitClass, text: z.string(), count, oldestMs: count })),
-  /** Whoever is served next comes first. */
+  /** Users in fair-share order, next to be served first. */
   users: z.array(
     z.object({
       user: z.string(),
@@ -656,23 +655,23 @@ export const Top = z.object({
 })
 export type Top = z.infer<typeof Top>
 
-/** Where a job ran, for whoever opens that place once more. */
+/** The information needed to open a shell in a job's sandbox. */
 export const ShellTarget = z.object({
   job: z.string(),
   name: z.string(),
   /** Canonical bytes of the action, in base64. */
   action: z.string(),
-  /** System of its environment. */
+  /** System of the action's environment. */
   host: z.string(),
-  /** Of the attempt; null where there was none. */
+  /** Where the attempt ran; null if there was no attempt. */
   ran: z.object({ node: z.string(), label: z.string(), base: DigestHex.nullable() }).nullable(),
 })
 export type ShellTarget = z.infer<typeof ShellTarget>
 
-/** Arguments of a command in the place of a shell. */
+/** Maximum number of arguments of a command run instead of the shell. */
 const SHELL_ARGS_MAX = 1000
 export const ShellQuery = z.object({
-  /** Of the client, which starts the sandbox and lives longer. */
+  /** Process id of the client, which starts the sandbox and outlives it. */
   pid: z.coerce.number().int().min(1),
   argv: z
     .string()
@@ -689,14 +688,14 @@ export const ShellQuery = z.object({
     .pipe(z.array(z.string()).max(SHELL_ARGS_MAX)),
   attempt: z.coerce.number().int().min(0).default(0),
 })
-/** How the client starts it: `program` reads `input` from descriptor 3, a socket, and reports there. */
+/** How the client starts the sandbox: `program` reads `input` from the socket on descriptor 3, and reports on it. */
 export const ShellReady = z.object({
   program: z.string(),
   input: z.string(),
-  /** Only this user can start it. */
+  /** The only user who can start the sandbox. */
   uid: z.int(),
   name: z.string(),
-  /** In what it differs from where the job ran. */
+  /** How this environment differs from the one that the job ran in. */
   warning: z.string().nullable(),
 })
 export type ShellReady = z.infer<typeof ShellReady>
@@ -707,7 +706,7 @@ export const FetchAnswer = z.object({ fetched: count })
 export const Digests = z.array(DigestHex).max(20_000)
 export const BatchAnswer = z.object({
   stored: count,
-  /** For an interrupted upload: how many bytes the node has. */
+  /** Bytes received so far of an interrupted upload. */
   received: count.optional(),
 })
 /**
@@ -728,7 +727,7 @@ export const Problem = z.object({
 export type Problem = z.infer<typeof Problem>
 
 export const CacheStamp = z.object({
-  /** Changes whenever a result that was a cache hit may be none any more. */
+  /** Changes whenever an earlier cache hit may have become a miss. */
   stamp: z.string(),
   /**
    * Changes only when results turn out to be untrustworthy: at a revocation, or after damage to a worker's disk. Null

@@ -1,7 +1,7 @@
-/** Which attempt of a job tells how it goes, or how it went. */
+/** Selects the attempt that represents a job's state or outcome. */
 import type { AttemptState } from './api.ts'
 
-/** The last one, but for those that were stopped because another was first. */
+/** Returns the last attempt that was not superseded by a faster one. */
 export function decisiveAttempt<A extends { readonly state: AttemptState }>(
   attempts: readonly A[],
 ): A | undefined {

@@ -5,7 +5,7 @@ import { DerivationJson } from '../jobs/derivation.ts'
 import { DigestHex } from '../core/digest.ts'
 import { Pool, SessionId } from '../jobs/direct.ts'
 
-/** Blobs that travel with the call or its answer, which saves further calls. */
+/** Blobs embedded in the request or response, to save round trips. */
 const InlineBlobs = z.array(z.tuple([DigestHex, z.base64()])).max(1_000)
 
 export const DirectJob = z.object({
@@ -31,5 +31,5 @@ export const DirectOutcome = z.discriminatedUnion('kind', [
 ])
 export type DirectOutcome = z.infer<typeof DirectOutcome>
 
-/** Ends the session's slots. It is answered when the workers have reported their jobs to the root, or after a short time. */
+/** Releases the session's slots. The response waits briefly for the workers to report their jobs to the root. */
 export const Release = z.object({ session: SessionId })

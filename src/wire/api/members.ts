@@ -1,14 +1,6 @@
 /**
- * Members and join tokens: as the root keeps them, and in the API that the root answers from any node.
- *
- * | method and path | body → answer |
- * |---|---|
- * | GET /api/whoami | → WhoAmI |
- * | GET /api/tokens | → TokenView[], the newest first |
- * | POST /api/tokens?key= | TokenOrder → TokenMade: the only time that the token itself is told |
- * | POST /api/tokens/ID/revoke | → TokenView |
- * | GET /api/members | → MemberView[], by name |
- * | POST /api/members/NAME/revoke | RevokeOrder → Revoked, once it is durable |
+ * Members and join tokens: their stored form at the root, and the bodies of `/api/whoami`, `/api/tokens` and
+ * `/api/members`, which any node forwards to the root. A token's secret is returned only when it is created.
  */
 import * as z from 'zod'
 import { RequestState } from './api.ts'
@@ -23,14 +15,14 @@ import {
 } from '../trust/certificate.ts'
 import { ROLES, Role } from '../trust/roles.ts'
 
-/** Tokens that are kept, used ones included; the oldest one of no more use goes. */
+/** Maximum number of stored tokens, including used ones; the oldest unusable token is evicted. */
 export const TOKENS_MAX = 10_000
-/** Members that are kept; those whose certificates ended longest ago go. */
+/** Maximum number of stored members; those whose certificates expired first are evicted. */
 export const MEMBERS_MAX = 100_000
 export const TOKEN_USES_MAX = 100_000
 export const TOKEN_TTL_MS_MAX = 366 * 24 * 3600_000
 export const TOKEN_TTL_MS_DEFAULT = 24 * 3600_000
-/** Of a token those uses that are told. */
+/** Maximum number of uses listed per token. */
 export const USES_TOLD_MAX = 16
 
 const rights = {
@@ -41,7 +33,7 @@ const TokenId = z.string().regex(/^t-[a-z0-9]{8}$/)
 
 const Use = z.object({ holder: PeerId, name: NodeName, atWallMs: WallMs })
 
-/** A token as the root keeps it: not the secret, which would be of use to whoever reads it there. */
+/** A join token as stored by the root, with only a hash of its secret. */
 export const StoredToken = z.object({
   id: TokenId,
   /** sha256 of the secret. */
@@ -52,10 +44,10 @@ export const StoredToken = z.object({
   notAfterWallMs: WallMs,
   usesMax: z.int().min(1).max(TOKEN_USES_MAX),
   useCount: z.int().min(0),
-  /** The latest ones. */
+  /** The most recent uses. */
   uses: z.array(Use).max(USES_TOLD_MAX),
   revokedBy: text(256).optional(),
-  /** It is for this machine, which keeps no keys. */
+  /** The machine that the token is for, which stores no keys. */
   machine: NodeName.optional(),
   /** The holder gets the key of the root, and becomes a standby. */
   isStandby: z.literal(true).optional(),
@@ -67,11 +59,11 @@ export const StoredMember = z.object({
   name: NodeName,
   ...rights,
   joinedAtWallMs: WallMs,
-  /** That it joined by; none for the root. */
+  /** The token that the member joined with; absent for the root. */
   token: TokenId.optional(),
-  /** It is what this machine is until it starts from the network again. */
+  /** The network-booted machine that has this identity until its next boot. */
   machine: NodeName.optional(),
-  /** Of the certificate that it was given last. */
+  /** The most recently issued certificate. */
   certificate: CertificateBytes,
   notAfterWallMs: WallMs,
 })
@@ -82,8 +74,8 @@ export const TokenOrder = z.object({
   ttlMs: z.int().min(1000).max(TOKEN_TTL_MS_MAX),
   uses: z.int().min(1).max(TOKEN_USES_MAX),
   /**
-   * Addresses of the root for the token, in place of those that the root knows itself: HOST or HOST:PORT, with the port
-   * for the kind of member that joins by the token.
+   * Root addresses (HOST or HOST:PORT) to embed in the token instead of the detected ones. The port must suit the kind
+   * of member that joins.
    */
   addresses: z.array(text(262)).max(2).optional(),
 })
@@ -105,17 +97,17 @@ export const TokenView = z.object({
 })
 export type TokenView = z.infer<typeof TokenView>
 
-/** Who asks for a token names a key of its own (../trust/sealed-box.ts), in base64url. */
+/** The caller's public key for encrypting the new token (../trust/sealed-box.ts), in base64url. */
 export const TokenQuery = z.object({ key: z.base64url().length(43) })
 
 export const TokenMade = TokenView.extend({
-  /** The token, for that key alone: whoever else reads it could join in place of whom it is for. */
+  /** The token, encrypted to the caller's key so that no intermediary can use it. */
   sealed: z.base64(),
-  /** For eyes: the other machine shows the same. */
+  /** The mesh's id, for comparing with the one that the joining machine shows. */
   mesh: z.string(),
-  /** What keeps other machines from using it. */
+  /** Problems that would keep other machines from using the token. */
   notices: z.array(z.string()),
-  /** Where a machine that has nothing of mesh gets it, and the hash of the key that the server has (RFC 7469). */
+  /** URL for installing mesh on a new machine, and the server's public key pin (RFC 7469). */
   install: z.object({ url: z.string(), pin: z.string() }).optional(),
 })
 export type TokenMade = z.infer<typeof TokenMade>
@@ -132,60 +124,60 @@ export type MemberView = z.infer<typeof MemberView>
 
 export const RevokeOrder = z.object({
   reason: text(512).default(''),
-  /** What it built from then on counts no more; 0: all of it. */
+  /** Results that the member built from this time on are invalidated; 0 means all. */
   sinceWallMs: WallMs.default(0),
-  /** What was built from that is built again in requests that have ended, too. */
+  /** Also rebuild dependent results in finished requests. */
   rebuild: z.boolean().default(false),
 })
 export type RevokeOrder = z.infer<typeof RevokeOrder>
 
-/** Requests that are told of a revocation; of each so many jobs. */
+/** Maximum number of requests, and of jobs per request, listed in a revocation response. */
 export const DISTRUSTED_REQUESTS_MAX = 200
 export const DISTRUSTED_JOBS_MAX = 100
 
-/** A request with something that rests on what a revoked member made. */
+/** A request that depends on results of a revoked member. */
 const Distrusted = z.object({
   request: z.string(),
   name: z.string(),
   user: z.string(),
   state: RequestState,
-  /** What the member made itself comes first: `isDirect`. The others were built from that. */
+  /** Affected jobs: first those that the member built (`isDirect`), then their dependents. */
   jobs: z.array(z.object({ id: z.string(), name: z.string(), isDirect: z.boolean() })),
-  /** Of all, where `jobs` is cut. */
+  /** Total number of affected jobs; `jobs` may be truncated. */
   jobCount: z.int(),
-  /** All of them are built again, or were; otherwise some are what they were. */
+  /** Whether all affected jobs have been or are being rebuilt. */
   isRebuilt: z.boolean(),
 })
 export type Distrusted = z.infer<typeof Distrusted>
 
-/** What became of a member's work. Asked again it tells the same, as far as the requests are still known. */
+/** The effects of a revocation. Repeating the call returns the same, as long as the requests are retained. */
 export const Revoked = z.object({
   member: MemberView,
-  /** Ids of join tokens that it knew, and that are revoked too: others may have to be given a new one. */
+  /** Ids of join tokens that were also revoked because the member knew them. */
   tokens: z.array(z.string()),
-  /** What ran there, and runs elsewhere now. */
+  /** Jobs that were running on the member and were restarted elsewhere. */
   restarted: z.array(z.object({ job: z.string(), name: z.string() })),
-  /** The newest first. */
+  /** Affected requests, newest first. */
   distrusted: z.array(Distrusted),
-  /** Further such requests. */
+  /** Number of affected requests that are not listed. */
   more: z.int(),
 })
 export type Revoked = z.infer<typeof Revoked>
 
 export const WhoAmI = z.object({
   user: z.string(),
-  /** The node that answers for requests. */
+  /** The node that coordinates requests. */
   root: z.string(),
-  /** In its short form; null where there is no mesh. */
+  /** Short form of the mesh id; null outside a mesh. */
   mesh: z.string().nullable(),
   roles: z.array(Role),
   tags: z.array(z.string()),
-  /** What these roles allow: names of OPERATIONS; older nodes do not tell. */
+  /** Names of the OPERATIONS that the roles allow. Older nodes omit it. */
   may: z.array(z.string()).optional(),
 })
 export type WhoAmI = z.infer<typeof WhoAmI>
 
-/** Of bearer tokens that scripts and browsers show. */
+/** Maximum lifetime of a bearer token for scripts and browsers. */
 export const PASS_MS_MAX = 30 * 24 * 3600_000
 export const PASS_MS_DEFAULT = 12 * 3600_000
 export const PassOrder = z.object({ ttlMs: z.int().min(1000).max(PASS_MS_MAX) })

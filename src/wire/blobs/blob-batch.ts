@@ -1,7 +1,7 @@
-/** Many small blobs in one body, in either direction: before the bytes of each its digest and its size as 64 bits. */
+/** Encoding of many small blobs in one body: each is preceded by its digest and 64-bit size. */
 import { digestBytes, digestFromBytes, type BlobRef } from '../core/digest.ts'
 
-/** The digest and the size. */
+/** Size of a blob's header: digest and size. */
 export const BATCH_HEAD_BYTES = 40
 
 export function batchHead({ digest, size }: BlobRef): Buffer {
@@ -11,7 +11,7 @@ export function batchHead({ digest, size }: BlobRef): Buffer {
   return head
 }
 
-/** The bytes may be wrong. */
+/** A blob from a batch. Its bytes are unverified. */
 export interface BatchBlob {
   readonly ref: BlobRef
   readonly bytes: Uint8Array
@@ -37,17 +37,17 @@ export async function* batchPieces(
   yield Buffer.concat(held)
 }
 
-/** Cuts a batch that comes in pieces of any length. */
+/** Incrementally parses a batch from pieces of any length. */
 export class BatchCutter {
   readonly #onHead: (ref: BlobRef) => void
-  /** The blob whose head has come, and not all of its bytes. */
+  /** The blob whose header has arrived but whose bytes are incomplete. */
   #begun: BlobRef | undefined
-  /** The bytes of the next blob that have come, in pieces that are joined once. */
+  /** Buffered pieces of the next blob, joined only once it is complete. */
   #pieces: Buffer[] = []
-  /** The length of these pieces together. */
+  /** Total length of `#pieces`. */
   heldBytes = 0
 
-  /** `onHead` hears of each blob before its bytes are waited for, and refuses it by throwing. */
+  /** `onHead` is called for each blob's header, and may reject the blob by throwing. */
   constructor(onHead: (ref: BlobRef) => void = () => undefined) {
     this.#onHead = onHead
   }
@@ -56,7 +56,7 @@ export class BatchCutter {
     return this.#begun
   }
 
-  /** The blobs that the piece completes. Their bytes are valid as long as those of the piece. */
+  /** Yields the blobs that this piece completes. Their bytes may alias the piece's buffer. */
   *add({ buffer, byteOffset, byteLength }: Uint8Array): Generator<BatchBlob> {
     this.#pieces.push(Buffer.from(buffer, byteOffset, byteLength))
     this.heldBytes += byteLength

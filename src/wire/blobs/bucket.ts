@@ -1,11 +1,11 @@
-/** The messages about a bucket: its state, the calls of its store nodes to the root, and presigned places of blobs. */
+/** Bucket messages: the bucket's state, calls from store nodes to the root, and presigned blob URLs. */
 import * as z from 'zod'
 import { DigestBytes, DigestHex, Size } from '../core/digest.ts'
 import { IMAGES_MAX } from '../images/images.ts'
 import { ImageName, NodeName, PeerId, text } from '../core/names.ts'
 import { LostTime } from '../trust/roots.ts'
 
-/** Outputs in one batch from the root. */
+/** Maximum number of outputs in one batch from the root. */
 export const BATCH_ENTRIES_MAX = 4_096
 export const QUOTA_BYTES_DEFAULT = 100 * 1024 ** 3
 export const PROBLEMS_MAX = 8
@@ -27,9 +27,9 @@ export const BucketState = z.object({
   heldBytes: count,
   pins: count,
   images: count,
-  /** Outputs, pins and images that are not in the bucket yet; unsaved cache entries count as one. */
+  /** Number of outputs, pins and images not yet uploaded; all unsaved cache entries count as one. */
   waiting: count,
-  /** Requests of this node to the bucket since its start. */
+  /** Number of bucket requests since the node started. */
   requests: count,
   problems: z.array(text(PROBLEM_CHARS_MAX)).max(PROBLEMS_MAX),
 })
@@ -39,13 +39,13 @@ export type BucketState = z.infer<typeof BucketState>
 export const Saved = z.object({ digest: DigestHex, size: Size, kind: z.enum(['file', 'dir']) })
 export type Saved = z.infer<typeof Saved>
 
-/** `POST /api/bucket-turn`: a store node reports, and asks for work. The answer waits briefly for some. */
+/** `POST /api/bucket-turn`: a store node reports its state and long-polls for work. */
 export const BucketTurn = z.object({
   node: PeerId,
   state: BucketState,
-  /** The node has read the bucket, and its last try to write did not fail. */
+  /** Whether the node has read the bucket and its last write did not fail. */
   isWell: z.boolean(),
-  /** The node can write now, and has no batch. */
+  /** Whether the node is ready for a new batch. */
   wantsBatch: z.boolean(),
   hasCacheIndex: z.boolean(),
   /** The node understands `BucketWork.lost`. */
@@ -56,7 +56,7 @@ export const BucketTurn = z.object({
   losses: count.optional(),
   /** The batch that the node is saving. */
   batch: text(64).optional(),
-  /** The last batch is in the bucket, except for `failed`. A batch that is not confirmed is given out again. */
+  /** Confirms that the last batch was uploaded, except for `failed`. Unconfirmed batches are reassigned. */
   done: z.object({ batch: text(64), failed: z.array(DigestHex).max(BATCH_ENTRIES_MAX) }).optional(),
 })
 export type BucketTurn = z.infer<typeof BucketTurn>
@@ -68,7 +68,7 @@ export const BucketWork = z.object({
     .array(z.object({ name: ImageName, digest: DigestHex, size: Size }))
     .max(IMAGES_MAX)
     .optional(),
-  /** A restore has lost the names of images that were saved in this time. Their holds stay. */
+  /** Period whose image names were lost in a restore. Holds written in that period are kept. */
   lost: LostTime.optional(),
   /** The root chooses a single node with an index of the named caches to save their entries. */
   savesCaches: z.boolean(),
@@ -77,13 +77,13 @@ export const BucketWork = z.object({
 })
 export type BucketWork = z.infer<typeof BucketWork>
 
-/** `POST /api/bucket-bring`: the root has these copied to the node. The node repeats the call until `isDone`. */
+/** `POST /api/bucket-bring`: asks the root to have entries copied to the node. Repeated until `isDone`. */
 export const BringOrder = z.object({ node: PeerId, entries: z.array(Saved).max(BATCH_ENTRIES_MAX) })
 export type BringOrder = z.infer<typeof BringOrder>
 export const Brought = z.object({ isDone: z.boolean() })
 export type Brought = z.infer<typeof Brought>
 
-/** A reader of blobs sends this header if it can follow `Places`. The answer then has the status below. */
+/** Request header of clients that can follow presigned URLs. A response with such URLs has `PLACES_STATUS`. */
 export const DIRECT_HEADER = 'mesh-bucket'
 export const PLACES_STATUS = 300
 export const PLACES_MAX = 1_024
@@ -96,7 +96,7 @@ export const Places = z.object({
         url: text(4096),
         offsetBytes: Size,
         lengthBytes: Size.min(1),
-        /** In the answer to a batch: the blobs that make up the range, in order. */
+        /** The blobs that make up the range, in order. Only in batch responses. */
         blobs: z.array(DigestBytes).max(PLACES_MAX),
       }),
     )

@@ -1,8 +1,8 @@
 /**
- * `/mesh/cas/1`: what two nodes say about blobs on one frame channel. Both ends may ask and answer.
+ * Messages of `/mesh/cas/1`, the symmetric blob protocol between two nodes.
  *
- * A frame is one type byte and a body: dag-cbor, but for DATA, which has fixed binary heads. The asker
- * names byte ranges and never has more bytes under way than it has room for, so no end keeps a window.
+ * A frame is a type byte and a dag-cbor body, except that DATA has fixed binary headers. The requester limits the bytes
+ * in flight, so the protocol needs no flow control of its own.
  */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
@@ -15,35 +15,35 @@ export const HAVE_ITEMS_MAX = 4096
 export const GET_ITEMS_MAX = 1024
 export const OFFER_ITEMS_MAX = 4096
 export const FORWARD_HOLDERS_MAX = 16
-/** Bytes of blobs in one DATA frame. */
+/** Maximum payload of a DATA frame. */
 export const DATA_BYTES_MAX = 256 * 1024
-/** Chunks of one BITS; of more a bitmap is sent. */
+/** Maximum number of chunks listed in a `bits` message; more are sent as a bitmap. */
 const BITS_ADDED_MAX = 4096
-/** Bytes of a chunk list in one reply. */
+/** Maximum bytes of a chunk list per reply. */
 export const CHUNKS_REPLY_BYTES_MAX = 512 * 1024
-/** Bytes of the listings that follow one batch of directories, with their heads: about 100,000 entries. */
+/** Maximum size of the listings appended to a batch of directories, with headers: about 100,000 entries. */
 export const LISTINGS_BYTES_MAX = 8 * 1024 * 1024
-/** Trees that a request for listings names as present. */
+/** Maximum number of trees that a listings request may declare as already present. */
 export const BASES_MAX = 48
 
-/** In the hello of an end that takes part in swarms: join, bits, leave, and `later` as an answer. */
+/** Feature flag: the peer supports swarms (`join`, `bits`, `leave`, and the refusal `later`). */
 export const FEATURE_SWARM = 'swarm'
-/** In the hello of an end that answers `chunks`. */
+/** Feature flag: the peer responds to `chunks`. */
 export const FEATURE_CHUNKS = 'chunks'
-/** In the hello of an end that takes offers with `from`. */
+/** Feature flag: the peer accepts offers with `from`. */
 export const FEATURE_FORWARD = 'forward'
-/** In the hello of an end that reads DATA compressed with zstd. */
+/** Feature flag: the peer accepts zstd-compressed DATA. */
 export const FEATURE_ZSTD = 'zstd'
-/** In the hello of an end that answers `bulk`. */
+/** Feature flag: the peer responds to `bulk`. */
 export const FEATURE_BULK = 'bulk'
-/** In the hello of an end that answers `listings`. */
+/** Feature flag: the peer responds to `listings`. */
 export const FEATURE_LISTINGS = 'listings'
 
-/** Chosen by the asker, unique among its requests on the channel. */
+/** Request id, unique among the requester's requests on the channel. */
 const RequestNumber = z.int().min(0).max(0xffffffff)
 const ListBytes = z.int().min(0).max(OBJECT_BYTES_MAX)
 
-/** Bit n, lowest first in each byte, tells of chunk n. */
+/** One bit per chunk, least significant bit first. */
 const Bitmap = z
   .instanceof(Uint8Array)
   .refine((bytes) => bytes.byteLength <= Math.ceil(CHUNKS_MAX / 8))
@@ -56,16 +56,14 @@ const MESSAGES = {
   /** First frame of both ends. */
   hello: z.object({ v: z.literal(1), features: z.array(z.string().max(64)).max(64) }),
   have: z.object({ id: RequestNumber, digests: z.array(DigestBytes).min(1).max(HAVE_ITEMS_MAX) }),
-  /** Bit n (lowest first in each byte) tells of digest n. */
+  /** One bit per requested digest, least significant bit first. */
   haveReply: z.object({
     id: RequestNumber,
     bits: z.instanceof(Uint8Array).refine((bytes) => bytes.byteLength <= HAVE_ITEMS_MAX / 8),
-    /**
-     * The size of the blob, if a single digest was asked for and is there: the asking node may know only the digest.
-     */
+    /** The blob's size, if exactly one digest was requested and is present. */
     size: Size.optional(),
   }),
-  /** Asks for ranges of blobs; DATA and NO answer each item. `size` is of the whole blob: another size is another blob. */
+  /** Requests blob ranges; each item gets DATA or NO. `size` is the whole blob's size, and must match. */
   get: z.object({
     id: RequestNumber,
     items: z
@@ -74,8 +72,8 @@ const MESSAGES = {
       .max(GET_ITEMS_MAX),
   }),
   /**
-   * These items are not coming (any more). `failed`: the answerer could not read its own store. `later`, only
-   * to members of its swarm: they are for others first, or not here yet; its bits say when.
+   * Refuses items. `failed`: the server could not read its store. `later` (swarm members only): wait until `bits`
+   * announces the chunks.
    */
   no: z.object({
     id: RequestNumber,
@@ -90,16 +88,16 @@ const MESSAGES = {
       .max(GET_ITEMS_MAX),
     why: z.enum(['absent', 'denied', 'busy', 'failed', 'later']),
   }),
-  /** The asker wants no more of a request. No answer; DATA under way is ignored. */
+  /** Cancels a request. There is no response; DATA in flight is ignored. */
   cancel: z.object({ id: RequestNumber }),
-  /** "Get these from me": a put in which the receiver pulls what it lacks. */
+  /** Asks the receiver to pull from the sender any of these blobs that it lacks. */
   offer: z.object({
     id: RequestNumber,
     refs: z.array(BlobRefWire).min(1).max(OFFER_ITEMS_MAX),
-    /** The receiver gets the blobs from these nodes, for the sender. For one large blob it replies once it is in the swarm. */
+    /** Nodes to fetch from on the sender's behalf. For one large blob, the receiver replies once it has joined the swarm. */
     from: z.array(PeerRecord).max(FORWARD_HOLDERS_MAX).optional(),
   }),
-  /** Sent when the receiver has all of them, or gave up. An offer with `from` and one blob of size 0 only asks for its `size`. */
+  /** Sent once the offered blobs are fetched or have failed. An offer with `from` and one blob of size 0 queries `size`. */
   offerReply: z.object({
     id: RequestNumber,
     ok: z.boolean(),
@@ -109,29 +107,29 @@ const MESSAGES = {
   ping: z.object({ id: RequestNumber }),
   pong: z.object({ id: RequestNumber }),
   /**
-   * "I am fetching this blob after the chunk list with this sha256, have these chunks, and want to exchange
-   * them": answered by bits, or by leave when there is no room.
+   * Asks to join a blob's swarm, giving the chunk list's sha256 and the chunks held. The response is `bits`, or `leave`
+   * if the peer is full.
    */
   join: z.object({ digest: DigestBytes, size: Size, list: DigestBytes, bitmap: Bitmap }),
-  /** What may be asked for from now on: these besides, or just those of the bitmap. */
+  /** Announces available chunks: `added` extends the set, and `bitmap` replaces it. */
   bits: z.object({
     digest: DigestBytes,
     added: z.array(ChunkNumber).max(BITS_ADDED_MAX).optional(),
     bitmap: Bitmap.optional(),
   }),
   /**
-   * Without `peers`, a seed says that it is one. With them, a member tells a seed with which other members it exchanges
-   * chunks. Older nodes ignore both.
+   * Without `peers`, identifies the sender as a seed. With `peers`, reports a member's neighbours to a seed. Older
+   * nodes ignore both.
    */
   neighbours: z.object({
     digest: DigestBytes,
     peers: z.array(z.string().max(128)).max(64).optional(),
   }),
-  /** Tell me no more of this blob, and ask no more as a member. */
+  /** Ends the swarm membership between the two peers. */
   leave: z.object({ digest: DigestBytes }),
   /** Asks for the chunk list of a blob (wire/blobs/chunk-list.ts): its encoding from `offset` on. */
   chunks: z.object({ id: RequestNumber, digest: DigestBytes, offset: ListBytes }),
-  /** As much of it as fits; `size` is of the whole encoding, 0 when there is no list. */
+  /** One part of the encoded list. `size` is its total length, or 0 if there is no list. */
   chunksReply: z.object({
     id: RequestNumber,
     size: ListBytes,
@@ -187,10 +185,10 @@ const CODES = {
   listingsReply: 21,
 } as const
 const DATA_CODE = 5
-/** With FEATURE_ZSTD: what follows is the body of a DATA, compressed. */
+/** A DATA frame with a zstd-compressed body. Requires FEATURE_ZSTD. */
 const PACKED_DATA_CODE = 17
 
-/** A run of bytes of one item of a GET. `isLast`: the item is complete with it. */
+/** A byte range of one GET item. `isLast` marks the item's final piece. */
 export interface DataPiece {
   readonly id: number
   readonly item: number
@@ -225,13 +223,13 @@ export function encodeData(pieces: readonly DataPiece[]): Uint8Array {
   return frame
 }
 
-/** The frame of a DATA for an end with FEATURE_ZSTD, of what `encodeData` gave after its type, compressed. */
+/** Builds a compressed DATA frame. `packed` is the compressed output of `encodeData` without its type byte. */
 export const encodePackedData = (packed: Uint8Array): Uint8Array =>
   Buffer.concat([Buffer.of(PACKED_DATA_CODE), packed])
 
 /**
- * Reads any frame; the bytes of DATA are views of it. Throws MESH0210, after which the channel is not to
- * be used any more. Undefined for a type of a newer peer.
+ * Decodes a frame; DATA payloads alias it. Returns undefined for unknown types. Throws MESH0210, which is fatal to the
+ * channel.
  */
 export function decodeCasFrame(
   frame: Uint8Array,
@@ -298,7 +296,7 @@ export function decodeCasFrame(
   }
 }
 
-/** What follows the type of a DATA. Throws MESH0210. */
+/** Decodes the body of a DATA frame. Throws MESH0210. */
 export function decodeData(body: Uint8Array): DataPiece[] {
   const buffer = Buffer.from(body.buffer, body.byteOffset, body.byteLength)
   const pieces: DataPiece[] = []

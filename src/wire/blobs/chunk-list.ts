@@ -1,9 +1,8 @@
 /**
- * The chunk list of a big blob: where it is cut, and the digest of each part.
+ * The chunk list of a large blob: the boundaries and digest of each chunk.
  *
- * A pure function of the blob (files/fastcdc.ts), so every node makes the same one. It lets a new version be
- * fetched as its differences and parts be had from many. A hint, never an identity: what was put together
- * after a list counts only when the sha256 of the whole is right.
+ * Chunking is deterministic (FastCDC), so all nodes compute the same list. It enables delta and multi-source downloads.
+ * A list is only a hint: the assembled blob must still match its sha256.
  */
 import * as z from 'zod'
 import { decodeCanonical, encodeObject } from '../codec/cbor.ts'
@@ -17,25 +16,21 @@ import {
 
 /** Blobs over this have a chunk list; smaller ones are fetched whole. */
 export const CHUNKED_BYTES_MIN = 4 * 1024 * 1024
-/**
- * Blobs over this, 6 GiB, have none and are fetched whole as well: with chunks as short as they may be,
- * 40 bytes for each just fit into an object.
- */
+/** Larger blobs are fetched whole: at 40 bytes per minimum-size chunk, their list might exceed the object size limit. */
 export const CHUNKED_BYTES_MAX = 6 * 1024 ** 3
 
-/** Bounds of a chunk. Only the last one of a blob may be shorter. */
+/** Chunk size limits. Only a blob's last chunk may be shorter. */
 export const CHUNK_BYTES_MIN = 64 * 1024
 export const CHUNK_BYTES_MAX = 1024 * 1024
 export const CHUNKS_MAX = CHUNKED_BYTES_MAX / CHUNK_BYTES_MIN
 
 export interface Chunk {
   readonly digest: Digest
-  /** Of its first byte in the blob. */
   readonly offset: number
   readonly length: number
 }
 
-/** Names the whole blob; its chunks cover it from the first byte to the last. */
+/** A blob's reference and the chunks that cover it, in order. */
 export interface ChunkList extends BlobRef {
   readonly chunks: readonly Chunk[]
 }
@@ -44,7 +39,7 @@ export interface ChunkList extends BlobRef {
 export const isChunked = (sizeBytes: number): boolean =>
   sizeBytes > CHUNKED_BYTES_MIN && sizeBytes <= CHUNKED_BYTES_MAX
 
-/** Lists are long: a schema for each part of each chunk would hold the event loop ten times as long. */
+/** A custom check, since a zod schema per chunk would block the event loop ten times as long. */
 const PackedChunks = z
   .custom<[Uint8Array, number][]>(
     (value) => Array.isArray(value) && value.length <= CHUNKS_MAX && value.every(isPackedChunk),
@@ -80,7 +75,7 @@ const Packed = z
     'the lengths of the chunks do not add up to the size',
   )
 
-/** Throws MESH0210 for chunks that no list may have. */
+/** Throws MESH0210 if the chunks are invalid. */
 export function encodeChunkList(list: ChunkList): Uint8Array<ArrayBuffer> {
   return encodeObject(Packed, {
     v: 1,

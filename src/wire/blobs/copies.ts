@@ -1,7 +1,7 @@
 /** The reasons for which blobs are replicated, and the state of replication as `mesh status` shows it. */
 import * as z from 'zod'
 
-/** In the order of their priority. */
+/** Reasons for replicating a blob, in priority order. */
 export const COPY_REASONS = [
   'hand-over',
   'request',
@@ -21,7 +21,7 @@ const COPY_PROBLEMS_MAX = 16
 export const COPY_PROBLEM_CHARS_MAX = 1_024
 
 export const CopiesState = z.object({
-  /** Copies of files and directories that should exist, and do not yet. */
+  /** Number of pending copies of files and directories. */
   waiting: z.int().nonnegative(),
   /** Copies that cannot be made, because no connected node has the original. */
   unavailable: z.int().nonnegative(),

@@ -1,40 +1,33 @@
-/**
- * HTTP mirrors in the API of a node: what it knows of those it uses, and the outcome of trying one.
- *
- * | method and path | body → answer |
- * |---|---|
- * | GET /api/mirrors | → MirrorView[], in the order in which they are asked |
- * | POST /api/mirrors/test | MirrorTestQuery → MirrorTest[] |
- */
+/** Bodies of `/api/mirrors`: statistics of a node's HTTP mirrors, and the results of testing them. */
 import * as z from 'zod'
 import { DigestHex, Size } from '../core/digest.ts'
 
 const count = z.int().min(0)
 
-/** `GET /api/mirrors`: one of the mirrors of the node that is asked. */
+/** An item of `GET /api/mirrors`, which lists the node's mirrors in the order they are tried. */
 export const MirrorView = z.object({
   url: z.string(),
-  /** `suspended`: asked last until then. */
+  /** A `suspended` mirror is tried last until the time in `until`. */
   state: z.enum(['ok', 'suspended', 'untried']),
   /** The error of the last request, if it failed. */
   reason: z.string().nullable(),
   until: z.string().nullable(),
-  /** To the first byte of an answer, averaged. */
+  /** Average time to first byte. */
   latencyMs: count.nullable(),
   bytesPerS: count.nullable(),
-  /** How often it was asked for a blob. */
+  /** Number of blob requests. */
   asks: count,
-  /** Blobs that it gave to the end, and whose digest was right. */
+  /** Number of blobs delivered intact. */
   hits: count,
-  /** Answers with other bytes than were asked for; older nodes do not count them. */
+  /** Number of responses with invalid data. Older nodes omit it. */
   wrong: count.default(0),
-  /** Blobs that it gave an error for, or did not give to the end; older nodes do not count them. */
+  /** Number of failed or truncated transfers. Older nodes omit it. */
   broken: count.default(0),
   bytes: count,
 })
 export type MirrorView = z.infer<typeof MirrorView>
 
-/** `POST /api/mirrors/test`: which to try, and with what; by default all, with blobs that the node has. */
+/** `POST /api/mirrors/test`: the mirror and blob to test; by default all mirrors, with blobs that the node has. */
 export const MirrorTestQuery = z.object({
   url: z
     .string()
@@ -49,11 +42,11 @@ export type MirrorTestQuery = z.infer<typeof MirrorTestQuery>
 
 export const MirrorTest = z.object({
   url: z.string(),
-  /** Nothing was found wrong; without a `layout` no blob was found either. */
+  /** Whether no problem was found. If `layout` is null, no blob was found to test. */
   ok: z.boolean(),
-  /** Where its blobs are: `/cas/sha256/ab/…` or `/cas/…`; null where none was found. */
+  /** The mirror's URL layout: `/cas/sha256/ab/…` or `/cas/…`; null if no blob was found. */
   layout: z.enum(['sharded', 'flat']).nullable(),
-  /** Whether it gives parts; null where that could not be tried. */
+  /** Whether the mirror supports range requests; null if untested. */
   range: z.boolean().nullable(),
   latencyMs: count.nullable(),
   bytesPerS: count.nullable(),
@@ -61,7 +54,7 @@ export const MirrorTest = z.object({
   blob: z.object({ digest: DigestHex, size: Size }).nullable(),
   wrongBytes: z.boolean(),
   problems: z.array(z.string()),
-  /** What could not be tried, and why; older nodes do not say it. */
+  /** Skipped checks and the reasons. Older nodes omit it. */
   notes: z.array(z.string()).default([]),
 })
 export type MirrorTest = z.infer<typeof MirrorTest>

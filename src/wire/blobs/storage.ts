@@ -1,16 +1,4 @@
-/**
- * What the API says of a node's disk: how full it is, what may go, what is pinned.
- *
- * | method and path | body → answer |
- * |---|---|
- * | GET /api/storage | → Storage |
- * | POST /api/gc | GcRequest → GcReport |
- * | GET /api/pins | → Pin[], newest first |
- * | POST /api/pins | PinRequest → Pin, once everything in it is in this node's store |
- * | POST /api/pins/remove | UnpinRequest → Pin, the one that was removed |
- *
- * All of it is about the node that is asked.
- */
+/** Bodies of `/api/storage`, `/api/gc` and `/api/pins`, which all apply to the node that receives the request. */
 import * as z from 'zod'
 import { BucketState } from './bucket.ts'
 import { DigestHex, Size } from '../core/digest.ts'
@@ -18,25 +6,25 @@ import { DigestHex, Size } from '../core/digest.ts'
 const count = z.int().min(0)
 const Amount = z.object({ count, bytes: count })
 
-/** `full`: the node takes no work until there is room again. */
+/** Disk usage of a store. A `full` node accepts no jobs until space is freed. */
 export const Space = z.object({
   state: z.enum(['ok', 'full']),
-  /** Blobs, their executable copies, and what is partly here. */
+  /** Total size of blobs, executable copies and partial downloads. */
   usedBytes: count,
-  /** Of blobs on their way in. */
+  /** Bytes reserved by writes in progress. */
   reservedBytes: count,
-  /** The most that the store may use; null where only the disk limits it. */
+  /** Maximum size of the store; null if only the disk limits it. */
   quotaBytes: count.nullable(),
-  /** Of the disk. */
+  /** Free space on the disk. */
   freeBytes: count,
-  /** What is always left free on the disk. */
+  /** Disk space that is always kept free. */
   floorBytes: count,
-  /** What could be removed, as of the last look at all blobs. */
+  /** Evictable bytes as of the last full scan. */
   freeableBytes: count,
 })
 export type Space = z.infer<typeof Space>
 
-/** Why bytes are where they are; a blob is in the first class that fits. */
+/** Categories of disk usage. A blob belongs to the first that matches. */
 export const StorageClass = z.enum([
   'pinned',
   'leased',
@@ -54,14 +42,14 @@ export const Storage = z.object({
   directory: z.string(),
   space: Space,
   classes: z.record(StorageClass, Amount),
-  /** Left out by a node without one. */
+  /** Absent if the node has no bucket. */
   bucket: BucketState.optional(),
 })
 export type Storage = z.infer<typeof Storage>
 
 export const GcRequest = z.strictObject({
   dryRun: z.boolean().default(false),
-  /** How much to free, least recently used first; without it, all that may go. */
+  /** Bytes to free, least recently used first; by default everything evictable. */
   freeBytes: count.optional(),
 })
 export type GcRequest = z.infer<typeof GcRequest>
@@ -69,11 +57,11 @@ export const GcReport = z.object({
   v: z.literal(1),
   node: z.string(),
   dryRun: z.boolean(),
-  /** What went, or would go. */
+  /** Blobs that were evicted, or would be in a dry run. */
   evicted: Amount,
-  /** Less than what was asked for by so much. */
+  /** Requested bytes that could not be freed. */
   shortBytes: count,
-  /** All that was looked at, by the reason why it may or may not go. */
+  /** Totals of all scanned blobs by class. */
   classes: z.partialRecord(StorageClass, Amount),
   space: Space,
 })
@@ -82,9 +70,8 @@ export type GcReport = z.infer<typeof GcReport>
 export const Pin = z.object({
   digest: DigestHex,
   size: Size,
-  /** A `dir` is pinned with all that is in it. */
+  /** A `dir` is pinned recursively. */
   kind: z.enum(['file', 'dir']),
-  /** For people. */
   label: z.string().max(200),
   atWall: z.string(),
 })

@@ -66,7 +66,7 @@ export function decodeRecord<T>(schema: z.ZodType<T>, bytes: Uint8Array, name: s
   return decodeObject(schema, body, name)
 }
 
-/** Ids sort by the time of their making. */
+/** Returns an id that sorts by creation time. */
 export const objectId = (wallMs: number, random: Uint8Array): string =>
   `${wallMs.toString(16).padStart(12, '0')}-${Buffer.from(random).toString('hex')}`
 

@@ -1,12 +1,9 @@
 /**
- * The catalog that the root gives the nodes that serve named caches, and their reports. The root signs the catalog, so
- * relays and other nodes can pass it on but cannot change it.
+ * The catalog of named caches that the root distributes, and the nodes' reports. The root signs the catalog, so other
+ * nodes can forward but not alter it.
  *
- * | method and path | body → answer |
- * |---|---|
- * | POST /api/cache-sync | SyncOrder → Synced, once the catalog is newer than the caller's, or after some seconds |
- * | POST /api/cache-report | CacheReport → {} |
- * | POST /api/oidc-grants | GrantOrder → GrantMade |
+ * Nodes long-poll `/api/cache-sync` for a newer catalog, post reports to `/api/cache-report`, and exchange OIDC tokens
+ * at `/api/oidc-grants`.
  */
 import * as z from 'zod'
 import { CopiesState } from '../blobs/copies.ts'
@@ -19,9 +16,9 @@ import type { StatementKind } from '../core/signed-object.ts'
 import { CertificateBytes, WallMs } from '../trust/certificate.ts'
 
 export const CACHE_TOKENS_MAX = 5_000
-/** Endpoints and keepers together. */
+/** Maximum total number of cache endpoints and keepers. */
 export const CACHE_NODES_MAX = 64
-/** Writers of one cache whose entries were cleared. */
+/** Maximum number of cleared writers recorded per cache. */
 export const CLEARED_WRITERS_MAX = 64
 export const WRITERS_REPORTED_MAX = 200
 export const COUNTS_REPORTED_MAX = 1_000
@@ -37,7 +34,7 @@ export const CatalogCache = z.object({
   name: CacheName,
   quotaBytes: QuotaBytes,
   ageMs: AgeMs,
-  /** An entry of `writer` is void if the node that took it had an older catalog than `version`. */
+  /** A writer's entries are invalid if they were stored under a catalog older than `version`. */
   cleared: z
     .array(z.object({ writer: CacheUser, version: CatalogVersion }))
     .max(CLEARED_WRITERS_MAX),
@@ -55,7 +52,7 @@ export type CatalogToken = z.infer<typeof CatalogToken>
 
 export const CatalogNode = z.object({
   record: PeerRecord,
-  /** The node has a replica of the index of all caches. Other nodes ask one that has. */
+  /** Whether the node has a replica of the cache index. Nodes without one query a replica. */
   hasIndex: z.boolean(),
   /** The node also stores all values. */
   isKeeper: z.boolean(),
@@ -76,7 +73,7 @@ const Catalog = z.object({
   /** Revoked tokens are left out. */
   tokens: z.array(CatalogToken).max(CACHE_TOKENS_MAX),
   nodes: z.array(CatalogNode).max(CACHE_NODES_MAX),
-  /** Grants of an earlier version were made by other OIDC rules. */
+  /** Catalog version of the current OIDC rules; older grants were issued under different rules. */
   rulesVersion: CatalogVersion,
 })
 export type Catalog = z.infer<typeof Catalog>
@@ -95,7 +92,7 @@ const Grant = z.object({
   /** sha256 of the token. */
   token: DigestBytes,
   user: CacheUser,
-  /** Names of caches; `write` is a part of `read`. */
+  /** Names of the accessible caches; `write` is a subset of `read`. */
   read: z.array(CacheName).max(CACHES_MAX),
   write: z.array(CacheName).max(CACHES_MAX),
   /** A bearer token with the role client, if a rule allows it to submit. */
@@ -124,7 +121,7 @@ export const SyncOrder = z.object({
   version: CatalogVersion,
   /** Present if the node was started as an endpoint. */
   endpoint: EndpointUrls.optional(),
-  /** False asks for an answer at once. */
+  /** Whether the root may long-poll instead of responding at once. */
   mayWait: z.boolean(),
   /** The signed catalog of the node, if the root has asked for it. */
   own: z.base64().optional(),
@@ -132,11 +129,11 @@ export const SyncOrder = z.object({
 export type SyncOrder = z.infer<typeof SyncOrder>
 
 export const Synced = z.object({
-  /** Absent if the caller has the current one. */
+  /** The signed catalog; absent if the caller is up to date. */
   catalog: z.base64().optional(),
-  /** The root has lost the caller's catalog by a restore. The caller sends it before it applies another. */
+  /** Asks the caller to upload its catalog, which the root lost in a restore, before applying another. */
   wantsOwn: z.literal(true).optional(),
-  /** The caller asks again after this time. */
+  /** Delay before the next poll. */
   againMs: z.int().min(0).max(3600_000),
 })
 export type Synced = z.infer<typeof Synced>
@@ -155,9 +152,9 @@ export type Counted = z.infer<typeof Counted>
 
 export const ReplicaState = z.object({
   holdings: z.array(Holding).max(CACHES_MAX),
-  /** Connected nodes whose entries this one has all copied. */
+  /** Connected nodes whose entries this node has fully replicated. */
   copiedFrom: z.array(PeerId).max(CACHE_NODES_MAX),
-  /** Nodes with an index to which this one has no connection. */
+  /** Replicas that this node is not connected to. */
   unreached: z.array(PeerId).max(CACHE_NODES_MAX),
   /** The values and outputs that this node lacks as a keeper. */
   copies: CopiesState.optional(),

@@ -13,7 +13,7 @@ import { EndpointCall } from './endpoint-messages.ts'
 
 /** A frame holds a catalog and a batch of entries. */
 export const CACHE_FRAME_BYTES_MAX = 2 * OBJECT_BYTES_MAX
-/** Keys, entries or digests in one call. */
+/** Maximum number of keys, entries or digests per call. */
 export const CACHE_ITEMS_MAX = 1_000
 export const KEPT_HEADER_CHARS_MAX = 256
 
@@ -40,7 +40,7 @@ export type KeyedValue = z.infer<typeof KeyedValue>
 export const CacheEntry = KeyedValue.extend({
   cache: CacheId,
   writer: CacheUser,
-  /** The version of the catalog at the node that took the entry. In a built-in cache, the writer's session. */
+  /** Catalog version of the node that accepted the write. In a built-in cache, the writer's session. */
   version: CatalogVersion,
   writtenAtWallMs: WallMs,
   usedAtWallMs: WallMs,
@@ -56,13 +56,13 @@ const Digests = z.array(DigestBytes).max(CACHE_ITEMS_MAX).readonly()
 const EntryQuery = z.object({ keys: Digests.optional(), groups: Digests.optional() })
 export type EntryQuery = z.infer<typeof EntryQuery>
 
-/** The credential that a client has shown. A node passes it on with each call, and the node with the index checks it again. */
+/** A client's credential. It is forwarded with each call, and the node with the index checks it again. */
 export const Credential = z.discriminatedUnion('kind', [
   /** A cache token or an OIDC token. */
   z.object({ kind: z.literal('token'), text: text(OIDC_TOKEN_CHARS_MAX) }),
   /** A member's bearer token. */
   z.object({ kind: z.literal('pass'), proof: ProofBytes }),
-  /** A user of the node's own socket, or of the one that it shares. */
+  /** A user of the node's private or shared Unix socket. */
   z.object({ kind: z.literal('socket'), isShared: z.boolean() }),
 ])
 export type Credential = z.infer<typeof Credential>
@@ -72,7 +72,7 @@ const Seq = z.int().min(0)
 const client = { cache: CacheName, credential: Credential, from: PeerRecord }
 
 export const CacheCall = z.discriminatedUnion('method', [
-  /** Asks for the changes after a position, and confirms those up to it. The answer waits for a change with `mayWait`. */
+  /** Requests the changes after a log position, acknowledging earlier ones. With `mayWait` it long-polls. */
   z.object({
     method: z.literal('changes'),
     after: Seq,
@@ -106,10 +106,10 @@ export type CacheCall = z.infer<typeof CacheCall>
 
 export const Changes = z.object({
   entries: z.array(CacheEntry).max(CACHE_ITEMS_MAX),
-  /** The position to ask after next. */
+  /** The value for `after` in the next call. */
   upTo: Seq,
   hasMore: z.boolean(),
-  /** Roots share a peer id, and each has its own log. */
+  /** Id of the change log. Needed because roots share a peer id but not a log. */
   log: z.int().optional(),
   /** The node has not read its bucket yet. */
   isLoading: z.literal(true).optional(),
@@ -125,7 +125,7 @@ export const Stored = z.object({})
 
 const id = z.int().min(0)
 
-/** `call` and `answer` are encoded by themselves, so that a call of a newer version gets an error and the link stays. */
+/** `call` and `answer` are encoded separately, so that an unknown call fails without closing the link. */
 export const CacheFrame = z.discriminatedUnion('type', [
   z.object({ type: z.literal('call'), id, call: Bytes }),
   z.object({ type: z.literal('answer'), id, answer: Bytes }),

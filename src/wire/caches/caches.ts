@@ -1,18 +1,4 @@
-/**
- * Named caches and their tokens in the API, which the root answers from any node.
- *
- * | method and path | body → answer |
- * |---|---|
- * | GET /api/caches | → CacheView[], by name |
- * | GET /api/caches/NAME?span= | → CacheDetail |
- * | POST /api/caches/NAME | CacheOrder → CacheChanged; creates it |
- * | POST /api/caches/NAME/set | CacheOrder → CacheChanged |
- * | POST /api/caches/NAME/clear | ClearOrder → CacheChanged |
- * | POST /api/caches/NAME/remove | → CacheChanged |
- * | GET /api/cache-tokens | → CacheTokenView[], the newest first; an operator sees all, others their own |
- * | POST /api/cache-tokens | CacheTokenOrder → CacheTokenChanged |
- * | POST /api/cache-tokens/ID/revoke | → CacheTokenChanged |
- */
+/** Bodies of `/api/caches` and `/api/cache-tokens`, which any node forwards to the root. See docs/openapi.json. */
 import * as z from 'zod'
 import { DigestHex } from '../core/digest.ts'
 import { text } from '../core/names.ts'
@@ -26,18 +12,18 @@ export const QUOTA_BYTES_MIN = 64 * 1024
 export const QUOTA_BYTES_MAX = 2 ** 46
 export const AGE_MS_DEFAULT = 30 * DAY_MS
 export const AGE_MS_MAX = 3650 * DAY_MS
-/** A value is also at most as large as the quota of its cache. */
+/** Maximum size of a cache value; the cache's quota also applies. */
 export const VALUE_BYTES_MAX = 4 * GIB
 export const CACHE_TOKEN_MS_DEFAULT = 366 * DAY_MS
 export const CACHE_TOKEN_MS_MAX = 3650 * DAY_MS
-/** A cache token is this and 32 random bytes in base64url. The client makes it, and sends the root only its sha256. */
+/** Prefix of cache tokens, followed by 32 random bytes in base64url. The client sends the root only the token's sha256. */
 export const CACHE_TOKEN_PREFIX = 'meshcache1_'
 /** Clients find the cache NAME below this path, at `NAME/`. */
 export const CACHE_PATH = '/cache/'
 
 /**
- * Tokens and OIDC rules that read this name read the binary cache of Nix and Guix, unless an older version has created a
- * named cache with it. Older nodes store and pass on such tokens, and give them no rights.
+ * Cache name that grants tokens and OIDC rules read access to the Nix and Guix binary cache, unless an older version
+ * created a named cache with it. Older nodes store and forward such tokens, but grant them nothing.
  */
 export const BINARY_CACHE = 'mesh.nix'
 
@@ -63,11 +49,14 @@ export const QuotaBytes = z.int().min(QUOTA_BYTES_MIN).max(QUOTA_BYTES_MAX)
 /** An entry is evicted when it was not used for this long. */
 export const AgeMs = z.int().min(1000).max(AGE_MS_MAX)
 
-/** A field that is left out has its default in a new cache, and stays as it is in an existing one. */
+/** Body for creating or updating a cache. Omitted fields get their default or keep their value. */
 export const CacheOrder = z.object({ quotaBytes: QuotaBytes.optional(), ageMs: AgeMs.optional() })
 export type CacheOrder = z.infer<typeof CacheOrder>
 
-/** `by` is a writer as `CacheDetail` lists it, a member (`NAME` or `member:NAME`), or the id or name of a token. Without it all entries go. */
+/**
+ * Body for clearing a cache. `by` limits it to one writer: a name from `CacheDetail`, a member (`NAME` or
+ * `member:NAME`), or a token's id or name.
+ */
 export const ClearOrder = z.object({ by: CacheUser.min(1).optional() })
 export type ClearOrder = z.infer<typeof ClearOrder>
 
@@ -106,7 +95,7 @@ export function addTraffic(sum: Traffic, more: Partial<Traffic>): Traffic {
   return sum
 }
 
-/** The name under which users are counted together where there are too many. */
+/** Name under which users beyond the limit are aggregated. */
 export const OTHER_USERS = '(others)'
 
 export const CacheView = z.object({
@@ -118,12 +107,12 @@ export const CacheView = z.object({
   entries: count,
   /** The size that counts against the quota: each value in whole blocks of 4 KiB. */
   bytes: count,
-  /** The last 24 hours. */
+  /** Traffic in the last 24 hours. */
   traffic: Traffic,
 })
 export type CacheView = z.infer<typeof CacheView>
 
-/** The periods for which traffic is kept: minutes, quarters of an hour, and quarters of a day. */
+/** Periods of traffic history, in steps of 1 minute, 15 minutes and 6 hours. */
 export const SPANS = ['2h', '1d', '30d'] as const
 export const Span = z.enum(SPANS)
 export type Span = z.infer<typeof Span>
@@ -145,10 +134,10 @@ export const CacheNodeView = z.object({
   /** The node stores all values. Other nodes fetch a value when a client asks for it. */
   isKeeper: z.boolean(),
   isEndpoint: z.boolean(),
-  /** The origin at which clients find an endpoint, if it knows one; `plainUrl` if it also takes plain HTTP. */
+  /** The endpoint's origin, if known. `plainUrl` is set if it also accepts plain HTTP. */
   url: z.string().optional(),
   plainUrl: z.string().optional(),
-  /** Entries of this cache in its index; null for a node that has no index, or has not reported yet. */
+  /** Number of this cache's entries in the node's index; null if it has no index or has not reported yet. */
   entries: count.nullable(),
 })
 export type CacheNodeView = z.infer<typeof CacheNodeView>
@@ -160,7 +149,7 @@ export const CacheDetail = CacheView.extend({
     from: iso,
     stepMs: count,
     all: Series,
-    /** The busiest first. */
+    /** Traffic by tool and by user, busiest first. */
     tools: z.array(Series),
     users: z.array(Series),
     /** The size of the cache at the end of each step; null before it existed. */
@@ -169,7 +158,7 @@ export const CacheDetail = CacheView.extend({
   /** The writers of the entries that the cache has now, the largest share first. */
   writers: z.array(z.object({ writer: z.string(), entries: count, bytes: count })),
   nodes: z.array(CacheNodeView),
-  /** Sentences about what keeps the cache from working well, each with what to do. */
+  /** Problem descriptions, each with a suggested fix. */
   problems: z.array(z.string()),
 })
 export type CacheDetail = z.infer<typeof CacheDetail>
@@ -178,9 +167,9 @@ export type CacheDetail = z.infer<typeof CacheDetail>
 const unconfirmed = z.array(z.string())
 
 export const CacheChanged = z.object({
-  /** After the change; for `remove`, before it. */
+  /** The cache after the change; for `remove`, before it. */
   cache: CacheView,
-  /** The entries that `clear` and `remove` took away, and for `clear` with `by` the writer that it stood for. */
+  /** Entries deleted by `clear` or `remove`, and the writer that `by` resolved to. */
   removed: z.object({ entries: count, bytes: count, writer: z.string().optional() }).optional(),
   unconfirmed,
   problems: z.array(z.string()),

@@ -1,4 +1,4 @@
-/** The messages by which a node finds the data that only it has, and hands that data over to other nodes. */
+/** Messages for finding the data that exists only on one node, and handing it over to other nodes. */
 import * as z from 'zod'
 import { BucketState, PROBLEM_CHARS_MAX, PROBLEMS_MAX, Saved } from '../blobs/bucket.ts'
 import { CACHE_ITEMS_MAX, CacheEntry } from './cache-messages.ts'
@@ -9,10 +9,10 @@ import { PeerRecord } from '../trust/peer-record.ts'
 import { Pin } from '../blobs/storage.ts'
 
 export const SUCCESSORS_MAX = 16
-/** Entries of each kind that the root names to a node. */
+/** Maximum length of each list in a hand-over plan. */
 export const WANTED_ENTRIES_MAX = 15_000
 export const OFFERED_BLOBS_MAX = 2_048
-/** Images, pins and caches that a report names, each. */
+/** Maximum number each of images, pins and caches listed in a report. */
 export const NAMED_MAX = 100
 
 const count = z.int().min(0)
@@ -22,13 +22,13 @@ const Packed = z.string().max(2 * OBJECT_BYTES_MAX)
 /** The answer of `mesh nodes check`: the data that would be lost with a node. */
 export const NodeCheck = z.object({
   node: NodeName,
-  /** The node can be thrown away. */
+  /** Whether the node can be removed without losing data. */
   isSafe: z.boolean(),
-  /** Includes the files of images, of pins and of cache values. */
+  /** Number of blobs that only this node has, including those of images, pins and cache values. */
   blobs: count,
   bytes: count,
   images: z.array(ImageName).max(NAMED_MAX),
-  /** CIDs. */
+  /** CIDs of the pins that would be lost. */
   pins: z.array(text(128)).max(NAMED_MAX),
   caches: z.array(z.object({ name: text(128), entries: count })).max(NAMED_MAX),
   /** Why data was not handed over, or why the answer is incomplete. */
@@ -42,7 +42,7 @@ export type CheckOrder = z.infer<typeof CheckOrder>
 export const CheckProgress = z.object({ check: NodeCheck.optional() })
 export type CheckProgress = z.infer<typeof CheckProgress>
 
-/** `POST /api/hand-over-plan`. A node that is leaving is no successor of any other, until it reconnects. */
+/** `POST /api/hand-over-plan`. A leaving node is not chosen as a successor until it reconnects. */
 export const PlanOrder = z.object({
   node: PeerId,
   isLeaving: z.boolean(),
@@ -55,23 +55,23 @@ export const Successor = z.object({ record: PeerRecord, isKeeper: z.boolean() })
 export type Successor = z.infer<typeof Successor>
 
 export const HandOverPlan = z.object({
-  /** Store nodes that stay, keepers first. */
+  /** Remaining store nodes, cache keepers first. */
   successors: z.array(Successor).max(SUCCESSORS_MAX),
   /** Outputs and logs that the node may have. */
   outputs: z.array(Saved).max(WANTED_ENTRIES_MAX),
-  /** Other entries that active requests need. A bucket does not take these. */
+  /** Other entries that active requests need. They are not uploaded to a bucket. */
   sources: z.array(Saved).max(WANTED_ENTRIES_MAX),
   images: z.array(Saved.extend({ name: ImageName })).max(WANTED_ENTRIES_MAX),
-  /** A list was too long, so every blob of the node counts. */
+  /** Whether a list was truncated, in which case all of the node's blobs are considered needed. */
   isCut: z.boolean(),
 })
 export type HandOverPlan = z.infer<typeof HandOverPlan>
 
-/** Asks a successor which of these it lacks. With `takes`, the successor first takes them. */
+/** Asks a successor which items it lacks. With `takes`, it first tries to copy them. */
 export const Offer = z.object({
   takes: z.boolean(),
   blobs: z.array(BlobRefWire).max(OFFERED_BLOBS_MAX).optional(),
-  /** A blob in the successor's bucket is not lacking. */
+  /** Whether blobs in the successor's bucket count as present. */
   countsBucket: z.boolean().optional(),
   entries: z.array(CacheEntry).max(CACHE_ITEMS_MAX).optional(),
   pin: Pin.optional(),
@@ -83,9 +83,9 @@ export const Lacking = z.object({
   /** Indexes into the offer's entries. */
   entries: z.array(count).max(CACHE_ITEMS_MAX),
   lacksPin: z.boolean(),
-  /** The successor has read the offering node's change log up to here. */
+  /** The successor's position in the offering node's change log. */
   position: count,
-  /** The id of that log. */
+  /** Id of the change log that `position` refers to. */
   log: z.number(),
   /** The successor is still downloading, and the offer is to be repeated. */
   isBusy: z.boolean(),

@@ -1,21 +1,20 @@
 /**
- * What a node tells an index node of the blobs that it has: changes of a set that both sides know by its
- * fingerprint. A change names the set that it starts from and the one that it leads to, so repeating it is
- * harmless, and a renewal is a change of nothing.
+ * Announcements of a node's blobs to an index node, sent as deltas of a fingerprinted set. Each delta carries the
+ * fingerprints before and after, so repeats are harmless. A renewal is an empty delta.
  */
 import * as z from 'zod'
 import { DigestBytes, digestBytes, digestFromBytes, DigestHex } from './digest.ts'
 
-/** Digests in one announcement: `added` and `gone` together, as senders make them. */
+/** Maximum number of digests that a sender puts in `added` and `gone` combined. */
 export const ANNOUNCEMENT_ITEMS_MAX = 4096
-/** Digests that one node announces; it takes its oldest back beyond that. */
+/** Maximum number of announced digests per node; the oldest are withdrawn. */
 export const ANNOUNCED_MAX = 65_536
-/** How long an index node believes an announcement that is not renewed. */
+/** Lifetime of an announcement unless it is renewed. */
 export const ANNOUNCED_MS = 2 * 3600_000
 
 const DIGEST_BYTES = 32
 
-/** One after the other: thousands of them are read in one go. */
+/** Digests concatenated into one byte string, for fast decoding. */
 const Digests = z.codec(
   z
     .instanceof(Uint8Array)
@@ -34,20 +33,20 @@ const Digests = z.codec(
   },
 )
 
-/** Of a set of digests; see wire/core/set-digest.ts. */
+/** Fingerprint of a set of digests; see set-digest.ts. */
 export const Fingerprint = z.object({ digest: DigestBytes, count: z.int().min(0) })
 export type Fingerprint = z.infer<typeof Fingerprint>
 
 export const Announcement = z.object({
-  /** The set before; null when everything announced earlier is to be forgotten first. */
+  /** Fingerprint before the change; null resets the set. */
   from: Fingerprint.nullable(),
   added: Digests,
   gone: Digests,
-  /** The set after. */
+  /** Fingerprint after the change. */
   to: Fingerprint,
 })
 export type Announcement = z.infer<typeof Announcement>
 
-/** What the index node has of the announcer from now on; null for nothing. Anything but `to` is a refusal. */
+/** The index node's fingerprint of the sender's set, or null. Any value but `to` means that the delta was rejected. */
 export const Announced = z.object({ held: Fingerprint.nullable() })
 export type Announced = z.infer<typeof Announced>

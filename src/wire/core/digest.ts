@@ -1,8 +1,8 @@
 /**
- * The one id of bytes in its three spellings: 32 bytes on the wire and in keys, lower-case hex in URLs,
- * paths and memory, CIDv1 towards people.
+ * Digests and their encodings: 32 bytes on the wire and in keys, lower-case hex in URLs, paths and memory, CIDv1 for
+ * users.
  *
- * A blob's id is the sha256 of its whole bytes, so it equals `sha256sum`, REAPI and OCI digests.
+ * A blob's digest is the sha256 of its bytes, so it matches `sha256sum`, REAPI and OCI digests.
  */
 import assert from 'node:assert/strict'
 import { createHash, hash } from 'node:crypto'
@@ -24,10 +24,10 @@ export function isDigest(text: string): text is Digest {
   return HEX.test(text)
 }
 
-/** For hex digits that Node has made of bytes: only their number can be wrong. */
+/** Checks only the length, which is enough for hex that Node produced. */
 const hasDigestLength = (hex: string): hex is Digest => hex.length === 64
 
-/** What node:crypto gives as hex is always a digest. */
+/** Types a hex sha256 from node:crypto as a `Digest`. */
 function asDigest(hex: string): Digest {
   assert(hasDigestLength(hex))
   return hex
@@ -81,7 +81,7 @@ export function parseCid(text: string): { digest: Digest; kind: 'raw' | 'object'
   try {
     cid = CID.parse(text)
   } catch {
-    return undefined // any text may be asked about; not a CID is an answer, not an error
+    return undefined // arbitrary text is expected here
   }
   if (
     cid.version !== 1 ||
@@ -96,13 +96,13 @@ export function parseCid(text: string): { digest: Digest; kind: 'raw' | 'object'
   }
 }
 
-/** Digest in JSON and in memory. */
+/** A digest as hex, for JSON and memory. */
 export const DigestHex = z.custom<Digest>(
   (value) => typeof value === 'string' && isDigest(value),
   'expected 64 lower-case hex digits',
 )
 
-/** Digest on the wire: 32 bytes there, hex here. */
+/** Codec between a digest's 32 bytes on the wire and hex in memory. */
 export const DigestBytes = z.codec(
   z.instanceof(Uint8Array).refine((bytes) => bytes.byteLength === 32, 'a digest has 32 bytes'),
   DigestHex,

@@ -1,7 +1,7 @@
-/** The forms of the names that people choose: bounded, printable, safe in paths and in a shell. */
+/** Schemas of user-chosen names: bounded, printable, and safe in paths and shells. */
 import * as z from 'zod'
 
-/** Any string that travels: no NUL, since it would end a C string early. */
+/** Schema for a string in a message. Rejects NUL, which would truncate a C string. */
 export const text = (lengthMax: number) =>
   z
     .string()
@@ -15,34 +15,33 @@ export const DerivationName = z
     /^(?!__proto__$)[A-Za-z0-9_+][A-Za-z0-9_.+-]{0,127}$/,
     'a name has 1-128 of A-Z a-z 0-9 _ . + -, and begins with none of . -',
   )
-/** Not `__proto__`: names are keys of objects, and that one would vanish. */
+/** Excludes `__proto__`, since names are used as object keys. */
 const IDENTIFIER = /^(?!__proto__$)[A-Za-z_][A-Za-z0-9_]{0,63}$/
 const IDENTIFIER_RULE = 'a name has 1-64 of A-Z a-z 0-9 _, and does not begin with a digit'
 export const VariableName = z.string().regex(IDENTIFIER, IDENTIFIER_RULE)
 export const OutputName = z.string().regex(IDENTIFIER, IDENTIFIER_RULE)
-/** A variable (then it is `$NAME`), or a file name with a dot (then it is placed at `./NAME`). */
+/** An input's name: a variable (available as `$NAME`), or a file name with a dot (placed at `./NAME`). */
 export const InputName = z
   .string()
   .regex(
     /^(?!__proto__$)(?:[A-Za-z_][A-Za-z0-9_]{0,63}|[A-Za-z0-9_+][A-Za-z0-9_+-]{0,126}\.[A-Za-z0-9_.+-]{0,127})$/,
     'an input is a variable name, or a file name with a dot',
   )
-/** `x86_64-linux`, `aarch64-linux`, or `any` for what depends on no machine. */
+/** A system such as `x86_64-linux`, or `any` if machine-independent. */
 export const System = z
   .string()
   .regex(/^[a-z0-9_]{1,32}(?:-[a-z0-9_]{1,32})?$/, 'a system looks like "x86_64-linux"')
-/** `kvm`; `tag:release` is a tag of the node's certificate, which no node gives itself. */
+/** A node feature such as `kvm`. Features like `tag:release` come from the certificate and cannot be self-assigned. */
 export const Feature = z
   .string()
   .regex(/^(?:tag:)?[a-z0-9][a-z0-9_.+-]{0,63}$/, 'a feature has 1-64 of a-z 0-9 _ . + -')
-/** A secret that a build may be given; also the name of its file there. */
+/** Name of a build secret; also its file name in the sandbox. */
 export const CredentialName = z
   .string()
   .regex(
     /^[a-z0-9][a-z0-9_.+-]{0,63}$/,
     'the name of a credential has 1-64 of a-z 0-9 _ . + -, and begins with a letter or digit',
   )
-/** What people call an image. */
 export const ImageName = z
   .string()
   .regex(

@@ -1,7 +1,6 @@
 /**
- * 32 bytes and a count that stand for a set of digests, whatever the order in which it came about: all
- * members XORed. Digests are as good as random, so two sets that are not equal do not meet by accident; a
- * node that constructs such sets deceives others about nothing but its own blobs.
+ * An order-independent fingerprint of a set of digests: their XOR and count. Accidental collisions are negligible, and
+ * a node that crafts one can misreport only its own blobs.
  */
 import { digestBytes, digestFromBytes, type Digest } from './digest.ts'
 import type { Fingerprint } from './announcement.ts'
@@ -10,13 +9,13 @@ export class SetDigest {
   readonly #bytes = new Uint8Array(32)
   #count = 0
 
-  /** The caller knows that it is not in the set. */
+  /** Adds a digest, which must not be in the set. */
   include(digest: Digest): void {
     this.#mix(digest)
     this.#count += 1
   }
 
-  /** The caller knows that it is in the set. */
+  /** Removes a digest, which must be in the set. */
   exclude(digest: Digest): void {
     this.#mix(digest)
     this.#count -= 1

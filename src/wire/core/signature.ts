@@ -1,7 +1,4 @@
-/**
- * Signatures of peers. A peer id is an Ed25519 public key in another spelling, so whoever knows the id can
- * check what its owner signed.
- */
+/** Peer signatures. A peer id encodes an Ed25519 public key, so the id is enough to verify a signature. */
 import { createPrivateKey, createPublicKey, sign, verify, type KeyObject } from 'node:crypto'
 import { base58btc } from 'multiformats/bases/base58'
 import * as z from 'zod'
@@ -9,7 +6,6 @@ import { MeshError } from '../../base/errors.ts'
 import { forgetOldest } from '../../base/oldest.ts'
 import { PeerId } from './names.ts'
 
-/** Of an Ed25519 signature. */
 export const SIGNATURE_BYTES = 64
 
 export const Signature = z.object({
@@ -18,18 +14,17 @@ export const Signature = z.object({
 })
 export type Signature = z.infer<typeof Signature>
 
-/** Who signs: a peer id and its private key. */
 export interface Signer {
   readonly peerId: string
   readonly privateKey: KeyObject
 }
 
-/** Of the private key. */
+/** Length of an Ed25519 private key seed. */
 export const SEED_BYTES = 32
 /** DER head of an Ed25519 PKCS #8 private key (RFC 8410); the seed follows. */
 const PKCS8_HEAD = Buffer.from('302e020100300506032b657004220420', 'hex')
 
-/** `seed` has SEED_BYTES. libp2p derives the same peer id from it. */
+/** Derives a signer from a seed of SEED_BYTES; libp2p derives the same peer id. */
 export function signerOfSeed(seed: Uint8Array): Signer {
   const privateKey = createPrivateKey({
     key: Buffer.concat([PKCS8_HEAD, seed]),
@@ -65,7 +60,7 @@ const SPKI_HEAD = Buffer.from('302a300506032b6570032100', 'hex')
 /** An Ed25519 peer id is an identity multihash of a protobuf: 0x00 0x24 0x08 0x01 0x12 0x20, then the key (libp2p specs, peer-ids). */
 const PEER_ID_HEAD = Buffer.from('002408011220', 'hex')
 
-/** Keys of the peers that signed last: making one costs as much as a signature. */
+/** Size of the public key cache. Parsing a key costs as much as a signature. */
 const KEYS_MAX = 4_096
 const keys = new Map<string, KeyObject>()
 

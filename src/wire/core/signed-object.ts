@@ -1,24 +1,20 @@
-/**
- * Small statements that travel as bytes: the canonical encoding of an object, and after it the signature of
- * the peer that the object names as its signer.
- */
+/** Signed statements: an object's canonical encoding, followed by the signature of the peer that it names as signer. */
 import type { z } from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { decodeCanonical, encodeObject } from '../codec/cbor.ts'
 import { SIGNATURE_BYTES, signBytes, verifyBytes, type Signer } from './signature.ts'
 
-/** One kind of statement. */
 export interface StatementKind<T> {
-  /** `a certificate`, for messages. */
+  /** Description for error messages, e.g. `a certificate`. */
   readonly what: string
-  /** Signed before the bytes, so that a statement of one kind is none of another. Never reused. */
+  /** Domain separation prefix of the signed bytes. Never reused. */
   readonly context: string
   readonly schema: z.ZodType<T>
   readonly signerOf: (value: T) => string
   readonly bytesMax: number
 }
 
-/** The caller names `signer` in the value. */
+/** Encodes and signs `value`, which must name `signer` as its signer. */
 export function signObject<T>(
   { context, schema }: StatementKind<T>,
   value: T,
@@ -29,14 +25,14 @@ export function signObject<T>(
   return new Uint8Array(Buffer.concat([body, signature]))
 }
 
-/** What it says, if the one that it names signed it. Whether that one counts is the caller's. Throws MESH0210. */
+/** Decodes a statement and verifies its signature. The caller decides whether to trust the signer. Throws MESH0210. */
 export function openObject<T>(kind: StatementKind<T>, bytes: Uint8Array): T {
   const value = readObject(kind, bytes)
   if (isSigned(kind, value, bytes)) return value
   throw new MeshError('MESH0210', `${kind.what} is not signed by ${kind.signerOf(value)}`)
 }
 
-/** What it says, whoever signed it: a tenth of the work, for who has to look at many. Throws MESH0210. */
+/** Decodes a statement without verifying it, which is ten times faster. Throws MESH0210. */
 export function readObject<T>({ what, schema, bytesMax }: StatementKind<T>, bytes: Uint8Array): T {
   if (bytes.byteLength > bytesMax)
     throw new MeshError(
@@ -46,7 +42,7 @@ export function readObject<T>({ what, schema, bytesMax }: StatementKind<T>, byte
   return decodeCanonical(schema, bodyOf(bytes), what)
 }
 
-/** Whether the one that it names signed it. `value` is what it says. */
+/** Verifies the signature in `bytes` against the signer named in the decoded `value`. */
 export function isSigned<T>(
   { context, signerOf }: StatementKind<T>,
   value: T,

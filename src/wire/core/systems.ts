@@ -30,7 +30,7 @@ const NAMES: ReadonlyMap<string, string> = new Map(
     [name, ...others].map((other) => [other, name]),
   ),
 )
-/** Parts of compiler triples and Docker platform names that make no difference here. */
+/** Parts of compiler triples and Docker platform names that are ignored. */
 const BESIDE = /^(?:linux|unknown|pc|none|gnu|musl|gnueabihf|musleabihf|v7|v8)$/
 
 export const KNOWN_SYSTEMS: readonly string[] = Object.keys(ARCHITECTURES).map(
@@ -40,9 +40,7 @@ export const KNOWN_SYSTEMS: readonly string[] = Object.keys(ARCHITECTURES).map(
 export const isKnownSystem = (system: string): boolean =>
   system === 'any' || KNOWN_SYSTEMS.includes(system)
 
-/**
- * The system that a name such as `amd64`, `linux/arm64` or `x86_64-pc-linux-gnu` means; undefined for any other text.
- */
+/** Normalizes a name such as `amd64`, `linux/arm64` or `x86_64-pc-linux-gnu`; undefined if it is unknown. */
 export function systemNamed(text: string): string | undefined {
   const word = text.trim().toLowerCase().replace('x86-64', 'x86_64')
   if (word === 'any') return word
@@ -53,10 +51,7 @@ export function systemNamed(text: string): string | undefined {
   return name !== undefined && more.length === 0 && isLinux ? `${name}-linux` : undefined
 }
 
-/**
- * Whether a derivation may name the system as a host: a known system, or one of another operating system than Linux,
- * which no machine of a mesh has as yet.
- */
+/** Returns whether a derivation may use the system as a host: a known system, or a non-Linux one (no node has one yet). */
 export const isHostSystem = (system: string): boolean =>
   isKnownSystem(system) || /-(?!linux$)/.test(system)
 
@@ -70,7 +65,7 @@ const named = (isOther: (text: string) => boolean) =>
     return z.NEVER
   })
 
-/** A system that programs run on, by any of its names. */
+/** Schema that accepts any alias of a known system and normalizes it. */
 export const KnownSystem = named(() => false)
-/** The same, or another target of compilers, such as `avr-none`. */
+/** Like `KnownSystem`, but also accepts other compiler targets, such as `avr-none`. */
 export const AnySystem = named((text) => System.safeParse(text).success)

@@ -1,8 +1,8 @@
-/** Traces as in W3C Trace Context: by which trace a request is known elsewhere, and which span a build is in it. */
+/** W3C Trace Context ids for requests and attempts. */
 import * as z from 'zod'
 import { sha256 } from './digest.ts'
 
-/** Version 0, and what later versions may add. */
+/** A `traceparent` value, allowing the extra fields of later versions. */
 export const Traceparent = z
   .string()
   .max(128)
@@ -13,18 +13,17 @@ interface Traced {
   readonly traceparent?: string | undefined
 }
 
-/** Of a request that came without a trace, its own. */
+/** Returns a request's trace id, derived from the request id if it has no `traceparent`. */
 export const traceIdOf = ({ id, traceparent }: Traced): string =>
   traceparent?.split('-')[1] ?? sha256(`trace ${id}`).slice(0, 32)
 
-/** The span that the request is part of. */
 export const parentSpanOf = ({ traceparent }: Traced): string | undefined =>
   traceparent?.split('-')[2]
 
-/** Of a request, or of an attempt: whoever knows its id knows its span. */
+/** Derives the span id of a request or attempt from its id. */
 export const spanIdOf = (id: string): string => sha256(`span ${id}`).slice(0, 16)
 
-/** What a build is given, so that what it traces itself is below it. */
+/** Returns the `traceparent` passed to a build, so that its spans nest under the attempt. */
 export function traceparentOf(request: Traced, attempt: string): string {
   const flags = request.traceparent?.split('-')[3] ?? '01'
   return `00-${traceIdOf(request)}-${spanIdOf(attempt)}-${flags}`

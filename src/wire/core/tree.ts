@@ -10,7 +10,7 @@ import { decodeCanonical, encodeObject } from '../codec/cbor.ts'
 import { DigestBytes, DigestHex, Size, type BlobRef, type Digest } from './digest.ts'
 import { text } from './names.ts'
 
-/** One name of a directory, one output, one input: what is there, without its name. */
+/** A file, directory or symlink, without a name. Used for directory entries, inputs and outputs. */
 export type Entry =
   | { kind: 'file'; digest: Digest; size: number; executable: boolean }
   | { kind: 'dir'; digest: Digest; size: number }
@@ -65,7 +65,7 @@ const Packed = z.object({
     ),
 })
 
-/** Order of the bytes of the names in UTF-8, which is that of code points and not of UTF-16 units. */
+/** Compares names by UTF-8 bytes, which is code point order rather than UTF-16 order. */
 export function compareNames(a: string, b: string): number {
   const length = Math.min(a.length, b.length)
   for (let at = 0; at < length; at++) {
@@ -80,7 +80,7 @@ function rankOf(unit: number): number {
   return unit >= 0xd800 && unit < 0xe000 ? unit + 0x10000 : unit
 }
 
-/** Sorts, checks and encodes. Throws MESH0210 or a ZodError for names that no tree may hold. */
+/** Sorts, validates and encodes a tree. Throws MESH0210 or a ZodError for invalid names. */
 export function encodeTree(entries: Tree): Uint8Array<ArrayBuffer> {
   const sorted = entries.toSorted((a, b) => compareNames(a.name, b.name))
   return encodeObject(Packed, {
@@ -89,7 +89,6 @@ export function encodeTree(entries: Tree): Uint8Array<ArrayBuffer> {
   })
 }
 
-/** What the tree has under this name. */
 export const entryIn = (tree: Tree, name: string): Entry | undefined =>
   tree.find((one) => one.name === name)?.entry
 
@@ -98,7 +97,7 @@ export function decodeTree(bytes: Uint8Array): Tree {
   return decodeCanonical(Packed, bytes, 'tree').entries.map(([name, entry]) => ({ name, entry }))
 }
 
-/** The blob that an entry needs to be present, if any. */
+/** Returns an entry's blob; undefined for a symlink. */
 export function blobOf(entry: Entry): BlobRef | undefined {
   return entry.kind === 'symlink' ? undefined : { digest: entry.digest, size: entry.size }
 }

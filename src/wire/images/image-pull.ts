@@ -1,11 +1,8 @@
 /**
- * Images that the root pulls from registries.
+ * `POST /api/images/REFERENCE/pull`: the root pulls an image from a registry.
  *
- * | method and path | body → answer |
- * |---|---|
- * | POST /api/images/REFERENCE/pull | PullOrder → PullState, within a second or so |
- *
- * The call is level-triggered: a client repeats it until the answer has the image, and the pull goes on without it.
+ * The call returns within about a second. The client polls until the response has the image; the pull continues even if
+ * it stops.
  */
 import * as z from 'zod'
 import { hasCode, MeshError } from '../../base/errors.ts'
@@ -18,9 +15,9 @@ const count = z.int().min(0)
 export const PullOrder = z.object({
   /** Chooses among the platforms of an index. An image without an index is taken whatever its system is. */
   system: System,
-  /** Any name of one build of the user. All calls with it get the same image, even if the tag moves. */
+  /** Identifies one of the user's builds. Calls with the same value get the same image, even if the tag moves. */
   build: text(512).optional(),
-  /** The registry must have answered within this time: an image that the mesh has from earlier is not enough. */
+  /** Maximum age of the registry lookup; an older cached image is not accepted. */
   maxAgeMs: count.optional(),
 })
 export type PullOrder = z.infer<typeof PullOrder>
@@ -28,7 +25,7 @@ export type PullOrder = z.infer<typeof PullOrder>
 export const PullProgress = z.object({
   /** `resolving`, `waiting` for other pulls, `downloading` or `storing`. */
   step: z.string(),
-  /** The bytes are those of the compressed layers. */
+  /** Compressed layer bytes received so far. */
   receivedBytes: count,
   totalBytes: count,
   fileCount: count,
@@ -49,17 +46,17 @@ export interface ObtainedImage {
 }
 
 export interface ImageCalls {
-  /** A GET, or a POST if it has a body. Throws the error that the API answers with. */
+  /** Sends a GET, or a POST if there is a body. Throws API errors. */
   ask<T>(schema: z.ZodType<T>, path: string, body?: PullOrder): Promise<T>
-  /** Awaited before each further call. */
+  /** Awaited between polls. */
   onProgress?(progress: PullProgress): Promise<void>
 }
 
 export const imagePath = (name: string): string => `/api/images/${encodeURIComponent(name)}`
 
 /**
- * The image that a build means by a name. Only a reference with a registry's host starts a first pull, so that a mistyped
- * name never becomes an image of Docker Hub. Throws MESH0601 for an unknown name, and as `pullImage` does.
+ * Resolves a build's image name. Only a reference with a registry host triggers a first pull, so a typo never pulls
+ * from Docker Hub. Throws MESH0601 for an unknown name, and the errors of `pullImage`.
  */
 export async function obtainImage(
   calls: ImageCalls,
@@ -68,13 +65,13 @@ export async function obtainImage(
 ): Promise<ObtainedImage> {
   if (!namesRegistry(name)) {
     const image = await calls.ask(ImageView, imagePath(name))
-    // The `name` of a pulled image is no reference, and means the image as it is.
+    // A pulled image's stored `name` is not a reference, so it is used without a new pull.
     if (image.pulled === undefined || image.name === name) return { image, warnings: [] }
   }
   return pullImage(calls, name, () => order)
 }
 
-/** Asks until the pull has ended. Throws why it failed, and MESH0121 for a root that cannot pull. */
+/** Polls until the pull ends. Throws the pull's error, or MESH0121 if the root is too old to pull. */
 export async function pullImage(
   calls: ImageCalls,
   reference: string,
@@ -84,7 +81,7 @@ export async function pullImage(
     const { image, progress, warnings } = await calls
       .ask(PullState, `${imagePath(reference)}/pull`, order())
       .catch((error: unknown) => {
-        // An image that a registry lacks has another code: this one is about the route.
+        // MESH0601 here means that the route is missing; a missing image has a different code.
         throw hasCode(error, 'MESH0601') ? olderRoot(reference) : error
       })
     if (image !== undefined) return { image, warnings }

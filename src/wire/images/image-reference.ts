@@ -16,7 +16,7 @@ const WITH_HOST = /^(localhost|[^/.:]*[.:][^/]*)\/(.*)$/
 
 const isName = (text: string): boolean => ImageName.safeParse(text).success
 
-/** A name or a reference. */
+/** A plain image name, or a Docker-style reference. */
 export const ImageReference = z
   .string()
   .max(512)
@@ -26,15 +26,15 @@ export const ImageReference = z
   )
 
 export interface ParsedReference {
-  /** Without the prefix of Docker Hub. */
+  /** Repository name without the Docker Hub prefix. */
   readonly repository: string
   readonly tag: string
   readonly digest: string | undefined
-  /** The shortest spelling. As for Docker, a tag beside a digest means nothing. */
+  /** The shortest form. As in Docker, the tag is ignored if there is a digest. */
   readonly text: string
 }
 
-/** Any other text is taken as a repository. */
+/** Parses a reference; unparsable text is treated as a repository name. */
 export function parseReference(reference: string): ParsedReference {
   const { tag = 'latest', digest, ...parts } = REFERENCE.exec(reference)?.groups ?? {}
   const repository = parts['repository']?.replace(DOCKER_HUB, '') ?? reference
@@ -43,8 +43,8 @@ export function parseReference(reference: string): ParsedReference {
 }
 
 /**
- * The name under which a reference is stored: `debian+12` for `debian:12`. No reference has a `+`, so two of them never
- * share a name. One that is too long or has capitals ends with a hash. Any other text maps to itself.
+ * Maps a reference to its stored name, e.g. `debian:12` to `debian+12`. References contain no `+`, so names are unique.
+ * Long or mixed-case references get a hash suffix; other text is returned unchanged.
  */
 export function imageNameOf(reference: string): string {
   if (!ImageReference.safeParse(reference).success) return reference
@@ -53,7 +53,7 @@ export function imageNameOf(reference: string): string {
   return isName(name) ? name : hashedName(text, text)
 }
 
-/** The name of an image that was pulled. Each system and each login has its own, apart from an image that was put. */
+/** Returns a pulled image's stored name, which differs per system and login, and from names of uploaded images. */
 export const pulledNameOf = (text: string, system: string, secret: string | undefined): string =>
   hashedName(text, [text, system, secret].join(' '))
 
@@ -67,13 +67,13 @@ function hashedName(text: string, hashed: string): string {
 export const DOCKER_HUB_HOST = 'docker.io'
 
 export interface RegistryReference extends ParsedReference {
-  /** With its port, if it has one. */
+  /** Registry host, including any port. */
   readonly host: string
   /** The repository's name at that host: `library/debian`. */
   readonly name: string
 }
 
-/** Where Docker would pull it from; undefined for a text that is no reference. */
+/** Resolves a reference to a registry and repository as Docker does; undefined if it is invalid. */
 export function registryReferenceOf(reference: string): RegistryReference | undefined {
   if (!ImageReference.safeParse(reference).success) return undefined
   const parsed = parseReference(reference)
@@ -88,7 +88,7 @@ export function registryReferenceOf(reference: string): RegistryReference | unde
   }
 }
 
-/** Whether it is a reference that begins with a host, as `docker.io/debian:12` does and `debian:12` does not. */
+/** Returns whether a reference starts with a host, like `docker.io/debian:12` but not `debian:12`. */
 export const namesRegistry = (reference: string): boolean =>
   registryReferenceOf(reference) !== undefined &&
   WITH_HOST.test(REFERENCE.exec(reference)?.groups?.['repository'] ?? '')
