@@ -1,4 +1,4 @@
-/** What is said of a build: a request to which make, ninja or Bazel adds jobs while it runs. Pure. */
+/** Display helpers for builds, the open requests to which make, ninja or Bazel add jobs. */
 import { EXIT } from '../base/errors.ts'
 import type { RequestView } from '../wire/api/api.ts'
 import type { BuildReport } from '../wire/jobs/build-report.ts'
@@ -21,7 +21,7 @@ export function reportOutcomes({ unit, counts }: BuildReport): Outcome[] {
   const outcomes =
     unit === 'action'
       ? [
-          // To Bazel, a hit that its own node answers is a remote one too.
+          // Bazel sees a hit on its local node as a remote hit too.
           { kind: 'remoteHit', label: 'remote cache hits', count: localHit + remoteHit },
           { kind: 'remote', label: 'executed on the mesh', count: remote },
         ]
@@ -36,7 +36,7 @@ export function reportOutcomes({ unit, counts }: BuildReport): Outcome[] {
   )
 }
 
-/** The same for a build without a report, of which only the jobs are known. */
+/** Lists the outcomes of a build without a report, from its job counts. */
 export const jobOutcomes = ({ counts }: Pick<RequestView, 'counts'>): Outcome[] =>
   [
     { kind: 'cached', label: 'cache hits', count: counts.cached },
@@ -47,14 +47,14 @@ export const jobOutcomes = ({ counts }: Pick<RequestView, 'counts'>): Outcome[] 
 export const sumOf = (outcomes: readonly Outcome[]): number =>
   outcomes.reduce((sum, { count }) => sum + count, 0)
 
-/** Only all is 100%, and only nothing is 0%. */
+/** Formats a percentage, never rounding to 0% or 100%. */
 export function percentOf(count: number, total: number): string {
   const percent = count === 0 ? 0 : Math.round((100 * count) / total)
   if (percent === 0 && count > 0) return '<1%'
   return percent === 100 && count < total ? '>99%' : `${percent}%`
 }
 
-/** The view of a build lists only its first failures. */
+/** Returns the number of failed jobs. For a build, `failures` has only the first few. */
 export const failedCountOf = (request: RequestView): number =>
   isBuild(request) ? request.counts.failed : request.failures.length
 

@@ -9,14 +9,14 @@ export const SPAN_TEXTS: Readonly<Record<Span, string>> = {
 
 type Lookups = Pick<Traffic, 'hits' | 'misses'>
 
-/** Null without lookups. The rate is 0 only without a hit, and 100 only without a miss. */
+/** Returns the hit rate in percent, never rounding to 0 or 100. Null if there were no lookups. */
 export function hitPercent({ hits, misses }: Lookups): number | null {
   if (hits + misses === 0) return null
   const percent = Math.round((100 * hits) / (hits + misses))
   return Math.min(misses > 0 ? 99 : 100, Math.max(hits > 0 ? 1 : 0, percent))
 }
 
-/** The hit rate in each step. */
+/** Returns the hit rate for each step of a time series. */
 export const hitPercents = ({ hits, misses }: Pick<Series, 'hits' | 'misses'>): (number | null)[] =>
   hits.map((count, at) => hitPercent({ hits: count, misses: misses[at] ?? 0 }))
 
@@ -29,6 +29,6 @@ export const dutiesText = ({ isKeeper, isEndpoint }: CacheNodeView): string =>
     ', ',
   )
 
-/** Where clients find a node. */
+/** Returns the URLs at which cache clients reach a node. */
 export const urlsOf = ({ url, plainUrl }: CacheNodeView): string[] =>
   [...new Set([url, plainUrl])].filter((one) => one !== undefined)

@@ -1,16 +1,16 @@
-/** What was said with an order in the audit log, for people. */
+/** Formats the note of an audit entry for display. */
 import { formatLimit, formatSize } from '../base/units.ts'
 
 const DIGEST = /^[0-9a-f]{64}$/
 const DIGEST_SHOWN = 12
 
-/** Of the body of an order its plain values with their names; any other note as it is. */
+/** Formats a JSON request body as a list of its simple fields. Other notes are returned unchanged. */
 export function deedNote(note: string): string {
   let body: unknown
   try {
     body = note.startsWith('{') ? JSON.parse(note) : undefined
   } catch {
-    return note // it was cut, or is a text of a person
+    return note // truncated JSON, or free text
   }
   if (typeof body !== 'object' || body === null) return note
   return Object.entries(body)

@@ -1,4 +1,4 @@
-/** What is to be said of a job beside its state: why it waits, what went wrong, who has changed it. */
+/** Formats the note shown next to a job's state: its wait reason, error or operator override. */
 import { plural } from '../base/units.ts'
 import type { JobView } from '../wire/api/api.ts'
 import { decisiveAttempt } from '../wire/api/decisive-attempt.ts'
@@ -14,7 +14,7 @@ export function jobNote(job: JobView): string {
     : retries(job)
 }
 
-/** As an attempt would say it; of a job of others the code alone. */
+/** Formats a job's failure like an attempt's error. Other users' jobs have only the code. */
 const failureText = ({ failure }: JobView): string =>
   failure === undefined ? '' : [failure.code, failure.message].filter(Boolean).join(': ')
 

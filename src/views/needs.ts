@@ -1,4 +1,4 @@
-/** What the derivations of a graph take from each other. Pure. */
+/** Extracts the dependency edges of a graph. */
 import { inputsOf, type WithInputs } from '../wire/jobs/derivation-inputs.ts'
 import type { Needs } from './spans.ts'
 
@@ -7,7 +7,7 @@ interface Named extends WithInputs<Input> {
   readonly name: string
 }
 
-/** Names of derivations by the name of what takes something from them. */
+/** Maps each derivation's name to the names of its dependencies. */
 export function needsOf({ derivations }: { readonly derivations: readonly Named[] }): Needs {
   return new Map(
     derivations.map((derivation) => {

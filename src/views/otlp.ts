@@ -1,4 +1,4 @@
-/** A request that has ended as spans of OpenTelemetry, in the JSON of OTLP. Names of attributes are those of its CI/CD conventions. Pure. */
+/** Converts a finished request to OpenTelemetry spans in OTLP JSON, using the CI/CD semantic conventions. */
 import type { JobView, RequestView } from '../wire/api/api.ts'
 import { parentSpanOf, spanIdOf, traceIdOf } from '../wire/core/traceparent.ts'
 import { PHASES, spansOf, type Needs, type Span } from './spans.ts'
@@ -37,7 +37,7 @@ const RESULTS: Readonly<Record<string, string>> = {
   lost: 'error',
 }
 
-/** The request first, then each wait and each run of its jobs, with the phases of the run below it. */
+/** Returns the request's span, then spans for each job's waits and attempts, with child spans for the phases. */
 export function otlpSpans({ request, traceparent, jobs, needs }: Finished): OtlpSpan[] {
   const { id, submittedAt, endedAt, state } = request
   const traceId = traceIdOf({ id, traceparent })
@@ -110,7 +110,7 @@ function ofRun({ job, attempt, fromMs, toMs }: Span, traceId: string, root: stri
   ]
 }
 
-/** Nanoseconds, as a text since they are too large for a number. */
+/** Converts times to nanoseconds, as strings because they exceed the safe integer range. */
 const times = (
   fromMs: number,
   toMs: number,

@@ -1,6 +1,6 @@
-/** Addresses of the dashboard: its node serves the same document at all of them, and its script shows what they name. */
+/** The dashboard's URL paths. The node serves the same document for all of them, and the script does the routing. */
 
-/** First words of addresses, each a list; after most of them may come what one page is about. */
+/** The first path segments, each a list page. Most accept a second segment for a detail page. */
 const PAGES = ['requests', 'jobs', 'queue', 'nodes', 'store', 'caches', 'members', 'audit'] as const
 
 const PLACE = new RegExp(`^/(?:(?:${PAGES.join('|')})(?:/[^/]{0,256})?)?$`)

@@ -1,19 +1,19 @@
-/** What is in the page that `mesh report` writes. Pure. */
+/** The data and HTML of the page that `mesh report` writes. */
 import type { JobView, RequestView } from '../wire/api/api.ts'
 import type { BuildReport } from '../wire/jobs/build-report.ts'
 
 export interface Report {
   readonly request: RequestView
   readonly jobs: readonly JobView[]
-  /** Entries of Needs. */
+  /** Each derivation's dependencies, as entries of a `Needs` map. */
   readonly needs: readonly (readonly [name: string, needed: readonly string[]])[]
-  /** By job, why it was built and not taken from the cache. */
+  /** For each job, why it missed the cache. */
   readonly reasons: readonly (readonly [name: string, reason: string])[]
-  /** What the client of a build has reported. */
+  /** The report from the build's client. */
   readonly build?: BuildReport | undefined
 }
 
-/** As it was at that time: what goes on in the mesh does not go on in the page. */
+/** Ends the request and all running attempts at time `at`, so that durations in the static page do not grow. */
 export function stillAt({ request, jobs, ...rest }: Report, at: string): Report {
   return {
     ...rest,
@@ -25,16 +25,16 @@ export function stillAt({ request, jobs, ...rest }: Report, at: string): Report 
   }
 }
 
-/** The id of the element that has it. */
+/** Id of the HTML element that holds the report's JSON. */
 export const REPORT_ID = 'report'
 
-/** One file without anything from elsewhere. */
+/** Renders the report as a self-contained HTML file. */
 export function reportPage(
   report: Report,
   { script, style }: { readonly script: string; readonly style: string },
 ): string {
   const title = report.request.name.replace(/[&<>]/g, ' ')
-  // JSON may have "<" as an escape, without which a name could end the element.
+  // Escape "<" so that a name cannot close the script element.
   const json = JSON.stringify(report).replaceAll('<', '\\u003c')
   return `<!doctype html>
 <html lang="en">

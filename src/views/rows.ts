@@ -1,12 +1,12 @@
 /**
- * An answer of the API taken apart into rows, so that only those travel that have changed: each entry of a list in the
- * answer by its identity, everything else by its name.
+ * Splits an API response into rows, so that only changed rows need to be sent. List entries are keyed by their id, and
+ * other properties by name.
  */
 
-/** By key: `totals`, or `nodes/PEER` for an entry of the list `nodes`. A list itself has the row `nodes`, which is empty. */
+/** Rows keyed by property (`totals`) or list entry (`nodes/PEER`). The list itself has an empty row (`nodes`). */
 export type Rows = ReadonlyMap<string, unknown>
 
-/** Properties that tell the entries of a list apart, the first that they have. */
+/** Properties that can identify a list entry, in order of preference. */
 const IDENTITIES = ['id', 'peerId', 'digest', 'url', 'user', 'text', 'at', 'name'] as const
 
 export function rowsOf(answer: unknown): Map<string, unknown> {
@@ -20,7 +20,7 @@ export function rowsOf(answer: unknown): Map<string, unknown> {
   return rows
 }
 
-/** The answer again. Entries of a list are in the order in which their rows came. */
+/** Reassembles a response from its rows. List entries keep the order of their rows. */
 export function answerOf(rows: Rows): unknown {
   const answer: Record<string, unknown> = {}
   const lists = new Map<string, unknown[]>()
@@ -37,7 +37,7 @@ export function answerOf(rows: Rows): unknown {
   return answer[''] ?? answer
 }
 
-/** Undefined where the entries cannot be told apart. */
+/** Indexes list entries by id. Returns undefined if an id is missing or duplicated. */
 function byIdentity(list: readonly unknown[]): ReadonlyMap<string, unknown> | undefined {
   const entries = new Map<string, unknown>()
   for (const entry of list) {

@@ -1,11 +1,11 @@
 /**
- * The jobs of a build have a hash that tells equal names apart: `util.o-k3m9x2p7qa` for a compile, and
- * `app_main.CppLink-k3m9x2p7qa` for an action of Bazel.
+ * Handles the hash suffix that makes job names in a build unique: `util.o-k3m9x2p7qa` for a compile, and
+ * `app_main.CppLink-k3m9x2p7qa` for a Bazel action.
  */
 
 const HASHED = /^(.+\.[A-Za-z]\w*|check-.*(?:cc|\+\+|clang)[\d.-]*)-[2-9a-hjkmnp-tv-z]{10}$/
 
-/** Without the hash. The names of other jobs stay as they are. */
+/** Strips the hash suffix from a job name, if it has one. */
 export const shortName = (name: string): string => HASHED.exec(name)?.[1] ?? name
 
 /** A glob that matches every name with this short name. */

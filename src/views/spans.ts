@@ -1,12 +1,12 @@
-/** A request in time: what ran where and when, and what waited. For timelines of all kinds. Pure. */
+/** Computes a request's timeline: when each job waited, and when and where it ran. */
 import type { AttemptView, JobView } from '../wire/api/api.ts'
 
 export interface Traced {
-  /** When the request was submitted, and what counts as now for what still runs. */
+  /** The request's submission time. `nowMs` is the end time for spans that are still running. */
   readonly fromMs: number
   readonly nowMs: number
   readonly jobs: readonly JobView[]
-  /** Names of derivations by the name of what takes something from them. */
+  /** Maps each derivation's name to the names of its dependencies. */
   readonly needs: Needs
 }
 
@@ -14,7 +14,7 @@ export type Needs = ReadonlyMap<string, readonly string[]>
 
 /** One attempt, or the time that a job waited for its first one. */
 export interface Span {
-  /** A machine, or WAITING. */
+  /** The name of the node that ran the attempt, or WAITING. */
   readonly group: string
   readonly job: JobView
   readonly attempt: AttemptView | undefined
@@ -24,7 +24,7 @@ export interface Span {
 
 export const WAITING = 'waiting'
 export const PHASES = ['fetch', 'build', 'upload'] as const
-/** Shorter waits are the work of the scheduler alone. */
+/** Shorter waits are only scheduling overhead and get no span. */
 const WAIT_MS_MIN = 5
 
 export function spansOf(traced: Traced): { readonly spans: Span[]; readonly waits: Span[] } {
@@ -35,7 +35,7 @@ export function spansOf(traced: Traced): { readonly spans: Span[]; readonly wait
 export const attemptSpans = (jobs: readonly JobView[], nowMs: number): Span[] =>
   jobs.flatMap((job) => job.attempts.map((attempt) => spanOf(job, attempt, nowMs)))
 
-/** A lease may wait at its machine for a processor: the phases tell how long it was worked at. */
+/** Returns an attempt's span. Its length comes from the phase times, to exclude waiting for a CPU on the node. */
 function spanOf(job: JobView, attempt: AttemptView, nowMs: number): Span {
   const startedMs = Date.parse(attempt.startedAt)
   const toMs = attempt.endedAt === null ? nowMs : Date.parse(attempt.endedAt)
@@ -50,7 +50,7 @@ function spanOf(job: JobView, attempt: AttemptView, nowMs: number): Span {
   }
 }
 
-/** Each job from when it could have begun. */
+/** Returns a span for each job from the completion of its dependencies to its first attempt. */
 function waitsOf({ fromMs, nowMs, jobs, needs }: Traced, spans: readonly Span[]): Span[] {
   const firstMs = new Map<string, number>()
   const doneMs = new Map<string, number>()
@@ -76,7 +76,7 @@ interface InTime {
   readonly toMs: number
 }
 
-/** Of each span the first row of its group that is free, so that rows are what a group did at once. */
+/** Assigns each span the first free row in its group, so that concurrent spans get different rows. */
 export function rowsInTime<S extends InTime>(spans: readonly S[]): Map<S, number> {
   const rows = new Map<S, number>()
   const freeMs = new Map<string, number[]>()
@@ -91,7 +91,7 @@ export function rowsInTime<S extends InTime>(spans: readonly S[]): Map<S, number
   return rows
 }
 
-/** What a request took its time for: each job of the chain ended last of all that the next one needs. */
+/** Returns the critical path: the chain from the last job back through each job's last-finishing dependency. */
 export function criticalPath(spans: readonly Span[], needs: Needs): Span[] {
   const last = new Map<string, Span>()
   for (const span of spans)

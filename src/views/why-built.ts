@@ -1,7 +1,4 @@
-/**
- * Why a job was built and not taken from the cache: what of its derivation is another than in the last request of the
- * same name. Pure.
- */
+/** Explains cache misses by comparing each derivation with its version in the previous request of the same name. */
 import type { JobView, RequestView } from '../wire/api/api.ts'
 import type { Graph } from '../wire/jobs/derivation.ts'
 import { needsOf } from './needs.ts'
@@ -12,14 +9,14 @@ type Derivation = Omit<Graph['derivations'][number], 'fetch'>
 export interface Compared {
   readonly jobs: readonly JobView[]
   readonly graph: GraphLike
-  /** That of the last request of the same name; undefined where there is none that may be read. */
+  /** The graph of the previous request with the same name, if there is a readable one. */
   readonly earlier: GraphLike | undefined
 }
 interface GraphLike {
   readonly derivations: readonly Derivation[]
 }
 
-/** By the name of the job, for those that were built. */
+/** Returns the reason for each cache miss, keyed by job name. */
 export function whyBuilt({ jobs, graph, earlier }: Compared): Map<string, string> {
   const before = new Map(earlier?.derivations.map((derivation) => [derivation.name, derivation]))
   const now = new Map(graph.derivations.map((derivation) => [derivation.name, derivation]))
@@ -44,7 +41,7 @@ export function whyBuilt({ jobs, graph, earlier }: Compared): Map<string, string
   return reasons
 }
 
-/** What is built each time. */
+/** Returns why a derivation never uses the action cache, if that is the case. */
 function ownReason({ run }: Derivation): string | undefined {
   if (run.cache === false) return 'it does not use the action cache (cache = false)'
   return (run.credentials ?? []).length > 0 && run.cache !== true
@@ -89,15 +86,15 @@ function changedKeys(
   )
 }
 
-/** Requests among which the one before is looked for. */
+/** API path that lists the candidates for the previous request. */
 export const EARLIER_PATH = '/api/requests?limit=500&outputs=0'
 
 type Listed = Pick<RequestView, 'id' | 'name' | 'user' | 'submittedAt'>
 
 /**
- * What the last request of the same name asked for. Where that is of somebody else and may not be read, the last one
- * of the same user counts: who reads a request may read the others of its user. `read` gives undefined for what is
- * denied or forgotten.
+ * Returns the graph of the previous request with the same name. If that belongs to another user and is unreadable,
+ * falls back to the same user's previous request, which needs the same permission as this one. `read` returns undefined
+ * for a denied or expired request.
  */
 export async function earlierGraph<G>(
   request: Listed,
@@ -114,7 +111,7 @@ export async function earlierGraph<G>(
   return own && (await read(own.id))
 }
 
-/** The last request of the same name before it, among those that are listed. */
+/** Returns the latest request in `all` that precedes `request` and has the same name. */
 export function earlierOf<R extends Omit<Listed, 'user'>>(
   request: R,
   all: readonly R[],

@@ -4,7 +4,7 @@ import type { Verdict, Why } from '../wire/api/api.ts'
 
 /** With more nodes than this, those that are alike share a column. */
 const NODES_APART_MAX = 12
-/** Of a name in a column's title. */
+/** Maximum length of a name in a column title. */
 const TITLE_MAX = 32
 const TAIL = 5
 
@@ -13,7 +13,7 @@ export interface Cell {
   readonly tone: 'good' | 'bad' | 'warn' | 'dim' | undefined
 }
 
-/** Names and amounts are as the nodes told them. */
+/** The table's contents. Names and amounts are unmodified text from the nodes. */
 export interface WhyTable {
   readonly columns: readonly string[]
   readonly rows: readonly { readonly label: string; readonly cells: readonly Cell[] }[]
@@ -57,7 +57,7 @@ function titleOf(node: Why['nodes'][number], nodes: Why['nodes']): string {
 const shortened = (name: string): string =>
   name.length <= TITLE_MAX ? name : `${name.slice(0, TITLE_MAX - 1)}~`
 
-/** The requirements that are worth a row. A daemon of an older version leaves the choice to us. */
+/** Selects the requirements to show. Older daemons send no selection, so all are shown. */
 function rowsOf(
   why: Why,
   columns: readonly Column[],
@@ -75,11 +75,11 @@ function rowsOf(
   })
 }
 
-/** `memory >= 32 GiB`. */
+/** Returns a requirement's label, such as `memory >= 32 GiB`. */
 export const labelOf = ({ requirement, req, want }: Verdict): string =>
   req ?? (requirement === 'state' ? requirement : `${requirement} ${want}`)
 
-/** `yes`; `no` for what time may cure, `NO` for what it cannot, with what is there; `no*` for what a note explains. */
+/** Formats a verdict: `yes`, `no` (temporary) or `NO` (permanent) with the node's value, or `no*` (see the note). */
 function cellOf(verdict: Verdict | undefined): Cell {
   if (verdict === undefined) return { text: '-', tone: 'dim' }
   const have = withoutUnit(verdict.brief ?? verdict.have, verdict.want)
@@ -92,7 +92,7 @@ function cellOf(verdict: Verdict | undefined): Cell {
     : { text: isPlain ? 'no' : `no ${have}`, tone: 'warn' }
 }
 
-/** A unit that the row names already is left out: `16` beside `>= 32 GiB`. */
+/** Drops a unit that the row label already has: `16` next to `>= 32 GiB`. */
 function withoutUnit(amount: string, want: string): string {
   const [, number, unit] = /^(<?=?[\d.]+) ([KMGT]?i?B)$/.exec(amount) ?? []
   return number !== undefined && unit !== undefined && want.endsWith(` ${unit}`) ? number : amount

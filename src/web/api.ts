@@ -1,7 +1,7 @@
-/** Questions and orders of the dashboard to the node that it comes from. */
+/** The dashboard's API client for the node that serves it. */
 import type { Problem } from '../wire/api/api.ts'
 
-/** What the node, or the owner behind it, refuses. */
+/** An error response from the node or the coordinator. */
 export class Refused extends Error {
   readonly problem: Problem
   constructor(problem: Problem) {
@@ -10,12 +10,12 @@ export class Refused extends Error {
   }
 }
 
-/** The node has checked what it passes on. Throws Refused. */
+/** Fetches JSON, which the node has already validated. Throws `Refused`. */
 export async function ask<T>(path: string): Promise<T> {
   return await answered<T>(await fetch(path))
 }
 
-/** Throws Refused. */
+/** Posts JSON and returns the response. Throws `Refused`. */
 export async function order<T>(path: string, body: object = {}): Promise<T> {
   const headers = { 'content-type': 'application/json' }
   return await answered<T>(
@@ -23,7 +23,7 @@ export async function order<T>(path: string, body: object = {}): Promise<T> {
   )
 }
 
-/** For who is not logged in any more: back here after the login. */
+/** Redirects to the login page, which returns to the current URL afterwards. */
 export function toLogin(): void {
   const to = encodeURIComponent(location.pathname + location.search)
   location.assign(`/login?to=${to}${location.hash}`)
@@ -42,14 +42,14 @@ export function problemIn(text: string, status: number): Problem {
     const said: Partial<Problem> = JSON.parse(text)
     return { ...NOTHING, status, ...said }
   } catch {
-    // A reverse proxy that does not reach the node answers with a page of its own.
+    // A reverse proxy that cannot reach the node responds with its own HTML page.
     const isPage = text.trimStart().startsWith('<')
     const detail = isPage || text.trim() === '' ? `the node answered ${status}` : text.trim()
     return { ...NOTHING, status, detail }
   }
 }
 
-/** Whether the node was not heard: the connection broke, or a reverse proxy waited for it in vain. */
+/** Returns whether the node was unreachable: a network error, or a gateway error from a reverse proxy. */
 export const isLost = (error: unknown): boolean =>
   error instanceof TypeError ||
   (error instanceof Refused && [502, 504].includes(error.problem.status))

@@ -1,30 +1,30 @@
-/** Answers of the API that stay true: one stream of events for all that a page watches, which goes on where it was. */
+/** Live API responses. One resumable event stream carries the updates for all paths that a page watches. */
 import { useEffect, useMemo, useState } from 'preact/hooks'
 import { answerOf } from '../views/rows.ts'
 import type { Problem } from '../wire/api/api.ts'
 import { ask, problemOf, toLogin } from './api.ts'
 import { every, later, now } from './time.ts'
 
-/** The node says something at least each ten seconds. */
+/** Idle timeout of the stream. The node sends an event at least every ten seconds. */
 const SILENT_MS = 15_000
-/** A timer that comes so late: the machine has slept. */
+/** A gap this long between timer ticks means that the machine was suspended. */
 const SLEPT_MS = 4_000
 const RETRY_MS = 1_000
 
 interface News {
   readonly watch: number
   readonly whole: boolean
-  /** `!` is there while the question has no answer. */
+  /** The changed rows. The key `!` holds the error while the query fails. */
   readonly rows: Readonly<Record<string, unknown>> & { readonly '!'?: Problem }
   readonly gone: readonly string[]
-  /** The rest follows: until it is there, this is no answer. */
+  /** Whether more rows follow before the response is complete. */
   readonly more: boolean
 }
 
-/** What the bar at the top says. */
+/** The connection status shown in the top bar. */
 export interface Connection {
   readonly isLive: boolean
-  /** When something was heard last. */
+  /** Time of the last event received. */
   readonly atMs: number
 }
 
@@ -46,7 +46,7 @@ export function useConnection(): Connection {
   return current
 }
 
-/** Of questions that no part of the page asks any more: whoever goes back sees them at once. */
+/** Maximum number of unwatched responses to cache, so that navigating back is instant. */
 const KEPT_MAX = 12
 
 interface Watcher {
@@ -55,13 +55,13 @@ interface Watcher {
 }
 
 /**
- * The one stream of the page. A browser opens no more than six connections to a node for all its windows together, so a
- * page has one for all its parts, and none while nobody looks at it: one that was opened in the background asks once.
+ * The page's shared event stream. Browsers allow six connections per host across all tabs, so all components share one,
+ * and a hidden tab closes it. A tab opened in the background fetches its data once.
  */
 class Stream {
   readonly #watchers = new Set<Watcher>()
   readonly #known = new Map<string, Known>()
-  /** What the open connection was asked, in its order. */
+  /** The paths that the open connection watches, in request order. */
   #asked: readonly string[] = []
   #source: EventSource | undefined
   #retry: Disposable | undefined
@@ -105,7 +105,7 @@ class Stream {
     })
   }
 
-  /** Parts of a page come and go together. */
+  /** Reopens the stream on the next tick, batching components that mount and unmount together. */
   #askSoon(): void {
     later(0, () => {
       const paths = this.#wanted()
@@ -153,7 +153,7 @@ class Stream {
     source.addEventListener('error', () => {
       if (this.#source !== source) return
       tell(false)
-      // An answer that is no stream ends it for good: a login that is over, or a node that is starting.
+      // EventSource does not retry after a non-stream response, such as from an expired login or a starting node.
       if (source.readyState !== EventSource.CLOSED) return
       this.#retry = later(RETRY_MS, () => {
         ask('/api/whoami').then(
@@ -180,7 +180,7 @@ class Stream {
     for (const path of idle.slice(0, -KEPT_MAX)) this.#known.delete(path)
   }
 
-  /** Answers that come together are drawn once. */
+  /** Notifies watchers on the next tick, so that updates that arrive together cause one render. */
   #tellSoon(path: string): void {
     this.#changed.add(path)
     if (this.#isDue) return
@@ -201,13 +201,13 @@ class Stream {
 
 const stream = new Stream()
 
-/** What is known of one question. */
+/** The cached state of one watched path. */
 class Known {
   readonly #rows = new Map<string, unknown>()
   #problem: Problem | undefined
-  /** Up to which event the node has told it. */
+  /** Position of the last event received for this path, used to resume. */
   position = ''
-  /** The last one that was whole: while more rows are on their way, it still holds. */
+  /** The last complete response, which stays in use while an update is partial. */
   answered: Answered | undefined
 
   take({ whole, rows, gone, more }: News): void {
@@ -228,13 +228,13 @@ interface Answered {
 }
 
 export interface Live<A> {
-  /** Each answer once it is there. */
+  /** The responses that have arrived so far. */
   readonly answers: Partial<A>
-  /** Of the first question that has one. */
+  /** The first error among the watched paths. */
   readonly problem: Problem | undefined
 }
 
-/** Paths of the API by a name for each answer; `#part,part` at the end of a path leaves out all other properties. */
+/** Subscribes to API paths, keyed by name. A `#a,b` suffix on a path selects only those properties. */
 export function useLive<A extends object>(
   paths: Readonly<Record<keyof A & string, string>>,
 ): Live<A> {
@@ -244,7 +244,7 @@ export function useLive<A extends object>(
   useEffect(() => {
     const onNews = (): void => redraw((count) => count + 1)
     const watching = stream.watch({ paths: Object.values(paths), onNews })
-    // They may have come since the page was drawn.
+    // Responses may have arrived between rendering and subscribing.
     if (Object.values<string>(paths).some((path, at) => stream.answered(path) !== all[at])) onNews()
     return () => watching[Symbol.dispose]()
   }, [key])

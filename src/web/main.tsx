@@ -1,4 +1,4 @@
-/** The dashboard: the bar at the top, and below it the page that the address names. */
+/** The dashboard's entry point: the navigation bar, and the page selected by the URL. */
 import { render } from 'preact'
 import { useEffect, useLayoutEffect, useState } from 'preact/hooks'
 import { formatDuration } from '../base/units.ts'
@@ -25,7 +25,7 @@ import { usePlace, type Place } from './route.ts'
 import { later } from './time.ts'
 import { Who } from './who.ts'
 
-/** By the first word of the address; the last column names what a role has to allow. */
+/** Navigation entries: first path segment, title, and the required permission if any. */
 const PAGES: readonly (readonly [page: string, title: string, needs?: string])[] = [
   ['', 'Overview'],
   ['requests', 'Requests'],
@@ -66,7 +66,7 @@ function App() {
   const place = usePlace()
   const who = useWho()
   const title = PAGES.find(([page]) => page === place.page)?.[1] ?? 'Job'
-  // Pages that know a better one give it afterwards, once: what is asked for of a page does not change its title.
+  // Set a default title that pages may override. Changing only the query must not reset it.
   useLayoutEffect(() => {
     document.title = `${place.id === '' ? title : place.id} · mesh`
   }, [place.page, place.id])
@@ -137,7 +137,7 @@ function Connected() {
   )
 }
 
-/** Apart from the status, which is read aloud whenever it changes. */
+/** Shows the time since the last event. Kept outside the status element, which screen readers announce on each change. */
 const Silent = ({ sinceMs }: { readonly sinceMs: number }) => (
   <> for {formatDuration(useNow() - sinceMs)}</>
 )

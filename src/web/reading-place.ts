@@ -1,18 +1,18 @@
 /**
- * How far down a page was read is kept in its entry of the history, and the page returns there after "back" or a reload.
- * Browsers do this themselves only for pages that are whole at once.
+ * Saves the scroll position in the history entry, and restores it after back navigation or a reload. Browsers do this
+ * themselves only for pages whose content is present immediately.
  */
 import { later } from './time.ts'
 
 const KEEP_MS = 150
 const page = document.documentElement
 
-/** Set from the return to a page until the reader scrolls. The page grows meanwhile, however late its answers come. */
+/** The position being restored. It is reapplied as the page loads, until the user scrolls. */
 let held: { readonly topPx: number; placedPx: number } | undefined
 
 function hold(topPx: number | undefined): void {
   held = topPx === undefined ? undefined : { topPx, placedPx: scrollY }
-  // The browser would follow what it shows when more comes above it.
+  // Disable scroll anchoring, which would shift the position as content loads above it.
   page.style.overflowAnchor = held === undefined ? '' : 'none'
 }
 
@@ -22,11 +22,11 @@ function place(): void {
   held.placedPx = scrollY
 }
 
-/** A page that has become shorter is moved to its end by the browser, and not by the reader. */
+/** Returns whether the user scrolled, as opposed to the browser clamping the position on a shorter page. */
 const isMovedByReader = (placedPx: number): boolean =>
   Math.abs(scrollY - Math.min(placedPx, page.scrollHeight - page.clientHeight)) > 1
 
-/** A page that is still on its way back keeps the place that it is going to. */
+/** Saves the scroll position, or the target position if a restore is still in progress. */
 export const keepTop = (): void => history.replaceState({ topPx: held?.topPx ?? scrollY }, '')
 
 export function returnToTop(): void {
@@ -34,7 +34,7 @@ export function returnToTop(): void {
   const isKept = typeof state === 'object' && state !== null && 'topPx' in state
   hold(isKept ? Number(state.topPx) : undefined)
   place()
-  // Every page is tall enough for its top.
+  // Position 0 is always reachable, so there is no need to wait for content.
   if (held?.topPx === 0) hold(undefined)
 }
 

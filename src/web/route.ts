@@ -1,11 +1,11 @@
-/** Places of the dashboard: every one has an address, and links between them load nothing. */
+/** Client-side routing: every dashboard page has a URL, and links navigate without a reload. */
 import { useEffect, useState } from 'preact/hooks'
 import { isPlace } from '../views/places.ts'
 import { keepTop, returnToTop, watchTop } from './reading-place.ts'
 
 export interface Place {
   readonly page: string
-  /** What the page is about; empty for a list. */
+  /** Id or name of the displayed item; empty on a list page. */
   readonly id: string
   readonly query: URLSearchParams
 }
@@ -15,7 +15,7 @@ function here(): Place {
   return { page, id: decoded(id), query: new URLSearchParams(location.search) }
 }
 
-/** Somebody may have typed it. */
+/** Decodes a path segment, tolerating invalid escapes in hand-typed URLs. */
 function decoded(text: string): string {
   try {
     return decodeURIComponent(text)
@@ -31,18 +31,18 @@ export function go(to: string): void {
   history.pushState({ topPx: 0 }, '', to)
   returnToTop()
   for (const listener of listeners) listener()
-  // As after any link: who has only keys begins at the top, and screen readers tell of the new page.
+  // Move focus as a page load would, for keyboard and screen reader users.
   document.querySelector('main')?.focus({ preventScroll: true })
 }
 
-/** The title of the window, once it is known what the page is about. */
+/** Sets the window title once the item's name is known. */
 export function useTitle(name: string | undefined): void {
   useEffect(() => {
     if (name !== undefined) document.title = `${name} · mesh`
   }, [name])
 }
 
-/** Replaces what is asked for of this place, which is no step back. `hash` is the part of the page, such as `#L7`. */
+/** Updates query parameters without adding a history entry. `hash` is the URL fragment, such as `#L7`. */
 export function setQuery(changes: Readonly<Record<string, string>>, hash = ''): void {
   const query = new URLSearchParams(location.search)
   for (const [name, value] of Object.entries(changes))
@@ -68,7 +68,7 @@ export function usePlace(): Place {
       if (link === null || !isPlain || event.defaultPrevented) return
       if (link.origin !== location.origin || !isPlace(link.pathname) || link.target !== '') return
       const path = link.pathname + link.search
-      // A place on this page, which the browser finds.
+      // Let the browser handle anchors within the current page.
       if (link.hash !== '' && path === location.pathname + location.search) return
       event.preventDefault()
       go(path + link.hash)

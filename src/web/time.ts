@@ -1,4 +1,4 @@
-/** Clocks and timers of the browser: the one place of the dashboard that reads and sets them. */
+/** The dashboard's only access to the browser's clock and timers. */
 
 export const now = (): number => Date.now()
 

@@ -7,7 +7,7 @@ import { table, type Column } from '../../client/text/table.ts'
 import { environmentTexts, systemsText } from './environment-view.ts'
 import { attemptTime, since, type ViewOptions } from './query-views.ts'
 
-/** Problems first. */
+/** Sort order of node states, with problems first. */
 export const STATE_ORDER: Readonly<Record<NodeView['state'], number>> = {
   broken: 0,
   lost: 1,
@@ -19,9 +19,9 @@ export const STATE_ORDER: Readonly<Record<NodeView['state'], number>> = {
   sleeping: 7,
   ready: 8,
 }
-/** Of the tree that is shown by indentation. */
+/** Maximum indentation depth of the node tree. */
 const DEPTH_MAX = 16
-/** Characters of a peer id that tell nodes of one name apart; before them all ids of a kind are equal. */
+/** The prefix common to all peer ids. The characters after it distinguish nodes with the same name. */
 const PEER_PREFIX = '12D3KooW'
 const PEER_CHARACTERS = 6
 
@@ -41,7 +41,7 @@ interface Placed {
   readonly title: string
 }
 
-/** Those with a problem first; in a mesh of more than one level each below its parent. */
+/** Formats the node table: nodes with problems first, or as a tree if the mesh has more than one level. */
 export function nodeLines(nodes: readonly NodeView[], options: ViewOptions): string[] {
   const tree = inTree(nodes)
   const isDeep = tree.some(({ depth }) => depth > 1)
@@ -95,11 +95,11 @@ function sealed({ environments }: NodeView): string {
   return environments.some(({ isolation }) => isolation === 'namespace') ? 'yes' : 'no'
 }
 
-/** Blanks at the head of a cell would be taken away. */
+/** Indents with dots, because the table trims leading spaces. */
 const indent = (depth: number, title: string, { style }: ViewOptions): string =>
   depth === 0 ? title : `${(style.unicode ? '·' : '.').repeat(depth)} ${title}`
 
-/** Why the node is in its state, and until when, as far as anybody said. */
+/** Describes why the node is in its state and, if known, until when. */
 function nodeNote(node: NodeView, options: ViewOptions): string {
   const parts: string[] = []
   const { drain, quarantine } = node
@@ -116,7 +116,7 @@ function nodeNote(node: NodeView, options: ViewOptions): string {
     parts.push(`${quarantine.reason}; tried again ${inTime(quarantine.until, options)}`)
   if (isGone(node) && node.note === '')
     parts.push(`last seen ${since(node.lastSeenAt, options)} ago`)
-  // A node that is there tells its drain in its own note as well, and need not say it twice.
+  // An online node's own note may already include the drain reason.
   const isTwice = drain !== undefined && !isGone(node) && node.note.includes(drain.reason)
   if (node.note !== '' && !isTwice) parts.unshift(node.note)
   if (!isGone(node)) parts.push(...restrictionNote(node.policy))
@@ -130,11 +130,11 @@ function ephemeralNote(node: NodeView, { nowWallMs }: ViewOptions): string {
   return `ephemeral: forgotten in ${formatDuration(leftMs)}`
 }
 
-/** `2 of 16 cpus: ann is at the machine (tty2, idle 4 s); until 18:00`. */
+/** Formats a CPU policy, such as `2 of 16 cpus: ann is at the machine (tty2, idle 4 s); until 18:00`. */
 const policyText = ({ cpus, of, reason }: PolicyView): string =>
   `${cpus} of ${plural(of, 'cpu')}: ${reason}`
 
-/** What of a policy is worth saying in a list: that less than all is for builds. */
+/** Returns a note if the policy offers fewer than all CPUs to builds. */
 export const restrictionNote = (policy: PolicyView | undefined): string[] =>
   policy === undefined || policy.cpus >= policy.of ? [] : [policyText(policy)]
 
@@ -146,7 +146,7 @@ function inTime(iso: string, { nowWallMs }: ViewOptions): string {
 const byProblem = (a: NodeView, b: NodeView): number =>
   STATE_ORDER[a.state] - STATE_ORDER[b.state] || (a.name < b.name ? -1 : 1)
 
-/** Depth first. A node whose parent is not in the list, or that is its own ancestor, stands at the top. */
+/** Orders nodes depth-first. Nodes with an unlisted parent or in a cycle appear at the top level. */
 function inTree(nodes: readonly NodeView[]): Placed[] {
   const names = new Map<string, number>()
   for (const { name } of nodes) names.set(name, (names.get(name) ?? 0) + 1)
@@ -176,13 +176,13 @@ function inTree(nodes: readonly NodeView[]): Placed[] {
   return placed
 }
 
-/** Enough of a peer id to tell two nodes of one name apart. */
+/** Abbreviates a peer id, to distinguish nodes with the same name. */
 export const shortPeer = (peerId: string): string =>
   peerId.startsWith(PEER_PREFIX)
     ? peerId.slice(PEER_PREFIX.length, PEER_PREFIX.length + PEER_CHARACTERS)
     : peerId.slice(0, PEER_CHARACTERS)
 
-/** The nodes that `text` may mean: a name, a peer id, or the beginning of one. */
+/** Returns the nodes that match a name, a peer id or a peer id prefix. */
 export function findNodes(nodes: readonly NodeView[], text: string): NodeView[] {
   const named = nodes.filter(({ name, peerId }) => name === text || peerId === text)
   return named.length > 0
@@ -192,7 +192,7 @@ export function findNodes(nodes: readonly NodeView[], text: string): NodeView[] 
       )
 }
 
-/** One node with all that is known of it, and what runs there; undefined where that cannot be told. */
+/** Formats a node's details and running jobs. `jobs` is undefined if they are unknown. */
 export function nodeShowLines(
   node: NodeView,
   jobs: readonly JobView[] | undefined,

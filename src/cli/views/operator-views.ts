@@ -8,10 +8,10 @@ import { since, type ViewOptions } from './query-views.ts'
 import { printableLine } from '../../client/text/style.ts'
 import { table } from '../../client/text/table.ts'
 
-/** Jobs of a node that are named. */
+/** Maximum number of running jobs listed per node. */
 const RUNNING_SHOWN_MAX = 3
 
-/** One drain that was just ordered. */
+/** Formats the confirmation of a new drain. */
 export function drainLines(drain: DrainView, options: ViewOptions): string[] {
   const selector = printableLine(drain.selector)
   const what = `draining ${selector}${drain.reason === '' ? '' : `: ${printableLine(drain.reason)}`}`
@@ -57,7 +57,7 @@ function runningText({ running, runningCount }: DrainView['nodes'][number]): str
   ].join(', ')
 }
 
-/** All drains in force. */
+/** Formats the list of active drains. */
 export function drainListLines(drains: readonly DrainView[], options: ViewOptions): string[] {
   if (drains.length === 0) return ['nothing is drained']
   return table(
@@ -92,7 +92,7 @@ export function undrainedLine(selector: string, { drains, nodes }: Undrained): s
 
 export type Lever = 'boost' | 'hold' | 'release' | 'retry' | 'cancel'
 
-/** One sentence on what the lever did to the request or job that is seen now. `before` is asked for by `release` alone. */
+/** Describes the effect of an operator action. Only `release` needs the earlier state, `before`. */
 export function actionLine(
   lever: Lever,
   view: JobView | RequestView,
@@ -130,7 +130,7 @@ export function actionLine(
 const hasEnded = ({ state }: JobView | RequestView): boolean =>
   state === 'done' || state === 'failed' || state === 'cancelled'
 
-/** The time as in "in 30m00s (18:00 CET)". */
+/** Formats a future time, such as "in 30m00s (18:00 CET)". */
 function atTime(iso: string, { nowWallMs }: ViewOptions): string {
   const leftMs = Date.parse(iso) - nowWallMs
   return leftMs <= 0
@@ -138,5 +138,5 @@ function atTime(iso: string, { nowWallMs }: ViewOptions): string {
     : `in ${formatDuration(leftMs)} (${momentText(Date.parse(iso), nowWallMs)})`
 }
 
-/** As a shell has to see it. */
+/** Shell-quotes a word if necessary. */
 export const quoted = (word: string): string => (/^[\w.,=+@:-]+$/.test(word) ? word : quote(word))

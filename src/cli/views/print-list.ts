@@ -4,7 +4,7 @@ import { printJson, printLines, type Context } from '../../client/invocation/con
 import { viewOptions } from './query-views.ts'
 import { table, type Column } from '../../client/text/table.ts'
 
-/** `empty` says what to do where there is nothing yet. */
+/** Prints rows as a table or JSON. `empty` is the message for an empty table. */
 export async function printList<Row>(
   context: Context,
   args: Arguments,

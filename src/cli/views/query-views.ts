@@ -1,4 +1,4 @@
-/** What `mesh jobs`, `requests` and `status` print: pure functions from answers to lines. */
+/** Formats the output of `mesh jobs`, `mesh requests` and `mesh status`. */
 import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
 import { failureNote } from '../../views/build.ts'
 import { heldText, jobNote } from '../../views/job-note.ts'
@@ -23,18 +23,18 @@ export interface ViewOptions extends TableOptions {
   readonly nowWallMs: number
 }
 
-/** How long ago that was. */
+/** Formats the time elapsed since an ISO timestamp. */
 export const since = (iso: string, { nowWallMs }: ViewOptions): string =>
   formatDuration(nowWallMs - Date.parse(iso))
 
-/** How the views of this call are laid out. */
+/** Returns the formatting options for stdout. */
 export const viewOptions = ({ stdout, clock }: Context): ViewOptions => ({
   style: stdout.style,
   width: stdout.columns(),
   nowWallMs: clock.wallMs(),
 })
 
-/** A pipe gets the whole name. */
+/** Returns a job's short name on a terminal, and its full name otherwise. */
 export const jobNameIn = ({ width }: TableOptions, name: string): string =>
   width === undefined ? name : shortName(name)
 
@@ -62,14 +62,14 @@ export const jobStateWord = (job: JobView): string =>
 const slotsText = ({ cpus, by, at }: SlotsMark, options: ViewOptions): string =>
   `${plural(cpus, 'CPU')}, set by ${by} ${since(at, options)} ago`
 
-/** How long it ran, or has run. */
+/** Formats an attempt's duration, up to now if it is still running. */
 export function attemptTime(attempt: AttemptView | undefined, { nowWallMs }: ViewOptions): string {
   if (attempt === undefined) return ''
   const end = attempt.endedAt === null ? nowWallMs : Date.parse(attempt.endedAt)
   return formatDuration(end - Date.parse(attempt.startedAt))
 }
 
-/** One job with its attempts. */
+/** Formats a job's details and attempts. */
 export function jobShowLines(job: JobView, options: ViewOptions): string[] {
   const note = jobNote(job)
   const facts: [string, string][] = [
@@ -160,7 +160,7 @@ export const requestStateWord = ({ state, held }: RequestView): string =>
 const isActive = (state: RequestView['state']): boolean =>
   state === 'waiting' || state === 'running'
 
-/** What went wrong or holds it up, in a few words, and the command that tells more. */
+/** Summarizes why a request failed or is waiting. */
 function requestNote(request: RequestView): string {
   const { id, state, held, why, isOpen } = request
   if (held !== undefined && isActive(state)) return heldText(held)
@@ -170,13 +170,13 @@ function requestNote(request: RequestView): string {
   return isOpen === true ? 'open for more jobs' : ''
 }
 
-/** One screen: this node, the mesh, the queue, the store; then what is wrong. */
+/** Formats `mesh status`: this node, the mesh, the queue, the store, and any problems. */
 export function statusLines(status: Status, style: Style): string[] {
   const { root } = status
   const nodes = Object.entries(status.nodes).filter(([, count]) => count > 0)
   const total = nodes.reduce((sum, [, count]) => sum + count, 0)
   const isLinked = status.parents.some(({ connected }) => connected)
-  // Who is cut off answers for what is below, as a root does.
+  // A node that has lost its parents reports itself as the root of its subtree.
   const isAlone = root.peerId === status.peerId
   const rootText = status.roles.includes('root')
     ? 'this node is the root'
@@ -201,7 +201,7 @@ export function statusLines(status: Status, style: Style): string[] {
   ]
   for (const { address, connected, error, hints } of status.parents) {
     const reason = error === null ? '' : `: ${printableLine(withoutAddress(error, address))}`
-    // Most parents have an address of IPv4 and one of IPv6.
+    // An unused address is normal: most parents have both an IPv4 and an IPv6 address.
     const unused = isLinked && error === null ? 'in reserve' : `not connected${reason}`
     lines.push(
       `  parent   ${printableLine(address)}  ${connected ? 'connected' : unused}`,

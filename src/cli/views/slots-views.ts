@@ -8,7 +8,7 @@ import { since, type ViewOptions } from './query-views.ts'
 import { printableLine } from '../../client/text/style.ts'
 import { table } from '../../client/text/table.ts'
 
-/** All that is set. */
+/** Formats all CPU overrides of nodes and jobs. */
 export function slotsLines({ nodes, jobs }: SlotsView, options: ViewOptions): string[] {
   const blocks = [
     ...(nodes.length === 0 ? [] : [nodeTable(nodes, options)]),
@@ -49,7 +49,7 @@ const jobTable = (jobs: readonly JobSlotsView[], options: ViewOptions): string[]
     options,
   )
 
-/** What one selector holds for now; `cpus` is what was asked for. */
+/** Formats the result of setting or clearing the CPU count for a node selector. */
 export function nodeSlotsLines(
   selector: string,
   { nodes: [order] }: SlotsView,
@@ -75,7 +75,7 @@ export function nodeSlotsLines(
   ]
 }
 
-/** What was said of a job. */
+/** Formats the result of setting or clearing a job's CPU count. */
 export function jobSlotsLine(job: JobView): string {
   const title = `${printableLine(job.name)} (${job.id})`
   const has = job.attempts.at(-1)?.cpus

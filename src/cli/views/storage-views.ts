@@ -1,4 +1,4 @@
-/** What `mesh du`, `mesh gc` and `mesh pin` print: pure functions from answers to lines. */
+/** Formats the output of `mesh du`, `mesh gc` and `mesh pin`. */
 import { formatDuration, formatSize, plural } from '../../base/units.ts'
 import { cidOf } from '../../wire/core/digest.ts'
 import type { GcReport, Pin, Space, Storage, StorageClass } from '../../wire/blobs/storage.ts'
@@ -18,7 +18,7 @@ const MEANINGS: Readonly<Record<StorageClass, string>> = {
 }
 const BAR_COLUMNS = 28
 
-/** How full it is, a bar for each class, and what to do when it is full. */
+/** Formats disk usage with a bar per storage class, and advice if the store is full. */
 export function storageLines(storage: Storage, style: Style): string[] {
   const { space, classes } = storage
   const total = Math.max(1, space.quotaBytes ?? space.usedBytes)
@@ -91,7 +91,7 @@ export function gcLines(report: GcReport): string[] {
   ]
 }
 
-/** The CID of what the pin keeps, by which people name it. */
+/** Returns the CID of the pinned object. */
 export const pinnedCid = ({ digest, kind }: Pick<Pin, 'digest' | 'kind'>): string =>
   cidOf(digest, kind === 'dir' ? 'object' : 'raw')
 

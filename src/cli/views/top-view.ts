@@ -13,19 +13,19 @@ import { bar, sparkline } from '../../client/text/bars.ts'
 import { paint, printableLine, truncate, type Style } from '../../client/text/style.ts'
 import { table } from '../../client/text/table.ts'
 
-/** Samples of busy processors that are kept and drawn. */
+/** Number of CPU usage samples kept for the chart. */
 export const HISTORY_MAX = 60
 const BAR_WIDTH = 16
 
 export interface TopOptions {
   readonly style: Style
-  /** Columns; undefined for a pipe, where nothing is cut off. */
+  /** Terminal width; undefined disables truncation. */
   readonly width: number | undefined
-  /** Rows; undefined: all there is. */
+  /** Terminal height; undefined shows all rows. */
   readonly height: number | undefined
-  /** Busy processors, the newest last; at most HISTORY_MAX. */
+  /** Up to HISTORY_MAX samples of the busy CPU count, oldest first. */
   readonly history: readonly number[]
-  /** What went wrong with asking, while what is shown is older. */
+  /** The error of the last refresh, if the displayed data is stale. */
   readonly stale: string | undefined
   /** The last line on a terminal. */
   readonly footer: string | undefined
@@ -33,7 +33,7 @@ export interface TopOptions {
 
 interface Section {
   readonly title: string
-  /** The first is the head of a table. */
+  /** The table's lines, starting with its header. */
   readonly lines: readonly string[]
 }
 
@@ -82,7 +82,7 @@ function headLines({ at, name, totals }: Top, { style, history }: TopOptions): s
   ]
 }
 
-/** Nodes that are gone or locked out, and jobs that no free node would help. */
+/** Lists lost, broken and quarantined nodes, and jobs that could not start even on an idle node. */
 function problemLines({ nodes, waiting }: Top): string[] {
   const bad = nodes.filter(({ state }) => isGone({ state }) || state === 'quarantined')
   return [
@@ -197,7 +197,7 @@ function userSection({ users }: Top, options: TopOptions): string[] {
 
 const round = (value: number): number => Number(value.toFixed(1))
 
-/** The sections with an empty line before each, in at most `rows` rows. */
+/** Fits the sections into `rows` rows, with a blank line before each. */
 function laidOut(
   sections: readonly Section[],
   rows: number,
@@ -222,7 +222,7 @@ function laidOut(
   })
 }
 
-/** Row by row in turn, so that a long section takes what the short ones leave. */
+/** Allocates rows round-robin, so that long sections get the rows that short sections do not need. */
 function rowsOf(wanted: readonly number[], rows: number): number[] {
   const given = wanted.map(() => 0)
   let left = Math.max(0, rows)

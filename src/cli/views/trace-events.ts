@@ -14,7 +14,7 @@ interface TraceEvent {
   readonly ts?: number
   readonly dur?: number
   readonly cat?: string
-  /** Both ends of an arrow have the same. */
+  /** Id shared by both ends of an arrow. */
   readonly id?: number
   /** Binds the end of an arrow to the span around it. */
   readonly bp?: 'e'
@@ -31,10 +31,10 @@ export function traceEvents(traced: Traced): TraceEvent[] {
     tid: 0,
     args: { name },
   }))
-  // A build that others had asked for may have begun before the request.
+  // A job shared with another request may have started before this request.
   const originMs = spans.reduce((ms, span) => Math.min(ms, span.fromMs), traced.fromMs)
   const micros = (ms: number): number => Math.round((ms - originMs) * 1000)
-  /** Where the job ended, and where it began. */
+  /** Each job's last and first event, which anchor the dependency arrows. */
   const ends = new Map<string, TraceEvent>()
   const begins = new Map<string, TraceEvent>()
   for (const [span, row] of rowsInTime([...waits, ...spans])) {
@@ -68,7 +68,7 @@ export function traceEvents(traced: Traced): TraceEvent[] {
 
 const groupOf = ({ group }: Span): string => group
 
-/** Spans inside that of the attempt, one after the other. */
+/** Returns consecutive spans for an attempt's phases, nested in the attempt's span. */
 function phasesOf(attempt: AttemptView | undefined, around: TraceEvent): TraceEvent[] {
   if (attempt === undefined || attempt.endedAt === null) return []
   let ts = around.ts ?? 0

@@ -1,4 +1,4 @@
-/** Why a job was cancelled: by a person, or since another job of its request failed. */
+/** Explains why a job was cancelled: by a user, or because another job of its request failed. */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { RequestView, type Why } from '../../wire/api/api.ts'
@@ -15,7 +15,7 @@ export async function fetchCancelReason(
   return cancelReason(job, request, await deedsSince(client, Date.parse(request.submittedAt)))
 }
 
-/** `deeds` are those of the time since the request was submitted; empty where they may not be read. */
+/** `deeds` are the audit entries since the request was submitted; empty if the user may not read them. */
 export function cancelReason(
   job: string,
   {

@@ -3,7 +3,7 @@ import { whyTable, type Cell } from '../../views/why-table.ts'
 import type { Why } from '../../wire/api/api.ts'
 import { displayWidth, padEnd, paint, printableLine, type Style } from '../../client/text/style.ts'
 
-/** Where no terminal says how wide it is. */
+/** Width to use when the output is not a terminal. */
 const WIDTH_DEFAULT = 80
 const INDENT = '  '
 const BETWEEN = '  '
@@ -13,7 +13,7 @@ export interface MatrixOptions {
   readonly width?: number | undefined
 }
 
-/** Columns that the terminal has no room for follow below. */
+/** Formats the table of requirements by node. Columns that do not fit continue in further blocks below. */
 export function matrixLines(why: Why, { style, width = WIDTH_DEFAULT }: MatrixOptions): string[] {
   const { columns, rows } = whyTable(why)
   const labels = ['requirement', ...rows.map(({ label }) => printableLine(label))]
@@ -41,12 +41,12 @@ export function matrixLines(why: Why, { style, width = WIDTH_DEFAULT }: MatrixOp
 }
 
 interface Drawn {
-  /** The title first. */
+  /** The column's cells, starting with its title. */
   readonly cells: readonly Cell[]
   readonly width: number
 }
 
-/** As many columns as fit beside the labels, at least one, in each block. */
+/** Splits columns into blocks that fit the available width, with at least one column per block. */
 function blocksOf(columns: readonly Drawn[], room: number): Drawn[][] {
   const blocks: Drawn[][] = []
   let left = 0

@@ -10,17 +10,17 @@ import { matrixLines } from './why-matrix.ts'
 
 export interface WhyViewOptions {
   readonly style: Style
-  /** Of the terminal; undefined where it is none: sentences are not broken then. */
+  /** Terminal width; undefined disables wrapping. */
   readonly width?: number | undefined
-  /** Only this node was asked about. */
+  /** Restricts the output to this node. */
   readonly onlyNode?: string | undefined
 }
 
-/** Between what to do and where or how. */
+/** Number of spaces between a suggestion and its command or location. */
 const ADVICE_GAP = 5
-/** What waits for something other than a node. */
+/** Wait reasons that do not depend on nodes. */
 const NODELESS: readonly string[] = ['inputs', 'lookup', 'held', 'retry', 'recovery']
-/** What ends by itself when its turn comes. */
+/** Wait reasons that are normal queueing and clear on their own. */
 const ORDERLY: readonly string[] = ['busy', 'share', 'faster', 'reserved', 'locality']
 
 export function whyLines(why: Why, options: WhyViewOptions): string[] {
@@ -53,11 +53,11 @@ export function whyLines(why: Why, options: WhyViewOptions): string[] {
   return lines.map((line, at) => (at === 0 ? paint(style, 'strong', line) : line))
 }
 
-/** `kernel-arm (j-4fz8) has waited 3m 12s: no node matches its requirements.` */
+/** Formats the first line, such as `kernel-arm (j-4fz8) has waited 3m 12s: no node matches its requirements.` */
 function headline(why: Why): string {
   const summary = printableLine(why.summary)
   if (why.state !== 'waiting') return `${summary} (${why.job})`
-  // The sentence of the daemon begins with the name as well.
+  // Strip the job name from the daemon's summary, to avoid repeating it.
   const prefix = `${why.name} waits: `
   const reason = summary.startsWith(prefix) ? summary.slice(prefix.length) : summary
   const said =
@@ -70,13 +70,13 @@ function headline(why: Why): string {
   )
 }
 
-/** `3m12s` as `3m 12s`. */
+/** Converts `3m12s` to `3m 12s`. */
 const spaced = (duration: string): string => duration.replaceAll(/([a-z])(?=\d)/g, '$1 ')
 
 const showsMatrix = (why: Why): boolean =>
   !NODELESS.includes(why.class ?? '') || typeof why.closest === 'string'
 
-/** One node with every requirement and value, also those that are nothing special. */
+/** Formats every requirement for one node, including the default requirements. */
 function nodeLines(node: Why['nodes'][number], { style, width }: WhyViewOptions): string[] {
   return table(
     [
@@ -121,7 +121,7 @@ function verdictLine({ node, verdicts }: Why['nodes'][number]): string {
     : `${name} matches, but not now (${labels.map(printableLine).join('; ')}).`
 }
 
-/** What to do on the left, where or how on the right, below it where the line is too short for both. */
+/** Formats suggestions with their commands alongside, or below them on a narrow terminal. */
 function adviceLines(why: Why, width: number | undefined): string[] {
   const advice = why.advice ?? why.fixes.map((text) => ({ text, how: '' }))
   if (advice.length === 0) return []
@@ -144,7 +144,7 @@ function adviceLines(why: Why, width: number | undefined): string[] {
   ]
 }
 
-/** When waiting ends by itself, for what waiting alone may not bring about. */
+/** Says when the job will hit its wait limit, for reasons that may never clear on their own. */
 function endLine({ class: reason, failsAt, waitLimitMs, asOf }: Why): string | undefined {
   if (typeof failsAt !== 'string' || reason === null) return undefined
   if (NODELESS.includes(reason) || ORDERLY.includes(reason)) return undefined
@@ -154,7 +154,7 @@ function endLine({ class: reason, failsAt, waitLimitMs, asOf }: Why): string | u
 }
 
 const DAYS = ['Sun', 'Mon', 'Tue', 'Wed', 'Thu', 'Fri', 'Sat'] as const
-/** The time as `Mon 11:12 CET`; from 6 days on with the date in place of the weekday. */
+/** Formats a time as `Mon 11:12 CET`, using the date instead of the weekday if it is 6 or more days away. */
 function weekday(iso: string, asOf: string): string {
   const at = Date.parse(iso)
   const [date, time] = dateTime(at).split(' ')

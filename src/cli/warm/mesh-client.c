@@ -1,20 +1,18 @@
 /*
- * mesh-client: runs one command of `mesh` in a process of Node that is warm already, for a new one takes a fifth of a
- * second of processor time before it does anything. `bin/mesh` starts it as
+ * mesh-client: runs one `mesh` command in a resident Node process (the server), because starting Node takes 0.2 s of
+ * CPU time. `bin/mesh` invokes it as `mesh-client NODE MAIN [ARGUMENT...]`.
  *
- *   mesh-client NODE MAIN [ARGUMENT...]
+ * If no server is usable, it execs NODE MAIN ARGUMENT... instead. A server is started on the second command within a
+ * minute, so that a single command leaves no process behind, or on the first compile of a build. See warm-main.ts.
  *
- * It becomes NODE MAIN ARGUMENT... where no such process can be used. One is started after the second command within a
- * minute, so that a single command leaves nothing behind, or for the first compile of a build.
- * warm-main.ts says what it does and when it ends.
+ * Client and server must have the same user and per-process state: program, namespaces, root directory, groups, umask
+ * and some environment variables. The socket's name is a hash of that state.
  *
- * Both belong to one user, and to one setting of what a process has for itself: its program, namespaces, root, groups,
- * umask and some variables. All of that is in the name of the socket.
- *
- * A frame is a type (1 byte), a length (u32, as this machine has it) and its bytes. To the server: `R` the command, as
- * words that end in NUL: terminals and pid, size, directory, number of arguments, arguments, environment; `I` a signal; `W` the
- * size of the terminal. From it: `A` it has begun; `N` it needs a process of its own; `L` it is this program, as words
- * that end in NUL, to be run here; `H` the same, and the program keeps the socket open while it runs; `1` and `2` output; `X` its exit status; `K` the signal that would have ended it.
+ * A frame has a type (1 byte), a length (u32, native byte order) and a payload. Client to server: `R` run a command
+ * (NUL-terminated fields: tty flags and pid, terminal size, directory, argument count, arguments, environment); `I`
+ * signal; `W` terminal size. Server to client: `A` acknowledged; `N` the command needs its own process; `L` exec this
+ * program (NUL-terminated arguments); `H` like `L`, but the program keeps the socket open; `1` stdout; `2` stderr; `X`
+ * exit status; `K` die by this signal.
  */
 #define _GNU_SOURCE
 #include <dirent.h>
@@ -36,17 +34,17 @@
 #include <time.h>
 #include <unistd.h>
 
-/* The same on all architectures; older headers lack it. */
+/* The close_range syscall number, equal on all architectures. Older headers lack it. */
 #define NR_CLOSE_RANGE 436
 #define HEAD_BYTES 5
-/* A command after another one within this time makes a warm process worth its memory. */
+/* A second command within this time starts a server. */
 #define SOON_S 60
-/* A server that was begun and does not listen after this time has failed. */
+/* A server that is not listening after this time has failed to start. */
 #define START_S 20
-/* A compile that waits for a server that is starting, and how often it looks. */
+/* How long a compile waits for a starting server, and its poll interval. */
 #define ARRIVAL_MS 3000
 #define LOOK_MS 10
-/* A command that does not react to a signal for so long is left. */
+/* The client exits if the server does not acknowledge a signal within this time. */
 #define ANSWER_S 5
 #define SERVERS_MAX 8
 #define GROUPS_MAX 64
@@ -56,10 +54,10 @@
 
 extern char **environ;
 static char **node; /* NODE MAIN ARGUMENT... */
-static char place[108 - 16]; /* of the socket, with room for an ending */
+static char place[108 - 16]; /* socket path, leaving space for a suffix */
 static int server = -1;
 
-/* Sets the variable of inherited-descriptors.ts. */
+/* Lists the inherited descriptors in MESH_DESCRIPTORS, for inherited-descriptors.ts. */
 static void list_descriptors(void)
 {
 	char list[4096];
@@ -84,7 +82,7 @@ __attribute__((noreturn)) static void run_here(void)
 	_exit(error == ENOENT ? 127 : 126);
 }
 
-/* ---- words that Node cannot pass on ---- */
+/* ---- arguments that are not UTF-8, which Node cannot pass on ---- */
 
 static int is_utf8(const char *word)
 {
@@ -97,10 +95,10 @@ static int is_utf8(const char *word)
 	return 1;
 }
 
-/* Of `mesh cc`: the compiler and its arguments, which it becomes where nothing else can be done. */
+/* The compiler command line of `mesh cc`, executed directly as a last resort. */
 static char **compiler;
 
-/* Old projects have such words in names of files and in macros. */
+/* Sets `compiler`. Execs it directly if an argument is not UTF-8, as in some old projects' file names and macros. */
 static void take_compiler(void)
 {
 	compiler = node + 3;
@@ -113,7 +111,7 @@ static void take_compiler(void)
 	if (*compiler == NULL) compiler = NULL;
 }
 
-/* ---- which server ---- */
+/* ---- choosing the server ---- */
 
 static uint64_t hash = 14695981039346656037u;
 
@@ -131,9 +129,9 @@ static void mix_file(const char *path)
 }
 
 /*
- * Variables that a process reads for itself; the others are those of each command. So are PATH and the language: builds
- * change both from one command to the next, and mesh starts programs with those of the command. FAKE and PSEUDO_ steer
- * preloaded libraries, such as that of fakeroot.
+ * Returns whether a variable affects the whole process and so selects the server. Others are passed per command,
+ * including PATH and the locale, which builds often change. FAKE and PSEUDO_ configure preloaded libraries such as
+ * fakeroot.
  */
 static int is_of_process(const char *variable)
 {
@@ -144,7 +142,7 @@ static int is_of_process(const char *variable)
 	return end != NULL && end - variable > 6 && !strncasecmp(end - 6, "_proxy", 6);
 }
 
-/* The control group: what is ended with it takes no command of others along. */
+/* Hashes a file's text. Used for the cgroup, so that killing one cgroup does not kill commands from another. */
 static void mix_text(const char *path)
 {
 	char text[4096];
@@ -159,12 +157,12 @@ static void find_place(void)
 	char directory[64];
 	const char *runtime = getenv("XDG_RUNTIME_DIR");
 	struct stat own;
-	/* After `su` it may be that of somebody else. */
+	/* After `su`, XDG_RUNTIME_DIR may belong to another user. */
 	int is_own = runtime != NULL && runtime[0] == '/' && strlen(runtime) < sizeof directory - 8 && stat(runtime, &own) == 0 && own.st_uid == geteuid();
 	if (is_own) snprintf(directory, sizeof directory, "%s/mesh", runtime);
 	else snprintf(directory, sizeof directory, "/tmp/mesh-%u", geteuid());
 	if (mkdir(directory, 0700) < 0 && errno != EEXIST) run_here();
-	/* Nobody else may have made it, or can put anything there. */
+	/* The directory must be owned by this user and inaccessible to others. */
 	if (lstat(directory, &own) < 0 || !S_ISDIR(own.st_mode) || own.st_uid != geteuid() || (own.st_mode & 077) != 0) run_here();
 
 	mix_file(node[1]);
@@ -200,7 +198,7 @@ static const char *at_place(const char *ending)
 	return path;
 }
 
-/* Whether the file was touched within so many seconds; touches it. */
+/* Touches the file, and returns whether it had been touched within `seconds`. */
 static int was_touched(const char *path, int seconds)
 {
 	struct stat file;
@@ -215,8 +213,8 @@ static int was_touched(const char *path, int seconds)
 }
 
 /*
- * Whether there are few servers of this user, for different settings; those that were killed count until the next one
- * starts. Removes what commands left that nothing has followed: tools that trace a build have namespaces for each command.
+ * Returns whether the user has fewer than SERVERS_MAX servers; killed servers count until the next server starts. Also
+ * removes stale `.used` files, which pile up under build tracers that create namespaces per command.
  */
 static int has_room(void)
 {
@@ -238,7 +236,7 @@ static int has_room(void)
 	return count < SERVERS_MAX;
 }
 
-/* For the commands that follow. Returns whether one is starting. */
+/* Starts a server for later commands if worthwhile. Returns whether a server is starting. */
 static int start_server(void)
 {
 	char program[4096];
@@ -276,7 +274,7 @@ static void send_all(const void *bytes, size_t size)
 	for (size_t at = 0; at < size;) {
 		ssize_t count = send(server, (const char *)bytes + at, size - at, MSG_NOSIGNAL);
 		if (count >= 0) at += (size_t)count;
-		else if (errno != EINTR) return; /* the end of its answers follows */
+		else if (errno != EINTR) return; /* the next read sees the closed socket */
 	}
 }
 
@@ -318,7 +316,7 @@ static void send_command(void)
 	free(bytes);
 }
 
-/* Ends as the command would have: by this signal. */
+/* Terminates this process with the given signal. */
 __attribute__((noreturn)) static void die_by(int number)
 {
 	signal(number, SIG_DFL);
@@ -330,7 +328,7 @@ __attribute__((noreturn)) static void die_by(int number)
 }
 
 static volatile sig_atomic_t signalled, is_resized;
-/* The last signal that the server was told of and has not answered with anything. */
+/* The last forwarded signal that the server has not acknowledged, or 0. */
 static int unanswered;
 static void hear_signal(int number)
 {
@@ -354,7 +352,7 @@ static void pass_signals(void)
 	}
 }
 
-/* Signals are heard while it waits for a reader, and a pipe takes this much without more waiting. */
+/* A writable pipe accepts this many bytes without blocking, so signals are still handled with a slow reader. */
 #define PIECE_BYTES 4096u
 static void write_output(int fd, const char *bytes, size_t size, const sigset_t *waiting)
 {
@@ -371,14 +369,14 @@ static void write_output(int fd, const char *bytes, size_t size, const sigset_t 
 			size -= (size_t)count;
 		} else if (errno == EPIPE && fd == 1) _exit(EXIT_BROKEN_PIPE);
 		else if (errno != EAGAIN && errno != EINTR) {
-			if (fd == 2) return; /* nobody can be told */
+			if (fd == 2) return; /* a stderr failure cannot be reported */
 			fprintf(stderr, "mesh: the output cannot be written: %s\n", strerror(errno));
 			_exit(EXIT_NO_SPACE);
 		}
 	}
 }
 
-/* Reads exactly so many bytes; 0 at the end. Signals are heard only where it waits. */
+/* Reads exactly `size` bytes, or returns 0 at EOF. Signals are handled only while waiting. */
 static int read_all(char *bytes, size_t size, const sigset_t *waiting)
 {
 	while (size > 0) {
@@ -399,7 +397,7 @@ static int read_all(char *bytes, size_t size, const sigset_t *waiting)
 	return 1;
 }
 
-/* Takes the program that this process becomes out of an `L` frame. */
+/* Reads the command line to exec from an `L` frame. */
 static int take_program(size_t size, const sigset_t *waiting)
 {
 	size_t count = 0;
@@ -450,7 +448,7 @@ static void relay(const sigset_t *waiting)
 int main(int argc, char **argv)
 {
 	if (argc < 3) return 2;
-	/* A descriptor of the standard streams that is closed would be given to the socket. */
+	/* Open /dev/null on closed standard descriptors, so that the socket does not get one of them. */
 	int null = open("/dev/null", O_RDWR);
 	while (null >= 0 && null < 3) null = dup(null);
 	close(null);
@@ -462,7 +460,7 @@ int main(int argc, char **argv)
 	server = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
 	if (server < 0) run_here();
 	int is_there = reach_server();
-	/* Of the many that make starts at once each would load all code for itself. */
+	/* Compiles wait for a starting server. Otherwise each of make's parallel compiles would start its own Node. */
 	int waits = !is_there && start_server() && compiler != NULL ? ARRIVAL_MS / LOOK_MS : 0;
 	while (!is_there && waits-- > 0) {
 		nanosleep(&(struct timespec){.tv_nsec = LOOK_MS * 1000000L}, NULL);
@@ -477,14 +475,14 @@ int main(int argc, char **argv)
 	sigprocmask(SIG_BLOCK, &ours, &before);
 	for (int i = 0; i < 4; i++) {
 		sigaction(numbers[i], NULL, &old[i]);
-		/* What is ignored, as below nohup, stays so. */
+		/* Ignored signals stay ignored, as under nohup. */
 		if (old[i].sa_handler != SIG_IGN) signal(numbers[i], hear_signal);
 	}
 	signal(SIGPIPE, SIG_IGN);
 	send_command();
 	relay(&before);
 	if (unanswered != 0) die_by(unanswered);
-	/* It needs a process of its own, as if there had been no server. */
+	/* The command needs its own process: restore the signal state and exec it. */
 	signal(SIGPIPE, SIG_DFL);
 	for (int i = 0; i < 4; i++) sigaction(numbers[i], &old[i], NULL);
 	sigprocmask(SIG_SETMASK, &before, NULL);

@@ -1,11 +1,11 @@
 /*
- * mesh-serve: what Nix starts as its remote builder. It passes on what Nix says to the daemon of the mesh, which answers
- * (src/gateway/nix/serve-session.ts):
+ * mesh-serve: the remote builder program for Nix. It relays the protocol between Nix and the mesh daemon
+ * (src/gateway/nix/serve-session.ts). In nix.conf:
  *
- *   builders = ssh://localhost?remote-program=mesh-serve x86_64-linux - 100
+ * builders = ssh://localhost?remote-program=mesh-serve x86_64-linux - 100
  *
- * It is small, for Nix starts one for each build. The daemon sends frames: a type (1 byte: 1 for standard output, 2 for
- * standard error), a length (u32, lowest byte first) and the bytes.
+ * It is small because Nix starts one per build. The daemon sends frames with a type (1 byte: 1 for stdout, 2 for
+ * stderr), a length (u32, little-endian) and a payload.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -34,7 +34,7 @@ static int connect_to(const char *path)
 	return -1;
 }
 
-/* The socket of the daemon whose data directory this is: DIR/node.sock, or what DIR/node.json names instead. */
+/* Connects to the daemon of a data directory, at DIR/node.sock or the socket named in DIR/node.json. */
 static int connect_in(const char *directory)
 {
 	char path[4096], text[8192];
@@ -53,7 +53,7 @@ static int connect_in(const char *directory)
 	return connect_to(start);
 }
 
-/* An explicit choice is never passed over for another daemon. */
+/* Connects to the daemon. An explicit choice never falls back to another daemon. */
 static int find_daemon(int count, char **arguments)
 {
 	const char *socket = getenv("MESH_SOCKET"), *data = getenv("MESH_DATA"), *shared = getenv("XDG_DATA_HOME"), *home = getenv("HOME");
@@ -76,13 +76,13 @@ static void write_all(int fd, const char *bytes, size_t size)
 	while (size > 0) {
 		ssize_t count = write(fd, bytes, size);
 		if (count < 0 && errno == EINTR) continue;
-		if (count <= 0) exit(EXIT_UNAVAILABLE); /* whoever read it has gone */
+		if (count <= 0) exit(EXIT_UNAVAILABLE); /* the reader has exited */
 		bytes += count;
 		size -= (size_t)count;
 	}
 }
 
-/* What Nix says, as one part of a request whose length nobody knows. */
+/* Forwards input from Nix as one chunk of the HTTP request. Returns 0 at EOF. */
 static int pass_input(int daemon)
 {
 	ssize_t count = read(STDIN_FILENO, buffer, sizeof buffer);
@@ -110,7 +110,7 @@ static int read_exactly(int fd, char *bytes, size_t size)
 	return 1;
 }
 
-/* The status and the headers. What an error says follows them. */
+/* Reads the response headers. For an error status, prints the body and exits. */
 static void read_answer(int daemon)
 {
 	size_t size = 0;
@@ -124,7 +124,7 @@ static void read_answer(int daemon)
 	exit(EXIT_UNAVAILABLE);
 }
 
-/* One frame; 0 at the end. */
+/* Forwards one frame to stdout or stderr. Returns 0 at EOF. */
 static int pass_output(int daemon)
 {
 	unsigned char head[HEAD_BYTES];
@@ -151,7 +151,7 @@ int main(int count, char **arguments)
 		"transfer-encoding: chunked\r\nconnection: close\r\n\r\n";
 	write_all(daemon, request, sizeof request - 1);
 	read_answer(daemon);
-	/* The last two tell by an error that nobody reads them: a build may print nothing for hours after Nix was killed. */
+	/* Poll stdout and stderr for errors to detect that Nix was killed, since a build may be silent for hours. */
 	struct pollfd ends[] = {{.fd = STDIN_FILENO, .events = POLLIN}, {.fd = daemon, .events = POLLIN}, {.fd = STDOUT_FILENO}, {.fd = STDERR_FILENO}};
 	for (;;) {
 		if (poll(ends, 4, -1) < 0) {

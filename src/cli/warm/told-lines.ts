@@ -1,15 +1,15 @@
-/** Lines that commands of one process have told their user, so that those that run beside them need not repeat them. */
+/** Rate-limits identical notices from the commands that share the resident process. */
 
-/** A line is told again after this. */
+/** Minimum interval between repeats of a line. */
 const QUIET_MS = 60_000
-/** With more of them the oldest is forgotten, and may be told again sooner. */
+/** Maximum number of tracked lines; the oldest is evicted. */
 const LINES_MAX = 64
 
 export class ToldLines {
-  /** When each line was told, the oldest first. */
+  /** When each line was last printed, oldest first. */
   readonly #toldAtMs = new Map<string, number>()
 
-  /** Whether the line is to be told now; if so, it counts as told. */
+  /** Returns whether the line should be printed now, and if so records it as printed. */
   isDue(line: string, nowMs: number): boolean {
     const toldAtMs = this.#toldAtMs.get(line)
     if (toldAtMs !== undefined && nowMs - toldAtMs < QUIET_MS) return false

@@ -1,4 +1,4 @@
-/** One command in the warm process: reads it from the socket, and sends what it prints and how it ended. */
+/** Runs one command in the resident process: reads it from the socket, and sends back its output and exit status. */
 import { AsyncLocalStorage } from 'node:async_hooks'
 import type { Socket } from 'node:net'
 import { constants } from 'node:os'
@@ -11,10 +11,10 @@ import { styleOf } from '../../client/text/style.ts'
 import { ToldLines } from './told-lines.ts'
 
 const HEAD_BYTES = 5
-/** Arguments and environment of a process are below this. */
+/** Maximum frame size, larger than any process's arguments and environment. */
 const FRAME_BYTES_MAX = 16 * 1024 * 1024
 const SIZE_DEFAULT = { columns: 80, rows: 24 } as const
-/** Arguments that name something which only the caller has, or a module, of which this process would keep the first version. */
+/** Matches arguments that need their own process: the caller's file descriptors, and modules, which Node would cache. */
 const OF_CALLER = /^-$|(?:^|=)\/(?:dev\/(?:fd|std)|proc\/self)|\.[cm]?[jt]s$/
 
 interface Call {
@@ -25,10 +25,10 @@ interface Call {
   readonly isTty: readonly [stdin: boolean, stdout: boolean, stderr: boolean]
 }
 
-/** What ends whatever a command still does when it has ended, or its caller is gone. */
+/** The error that stops a command's remaining work after it exits or its caller disconnects. */
 export class Left extends Error {}
 
-/** The command whose code runs, by which an error that nobody catches is known to be its own. */
+/** The currently executing command, used to attribute uncaught errors. */
 export const running = new AsyncLocalStorage<WarmCommand>()
 
 const toldLines = new ToldLines()
@@ -47,17 +47,17 @@ export class WarmCommand {
     this.#socket = socket
     this.#isFull = isFull
     socket.on('error', () => {
-      // The caller is gone, as `close` tells.
+      // The `close` event handles the disconnect.
     })
     socket.on('data', (bytes: Buffer) => this.#take(bytes))
   }
 
-  /** Nobody waits for it any more. */
+  /** Aborts the command because its caller has disconnected. */
   abandon(): void {
     this.#gone.abort(new Left('the caller is gone'))
   }
 
-  /** Ends it with an error that it did not catch, as its own process would have ended. */
+  /** Reports an uncaught error and ends the command. */
   async fail(error: unknown): Promise<void> {
     if (this.#call === undefined || this.#gone.signal.aborted) return
     this.#end('X', await tellError(this.#contextOf(this.#call), this.#call.argv, error))
@@ -88,19 +88,19 @@ export class WarmCommand {
     try {
       this.#end('X', await runCommandLine(this.#contextOf(call), call.argv))
     } catch (error) {
-      // Nobody can be told what went wrong either.
+      // The caller has disconnected, so the error cannot be reported.
       if (!this.#gone.signal.aborted) throw error
     }
   }
 
-  /** Where nobody listens the signal ends the command, as it would end its process. */
+  /** Delivers a signal to the command's listeners. Without listeners, the signal kills the command. */
   #interrupt(signal: number): void {
     const isHeard = signal === constants.signals.SIGINT || signal === constants.signals.SIGTERM
     if (!isHeard || this.#interrupts.size === 0) {
       this.#end('K', signal)
       return
     }
-    // The caller hears that the signal arrived, whatever the command makes of it.
+    // Acknowledge the signal, regardless of how the command handles it.
     this.#send('A', Buffer.alloc(0))
     try {
       for (const listener of this.#interrupts) listener()
@@ -119,7 +119,7 @@ export class WarmCommand {
       pid,
       stdout: this.#outputOf('1', { argv, env, isTty: out }),
       stderr: this.#outputOf('2', { argv, env, isTty: err }),
-      // Nothing is there to read: whoever reads it has a process of his own.
+      // Unused: commands that read stdin run in their own process.
       get stdin() {
         return process.stdin
       },
@@ -180,7 +180,7 @@ export class WarmCommand {
   }
 }
 
-/** Whether the command has to have a process of its own: what it does is not only in its context. */
+/** Returns whether the command needs its own process because it uses state outside its `Context`. */
 function needsProcess({ argv, isTty: [, , stderr] }: Call): boolean {
   if (argv.some((arg) => OF_CALLER.test(arg))) return true
   const process = specOf(argv)?.process
@@ -209,7 +209,7 @@ function readCall(body: Buffer, size: { columns: number; rows: number }): Call {
   }
 }
 
-/** A terminal that was never told its size says 0. */
+/** Parses a terminal size. A terminal whose size was never set reports 0. */
 function readSize(text: string, size: { columns: number; rows: number }): void {
   const [columns = 0, rows = 0] = text.split(' ').map(Number)
   size.columns = columns || SIZE_DEFAULT.columns

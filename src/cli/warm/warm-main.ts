@@ -1,8 +1,8 @@
 /**
- * Runs commands of `mesh` for one user, each for a small program that has the terminal (mesh-client.c, which explains
- * their messages and starts this process). Its code is loaded and compiled, which is most of what a command costs.
+ * The resident process, which runs one user's `mesh` commands without the cost of loading and compiling the code each
+ * time. mesh-client.c starts it, owns the terminal, and documents the protocol.
  *
- * The arguments are the path of its socket, and `cc` if a compile waits. It ends when nobody has come for a while.
+ * The arguments are the socket path, and `cc` if a compile is waiting. The process exits after an idle timeout.
  */
 import { readdirSync, renameSync, rmSync, statSync } from 'node:fs'
 import { connect, createServer, type Socket } from 'node:net'
@@ -15,7 +15,7 @@ import { watchSources } from './watch-sources.ts'
 const IDLE_MS = 5 * 60_000
 /** A process under fakeroot serves only that one session. */
 const FAKEROOT_IDLE_MS = 15_000
-/** More at once have processes of their own. */
+/** Maximum number of concurrent commands. Further commands run in their own processes. */
 const COMMANDS_MAX = 4_096
 
 const [, program = '', path = '', purpose] = process.argv
@@ -30,7 +30,7 @@ let isRetired = false
 const isCheckout = program.endsWith('.ts')
 const mayBeOutdated = isCheckout && !watchSources(join(dirname(program), '../..'), retire)
 
-/** Running commands finish here, and new ones find another process. */
+/** Stops accepting commands, and exits when the running commands finish. */
 function retire(): void {
   if (!isRetired && holdsPlace()) rmSync(path, { force: true })
   isRetired = true
@@ -46,7 +46,7 @@ function leave(): void {
   process.exit()
 }
 
-/** Another process may listen there by now. */
+/** Returns whether the socket file is still this process's, since another server may have replaced it. */
 const holdsPlace = (): boolean => inodeOf(path) === inode
 
 function serve(socket: Socket): void {
@@ -72,7 +72,7 @@ const listens = (socket: string): Promise<boolean> =>
     trial.once('error', () => resolve(false))
   })
 
-/** Removes what processes left that were killed. Returns whether another one serves this place already. */
+/** Removes the sockets of killed servers. Returns whether another server already listens on `path`. */
 async function tidy(): Promise<boolean> {
   const directory = dirname(path)
   for (const name of readdirSync(directory).filter((one) => /^[0-9a-f]{16}$/.test(one))) {
@@ -85,12 +85,9 @@ async function tidy(): Promise<boolean> {
   return false
 }
 
-/**
- * An error that a command did not catch ends that command. The others end as they would have; new ones find another
- * process, for nobody knows what the error has left in this one.
- */
+/** Fails the command that threw, and retires this process because its state may be corrupt. Other commands finish. */
 function onUncaught(error: unknown): void {
-  // A command need not wait for all that it began: its own process would have ended with it.
+  // Ignore the aborted background work of a command that has already exited.
   if (error instanceof Left) return
   const command = running.getStore()
   if (command === undefined) {
@@ -108,12 +105,12 @@ async function listen(): Promise<void> {
     console.error(`mesh: ${messageOf(error)}`)
     process.exit(1)
   })
-  // By rename: nobody finds a socket that does not listen yet.
+  // Listen under a temporary name, so that clients never find a socket that is not listening yet.
   server.listen(`${path}.new`, () => {
     renameSync(`${path}.new`, path)
     inode = inodeOf(path)
     rmSync(`${path}.start`, { force: true })
-    // The commands that people wait for most.
+    // Preload the most latency-sensitive commands.
     if (purpose === 'cc') void import('../commands/cc.ts')
     else void Promise.all([import('../commands/run.ts'), import('../commands/queries.ts')])
   })
@@ -121,5 +118,5 @@ async function listen(): Promise<void> {
 
 process.on('unhandledRejection', onUncaught)
 process.on('uncaughtException', onUncaught)
-// In a bundle this module is a part of a script, which cannot wait.
+// The bundle is a script, so top-level await is not available.
 void listen()

@@ -1,4 +1,4 @@
-/** Colours of terminals as classes of the style sheet. All other control sequences are left out. Pure. */
+/** Converts ANSI colours to CSS classes, and removes all other control sequences. */
 
 export interface Run {
   readonly text: string
@@ -17,13 +17,13 @@ interface Pen {
   isBold: boolean
   isDim: boolean
   isUnderlined: boolean
-  /** 0 to 15; undefined for the colour of the page. */
+  /** ANSI colour from 0 to 15; undefined for the default colour. */
   colour: number | undefined
 }
 
 const plain = (): Pen => ({ isBold: false, isDim: false, isUnderlined: false, colour: undefined })
 
-/** One line, or some lines of one build: colours go on until they are ended. */
+/** Splits text into runs of equal style. A style continues across lines until it is reset. */
 export function runsOf(text: string): Run[] {
   const runs: Run[] = []
   const pen = plain()
@@ -41,7 +41,7 @@ export function runsOf(text: string): Run[] {
   return runs
 }
 
-/** For searches, which colours must not get in the way of. */
+/** Strips escape sequences, so that they do not interfere with searches. */
 export const withoutEscapes = (text: string): string =>
   text.includes('\x1b') ? text.replace(ESCAPES, '') : text
 
@@ -78,7 +78,7 @@ function set(pen: Pen, numbers: string): void {
   }
 }
 
-/** Of the 256 colours, the one of the 16 that is most like it. */
+/** Maps a 256-colour index to the nearest of the 16 basic colours. */
 function nearestOf(index: number): number {
   if (index < 16) return index
   if (index > 231) return nearest(...grey(8 + 10 * (index - 232)))
@@ -88,7 +88,7 @@ function nearestOf(index: number): number {
 }
 const grey = (level: number): [number, number, number] => [level, level, level]
 
-/** A bit for each of red, green and blue, and one for bright. */
+/** Maps RGB to a basic colour, with one bit each for red, green, blue and brightness. */
 function nearest(red: number, green: number, blue: number): number {
   const most = Math.max(red, green, blue)
   if (most < 64) return 8

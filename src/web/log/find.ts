@@ -1,19 +1,19 @@
-/** What is looked for in a log. Pure. */
+/** Searches logs for text and for error lines. */
 import type { LogLines } from './log-lines.ts'
 
-/** Lines by which compilers, tools and scripts say what went wrong. */
+/** Matches definite error messages of compilers, tools and scripts. */
 const SURE =
   /\b(?:fatal )?error(?:\[\w+\])?:|\bundefined reference\b|^Traceback \(most|\bpanicked at\b|\*\*\* .*\bError \d|^error\b|^FAILED\b/gim
-/** The surest first. */
+/** Error patterns, most reliable first. */
 const ERRORS = [SURE, /\b(?:error|fatal|failed|exception|cannot|not found|no such file|killed)\b/gi]
 
-/** Where `text` is, whatever its case. */
+/** Yields the offsets of case-insensitive matches of `sought` in `text`. */
 export function* plainly(text: string, sought: string): Generator<number> {
   const [all, part] = [text.toLowerCase(), sought.toLowerCase()]
   for (let at = all.indexOf(part); at !== -1; at = all.indexOf(part, at + part.length)) yield at
 }
 
-/** Lines that tell of an error, in pieces: those that surely do, and where there is none, those that may. */
+/** Yields batches of error line numbers: definite errors, or likely errors if there are none. */
 export function* errorsIn(lines: Pick<LogLines, 'search'>): Generator<readonly number[]> {
   for (const pattern of ERRORS) {
     let hasFound = false
@@ -25,7 +25,7 @@ export function* errorsIn(lines: Pick<LogLines, 'search'>): Generator<readonly n
   }
 }
 
-/** The line of a text that is the first to tell of an error, counted from 0; -1 where none surely does. */
+/** Returns the zero-based number of the first definite error line, or -1. */
 export function errorLine(text: string): number {
   const [at] = positionsOf(text, SURE)
   return at === undefined ? -1 : text.slice(0, at).split('\n').length - 1

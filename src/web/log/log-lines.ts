@@ -1,27 +1,24 @@
-/**
- * The lines of a log of any size: its bytes as they came, and where each line begins. A line becomes text when somebody
- * looks at it.
- */
+/** Stores a large log as raw bytes with an index of line offsets. Lines are decoded on demand. */
 import { withoutEscapes } from './ansi.ts'
 
 /** As in wire/logs/log-record.ts: u8 stream, u32 milliseconds, u32 length, bytes. */
 const HEAD_BYTES = 9
 const STREAMS = ['', 'stdout', 'stderr', 'mesh'] as const
 const BLOCK_BYTES = 1024 * 1024
-/** What is shown of a line: one of megabytes is none that a person reads. */
+/** Longer lines are truncated for display. */
 const LINE_BYTES_MAX = 8 * 1024
 const NEWLINE = 10
-/** Lines that are searched without giving others a turn. */
+/** Number of lines searched before yielding to the event loop. */
 const SEARCHED_AT_ONCE = 20_000
 
 export interface LogLine {
   readonly stream: string
-  /** Since the build began. */
+  /** Time since the start of the build. */
   readonly atMs: number
   readonly text: string
 }
 
-/** Numbers that grow, without an object for each. */
+/** A growable typed array. */
 class Numbers<A extends Float64Array | Uint32Array | Uint8Array> {
   #all: A
   length = 0
@@ -44,30 +41,30 @@ class Numbers<A extends Float64Array | Uint32Array | Uint8Array> {
 }
 
 export class LogLines {
-  /** Bytes of all lines. */
+  /** Total size of all lines. */
   sizeBytes = 0
-  /** In the log as it is stored: a reader who lost the connection goes on here. */
+  /** Offset in the stored log at which to resume after a lost connection. */
   position = 0
   readonly #blocks: Uint8Array[] = []
   readonly #starts = new Numbers((length) => new Float64Array(length))
   readonly #times = new Numbers((length) => new Uint32Array(length))
   readonly #streams = new Numbers((length) => new Uint8Array(length))
   readonly #text = new TextDecoder()
-  /** Of a record that is not whole yet. */
+  /** Buffered bytes of an incomplete record. */
   #rest = new Uint8Array(0)
-  /** The stream whose last line has no end yet; 0 where there is none. */
+  /** Id of the stream whose last line is unterminated, or 0. */
   #open = 0
 
   get count(): number {
     return this.#starts.length
   }
 
-  /** The bytes that come next are those at `position`. */
+  /** Discards any incomplete record before reading resumes at `position`. */
   reopen(): void {
     this.#rest = new Uint8Array(0)
   }
 
-  /** The next bytes of the log. Throws for what is none. */
+  /** Appends log bytes. Throws if they are malformed. */
   push(bytes: Uint8Array): void {
     let all = bytes
     if (this.#rest.length > 0) {
@@ -102,7 +99,7 @@ export class LogLines {
     }
   }
 
-  /** Numbers of the lines in which `find` finds something, in pieces. */
+  /** Yields batches of the numbers of the lines that `find` matches. */
   *search(find: (text: string) => Iterable<number>, fromLine = 0): Generator<readonly number[]> {
     for (let first = fromLine; first < this.count; first += SEARCHED_AT_ONCE) {
       const last = Math.min(this.count, first + SEARCHED_AT_ONCE)
@@ -127,7 +124,7 @@ export class LogLines {
     let from = 0
     while (from < bytes.length) {
       if (this.#open !== stream) {
-        // A line of another stream in between ends this one.
+        // Output from another stream terminates the open line.
         if (this.#open !== 0) this.#append(Uint8Array.of(NEWLINE))
         this.#starts.push(this.sizeBytes)
         this.#times.push(atMs)
@@ -174,7 +171,7 @@ export class LogLines {
   }
 }
 
-/** What a terminal would show of a line that was written over: the end of a progress bar. */
+/** Returns the text after the last carriage return, such as the final state of a progress bar. */
 function lastWritten(text: string): string {
   const line = text.replace(/\r?\n$/, '')
   return line.slice(line.lastIndexOf('\r') + 1)

@@ -1,4 +1,4 @@
-/** The log of a job: live, with its colours, and as long as it may be. Only the lines that are seen are drawn. */
+/** A live, coloured view of a job's log. Only the visible lines are rendered. */
 import type { ComponentChildren } from 'preact'
 import { useEffect, useMemo, useRef, useState } from 'preact/hooks'
 import { formatDuration, formatSize } from '../../base/units.ts'
@@ -15,22 +15,22 @@ import { LogLines, type LogLine } from './log-lines.ts'
 /** The style sheet gives lines this height. */
 const LINE_PX = 20
 const AROUND = 30
-/** Browsers draw nothing further down than some millions of pixels: from here on a pixel is more than a pixel. */
+/** Browsers limit element heights to a few million pixels. For taller logs, the scroll position is scaled. */
 const HEIGHT_PX_MAX = 8_000_000
 const BYTES_MAX = 512 * 1024 * 1024
 const REDRAW_MS = 100
 const RETRY_MS = 1_000
-/** Of one search. */
+/** Maximum number of matches per search. */
 const FOUND_MAX = 100_000
 
 interface LogProps {
   readonly job: string
   readonly attempt: string
-  /** The run in addresses of its lines, which stay those of this run when there are others; empty where none ran. */
+  /** The attempt number for line permalinks, so that they survive retries. Empty if the job never ran. */
   readonly run: string
-  /** Whether more may come. */
+  /** Whether the log may still grow. */
   readonly isLive: boolean
-  /** Whether its end is shown first. */
+  /** Whether to start scrolled to the end. */
   readonly isFromEnd: boolean
 }
 
@@ -44,7 +44,7 @@ export function Log({ job, attempt, run, isLive, isFromEnd }: LogProps) {
   const seen = Math.ceil(seenPx / LINE_PX)
   const heightPx = lines.count * LINE_PX
   const drawnPx = Math.min(heightPx, HEIGHT_PX_MAX)
-  /** From the top of the drawn area to that of the log: both ends meet. */
+  /** Ratio that maps the scroll position to a position in the full log. */
   const scale = Math.max(1, (heightPx - seenPx) / Math.max(1, drawnPx - seenPx))
 
   const show = (line: number): void => {
@@ -57,7 +57,7 @@ export function Log({ job, attempt, run, isLive, isFromEnd }: LogProps) {
     const element = view.current
     if (isFollowing && element !== null) element.scrollTop = element.scrollHeight
   }, [version, isFollowing])
-  // A link to a line is obeyed as soon as the line is there.
+  // Scroll to the line in the URL fragment as soon as it has loaded.
   const [isShown, setShown] = useState(marked < 0)
   useEffect(() => {
     if (isShown || lines.count <= marked) return
@@ -174,7 +174,7 @@ interface State {
   readonly problem: Problem | undefined
 }
 
-/** Reads the log as it comes, and goes on where it was when the connection is lost. */
+/** Streams a log, resuming after a lost connection. */
 function useLog(job: string, attempt: string) {
   const [version, setVersion] = useState(0)
   const [state, setState] = useState<State>({ isLoading: true, problem: undefined })
@@ -245,7 +245,7 @@ function useLog(job: string, attempt: string) {
   return { lines, version, state }
 }
 
-/** Windows that nobody looks at keep no connection open: a browser has six to a node, for all of them together. */
+/** Waits until the tab is visible. Hidden tabs hold no connection, since browsers allow only six per host. */
 const untilShown = async (): Promise<void> => {
   while (document.hidden)
     await new Promise((resolve) => {
@@ -253,7 +253,7 @@ const untilShown = async (): Promise<void> => {
     })
 }
 
-/** Aborted by `ending`, and as soon as the window is hidden. */
+/** Returns a signal that aborts with `ending` or when the tab is hidden. */
 function whileShown(ending: AbortSignal): AbortSignal {
   const hidden = new AbortController()
   const hide = (): void => hidden.abort()
@@ -261,7 +261,7 @@ function whileShown(ending: AbortSignal): AbortSignal {
   return AbortSignal.any([ending, hidden.signal])
 }
 
-/** Numbers of lines that a search gives, in turns with all else that the page does. Again when there are more lines. */
+/** Searches the log without blocking the page, and continues as lines arrive. Returns the matching line numbers. */
 function useSearch(
   lines: LogLines,
   version: number,
@@ -280,7 +280,7 @@ function useSearch(
       lines.search((text) => plainly(text, sought), search.upTo),
       (piece, isOver) => {
         for (const line of piece) if (line >= search.upTo) search.hits.push(line)
-        // The last line may not be whole.
+        // The last line may be incomplete, so search it again next time.
         if (isOver) search.upTo = Math.max(0, lines.count - 1)
         if (isOver || piece.length > 0) setFound([...new Set(search.hits)])
         return search.hits.length < FOUND_MAX
@@ -290,7 +290,7 @@ function useSearch(
   return { found }
 }
 
-/** Until `take` gives false. What is returned ends it. */
+/** Passes one batch per tick to `take` until it returns false. Returns a cancel function. */
 function inTurns(
   pieces: Iterator<readonly number[]>,
   take: (piece: readonly number[], isOver: boolean) => boolean,
@@ -313,7 +313,7 @@ function Search({
 }: {
   readonly lines: LogLines
   readonly version: number
-  /** The log has ended, and is not all here yet. */
+  /** Whether the log is finished but still downloading. */
   readonly isComing: boolean
   readonly show: (line: number) => void
   readonly children: ComponentChildren

@@ -1,4 +1,4 @@
-/** Who did what, and builds that gave different outputs on different machines. */
+/** The audit page: the audit log, and builds whose outputs differed between machines. */
 import { deedNote } from '../../views/deed-note.ts'
 import type { Audits } from '../../wire/jobs/comparisons.ts'
 import type { Deed } from '../../wire/trust/audit-entries.ts'

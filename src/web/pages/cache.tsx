@@ -27,9 +27,9 @@ import { Chart } from '../parts/chart.tsx'
 import { Table } from '../parts/table.tsx'
 import { setQuery } from '../route.ts'
 
-/** The spans of wire/caches/caches.ts, whose schemas a page does not load. */
+/** The time ranges, duplicated from wire/caches/caches.ts so that the dashboard does not load its schemas. */
 const SPANS = ['2h', '1d', '30d'] as const satisfies readonly Span[]
-/** The busiest tools or users get a line each; the table has all. */
+/** Line colours for the busiest tools or users. The rest appear only in the table. */
 const COLOURS = ['--run', '--warn', '--good', '--kind-upload', '--bad', '--cached', '--dim']
 
 type History = CacheDetail['history']
@@ -142,7 +142,7 @@ function Tiles({ cache }: { readonly cache: CacheDetail }) {
   )
 }
 
-/** Each step is drawn at its end. */
+/** Returns the chart's time axis, placing each sample at the end of its interval. */
 function timesOf({ from, stepMs, all }: History) {
   const fromMs = Date.parse(from)
   const times = all.hits.map((_, at) => fromMs + (at + 1) * stepMs)
@@ -159,7 +159,7 @@ function Rates({
   readonly rows: readonly Series[]
 }) {
   const label = `Hit rate by ${title.toLowerCase()}`
-  // By name, so that a line keeps its colour when another one gets busier.
+  // Sort by name, so that a line keeps its colour when the ranking changes.
   const series = rows
     .filter(({ traffic }) => hitPercent(traffic) !== null)
     .slice(0, COLOURS.length)

@@ -22,7 +22,7 @@ import { stateOfJob } from '../parts/job-table.tsx'
 import { setQuery, useTitle } from '../route.ts'
 import { useMay } from '../who.ts'
 
-/** `run` is the number of the run whose log is shown; empty for the one by which the job is judged. */
+/** `run` is the number of the attempt whose log is shown; empty for the attempt that determined the job's state. */
 export function Job({ id, run }: { readonly id: string; readonly run: string }) {
   const { answers, problem } = useLive<{ readonly job: JobView }>({ job: `/api/jobs/${id}` })
   const { job } = answers
@@ -91,7 +91,7 @@ export function Job({ id, run }: { readonly id: string; readonly run: string }) 
   )
 }
 
-/** What none of its runs tells: why no machine could begin it, or that its machine has paused it. */
+/** Shows what the attempts do not explain: why the job could not start, or that it is paused. */
 function Note({ job }: { readonly job: JobView }) {
   const isUntold = job.state === 'failed' && !decisiveAttempt(job.attempts)?.error
   if (!isUntold && job.paused === undefined) return null
@@ -221,7 +221,7 @@ function Verify({ job: { verify } }: { readonly job: JobView }) {
   )
 }
 
-/** Every requirement against every machine, as `mesh why` tells it. */
+/** Shows the table of requirements by machine, like `mesh why`. */
 function WhyCard({ id }: { readonly id: string }) {
   const { answers, problem } = useLive<{ readonly why: Why }>({ why: `/api/jobs/${id}/why` })
   const { why } = answers

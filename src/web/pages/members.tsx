@@ -1,4 +1,4 @@
-/** Who belongs to the mesh, and the tokens by which others may join. */
+/** The members page: the mesh's members and join tokens. */
 import type { MemberView, TokenView } from '../../wire/api/members.ts'
 import { useLive } from '../live.ts'
 import { Ago, Card, Empty, ProblemNote, StateBadge, Unanswered } from '../parts/basics.tsx'

@@ -1,4 +1,4 @@
-/** One machine: what it offers, what it runs, and how much of it builds may have. */
+/** The page of one node: its capabilities, running jobs and CPU limit. */
 import { useMemo, useState } from 'preact/hooks'
 import { formatSize, plural } from '../../base/units.ts'
 import type { JobView, NodeView, RequestView, Top } from '../../wire/api/api.ts'
@@ -186,7 +186,7 @@ function Slots({ node, cpus }: { readonly node: NodeView; readonly cpus: number 
   )
 }
 
-/** What other rows say. */
+/** Machine properties that other rows already show. */
 const DERIVED = new Set(['cpus', 'memory'])
 
 function Facts({ node }: { readonly node: NodeView }) {

@@ -1,4 +1,4 @@
-/** All machines: who is there, what they offer, and how busy they are. */
+/** The list of nodes, with their state, capabilities and load. */
 import { formatSize, plural } from '../../base/units.ts'
 import type { NodeView, Top } from '../../wire/api/api.ts'
 import { useLive } from '../live.ts'
@@ -18,7 +18,7 @@ interface Row {
   readonly busy: number
 }
 
-/** Nobody knows what it has or does. */
+/** Returns whether a node is lost or broken, so that its capacity and load are unknown. */
 const isGone = (state: NodeView['state']): boolean => state === 'lost' || state === 'broken'
 
 const COLUMNS: readonly Column<Row>[] = [
@@ -64,7 +64,7 @@ const COLUMNS: readonly Column<Row>[] = [
   },
 ]
 
-/** Systems that a machine builds for by itself, and those that it emulates. */
+/** Returns a node's native and emulated systems. */
 export function systemsOf({ environments }: NodeView): {
   readonly own: string[]
   readonly emulated: string[]

@@ -130,7 +130,7 @@ function Tiles({
   )
 }
 
-/** Reasons that do not go away by themselves. */
+/** Wait reasons that do not clear on their own. */
 const STUCK = new Set([
   'unsatisfiable',
   'missing',
@@ -143,7 +143,7 @@ const STUCK = new Set([
 const TROUBLED = new Set(['lost', 'quarantined', 'full', 'broken', 'draining', 'drained'])
 const TROUBLES_SHOWN = 8
 
-/** Whether jobs or nodes that have lines here, with links, do not say the same. */
+/** Returns whether a problem needs its own line, because no job or node entry already covers it. */
 const isOwnLine = (problem: string): boolean =>
   ![SEE_WAITING, SEE_LOST, SEE_SPACE].some((end) => problem.endsWith(end))
 
@@ -201,7 +201,7 @@ function Attention({
   )
 }
 
-/** Nodes that are always shown; further ones when they do something. */
+/** Idle workers get a timeline row only if the mesh has at most this many workers. */
 const IDLE_SHOWN = 40
 
 function Activity({
@@ -218,7 +218,7 @@ function Activity({
     () => (timeline?.bars ?? []).map((bar) => ({ ...bar, group: bar.node })),
     [timeline],
   )
-  // A mesh that began a moment ago has nothing to show of five minutes.
+  // Default to one minute if all activity is that recent.
   const first = bars.reduce((ms, { fromMs }) => Math.min(ms, fromMs), Infinity)
   const minutes = chosen ?? (now() - first < 60_000 ? 1 : 5)
   const spans = (
@@ -255,7 +255,7 @@ function Busy({ history }: { readonly history: History }) {
   const span = { fromMs: nowMs - HOUR_MS, toMs: nowMs }
   const minuteMs = Math.ceil(nowMs / 60_000) * 60_000
   const { times, queue, ended } = useMemo(() => {
-    // Steps of a minute: bars of ten seconds are too thin to read.
+    // Aggregate by minute, because ten-second bars are too thin to read.
     const within = Map.groupBy(samples, ({ at }) => Math.ceil(at / 60_000))
     const last = minuteMs / 60_000
     const minutes = Array.from({ length: 60 }, (_, at) => last - 59 + at)

@@ -1,4 +1,4 @@
-/** What waits, why, and whose turn it is. */
+/** The queue page: waiting jobs, their wait reasons, and usage by user. */
 import type { JobView, RequestView, Top } from '../../wire/api/api.ts'
 import { useLive } from '../live.ts'
 import { Card, Empty, ProblemNote, Unanswered } from '../parts/basics.tsx'

@@ -1,4 +1,4 @@
-/** A request in a file of its own: `mesh report` writes the answers of the API into the page, and nothing is asked. */
+/** The standalone page of `mesh report`. Its data is embedded, so it makes no API requests. */
 import { useMemo } from 'preact/hooks'
 import type { Report as Told } from '../../views/report.ts'
 import { Offline } from '../parts/basics.tsx'

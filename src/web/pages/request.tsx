@@ -51,7 +51,7 @@ export function Request({ id }: { readonly id: string }) {
   const { answers, problem } = useLive<Answers>({ told: `/api/requests/${id}/events` })
   const { told } = answers
   useTitle(told?.request?.name)
-  // Whoever may not read it sees how it goes, and no more.
+  // A user without read access sees only the request's progress.
   if (problem?.code === 'MESH0603') return <OfOthers id={id} />
   if (told?.request === undefined) return <Unanswered title={id} problem={problem} />
   return (
@@ -64,7 +64,7 @@ export function Request({ id }: { readonly id: string }) {
 
 /** The graph of a build is not downloaded: it is large, and the build tool keeps the dependencies to itself. */
 function OfBuild(told: Answers['told']) {
-  // That there is no report is no problem: not every client sends one.
+  // Ignore errors, since not every client sends a report.
   const { report } = useLive<{ report: BuildReport }>({
     report: `/api/requests/${told.request.id}/report`,
   }).answers
@@ -95,7 +95,7 @@ function OfOthers({ id }: { readonly id: string }) {
   )
 }
 
-/** The list is downloaded again each second. */
+/** Maximum number of jobs listed for another user's request, because the list is fetched every second. */
 const OF_OTHERS_MAX = 500
 
 function JobsOfOthers({ request }: { readonly request: RequestView }) {
@@ -126,7 +126,7 @@ function useGraph(id: string): Graph | undefined {
     let isMeant = true
     ask<Graph>(`/api/requests/${id}/graph`).then(
       (answer) => isMeant && setGraph(answer),
-      // The page says by its other questions what is wrong.
+      // The page's other queries display the error.
       () => undefined,
     )
     return () => {
@@ -137,7 +137,7 @@ function useGraph(id: string): Graph | undefined {
   return graph
 }
 
-/** What was built anew, beside the last request of the same name: asked when somebody wants to know. */
+/** Explains cache misses by comparing with the previous request of the same name, which is fetched on demand. */
 function Compare({
   request,
   jobs,
@@ -236,7 +236,7 @@ function Levers({ request }: { readonly request: RequestView }) {
           </Button>
         </>
       )}
-      {/* The build tool has ended, and would not take the results. */}
+      {/* A build cannot be retried, because its build tool has exited. */}
       {(state === 'failed' || state === 'cancelled') && !isBuild(request) && (
         <Button isBusy={isBusy} onClick={() => void give(`${path}/retry`, {}, 'tried again')}>
           Retry
@@ -269,7 +269,7 @@ export function RequestPage({ request, jobs, notices, needs, report, children }:
       {request.endedAt === null && !isBuild(request) && <Reasons request={request} jobs={jobs} />}
       <RequestTimeline request={request} jobs={jobs} />
       {isBuild(request) && <BuildCards request={request} report={report} jobs={jobs} />}
-      {/* In a build it comes and goes all the time, and would move what is below it. */}
+      {/* For a build this card appears and disappears often, so it goes lower to limit layout shifts. */}
       {request.endedAt === null && isBuild(request) && <Reasons request={request} jobs={jobs} />}
       {hasEdges && <Dependencies request={request} jobs={jobs} needs={needs} />}
       {children}
@@ -298,7 +298,7 @@ function Dependencies({ request, jobs, needs }: Pick<RequestParts, 'request' | '
 
 const REASONS_SHOWN = 10
 
-/** Why its jobs wait, those that wait for other jobs of it left out. */
+/** Shows why the request's jobs are waiting, except for jobs that wait for dependencies. */
 function Reasons({ request, jobs }: Pick<RequestParts, 'request' | 'jobs'>) {
   const waiting = jobs.filter(
     ({ state, why }) => state === 'waiting' && why !== undefined && why.class !== 'inputs',
@@ -370,7 +370,7 @@ function Path({ path, fromMs }: { readonly path: readonly Span[]; readonly fromM
   )
 }
 
-/** What of the jobs is shown. It is in the address of the page; a page in a file keeps it by itself. */
+/** Returns the job filters and their setter. Filters live in the URL, or in component state for a standalone report. */
 function useFilters(): readonly [
   filters: { readonly state: string; readonly name: string },
   change: (changes: Readonly<Record<string, string>>) => void,
@@ -429,13 +429,13 @@ function Jobs({ jobs }: { readonly jobs: readonly JobView[] }) {
   )
 }
 
-/** The hash of a name is not shown, so it matches only as part of a pasted name. */
+/** Matches a job name. Its hidden hash suffix counts only if the search is a prefix of the full name. */
 const isSought = (name: string, sought: string): boolean =>
   sought === '' ||
   name.toLowerCase().startsWith(sought) ||
   shortName(name).toLowerCase().includes(sought)
 
-/** What somebody looks for comes first. */
+/** Sort order of job states, most interesting first. */
 const ORDER = ['failed', 'running', 'leased', 'held', 'waiting', 'done', 'cached', 'cancelled']
 const rank = (job: JobView): number => ORDER.indexOf(stateOfJob(job))
 

@@ -1,4 +1,4 @@
-/** The store of the node that this page comes from, its pins and its mirrors. */
+/** The store page: the serving node's disk usage, pins and mirrors. */
 import { formatSize, plural } from '../../base/units.ts'
 import type { NodeView } from '../../wire/api/api.ts'
 import type { MirrorView } from '../../wire/blobs/mirrors.ts'
@@ -23,7 +23,7 @@ interface Answers {
   readonly nodes: readonly NodeView[]
 }
 
-/** Why bytes are where they are; what may go comes last. */
+/** Storage classes and their labels, with removable data last. */
 const CLASSES = [
   ['pinned', 'pinned'],
   ['leased', 'in use, or wanted by a request'],

@@ -1,18 +1,18 @@
-/** Buttons that give orders: the same as the command line gives, with the same rules. */
+/** Buttons for operator actions, which use the same API and permissions as the command line. */
 import type { ComponentChildren } from 'preact'
 import { useEffect, useState } from 'preact/hooks'
 import type { Problem } from '../../wire/api/api.ts'
 import { order, problemOf } from '../api.ts'
 import { later } from '../time.ts'
 
-/** For so long a button that asks once more waits for the second click. */
+/** How long a confirmation button waits for the second click. */
 const SURE_MS = 4_000
 
 export interface Orders {
-  /** Sends it, and shows what came of it. Resolves with whether it was obeyed. */
+  /** Posts an action and displays its outcome. Resolves to whether it succeeded. */
   readonly give: (path: string, body?: object, done?: string) => Promise<boolean>
   readonly isBusy: boolean
-  /** What is said after the last order. */
+  /** The success or error message of the last action. */
   readonly outcome: ComponentChildren
 }
 
@@ -63,7 +63,7 @@ export function Button({
   readonly onClick: () => void
   readonly children: ComponentChildren
   readonly isBusy?: boolean
-  /** For what cannot be taken back: the second click does it. */
+  /** Confirmation label for an irreversible action, which then requires a second click. */
   readonly sure?: string
 }) {
   const [isAsked, setAsked] = useState(false)

@@ -1,8 +1,8 @@
-/** The numbers of a picture, for who does not see it. */
+/** A collapsible table with a chart's data, for accessibility. */
 import type { ComponentChildren } from 'preact'
 import { useState } from 'preact/hooks'
 
-/** `rows` is called while somebody has it open. */
+/** `rows` is called only while the table is expanded. */
 export function AsTable({
   head,
   rows,

@@ -1,4 +1,4 @@
-/** Small parts that all pages are made of. */
+/** Basic components shared by all pages. */
 import { createContext, Fragment, type ComponentChildren } from 'preact'
 import { useContext, useEffect, useState } from 'preact/hooks'
 import { formatDuration, plural } from '../../base/units.ts'
@@ -9,7 +9,7 @@ interface With {
   readonly children?: ComponentChildren
 }
 
-/** A page in a file: there is no node behind it that further pages could come from. */
+/** True in a standalone report file, which has no node to link to. */
 export const Offline = createContext(false)
 
 export function Link({
@@ -25,7 +25,7 @@ export function Link({
   )
 }
 
-/** A name that is broken behind its dots, slashes and underscores first, where it has too little room for one line. */
+/** Renders a name that wraps preferably after dots, slashes and underscores. */
 export const Name = ({ text }: { readonly text: string }) => (
   <>
     {text.split(/(?<=[./_])/).map((part, at) => (
@@ -37,7 +37,7 @@ export const Name = ({ text }: { readonly text: string }) => (
   </>
 )
 
-/** A word with a colour; never the colour alone. */
+/** Shows a state as coloured text, so that it does not rely on colour alone. */
 export const StateBadge = ({ state }: { readonly state: string }) => (
   <span class={`state state-${state}`}>{state}</span>
 )
@@ -65,7 +65,7 @@ export function Card({
   )
 }
 
-/** In the place of a list that has nothing in it. */
+/** Placeholder for an empty list. */
 export const Empty = ({ children }: With) => <p class="empty">{children}</p>
 
 export const Loading = () => (
@@ -74,7 +74,7 @@ export const Loading = () => (
   </p>
 )
 
-/** A page whose question has no answer yet, or none at all. */
+/** Placeholder page shown while data is loading or after an error. */
 export const Unanswered = ({
   title,
   problem,
@@ -98,7 +98,7 @@ export const ProblemNote = ({ problem }: { readonly problem: Problem }) => (
   </div>
 )
 
-/** The time, each second anew. */
+/** Returns the current time, re-rendering every second. */
 export function useNow(): number {
   const [nowMs, setNow] = useState(now)
   useEffect(() => {
@@ -117,7 +117,7 @@ const clock = (seconds: '2-digit' | undefined): Intl.DateTimeFormat =>
     ...{ hour: '2-digit', minute: '2-digit', hourCycle: 'h23' },
     ...(seconds === undefined ? {} : { second: seconds }),
   })
-/** `14:05`, and `14:05:30`. */
+/** Time formats: `14:05` for `MINUTES`, and `14:05:30` for `SECONDS`. */
 export const MINUTES = clock(undefined)
 export const SECONDS = clock('2-digit')
 
@@ -136,7 +136,7 @@ export function Ago({ atMs }: { readonly atMs: number }) {
   )
 }
 
-/** How long something took, or takes so far. */
+/** Shows a duration, which keeps counting while `toMs` is null. */
 export function Took({ fromMs, toMs }: { readonly fromMs: number; readonly toMs: number | null }) {
   return toMs === null ? <Running fromMs={fromMs} /> : <>{formatDuration(toMs - fromMs)}</>
 }
@@ -170,7 +170,7 @@ export function Meter({
 
 const PARTS = ['built', 'cached', 'failed', 'cancelled', 'running', 'waiting'] as const
 
-/** What has become of the jobs of a request, as a bar. */
+/** Shows a request's job counts as a stacked bar. */
 export function Progress({ counts }: Pick<RequestView, 'counts'>) {
   const parts = PARTS.filter((part) => counts[part] > 0)
   const text = `${plural(counts.total, 'job')}: ${parts.map((part) => `${counts[part]} ${part}`).join(', ')}`
@@ -183,7 +183,7 @@ export function Progress({ counts }: Pick<RequestView, 'counts'>) {
   )
 }
 
-/** `212 built, 88 cached, 1 failed`. */
+/** Formats job counts, such as `212 built, 88 cached, 1 failed`. */
 export const countsText = (counts: RequestView['counts']): string =>
   PARTS.filter((part) => counts[part] > 0)
     .map((part) => `${counts[part]} ${part}`)

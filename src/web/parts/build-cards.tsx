@@ -16,7 +16,7 @@ interface BuildProps {
   readonly report?: BuildReport | undefined
 }
 
-/** The mesh knows nothing of local cache hits and local compiles, so the report counts what has ended. */
+/** Shows a build's counts. Finished work comes from the report, since the mesh does not see local hits and compiles. */
 export function ReportCounts({
   request: { counts, isOpen },
   report,
@@ -128,7 +128,7 @@ function ReasonsCard({ title, reasons }: { readonly title: string; readonly reas
   )
 }
 
-/** A report names only the first files of the `count` that there are. */
+/** Lists the files that a report names, which may be only the first of `count`. */
 export function Files({
   files,
   count,

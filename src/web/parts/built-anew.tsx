@@ -1,4 +1,4 @@
-/** What of a request was taken from the cache, and why the rest was not. */
+/** The card that shows a request's cache hits and the reasons for its misses. */
 import { plural } from '../../base/units.ts'
 import type { RequestView } from '../../wire/api/api.ts'
 import { Card } from './basics.tsx'
@@ -11,7 +11,7 @@ export const cachedText = ({ counts }: Pick<RequestView, 'counts'>): string =>
 
 interface BuiltAnewProps {
   readonly request: RequestView
-  /** By the name of the job. */
+  /** The reason for each cache miss, keyed by job name. */
   readonly reasons: ReadonlyMap<string, string>
 }
 

@@ -16,7 +16,7 @@ export function HitRate({ traffic, of }: { readonly traffic: Traffic; readonly o
   )
 }
 
-/** How a cache gets its first user. Without a name there is no cache yet. */
+/** Shows setup instructions for a cache. Without `name`, they start with creating one. */
 export function FirstSteps({ name }: { readonly name?: string }) {
   const cache = name ?? 'main'
   return (

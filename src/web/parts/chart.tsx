@@ -7,7 +7,7 @@ import { MINUTES, SECONDS } from './basics.tsx'
 
 interface Series {
   readonly label: string
-  /** A custom property of the style sheet. */
+  /** Name of the CSS custom property that holds the colour. */
   readonly colour: string
   /** Null leaves a gap. */
   readonly values: readonly (number | null)[]
@@ -26,7 +26,7 @@ interface ChartProps {
 const HEIGHT_PX = 170
 const TABLE_ROWS = 40
 const DAY_MS = 86_400_000
-/** They tell lines apart for who does not see their colours. */
+/** Dash patterns that distinguish lines without relying on colour. */
 const DASHES = [[], [8, 4], [2, 3], [10, 3, 2, 3]]
 
 const DAYS = new Intl.DateTimeFormat(undefined, { month: 'short', day: 'numeric' })
@@ -34,7 +34,7 @@ const DAYS_AND_MINUTES = new Intl.DateTimeFormat(undefined, {
   ...{ month: 'short', day: 'numeric', hour: '2-digit', minute: '2-digit', hourCycle: 'h23' },
 })
 
-/** How times are written at the axis, and beside a value. */
+/** Time formats for axis ticks and for individual values. */
 interface TimeFormats {
   readonly tick: Intl.DateTimeFormat
   readonly exact: Intl.DateTimeFormat
@@ -148,7 +148,7 @@ function ChartTable({
   )
 }
 
-/** In a stack each series lies on those after it. */
+/** Converts series to uPlot data. For a stack, each series is added to the sum of the later series. */
 function dataOf(
   times: readonly number[],
   series: readonly Series[],
@@ -199,7 +199,7 @@ function optionsOf(
             ? colour(name)
             : `color-mix(in srgb, ${colour(name)} ${kind === 'rates' ? 0 : 14}%, transparent)`,
         width: kind === 'stack' ? 0 : 1.6,
-        // A value between two gaps has no line.
+        // Draw points, because a value between two gaps has no line.
         points: {
           show: kind === 'rates' || kind === 'bytes',
           size: 4,
@@ -207,7 +207,7 @@ function optionsOf(
           fill: () => colour(name),
         },
         ...(kind === 'rates' ? { dash: DASHES[at % DASHES.length] ?? [] } : {}),
-        // Of a stack the part itself, and not where it ends.
+        // For a stack, show the series' own value rather than the cumulative sum.
         value: (plot, value, _series, index) =>
           index === null ? '' : valueText(kind, kind === 'stack' ? part(plot, at, index) : value),
         ...(kind === 'stack' && bars !== undefined ? { paths: bars } : {}),

@@ -15,7 +15,7 @@ interface DraftProps {
   readonly onBlur: () => void
 }
 
-/** Returns the properties of the input. `commit` says whether the text was accepted. */
+/** Returns the props for an input element. `commit` returns whether the text was accepted. */
 export function useDraft(
   live: string,
   commit: (field: HTMLInputElement) => boolean | Promise<boolean>,

@@ -1,4 +1,4 @@
-/** What failed in a request, each job with the end of its log. */
+/** Shows a request's failed jobs, each with the tail of its log. */
 import { useContext, useState } from 'preact/hooks'
 import { plural } from '../../base/units.ts'
 import { failedCountOf, failureNote, isBuild, unitOf } from '../../views/build.ts'
@@ -10,7 +10,7 @@ import { errorLine } from '../log/find.ts'
 import { Card, Link, Offline } from './basics.tsx'
 import { Files } from './build-cards.tsx'
 
-/** One broken header fails many compiles with the same error. */
+/** Number of failures initially shown for a build, where one broken header can fail many compiles. */
 const OF_BUILD_SHOWN = 2
 
 interface FailuresProps {
@@ -65,8 +65,8 @@ function ReportedFailures({ request, report }: FailuresProps & { readonly report
 const LINES_BEFORE = 2
 
 /**
- * Shows the first error of a log whose end this is, or the end: what else ran at that time has gone on. Called once for
- * each element: whoever scrolls afterwards is left alone.
+ * Scrolls a log tail to its first error, since parallel output may follow it, or else to the end. Runs once per
+ * element, so that it does not override the user's scrolling.
  */
 function toError(element: HTMLElement | null): void {
   if (element === null) return

@@ -1,13 +1,13 @@
-/** The graph of a request in columns: what a job needs is left of it. Jobs that say little share a box in big graphs. Pure. */
+/** Lays out a request's graph in columns, with dependencies on the left. Large graphs group unremarkable jobs. */
 import type { Needs } from '../../views/spans.ts'
 import type { JobView } from '../../wire/api/api.ts'
 
 const COLUMN_PX = 214
 const ROW_PX = 34
 export const BOX = { width: 172, height: 26 } as const
-/** Of more jobs those that are done or wait are joined. */
+/** In graphs with more jobs than this, finished and waiting jobs are grouped. */
 const APART_MAX = 300
-/** Boxes of one column that stay apart in such a graph. */
+/** Maximum number of ungrouped boxes per column in a large graph. */
 const KEPT_MAX = 30
 const SWEEPS = 4
 
@@ -17,7 +17,7 @@ export interface Box {
   readonly y: number
   readonly state: string
   readonly jobs: readonly JobView[]
-  /** On the path that the request took its time for. */
+  /** Whether the box is on the critical path. */
   readonly isCritical: boolean
 }
 
@@ -65,7 +65,7 @@ export function layOutGraph(
   return place(groups, depths, [...links.values()], critical)
 }
 
-/** The middle of what a person wants to see first: a job that failed, else one that runs, else where short columns stand. */
+/** Returns the initial scroll target: a failed job, else a running job, else the centre of the graph. */
 export function focusOf({ width, height, boxes }: GraphLayout): { x: number; y: number } {
   const box =
     boxes.find(({ state }) => state === 'failed') ?? boxes.find(({ state }) => state === 'running')
@@ -73,7 +73,7 @@ export function focusOf({ width, height, boxes }: GraphLayout): { x: number; y: 
   return { x: width / 2, y: height / 2 }
 }
 
-/** The longest way from a job that needs nothing. */
+/** Returns each job's depth, which is the length of its longest dependency chain. */
 function depthsOf(jobs: ReadonlyMap<string, JobView>, needs: Needs): Map<string, number> {
   const depths = new Map<string, number>()
   const open = [...jobs.keys()]
@@ -110,7 +110,7 @@ function place(
   number()
   const into = Map.groupBy(links, ([, to]) => to)
   const outOf = Map.groupBy(links, ([from]) => from)
-  // Each box goes to the height of those it is joined with, from both sides in turn.
+  // Barycentre ordering: sort boxes by the mean row of their neighbours, alternating sides in each sweep.
   for (let sweep = 0; sweep < SWEEPS; sweep++) {
     const [sides, at] = sweep % 2 === 0 ? [into, 0 as const] : [outOf, 1 as const]
     for (const column of columns) {
@@ -134,7 +134,7 @@ function place(
       boxes.set(key, {
         ...{ key, jobs, state: first === undefined ? '' : stateOf(first) },
         x: depth * COLUMN_PX,
-        // Short columns stand in the middle.
+        // Centre short columns vertically.
         y: (row + (most - column.length) / 2) * ROW_PX,
         isCritical: jobs.some(({ name }) => critical.has(name)),
       })

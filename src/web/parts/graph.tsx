@@ -1,4 +1,4 @@
-/** The graph of a request, drawn. */
+/** Renders a request's job graph as SVG. */
 import { useContext, useLayoutEffect, useMemo, useRef } from 'preact/hooks'
 import { plural } from '../../base/units.ts'
 import type { Needs } from '../../views/spans.ts'
@@ -23,7 +23,7 @@ export function JobGraph({ jobs, needs, critical }: GraphProps) {
     const { clientWidth = 0, clientHeight = 0 } = frame.current ?? {}
     const { x, y } = focusOf(layout)
     frame.current?.scrollTo(x + MARGIN - clientWidth / 2, y + MARGIN - clientHeight / 2)
-    // Where the reader has scrolled to afterwards stays.
+    // Run only on mount, to preserve the user's scroll position.
   }, [])
   const size = { width: width + 2 * MARGIN, height: height + 2 * MARGIN }
   return (

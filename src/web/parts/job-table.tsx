@@ -1,4 +1,4 @@
-/** Jobs in a list, each with its log and its reason. */
+/** Tables of jobs, with a link and a status note for each job. */
 import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
 import { jobNote } from '../../views/job-note.ts'
 import { shortName } from '../../views/short-name.ts'
@@ -25,7 +25,7 @@ const MAIN: readonly Column<JobView>[] = [
   },
 ]
 
-/** The run by which a job is judged. One that waits again is nowhere, wherever it was before. */
+/** Returns the attempt that determines a job's state, or undefined while the job is waiting. */
 const runOf = ({ state, attempts }: JobView): AttemptView | undefined =>
   state === 'waiting' ? undefined : decisiveAttempt(attempts)
 
@@ -48,7 +48,7 @@ const TOOK: Column<JobView> = {
   },
 }
 
-/** Requests that go on, for lists with jobs of several. */
+/** API path of the active requests, for job lists that span several requests. */
 export const ACTIVE_REQUESTS = '/api/requests?state=running,waiting&limit=500&outputs=0'
 
 function columnsOf(requests: readonly RequestView[]): readonly Column<JobView>[] {
@@ -70,7 +70,7 @@ export const JobTable = ({ jobs }: { readonly jobs: readonly JobView[] }) => (
   <Table label="Jobs" rows={jobs} columns={[...MAIN, MACHINE, TOOK]} keyOf={({ id }) => id} />
 )
 
-/** Jobs of several requests in one state: on one machine, or in the queue, where they have taken no time yet. */
+/** Lists jobs from several requests: either running on one machine, or queued (without a duration column). */
 export const SharedJobTable = ({
   jobs,
   requests,

@@ -1,4 +1,4 @@
-/** Requests in a list: how each went, first of all. */
+/** The table of requests and their outcomes. */
 import { failureNote } from '../../views/build.ts'
 import type { RequestView } from '../../wire/api/api.ts'
 import { Ago, countsText, Link, Name, Progress, StateBadge, Took } from './basics.tsx'

@@ -1,4 +1,4 @@
-/** The attempts of one request, by machine. */
+/** A timeline of one request's attempts, grouped by machine. */
 import { useMemo } from 'preact/hooks'
 import type { JobView, RequestView } from '../../wire/api/api.ts'
 import { Card } from './basics.tsx'

@@ -1,16 +1,16 @@
-/** Where each bar of a task stream is: groups are machines, a row of a group is what it did at a time. Pure. */
+/** Lays out the bars of a task timeline, with a group per machine and a row per concurrent job. */
 import { rowsInTime } from '../../views/spans.ts'
 import type { Phases } from '../../wire/work/journal-records.ts'
 
 export interface StreamBar {
   readonly id: string
-  /** The machine. */
+  /** Name of the machine that ran the attempt. */
   readonly group: string
   readonly name: string
-  /** Of the attempt. */
+  /** The attempt's state. */
   readonly state: string
   readonly fromMs: number
-  /** Null while it runs. */
+  /** End time; null while the attempt is running. */
   readonly toMs: number | null
   readonly phases: Phases
   readonly job: string
@@ -18,7 +18,7 @@ export interface StreamBar {
 
 export const KINDS = ['fetch', 'build', 'upload', 'failed', 'lost', 'start'] as const
 export type Kind = (typeof KINDS)[number]
-/** Each is drawn over those before it: of jobs shorter than a pixel the last is what is seen. */
+/** Paint order of the bar kinds. Later kinds cover earlier ones, which matters for jobs shorter than a pixel. */
 export const DRAWN = [
   'start',
   'upload',
@@ -31,7 +31,7 @@ export const DRAWN = [
 interface Piece {
   readonly row: number
   readonly fromMs: number
-  /** Infinity for what goes on. */
+  /** End time; Infinity while running. */
   readonly toMs: number
   readonly bar: StreamBar
 }
@@ -39,9 +39,9 @@ interface Piece {
 export interface StreamLayout {
   readonly groups: readonly { readonly name: string; readonly row: number; readonly rows: number }[]
   readonly rowCount: number
-  /** By kind, since a colour is set once for all of them. */
+  /** Bar segments grouped by kind, so that each fill colour is set once. */
   readonly pieces: Readonly<Record<Kind, readonly Piece[]>>
-  /** Of each row its bars. */
+  /** The bars in each row. */
   readonly byRow: readonly (readonly StreamBar[])[]
 }
 
@@ -54,11 +54,11 @@ const RUNNING: Readonly<Record<string, Kind>> = {
   uploading: 'upload',
 }
 
-/** `names` are machines that have a row even if they did nothing. */
+/** `names` lists machines that get a row even if they are idle. */
 export function layOut(bars: readonly StreamBar[], names: readonly string[]): StreamLayout {
   const spans = bars.filter(hasRun).map((bar) => ({
     ...{ group: bar.group, bar, fromMs: beganMs(bar) },
-    // While outputs are stored, the next job has the processor; and a little is what two clocks differ by.
+    // Free the row before the upload phase, when the next job takes the CPU, and allow for clock skew.
     toMs: bar.toMs === null ? Infinity : bar.toMs - (bar.phases.upload ?? 0) - SLACK_MS,
   }))
   const inGroup = rowsInTime(spans)
@@ -87,11 +87,11 @@ export function layOut(bars: readonly StreamBar[], names: readonly string[]): St
   return { groups, rowCount, pieces, byRow }
 }
 
-/** A lease that a machine gave back has taken none of its time. */
+/** Returns false for a lease that ended before any work began. */
 const hasRun = ({ state, phases }: StreamBar): boolean =>
   (state !== 'cancelled' && state !== 'superseded') || Object.keys(phases).length > 0
 
-/** Before its phases it waited at its machine for a processor. */
+/** Returns when work began, excluding the wait for a CPU on the machine. */
 function beganMs({ fromMs, toMs, phases }: StreamBar): number {
   const worked = (phases.fetch ?? 0) + (phases.build ?? 0) + (phases.upload ?? 0)
   return toMs === null || worked === 0 ? fromMs : Math.max(fromMs, toMs - worked)

@@ -1,4 +1,4 @@
-/** The task stream: a row for each thing that a machine does at a time, from left to right. Holes are idle time. */
+/** The task timeline, with a row per concurrent job on each machine. Gaps are idle time. */
 import { useContext, useEffect, useMemo, useRef, useState } from 'preact/hooks'
 import { formatDuration } from '../../base/units.ts'
 import { shortName } from '../../views/short-name.ts'
@@ -19,7 +19,7 @@ const ROW_PX_MAX = 18
 const ROW_PX_MIN = 4
 const HEIGHT_PX_MAX = 380
 const AXIS_PX = 22
-/** A machine is named where its rows are as high as a line of text. */
+/** Minimum height of a machine's rows for its label to be drawn. */
 const LABEL_PX = 12
 const LABELS_PX = 116
 const TICK_MS = 200
@@ -38,7 +38,7 @@ interface View {
   readonly toMs: number
 }
 
-/** Up to now where `toMs` is null; `fromMs` below 0 counts back from there. */
+/** The displayed time range. A null `toMs` means now, and a negative `fromMs` is relative to the end. */
 interface Shown {
   readonly fromMs: number
   readonly toMs: number | null
@@ -190,7 +190,7 @@ function StreamTable({ bars }: { readonly bars: readonly StreamBar[] }) {
   )
 }
 
-/** The canvas has the height of what is seen, and moves along with it. */
+/** Draws the visible rows. The canvas is only as tall as the viewport and follows the scroll position. */
 function draw(
   canvas: HTMLCanvasElement,
   layout: StreamLayout,
@@ -202,7 +202,7 @@ function draw(
   if (context === null) return
   const ratio = devicePixelRatio
   const [width, height] = [canvas.clientWidth, canvas.clientHeight]
-  // In a very narrow window, or on a page that is being left: time would run backwards, and the axis never end.
+  // In a very narrow or closing page, the time scale would be negative and the axis loop would never end.
   if (width <= LABELS_PX) return
   if (canvas.width !== Math.round(width * ratio)) canvas.width = Math.round(width * ratio)
   if (canvas.height !== Math.round(height * ratio)) canvas.height = Math.round(height * ratio)
@@ -221,7 +221,7 @@ function draw(
   context.beginPath()
   context.rect(0, 0, width, bodyPx)
   context.clip()
-  // Idle time is seen against the ground of each machine.
+  // Paint each machine's background, so that idle time is visible.
   context.fillStyle = colour('--stream-ground')
   for (const { row, rows } of layout.groups) {
     if (row > lastRow || row + rows < firstRow) continue

@@ -1,4 +1,4 @@
-/** A table of any length: of a long one only the rows that are seen are there. */
+/** A table that renders only the visible rows when it is long. */
 import type { ComponentChildren } from 'preact'
 import { useEffect, useRef, useState } from 'preact/hooks'
 
@@ -10,7 +10,7 @@ const AROUND = 20
 export interface Column<T> {
   readonly title: string
   readonly cell: (row: T) => ComponentChildren
-  /** `wide`: left out on a phone. `number`: at the right. `main`: takes the room that is left. */
+  /** CSS classes: `wide` is hidden on phones, `number` is right-aligned, and `main` takes the remaining width. */
   readonly class?: string
 }
 
@@ -62,7 +62,7 @@ const Spacer = ({ rows, columns }: { readonly rows: number; readonly columns: nu
   </tr>
 )
 
-/** The rows near those that the window shows. */
+/** Returns the range of rows in and near the viewport. */
 function useWindow(
   body: { readonly current: HTMLElement | null },
   isLong: boolean,
@@ -75,7 +75,7 @@ function useWindow(
     const look = (): void => {
       const top = body.current?.getBoundingClientRect().top ?? 0
       const at = Math.floor(-top / ROW_PX) - AROUND
-      // In steps, so that a turn of the wheel does not draw each time.
+      // Round to ten rows, to avoid rendering on every scroll event.
       setFirst(Math.max(0, Math.floor(at / 10) * 10))
     }
     look()

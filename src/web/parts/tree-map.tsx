@@ -1,9 +1,9 @@
-/** The tree of the mesh: each node that others are below is a box with them in it. */
+/** Shows the mesh topology as nested boxes, with each parent containing its children. */
 import { plural } from '../../base/units.ts'
 import type { NodeView, Top } from '../../wire/api/api.ts'
 import { Link } from './basics.tsx'
 
-/** Of more nodes in one box only the tiles are shown, without names. */
+/** A box with more nodes than this shows tiles without names. */
 const NAMED_MAX = 48
 
 interface TreeProps {
@@ -51,7 +51,7 @@ interface BranchProps {
   readonly depth: number
 }
 
-/** Two nodes that name each other as parents have no top; deeper than this no tree is. */
+/** Maximum nesting depth, which guards against cycles of parents. */
 const DEPTH_MAX = 16
 
 function Branch({ node, below, now, depth }: BranchProps) {

@@ -1,7 +1,7 @@
-/** What a page shows, for scripts: the command that prints it, and the answer of the API. */
+/** The footer that shows the CLI command and API URL equivalent to the current page. */
 import type { Place } from '../route.ts'
 
-/** By page, for a list and for one thing. */
+/** The command and API path for each page, in its list and detail forms. */
 const TWINS: Readonly<Record<string, readonly [list: Twin, one: Twin]>> = {
   '': [
     ['top', '/api/top'],
