@@ -1,11 +1,10 @@
 /**
- * The scheduler of an owner: a pure, deterministic state machine.
+ * The coordinator's scheduler: a pure, deterministic state machine with no clock, I/O or promises.
  *
- * `apply(event, moment)` takes what happened and gives the effects, in order. The driver appends the
- * facts to the journal, syncs it, and only then carries the other effects out; what it sends to a node is
- * asked for with `desiredOf`, which leaves out what is not synced yet. No clock, no I/O, no promise here.
+ * `apply(event, moment)` returns an ordered list of effects. The driver appends the journal records and syncs them
+ * before it runs the other effects. It builds messages to nodes with `desiredOf`, which omits unsynced state.
  *
- * An event changes facts and marks what it touched. Then `settling` looks at the marks, and what can be granted is granted.
+ * An event updates the state and marks what it changed. The scheduler then processes the marks and grants leases.
  */
 import type { Place } from '../wire/jobs/derivation.ts'
 import type { Fact, NodeRef, RequestWire } from '../wire/work/journal-records.ts'
@@ -34,35 +33,35 @@ import type { State } from './state/state.ts'
 import type { ProgramSearch } from './work/program-search.ts'
 import type { Freshness } from './work/freshness.ts'
 
-/** After a restart nothing that ran before is given up for this long. */
+/** Grace period after a restart for nodes to report their running attempts. */
 export const RECOVERY_MS = 30_000
 
-/** Counts, each from the start of the scheduler on. */
+/** Cumulative counters of the matcher's work. */
 export interface MatchingCost {
-  /** Times that a node was chosen for a job, or none was found. */
+  /** Number of placement decisions, successful or not. */
   readonly choices: number
-  /** Requirement classes that were looked at. */
+  /** Number of job classes checked. */
   readonly classes: number
-  /** Nodes, and groups of nodes, that were looked at. */
+  /** Number of node index entries visited. */
   readonly nodes: number
 }
 
-/** A part that has something to do when time has passed. */
+/** A scheduler component with timers. */
 interface Timed {
-  /** When it has something to do without an event; infinity for never. */
+  /** When the component must next run if no event arrives; infinity for never. */
   readonly nextDeadlineMs: number
-  /** Called with every tick. Parts without it look at the time after every event. */
+  /** Called on every tick. Components without this method check the time after every event. */
   tick?(): void
 }
 
-/** A part that keeps something beside the durable state, which it makes anew after a replay. */
+/** A component whose volatile state must be rebuilt after journal replay. */
 interface Recovering {
   recover(): void
 }
 
 export class Scheduler {
   readonly #parts: Parts
-  /** Every part with a deadline, and every part with something to do after a replay: none is listed by hand. */
+  /** The components with timers, detected by their `nextDeadlineMs` property. */
   readonly #timed: readonly Timed[]
   readonly #recovering: readonly Recovering[]
 
@@ -82,23 +81,18 @@ export class Scheduler {
   get queues(): Queues {
     return this.#parts.queues
   }
-  /** Tells why something waits. */
   get explainer(): Explainer {
     return this.#parts.explainer
   }
-  /** Where waiting jobs start, and what those wait for that do not. */
   get placement(): Placement {
     return this.#parts.placement
   }
-  /** Nodes by what they can do. */
   get profiles(): Profiles {
     return this.#parts.profiles
   }
-  /** Nodes that are kept for big jobs. */
   get reservations(): Reservations {
     return this.#parts.reservations
   }
-  /** How much matching has checked so far. */
   get matchingCost(): MatchingCost {
     const { matcher, placement, profiles } = this.#parts
     return {
@@ -107,23 +101,21 @@ export class Scheduler {
       nodes: profiles.visitCount,
     }
   }
-  /** Until when a restart's survivors are waited for. */
+  /** End of the grace period in which nodes may reconnect after a restart. */
   get recoveringUntilMs(): number {
     return this.#parts.ledger.recoveringUntilMs
   }
-  /** Drains that are in force here, of this owner and of those above. */
   get drains(): Drains {
     return this.#parts.drains
   }
-  /** Orders of people for the processors of nodes. */
+  /** Operator overrides of nodes' CPU counts. */
   get slots(): NodeSlots {
     return this.#parts.slots
   }
-  /** Why and until when nodes get no jobs after what they failed. */
   get quarantine(): Quarantine {
     return this.#parts.quarantine
   }
-  /** How many processors users have had and have now. */
+  /** Fair-share accounting of users' CPU usage. */
   get shares(): Shares {
     return this.#parts.shares
   }
@@ -140,7 +132,6 @@ export class Scheduler {
     return this.#parts.slotReports
   }
 
-  /** Jobs that nodes refused. */
   get refusals(): Refusals {
     return this.#parts.refusals
   }
@@ -148,35 +139,34 @@ export class Scheduler {
   get programSearch(): ProgramSearch {
     return this.#parts.programSearch
   }
-  /** Tells whether a cached result is still what a worker would build. */
+  /** Checks whether cached results are still valid. */
   get freshness(): Freshness {
     return this.#parts.freshness
   }
-  /** Finished jobs that are built again to be compared. */
   get audits(): Audits {
     return this.#parts.audits
   }
-  /** Why one more request, such as this, does not fit; undefined where it does. */
+  /** Returns why the request cannot be admitted, or undefined if it can. */
   whyFull(request: Pick<RequestWire, 'user' | 'graph'>): string | undefined {
     return this.#parts.submissions.whyFull(request)
   }
 
-  /** Whether each derivation of the request could be built by some node that this one knows, when that is free. */
+  /** Whether every derivation of the request matches some known node, ignoring current load. */
   couldBuild(request: RequestWire): boolean {
     return this.#parts.submissions.couldBuild(request)
   }
 
-  /** Takes in one fact of the journal at start. */
+  /** Applies one journal record during start-up. */
   replay(fact: Fact): void {
     this.state.evolve(fact)
   }
 
-  /** Ends the replay: begins a new epoch, and gives what ran before one full lease to report again. */
+  /** Finishes replay: starts a new epoch, and gives recovered attempts one full lease period to report. */
   recover(moment: Moment): Effect[] {
     const parts = this.#parts
     const { ledger } = parts
     ledger.begin(moment)
-    // Before its first life ended no node was here that could come back.
+    // On the very first start there are no nodes to wait for.
     if (this.state.epoch > 0) ledger.recoveringUntilMs = moment.nowMs + RECOVERY_MS
     // The journal may be a restored one, and the clock may be wrong: the epoch grows if either of them is right.
     ledger.fact({ type: 'epoch', epoch: Math.max(this.state.epoch + 1, Math.floor(moment.wallMs)) })
@@ -217,7 +207,7 @@ export class Scheduler {
     return this.applyAll([event], moment)
   }
 
-  /** Plans once for events that came together. */
+  /** Applies a batch of events, then plans once. */
   applyAll(events: readonly Event[], moment: Moment): Effect[] {
     const parts = this.#parts
     const { ledger, settling } = parts
@@ -231,13 +221,13 @@ export class Scheduler {
     parts.matcher.plan()
     if (parts.recalls.plan()) parts.matcher.plan()
     parts.stragglers.plan()
-    // Nodes that no waiting job could use get further builds of compared jobs, then audits.
+    // Nodes that no waiting job can use get verification builds, then audits.
     parts.furtherBuilds.plan()
     parts.audits.plan()
     parts.allotments.plan()
     parts.copies.plan()
     settling.settle()
-    // Users are compared only where there are several: without this the marks would keep all jobs of a single one.
+    // With a single user no scores are computed, so drain the charge marks here or they would accumulate.
     parts.shares.catchUp()
     parts.waitingClasses.announce()
     return ledger.effects
@@ -340,35 +330,35 @@ export class Scheduler {
     }
   }
 
-  /** When `tick` is due next; undefined when nothing waits for time to pass. */
+  /** Returns when the next `tick` is due, or undefined if there are no timers. */
   nextDeadlineMs(): number | undefined {
     let nextMs = Number.POSITIVE_INFINITY
     for (const part of this.#timed) nextMs = Math.min(nextMs, part.nextDeadlineMs)
     return Number.isFinite(nextMs) ? nextMs : undefined
   }
 
-  /** Copies of what was asked for; undefined while it is not all made. */
+  /** Returns the lowest replica count of the requested outputs, or undefined until all are built. */
   replicasOf(request: Request): number | undefined {
     return this.#parts.stores.fewestCopiesOf(request)
   }
 
-  /** Where a requested step's outputs are kept, in words. */
+  /** Describes where a requested step's outputs are stored. */
   placesOf(step: Step): string | undefined {
     return this.#parts.copies.describe(step)
   }
 
-  /** The input of the job that has no way to the node, if there is one. */
+  /** Returns the first input of the job that the node cannot fetch, if any. */
   obstacle(job: Job, node: NodeEntry, place: Place): Obstacle | undefined {
     return this.#parts.reach.obstacle(job, node, place)
   }
 
-  /** Leases of the parent that wait for a processor of this machine; none where other nodes below may take them. */
+  /** The parent's leases that are queued for a local CPU; empty if child nodes could take them. */
   get leasesAhead(): Lease[] {
     const { ledger, relayTable } = this.#parts
     return isAlone(ledger) ? relayTable.held.flatMap(({ lease }) => lease ?? []) : []
   }
 
-  /** The message `seq` to the parent; undefined without a parent. `nowMs` as for `desiredOf`. */
+  /** Builds sync message `seq` for the parent; undefined without a parent. `nowMs` is as for `desiredOf`. */
   syncUp(seq: number, nowMs = this.#parts.ledger.moment.nowMs): SyncMessage | undefined {
     this.#parts.ledger.passTo(nowMs)
     return this.#parts.report.of(seq)
@@ -379,39 +369,39 @@ export class Scheduler {
     return this.#parts.parent.ancestors
   }
 
-  /** Whether the orders of the connected parent are refused, because a later process of it was heard before. */
+  /** Whether the connected parent is fenced off because a later epoch of it has been seen. */
   get isParentRefused(): boolean {
     return this.#parts.parent.isRefused
   }
 
-  /** When the leases of the parent end, unless they are renewed; undefined without one. */
+  /** When the parent's leases expire unless renewed; undefined without a parent. */
   get leaseUntilMs(): number | undefined {
     return this.#parts.parent.leaseUntilMs
   }
 
-  /** Nodes below the children. */
+  /** The nodes in the children's subtrees. */
   get members(): Members {
     return this.#parts.ledger.members
   }
 
-  /** Leases of the parent that are passed on, or are about to be. */
+  /** The parent's leases that have been or will be forwarded. */
   get relayed(): IterableIterator<Relayed> {
     return this.#parts.relayTable.all
   }
 
-  /** The record of a node that is connected, at any depth below. */
+  /** Returns the peer record of a connected descendant. */
   recordOf(peerId: string): PeerRecord | undefined {
     return this.#parts.ledger.recordOf(peerId)
   }
 
-  /** Store nodes that are there, at any depth below. */
+  /** Returns the connected store nodes among all descendants. */
   stores(): PeerRecord[] {
     return [...this.#parts.ledger.storeRecords()]
   }
 
   /**
-   * The desired state of the node, as far as the facts behind it are synced. Marks the grants as sent in message `seq`.
-   * `nowMs` is the time of the message, if that is later than the last event.
+   * Returns the node's desired state, based only on synced journal records, and marks the grants as sent in message
+   * `seq`. `nowMs` is the send time, if later than the last event.
    */
   desiredOf(
     peerId: string,

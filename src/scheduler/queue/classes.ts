@@ -1,10 +1,9 @@
 /**
- * One requirement class: all waiting jobs that the same nodes can run, so that nodes are checked once per class and not
- * once per job.
+ * A job class holds all waiting jobs that the same nodes can run, so nodes are checked once per class.
  *
- * In a class each user has an account; the user who has had the least goes first. An account has a line of jobs, sorted
- * by rank, for each request and priority, and the lines take turns (turns.ts). A job that could start and waits on
- * purpose is set aside with its reason, and the next job is checked.
+ * Within a class, the user with the least recent usage goes first. Each user has one rank-ordered queue per request and
+ * priority, and these queues take turns (turns.ts). A job that deliberately waits is deferred ("set aside") so that the
+ * next job can be considered.
  */
 import { IndexedHeap, type HeapMember } from '../../base/indexed-heap.ts'
 import type { Estimate } from '../state/estimates.ts'
@@ -14,7 +13,7 @@ import { compareRank, type Rank } from './rank.ts'
 import { compareStandings, type Standing, type Ticking, type Turn } from './turns.ts'
 import type { Requirement } from '../state/requirement.ts'
 
-/** Jobs of a class that are set aside at most; further ones start wherever they can. */
+/** Maximum number of deferred jobs per class; further jobs start on any free node. */
 const ASIDE_MAX = 64
 
 /** The largest inputs of a job, with the nodes that have them. */
@@ -26,43 +25,43 @@ export interface BigInputs {
   readonly atMs: number
 }
 
-/** A waiting job where it stands. */
+/** The queue entry of a waiting job. */
 export interface Item extends HeapMember {
   readonly job: Job
   readonly rank: Rank
   /** The position of the job among the jobs of its user. */
   readonly standing: Standing
-  /** As it was when it was queued, or when a node was last chosen for it. */
+  /** The job's estimate as of queueing or the latest placement attempt. */
   estimate: Estimate
-  /** How fast it runs in an emulated environment, to a native one; as old as the estimate. */
+  /** The job's emulated speed relative to native; updated together with `estimate`. */
   emulationSpeed: number
   readonly home: JobClass
-  /** The user whose account the job is in: the user of a waiter who has had the least. */
+  /** The user that the job is queued under: among its waiters, the one with the best fair-share score. */
   readonly user: string
-  /** When the time limit of the least patient waiter of the job ends. */
+  /** The earliest wait deadline among the job's waiters. */
   waitEndMs: number
-  /** When a free node was declined first. */
+  /** When the job first declined a free node to wait for a faster one. */
   heldSinceMs: number | undefined
-  /** When a node far from its inputs was declined first. */
+  /** When the job first declined a free node to wait for one that has its inputs. */
   farSinceMs: number | undefined
-  /** Until when it lets others go before it that are about to be queued; set when it does so first. */
+  /** End of the one-time grace period in which the job yields to jobs that are about to be queued. */
   postponedUntilMs: number | undefined
   /** The largest inputs of the job and the nodes that have them; looked up again after a while. */
   inputs: BigInputs | undefined
 }
 
 /**
- * Why a job that could start does not. `held-for`: `node` is busy and is expected to end it sooner all the
- * same. `near-inputs`: `node` has its inputs. `reserved`: the room that is left is kept for a big job.
+ * Why a startable job is deferred. `held-for`: `node` is busy but should still finish the job sooner. `near-inputs`:
+ * `node` has its inputs. `reserved`: the free capacity is reserved for a big job.
  */
 export interface Aside {
   readonly kind: 'held-for' | 'near-inputs' | 'reserved'
   readonly node: NodeEntry
-  /** When it is judged anew at the latest. */
+  /** Deadline for re-evaluating the job. */
   readonly untilMs: number
-  /** When `node` is expected to have room, or to be needed. */
+  /** When `node` is expected to be free, or to be needed by its reservation. */
   readonly atMs: number
-  /** When the job is expected to end there; infinity where that is not known. */
+  /** When the job should finish on `node`; infinity if unknown. */
   readonly finishAtMs: number
 }
 
@@ -76,10 +75,10 @@ interface Line extends HeapMember, Ticking {
 class Account {
   readonly user: string
   readonly #lines = new IndexedHeap<Line>(compareLines)
-  /** By request: a line for each level of priority. */
+  /** For each request, one queue per priority level. */
   readonly #byTurn = new Map<Turn, readonly Line[]>()
   size = 0
-  /** The job of the user that goes first. */
+  /** The user's next job to start. */
   first: Item | undefined
 
   constructor(user: string) {
@@ -163,12 +162,9 @@ export class JobClass {
   readonly avoid: ReadonlySet<string>
   /** Nodes that these jobs cannot be granted to. */
   readonly cut: ReadonlySet<string>
-  /**
-   * `fresh`: any node may be able to start its first job. `woken`: only nodes that have changed may.
-   * `blocked`: none is.
-   */
+  /** Which nodes might start the first job: any (`fresh`), only changed ones (`woken`), or none (`blocked`). */
   state: 'fresh' | 'woken' | 'blocked' = 'fresh'
-  /** Jobs that could wait at another job, or fail at once, when no node can ever run them. */
+  /** Jobs to re-evaluate if the class becomes unsatisfiable: those with several waiters or a `noWait` waiter. */
   readonly fickle = new Set<Job>()
   readonly aside = new Map<Item, Aside>()
   readonly #accounts = new Map<string, Account>()
@@ -190,13 +186,13 @@ export class JobClass {
   get isEmpty(): boolean {
     return this.#accounts.size === 0 && this.aside.size === 0
   }
-  /** Sorted by rank; the next job to start is at the end. O(n log n). */
+  /** All jobs in reverse start order. O(n log n). */
   get items(): Item[] {
     return [...this.all()].toSorted(
       (a, b) => compareStandings(b.standing, a.standing) || compareRank(b.rank, a.rank),
     )
   }
-  /** In no useful order. */
+  /** Yields all jobs, including deferred ones, in no particular order. */
   *all(): Generator<Item> {
     for (const account of this.#accounts.values()) yield* account.items()
     yield* this.aside.keys()
@@ -213,7 +209,7 @@ export class JobClass {
     this.noteWaiters(item.job)
   }
 
-  /** The job, which is of this class, may have other waiters than before. */
+  /** Updates `fickle` after the job's waiters may have changed. */
   noteWaiters(job: Job): void {
     let isFickle = job.waiters.size > 1
     for (const { request } of job.waiters) isFickle ||= request.wire.noWait
@@ -227,10 +223,7 @@ export class JobClass {
     this.fickle.delete(item.job)
   }
 
-  /**
-   * The next job to start that is not set aside. With the same `stamp` as in the last call, the scores are taken to be
-   * the same.
-   */
+  /** Returns the next job that is not deferred. The result is cached while `stamp`, the scores' version, is unchanged. */
   first(score: Score, stamp?: number): Item | undefined {
     if (stamp !== undefined && stamp === this.#firstStamp) return this.#first
     this.#first = this.#find(score)
@@ -262,7 +255,7 @@ export class JobClass {
     this.aside.set(item, why)
   }
 
-  /** The item is no longer set aside. */
+  /** Returns a deferred job to the queue. */
   putBack(item: Item): void {
     if (this.aside.delete(item)) this.add(item)
   }
@@ -276,17 +269,14 @@ export class JobClass {
   }
 }
 
-/**
- * Negative if `a` goes before `b`: the job of the user who has had less goes first, then the job of the request that
- * has had less, then the job with the better rank.
- */
+/** Negative if `a` starts before `b`. Compares users by fair share, a user's requests by turn, and then rank. */
 export function compareItems(a: Item, b: Item, score: Score): number {
   const byTurn =
     a.user === b.user ? compareStandings(a.standing, b.standing) : score(a.user) - score(b.user)
   return byTurn || compareRank(a.rank, b.rank)
 }
 
-/** Whether the class may have one more that is set aside. */
+/** Whether the class can defer another job. */
 export function hasRoomAside(home: JobClass): boolean {
   return home.aside.size < ASIDE_MAX
 }

@@ -1,27 +1,27 @@
 /**
- * How long each step of a request keeps the end of its graph waiting, by what is learnt of durations.
+ * Computes each step's critical path: the estimated time from its start to the end of its graph.
  *
- * Worked out when a request is accepted or recovered, and again when a step has ended much sooner or later
- * than was expected: at most once per request in a few seconds, in one pass over its steps.
+ * Runs when a request is accepted or recovered, and again, rate-limited, when a step's duration is far from its
+ * estimate.
  */
 import type { Ledger } from '../state/ledger.ts'
 import type { Queues } from './queue.ts'
 import { topological } from '../state/make-request.ts'
 import { isAhead, type Request, type Step } from '../state/model.ts'
 
-/** Between two passes over one request. */
+/** Minimum interval between recomputations for one request. */
 const REFRESH_MS = 3_000
-/** A step that took so many times more, or less, than expected changes what is expected of others. */
+/** A duration that is off its estimate by this factor triggers a recomputation. */
 const SURPRISE_FACTOR = 1.5
-/** Smaller changes leave a waiting job where it stands. */
+/** A waiting job is requeued only if its critical path changes by more than this factor. */
 const CHANGE_FACTOR = 1.1
-/** Steps that are looked at in one event; the rest of the requests has its turn in the next. */
+/** Budget of steps per event; the remaining requests wait for the next event. */
 const STEPS_PER_PASS = 50_000
 
 export class CriticalPaths {
   readonly #ledger: Ledger
   readonly #queues: Queues
-  /** Requests to go over again, and not before when. */
+  /** Requests to recompute, each with the earliest time to do so. */
   readonly #due = new Map<Request, number>()
   readonly #lastMs = new WeakMap<Request, number>()
 
@@ -30,7 +30,7 @@ export class CriticalPaths {
     this.#queues = queues
   }
 
-  /** The state is replayed. */
+  /** Computes the critical paths of all active requests after journal replay. */
   recover(): void {
     for (const request of this.#ledger.state.requests.values())
       if (request.state === 'active') this.#measure(request)
@@ -41,12 +41,12 @@ export class CriticalPaths {
     this.#measure(request)
   }
 
-  /** The same for the steps that a part adds. */
+  /** Computes the critical paths of steps added to an open request. */
   added(request: Request, steps: readonly Step[]): void {
     this.#measure(request, steps)
   }
 
-  /** A run of the step took `durationMs` at speed 1, where `expectedMs` had been expected. */
+  /** Schedules a recomputation if the step's duration, normalized to speed 1, was far from `expectedMs`. */
   ended(step: Step, durationMs: number, expectedMs: number): void {
     const ratio = durationMs / Math.max(1, expectedMs)
     if (ratio < SURPRISE_FACTOR && ratio > 1 / SURPRISE_FACTOR) return
@@ -62,7 +62,7 @@ export class CriticalPaths {
     return next
   }
 
-  /** Goes over what is due, and puts waiting jobs where they belong now. */
+  /** Recomputes the requests that are due, and requeues the affected jobs. */
   tick(): void {
     let left = STEPS_PER_PASS
     for (const [request, dueMs] of this.#due) {
@@ -76,7 +76,7 @@ export class CriticalPaths {
     }
   }
 
-  /** Returns the steps that changed much. */
+  /** Updates `criticalMs` of each step, and returns the steps for which it changed significantly. */
   #measure(request: Request, steps: readonly Step[] = stepsOf(request)): Step[] {
     const { estimates } = this.#ledger.state
     const changed: Step[] = []

@@ -1,7 +1,4 @@
-/**
- * When nodes will have room for a job, beside what was promised of them to other jobs that wait for a node on
- * purpose.
- */
+/** Predicts when a node will have capacity for a job, allowing for capacity promised to jobs held for that node. */
 import type { Ledger } from '../state/ledger.ts'
 import type { Scores } from './scores.ts'
 import type { Ends, Use } from '../nodes/ends.ts'
@@ -10,7 +7,7 @@ import { freeOf } from '../match/match.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { Room } from '../nodes/room-index.ts'
 
-/** Ends on one node that are looked at, the soonest ones. */
+/** Maximum number of upcoming attempt completions considered per node. */
 const ENDS_MAX = 64
 
 interface Promised extends Room {
@@ -26,7 +23,7 @@ export class Forecast {
   readonly #ledger: Ledger
   readonly #parts: Parts
   readonly #promises = new Map<NodeEntry, Map<Item, Promised>>()
-  /** What was in use of nodes when `forget` was called last. */
+  /** Cached resource use per node; cleared by `forget`. */
   readonly #uses = new Map<NodeEntry, readonly Use[]>()
 
   constructor(ledger: Ledger, parts: Parts) {
@@ -34,7 +31,7 @@ export class Forecast {
     this.#parts = parts
   }
 
-  /** To be called when something may have begun or ended on nodes, or when time has passed. */
+  /** Clears the cache. Call when attempts may have started or ended, or time has passed. */
   forget(): void {
     // Clearing a map allocates a new table, also for an empty one.
     if (this.#uses.size > 0) this.#uses.clear()
@@ -50,8 +47,8 @@ export class Forecast {
   }
 
   /**
-   * When the node is expected to have room for `need`; infinity if that is not known, or later than `latestMs`. Room
-   * that was promised to other items counts as taken, unless they go after `item`.
+   * Returns when the node should have `need` free; infinity if unknown or after `latestMs`. Capacity promised to jobs
+   * ahead of `item` counts as used.
    */
   readyMs(
     node: NodeEntry,
@@ -62,11 +59,11 @@ export class Forecast {
     }: { readonly item: Item; readonly latestMs?: number },
   ): number {
     const uses = this.#usesOf(node)
-    // Promises only take room away. Most nodes are ruled out without them.
+    // Promises only reduce capacity, so most nodes can be ruled out before considering them.
     const soonestMs = this.#whenFits(need, freeOf(node), uses)
     if (soonestMs > latestMs) return Number.POSITIVE_INFINITY
     const { score } = this.#parts.scores
-    // What is free at the latest time, beside the promises that are not over by then.
+    // Compute the capacity free at `latestMs`, minus the promises still in effect then.
     const room = { ...freeOf(node) }
     for (const use of uses) {
       if (use.endMs > latestMs) break
@@ -84,7 +81,7 @@ export class Forecast {
       : Number.POSITIVE_INFINITY
   }
 
-  /** The same for any item, where what was not learnt counts as usual. */
+  /** Like `readyMs`, but counts all promises and assumes a typical duration for unmeasured jobs. */
   guessReadyMs(node: NodeEntry, need: Room): number {
     const promises = [...(this.#promises.get(node)?.values() ?? [])]
     return this.#readyBeside(promises, node, need, this.#parts.ends.usesOf(node, true))
@@ -104,7 +101,7 @@ export class Forecast {
     return this.#whenFits(need, room, ends)
   }
 
-  /** When `free` and what comes free with the sorted `uses` are enough. */
+  /** Returns when `need` first fits, as the `uses` (sorted by end time) release their resources. */
   #whenFits(need: Room, free: Room, uses: readonly Use[]): number {
     const { nowMs } = this.#ledger.moment
     if (fits(free, need)) return nowMs
@@ -118,7 +115,7 @@ export class Forecast {
     return Number.POSITIVE_INFINITY
   }
 
-  /** The item will take `need` of the node until then: others see it as taken. */
+  /** Promises `need` on the node to the job until `untilMs`, so that other forecasts count it as used. */
   promise(node: NodeEntry, item: Item, need: Room, untilMs: number): void {
     const promises = this.#promises.get(node) ?? new Map<Item, Promised>()
     promises.set(item, { ...need, untilMs })
@@ -135,7 +132,7 @@ export class Forecast {
     return this.#promises.get(node)?.size ?? 0
   }
 
-  /** The items that were promised room on the node. */
+  /** Returns the jobs that were promised capacity on the node. */
   promisedTo(node: NodeEntry): Item[] {
     return [...(this.#promises.get(node)?.keys() ?? [])]
   }

@@ -1,7 +1,6 @@
 /**
- * Jobs whose stored result is being looked up: successors of a step that has just ended, or the rest of a new request.
- * Most of them will wait for a node in a moment, so a job of lower rank does not take the best node before that is
- * known.
+ * Tracks jobs with a pending action cache lookup. Most will be queued in a moment, so lower-ranked jobs wait briefly
+ * instead of taking the best node.
  */
 import { IndexedHeap, type HeapMember } from '../../base/indexed-heap.ts'
 import type { Ledger } from '../state/ledger.ts'
@@ -10,11 +9,11 @@ import type { Item } from './classes.ts'
 import type { Job } from '../state/model.ts'
 import { compareRank, rankOf, type Rank } from './rank.ts'
 
-/** A job is put off for so long at most, once, and a look-up that takes longer is not waited for. */
+/** Maximum time that a job waits for another job's cache lookup. */
 export const LOOKUP_GRACE_MS = 25
-/** Look-ups that are remembered; of more the others are not waited for. */
+/** Maximum number of tracked lookups; no job waits for the rest. */
 const PENDING_MAX = 50_000
-/** A job that takes less than this is started at once: it is soon out of the way. */
+/** Jobs shorter than this never wait for lookups, since they free their node quickly. */
 const DURATION_MS_MIN = 500
 
 interface Pending extends HeapMember {
@@ -30,7 +29,7 @@ export class Lookups {
   readonly #heap = new IndexedHeap<Pending>((a, b) => compareRank(a.rank, b.rank))
   readonly #byJob = new Map<Job, Pending>()
 
-  /** Look-ups that have ended, or are not waited for any more. */
+  /** Number of lookups that have finished or exceeded the grace period. */
   endCount = 0
 
   constructor(ledger: Ledger, scores: Scores) {
@@ -61,7 +60,7 @@ export class Lookups {
     this.#heap.remove(pending)
   }
 
-  /** Until when the item waits for a look-up whose job would go before it; undefined if there is none. */
+  /** Returns until when the job should wait for a higher-ranked job's lookup; undefined if there is none. */
   waitedForBy({ rank, user, estimate }: Item): number | undefined {
     if (estimate.durationMs < DURATION_MS_MIN) return undefined
     for (let first = this.#heap.first; first !== undefined; first = this.#heap.first) {

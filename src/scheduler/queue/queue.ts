@@ -1,7 +1,4 @@
-/**
- * Waiting jobs by requirement class: putting a job in or taking it out is logarithmic in the size of its class,
- * whatever else waits.
- */
+/** The queues of waiting jobs, one per job class. Insertion and removal are O(log class size). */
 import { Deadlines } from '../../base/indexed-heap.ts'
 import { WAIT_MS_DEFAULT } from '../../wire/api/api.ts'
 import { JobClass, type Aside, type Item } from './classes.ts'
@@ -23,7 +20,7 @@ import type { UserlandChoice } from './userland-choice.ts'
 import { requirementOf, withMemory } from '../match/requirements.ts'
 import { barredFrom } from '../state/votes.ts'
 
-/** Jobs that are judged anew in one sweep; the others have their turn in the next ones. */
+/** Maximum number of jobs re-evaluated per sweep; later sweeps continue with the rest. */
 const SWEPT_MAX = 4_096
 
 interface Parts {
@@ -40,16 +37,16 @@ export class Queues {
   readonly #parts: Parts
   readonly largest = new LargestNeed()
   readonly #classes = new Map<string, JobClass>()
-  /** The entry of each queued job. An entry whose job no longer waits is dropped when it comes first. */
+  /** The entry of each queued job. Stale entries are removed lazily, when they reach the front. */
   readonly #items = new Map<Job, Item>()
   /** Classes whose first job may be able to start. */
   readonly #active = new Set<JobClass>()
-  /** When those set aside are judged anew. */
+  /** Deadlines for re-evaluating deferred jobs. */
   readonly #asides = new Deadlines<Item>()
-  /** No time limit of a waiter ends before this. Most jobs leave the queue long before theirs. */
+  /** Lower bound on the wait deadlines of all queued jobs. */
   #soonestEndMs = Number.POSITIVE_INFINITY
   readonly #turns = new Turns()
-  /** Classes that were made so far. */
+  /** Number of classes created so far. */
   classesMade = 0
   #swept: Iterator<Item> | undefined
 
@@ -71,7 +68,7 @@ export class Queues {
     return this.#asides.nextMs
   }
 
-  /** Puts a waiting job where it belongs now; it leaves the place that it had. `asked` is what its waiters ask for. */
+  /** Queues the job, or moves it to its correct class and position. `asked` is its waiters' requirement. */
   put(job: Job, asked = requirementOf(job.waiters)): void {
     const estimate = this.estimateOf(job)
     const requirement = this.#requirementOf(job, asked, estimate.memoryBytes)
@@ -91,7 +88,7 @@ export class Queues {
         before.standing.level === standing.level &&
         compareRank(before.rank, rank) === 0
       ) {
-        // The place is that of before; its waiters may be others.
+        // The position is unchanged, but the waiters may have changed.
         before.home.noteWaiters(job)
         this.#limit(before)
         return
@@ -120,7 +117,7 @@ export class Queues {
       inputs: undefined,
       heapAt: -1,
     }
-    // The class as a name: the job of a class that is gone waits nowhere.
+    // Store the key rather than the class, so that a job never refers to a deleted class.
     job.queue = home.key
     this.#items.set(job, item)
     this.#turns.joined(standing)
@@ -129,9 +126,7 @@ export class Queues {
     this.activate(home, 'fresh')
   }
 
-  /**
-   * The requirement of the job: what its waiters ask for, and the memory that it is known to need if they ask for none.
-   */
+  /** Returns the job's requirement, using its measured memory if the waiters specify none. */
   requirementOf(job: Job): Requirement {
     return this.#requirementOf(job, requirementOf(job.waiters), this.estimateOf(job).memoryBytes)
   }
@@ -143,10 +138,7 @@ export class Queues {
     return withMemory(requirement, Math.min(stepOf(learntBytes), largest))
   }
 
-  /**
-   * The requirements for a node, with the programs and the userland that it should have for the rest of the requests if
-   * some node has them.
-   */
+  /** Adds the programs and userland that the rest of the waiters' requests need, if some node has them. */
   wishesOf(waiters: Iterable<Step>, asked = requirementOf(waiters)): Requirement {
     const { profiles, userlands } = this.#parts
     const requirement = userlands.narrow(asked, waiters)
@@ -170,7 +162,7 @@ export class Queues {
     throw new Error('a job that is queued has a waiter')
   }
 
-  /** The user of a waiter who has had the least. */
+  /** Returns the user with the best fair-share score among the job's waiters. */
   userOf(job: Job): string {
     const { shares } = this.#parts
     let user: string | undefined
@@ -182,12 +174,12 @@ export class Queues {
     return user ?? ''
   }
 
-  /** The class that the job waits in. */
+  /** Returns the class in which the job is queued. */
   of(job: Job): JobClass | undefined {
     return this.#items.get(job)?.home
   }
 
-  /** The one of the class that goes first, also when it is set aside. */
+  /** Returns the class's next job, falling back to a deferred one. */
   head(home: JobClass): Item | undefined {
     const first = this.first(home)
     if (first !== undefined) return first
@@ -195,7 +187,7 @@ export class Queues {
     return undefined
   }
 
-  /** The next job to start that is not set aside and still waits. */
+  /** Returns the class's next job that is not deferred, dropping stale entries on the way. */
   first(home: JobClass): Item | undefined {
     for (;;) {
       const item = home.first(this.#parts.scores.score, this.#parts.scores.stamp)
@@ -204,7 +196,7 @@ export class Queues {
     }
   }
 
-  /** To be called when the job is about to start: the next turn belongs to another request of the same user. */
+  /** Charges a starting job to its request, so that the user's other requests get a turn. */
   starts({ standing, home, estimate }: Item): void {
     this.#turns.started(standing, estimate.durationMs * home.requirement.cpusMin)
   }
@@ -227,7 +219,7 @@ export class Queues {
     this.#active.delete(home)
   }
 
-  /** Whether something waits that the node could run, now or with more room. */
+  /** Whether the node could run any waiting job, given enough free capacity. */
   wants(seat: Seat): boolean {
     for (const home of this.#classes.values()) {
       if (home.isEmpty || home.cut.has(seat.node.peerId)) continue
@@ -238,7 +230,7 @@ export class Queues {
     return false
   }
 
-  // ---- which classes are looked at
+  // ---- active classes
 
   activate(home: JobClass, state: 'fresh' | 'woken'): void {
     if (home.state !== 'fresh') home.state = state
@@ -250,14 +242,14 @@ export class Queues {
     this.#active.delete(home)
   }
 
-  // ---- jobs that do not start on purpose
+  // ---- deferred jobs
 
   setAside(item: Item, why: Aside): void {
     item.home.setAside(item, why)
     this.#asides.set(item, why.untilMs)
   }
 
-  /** Looks at it again, with all that are of its class. */
+  /** Returns a deferred job to its class's queue. */
   putBack(item: Item): void {
     if (!item.home.aside.has(item)) return
     this.#forgetAside(item)
@@ -270,7 +262,7 @@ export class Queues {
     if (why !== undefined) this.#parts.forecast.unpromise(why.node, item)
   }
 
-  /** Puts items back whose time aside is over. */
+  /** Requeues jobs whose deferral has expired. */
   tick(): void {
     for (const item of this.#asides.takeDue(this.#ledger.moment.nowMs)) {
       this.putBack(item)
@@ -278,9 +270,9 @@ export class Queues {
     }
   }
 
-  // ---- what is judged anew now and then
+  // ---- periodic checks
 
-  /** Drops entries whose job no longer waits, and places the others anew, a part of them in each call. */
+  /** Drops stale entries and repositions the rest, up to SWEPT_MAX per call. */
   sweep(): void {
     for (let left = Math.min(SWEPT_MAX, this.#items.size); left > 0; left -= 1) {
       this.#swept ??= this.#items.values()
@@ -294,10 +286,7 @@ export class Queues {
     }
   }
 
-  /**
-   * Takes the jobs with a waiter whose time limit is over, the earliest first; they stay queued. O(jobs) if some limit
-   * may be over, else O(1).
-   */
+  /** Returns the jobs with an expired wait limit, earliest first; they stay queued. O(1) unless a limit may be due. */
   takeOverdue(nowMs: number): Job[] {
     if (nowMs < this.#soonestEndMs) return []
     this.#soonestEndMs = Number.POSITIVE_INFINITY
@@ -308,7 +297,7 @@ export class Queues {
     return overdue.toSorted((a, b) => a.waitEndMs - b.waitEndMs).map(({ job }) => job)
   }
 
-  /** Sets the time limit of the job's remaining waiters. */
+  /** Recomputes the job's wait deadline from its remaining waiters. */
   waitOn(job: Job): void {
     const item = this.#items.get(job)
     if (item !== undefined) this.#limit(item)
@@ -319,7 +308,6 @@ export class Queues {
     this.#soonestEndMs = Math.min(this.#soonestEndMs, item.waitEndMs)
   }
 
-  /** No job is open any more. */
   clear(): void {
     for (const job of [...this.#items.keys()]) this.remove(job)
   }
@@ -327,7 +315,7 @@ export class Queues {
 
 const isWaiting = ({ phase, waiters }: Job): boolean => phase === 'waiting' && waiters.size > 0
 
-/** When the time limit of the job's least patient waiter ends. */
+/** Returns the earliest wait deadline among the job's waiters. */
 function waitEndMs(job: Job): number {
   let endMs = Number.POSITIVE_INFINITY
   for (const step of job.waiters)
@@ -341,7 +329,7 @@ export function waitLimitOf({ request }: Step): number {
 
 const MEMORY_STEP_MIN = 64 * 2 ** 20
 
-/** The next of four steps per doubling, so that what was learnt of many jobs makes few classes. */
+/** Rounds memory up to one of four steps per doubling, so that varied measurements produce few classes. */
 function stepOf(bytes: number): number {
   if (bytes <= MEMORY_STEP_MIN) return MEMORY_STEP_MIN
   const quarter = 2 ** Math.floor(Math.log2(bytes)) / 4

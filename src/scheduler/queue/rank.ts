@@ -1,18 +1,15 @@
 /**
- * The order of one user's waiting jobs. A rank does not change while the job is queued: ageing adds a point of priority
- * per minute, which is the same as counting from the minute in which the request was made.
+ * Orders one user's waiting jobs. Ageing adds one priority point per minute. It is expressed by subtracting the
+ * submission minute, so a rank stays constant while the job is queued.
  */
 import type { Estimate } from '../state/estimates.ts'
 import { priorityOf, type Job } from '../state/model.ts'
 
 const MINUTE_MS = 60_000
 
-/**
- * Order: the higher priority with its age, then the job that delays the end of its graph most, then the longest, then
- * the job with most steps after it, then the oldest.
- */
+/** Sort keys, in order: aged priority, critical path, duration, height in the graph, and submission order. */
 export interface Rank {
-  /** Priority less the minute in which the request was made: greater goes first. */
+  /** Priority minus the request's submission minute; higher goes first. */
   readonly urgency: number
   readonly criticalMs: number
   readonly durationMs: number

@@ -1,8 +1,8 @@
 /**
- * Reach: whether the inputs of a job can get to a node at all. A grant without a way is not made.
+ * Determines whether a node can fetch a job's inputs. If it cannot, the job is not granted to it.
  *
- * What the records say is believed until an attempt shows otherwise: then the pair is remembered for a
- * while, longer each time, until one of the two connects anew or another store does.
+ * Reachability is inferred from peer records. After a failed fetch, the pair of nodes counts as unreachable with
+ * increasing backoff, or until either node or any store connects.
  */
 import { remember } from '../../base/oldest.ts'
 import { imageFor, variantFor, type Place } from '../../wire/jobs/derivation.ts'
@@ -15,37 +15,37 @@ import type { Queues } from './queue.ts'
 import { NOWHERE, runnerOf, type Job, type Step } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
-/** How long a pair of nodes is believed to have no way, after the first, second ... failure. */
+/** How long a pair of nodes counts as unreachable after each successive failure. */
 const NO_WAY_MS = [5_000, 15_000, 60_000, 120_000] as const
-/** Pairs, and inputs, that are remembered; of more the oldest are forgotten. */
+/** Maximum number of tracked node pairs, and of tracked inputs; the oldest is evicted. */
 const NO_WAYS_MAX = 4_096
-/** After so many failures of nodes to fetch an input that another node has, the input counts as lost. */
+/** Number of failed fetches after which an input counts as lost, even though a node claims to have it. */
 const WITHHELD_MAX = 3
-/** For how long an input that no connected node has is not looked for again. */
+/** Retry delay for an input that no connected node has. */
 const ABSENT_MS = 300_000
-/** Jobs that are judged anew at once; the others follow. */
+/** Maximum number of jobs re-evaluated per `refresh`. */
 const REFRESHED_MAX = 1_000
 
-/** Peer ids of the nodes that have a blob, connected or not, as far as the owner knows. */
+/** Returns the peer ids of the nodes known to have a blob, online or not. */
 export type ProvidersOf = (digest: Digest) => readonly string[]
 
 /** Why a node cannot get an input. */
 export interface Obstacle {
-  /** `unreachable`: it is at these nodes, which the node has no way to. `missing`: they are away. */
+  /** `unreachable`: the node has no route to any holder. `missing`: all holders are offline. */
   readonly kind: 'unreachable' | 'missing'
   /** Name of the input. */
   readonly input: string
   /** Peer ids of the nodes that have the input. */
   readonly holders: readonly string[]
-  /** The step whose output the input is. */
+  /** The step that produced the input, if any. */
   readonly producer: Step | undefined
 }
 
-/** No connected node has the input. */
+/** A record that no connected node has an input. */
 interface Absence {
   readonly untilMs: number
   readonly count: number
-  /** Connected nodes that should have it and do not, such as the one where an image was named and not stored. */
+  /** Connected nodes that should have the input but do not, e.g. one that named an image without storing it. */
   readonly without: ReadonlySet<string>
 }
 
@@ -60,14 +60,14 @@ export class Reach {
   readonly #ledger: Ledger
   readonly #queues: Queues
   readonly #providersOf: ProvidersOf
-  /** By `holder node`. */
+  /** Unreachable pairs, keyed by the holder's and the fetching node's peer ids. */
   readonly #noWays = new Map<string, { readonly count: number; readonly untilMs: number }>()
   readonly #absent = new Map<Digest, Absence>()
   /**
    * For each input, the nodes that could not fetch it although another node has it; a node is listed once for each try.
    */
   readonly #withheld = new Map<Digest, readonly string[]>()
-  /** Jobs with a cut. */
+  /** Jobs barred from some node because it cannot fetch their inputs. */
   readonly #cutJobs = new Set<Job>()
 
   constructor(ledger: Ledger, queues: Queues, providersOf: ProvidersOf) {
@@ -76,7 +76,7 @@ export class Reach {
     this.#providersOf = providersOf
   }
 
-  /** The first input that has no way to the node; undefined when all of them may have one. */
+  /** Returns the first input that the node cannot fetch, or undefined if all seem reachable. */
   obstacle(job: Job, node: NodeEntry, place: Place): Obstacle | undefined {
     for (const input of inputsOf(job, place)) {
       const { producers, holders } = this.#holdersOf(job, input)
@@ -88,7 +88,7 @@ export class Reach {
         if (present.some((holder) => this.#hasWay(holder, node.peerId))) continue
         return { kind: 'unreachable', input: name, holders: present, producer }
       }
-      // Whoever has it may be about to come back.
+      // An offline holder may be about to reconnect.
       const isAwaited = this.#ledger.hasJustRestarted || this.#absenceOf(input.digest) !== undefined
       if (holders.size > 0 && isAwaited)
         return { kind: 'missing', input: name, holders: [...holders], producer }
@@ -96,17 +96,17 @@ export class Reach {
     return undefined
   }
 
-  /** The inputs of the job that have bytes, of all its variants. */
+  /** Returns the job's input blobs across all its variants. */
   inputsOf(job: Job): readonly Input[] {
     return inputsOf(job, undefined)
   }
 
-  /** Nodes that are known to have the input, connected or not. */
+  /** Returns the nodes known to have the input, online or not. */
   holdersOf(job: Job, input: Input): ReadonlySet<string> {
     return this.#holdersOf(job, input).holders
   }
 
-  /** Nodes that are known to have the input, by the owner's table and by the requests of the job's waiters. */
+  /** Finds the input's holders and producing steps, from the blob index and the waiters' requests. */
   #holdersOf(job: Job, { name, digest }: Input): { producers: Set<Step>; holders: Set<string> } {
     const holders = new Set(this.#providersOf(digest))
     const producers = new Set<Step>()
@@ -128,11 +128,11 @@ export class Reach {
     return { producers, holders }
   }
 
-  /** Whether blobs of one connected node may get to another, directly or by way of a store node. */
+  /** Whether blobs can travel between two connected nodes, directly or through a store node. */
   #hasWay(from: string, to: string): boolean {
     if ((this.#noWays.get(`${from} ${to}`)?.untilMs ?? 0) > this.#ledger.moment.nowMs) return false
     const { nodes, selfId } = this.#ledger
-    // Every node has a connection to the owner, and of a subtree one may have a way where another has none.
+    // Every node is connected to the coordinator. For a subtree, assume that some machine in it has a route.
     if (from === selfId || to === selfId || nodes.get(to)?.bundle !== undefined) return true
     const [holder, node] = [this.#ledger.recordOf(from), this.#ledger.recordOf(to)]
     if (holder === undefined || node === undefined) return false
@@ -158,7 +158,7 @@ export class Reach {
       : undefined
   }
 
-  /** The node could not get it, though the holder has it whole. */
+  /** Records that `node` failed to fetch a blob that `holder` has in full. */
   addNoWay(holder: string, node: string): void {
     const pair = `${holder} ${node}`
     const count = (this.#noWays.get(pair)?.count ?? 0) + 1
@@ -166,7 +166,7 @@ export class Reach {
     remember(this.#noWays, pair, { count, untilMs: this.#ledger.moment.nowMs + forMs }, NO_WAYS_MAX)
   }
 
-  /** The node could not fetch an input that another node has. After enough tries this returns the nodes that tried. */
+  /** Records a failed fetch of an input that another node has. At WITHHELD_MAX failures, returns the nodes that tried. */
   addWithheld(digest: Digest, node: string): ReadonlySet<string> | undefined {
     const tried = [...(this.#withheld.get(digest) ?? []), node]
     if (tried.length < WITHHELD_MAX) {
@@ -178,8 +178,8 @@ export class Reach {
   }
 
   /**
-   * No connected node has the input; those in `asked` were asked for it. Returns true for a source that a node which is
-   * away should have: the job waits for it.
+   * Records that no connected node has the input, after querying those in `asked`. Returns true if the job should wait,
+   * because the input is a source that an offline node should have.
    */
   addAbsent(job: Job, digest: Digest, asked: ReadonlySet<string>): boolean {
     const input = inputsOf(job, undefined).find((candidate) => candidate.digest === digest)
@@ -192,7 +192,7 @@ export class Reach {
       ...[...holders].filter((peerId) => asked.has(peerId)),
     ])
     const count = (this.#absent.get(digest)?.count ?? 0) + 1
-    // One of those may get it at any time, which nobody tells the scheduler.
+    // Retry sooner if a connected node may still receive the input, since the scheduler would not be notified.
     const forMs =
       without.size === 0 ? ABSENT_MS : (NO_WAY_MS[Math.min(count, NO_WAY_MS.length) - 1] ?? 0)
     const untilMs = this.#ledger.moment.nowMs + forMs
@@ -200,7 +200,7 @@ export class Reach {
     return true
   }
 
-  /** Connected peers, but for `node`, that should have the input. */
+  /** Returns the connected peers, other than `node`, that should have the input. */
   presentHolders(job: Job, digest: Digest, node: string): string[] {
     const holders = new Set<string>()
     for (const input of inputsOf(job, undefined))
@@ -216,22 +216,19 @@ export class Reach {
     for (const pair of this.#noWays.keys())
       if (isStore || pair.split(' ').some((peerId) => peerIds.has(peerId)))
         this.#noWays.delete(pair)
-    // The node may have inputs that were nowhere.
+    // The new nodes may have inputs that were missing.
     this.#absent.clear()
     this.refresh()
   }
 
-  /**
-   * Bars the waiting job from the node, which cannot get an input, and moves the job to the class of jobs with the same
-   * bars.
-   */
+  /** Bars the job from a node that cannot fetch one of its inputs, and requeues it. */
   cut(job: Job, peerId: string): void {
     job.cut = new Set([...job.cut, peerId])
     this.#cutJobs.add(job)
     this.#queues.put(job)
   }
 
-  /** Judges anew what was cut off. */
+  /** Unbars jobs from nodes that can now fetch their inputs. */
   refresh(): void {
     for (const job of [...this.#cutJobs].slice(0, REFRESHED_MAX)) {
       // A checked job goes to the end, so that the others are checked next time.
@@ -252,7 +249,7 @@ export class Reach {
   }
 }
 
-/** Whether some address of `to` may be of use to `from`, for all that the two records say. */
+/** Whether `to` has an address that `from` could dial, judging only by their peer records. */
 function canDial(from: PeerRecord, to: PeerRecord): boolean {
   if (from.peerId === to.peerId) return true
   const isNear =
@@ -262,7 +259,7 @@ function canDial(from: PeerRecord, to: PeerRecord): boolean {
 }
 const LOOPBACK = /^(?:\/ip4\/127\.|\/ip6\/::1\/|https?:\/\/(?:127\.|localhost\b|\[::1\]))/
 
-/** The inputs that have bytes; with a place only those of an action for it. */
+/** Returns the job's input blobs; with `place`, only those used on that system. */
 function inputsOf({ resolved }: Job, place: Place | undefined): Input[] {
   const found: Input[] = []
   addInputs(found, resolved.inputs)
@@ -296,11 +293,11 @@ interface Taken<I> {
   readonly vm?: { readonly kernel?: I | undefined } | undefined
 }
 
-/** A layer is shown as `image 1`: with a blank, which no name of an input has. */
+/** Names an image layer, e.g. `image 1`. The space prevents clashes with real input names. */
 const layerName = (at: number): string => `image ${at + 1}`
 const KERNEL_NAME = 'the kernel'
 
-/** Without listing the others: this is asked for each input of a job, which may have thousands. */
+/** Looks up one input without enumerating the others, since a job may have thousands. */
 function inputNamed<I>({ inputs, image, vm }: Taken<I>, name: string): I | undefined {
   if (name === KERNEL_NAME) return vm?.kernel
   return Object.hasOwn(inputs, name) ? inputs[name] : image?.find((_, at) => layerName(at) === name)

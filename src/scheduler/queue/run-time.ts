@@ -1,9 +1,9 @@
-/** How long a job runs, by the processors that it would have. */
+/** Estimates how long a job would run on a given node. */
 import type { Item } from './classes.ts'
 
 /**
- * The expected time on a node of this speed with so many free processors. A job that asks for a range of them is
- * expected to use all that it gets, and has learnt its time with as many as it kept busy.
+ * Estimates a job's run time for a node speed and free CPU count. Assumes linear scaling within the job's CPU range,
+ * relative to the CPUs that it used when measured.
  */
 export function runMs({ estimate, home }: Item, speed: number, freeCpus: number): number {
   const { cpusMin, cpusMax } = home.requirement

@@ -1,21 +1,18 @@
-/**
- * The scores of users as they were when a job was granted last: all comparisons until the next grant give the same
- * order.
- */
+/** Caches users' fair-share scores, so that all comparisons between two grants are consistent. */
 import type { Score } from './classes.ts'
 import type { Shares } from './shares.ts'
 
 export class Scores {
   readonly #shares: Shares
   readonly #scores = new Map<string, number>()
-  /** Changes with `forget`. */
+  /** Cache version, incremented by `forget`. */
   stamp = 0
 
   constructor(shares: Shares) {
     this.#shares = shares
   }
 
-  /** Lower goes first. */
+  /** Returns the user's fair-share score; lower goes first. */
   readonly score: Score = (user) => {
     const known = this.#scores.get(user)
     if (known !== undefined) return known
@@ -24,7 +21,7 @@ export class Scores {
     return score
   }
 
-  /** To be called when a job was granted, and when time has passed. */
+  /** Clears the cache. Call after each grant and when time has passed. */
   forget(): void {
     // Clearing a map allocates a new table, also for an empty one.
     if (this.#scores.size > 0) this.#scores.clear()

@@ -1,9 +1,8 @@
 /**
- * The order of users, who are in groups, by the processors that they have had lately and have now.
+ * Fair share: orders users and groups by recent and current CPU usage.
  *
- * The score of a user is the average number of processors over the half-life plus the processors in use now, divided by
- * the weight. The lowest score goes first. The score of the group decides; among users of one group their own score
- * does.
+ * A score is the average CPU count over the half-life plus the CPUs in use now, divided by the weight. The lowest group
+ * score goes first; within a group, the lowest user score.
  */
 import { matchesGlob } from '../../base/glob.ts'
 import type { Ledger } from '../state/ledger.ts'
@@ -31,20 +30,20 @@ export interface ShareView {
 }
 
 const GROUP_DEFAULT = 'default'
-/** The most that a user's own score adds to the score of the group: it orders users of equal groups only. */
+/** Maximum that a user's score adds to the group's score; small enough to act only as a tie-breaker. */
 const WITHIN_GROUP = 1e-6
-/** Use is summed up over a group's users this often; what runs is counted at once. */
+/** How often a group's past usage is re-summed. Running CPUs are counted immediately. */
 const GROUP_USE_MS = 1_000
-/** Processors are counted in millionths, so that parts of them add up to nothing again. */
+/** CPUs are counted in integer millionths, so that adding and removing fractions leaves no rounding error. */
 const MILLIONTHS = 1e6
-/** Which group a user is in is remembered for so many; beyond it, it is found out anew. */
+/** Maximum number of cached user-to-group mappings; the cache is cleared when full. */
 const GROUPS_KNOWN_MAX = 10_000
 
 interface Group {
   readonly name: string
   readonly weight: number
   readonly users: readonly string[]
-  /** In millionths. */
+  /** CPUs in use by the group, in millionths. */
   running: number
 }
 
@@ -52,9 +51,9 @@ export class Shares {
   readonly #ledger: Ledger
   readonly #groups: readonly Group[]
   readonly #fallback: Group
-  /** The group of a user, as found out before. */
+  /** Cached group of each user. */
   readonly #known = new Map<string, Group>()
-  /** Millionths of processors by user, of attempts that run now. */
+  /** CPUs in use by each user, in millionths. */
   readonly #running = new Map<string, number>()
   /** Decayed use of each group, and when it was summed up. */
   #groupUse: { readonly wallMs: number; readonly usedMs: ReadonlyMap<Group, number> } | undefined
@@ -76,13 +75,13 @@ export class Shares {
     this.#groups = made.includes(this.#fallback) ? made : [...made, this.#fallback]
   }
 
-  /** Charges the users of marked jobs. */
+  /** Updates the users' CPU charges for jobs marked as changed. */
   catchUp(): void {
     const { charges } = this.#ledger.marks
     for (let job = charges.take(); job !== undefined; job = charges.take()) this.#charge(job)
   }
 
-  /** Lower goes first. O(1), but for the first call of a moment where there are several groups: O(users). */
+  /** Returns the user's score; lower goes first. O(1), except O(users) when group usage must be re-summed. */
   score(user: string): number {
     this.catchUp()
     const group = this.#groupOf(user)
@@ -94,18 +93,17 @@ export class Shares {
     return cpus + (WITHIN_GROUP * own) / (1 + own)
   }
 
-  /** Counts more or fewer CPUs for the user, to compare scores. The caller undoes it with the opposite number. */
+  /** Temporarily adjusts the user's CPU count for a what-if comparison. The caller must undo it with `-cpus`. */
   suppose(user: string, cpus: number): void {
     this.#add(user, Math.trunc(cpus * MILLIONTHS))
   }
 
-  /** Processors that run for the user now. */
   runningCpus(user: string): number {
     this.catchUp()
     return (this.#running.get(user) ?? 0) / MILLIONTHS
   }
 
-  /** All users who have had processors lately or have some now, the next to be served first. */
+  /** Lists all users with recent or current CPU usage, in fair-share order. */
   view(): ShareView[] {
     this.catchUp()
     const { usage } = this.#ledger.state
@@ -124,13 +122,13 @@ export class Shares {
       .toSorted((a, b) => a.score - b.score || (a.user < b.user ? -1 : 1))
   }
 
-  /** The state is replayed: counts what runs. */
+  /** Recounts the running jobs after journal replay. */
   recover(): void {
     for (const jobs of this.#ledger.state.openJobs.values())
       for (const job of jobs) this.#ledger.marks.charges.add(job)
   }
 
-  /** Charges the processors of the job's live attempts to the users who wait for it. */
+  /** Charges the CPUs of the job's live attempts to the users who wait for it. */
   #charge(job: Job): void {
     const before = job.charge
     if (before !== undefined) for (const user of before.users) this.#add(user, -before.part)

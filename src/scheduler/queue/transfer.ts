@@ -1,26 +1,23 @@
-/** How long a node would be busy fetching the inputs of a waiting job that it does not have. */
+/** Estimates how long a node would spend fetching a job's missing inputs. */
 import type { Ledger } from '../state/ledger.ts'
 import type { Input, Reach } from './reach.ts'
 import type { Job } from '../state/model.ts'
 import type { BigInputs } from './classes.ts'
 
-/** The assumed speed of a transfer between two nodes; measured speeds in a local network are of that order. */
+/** Assumed transfer rate between nodes, roughly as measured on a local network. */
 const BYTES_PER_MS = 100_000
-/** Inputs of a job that are looked at, the largest ones. */
+/** Maximum number of inputs considered per job, largest first. */
 const INPUTS_MAX = 16
-/** Holders of one input that are considered. */
+/** Maximum number of holders considered per input. */
 const HOLDERS_MAX = 64
-/** With less to fetch than this, where a job runs makes no difference worth looking for. */
+/** Input locality is ignored for jobs whose inputs total less than this. */
 const BYTES_MIN = 8 * 2 ** 20
-/** The holders are looked up again after this. */
+/** How long the holders of an input are cached. */
 const FRESH_MS = 5_000
 
 export const NO_INPUTS: BigInputs = { totalBytes: 0, inputs: [], holders: new Set(), atMs: 0 }
 
-/**
- * The largest inputs of the job and the nodes that have them; empty for a job with small inputs. `known` is an earlier
- * answer.
- */
+/** Returns the job's largest inputs and their holders; empty if its inputs are small. `known` is a cached result. */
 export function bigInputsOf(
   { moment: { nowMs } }: Ledger,
   reach: Reach,
@@ -45,7 +42,7 @@ export function bigInputsOf(
 const bytesOf = (inputs: readonly Input[]): number =>
   inputs.reduce((sum, { size }) => sum + size, 0)
 
-/** How long the node would fetch the inputs that it does not have. */
+/** Estimates the time for the node to fetch the inputs that it lacks. */
 export function transferMs({ totalBytes, inputs, holders }: BigInputs, peerId: string): number {
   if (totalBytes === 0) return 0
   if (!holders.has(peerId)) return totalBytes / BYTES_PER_MS

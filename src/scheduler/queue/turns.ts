@@ -1,14 +1,12 @@
 /**
- * The requests of one user take turns: each gets an equal part of what the user gets, in whatever order they were
- * submitted.
+ * Fair queueing among one user's requests: each gets an equal part of the user's share.
  *
- * Every request has a clock, which advances by the expected processor time of each of its jobs that starts. The request
- * whose clock is furthest behind goes first. The clock of a request that is new, or had no job to start for a while,
- * begins where the others are on average: the request gets no credit for that time, and many small requests that come one
- * after the other keep no earlier one waiting.
+ * Each request has a virtual clock that advances by the expected CPU time of every job it starts, and the lowest clock
+ * goes first. A new or previously idle request starts at the average clock, so idle time earns no credit and a stream
+ * of small requests cannot starve an older one.
  *
- * Priority counts before the clocks. Age raises a priority by a point per minute, at most to the highest priority among
- * the user's waiting jobs: from then on both requests take turns, and neither keeps the other waiting for ever.
+ * Priority is compared before the clocks. Ageing adds one point per minute, up to the highest priority among the user's
+ * waiting jobs, so no request starves.
  */
 import { priorityOf, type Job, type Request, type Step } from '../state/model.ts'
 
@@ -22,17 +20,16 @@ export interface Ticking {
   ticked(): void
 }
 
-/** The time from when a job of a user begins to wait until no job of the user waits. */
+/** A busy period: an interval during which a user continuously has waiting jobs. */
 interface Period {
-  /** Where the clocks of the requests are: it advances by the part of each in every job that starts. */
+  /** The period's virtual time: roughly the average of its requests' clocks. */
   nowMs: number
-  /** Requests with waiting jobs. */
   requestCount: number
   /** Counts of waiting jobs, by priority. */
   readonly counts: Map<number, number>
 }
 
-/** The clock of one request. */
+/** The virtual clock of one request. */
 export interface Turn {
   readonly request: Request
   period: Period | undefined
@@ -54,7 +51,7 @@ export class Turns {
   readonly #turns = new WeakMap<Request, Turn>()
   readonly #periods = new Map<string, Period>()
 
-  /** The position of the job by the request of the user that goes first among those that wait for the job. */
+  /** Returns the job's best position among those of `user`'s requests that wait for it. */
   of(job: Job, user: string, wallMs: number): Standing {
     let best: Standing | undefined
     for (const step of job.waiters) {
@@ -116,12 +113,12 @@ export class Turns {
     if (period?.counts.size === 0 && this.#periods.get(user) === period) this.#periods.delete(user)
   }
 
-  /** To be called when the job is about to start; `cpuMs` is its expected processor time. */
+  /** Advances the request's clock when one of its jobs starts. `cpuMs` is the job's expected CPU time. */
   started({ turn }: Standing, cpuMs: number): void {
     const { period, usedMs } = turn
     const costMs = Math.max(COST_MS_MIN, cpuMs)
-    // One more than there are, so that who comes next goes before a request that has just started a job. Requests whose
-    // jobs cannot start hold the average back, but nobody gets credit for that.
+    // Dividing by count + 1 puts a new request ahead of one that just started a job. The `max` keeps blocked requests
+    // from holding virtual time back.
     if (period !== undefined)
       period.nowMs = Math.max(usedMs, period.nowMs + costMs / (period.requestCount + 1))
     turn.usedMs += costMs

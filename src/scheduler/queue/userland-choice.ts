@@ -1,8 +1,7 @@
 /**
- * Which userlands can build all of a request. A request is built with one userland for each system, and its first job
- * selects it. If nodes differ in their programs and in their size, the userland of the first free node may be one that
- * no node with enough room for a later job has. The first job is then kept to nodes with a userland that can build the
- * rest as well.
+ * Chooses a userland that can build a whole request. The first job binds the request to one userland per system, and a
+ * bad choice could leave a later job with no large enough node. The first job is therefore restricted to userlands that
+ * can also build the rest.
  */
 import { BUILTIN_FETCH, hostsOf, imageFor } from '../../wire/jobs/derivation.ts'
 import { toolOf, type Environment, type Userland } from '../../wire/jobs/environment.ts'
@@ -16,14 +15,14 @@ import { fitsBinding, mayServe } from '../match/userlands.ts'
 import { makeRequirement, requirementOf, withoutBindings } from '../match/requirements.ts'
 import { toolsOf } from '../match/tools.ts'
 
-/** Requests with more different requirements than this are judged by the first ones. */
+/** Maximum number of distinct requirements considered per request; later ones are ignored. */
 const REQUIREMENTS_MAX = 64
 const TOOLS_MAX = 64
 
-/** The needs of a request from the userland of one system. */
+/** The tools and requirements of a request's steps for one system. */
 interface Needs {
   readonly tools: Set<string>
-  /** By the values that they are made from. */
+  /** Distinct requirements, keyed by the derivation fields that determine them. */
   readonly requirements: Map<string, Requirement>
 }
 
@@ -35,23 +34,23 @@ interface Gathered {
 
 interface Offer {
   readonly userland: Userland
-  /** Processors of connected nodes that have it. */
+  /** Total CPUs of the connected nodes with this userland. */
   cpus: number
   /** How many of the requirements a known node with this userland meets. */
   metCount: number
 }
 
 interface Choice {
-  /** Userlands that can build all of the request, the one with most processors first. */
+  /** Userlands that can build the whole request, most CPUs first. */
   readonly able: readonly Offer[]
-  /** Whether nodes also offer userlands that cannot. */
+  /** Whether some offered userland cannot build the whole request. */
   readonly isNarrow: boolean
 }
 
 export class UserlandChoice {
   readonly #profiles: Profiles
   readonly #needs = new WeakMap<Request, Gathered>()
-  /** The choices for a request, by system, at one version of the nodes and one number of steps. */
+  /** Cached choices per request and system; valid until the node profiles or the step count change. */
   readonly #found = new WeakMap<
     Request,
     { readonly version: number; readonly size: number; readonly choices: Map<string, Choice> }
@@ -61,7 +60,7 @@ export class UserlandChoice {
     this.#profiles = profiles
   }
 
-  /** Whether known nodes can build all of the request with the userland; also true if they can with none. */
+  /** Whether the userland can build the whole request on known nodes. Also true if no userland can. */
   suits(request: Request, system: string, userland: Userland): boolean {
     const { able, isNarrow } = this.#choiceFor(request, system)
     if (able.length === 0 || !isNarrow) return true
@@ -73,7 +72,7 @@ export class UserlandChoice {
     return this.#choiceFor(request, system).able.length > 0
   }
 
-  /** The requirement of a job of `waiters`, bound to a userland that can build all of their first request. */
+  /** Binds the requirement, if necessary, to a userland that can build the waiters' first request entirely. */
   narrow(requirement: Requirement, waiters: Iterable<Step>): Requirement {
     const system = requirement.hosts.length === 1 ? requirement.hosts[0] : undefined
     if (system === undefined || requirement.isFetch) return requirement
@@ -140,7 +139,7 @@ export class UserlandChoice {
   #isMet(requirement: Requirement, profile: Profile, environment: Environment): boolean {
     const node = anySeatOf(profile)?.node
     if (node === undefined) return false
-    // A node that stands for a subtree, or did until it left, has the environments of many machines, each for itself.
+    // A relay's environments belong to different machines, so check each separately.
     const alone = (one: NodeEntry): NodeEntry => ({ ...one, environments: [environment] })
     const fit =
       node.bundle === undefined
@@ -174,7 +173,7 @@ export class UserlandChoice {
       const own = toolsOf(derivation)
       for (const tool of [...derivation.tools, ...own])
         if (toolsHere.size < TOOLS_MAX) toolsHere.add(tool)
-      // Most derivations of a request need the same: the requirement is made once for them.
+      // Most derivations in a request have the same needs, so compute each distinct requirement once.
       const { cpus, memoryBytes, diskBytes, features } = derivation.needs
       const key = `${cpus.min} ${memoryBytes} ${diskBytes} ${features.join()} ${derivation.sealed} ${derivation.vm !== undefined} ${derivation.tools.join()} ${own.join()}`
       if (here.size < REQUIREMENTS_MAX && !here.has(key))

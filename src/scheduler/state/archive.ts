@@ -1,15 +1,15 @@
 /**
  * Keeps the older direct jobs and cache hits of builds in compressed pages, which take a tenth of the memory. Archiving
- * is not journaled: a lookup by id or name restores the page, so facts and queries find the same state.
+ * is transparent and not journaled: a lookup by id or name restores the page.
  *
- * A restored step is a new object. A reference that was kept across events stays readable, but sees no later change.
+ * A restored step is a new object. A reference kept across events stays readable, but sees no later change.
  */
 import { BUILTIN_STORE } from '../../wire/jobs/derivation.ts'
 import type { Attempt, Job, Request, Step } from './model.ts'
 import { Page, type PagedMap } from './paged-map.ts'
 import { endingOf } from './tally.ts'
 
-/** Finished steps of all builds that stay in memory as objects. */
+/** Maximum number of finished steps, across all builds, that stay unarchived. */
 const LOADED_STEPS_MAX = 1_024
 const PAGE_STEPS_MAX = 128
 
@@ -24,7 +24,7 @@ interface Indexes {
 
 type Archivable = Step & { readonly job: Job }
 
-/** The step has succeeded, and no other step, lease or person's order refers to it or to its job. */
+/** Whether the step has succeeded and no other step, lease or user override refers to it or its job. */
 function isArchivable(step: Step): step is Archivable {
   const { job, request } = step
   // After a retry, a closed request tracks the copies of its outputs by step.
@@ -44,7 +44,7 @@ function isArchivable(step: Step): step is Archivable {
 
 type Without<T, K extends keyof T> = Omit<T, K> & Record<K, undefined>
 
-/** A step without its links. They are overwritten and not left out, so that the fields keep their order for V8. */
+/** A step without its object references. They are set to undefined, not omitted, to keep V8's object shapes. */
 interface Row {
   readonly step: Without<Step, 'request' | 'job' | 'ending'>
   readonly job: Without<Job, 'shownBy' | 'attempts'>
@@ -91,7 +91,7 @@ class StepPage extends Page {
   }
 }
 
-/** The steps, or those with a chosen name and index, for reading only: archived ones are copies, and stay archived. */
+/** Yields the steps that pass `isChosen`, for reading only. Archived steps are yielded as copies and stay archived. */
 export function* readSteps(
   { steps }: Request,
   isChosen: (name: string, index: number) => boolean = () => true,
@@ -108,7 +108,7 @@ export function* readSteps(
 
 export class Archive {
   readonly #indexes: Indexes
-  /** The oldest first. */
+  /** Archived pages, oldest first. */
   readonly #pages = new Set<StepPage>()
   /** The finished steps that are not archived yet, the oldest first. */
   readonly #candidates = new Map<Request, Step[]>()
@@ -118,7 +118,7 @@ export class Archive {
     this.#indexes = indexes
   }
 
-  /** To be called when a step is done. */
+  /** Registers a finished step as a candidate for archiving. */
   offer(step: Step): void {
     if (!step.isIndependent) return
     const steps = this.#candidates.get(step.request) ?? []

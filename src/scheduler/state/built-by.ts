@@ -1,6 +1,4 @@
-/**
- * The builders of a step's outputs, which a later revocation is compared with.
- */
+/** Records which nodes built a step's outputs and when, for checking against later revocations. */
 import type { Built, Fact } from '../../wire/work/journal-records.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
 import { SKEW_MS } from '../../wire/trust/greeting.ts'
@@ -9,21 +7,21 @@ import type { Job } from './model.ts'
 type Pinned = Extract<Fact, { type: 'pinned' }>
 
 /**
- * When a stored result was made at the latest. It says so itself, and is stored only if it does not say more than that
- * before it is handed in: a time that is made up would be passed over by a revocation.
+ * Returns the latest time at which a cached result can have been built. Results are stored only if their reported end
+ * is within SKEW_MS of delivery, so a builder cannot backdate one to escape revocation.
  */
 export const madeUntilWall = ({ endedAtWallMs }: Pick<ActionResult, 'endedAtWallMs'>): number =>
   endedAtWallMs + SKEW_MS
 
 /**
- * The builders of a result that `agreed` nodes made. A compared result has the time of its vote, a stored one its own
- * time, and any other was made now.
+ * Returns the `agreed` builders of a result with their build times: the vote time if verified, the recorded time if
+ * cached, and otherwise now.
  */
 export function builtBy(
   { votes }: Job,
   result: Pick<ActionResult, 'action'> & {
     readonly builder: Pick<ActionResult['builder'], 'peerId'>
-    /** Left out where it is not stored. */
+    /** Omitted if the result is not from the action cache. */
     readonly endedAtWallMs?: number
   },
   { agreed, cached, wallMs }: { agreed: number; cached: boolean; wallMs: number },

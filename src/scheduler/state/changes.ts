@@ -1,11 +1,11 @@
-/** What a fact has changed of requests, for all who have to look at that again. */
+/** Determines which request, steps and jobs a journal record has changed. */
 import type { Fact } from '../../wire/work/journal-records.ts'
 import { unfinishedOf, type Job, type Request, type Step } from './model.ts'
 import type { State } from './state.ts'
 
 interface Change {
   readonly request?: Request | undefined
-  /** Steps that look different. */
+  /** Steps whose visible state has changed. */
   readonly steps: readonly Step[]
   /** Jobs whose waiters, requirement, attempts or votes have changed. */
   readonly jobs: readonly Job[]
@@ -13,7 +13,7 @@ interface Change {
 
 const NOTHING: Change = { steps: [], jobs: [] }
 
-/** To be called once the fact is applied. O(1), but for facts about a whole request. */
+/** Call after the record is applied. O(1), except for records that affect a whole request. */
 export function changeBy(fact: Fact, state: State): Change {
   switch (fact.type) {
     case 'accepted':
@@ -41,7 +41,7 @@ export function changeBy(fact: Fact, state: State): Change {
     case 'closed':
     case 'cancelled':
     case 'retried':
-      // Steps that need the named one change as well.
+      // Dependents of the named step change too.
       return changeOf(state.requests.get(fact.request), undefined)
     case 'distrusted':
       return fact.isRebuilt ? changeOf(state.requests.get(fact.request), undefined) : NOTHING
@@ -75,7 +75,7 @@ export function changeBy(fact: Fact, state: State): Change {
   }
 }
 
-/** Of one step of the request, or of all that are not done. */
+/** Returns a change covering the named step or, without a name, all steps that are not done. */
 function changeOf(request: Request | undefined, derivation: string | undefined): Change {
   if (request === undefined) return NOTHING
   const step = derivation === undefined ? undefined : request.steps.get(derivation)
@@ -88,7 +88,7 @@ function changeOfJob(job: Job | undefined): Change {
   return job === undefined ? NOTHING : { steps: [...job.waiters], jobs: [job] }
 }
 
-/** Jobs that stand in a queue, which hangs on the userlands of their requests. */
+/** Returns the request's queued jobs, whose class depends on its userland bindings. */
 function queuedJobsOf(request: Request | undefined): Job[] {
   const jobs: Job[] = []
   for (const { phase, job } of request === undefined ? [] : unfinishedOf(request))

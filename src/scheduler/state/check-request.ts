@@ -7,7 +7,7 @@ import { BUILTIN_FETCH, dependenciesOf, type Graph } from '../../wire/jobs/deriv
 import { inputsOf } from '../../wire/jobs/derivation-inputs.ts'
 import { SLOT_VARIABLE } from '../../wire/work/slot-leases.ts'
 
-/** Throws MESH0202-0211 for a graph with duplicate or unknown names, a circle, a malformed fetch, or an action that is too large. */
+/** Throws MESH0202-0211 for duplicate or unknown names, a cycle, a malformed fetch, or an oversized action. */
 export function checkGraph(graph: Graph): void {
   const byName = new Map(graph.derivations.map((derivation) => [derivation.name, derivation]))
   if (byName.size !== graph.derivations.length)

@@ -1,14 +1,14 @@
-/** How many processors a job may have: what its waiters ask for together, unless a person has said a number. */
+/** Computes a job's CPU range from its waiters' needs, or from a user's override. */
 import type { Job, Slots, Step } from './model.ts'
 
 export interface CpuRange {
   readonly min: number
   readonly max: number
-  /** The number that a person set; the job gets it as far as its node has so many. */
+  /** The CPU count that a user set; granted up to the node's capacity. */
   readonly asked?: number
 }
 
-/** The newest word of a person on the processors of the job that these steps wait for. */
+/** Returns the newest CPU count override among the steps. */
 export function slotsOfSteps(steps: Iterable<Step>): Slots | undefined {
   let newest: Slots | undefined
   for (const { slots } of steps)
@@ -17,7 +17,7 @@ export function slotsOfSteps(steps: Iterable<Step>): Slots | undefined {
   return newest
 }
 
-/** The least and the most that any of the steps asks for. */
+/** Returns the largest minimum and maximum CPU counts among the steps, adjusted for any override. */
 export function cpuRangeOfSteps(steps: readonly Step[] | ReadonlySet<Step>): CpuRange {
   let min = 1
   let max = 1
@@ -26,13 +26,12 @@ export function cpuRangeOfSteps(steps: readonly Step[] | ReadonlySet<Step>): Cpu
     max = Math.max(max, derivation.needs.cpus.max)
   }
   const slots = slotsOfSteps(steps)
-  // The job may start with its own minimum, and gets the wanted number once it runs.
+  // The job may start with its own minimum, and grows to the override once it runs.
   if (slots !== undefined)
     return { min: Math.min(min, slots.cpus), max: slots.cpus, asked: slots.cpus }
   return { min, max: Math.max(min, max) }
 }
 
-/** The range of processors that the waiters of the job ask for together. */
 export function cpuRangeOf({ waiters, shownBy }: Job): CpuRange {
   return cpuRangeOfSteps(waiters.size > 0 ? waiters : shownBy)
 }

@@ -1,30 +1,30 @@
 /**
- * Which steps may share a run of a build that is given secrets: only steps that name the same secrets, and by default
- * only steps of one request.
+ * Rules for sharing a job that uses secrets: its steps must name the same secrets and, by default, belong to the same
+ * request.
  */
 import type { Derivation } from '../../wire/jobs/derivation.ts'
 import type { Job, Step } from './model.ts'
 
-/** Names of the secrets that its build is given; sorted, no duplicates. */
+/** Returns the names of the derivation's secrets, sorted and deduplicated. */
 export function credentialsOf({ run }: Pick<Derivation, 'run'>): readonly string[] {
   return [...new Set(run.credentials)].toSorted()
 }
 
-/** Whether its run is for its own request alone: it takes no stored result, and leaves none. */
+/** Whether the derivation bypasses the action cache and is not shared with other requests. */
 export function isPrivate({ run }: Pick<Derivation, 'run'>): boolean {
   const { credentials = [], cache = credentials.length === 0 } = run
   return !cache
 }
 
-/** Whether the step may wait at the job, for all that both say of secrets. */
+/** Whether the rules for secrets allow the step to share the job. */
 export function mayUseRun({ derivation, request }: Step, job: Job): boolean {
   if (isPrivate(derivation) !== job.isPrivate) return false
   if (credentialsOf(derivation).join() !== job.credentials.join()) return false
-  // The step that began the job may have left. The request that may see it stays the same.
+  // Check `shownBy`, since the step that created the job may no longer be a waiter.
   return !job.isPrivate || [...job.shownBy].every((step) => step.request === request)
 }
 
-/** Whether a result that is stored, or that others answered for, will do for the job. */
+/** Whether the job may use an existing result instead of running. */
 export function takesStored(job: Job): boolean {
   return !job.rebuild && !job.isPrivate
 }

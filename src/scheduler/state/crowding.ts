@@ -1,6 +1,6 @@
 /**
- * How much unfinished work an owner accepts, in all and from one member, so that no member keeps the others out. The
- * weight of a request is the memory that it takes of the owner, in derivations of the usual size.
+ * Admission limits on unfinished work, in total and per member, so that one member cannot lock out the others. A
+ * request's weight is its memory use on the coordinator, in units of a typical derivation.
  */
 import type { BuildReport } from '../../wire/jobs/build-report.ts'
 import type { Derivation, Graph } from '../../wire/jobs/derivation.ts'
@@ -9,17 +9,16 @@ import type { Request } from './model.ts'
 
 type Kept = Pick<Request, 'state' | 'weight'> & { readonly wire: { readonly user: string } }
 
-/** Requests that are not finished. */
 export const UNFINISHED_REQUESTS_MAX = 10_000
-/** The derivations of them all: about 1 GiB of memory. */
+/** Maximum total weight of unfinished requests: about 1 GiB of memory. */
 export const UNFINISHED_WEIGHT_MAX = 250_000
-/** The part of both limits that one member may use. */
+/** Fraction of each limit that one member may use. */
 const MEMBER_SHARE = 1 / 2
-/** The usual text of a derivation; each further part of that size counts as another derivation. */
+/** Size of a typical derivation. Each multiple of it adds one to a derivation's weight. */
 const USUAL_BYTES = 4 * 1024
-/** The size of a derivation without any text. */
+/** Fixed overhead of a derivation, excluding its strings. */
 const LEAST_BYTES = 300
-/** A digest with its name and size. */
+/** Approximate size of one input: name, digest and length. */
 const INPUT_BYTES = 200
 
 export function weightOf({ derivations }: Pick<Graph, 'derivations'>): number {
@@ -30,7 +29,7 @@ export function weightOfReport(report: BuildReport): number {
   return Math.floor(JSON.stringify(report).length / USUAL_BYTES)
 }
 
-/** The approximate size in a journal. */
+/** Estimates the graph's size in the journal. */
 export function bytesOf({ derivations }: Graph): number {
   return derivations.reduce((sum, derivation) => sum + LEAST_BYTES + bytesOfOne(derivation), 0)
 }
@@ -47,13 +46,10 @@ function bytesOfOne(derivation: Derivation): number {
   return bytes
 }
 
-/** Requests of a member's users count for the member: `ann/local` for `ann`. */
+/** Returns the member that a user's requests count against, e.g. `ann` for `ann/local`. */
 export const memberOf = (user: string): string => user.split('/', 1)[0] ?? user
 
-/**
- * Why one more request of `user` does not fit, and which user or member is over the limit; undefined if it fits.
- * O(requests).
- */
+/** Describes the limit that the new request would exceed, or returns undefined if it fits. O(requests). */
 export function whyFull(
   requests: Iterable<Kept>,
   { user, graph }: { readonly user: string; readonly graph: Graph },

@@ -1,4 +1,4 @@
-/** Which request takes a part. Pure; nothing is changed here. */
+/** Decides which request a submitted part is added to, without changing any state. */
 import { MeshError } from '../../base/errors.ts'
 import { encodeObject } from '../../wire/codec/cbor.ts'
 import {
@@ -12,17 +12,17 @@ import type { Request } from './model.ts'
 import type { State } from './state.ts'
 import { isRemoteAction } from '../../wire/jobs/remote-action.ts'
 
-/** Parts of one request, those without a new derivation included. */
+/** Maximum number of parts per request, including parts that add no derivation. */
 export const PARTS_MAX = DERIVATIONS_MAX
 
 export type Destination =
   | { readonly kind: 'new'; readonly id: string }
   /** `graph` has only the derivations that the request lacks. */
   | { readonly kind: 'open'; readonly request: Request; readonly graph: Graph }
-  /** Nothing is added. */
+  /** The request was cancelled, so the part is dropped. */
   | { readonly kind: 'cancelled'; readonly request: Request }
 
-/** O(derivations of the part), and O(active requests) for the first actions that a node sends of an invocation. */
+/** Chooses the part's request. O(part size), plus O(active requests) for a node's first part of a Bazel invocation. */
 export function destinationOf(state: State, part: RequestWire, partOf: string): Destination {
   const named = state.requestOrPart(partOf)
   const to: Destination =
@@ -37,7 +37,7 @@ export function destinationOf(state: State, part: RequestWire, partOf: string): 
 
 const hasActions = ({ graph }: RequestWire): boolean => graph.derivations.some(isRemoteAction)
 
-/** A load balancer spreads the actions of a Bazel invocation over endpoints, which all name its request alike. */
+/** Whether both belong to one Bazel invocation, whose actions a load balancer may spread over several nodes. */
 const isSameInvocation = (request: RequestWire, part: RequestWire): boolean =>
   request.graph.name === part.graph.name &&
   request.priority === part.priority &&
@@ -61,7 +61,7 @@ function destinationAt(request: Request, part: RequestWire): Destination {
   return { kind: 'open', request, graph: { ...part.graph, derivations, wanted } }
 }
 
-/** Throws MESH0604 if the request has another derivation under one of the names of the part. */
+/** Throws MESH0604 if the part redefines one of the request's derivation names. */
 export function checkNames({ wire, steps }: Request, part: Graph): void {
   for (const derivation of part.derivations) {
     const known = steps.get(derivation.name)?.derivation

@@ -1,4 +1,4 @@
-/** Which steps have what rests on the word of revoked nodes. Pure; nothing is changed here. */
+/** Finds the steps whose results depend on a revoked node, without changing any state. */
 import { inputsOf } from '../../wire/jobs/derivation-inputs.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { Built } from '../../wire/work/journal-records.ts'
@@ -12,14 +12,14 @@ export interface Finding {
   /** Peer id of the revoked node. */
   readonly node: string
   /**
-   * `made`: by the node itself. `derived`: built from its outputs, and possibly different when those are built again.
-   * `given`: an output of the node is a source of the step or of one before it; building the step again would change
-   * nothing.
+   * `made`: the revoked node built the step. `derived`: the step was built from such outputs, and may change when they
+   * are rebuilt. `given`: such an output was submitted as a source of the step or of a dependency, so rebuilding would
+   * not help.
    */
   readonly how: 'made' | 'derived' | 'given'
 }
 
-/** Made by such a node, or derived from that by way of their own graphs. */
+/** Returns the steps with a builder that `counts` rejects, and their dependents in the same graph. */
 export function distrustedSteps(
   requests: Iterable<Request>,
   counts: (built: Built) => boolean,
@@ -42,12 +42,12 @@ export function distrustedSteps(
   return found
 }
 
-/** Whether the step has outputs, or an attempt runs for it. A step that only waits has nothing to lose. */
+/** Whether the step has outputs or a running attempt. */
 export function isMade({ outputs, phase, job }: Step): boolean {
   return outputs !== undefined || (phase === 'open' && job?.attempts.some(isLive) === true)
 }
 
-/** Adds steps of any request with such an output as a source, and steps that were built from those. */
+/** Adds to `found` the steps of any request that use a tainted output as a source, and their dependents. */
 export function addGiven(found: Map<Step, Finding>, requests: Iterable<Request>): void {
   if (found.size === 0) return
   const takers = takersOf(requests)
@@ -62,13 +62,13 @@ export function addGiven(found: Map<Step, Finding>, requests: Iterable<Request>)
   }
 }
 
-/** Whether the source was there before the step gave the same, which is then nothing that its maker made up. */
+/** Whether the source existed before `step` produced the same blob, so the revoked node cannot have forged it. */
 function isOlder({ request }: Step, step: Step): boolean {
   const madeWall = step.builtBy[0]?.atWall ?? 0
   return request === step.request || request.wire.submittedAtWall < madeWall - SKEW_MS
 }
 
-/** `takers` use an output of the step. New ones are added to `open`. */
+/** Propagates the step's taint to `takers`, which use its outputs, and adds new ones to the `open` worklist. */
 function spread(
   { found, open }: { readonly found: Map<Step, Finding>; readonly open: Step[] },
   step: Step,
@@ -84,10 +84,10 @@ function spread(
   }
 }
 
-/** Steps that were built from other outputs than their dependencies have now, at any distance. */
+/** Returns the transitive dependents that were built from inputs that have since changed. */
 function staleDependents(replaced: Step): Step[] {
   const seen = new Set(replaced.dependents)
-  // A set gives also what is added while it is walked through.
+  // Set iteration also visits elements added during the loop.
   for (const step of seen) for (const dependent of step.dependents) seen.add(dependent)
   return [...seen].filter(
     (step) =>
@@ -96,13 +96,13 @@ function staleDependents(replaced: Step): Step[] {
   )
 }
 
-/** Whether the step has outputs, or is about to get some from its present inputs. */
+/** Whether the step has outputs, or has a job for its current inputs. */
 const hasBegun = ({ outputs, phase }: Step): boolean => outputs !== undefined || phase === 'open'
 
 /** Whether the request uses the outputs of the step, or will. */
 export const isNeeded = ({ phase }: Step): boolean => ['blocked', 'open', 'done'].includes(phase)
 
-/** Steps by the digests of their sources. */
+/** Indexes the steps by the digests of their sources. */
 function takersOf(requests: Iterable<Request>): ReadonlyMap<string, readonly Step[]> {
   const takers = new Map<string, Step[]>()
   for (const { steps } of requests)
@@ -118,7 +118,7 @@ function takersOf(requests: Iterable<Request>): ReadonlyMap<string, readonly Ste
   return takers
 }
 
-/** A fetched source has the declared digest, whichever node fetched it. */
+/** Whether the step is a fetch whose output has the declared digest, and so needs no trust in its builder. */
 function isAsDeclared({ derivation: { fetch }, outputs }: Step): boolean {
   if (fetch === undefined || outputs === undefined) return false
   const expected: Digest = fetch.sha256

@@ -1,12 +1,11 @@
 /**
- * What is learnt of jobs from how they ended: durations, memory, disk and processors.
+ * Estimates a job's duration, memory, disk and CPU use from past runs. Durations are normalized to speed 1.
  *
- * Outcomes are kept per exact key (the derivation's name and all of its recipe but the contents of its
- * inputs) and per name; what has neither gets the median of all, and the first job of all a plain guess.
- * How long a job takes where its machine emulates another is learnt apart: the factor between the two differs
- * from one program to the next far more than machines do. It is guessed only while one of the two was not seen.
- * Part of the durable state: built by `State.evolve` from facts alone, and written into a snapshot when
- * the journal drops the facts that it came from. Durations are those of a machine of speed 1.
+ * Outcomes are kept by exact key (name and recipe, without input contents) and by name. An unknown job gets the median
+ * of all jobs, or a fixed default. Emulated runs are tracked separately, because the slowdown varies widely by program;
+ * it is assumed only until both kinds were measured.
+ *
+ * This is durable state: `State.evolve` builds it from journal records, and compaction writes a snapshot.
  */
 import { oldestOf } from '../../base/oldest.ts'
 import { RecentNumbers } from '../../base/recent-numbers.ts'
@@ -14,99 +13,96 @@ import { sha256 } from '../../wire/core/digest.ts'
 import type { Derivation } from '../../wire/jobs/derivation.ts'
 import { OUTCOMES_MAX, type OutcomeKind } from '../../wire/work/journal-records.ts'
 
-/**
- * How fast a job runs in an emulated environment, to a native one of the same machine, until it was seen: qemu
- * needs ten to thirty times as long for compilers.
- */
+/** Assumed speed of emulation relative to native, until measured. QEMU runs compilers 10 to 30 times slower. */
 export const EMULATION_SPEED = 0.05
 
-/** Keys that are remembered, exact ones and names together; the one learnt longest ago goes. */
+/** Maximum number of keys, exact and by name; the least recently updated is evicted. */
 export const ESTIMATE_KEYS_MAX = 10_000
-/** Keys that one run is remembered under: jobs of several requests may go by several names. */
+/** Maximum number of keys that one run is recorded under; a shared job may have several names. */
 const KEYS_PER_RUN_MAX = 8
-/** Durations of jobs of any kind, for those of which nothing is known. */
+/** Number of recent durations, across all jobs, used to estimate an unknown job. */
 const ALL_OUTCOMES_MAX = 256
-/** How long a job takes while nothing was ever learnt. */
+/** Assumed job duration when there are no measurements at all. */
 export const DEFAULT_MS = 10_000
-/** The longest duration that is believed: that of the longest limit. */
+/** Cap on recorded durations, equal to the longest timeout. */
 const DURATION_MS_MAX = 30 * 24 * 3600 * 1000
-/** Bytes above which nothing is believed. */
+/** Cap on recorded memory and disk use. */
 const BYTES_MAX = 2 ** 46
 const CPU_SHARE_MAX = 4096
-/** With this many outcomes one more counts as at most so many times more, or less, than what is usual. */
+/** Once a key has this many samples, new ones are clamped to within CLAMP_FACTOR of its estimate. */
 const CLAMP_COUNT_MIN = 3
 const CLAMP_FACTOR = 8
-/** The factor between the ninth decile and what is reserved. */
+/** Reserved memory and disk are the 90th percentile times this factor. */
 const RESERVE_FACTOR = 1.2
-/** Characters of a recipe that its key looks at; two that differ only beyond share their estimates. */
+/** Maximum number of recipe characters hashed into a key; recipes that differ only later share estimates. */
 const RECIPE_CHARS_MAX = 64 * 1024
 const NAME_CHARS_MAX = 128
-/** What `derivedId` appends to keep the names of an open request apart. It changes with every edit of a source. */
+/** The suffix that `derivedId` adds to make names unique in an open request. It changes with every source edit. */
 const UNIQUE_ENDING = /-[2-9a-hjkmnp-tv-z]{10}$/
 
 export interface Outcome {
   readonly kind: OutcomeKind
-  /** At speed 1. */
+  /** Duration normalized to speed 1. */
   readonly durationMs: number
-  /** 0 where it was not measured; for `memory` what it had when that was not enough. */
+  /** Peak memory, or 0 if not measured. For a `memory` outcome, the amount that proved insufficient. */
   readonly memoryBytes: number
   readonly diskBytes: number
-  /** Processors that it kept busy on average; 0 where that is not known. */
+  /** Average number of CPUs used; 0 if unknown. */
   readonly cpuShare: number
 }
 
 export interface Estimate {
-  /** The median, at speed 1. At least 1. */
+  /** Median duration at speed 1; at least 1. */
   readonly durationMs: number
-  /** Nine of ten take at most so long, at speed 1. */
+  /** 90th percentile of the duration at speed 1. */
   readonly durationP90Ms: number
-  /** To be reserved; 0 where nothing is known. */
+  /** Memory to reserve; 0 if unknown. */
   readonly memoryBytes: number
   readonly diskBytes: number
-  /** Processors that it keeps busy on average. */
+  /** Average number of CPUs used. */
   readonly cpuShare: number
-  /** Runs behind the durations; 0 for a guess. */
+  /** Number of runs that the durations are based on; 0 for a default estimate. */
   readonly sampleCount: number
 }
 
 interface Ring {
   /** Oldest first. */
   readonly outcomes: Outcome[]
-  /** Computed when it is asked for. */
+  /** Summary of `outcomes`, computed lazily. */
   estimate: Estimate | undefined
 }
 
-/** The keys of a derivation, and what they gave last: a grant asks for that several times. */
+/** A derivation's keys and its cached estimate, which is read several times per grant. */
 interface Keys {
   readonly exact: string
   readonly name: string
   learnt: Estimate
-  /** The version of the rings that `learnt` is of. */
+  /** The value of `#version` when `learnt` was computed. */
   version: number
 }
 
-/** Of native runs, and of runs on machines that emulated another. */
+/** A derivation's keys for native and for emulated runs. */
 interface KeysOfRuns {
   readonly native: Keys
-  /** Made when they are first needed. */
+  /** Computed lazily. */
   emulated: Keys | undefined
 }
 
 export class Estimates {
-  /** The one learnt longest ago comes first. */
+  /** Recent outcomes by key, least recently updated first. */
   readonly #rings = new Map<string, Ring>()
-  /** The first keys of `#rings`: a big map is slow to find its first key after many were deleted. */
+  /** A batch of the oldest keys of `#rings`; a large Map is slow to find its first key after many deletions. */
   #oldest = new Set<string>()
   readonly #all = new RecentNumbers(ALL_OUTCOMES_MAX)
   #fallback: Estimate | undefined
-  /** Changes with the rings. */
+  /** Incremented whenever `#rings` changes. */
   #version = 0
-  /** Whether a ring of emulated runs was ever kept; most meshes have none. */
+  /** Whether any emulated run was ever recorded; most meshes have none. */
   #hasEmulated = false
-  /** Keys of derivations, which are hashes of long texts. */
+  /** Cached keys per derivation, since they are costly to hash. */
   readonly #keys = new WeakMap<Derivation, KeysOfRuns>()
 
-  /** The expected outcome of a job of the derivation, native or emulated. O(1) while nothing new was learnt of it. */
+  /** Returns the estimate for a native or emulated run of the derivation. Cached until a new outcome is recorded. */
   of(derivation: Derivation, isEmulated = false): Estimate {
     const own = this.#learntOf(derivation, isEmulated)
     if (own.sampleCount > 0) return own
@@ -114,7 +110,7 @@ export class Estimates {
     const known = other.sampleCount > 0 ? other : this.#ofAll()
     const factor =
       other.sampleCount > 0 && !isEmulated ? EMULATION_SPEED : isEmulated ? 1 / EMULATION_SPEED : 1
-    // Runs that failed for want of memory tell of memory all the same.
+    // Out-of-memory failures provide a memory estimate even without duration samples.
     const memoryBytes = Math.max(known.memoryBytes, own.memoryBytes, other.memoryBytes)
     if (factor === 1 && memoryBytes === known.memoryBytes) return known
     return {
@@ -125,7 +121,7 @@ export class Estimates {
     }
   }
 
-  /** How fast it runs where it is emulated, to a native run on the same machine. */
+  /** Returns the derivation's emulated speed relative to native. */
   emulationSpeedOf(derivation: Derivation): number {
     return this.of(derivation).durationMs / this.of(derivation, true).durationMs
   }
@@ -140,7 +136,7 @@ export class Estimates {
     return keys.learnt
   }
 
-  /** By the exact key, else by the name; without samples only the memory says something. */
+  /** Looks up the estimate by exact key, then by name. Without samples, only its memory is meaningful. */
   #learntUnder({ exact, name }: Keys): Estimate {
     const own = this.#estimateOf(exact)
     if (own !== undefined && own.sampleCount > 0) return own
@@ -150,19 +146,19 @@ export class Estimates {
     return memoryBytes === best.memoryBytes ? best : { ...best, memoryBytes }
   }
 
-  /** Durations of jobs of any kind, which what has none of its own is expected to be like. */
+  /** Number of durations behind the fallback estimate for unknown jobs. */
   get durationCount(): number {
     return this.#all.inOrder.length
   }
 
-  /** Learns the outcome of a run for all its derivations, which may be written differently. */
+  /** Records a run's outcome under the keys of all derivations that shared it. */
   learn(derivations: Iterable<Derivation>, outcome: Outcome, isEmulated = false): void {
     const sane = sanitised(outcome)
     const keys: string[] = []
     for (const derivation of derivations) {
       const { exact, name } = this.#keysOf(derivation, isEmulated)
       if (!keys.includes(exact)) keys.push(exact)
-      // That one recipe ran out of memory says nothing about others of the same name, such as run-sh.
+      // An out-of-memory failure says nothing about other recipes with the same name, such as run-sh.
       if (sane.kind !== 'memory' && !keys.includes(name)) keys.push(name)
       if (keys.length >= KEYS_PER_RUN_MAX) break
     }
@@ -170,7 +166,7 @@ export class Estimates {
     if (sane.kind === 'done' && !isEmulated) this.#addToAll([sane.durationMs])
   }
 
-  /** All outcomes, to be restored in this order: the key that was learnt longest ago is first. */
+  /** Yields all outcomes in the order in which to restore them: least recently updated key first. */
   *snapshot(): Generator<readonly [key: string, outcomes: readonly Outcome[]]> {
     const all = this.#all.inOrder
     for (let at = 0; at < all.length; at += OUTCOMES_MAX)
@@ -186,7 +182,7 @@ export class Estimates {
     this.#fallback = undefined
   }
 
-  /** Takes in one key of a snapshot. */
+  /** Loads one key from a snapshot. */
   restore(key: string, outcomes: readonly Outcome[]): void {
     const kept = outcomes.slice(-OUTCOMES_MAX).map(sanitised)
     if (key === ALL_KEY) {
@@ -283,10 +279,10 @@ const unasked = (exact: string, name: string): Keys => ({
   version: -1,
 })
 
-/** The keys of emulated runs begin so, and no key of a native run does. */
+/** The prefix that distinguishes the keys of emulated runs. */
 const EMULATED = 'e'
 
-/** In a snapshot: the durations of jobs of any kind. No other key looks like it. */
+/** The reserved snapshot key for the recent durations of all jobs. */
 const ALL_KEY = 'all'
 
 const durationAlone = (durationMs: number): Outcome => ({
@@ -297,7 +293,7 @@ const durationAlone = (durationMs: number): Outcome => ({
   cpuShare: 0,
 })
 
-/** A short hash of the recipe without the contents of its inputs: what stays when a source changes. */
+/** Returns a short hash of the recipe without its input contents, so that it survives source edits. */
 function reducedKey(derivation: Derivation): string {
   const { builder, args, env, inputs, system, hosts, tools } = derivation
   const recipe = JSON.stringify([
@@ -319,9 +315,9 @@ function summarise(outcomes: readonly Outcome[]): Estimate {
   const peaks: number[] = []
   const disks: number[] = []
   const shares: number[] = []
-  // A run that reached a limit took at least that long: it is no sample, but raises the tail until one succeeds.
+  // A timeout is only a lower bound: it is not a sample, but raises the p90 until a run succeeds.
   let cutMs = 0
-  // The size that was not enough, if no run has succeeded since.
+  // The memory of the last out-of-memory failure, unless a run has succeeded since.
   let shortBytes = 0
   for (const { kind, durationMs, memoryBytes, diskBytes, cpuShare } of outcomes) {
     if (kind === 'limit') cutMs = durationMs
@@ -345,23 +341,23 @@ function summarise(outcomes: readonly Outcome[]): Estimate {
   }
 }
 
-/** The ninth decile and a margin. */
+/** Returns the 90th percentile plus a safety margin. */
 const reserved = (sorted: readonly number[]): number =>
   sorted.length === 0 ? 0 : Math.ceil(quantile(sorted, 0.9) * RESERVE_FACTOR)
 
-/** Keeps the list sorted. A ring has so few outcomes that `toSorted` takes longer to begin. */
+/** Inserts into a sorted list. Faster than `toSorted` for lists this short. */
 function insert(sorted: number[], value: number): void {
   let at = sorted.length
   for (; at > 0 && (sorted[at - 1] ?? 0) > value; at -= 1) sorted[at] = sorted[at - 1] ?? 0
   sorted[at] = value
 }
 
-/** The smallest of the sorted values that at least the share `q` of them does not exceed. */
+/** Returns the `q` quantile of the sorted values, by the nearest-rank method. */
 function quantile(sorted: readonly number[], q: number): number {
   return sorted[Math.min(sorted.length - 1, Math.max(0, Math.ceil(sorted.length * q) - 1))] ?? 0
 }
 
-/** A run that is far from all others moves an estimate by a bounded step; a lasting change still gets through. */
+/** Limits the effect of an outlier on the estimate. A lasting change still takes effect over several runs. */
 function clamped(outcome: Outcome, usual: Estimate): Outcome {
   if (usual.sampleCount < CLAMP_COUNT_MIN) return outcome
   const { durationMs } = usual

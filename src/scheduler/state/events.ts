@@ -26,72 +26,72 @@ import type { ToolSearch } from '../../wire/jobs/tool-search.ts'
 import type { SlotJob } from '../../wire/work/slot-leases.ts'
 import type { ReturnedJobs } from '../../wire/jobs/direct.ts'
 
-/** When something happens: the machine's two clocks, and the owner's count of blob bytes moved. */
+/** The time of an event on the monotonic and wall clocks, and the coordinator's blob traffic counter. */
 export interface Moment {
   readonly nowMs: number
   readonly wallMs: number
   readonly ownBlobBytes: number
 }
 
-/** The answers of nodes that were asked whether they have blobs. */
+/** Nodes' responses to a query about which blobs they have. */
 export interface Answers {
-  /** By digest: peer ids of the nodes that have the blob whole. */
+  /** For each digest, the peer ids of the nodes that have the complete blob. */
   readonly held: ReadonlyMap<Digest, readonly string[]>
   /** Peer ids of the nodes that answered. */
   readonly answered: ReadonlySet<string>
 }
 
-/** `result` is the opened result of a built job, if its signature holds. */
+/** A job reported from a slot. `result` is its decoded result, if the signature is valid. */
 export type ReportedJob = SlotJob & { readonly result?: ActionResult | undefined }
 
 export type Event =
   | { type: 'submit'; request: RequestWire }
   | { type: 'cancel'; request: string }
-  /** The client of an open request is still there, or with `isLast` has ended. */
+  /** A heartbeat from an open request's client; `isLast` marks the end of the build. */
   | ({ type: 'report'; request: string } & ReportOrder)
   | { type: 'slot-report'; peerId: string; jobs: readonly ReportedJob[] }
-  /** A client leaves these direct jobs to the root. */
+  /** A client hands these direct jobs over to the root for scheduling. */
   | ({ type: 'returned'; request: string } & ReturnedJobs)
   /** A policy forbids further direct jobs of the request. */
   | { type: 'recall'; request: string }
   | { type: 'detachable'; request: string }
-  /** The client does not wait for the outputs any more: it takes no copy of them. */
+  /** The client has detached, and will not keep a copy of the outputs. */
   | { type: 'left'; request: string }
-  /** A wanted output of a finished request could not be had: it is to be made again. */
+  /** A requested output of a finished request could not be fetched, and must be rebuilt. */
   | { type: 'lost'; request: string; derivation: string }
   | { type: 'node-up'; record: PeerRecord; version: NodeEntry['version']; boot: string }
   | { type: 'node-down'; peerId: string; note: string }
-  /** `results` are the opened results of `message.finished` whose signatures hold. */
+  /** A child's state report. `results` are the decoded results in `message.finished` with valid signatures. */
   | {
       type: 'sync'
       peerId: string
       message: SyncMessage
       results: ReadonlyMap<string, ActionResult>
     }
-  /** The answer to `copy`; `lost` are the blobs that the nodes which should have them do not have. */
+  /** The response to a `copy` effect. `lost` lists blobs that none of the expected holders has. */
   | { type: 'copied'; copy: string; ok: boolean; message: string; lost: ReadonlySet<Digest> }
-  /** The answer to `check`. */
+  /** The response to a `check` effect. */
   | ({ type: 'checked'; attempt: string } & Answers)
   | { type: 'looked-up'; job: string; results: readonly ActionResult[] }
-  /** Results of other owners: steps that wait for the same jobs use them. */
+  /** Results from other coordinators, for use by steps that wait for the same jobs. */
   | { type: 'found'; results: readonly ActionResult[] }
-  /** A child tells of the nodes below it. */
+  /** A child reports its descendants. */
   | { type: 'below'; peerId: string; below: Below }
-  /** The connection to the parent. */
+  /** The connection to the parent was established. */
   | ({ type: 'uplink-up' } & ParentProcess)
-  /** `isRing`: it was left because it led back to this node. */
+  /** The connection to the parent ended. `isRing` means that it was closed because it formed a cycle. */
   | { type: 'uplink-down'; isRing: boolean }
   /** The desired state from the parent; `sentAtMs` is when the sync that it answers was sent. */
   | { type: 'orders'; peerId: string; message: DesiredMessage; sentAtMs: number }
-  /** A person's order, which the caller has validated. */
+  /** An operator action, already validated by the caller. */
   | { type: 'lever'; lever: Lever; by: string }
-  /** The node does not belong to the mesh any more. With `rebuild` also what has ended is built again. */
-  /** A person says that these nodes will not come back. */
+  /** An operator declares that these nodes will not return. */
   | { type: 'forget'; peerIds: readonly string[] }
+  /** A node was revoked. With `rebuild`, its results in finished requests are rebuilt too. */
   | { type: 'revoked'; node: NodeRef; by: string; sinceWall: number; rebuild: boolean }
-  /** A person names an image or removes a name; the caller has validated it. */
+  /** A user sets or removes an image name; already validated by the caller. */
   | { type: 'image'; fact: ImageFact }
-  /** What is known of the machine of a node that is away. */
+  /** The power state of an offline node has changed. */
   | { type: 'power'; peerId: string; state: AwayState; note: string }
   /** Nodes that were known before the restart. */
   | { type: 'remembered'; nodes: readonly Seen[] }
@@ -99,10 +99,10 @@ export type Event =
   | { type: 'programs'; names: readonly string[]; searches?: readonly ToolSearch[] }
   | { type: 'tick' }
 
-/** Of a node that is not connected. */
+/** The state of an offline node. */
 export type AwayState = 'lost' | 'sleeping' | 'waking' | 'broken'
 
-/** The subject of a lever: a whole request, or one derivation of it. */
+/** The target of an operator action: a whole request, or one of its derivations. */
 export interface Target {
   readonly request: string
   readonly derivation: string | undefined
@@ -112,17 +112,17 @@ export type Lever =
   | { readonly kind: 'boost'; readonly target: Target; readonly priority: number }
   | { readonly kind: 'hold'; readonly target: Target; readonly reason: string }
   | { readonly kind: 'release'; readonly target: Target }
-  /** Only of one derivation: a request is cancelled by the event of that name. */
+  /** Cancels one derivation. Whole requests use the `cancel` event instead. */
   | { readonly kind: 'cancel'; readonly target: Target }
   | { readonly kind: 'retry'; readonly target: Target; readonly rebind: boolean }
-  /** The selector was parsed before. */
+  /** The caller has validated the selector. */
   | { readonly kind: 'drain'; readonly order: DrainOrder }
   | { readonly kind: 'undrain'; readonly selector: string }
-  /** The selector was parsed before. */
+  /** Overrides nodes' CPU counts. The caller has validated the selector. */
   | { readonly kind: 'slots'; readonly order: SlotsOrder }
-  /** The parent has heard what was said here of the selector while it was not reached, and decides from now on. */
+  /** The parent has received the changes made here while it was unreachable, and now controls the selector. */
   | { readonly kind: 'yield'; readonly of: 'drains' | 'slots'; readonly selector: string }
-  /** Only for one derivation. Null: as many as the job asks for. */
+  /** Overrides one derivation's CPU count; null removes the override. */
   | { readonly kind: 'size'; readonly target: Target; readonly cpus: number | null }
 
 /** A node as it was when it was last connected. */
@@ -135,30 +135,30 @@ export type Effect =
   | { type: 'fact'; fact: Fact }
   /** Look the key up in the cache; answer with `looked-up`. */
   | { type: 'lookup'; job: string; key: Digest }
-  /** Countersign and store the result of the attempt, before the facts of this batch. */
+  /** Countersign and store the attempt's result, before this batch's journal records. */
   | { type: 'commit'; peerId: string; result: ActionResult; signed: SignedResult }
-  /** The node has the outputs of a result that is not committed: it is one of several that are compared, or for its request alone. */
+  /** The node has the outputs of an uncommitted result, which is either private or awaiting verification. */
   | { type: 'found'; peerId: string; result: ActionResult }
   /** The desired state of the node changed. */
   | { type: 'desired'; peerId: string }
-  /** The parent should be told: something that it is told of has changed. */
+  /** The state reported to the parent has changed. */
   | { type: 'uplink' }
-  /** The step looks different for those that watch its request. */
+  /** The step has changed; notify its request's watchers. */
   | { type: 'step'; step: Step }
   | { type: 'request'; request: Request }
-  /** Get the entries to a store node; answer with `copied`. */
+  /** Copy the entries to a store node; respond with `copied`. */
   | { type: 'copy'; copy: Copy }
-  /** Ask the peers whether they have the entries whole; answer with `checked`. */
+  /** Query whether the peers have complete copies of the entries; respond with `checked`. */
   | { type: 'check'; attempt: string; asks: readonly Ask[] }
 
-/** Outputs on their way to a store node. */
+/** A transfer of outputs to a store node. */
 export interface Copy {
   readonly id: string
   readonly entries: readonly Entry[]
-  /** Peers that should have them. */
+  /** Peers expected to have the entries. */
   readonly from: readonly string[]
   readonly to: string
-  /** A request waits for it: where it fails, it is to be known what is nowhere. */
+  /** Whether a request waits for the copy. If so, a failure must report which blobs are lost. */
   readonly isAwaited: boolean
 }
 
@@ -167,21 +167,21 @@ export interface Ask {
   readonly peers: readonly string[]
 }
 
-/** A grant as it goes to its node; the driver adds where the inputs are. */
+/** A lease to send to a node. The driver adds the locations of its inputs. */
 export interface Grant extends EncodedAction {
   readonly attempt: Attempt
   readonly limits: Limits
   readonly name: string
   readonly urls: readonly string[]
-  /** For a node that passes it on. */
+  /** Scheduling terms; set only if the node is a relay. */
   readonly terms: Lease['terms']
   /** Features that the job needs. */
   readonly features: readonly string[]
-  /** Processors that the job can use; undefined where that is not known any more. */
+  /** Maximum CPUs that the job can use; undefined if it has no waiters any more. */
   readonly cpusMax?: number | undefined
 }
 
-/** A requirement class that waits, as nodes below hear of it. */
+/** A waiting job class, as announced to child nodes. */
 export interface NamedClass {
   readonly key: string
   readonly requirement: RequirementWire
@@ -191,34 +191,34 @@ export interface Desired {
   readonly ackSeq: number
   readonly epoch: number
   readonly grants: readonly Grant[]
-  /** Leases of this node's own parent. */
+  /** Leases forwarded from this node's parent. */
   readonly relayed: readonly Lease[]
-  /** To be called with each attempt whose grant does not fit the message, and so counts as not sent. */
+  /** Marks a grant as unsent. Call for each attempt that does not fit into the message. */
   readonly defer: (attempt: string) => void
   readonly limits: readonly { readonly attempt: string; readonly limits: Limits }[]
   readonly cancel: readonly string[]
   readonly ack: readonly string[]
   readonly tools: readonly string[]
   readonly searches: readonly ToolSearch[]
-  /** Undefined where the node knows them. */
+  /** The waiting job classes; undefined if the node already has the current list. */
   readonly classes: readonly NamedClass[] | undefined
   /** This node's parent, and so on up to the root. */
   readonly ancestors: readonly NodeRef[]
   readonly leaseMs: number
-  /** Processors for attempts that leave their number open. */
+  /** Current CPU counts of resizable attempts. */
   readonly allotments: readonly { readonly attempt: string; readonly cpus: number }[]
   readonly drains: readonly DrainWire[]
-  /** Orders of people for the processors of the node, or of nodes below it. */
+  /** Operator overrides of the CPU count of the node or its descendants. */
   readonly slots: Pick<DesiredMessage, 'slots' | 'slotOrders'>
-  /** Attempts below the node that come before others of their machine. */
+  /** Attempts in the node's subtree that have first call on their machine's CPUs. */
   readonly claims: NonNullable<DesiredMessage['claims']>
 }
 
-/** What a parent says of its process when a connection begins. */
+/** The parent's process identity, sent when a connection opens. */
 export interface ParentProcess {
   readonly peerId: string
-  /** Random at each start. */
+  /** A random id that changes each time the process starts. */
   readonly boot: string
-  /** How long it has been running. Earlier versions do not say. */
+  /** Process uptime. Older versions omit it. */
   readonly upMs?: number | undefined
 }

@@ -1,6 +1,6 @@
 /**
- * The names of images, as the journal tells them. Nothing is decided by them: a derivation that names one
- * was given its tree when it was submitted, so that a name may change while jobs run.
+ * The journaled image names. Scheduling does not use them: names are resolved to trees at submission, so they can
+ * change while jobs run.
  */
 import type { Fact } from '../../wire/work/journal-records.ts'
 import { IMAGES_MAX, type NamedImage } from '../../wire/images/images.ts'
@@ -19,7 +19,7 @@ export class Images {
       this.#byName.set(fact.name, fact)
   }
 
-  /** Whether replaying without the fact would leave something out. */
+  /** Whether journal compaction must keep the record. */
   needs(fact: ImageFact): boolean {
     if (fact.type === 'image-removed') return false
     const now = this.#byName.get(fact.name)
@@ -32,7 +32,7 @@ export class Images {
   find(name: string): NamedImage | undefined {
     return this.#byName.get(name)
   }
-  /** By name. */
+  /** Returns all images, sorted by name. */
   list(): NamedImage[] {
     return [...this.#byName.values()].toSorted((a, b) => (a.name < b.name ? -1 : 1))
   }

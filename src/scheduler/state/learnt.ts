@@ -1,7 +1,4 @@
-/**
- * How facts become what is learnt: the part of `State.evolve` about estimates and usage, and the snapshot
- * that takes the place of those facts once the journal drops them.
- */
+/** Updates job estimates and user usage from journal records, and snapshots both for journal compaction. */
 import { BUILTIN_FETCH } from '../../wire/jobs/derivation.ts'
 import {
   LEARNT_ITEMS_MAX,
@@ -18,9 +15,9 @@ import type { UsageTable } from './usage.ts'
 type Ended = Extract<Fact, { type: 'ended' }>
 type Learnt = Extract<Fact, { type: 'learnt' }>
 
-/** Shorter runs tell nothing of how many processors they keep busy. */
+/** Minimum duration of a run for its CPU utilization to be meaningful. */
 const SHARE_MS_MIN = 100
-/** The least memory that a run without a limit is taken to have had when the kernel ended it for lack of memory. */
+/** Minimum memory assumed for an OOM-killed run that had no memory limit. */
 const MEMORY_UNKNOWN_BYTES = 256 * 1024 * 1024
 /** The longest time that a run without a reported duration is charged for. */
 const UNTOLD_MS_MAX = 24 * 3600 * 1000
@@ -30,7 +27,7 @@ export interface LearntState {
   readonly usage: UsageTable
 }
 
-/** The attempt ends as `fact` says; its job's waiters are still those that it ran for. */
+/** Records an ended attempt's usage and outcome. Call while its job still has its waiters. */
 export function learnFrom({ estimates, usage }: LearntState, attempt: Attempt, fact: Ended): void {
   const { job } = attempt
   usage.charge(usersOf(job), chargeOf(attempt, fact), fact.atWall)
@@ -41,7 +38,7 @@ export function learnFrom({ estimates, usage }: LearntState, attempt: Attempt, f
   estimates.learn(derivations, outcome, attempt.machine !== undefined)
 }
 
-/** Processor ms: what it used, but no less than what it kept from others; nothing for what a node lost. */
+/** Returns the CPU ms to charge: actual use, but at least the reserved minimum. Lost attempts are free. */
 function chargeOf(attempt: Attempt, { usage, state, phases, atWall }: Ended): number {
   // A slot is charged for all its time, and the jobs in it for none.
   if (attempt.inSlot !== undefined) return 0
@@ -54,7 +51,7 @@ function chargeOf(attempt: Attempt, { usage, state, phases, atWall }: Ended): nu
     const used = Math.min(usage.cpuMs, Math.max(max, attempt.cpus) * usage.wallMs)
     return Math.max(used, min * usage.wallMs)
   }
-  // Without a phase it was not begun.
+  // An attempt with no phases never started.
   if (state !== 'cancelled' || Object.keys(phases).length === 0) return 0
   const ranMs = Math.min(UNTOLD_MS_MAX, Math.max(0, atWall - attempt.startedAtWall))
   return cpuRangeOf(attempt.job).min * ranMs
@@ -86,19 +83,18 @@ function kindOf(attempt: Attempt, fact: Ended, usage: Usage): Outcome['kind'] | 
   return usage.wallMs >= Math.min(...timeouts) ? 'limit' : undefined
 }
 
-/** Whether it ended because its memory was not enough. */
 export function isOutOfMemory({ state, error }: Pick<Attempt, 'state' | 'error'>): boolean {
   return state === 'failed' && error?.startsWith('MESH0404') === true
 }
 
-/** How much an attempt had that ran out of memory: its limit, else the most that is known of. */
+/** Returns the memory that proved insufficient for an attempt: its limit, or else the largest known amount. */
 export function memoryThatWasShort(attempt: Attempt, peakBytes: number): number {
   const { memoryLimitBytes } = memoryLimitOf(attempt)
   if (memoryLimitBytes !== undefined) return memoryLimitBytes
   return Math.max(attempt.memoryBytes, peakBytes, MEMORY_UNKNOWN_BYTES)
 }
 
-/** A declared size is a limit; a learnt one is not. */
+/** Returns the attempt's memory limit. Only declared memory is enforced, not an estimate. */
 export function memoryLimitOf({ job, memoryBytes }: Attempt): {
   readonly memoryLimitBytes?: number
 } {
@@ -112,7 +108,7 @@ export function clampSpeed(speed: number): number {
   return Number.isNaN(speed) ? 1 : Math.min(SPEED_MAX, Math.max(SPEED_MIN, speed))
 }
 
-/** Takes in one fact of a snapshot. */
+/** Loads one record of a snapshot. */
 export function restore({ estimates, usage }: LearntState, fact: Learnt): void {
   if (fact.isFirst) {
     estimates.clear()
@@ -132,7 +128,7 @@ export function restore({ estimates, usage }: LearntState, fact: Learnt): void {
   for (const [user, usedMs] of fact.usage) usage.restore(user, usedMs, fact.atWall)
 }
 
-/** Facts that say all that is learnt; they come after whatever else is kept of a journal. */
+/** Yields a snapshot of all estimates and usage. Its records go last in a compacted journal. */
 export function* snapshotOf({ estimates, usage }: LearntState, atWall: number): Generator<Fact> {
   let isFirst = true
   let part: Learnt = { type: 'learnt', isFirst, estimates: [], usage: [], atWall }

@@ -1,7 +1,4 @@
-/**
- * What all parts of the scheduler use: the durable state, the nodes, the time, and the effects and marks of the present
- * event.
- */
+/** State shared by all scheduler components: durable state, nodes, time, and the current event's effects and marks. */
 import type { Fact } from '../../wire/work/journal-records.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { changeBy } from './changes.ts'
@@ -13,17 +10,17 @@ import type { NodeEntry } from './node-entry.ts'
 import { State } from './state.ts'
 import { Searches } from './searches.ts'
 
-/** Effects that facts and marks do not give by themselves. */
+/** Effects that components request explicitly, rather than through journal records or marks. */
 type Errand = Extract<Effect, { type: 'lookup' | 'commit' | 'found' | 'copy' | 'check' }>
 
 export interface LedgerOptions {
-  /** Peer id of the owner's own node. */
+  /** Peer id of the node that runs this scheduler. */
   readonly selfId: string
-  /** This node may have a parent, whose leases it passes on. */
+  /** Whether this node may have a parent, whose leases it forwards. */
   readonly hasParents?: boolean | undefined
-  /** False for a node that no other node can dial: nothing runs below it. */
+  /** False if no other node can dial this node, so it has no children. */
   readonly takesChildren?: boolean | undefined
-  /** How fast the use of users is forgotten. */
+  /** Half-life of past CPU usage in fair-share scores. */
   readonly halfLifeMs?: number | undefined
 }
 
@@ -32,26 +29,26 @@ const RETURN_MS = 30_000
 
 export class Ledger {
   readonly state: State
-  /** By peer id. */
+  /** Child nodes and the local worker, by peer id. */
   readonly nodes = new Map<string, NodeEntry>()
-  /** Nodes below the children. */
+  /** The nodes in the children's subtrees. */
   readonly members = new Members()
   readonly marks = new Marks()
   readonly searches = new Searches()
-  /** Peer id of the owner's own node, which all others are connected to. */
+  /** Peer id of the node that runs this scheduler. */
   readonly selfId: string
   readonly hasParents: boolean
   readonly takesChildren: boolean
-  /** Until when nodes that were there before a restart are waited for. */
+  /** End of the grace period in which nodes may reconnect after a restart. */
   recoveringUntilMs = 0
   moment: Moment = { nowMs: 0, wallMs: 0, ownBlobBytes: 0 }
-  /** Counts the events: nothing changes between two of them. */
+  /** Event counter. State changes only during events, so caches use it as a version. */
   turn = 0
-  /** Facts and errands, in order. */
+  /** Journal records and explicit effects of the current event, in order. */
   #effects: Effect[] = []
   readonly #steps = new Set<Step>()
   readonly #requests = new Set<Request>()
-  /** Peer ids of nodes that are to be told what is wanted of them. */
+  /** Peer ids of the nodes whose desired state must be resent. */
   readonly #told = new Set<string>()
   #isParentTold = false
 
@@ -62,12 +59,12 @@ export class Ledger {
     this.state = new State({ halfLifeMs })
   }
 
-  /** This node has just been restarted, and its nodes are coming back. */
+  /** Whether this node is in its grace period after a restart. */
   get hasJustRestarted(): boolean {
     return this.moment.nowMs < this.recoveringUntilMs
   }
 
-  /** Some nodes may not be back yet after a restart of this node, or of one that speaks for a subtree. */
+  /** Whether nodes may still be reconnecting after a restart of this node or of a relay. */
   get isRecovering(): boolean {
     const { nowMs } = this.moment
     if (this.hasJustRestarted) return true
@@ -81,12 +78,12 @@ export class Ledger {
     return false
   }
 
-  /** Whether the node is connected, or has been away for so short a time that it is expected back. */
+  /** Whether the node is connected, or disconnected less than RETURN_MS ago. */
   isHere({ connected, disconnectedAtMs }: NodeEntry): boolean {
     return connected || this.moment.nowMs - disconnectedAtMs < RETURN_MS
   }
 
-  /** Whether a relay is away for a moment: what the machines below it can do together is known again when it is back. */
+  /** Whether a relay has just disconnected, so that its subtree's capabilities are temporarily unknown. */
   get isRelayReturning(): boolean {
     return this.nodes
       .values()
@@ -109,24 +106,24 @@ export class Ledger {
     if (nowMs > this.moment.nowMs) this.moment = { ...this.moment, nowMs }
   }
 
-  /** The record of a node that is connected, at any depth below. */
+  /** Returns the peer record of a connected descendant. */
   recordOf(peerId: string): PeerRecord | undefined {
     const node = this.nodes.get(peerId)
     return node?.connected === true ? node.record : this.members.of(peerId)?.record
   }
 
-  /** Store nodes that are connected, at any depth below. */
+  /** Yields the connected store nodes among all descendants. */
   *storeRecords(): Iterable<PeerRecord> {
     for (const { connected, record } of this.nodes.values())
       if (connected && record.roles.includes('store')) yield record
     for (const { record } of this.members.stores) yield record
   }
 
-  // ---- facts, and what follows from them
+  // ---- journal records
 
-  /** Makes the fact true, has it journaled, and marks what it changes. */
+  /** Applies a record to the state, queues it for the journal, and marks the objects that it changes. */
   fact(fact: Fact): void {
-    // With the end of its last attempt a job may be forgotten.
+    // Look the attempt up first: ending a job's last attempt may delete the job.
     const ended = fact.type === 'ended' ? this.state.attempts.get(fact.attempt) : undefined
     this.state.evolve(fact)
     this.#effects.push({ type: 'fact', fact })
@@ -140,13 +137,13 @@ export class Ledger {
     for (const job of jobs) this.marks.job(job)
   }
 
-  /** Tells the users of the request something that it has no other place for. */
+  /** Adds a free-form notice for the request's users. */
   notice(request: Request, text: string): void {
     const shown = text.slice(0, 4096).toWellFormed()
     this.fact({ type: 'noticed', request: request.wire.id, text: shown })
   }
 
-  /** The job waits for a node from now on. */
+  /** Moves the job to the `waiting` phase and marks it for queueing. */
   enqueue(job: Job): void {
     job.phase = 'waiting'
     this.marks.jobs.add(job)
@@ -154,7 +151,7 @@ export class Ledger {
 
   // ---- effects
 
-  /** The effects of the present event. */
+  /** The effects of the current event. */
   get effects(): Effect[] {
     const effects = [...this.#effects]
     for (const step of this.#steps) effects.push({ type: 'step', step })
@@ -168,7 +165,7 @@ export class Ledger {
     this.#effects.push(errand)
   }
 
-  /** The step looks different, and so does its request. */
+  /** Notifies watchers that the step and its request have changed. */
   show(step: Step): void {
     if (step.job?.slot === undefined) this.#steps.add(step)
     this.#requests.add(step.request)
@@ -178,7 +175,7 @@ export class Ledger {
     this.#requests.add(request)
   }
 
-  /** Has the desired state of the node sent. */
+  /** Schedules sending the node its desired state. */
   tell({ peerId }: Pick<NodeEntry, 'peerId'>): void {
     this.#told.add(peerId)
   }
@@ -187,7 +184,7 @@ export class Ledger {
     for (const peerId of this.nodes.keys()) this.#told.add(peerId)
   }
 
-  /** Has the parent told: this node, or one below it, has changed. */
+  /** Schedules a report to the parent. */
   tellParent(): void {
     this.#isParentTold = true
   }

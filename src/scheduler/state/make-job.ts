@@ -1,14 +1,14 @@
-/** Jobs and attempts as they begin. */
+/** Constructors for jobs and attempts. */
 import type { ResolvedDerivation } from '../../wire/jobs/derivation.ts'
 import type { BytesMoved, Fact, Phases } from '../../wire/work/journal-records.ts'
 import { credentialsOf, isPrivate } from './credentials.ts'
 import { NOBODY, NOWHERE, runnerOf, runsOf, type Attempt, type Job, type Step } from './model.ts'
 
-/** Shared by all attempts that have not reported yet: a report replaces them. */
+/** Initial value shared by all attempts; a report replaces the object instead of mutating it. */
 const NO_PHASES: Phases = Object.freeze({})
 export const NO_BYTES: BytesMoved = Object.freeze({ peer: 0, mirror: 0, local: 0 })
 
-/** The job that the step is the first to wait at. */
+/** Creates a job for its first waiting step. */
 export function makeJob(
   step: Step,
   fact: Pick<Extract<Fact, { type: 'joined' }>, 'job' | 'key'>,
@@ -94,7 +94,7 @@ export function makeAttempt(
   }
 }
 
-/** Builders of outputs that were lost or are distrusted: other nodes are preferred. */
+/** Returns the nodes that built the step before. A rebuild avoids them, as their outputs were lost or distrusted. */
 function makersOf(step: Step): Set<string> {
   const attempts = runsOf(step).flatMap((run) => run.attempts)
   return new Set(attempts.flatMap((each) => (each.state === 'done' ? [runnerOf(each).peerId] : [])))

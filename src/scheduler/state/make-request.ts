@@ -1,4 +1,4 @@
-/** A request as its graph makes it: steps that know each other, before anything has happened to them. */
+/** Constructs a request and its linked steps from a graph. */
 import assert from 'node:assert/strict'
 import { derivedId } from '../../base/random.ts'
 import { dependenciesOf, type Graph } from '../../wire/jobs/derivation.ts'
@@ -10,18 +10,15 @@ import { votesWantedBy } from './votes.ts'
 import { readSteps } from './archive.ts'
 import { PagedMap } from './paged-map.ts'
 
-/** Shared: there may be very many steps. */
+/** An empty array shared by all steps to save memory. */
 const NOBODY_YET: readonly never[] = []
 
-/** The id that people use for a derivation of a request. */
+/** Returns the user-visible job id of a request's derivation. */
 function stepId(request: string, derivation: string): string {
   return derivedId('j', `${request}/${derivation}`)
 }
 
-/**
- * Dependencies before dependents; only those among `steps` count. The graph has no circle: it was checked before it was
- * accepted.
- */
+/** Sorts steps so that dependencies come first, ignoring those outside `steps`. The graph must be acyclic. */
 export function topological(steps: readonly Step[]): Step[] {
   const ordered: Step[] = []
   const missing = new Map(steps.map((step) => [step, 0]))
@@ -40,7 +37,7 @@ export function topological(steps: readonly Step[]): Step[] {
   return ordered
 }
 
-/** A request whose steps are linked and have their heights. Its graph was checked before. */
+/** Creates a request and its steps from a validated graph. */
 export function makeRequest(wire: RequestWire, seq: number): Request {
   const request = withoutSteps(wire, seq, undefined)
   addSteps(request, wire.graph)
@@ -50,13 +47,13 @@ export function makeRequest(wire: RequestWire, seq: number): Request {
 export const sessionOf = ({ session, entry }: RequestWire): SessionRef | undefined =>
   session === undefined ? undefined : { id: session, holder: entry.peerId }
 
-/** An open request without a part. */
+/** Creates an open request with no parts yet. */
 export function makeOpenRequest(wire: RequestWire, seq: number): Request {
   const graph = { ...wire.graph, derivations: [], wanted: [] }
   return withoutSteps({ ...wire, graph, keepGoing: true }, seq, makeInParts())
 }
 
-/** The graph with the derivations of all parts. */
+/** Returns the request's full graph, including the derivations of all parts. */
 export function graphOf(request: Request): Graph {
   if (request.inParts === undefined) return request.wire.graph
   const graph: Graph = { ...request.wire.graph, derivations: [], wanted: [] }
@@ -131,7 +128,7 @@ export function makeStep(
     exitCode: 0,
     cached: false,
     rewinds: 0,
-    // An audit is to build, not to find.
+    // An audit must bypass the action cache.
     rebuild: request.wire.audits !== undefined,
     failure: undefined,
     boost: undefined,
@@ -140,7 +137,7 @@ export function makeStep(
   }
 }
 
-/** Returns the new steps. The request has no derivation of their names. */
+/** Adds a step per derivation and returns the new steps. Their names must be new to the request. */
 export function addSteps(request: Request, graph: Pick<Graph, 'derivations' | 'wanted'>): Step[] {
   const { wire, steps, inParts } = request
   const wanted = new Set(graph.wanted)
@@ -175,7 +172,7 @@ export function addSteps(request: Request, graph: Pick<Graph, 'derivations' | 'w
   return added
 }
 
-/** A build that is compared with an earlier one uses its userland. */
+/** Returns the initial userland bindings: an audit uses the userland of the original build. */
 function bindingsOf({ audits }: RequestWire): Request['bindings'] {
   if (audits === undefined || audits.vote.userland === null) return new Map()
   return new Map([[audits.vote.system, audits.vote.userland]])

@@ -16,7 +16,7 @@ import { makeJob } from './make-job.ts'
 import { makeStep } from './make-request.ts'
 import type { Job, Step } from './model.ts'
 
-/** The shape that client and worker compute: they do not see the feature that `trust.builders` adds. */
+/** Returns the step's slot shape as client and worker compute it, without the feature added by `trust.builders`. */
 export function shapeOfStep({ derivation, isIndependent }: Step): Digest | undefined {
   if (!isIndependent) return undefined
   const { needs } = derivation
@@ -25,7 +25,7 @@ export function shapeOfStep({ derivation, isIndependent }: Step): Digest | undef
   return shapeOf({ ...derivation, needs: { ...needs, features } })
 }
 
-/** The derivation of slots for jobs like this one. It has the same requirement and fingerprint. */
+/** Returns the derivation of a slot for jobs like `like`, with the same requirement and fingerprint. */
 export function slotDerivation(like: Step): Derivation {
   const { derivation, session, request } = like
   const shape = shapeOfStep(like)

@@ -1,13 +1,12 @@
 /**
- * Things that wait to be looked at, each once, in the order in which they were marked.
+ * A deduplicating FIFO queue of changed objects.
  *
- * Mostly there is one at a time, several times for each job. That one is kept in a field: a `Set` allocates a new
- * table each time that it has become empty.
+ * It usually holds a single element, which is kept in a field because a `Set` reallocates each time it empties.
  */
 export class Marked<T extends object> {
   #first: T | undefined
   readonly #others = new Set<T>()
-  /** Stands before the oldest of the others. It is never run to its end, so it sees all that are added later. */
+  /** Iterator at the oldest element of `#others`. It is never exhausted, so it also sees later additions. */
   readonly #oldest = this.#others.values()
 
   get size(): number {
@@ -20,7 +19,7 @@ export class Marked<T extends object> {
     else this.#others.add(marked)
   }
 
-  /** Takes the oldest mark; undefined when there is none. */
+  /** Removes and returns the oldest element, or undefined if the queue is empty. */
   take(): T | undefined {
     const first = this.#first
     this.#first = undefined

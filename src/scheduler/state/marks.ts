@@ -1,36 +1,36 @@
 /**
- * What an event has touched. The part that changes something marks it. `plan/settling.ts`, and parts that keep an
- * index, take the marks and look at what they name before anything is granted.
+ * Dirty sets for the current event. A component marks the objects that it changes; other components process the marks
+ * and update their indexes before any lease is granted.
  */
 import { Marked } from './marked.ts'
 import type { Job, Request } from './model.ts'
 import type { NodeEntry } from './node-entry.ts'
 
 export class Marks {
-  /** Nodes whose state is to be judged: their report, the orders for them or their attempts have changed. */
+  /** Nodes whose state must be recomputed because their report, overrides or attempts changed. */
   readonly standing = new Marked<NodeEntry>()
-  /** Nodes whose free room, environments or speed may have changed. */
+  /** Nodes whose free capacity, environments or speed may have changed. */
   readonly room = new Marked<NodeEntry>()
-  /** Nodes whose processors are to be divided anew among what runs there. */
+  /** Nodes whose CPUs must be redistributed among their attempts. */
   readonly holders = new Marked<NodeEntry>()
-  /** Drained nodes whose jobs are taken back. */
+  /** Drained nodes whose jobs must be preempted. */
   readonly drained = new Set<NodeEntry>()
   /** Jobs whose waiters, requirement, attempts or votes have changed. */
   readonly jobs = new Marked<Job>()
-  /** Jobs whose processors are to be charged anew to the users who wait for them. */
+  /** Jobs whose fair-share CPU charge must be recomputed. */
   readonly charges = new Marked<Job>()
-  /** Marked jobs that several nodes are to build. */
+  /** Changed jobs that need verification by several nodes. */
   readonly compared = new Set<Job>()
-  /** Requests that may have come to their end. */
+  /** Requests that may have finished. */
   readonly requests = new Marked<Request>()
-  /** Grows when a node comes to run, or no longer runs, jobs that it could not, or could, run before. */
+  /** Incremented when the set of jobs that some node can run changes. */
   fleetVersion = 0
-  /** Grows when a node reports another state of its files, or other environments, which have its kernels. */
+  /** Incremented when a node reports changed host files or environments, which include its kernels. */
   hostFilesVersion = 0
-  /** Cached results that a user has had replaced since this node started. */
+  /** Number of cached results that users have replaced since this node started. */
   replacedCount = 0
 
-  /** The attempts or the resources of the node have changed. */
+  /** Marks a node whose attempts or resources have changed. */
   node(node: NodeEntry): void {
     this.standing.add(node)
     this.room.add(node)

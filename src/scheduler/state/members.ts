@@ -4,16 +4,16 @@
  */
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 
-/** The number of nodes that are remembered below all children together. */
+/** Maximum total number of descendants tracked. */
 const MEMBERS_MAX = 100_000
-/** Other children that told of one node before; of more the oldest word is forgotten. */
+/** Maximum number of superseded routes kept per node; the oldest is dropped. */
 const EARLIER_MAX = 8
 
 export interface Member {
   readonly record: PeerRecord
-  /** Peer id of its own parent. */
+  /** Peer id of the member's parent. */
   readonly parent: string
-  /** The child of this node that leads to it. */
+  /** Peer id of the child through which the member is reached. */
   readonly via: string
 }
 
@@ -23,15 +23,15 @@ export interface Below {
   readonly isWhole: boolean
   readonly added: readonly { readonly record: PeerRecord; readonly parent: string }[]
   readonly gone: readonly string[]
-  /** Of those the ones that the child has forgotten. */
+  /** The subset of `gone` that the child has removed permanently. */
   readonly forgotten?: readonly string[] | undefined
 }
 
 export class Members {
   readonly #members = new Map<string, Member>()
   /**
-   * Earlier reports of other children that were not taken back, the oldest first. Reports of a move arrive by two ways
-   * and in any order: when the last one is taken back, the one before it holds.
+   * Superseded routes through other children, oldest first. When a node moves, its old and new ancestors report in any
+   * order, so withdrawing the latest route restores the previous one.
    */
   readonly #earlier = new Map<string, Member[]>()
   readonly #stores = new Set<Member>()
@@ -54,7 +54,7 @@ export class Members {
     for (const peerId of gone) this.#takeBack(peerId, child)
     for (const { record, parent } of added) {
       this.#takeBack(record.peerId, child)
-      // The newest report holds: the node has moved.
+      // The node has moved; the newest report wins.
       const before = this.#members.get(record.peerId)
       if (before !== undefined) {
         this.#remove(before)
@@ -65,7 +65,7 @@ export class Members {
     }
   }
 
-  /** The child has disconnected. Returns the members that can no longer be reached. */
+  /** Removes the routes through a disconnected child. Returns the members that are now unreachable. */
   forget(child: string): Member[] {
     const gone: Member[] = []
     for (const [peerId, member] of [...this.#members]) {

@@ -1,6 +1,6 @@
 /**
- * Requests with their steps, and jobs with their attempts. They are durable: only `State.evolve` changes them, by facts.
- * What is marked as volatile is made anew after a restart.
+ * The scheduler's data model: requests, steps, jobs and attempts. Only `State.evolve` changes durable fields, from
+ * journal records. Fields marked volatile are rebuilt after a restart.
  */
 import type { EncodedAction } from '../../wire/jobs/action.ts'
 import type { AttemptState, Failure, WaitClass } from '../../wire/api/api.ts'
@@ -24,30 +24,30 @@ import type { Estimate } from './estimates.ts'
 import type { Requirement } from './requirement.ts'
 import type { PagedMap } from './paged-map.ts'
 
-/** How often a step's lost output may make it run again within one request. */
+/** Maximum number of times that a step is rebuilt within one request because its output was lost. */
 export const REWINDS_MAX = 3
 
-/** A person's order to start no further attempt. */
+/** A user's instruction not to start further attempts. */
 export interface Hold {
   readonly reason: string
   readonly by: string
   readonly atWall: number
 }
 
-/** A person's order for the processors of a job. */
+/** A user's override of a job's CPU count. */
 export interface Slots {
   readonly cpus: number
   readonly by: string
   readonly atWall: number
 }
 
-/** The outputs of a step come from a revoked node. */
+/** Records that a step's outputs depend on a revoked node. */
 interface Distrust {
-  /** Peer id of that node. */
+  /** Peer id of the revoked node. */
   readonly node: string
-  /** The node made it itself. */
+  /** Whether the revoked node built this step itself, rather than one of its inputs. */
   readonly isDirect: boolean
-  /** The step has begun anew since; otherwise it is as it was. */
+  /** Whether the step was restarted because of the revocation. */
   readonly isRebuilt: boolean
 }
 
@@ -63,7 +63,7 @@ interface Slot {
   readonly like: Step
   /** Attempts in the slot whose end has not been reported. */
   readonly running: Set<Attempt>
-  /** Volatile. */
+  /** Volatile: whether the slot has been asked to give its CPUs back. */
   isRecalled: boolean
 }
 
@@ -74,21 +74,21 @@ export interface Step {
   readonly request: Request
   readonly derivation: Derivation
   readonly index: number
-  /** The request asks for its outputs. */
+  /** Whether the user requested this step's outputs. */
   readonly isWanted: boolean
   /** Steps that take an output of this one. */
   readonly dependents: Step[]
   readonly dependencies: Step[]
   /**
-   * A step of a request in parts that came without dependencies and dependents, and is not compared. Like a request of its
-   * own, it may use any userland. Set once.
+   * Whether the step belongs to an open request and has no dependencies, dependents or verification. Such a step may
+   * use any userland. Set once.
    */
   isIndependent: boolean
-  /** The session of its part. Set once. */
+  /** The client session that submitted the step. Set once. */
   session: SessionRef | undefined
-  /** The root runs the job, although the step has a session. */
+  /** Whether the root schedules the job even though the step has a session. */
   isDurable: boolean
-  /** Steps on the longest way from here to a wanted output: what holds up most goes first. */
+  /** Number of steps on the longest path from here to a requested output; higher goes first. */
   height: number
   /** Volatile: estimated ms from its start to the end of its graph, on machines of speed 1. */
   criticalMs: number
@@ -96,59 +96,56 @@ export interface Step {
    * `blocked`: waits for inputs. `open`: waits at `job`. `skipped`: something it needs has failed.
    */
   phase: 'blocked' | 'open' | 'done' | 'failed' | 'skipped' | 'cancelled'
-  /** Only for a step of a request in parts that has ended. */
+  /** How the step ended. Set only in open requests. */
   ending: Ending | undefined
   job: Job | undefined
-  /** Volatile: when it came to `job`. */
+  /** Volatile: when the step began waiting for `job`. */
   joinedMs: number
   /** Jobs of earlier runs, before a rewind. */
   readonly earlier: Job[]
   key: Digest | undefined
   outputs: Readonly<Record<string, Entry>> | undefined
-  /** Store nodes that have all of its outputs, by peer id; kept for wanted steps. */
+  /** Names of the store nodes that have all outputs, by peer id. Tracked only for requested steps. */
   readonly stores: Map<string, string>
-  /** Another run gave other outputs. */
+  /** Whether a rebuild produced different outputs. */
   hasDiverged: boolean
-  /** Nodes that made just these outputs, where more than one was asked; 0 where not. */
+  /** Number of nodes that produced identical outputs during verification; 0 if unverified. */
   agreed: number
-  /** The builders of the outputs; empty for outputs of older versions. */
+  /** The nodes that built the outputs; empty in journals from older versions. */
   builtBy: readonly Built[]
-  /** The key under which its outputs were made. */
+  /** The job key from which the outputs were built. */
   madeAs: Digest | undefined
   /** The builders of earlier, different outputs: other steps may have been built from them. */
   replaced: readonly Built[]
-  /** Why what it had, or still has, counts no more. */
+  /** Set if the step's current or earlier outputs were invalidated by a revocation. */
   distrust: Distrust | undefined
   action: Digest | undefined
   log: BlobRef | undefined
   exitCode: number
   cached: boolean
   rewinds: number
-  /** Set by a rewind: the cache would only repeat the claim whose bytes are lost. */
+  /** Whether to bypass the action cache. Set by a rewind, since the cached result refers to the lost blobs. */
   rebuild: boolean
   failure: Failure | undefined
-  /** The priority that a person gave the step. */
+  /** A user's override of the step's priority. */
   boost: number | undefined
   hold: Hold | undefined
   slots: Slots | undefined
 }
 
-/** How a step ended, as the counts of its request have it. Each end of a step is another object. */
+/** How a step ended, as tallied in its request's counts. A new object is created each time the step ends. */
 export interface Ending {
   readonly kind: 'built' | 'cached' | 'failed' | 'cancelled'
-  /** The attempt that built it. */
+  /** The attempt that built the step. */
   readonly attempt: Attempt | undefined
 }
 
-/**
- * The additional state of a request that is submitted in parts. Its counts are kept up to date (tally.ts), because every
- * part is answered with them.
- */
+/** Extra state of an open request. Counts are kept incrementally (tally.ts), since every part's response has them. */
 export interface InParts {
-  /** It takes further parts. Once closed it never opens again, not even for a retry. */
+  /** Whether the request accepts more parts. It never reopens, not even for a retry. */
   isOpen: boolean
   readonly partIds: string[]
-  /** Volatile while the request is open. */
+  /** The client's latest build report. Volatile while the request is open. */
   report: BuildReport | undefined
   /** Steps that are blocked or open. */
   readonly unfinished: Set<Step>
@@ -157,40 +154,39 @@ export interface InParts {
 }
 
 export interface Request {
-  /** The graph of a request in parts is empty here: see `graphOf`. */
+  /** The request as submitted. For an open request its graph is empty; use `graphOf`. */
   readonly wire: RequestWire
   /** Undefined for a request that was submitted whole. */
   readonly inParts: InParts | undefined
   /** Order of acceptance. */
   readonly seq: number
   readonly steps: PagedMap<Step>
-  /** The memory that the steps take, in derivations of the usual size: see crowding.ts. */
+  /** Memory used by the steps, in units of a typical derivation; see `weightOf`. */
   weight: number
   state: 'active' | 'done' | 'failed' | 'cancelled'
-  /** Steps that are blocked or open. */
+  /** Number of steps that are blocked or open. */
   unsettledCount: number
   failedCount: number
-  /** Steps that ended as cancelled. */
   cancelledCount: number
-  /** Replaces the priority that it was submitted with. */
+  /** A user's override of the submitted priority. */
   boost: number | undefined
   hold: Hold | undefined
-  /** A part of the request is tried again after its end: earlier failures do not end that part. */
+  /** Whether only some steps of a finished request are being retried, so earlier failures must not abort it. */
   isPartial: boolean
   detachable: boolean
-  /** The client keeps a copy of what was asked for. */
+  /** Whether the client keeps a copy of the requested outputs. */
   takesCopy: boolean
-  /** By system: the one userland that its objects are built with. */
+  /** The userland that the request is built with, for each system. */
   readonly bindings: Map<string, Userland>
   readonly bytes: { peer: number; mirror: number; local: number }
-  /** Volatile: processor ms of its steps that were ahead when that was worked out last, and their number. */
+  /** Volatile: estimated CPU ms and number of the unfinished steps, as last computed. */
   ahead: { readonly cpuMs: number; readonly count: number }
-  /** Volatile: the owner's counter when the request was accepted or recovered. */
+  /** Volatile: the coordinator's blob traffic counter when the request was accepted or recovered. */
   rootBytesBefore: number
-  /** Bytes through the owner while the request ran; known at its end. */
+  /** Blob bytes that passed through the coordinator while the request ran; set at its end. */
   rootBytes: number
   endedAtWall: number | undefined
-  /** Replicas when it was done; undefined before, and for requests of journals that did not count them. */
+  /** Replica count at completion; undefined until then, and in older journals. */
   replicasAtEnd: number | undefined
   readonly notices: string[]
 }
@@ -200,58 +196,57 @@ export interface Job {
   readonly id: string
   readonly key: Digest
   readonly resolved: ResolvedDerivation
-  /** No stored result is used: the output of that was lost. */
+  /** Whether to bypass the action cache because the cached result's output was lost. */
   readonly rebuild: boolean
   /** Names of the secrets that its build is given; sorted, no duplicates. */
   readonly credentials: readonly string[]
-  /** The job is for one request alone: it uses no stored result, and its own is not stored. */
+  /** Whether the job belongs to a single request and bypasses the action cache. */
   readonly isPrivate: boolean
-  /** Set once, for a slot. */
+  /** Set if the job represents a slot. */
   slot: Slot | undefined
-  /** Volatile: its shape, while it waits for its client to send it to a slot. */
+  /** Volatile: the kind of slot that the job needs, while it waits for its client to send it to one. */
   shape: Digest | undefined
   /** Volatile: the cache has a result, which a report from a slot does not replace. */
   keepsCached: boolean
-  /** Steps that it is run for. */
+  /** Steps that are waiting for this job's result. */
   readonly waiters: Set<Step>
-  /** Steps that show it, also after their end. */
+  /** Steps that display this job, including those that have ended. */
   readonly shownBy: Set<Step>
   readonly attempts: Attempt[]
   phase: 'lookup' | 'waiting' | 'leased' | 'closed'
-  /** Failures of the infrastructure so far. */
   infraFailures: number
-  /** Nodes that failed it; passed over while others match. */
+  /** Nodes on which the job failed; used only if no other node matches. */
   readonly avoid: Set<string>
-  /** Different nodes that are to build it: the most that any waiter asks for. */
+  /** Number of distinct nodes that must build the job: the maximum over its waiters. */
   votesWanted: number
-  /** Builds that are compared, in the order in which they became known; each of another node. */
+  /** Results to compare for verification, one per node, in order of arrival. */
   readonly votes: VoteWire[]
-  /** Volatile: stored results that no waiter could use. */
+  /** Volatile: cached results that no waiter could use. */
   passedOver: readonly ActionResult[]
-  /** The memory that the job gets after it ran out of it; 0 if it did not. */
+  /** Minimum memory for a retry after an out-of-memory failure; 0 if there was none. */
   memoryFloorBytes: number
   /** Volatile: not granted before this time. */
   notBeforeMs: number
-  /** Volatile: since when it waits. */
+  /** Volatile: when the job began waiting. */
   waitingSinceMs: number
-  /** Volatile: the queue that it waits in. */
+  /** Volatile: key of the job class in which the job is queued. */
   queue: string | undefined
-  /** Volatile: who is charged for the processors of its live attempts; undefined while it has none. */
+  /** Volatile: the fair-share charge for the job's live attempts; undefined if it has none. */
   charge: Charge | undefined
-  /** Volatile: nodes that an input has no way to. */
+  /** Volatile: nodes that cannot fetch one of the job's inputs. */
   cut: ReadonlySet<string>
-  /** Volatile: nodes that refused the job, by peer id; it is not granted to them, as to those of `cut`. */
+  /** Volatile: nodes that refused the job, by peer id. The job is not granted to them. */
   refusedBy: ReadonlyMap<string, Refusal>
 }
 
-/** Processors that count for users, in equal parts. */
+/** CPU usage charged equally to several users. */
 interface Charge {
   readonly users: readonly string[]
-  /** The part of each user, in millionths of a processor. */
+  /** Each user's charge, in millionths of a CPU. */
   readonly part: number
 }
 
-/** A node's word that it would not begin something. */
+/** A node's refusal to start a job. */
 export interface Refusal {
   /** The name of the node. */
   readonly node: string
@@ -259,9 +254,9 @@ export interface Refusal {
   readonly untilMs: number
 }
 
-/** The start and the estimate from which the expected end of an attempt is worked out. */
+/** The start time and duration estimate used to predict an attempt's end. */
 export interface Expected {
-  /** On this machine's own clock, unlike the wall time of the grant. */
+  /** Start time on the monotonic clock. */
   readonly begunMs: number
   readonly estimate: Estimate | undefined
   readonly askedAtMs: number
@@ -271,19 +266,19 @@ export interface Attempt {
   readonly id: string
   readonly job: Job
   readonly n: number
-  /** The attempt of the slot that it runs in. That one has the lease and the resources. */
+  /** Attempt id of the slot that this attempt runs in. The slot holds the lease and the resources. */
   readonly inSlot: string | undefined
-  /** The node that holds the lease; it may have passed it on. */
+  /** The child that holds the lease; a relay may have forwarded it. */
   node: NodeRef
-  /** The machine that runs the attempt, if the holder passed the lease on and has named it. */
+  /** The machine that runs the attempt, if a relay forwarded the lease and has reported where. */
   runner: NodeRef | undefined
-  /** Which start of the holder it was granted to. */
+  /** Boot id of the lease holder's process at the time of the grant. */
   boot: string
   readonly system: string
-  /** The machine's own system, where it emulates the other. */
+  /** The machine's native system, if it emulates `system`. */
   readonly machine: string | undefined
   readonly isolation: Isolation
-  /** The node's own kernel, for a virtual machine that brings none. */
+  /** The node's default kernel, for a VM job that does not supply one. */
   readonly kernel: Digest | undefined
   readonly label: string
   readonly action: Digest
@@ -294,85 +289,85 @@ export interface Attempt {
   readonly startedAtWall: number
   state: AttemptState
   phases: Phases
-  /** Why it does not go on, as its node says. */
+  /** Why the attempt is stalled, as reported by its node. */
   waitsFor: string | undefined
-  /** How much of its inputs has come, where that takes long. */
+  /** Input download progress; reported only for slow downloads. */
   fetched: Fetched | undefined
   usage: Usage | null
   measured: Measured | undefined
   bytes: BytesMoved
   error: string | null
-  /** Why it is lost; undefined for all others, and for those of older journals. */
+  /** Why the attempt was lost; undefined if it was not, and in older journals. */
   cause: LostCause | undefined
   log: BlobRef | null
   exitCode: number | null
   endedAtWall: number | undefined
-  /** Volatile: processors that it has now, between the least and the most that its job asks for. */
+  /** Volatile: current CPU count, within the job's minimum and maximum. */
   allotted: number
-  /** Volatile, monotonic: when that was changed last. */
+  /** Volatile, monotonic: when `allotted` last changed. */
   allottedAtMs: number
-  /** Volatile: the journal's sequence number of its last change; nothing about it is sent before that is synced. */
+  /** Volatile: sequence number of the attempt's last journal record. Messages about it wait until that is synced. */
   factSeq: number
-  /** Volatile, monotonic: when exclusivity ends; moved by every exchange with the node. */
+  /** Volatile, monotonic: when the lease expires; extended by every exchange with the node. */
   leaseUntilMs: number
-  /** Volatile: the node has said that it knows it. */
+  /** Volatile: whether the node has acknowledged the lease. */
   confirmed: boolean
-  /** Volatile: `seq` of the last message to the node that held the grant; 0 for none on this connection. */
+  /** Volatile: `seq` of the last message that contained the grant; 0 if not sent on this connection. */
   sentSeq: number
-  /** Volatile: the class that its job waited in; undefined for a grant of an earlier life. */
+  /** Volatile: the requirement under which the job was queued; undefined if granted before a restart. */
   waitedIn: Requirement | undefined
-  /** Volatile: its action, from the grant until the lease is sent for the first time. */
+  /** Volatile: the encoded action, cached until the lease is first sent. */
   unsent: EncodedAction | undefined
-  /** Volatile: how long it is expected to run; undefined until that is asked for. */
+  /** Volatile: the expected run time, computed lazily. */
   expected: Expected | undefined
-  /** Volatile: the URLs of a fetch, as the requests that waited for it at the grant named them. */
+  /** Volatile: for a fetch, the URLs that its waiters listed at the time of the grant. */
   urls: readonly string[] | undefined
-  /** Volatile: the holder has lost the connection to the machine, and another node may report the attempt. */
+  /** Volatile: the relay has lost contact with the machine, so another node may report the attempt. */
   isAway: boolean
-  /** Volatile: the outcome of an attempt whose inputs were missing, while the nodes that should have them are asked. */
+  /** Volatile: a missing-inputs outcome, held while the expected holders of the inputs are queried. */
   missing: FinishedAttempt | undefined
 }
 
 /**
- * The attempt was granted before this node was restarted: it may have been started since, and have ended under another
- * parent.
+ * Whether the attempt was granted before this node restarted and is still unconfirmed. It may have run under another
+ * parent since.
  */
 export const isOfEarlierLife = ({ waitedIn, confirmed }: Attempt): boolean =>
   waitedIn === undefined && !confirmed
 
-/** The cut of a job whose inputs every node can get, as far as is known. */
+/** A shared empty set of peer ids; the default for `Job.cut`. */
 export const NOWHERE: ReadonlySet<string> = new Set()
-/** No node refuses the job. */
+/** A shared empty map; the default for `Job.refusedBy`. */
 export const NOBODY: ReadonlyMap<string, Refusal> = new Map()
 
-/** The machine that runs the attempt, as far as it is known. */
+/** Returns the machine that runs the attempt, or the lease holder if that is unknown. */
 export function runnerOf(attempt: Attempt): NodeRef {
   return attempt.runner ?? attempt.node
 }
 
-/** The users that the job is run for, or was; each once. */
+/** Returns the distinct users that the job runs or ran for. */
 export function usersOf({ waiters, shownBy }: Job): string[] {
   const steps = waiters.size > 0 ? waiters : shownBy
   if (steps.size === 1) for (const { request } of steps) return [request.wire.user]
   return [...new Set([...steps].map(({ request }) => request.wire.user))]
 }
 
-/** The priority of the step: its own, else that of its request as it is now. */
+/** Returns the step's priority override, or else its request's current priority. */
 export function priorityOf({ boost, request }: Step): number {
   return boost ?? request.boost ?? request.wire.priority
 }
 
-/** Since when the step waits for a node: a job may have waited for others before the step came to it. */
+/** Returns when the step began waiting for a node, which may be later than its shared job did. */
 export function waitingSinceOf({ joinedMs }: Step, { waitingSinceMs }: Job): number {
   return Math.max(joinedMs, waitingSinceMs)
 }
 
-/** The hold of the step: its own, else that of its request. */
+/** Returns the hold on the step, or else on its request. */
 export function holdOfStep({ hold, request }: Step): Hold | undefined {
   return hold ?? request.hold
 }
 
-/** The hold of the job: a job is held while all its waiters are. */
+/** Returns a hold if all of the job's waiters are held. */
 export function holdOf(job: Job): Hold | undefined {
   let found: Hold | undefined
   for (const step of job.waiters) {
@@ -383,7 +378,7 @@ export function holdOf(job: Job): Hold | undefined {
   return found
 }
 
-/** Whether neither job nor node is to blame: the node would not begin it, is being emptied, or is revoked. */
+/** Whether the cause counts against neither the job nor the node. */
 export function isNobodysFailure(cause: LostCause | undefined): boolean {
   return cause === 'refused' || cause === 'drained' || cause === 'revoked'
 }
@@ -410,19 +405,19 @@ export function isAhead({ phase }: Pick<Step, 'phase'>): boolean {
   return phase === 'blocked' || phase === 'open'
 }
 
-/** The steps that have not ended. For a request in parts this does not depend on how many have. */
+/** Iterates over the unfinished steps. For an open request, finished steps add no cost. */
 export function unfinishedOf({ inParts, steps }: Request): IteratorObject<Step> {
   return inParts?.unfinished.values() ?? steps.values().filter(isAhead)
 }
 
 const UNBOUND: ReadonlyMap<string, Userland> = new Map()
 
-/** By system: the userland that the step has to be built with. */
+/** Returns the userland that the step must use, for each system. */
 export function bindingsOfStep({ isIndependent, request }: Step): ReadonlyMap<string, Userland> {
   return isIndependent ? UNBOUND : request.bindings
 }
 
-/** Jobs of all its runs, the oldest first. */
+/** Returns the step's earlier and current jobs, oldest first. */
 export function runsOf({ earlier, job }: Step): readonly Job[] {
   return job === undefined ? earlier : [...earlier, job]
 }
@@ -431,11 +426,10 @@ export function runsOf({ earlier, job }: Step): readonly Job[] {
 export interface WaitReason {
   readonly class: WaitClass
   readonly text: string
-  /** In a few words, for lists. */
+  /** A short form for lists. */
   readonly brief?: string
 }
 
-/** Whether two runs gave the same. */
 export function sameOutputs(
   a: Readonly<Record<string, Entry>>,
   b: Readonly<Record<string, Entry>>,
@@ -451,7 +445,7 @@ export function sameOutputs(
   )
 }
 
-/** A failure that no node is to blame for. */
+/** Creates a step failure that is not attributed to a node. */
 export function failureOf(step: Step, code: string, message: string): Failure {
   return { job: step.id, name: step.derivation.name, code, message, node: null, logTail: '' }
 }

@@ -1,7 +1,4 @@
-/**
- * Nodes as the scheduler sees them, with the leases that were passed on to them. They are volatile: nodes tell their
- * state anew whenever they connect.
- */
+/** The scheduler's view of nodes and relayed leases. Volatile: nodes report their whole state when they connect. */
 import type { NodeState } from '../../wire/api/api.ts'
 import type { Environment } from '../../wire/jobs/environment.ts'
 import type { NodeRef, Phases } from '../../wire/work/journal-records.ts'
@@ -30,13 +27,13 @@ export interface NodeEntry {
   disconnectedAtMs: number
   lastSyncMs: number
   lastSeenWall: number
-  /** `seq` of its last message on this connection; 0 before the first. */
+  /** `seq` of the node's last message on this connection; 0 before the first. */
   ackSeq: number
-  /** `seq` of the last message to it that it has taken in. */
+  /** `seq` of the last message that the node has acknowledged. */
   heardSeq: number
-  /** When its first message on this connection arrived. */
+  /** When the node's first message on this connection arrived. */
   firstSyncMs: number
-  /** It keeps reporting, and has accepted no message on this connection. It gets no jobs. */
+  /** Whether the node keeps reporting but has acknowledged nothing on this connection. Such a node gets no jobs. */
   ignoresOrders: boolean
   note: string
   /** The last report of the node, before drains and quarantine are applied. */
@@ -45,57 +42,54 @@ export interface NodeEntry {
     readonly note: string
     readonly isLeaving?: boolean | undefined
   }
-  /** The node is full of blobs that are still needed, and stays full until a person makes room. */
+  /** Whether the node's disk is full of blobs that are still needed, so that an operator must free space. */
   isStuck: boolean
-  /** The node was stopped when its connection ended: it gave its attempts up in an orderly way. */
+  /** Whether the node disconnected through a graceful shutdown and returned its attempts. */
   leftOrderly: boolean
   environments: readonly Environment[]
-  /** For a machine that is made to be thrown away: how long after it was last seen it is forgotten. */
+  /** For an ephemeral machine, how long it may be offline before it is removed. */
   ephemeralMs: number | undefined
-  /** The environments of nodes below that are away and may come back, and the largest capacity among them. */
+  /** The environments and largest capacity of the node's offline descendants. */
   away: { readonly environments: readonly Environment[]; readonly capacity: Resources } | undefined
   capacity: Resources
-  /** Why its capacity is what it is, where it says so. */
+  /** The policy that determines the node's capacity, if reported. */
   policy?: PolicyWire | undefined
-  /** Facts that the node reported of its machine. */
+  /** Machine properties that the node has probed. */
   facts?: readonly Fact[] | undefined
-  /** The state of the files that builds can read there; undefined where the node reports none. */
+  /** The reported state of the host files that builds can read, if any. */
   hostFiles?: HostFilesWire | undefined
   /** Reserved by live attempts. */
   readonly allocated: { cpus: number; memoryBytes: number; diskBytes: number }
-  /** Free processors that are kept for what runs here and has less than it claims. */
+  /** Free CPUs reserved for running attempts that have fewer than they claim. */
   keptCpus: number
-  /** Room that is kept free, or is being freed, for a big job that waits. */
+  /** Capacity reserved for a large waiting job. */
   keptRoom: Resources | undefined
   /** Attempts that hold a reservation here. */
   readonly attempts: Set<Attempt>
   /** Relative to the reference machine. */
   speed: number
-  /**
-   * Set for a node that speaks for a subtree: what the subtree could take, by key of the class. Such a node has no free
-   * room of its own.
-   */
+  /** Set for a relay: the jobs that its subtree can accept. A relay has no free capacity of its own. */
   bundle: BundleOffer | undefined
-  /** Some worker below it serves no slots. */
+  /** Whether some worker in the node's subtree lacks slot support. */
   lacksSlots?: boolean | undefined
-  /** Leases that it takes beyond its free processors; undefined for none. */
+  /** The node's offer to queue leases beyond its free CPUs, if any. */
   ahead: Ahead | undefined
-  /** Until when it may not know all that runs below it. */
+  /** Until this time, the restarted node's reports of its subtree may be incomplete. */
   recoveringUntilMs: number
-  /** As last reported. */
+  /** Ids of the attempts that the node last reported as running. */
   running: ReadonlySet<string>
   readonly finished: Map<string, FinishedAttempt>
-  /** Leases of this node's parent that were passed on to it. */
+  /** Leases from this scheduler's parent that were forwarded to the node. */
   readonly relayed: Map<string, Relayed>
-  /** The list of waiting classes that it was told, and in which message. */
+  /** The version of the waiting class list last sent to the node, and the `seq` of that message. */
   toldClasses: { readonly version: number; readonly seq: number } | undefined
 }
 
-/** The jobs that a subtree could take now, by its last report. */
+/** The capacity of a relay's subtree, as last reported. */
 export interface BundleOffer {
   readonly slots: number
   readonly cpus: { readonly total: number; readonly busy: number }
-  /** By key of the requirement class; for each the environments that it could run in. */
+  /** For each job class key, the environments that could run it. */
   readonly offers: ReadonlyMap<string, readonly BundleOfferItem[]>
 }
 export interface BundleOfferItem {
@@ -105,15 +99,15 @@ export interface BundleOfferItem {
   readonly freeInMs: number
 }
 
-/** A lease of the parent that this node holds and passes on to one of its nodes. Volatile: its owner has it durably. */
+/** A lease from the parent that this node forwards to a child. Volatile: its coordinator journals it. */
 export interface Relayed {
   readonly id: string
-  /** Undefined for an attempt that a node reported: another parent granted it, or it is from before a restart. */
+  /** Undefined if the attempt is known only from a child's report: granted by another parent or before a restart. */
   lease: Lease | undefined
   limits: Limits | undefined
-  /** The node that has the lease; undefined while it is held here. */
+  /** The child that holds the lease; undefined until it is forwarded. */
   node: NodeEntry | undefined
-  /** Which start of that node it was passed on to. */
+  /** Boot id of the child's process when the lease was forwarded. */
   boot: string
   runner: NodeRef | undefined
   phase: RunningAttempt['phase']
@@ -122,13 +116,13 @@ export interface Relayed {
   fetched: RunningAttempt['fetched']
   /** The resources that the lease reserves on its node. */
   reserved: Resources
-  /** When this scheduler changed its processors last. */
+  /** When this scheduler last changed the attempt's CPU count. */
   allottedAtMs: number
-  /** How it ended; told to the parent until that acknowledges it. */
+  /** The attempt's outcome; resent to the parent until acknowledged. */
   finished: FinishedAttempt | undefined
-  /** `open` until the parent wants it ended or has its outcome durably. */
+  /** `open` until the parent cancels the attempt or acknowledges its outcome. */
   fate: 'open' | 'cancelled' | 'acknowledged'
-  /** Why its node had to give the attempt back (drained or revoked); undefined if it did not have to. */
+  /** Why the attempt was preempted (its node was drained or revoked); undefined if it was not. */
   takenBack: string | undefined
   readonly sinceMs: number
   leaseUntilMs: number
@@ -136,11 +130,11 @@ export interface Relayed {
   sentSeq: number
   /** The node has lost the connection to the machine, and another node may report the attempt. */
   isAway: boolean
-  /** The claim that the nodes above make for it. */
+  /** The CPU claim that an ancestor sent for this attempt. */
   claim: Claim | undefined
 }
 
-/** Processors that an attempt is to have before others: a person's word, or since it holds up its request. */
+/** An attempt's first call on CPUs, because a user set its count or because it delays its request. */
 export interface Claim {
   readonly cpus: number
   readonly why: 'person' | 'big'

@@ -1,21 +1,18 @@
-/**
- * The durable facts about nodes, apart from their attempts: drains, quarantines, revocations, and jobs that nodes died
- * of. Only facts change them.
- */
+/** Journaled node state: drains, CPU overrides, quarantines, revocations, and jobs during which nodes crashed. */
 import { forgetOldest } from '../../base/oldest.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { Fact, NodeRef } from '../../wire/work/journal-records.ts'
 import { TRUST_FACTS_MAX } from '../../wire/trust/trust-fact.ts'
 import { DRAINS_MAX, SLOT_ORDERS_MAX } from '../../wire/work/work-messages.ts'
 
-/** Quarantines that are remembered; beyond that the oldest is dropped. */
+/** Maximum number of stored quarantines; the oldest is evicted. */
 const QUARANTINES_MAX = 10_000
-/** Jobs that nodes died of; of more the first goes. */
+/** Maximum number of jobs with recorded node crashes; the oldest is evicted. */
 const KILLERS_MAX = 10_000
-/** Deaths that are remembered of one job; later ones are not. */
+/** Maximum number of node crashes recorded per job; later ones are ignored. */
 const DEATHS_MAX = 8
 
-/** What a person orders of the nodes that a selector names. */
+/** An operator override for the nodes that match a selector. */
 export interface NodeOrder {
   readonly id: string
   readonly selector: string
@@ -24,25 +21,25 @@ export interface NodeOrder {
   readonly atWall: number
 }
 
-/** Nodes that match take nothing new. */
+/** An override that stops matching nodes from accepting new jobs. */
 export interface Drain extends NodeOrder {
   readonly deadlineWall: number | null
-  /** The journal's sequence number of the fact: no node is told before it is synced. */
+  /** Sequence number of the journal record. The drain is sent to nodes only once that is synced. */
   readonly factSeq: number
 }
 
-/** Nodes that match give builds so many processors. */
+/** An override of the number of CPUs that matching nodes offer to builds. */
 export interface SlotOrder extends NodeOrder {
   readonly cpus: number
   readonly untilWall: number | null
-  /** The journal's sequence number of the fact: no node is told before it is synced. */
+  /** Sequence number of the journal record. The override is sent to nodes only once that is synced. */
   readonly factSeq: number
 }
 
 export interface Quarantined {
   readonly node: NodeRef
   readonly reason: string
-  /** How often in a row; the time doubles with each. */
+  /** Number of consecutive quarantines; each doubles the duration. */
   readonly times: number
   readonly forMs: number
   readonly atWall: number
@@ -72,15 +69,15 @@ type NodeFact = Extract<
 >
 
 export class NodeFacts {
-  /** By id, the oldest first. */
+  /** Drains by id, oldest first. */
   readonly drains = new Map<string, Drain>()
-  /** By selector, the oldest first. */
+  /** CPU count overrides by selector, oldest first. */
   readonly slots = new Map<string, SlotOrder>()
-  /** By peer id. */
+  /** Quarantines by peer id. */
   readonly quarantines = new Map<string, Quarantined>()
-  /** By key of the job. */
+  /** Node crashes by the key of the job that was running. */
   readonly deaths = new Map<Digest, readonly Death[]>()
-  /** By peer id. None is ever taken back; there are no more of them than the mesh has revocations. */
+  /** Revocations by peer id. They are permanent. */
   readonly revoked = new Map<string, Revoked>()
 
   evolve(fact: NodeFact, factSeq: number): void {
@@ -124,19 +121,19 @@ export class NodeFacts {
     }
   }
 
-  /** The job has been built, or a person wants it tried all the same. */
+  /** Clears the job's recorded node crashes, after it succeeds or a user retries it. */
   forgive(key: Digest): void {
     this.deaths.delete(key)
   }
 
-  /** The node was not dead: it runs the attempt still. */
+  /** Removes a recorded crash, because the node turned out to be still running the attempt. */
   survived(key: Digest, attempt: string): void {
     const left = (this.deaths.get(key) ?? []).filter((death) => death.attempt !== attempt)
     if (left.length === 0) this.deaths.delete(key)
     else this.deaths.set(key, left)
   }
 
-  /** Whether replaying without the fact would leave something out. */
+  /** Whether journal compaction must keep the record. */
   needs(fact: NodeFact): boolean {
     switch (fact.type) {
       case 'drained': {

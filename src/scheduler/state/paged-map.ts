@@ -23,7 +23,7 @@ export class PagedMap<V> {
     return this.#entries.keys()
   }
 
-  /** Restores the page of an archived value. */
+  /** Returns the value, first restoring its page if it is archived. */
   get(key: string): V | undefined {
     const entry = this.#entries.get(key)
     return entry instanceof Page ? this.#restored(key, entry) : entry
@@ -44,7 +44,7 @@ export class PagedMap<V> {
     for (const entry of this.#entries.values()) if (!(entry instanceof Page)) yield entry
   }
 
-  /** Each key with its value or its page. */
+  /** Iterates over the entries without restoring pages; an archived value appears as its page. */
   places(): IteratorObject<[string, V | Page]> {
     return this.#entries.entries()
   }

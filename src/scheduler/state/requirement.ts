@@ -1,15 +1,15 @@
 /** What a job requires of a node. */
 import type { KernelNeed, Userland } from '../../wire/jobs/environment.ts'
 
-/** A place where a job may run. If several match an environment, the one with its machine counts. */
+/** A system that a job may run on. If several entries match an environment, the one with `machine` wins. */
 export interface JobPlace {
   readonly system: string
-  /** Only for environments of such a machine; left out: of any other. */
+  /** Restricts the entry to machines of this native system; if omitted, it covers all others. */
   readonly machine?: string | undefined
   readonly image: boolean
 }
 
-/** Everything about a job that matching looks at. Jobs with equal requirements share one queue. */
+/** All properties of a job that affect matching. Jobs with equal requirements share one queue. */
 export interface Requirement {
   readonly hosts: readonly string[]
   readonly isFetch: boolean
@@ -17,20 +17,20 @@ export interface Requirement {
   readonly features: readonly string[]
   /** Programs whose contents are part of the job's fingerprint. */
   readonly tools: readonly string[]
-  /** Programs that a node must have, sorted; not checked where an image is the userland. */
+  /** Programs that the node must have, sorted. Not checked for image builds. */
   readonly programs: readonly string[]
   readonly cpusMin: number
   readonly cpusMax: number
   readonly memoryBytes: number
   readonly diskBytes: number
-  /** Places where the job is built in an image; empty if it never is. */
+  /** For each system, whether the job uses an image; empty if it never does. */
   readonly places: readonly JobPlace[]
-  /** The system of the machine, native or emulating: a lease names the chosen environment. */
+  /** The required native system of the machine. Set for leases, whose environment is already chosen. */
   readonly machine?: string | undefined
   /** Set for a job that runs in a virtual machine. */
   readonly vm?: KernelNeed | undefined
-  /** By system: the userland that the requests are bound to. */
+  /** The userland that the job's requests are bound to, for each system. */
   readonly bindings: ReadonlyMap<string, Userland>
-  /** Equal for equal requirements. */
+  /** A canonical string that identifies the requirement. */
   readonly key: string
 }

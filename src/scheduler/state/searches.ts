@@ -1,4 +1,4 @@
-/** The searches behind the aliases of programs (wire/jobs/tool-search.ts), from requests and from the parent. */
+/** Maps tool aliases to their name and PATH (wire/jobs/tool-search.ts), collected from requests and the parent. */
 import { remember } from '../../base/oldest.ts'
 import { aliasOf, type ToolSearch } from '../../wire/jobs/tool-search.ts'
 
@@ -11,7 +11,7 @@ export class Searches {
     for (const search of searches) remember(this.#byAlias, aliasOf(search), search, SEARCHES_MAX)
   }
 
-  /** The searches of those tools that are known aliases. */
+  /** Returns the lookups for those of `tools` that are known aliases. */
   of(tools: Iterable<string>): ToolSearch[] {
     return [...tools].flatMap((tool) => this.#byAlias.get(tool) ?? [])
   }

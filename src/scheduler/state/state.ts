@@ -1,8 +1,8 @@
 /**
- * The durable state of an owner and the one function that changes it: `evolve(fact)`.
+ * The coordinator's durable state, changed only by applying journal records with `evolve`.
  *
- * Replaying a journal and running live go through the same code, so what was durable before a crash is
- * what is there after it. Nothing here decides; facts about what is no longer known are ignored.
+ * Replay and live operation share this code, so the state after a crash matches the state before it. This module makes
+ * no decisions, and ignores records about objects that no longer exist.
  */
 import assert from 'node:assert/strict'
 import type {
@@ -42,9 +42,9 @@ import type { ReadonlyPagedMap } from './paged-map.ts'
 
 /** Notices kept per request; later ones are dropped. */
 const NOTICES_MAX = 50
-/** Store nodes that are remembered per step; later ones are not. */
+/** Maximum number of store nodes recorded per step; later ones are ignored. */
 const STORES_MAX = 8
-/** Beyond this number of stopped slots, the oldest is forgotten. */
+/** Maximum number of tracked stopped slots; the oldest is evicted. */
 const STOPPED_SLOTS_MAX = 4_096
 
 export class State implements LearntState {
@@ -61,19 +61,17 @@ export class State implements LearntState {
   readonly leases: ReadonlyMap<string, ReadonlySet<Attempt>> = this.#tables.leases
   readonly openJobs: ReadonlyMap<string, ReadonlySet<Job>> = this.#tables.openJobs
   readonly finished: ReadonlySet<Request> = this.#tables.finished
-  /** Slots that the root has ended. A worker that reconnects may still run them, and they take its CPUs until it stops. */
+  /** Slots that the root has ended. A reconnecting worker may still run them, and their CPUs count until it stops. */
   readonly stoppedSlots = new Map<string, Attempt>()
-  /** Builds that were compared. */
+  /** Outcomes of verification builds and audits. */
   readonly comparisons = new Comparisons()
-  /** Drains, quarantine, and what nodes died of. */
   readonly nodeFacts = new NodeFacts()
-  /** Names of images. */
   readonly images = new Images()
-  /** `factSeq` of the last epoch. */
+  /** Sequence number of the latest `epoch` record. */
   epochSeq = 0
-  /** `factSeq` when an attempt was forgotten last. */
+  /** Sequence number of the latest record that caused an attempt to be pruned. */
   forgottenSeq = 0
-  /** Facts applied so far. */
+  /** Number of journal records applied so far. */
   factSeq = 0
   #requestSeq = 0
 
@@ -86,17 +84,17 @@ export class State implements LearntState {
     return whole.weight + inParts.weight
   }
 
-  /** The finished requests that share their limits with this one. */
+  /** Returns the history whose retention limits apply to the request. */
   historyOf(request: Request): Readonly<History> {
     return this.#tables.historyOf(request)
   }
 
-  /** The request that has the id, or that took the part with the id. */
+  /** Looks up a request by its own id or by the id of one of its parts. */
   requestOrPart(id: string): Request | undefined {
     return this.requests.get(id) ?? this.#tables.parts.get(id)
   }
 
-  /** A slot is volatile until it is granted. */
+  /** Registers a slot job without a journal record; slots are journaled only when granted. */
   openSlot(job: Job): void {
     this.#tables.open(job)
   }
@@ -229,7 +227,7 @@ export class State implements LearntState {
     for (const step of addSteps(request, graph)) {
       step.session = session
       this.#tables.steps.set(step.id, step)
-      // It may need a derivation that an earlier part had too.
+      // The new step may depend on a step from an earlier part that has already failed.
       if (step.phase === 'blocked' && isHopeless(step)) this.#tables.block(step)
     }
   }
@@ -408,7 +406,7 @@ export class State implements LearntState {
     }
   }
 
-  /** Applies a person's order for a request, or for one derivation of it. */
+  /** Applies an operator action to a request or to one of its derivations. */
   #pull(
     fact: Extract<
       Fact,
@@ -422,7 +420,7 @@ export class State implements LearntState {
     switch (fact.type) {
       case 'boosted':
         ;(step ?? request).boost = fact.priority
-        // An order for the request replaces those for its steps.
+        // A priority set on the request replaces those set on its steps.
         if (step === undefined) for (const each of request.steps.loaded()) each.boost = undefined
         return
       case 'held':
@@ -448,7 +446,7 @@ export class State implements LearntState {
     }
   }
 
-  /** Steps that ended badly wait anew; what is done keeps its outputs, unless the userland is to be another. */
+  /** Resets unsuccessful steps for a retry. Finished steps keep their outputs unless `rebind` is set. */
   #tryAgain(request: Request, { derivation, rebind }: Extract<Fact, { type: 'retried' }>): void {
     const steps = stepsToTryAgain(request, derivation, rebind)
     if (rebind) request.bindings.clear()
@@ -456,7 +454,7 @@ export class State implements LearntState {
     this.#tables.beginAnew(request, steps, { isPartial: derivation !== undefined && !rebind })
   }
 
-  /** Marks steps whose outputs come from a revoked node; steps that are built again lose theirs. */
+  /** Marks steps that depend on a revoked node and, with `isRebuilt`, resets them. */
   #distrust({ request: id, derivations, isRebuilt }: Extract<Fact, { type: 'distrusted' }>): void {
     const request = this.requests.get(id)
     if (request === undefined) return
@@ -464,7 +462,7 @@ export class State implements LearntState {
     for (const { name, node, isDirect } of derivations) {
       const step = request.steps.get(name)
       if (step === undefined) continue
-      // A step that only waited had no outputs.
+      // A step that was only waiting has nothing to invalidate.
       if (!isRebuilt || isMade(step)) step.distrust = { node, isDirect, isRebuilt }
       steps.push(step)
     }
@@ -472,7 +470,7 @@ export class State implements LearntState {
     this.#tables.beginAnew(request, steps, { isPartial: true })
   }
 
-  /** Votes of a revoked node count no more where something still waits for votes, nor does what it agreed to. */
+  /** Removes a revoked node's votes from open jobs and from recorded agreements. */
   #disown({ node, sinceWall }: Extract<Fact, { type: 'revoked' }>): void {
     const counts = (vote: VoteWire): boolean =>
       vote.node.peerId !== node.peerId || (vote.atWall ?? Infinity) < sinceWall

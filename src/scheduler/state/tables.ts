@@ -1,6 +1,6 @@
 /**
- * Requests, steps, jobs and attempts of an owner, and the links between them. Here steps change their phase, jobs are
- * closed, and what nothing shows any more is forgotten: consequences of facts, which are no facts themselves.
+ * Indexes of the coordinator's requests, steps, jobs and attempts. Also applies the implicit consequences of journal
+ * records: changing step phases, closing jobs and pruning unreferenced jobs.
  */
 import {
   isAhead,
@@ -16,7 +16,7 @@ import { votesWantedBy } from './votes.ts'
 import { PagedMap } from './paged-map.ts'
 import { Archive } from './archive.ts'
 
-/** Finished requests of one kind, the one that ended first comes first; and their weight. */
+/** Finished requests of one kind, in order of completion, and their total weight. */
 export interface History {
   readonly requests: Set<Request>
   weight: number
@@ -25,7 +25,7 @@ export interface History {
 export class Tables {
   readonly requests = new Map<string, Request>()
   readonly active = new Set<Request>()
-  /** By the id of a part: the request that took it. */
+  /** Maps each part id to the request that contains the part. */
   readonly parts = new Map<string, Request>()
   readonly steps = new PagedMap<Step>()
   readonly jobs = new PagedMap<Job>()
@@ -33,16 +33,16 @@ export class Tables {
   readonly archive: Archive = new Archive(this)
   /** Live attempts by the peer id of the node that holds their leases. */
   readonly leases = new Map<string, Set<Attempt>>()
-  /** Jobs that are not closed, by key. Several only where requests are bound to different userlands, or use secrets. */
+  /** Unclosed jobs by key. A key has several if requests are bound to different userlands or use secrets. */
   readonly openJobs = new Map<string, Set<Job>>()
-  /** Requests that are not active; the one that ended first comes first. */
+  /** Finished requests, in order of completion. */
   readonly finished = new Set<Request>()
-  /** The same by kind: each kind has its own limits. */
+  /** Finished requests by kind; each kind has its own retention limits. */
   readonly histories: Readonly<Record<'whole' | 'inParts', History>> = {
     whole: { requests: new Set(), weight: 0 },
     inParts: { requests: new Set(), weight: 0 },
   }
-  /** Attempts that were forgotten so far. */
+  /** Number of attempts pruned so far. */
   forgottenCount = 0
 
   open(job: Job): void {
@@ -52,7 +52,7 @@ export class Tables {
     else open.add(job)
   }
 
-  /** To be called when the attempt has become live, or has got another holder. */
+  /** Indexes the attempt under its lease holder. Call when it becomes live or its holder changes. */
   lease(attempt: Attempt): void {
     if (attempt.inSlot !== undefined) {
       this.attempts.get(attempt.inSlot)?.job.slot?.running.add(attempt)
@@ -64,7 +64,7 @@ export class Tables {
     else held.add(attempt)
   }
 
-  /** To be called before the attempt ends, or gets another holder. */
+  /** Undoes `lease`. Call before the attempt ends or its holder changes. */
   unlease(attempt: Attempt): void {
     if (attempt.inSlot !== undefined)
       this.attempts.get(attempt.inSlot)?.job.slot?.running.delete(attempt)
@@ -73,7 +73,7 @@ export class Tables {
     if (held?.size === 0) this.leases.delete(attempt.node.peerId)
   }
 
-  /** The request is not active any more. */
+  /** Moves the request from the active set to the history. */
   finish(request: Request): void {
     const history = this.historyOf(request)
     this.active.delete(request)
@@ -92,7 +92,7 @@ export class Tables {
     if (history.requests.delete(request)) history.weight -= request.weight
   }
 
-  /** The steps wait for their inputs as if nothing had been; a request that had ended goes on. */
+  /** Resets the steps to their initial state, and reactivates the request if it had finished. */
   beginAnew(
     request: Request,
     steps: readonly Step[],
@@ -103,7 +103,7 @@ export class Tables {
       request.isPartial = isPartial
       request.endedAtWall = undefined
       request.replicasAtEnd = undefined
-      // The client that submitted the request does not wait for the outputs any more.
+      // The original client is no longer waiting for the outputs.
       request.takesCopy = false
     }
     for (const step of steps) {
@@ -121,11 +121,11 @@ export class Tables {
       step.cached = false
       this.settle(step, 'blocked')
     }
-    // An input that a step had may have been lost since, and could not be built again.
+    // Skip steps with an input that was lost in the meantime and failed to rebuild.
     for (const step of steps) if (step.phase === 'blocked' && isHopeless(step)) this.block(step)
   }
 
-  /** The step leaves its job; the job closes if it has no other waiter and no live attempt. */
+  /** Sets the step's phase and detaches it from its job, which closes if it has no waiters or live attempts left. */
   settle(step: Step, phase: Step['phase']): void {
     setPhase(step, phase)
     const job = step.job
@@ -138,14 +138,14 @@ export class Tables {
     if (job.waiters.size === 0 && !job.attempts.some(isLive)) this.close(job)
   }
 
-  /** The step waits for its inputs again; it is skipped when one of them has failed meanwhile. */
+  /** Makes the step wait for its inputs again, or skips it if one of them has failed. */
   block(step: Step): void {
     const isSkipped = isHopeless(step)
     this.settle(step, isSkipped ? 'skipped' : 'blocked')
     if (isSkipped) this.skipDependents(step)
   }
 
-  /** A loop, since a graph may be deeper than the stack. */
+  /** Skips all blocked transitive dependents. Iterative, since a graph may be deeper than the call stack. */
   skipDependents(failed: Step): void {
     const open = [failed]
     for (let step = open.pop(); step !== undefined; step = open.pop()) {
@@ -163,7 +163,7 @@ export class Tables {
     this.#leaveHistory(request)
   }
 
-  /** Closes a job without waiters and live attempts. This follows from other facts, so it is no fact itself. */
+  /** Closes a job with no waiters or live attempts. This is implied by other records and not journaled itself. */
   close(job: Job): void {
     job.phase = 'closed'
     const open = this.openJobs.get(job.key)
@@ -194,7 +194,7 @@ export class Tables {
       this.steps.delete(step.id)
       for (const job of runsOf(step)) {
         job.waiters.delete(step)
-        // A job that another request's step still shows stays until that one goes.
+        // Keep a job for as long as a step of another request refers to it.
         job.shownBy.delete(step)
         if (job.phase === 'closed' && job.shownBy.size === 0) this.#forget(job)
       }
@@ -202,7 +202,7 @@ export class Tables {
   }
 }
 
-/** All changes of a step's phase go through here, so that its request's counts hold. */
+/** Sets a step's phase and updates its request's counts. All phase changes must use this function. */
 export function setPhase(step: Step, phase: Step['phase']): void {
   const { request } = step
   request.unsettledCount += Number(isAhead({ phase })) - Number(isAhead(step))
@@ -212,7 +212,7 @@ export function setPhase(step: Step, phase: Step['phase']): void {
   if (request.inParts !== undefined) tally(request.inParts, step)
 }
 
-/** Something that it needs will not come. */
+/** Whether a dependency has failed, been skipped or been cancelled. */
 export function isHopeless({ dependencies }: Step): boolean {
   return dependencies.some(
     ({ phase }) => phase === 'failed' || phase === 'skipped' || phase === 'cancelled',

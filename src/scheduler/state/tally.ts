@@ -1,4 +1,4 @@
-/** Keeps the counts of a request in parts up to date, in O(1) for each change of a step. */
+/** Maintains the step counts of an open request, in O(1) per step change. */
 import { isAhead, runnerOf, type Ending, type InParts, type Step } from './model.ts'
 
 export function makeInParts(): InParts {

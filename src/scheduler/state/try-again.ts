@@ -1,11 +1,10 @@
-/** Which steps of a request run again when a person says so: what did not come to a good end, and what hangs on it. */
+/** Selects the steps to rerun for `mesh retry`. */
 import { BUILTIN_FETCH } from '../../wire/jobs/derivation.ts'
 import type { Request, Step } from './model.ts'
 
 /**
- * Steps that ended badly among `derivation`, its dependencies and its dependents; all such steps if none is named. With
- * `rebind` also every step that is or was built with a userland: a request cannot be built half with one and half with
- * another.
+ * Returns the unsuccessful steps among `derivation`, its dependencies and its dependents, or all unsuccessful steps if
+ * none is named. With `rebind`, also returns every step built with a userland, since a request cannot mix two.
  */
 export function stepsToTryAgain(
   request: Request,
@@ -23,7 +22,7 @@ export function stepsToTryAgain(
   }
   const dependents = [...chosen].flatMap((step) => step.dependents)
   for (let step = dependents.pop(); step !== undefined; step = dependents.pop()) {
-    // A step that lacks another input as well stays as it is.
+    // Do not retry a dependent that has another unsuccessful input.
     const isHopeful = step.dependencies.every(
       (dependency) => chosen.has(dependency) || !hasEndedBadly(dependency),
     )
@@ -31,7 +30,7 @@ export function stepsToTryAgain(
     chosen.add(step)
     dependents.push(...step.dependents)
   }
-  // In the order of the graph, so that replay and live agree.
+  // Use graph order, so that replay gives the same result.
   return [...request.steps.values()].filter((step) => chosen.has(step))
 }
 

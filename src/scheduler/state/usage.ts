@@ -1,24 +1,23 @@
 /**
- * How much of the processors each user has had lately: processor time that decays by half every few hours.
+ * Each user's recent CPU time, with exponential decay.
  *
- * Part of the durable state: charged by `State.evolve` when an attempt ends, from the fact alone. Decay
- * goes by wall clock, one for all users, so that a clock that jumps scales everybody's usage alike and
- * turns nobody's place around; a clock that goes back merely stands still.
+ * This is durable state, updated from the journal record of each ended attempt. All users decay by the same wall clock,
+ * so a clock jump does not change their order. Backward jumps are ignored.
  */
 
-/** Users whose usage is remembered; beyond that those with the least are forgotten. */
+/** Maximum number of tracked users; those with the least usage are evicted. */
 export const USERS_MAX = 10_000
-/** Forgotten at once when there are too many, so that a flood of new ones is cheap. */
+/** Number of users evicted at once, to amortize the cost of sorting. */
 const FORGET_COUNT = 1_000
-/** Less than this is nothing. */
+/** Usage below this is omitted from snapshots. */
 const USAGE_MS_MIN = 1
-/** The most that one attempt is charged: 4096 processors for the longest limit. */
+/** Maximum charge for one attempt: 4096 CPUs for the longest timeout. */
 const CHARGE_MS_MAX = 4096 * 30 * 24 * 3600 * 1000
 
 export const HALF_LIFE_MS_DEFAULT = 4 * 3600 * 1000
 
 interface Entry {
-  /** Processor ms at `atMs` of the decay clock. */
+  /** Decayed CPU ms as of `atMs` on the decay clock. */
   usedMs: number
   atMs: number
 }
@@ -26,7 +25,7 @@ interface Entry {
 export class UsageTable {
   readonly halfLifeMs: number
   readonly #users = new Map<string, Entry>()
-  /** The decay clock: wall time that has gone by, steps back left out. */
+  /** The decay clock: elapsed wall time, ignoring backward jumps. */
   #clockMs = 0
   #lastWall: number | undefined
 
@@ -38,7 +37,7 @@ export class UsageTable {
     return this.#users.keys()
   }
 
-  /** Decayed processor ms of the user at `wallMs`. */
+  /** Returns the user's decayed CPU ms at `wallMs`. */
   of(user: string, wallMs: number): number {
     const entry = this.#users.get(user)
     if (entry === undefined) return 0
@@ -46,7 +45,7 @@ export class UsageTable {
     return this.#decayed(entry, this.#clockMs + aheadMs)
   }
 
-  /** Charges the users with equal parts of `cpuMs`. */
+  /** Splits `cpuMs` equally among the users. */
   charge(users: readonly string[], cpuMs: number, wallMs: number): void {
     this.#advance(wallMs)
     if (users.length === 0 || !(cpuMs > 0)) return
@@ -62,7 +61,7 @@ export class UsageTable {
     if (this.#users.size > USERS_MAX) this.#forget()
   }
 
-  /** Every user's usage at `wallMs`, those with none left out. */
+  /** Yields each user's usage at `wallMs`, omitting negligible amounts. */
   *snapshot(wallMs: number): Generator<readonly [user: string, usedMs: number]> {
     for (const user of this.#users.keys()) {
       const usedMs = this.of(user, wallMs)
@@ -76,7 +75,7 @@ export class UsageTable {
     this.#lastWall = undefined
   }
 
-  /** Takes in one line of a snapshot made at `wallMs`. */
+  /** Loads one user's entry from a snapshot taken at `wallMs`. */
   restore(user: string, usedMs: number, wallMs: number): void {
     this.#advance(wallMs)
     this.#users.set(user, { usedMs: Math.min(usedMs, CHARGE_MS_MAX), atMs: this.#clockMs })

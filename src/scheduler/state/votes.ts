@@ -1,6 +1,6 @@
 /**
- * The durable record of compared builds: the votes of a job, actions that several nodes agree on, divergences, and
- * audited jobs. Only facts change it, through `State.evolve`.
+ * Durable state of build verification. A vote is one node's result for a job; this module records which results agreed,
+ * which diverged, and which were audited.
  */
 import { remember } from '../../base/oldest.ts'
 import { BUILTIN_FETCH } from '../../wire/jobs/derivation.ts'
@@ -19,37 +19,34 @@ import {
   type Step,
 } from './model.ts'
 
-/** Divergences that are kept; of more the oldest are forgotten. */
+/** Maximum number of stored divergences; the oldest is evicted. */
 const DIVERGENCES_MAX = 1_000
-/** Actions whose agreement is remembered; a forgotten one is compared again when a request asks for that. */
+/** Maximum number of stored agreements. An evicted action is verified again on demand. */
 const AGREEMENTS_MAX = 10_000
-/** Audited actions that are remembered; a forgotten one may be audited again. */
+/** Maximum number of stored audits. An evicted action may be audited again. */
 const AUDITED_MAX = 10_000
 
 type FactOf<T extends Fact['type']> = Extract<Fact, { type: T }>
 export type Divergence = FactOf<'diverged'>
 export type Audited = FactOf<'audited'>
 
-/**
- * The number of different nodes that are to build the step. A source has the declared digest, whichever node fetches
- * it.
- */
+/** Returns how many distinct nodes must build the step. Always 1 for a fetch, whose digest is declared. */
 export function votesWantedBy({ derivation }: Step): number {
   return derivation.builder === BUILTIN_FETCH ? 1 : (derivation.run.verify ?? 1)
 }
 
-/** Whether it is the owner's own request to build something again. */
+/** Whether the step belongs to an audit: a rebuild that the coordinator started to check a result. */
 export function isAudit({ request }: Step): boolean {
   return request.wire.audits !== undefined
 }
 
-/** Whether the job is run for an audit: no other step waits for such a job. */
+/** Whether the job belongs to an audit. Audit jobs are never shared, so checking one waiter suffices. */
 export function isAuditJob({ waiters }: Job): boolean {
   for (const step of waiters) return isAudit(step)
   return false
 }
 
-/** The vote that is not like the first one; undefined while all agree. A failure is not like a success. */
+/** Returns the first vote that differs from `votes[0]`, if any. A failure differs from a success. */
 export function dissenterOf(votes: readonly VoteWire[]): VoteWire | undefined {
   const [first] = votes
   return first === undefined ? undefined : votes.find((vote) => !sameVote(first, vote))
@@ -60,7 +57,7 @@ function sameVote(a: VoteWire, b: VoteWire): boolean {
   return sameOutputs(a.outputs, b.outputs)
 }
 
-/** Names of the outputs in which the two differ, sorted. */
+/** Returns the sorted names of the outputs that differ between `a` and `b`. */
 export function differingOutputs(
   a: Readonly<Record<string, Entry>>,
   b: Readonly<Record<string, Entry>>,
@@ -73,7 +70,7 @@ export function differingOutputs(
   return [...names].filter((name) => !sameOutputs(only(a, name), only(b, name))).toSorted()
 }
 
-/** The result as a vote of the node that made it. */
+/** Converts a result to a vote by the node that built it. */
 export function voteOf({ peerId, name }: NodeRef, result: ActionResult): VoteWire {
   const { attempt, action, builder, userland, outputs, log } = result
   return {
@@ -89,7 +86,7 @@ export function voteOf({ peerId, name }: NodeRef, result: ActionResult): VoteWir
   }
 }
 
-/** A successful attempt with these outputs, as a vote; undefined if there is none. */
+/** Converts a successful attempt and its outputs to a vote; undefined if either is missing. */
 export function voteOfAttempt(
   attempt: Attempt | undefined,
   outputs: VoteWire['outputs'] | undefined,
@@ -101,20 +98,20 @@ export function voteOfAttempt(
   return endedAtWall === undefined ? vote : { ...vote, atWall: endedAtWall }
 }
 
-/** A node votes once, and so does an attempt. */
+/** Whether the job already has a vote from this node or this attempt. */
 export function hasVoted(job: Job, { attempt, node }: Pick<VoteWire, 'attempt' | 'node'>): boolean {
   return job.votes.some((vote) => vote.attempt === attempt || vote.node.peerId === node.peerId)
 }
 
 export class Comparisons {
-  /** By id of the job that people know; the oldest comes first. */
+  /** Divergences by user-visible job id, oldest first. */
   readonly divergences = new Map<string, Divergence>()
-  /** By action; what was confirmed longest ago comes first. */
+  /** Matching votes by action digest, least recently confirmed first. */
   readonly agreements = new Map<Digest, readonly VoteWire[]>()
-  /** By action; the oldest comes first. */
+  /** Audit records by action digest, oldest first. */
   readonly audited = new Map<Digest, Audited>()
 
-  /** Votes that count no more leave their agreements; one alone is none. */
+  /** Removes the votes that `counts` rejects, and drops agreements left with fewer than two. */
   disown(counts: (vote: VoteWire) => boolean): void {
     for (const [action, votes] of this.agreements) {
       const left = votes.filter(counts)
@@ -140,14 +137,14 @@ export class Comparisons {
   }
 }
 
-/** Nodes that the job cannot be granted to, whatever room they have. */
+/** Returns the nodes that the job must not be granted to, regardless of free capacity. */
 export function barredFrom(job: Job): ReadonlySet<string> {
   const { cut, refusedBy } = job
   if (job.votesWanted > 1) return new Set([...cut, ...refusedBy.keys(), ...buildersOf(job)])
   return refusedBy.size === 0 ? cut : new Set([...cut, ...refusedBy.keys()])
 }
 
-/** For a job that several nodes are to build: the nodes that have built it or build it. Empty for other jobs. */
+/** Returns the nodes that have built or are building a job under verification; empty for other jobs. */
 export function buildersOf(job: Job): ReadonlySet<string> {
   if (job.votesWanted <= 1) return NOWHERE
   const builders = new Set(job.votes.map(({ node }) => node.peerId))
@@ -155,14 +152,14 @@ export function buildersOf(job: Job): ReadonlySet<string> {
   return builders
 }
 
-/** For a job that several nodes are to build: the system of its first build. */
+/** Returns the system of the first build of a job under verification. */
 export function comparedFor({ votesWanted, votes, attempts }: Job): string | undefined {
   return votesWanted <= 1 ? undefined : (votes[0]?.system ?? attempts.find(isLive)?.system)
 }
 
 /**
- * For such a job whose recipe depends on the machine: the system of the machine of the first build. Only equal actions
- * can be compared.
+ * Returns the machine type of a verified job's first build, if its recipe varies by machine. Later builds must match
+ * it, since only identical actions can be compared.
  */
 export function comparedMachine({
   votesWanted,

@@ -1,29 +1,29 @@
 /**
- * Refuses the orders of a parent process that a later process with the same identity has replaced.
+ * Fences off a stale parent process that a newer process with the same identity has replaced.
  *
- * Each start of a node has a higher epoch than the one in its journal. A lower epoch alone does not prove that a process
- * is stale, since the journal may have been restored from a backup. So a process is refused only if it also was running
- * already when this node first met the one with the higher epoch. That is decided on the monotonic clock of this node.
+ * A node's epoch increases at each start, but a lower epoch alone does not prove staleness: the journal may have been
+ * restored from a backup. A process is therefore rejected only if, by this node's monotonic clock, it was already
+ * running when this node first connected to the higher epoch.
  */
 import { remember } from '../../base/oldest.ts'
 import type { ParentProcess } from '../state/events.ts'
 
-/** Parents, and processes of all parents, that are remembered. */
+/** Maximum number of parents whose current epoch is tracked. */
 const PARENTS_MAX = 64
 const PROCESSES_MAX = 256
 
 export interface MetProcess {
   readonly peerId: string
-  /** When this node first connected to it. */
+  /** When this node first connected to the process. */
   readonly metAtMs: number
-  /** It was running at this time, and perhaps earlier. */
+  /** The earliest time at which the process is known to have been running. */
   readonly runningSinceMs: number
 }
 
 export class Fence {
-  /** By peer id and boot. */
+  /** Known parent processes, by peer id and boot id. */
   readonly #met = new Map<string, MetProcess>()
-  /** By peer id: the process whose orders were accepted last. */
+  /** For each parent's peer id, the process whose message was last accepted. */
   readonly #current = new Map<string, { readonly epoch: number; readonly metAtMs: number }>()
 
   meet({ peerId, boot, upMs = 0 }: ParentProcess, nowMs: number): MetProcess {
@@ -33,7 +33,7 @@ export class Fence {
     return met
   }
 
-  /** Whether an order with this epoch counts. If it does, its sender is the current process from now on. */
+  /** Whether to accept a message with this epoch. If so, records its sender as the current process. */
   admits({ peerId, metAtMs, runningSinceMs }: MetProcess, epoch: number): boolean {
     const current = this.#current.get(peerId)
     if (current?.epoch === epoch && current.metAtMs === metAtMs) return true

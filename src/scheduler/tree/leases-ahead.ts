@@ -1,30 +1,29 @@
 /**
- * How many leases the parent may send before this machine has a free processor for them.
+ * Lease prefetching: decides how many leases the parent may send before this machine has free CPUs for them.
  *
- * Between the end of a job and the next lease a processor would be idle for the time of two messages and a synced write.
- * Where jobs are short, leases therefore wait here for their turn. They are few, so that none waits long while another
- * machine is free.
+ * Without it, a CPU would idle between jobs for a round trip and a journal sync. Only short jobs are prefetched, and
+ * few enough that none waits long while another machine is free.
  */
 import { RUNNING_MAX, type Ahead, type FinishedAttempt } from '../../wire/work/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
-/** Jobs that take longer lose little by waiting for their lease. Nobody waits behind one that has been here for so long. */
+/** Longest job duration for which prefetching is used. No lease is queued behind a job that has run this long. */
 const SHORT_MS = 2_000
-/** The last so many jobs tell how long the next ones take. */
+/** Number of recent jobs used to predict the duration of the next ones. */
 const RECENT = 4
-/** Leases that wait keep a processor busy for about so long, and are at least one for each processor. */
+/** Target amount of queued work per CPU; at least one lease. */
 const AHEAD_MS = 250
-/** Messages are much of the cost of jobs up to this time. With more of their leases the machine speaks half as often. */
+/** Messaging dominates the cost of jobs this short, so they use TINY_AHEAD_MS, which halves the message rate. */
 const TINY_MS = 30
 const TINY_AHEAD_MS = 450
-/** Leases that wait for one processor, and for all: a message names each of them. */
+/** Maximum number of queued leases per CPU; every report lists them all. */
 const EACH_MAX = 32
 const ALL_MAX = RUNNING_MAX / 2
 
 export class LeasesAhead {
   readonly #ledger: Ledger
-  /** Of the last jobs that ran on this machine. */
+  /** Durations of the most recent jobs on this machine. */
   readonly #durationsMs: number[] = []
 
   constructor(ledger: Ledger) {
@@ -38,7 +37,7 @@ export class LeasesAhead {
     if (this.#durationsMs.length > RECENT) this.#durationsMs.shift()
   }
 
-  /** For the machine of this node, which has `cpus` for jobs of its parent. */
+  /** Returns the local worker's prefetch offer, given the `cpus` available to the parent's jobs. */
   offered({ relayed }: NodeEntry, cpus: number): Ahead | undefined {
     if (this.#durationsMs.length < RECENT) return undefined
     const usualMs = Math.max(1, ...this.#durationsMs)

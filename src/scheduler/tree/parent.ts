@@ -1,6 +1,6 @@
 /**
- * The parent of this node: the connection, how long its leases last, and what it named last. A node without a parent has
- * one all the same, which is not connected and names nothing.
+ * Tracks this node's parent: the connection, the lease expiry and the parent's latest message. On a node without a
+ * parent it stays disconnected and empty.
  */
 import { LEASE_MS, type DesiredMessage } from '../../wire/work/work-messages.ts'
 import type { NodeRef } from '../../wire/work/journal-records.ts'
@@ -10,7 +10,7 @@ import type { Ledger } from '../state/ledger.ts'
 import { requirementFromWire } from '../match/requirement-wire.ts'
 import { Fence, type MetProcess } from './fence.ts'
 
-/** A lease that is passed on ends so much earlier than this node's own lease. */
+/** Margin by which a forwarded lease expires before this node's own lease. */
 const NESTING_MS = 1_000
 
 interface Connection {
@@ -27,7 +27,7 @@ export class Parent {
   #classes: ReadonlyMap<string, Requirement> = new Map()
   #tools: readonly string[] = []
   #ancestors: readonly NodeRef[] = []
-  /** Grows with each list of classes that the parent names. */
+  /** Incremented each time the parent sends a list of job classes. */
   classesVersion = 0
 
   constructor(ledger: Ledger) {
@@ -37,11 +37,11 @@ export class Parent {
   get isConnected(): boolean {
     return this.#connection !== undefined
   }
-  /** The connected process is stale, and its orders are refused. */
+  /** Whether the connected parent process is stale and fenced off. */
   get isRefused(): boolean {
     return this.#connection?.isRefused === true
   }
-  /** `seq` of its last message; undefined without a connection. */
+  /** `seq` of the parent's last message; undefined while disconnected. */
   get ackSeq(): number | undefined {
     return this.#connection?.ackSeq
   }
@@ -49,15 +49,15 @@ export class Parent {
   get leaseUntilMs(): number | undefined {
     return this.#connection?.leaseUntilMs
   }
-  /** The nodes above this one, the parent first; empty until the parent has named them. */
+  /** This node's ancestors, parent first; empty until the parent has sent them. */
   get ancestors(): readonly NodeRef[] {
     return this.#ancestors
   }
-  /** Classes that wait above, by the name that the parent gave them. */
+  /** Job classes queued at ancestors, by the parent's class key. */
   get classes(): ReadonlyMap<string, Requirement> {
     return this.#classes
   }
-  /** Programs whose digests the nodes above want to know. */
+  /** Programs whose digests the ancestors have requested. */
   get tools(): readonly string[] {
     return this.#tools
   }
@@ -76,14 +76,14 @@ export class Parent {
     this.#ancestors = []
   }
 
-  /** Has the parent told that something has changed here. */
+  /** Schedules a report to the parent, if connected. */
   tell(): void {
     if (this.isConnected) this.#ledger.tellParent()
   }
 
   /**
-   * Takes in what the message says of the parent and the nodes above it. Returns until when the leases in the message last;
-   * undefined for a message that does not count. `sentAtMs` is when the sync that it answers was sent.
+   * Processes a message from the parent, and returns when its leases expire; undefined if the message is stale.
+   * `sentAtMs` is when the report that it responds to was sent.
    */
   hear(peerId: string, message: DesiredMessage, sentAtMs: number): number | undefined {
     const connection = this.#connection
@@ -100,7 +100,7 @@ export class Parent {
     this.#ancestors = ancestors
     this.#tools = message.tools
     this.#ledger.searches.add(message.searches ?? [])
-    // Nodes below hear of new tools and ancestors at once.
+    // Forward new tools and ancestors to the children immediately.
     if (isNews) this.#ledger.tellAll()
     // The parent leaves the classes out if they have not changed.
     if (message.classes !== undefined) this.#name(message.classes)
@@ -118,10 +118,10 @@ export class Parent {
     this.classesVersion += 1
   }
 
-  /** How long a lease that is passed on now may last. */
+  /** Returns the maximum duration of a lease forwarded now. */
   leaseMsBelow(): number {
     const { nowMs } = this.#ledger.moment
-    // Without a parent the attempts below go on, and their outcomes are offered to the next parent.
+    // Zero while disconnected. Running attempts continue, and their outcomes go to the next parent.
     const leftMs = (this.leaseUntilMs ?? nowMs) - nowMs - NESTING_MS
     return Math.max(0, Math.min(LEASE_MS, leftMs))
   }

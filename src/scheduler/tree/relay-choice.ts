@@ -1,4 +1,4 @@
-/** Which of a node's own nodes a lease is passed on to. The grant says in which environment it runs. */
+/** Chooses the child to which a relay forwards a lease. The lease has already fixed the environment. */
 import { LEASE_MS, type Lease } from '../../wire/work/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
 import { canStart, environmentFor, freeForWaiting } from '../match/match.ts'
@@ -6,7 +6,7 @@ import type { Requirement } from '../state/requirement.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import { offeredBy } from './subtree-offer.ts'
 
-/** The fastest node that could start the job now; of equal nodes the one with the largest free share. */
+/** Returns the fastest node that can start the job now; ties go to the least loaded. */
 export function chooseNode(
   { nodes, moment }: Ledger,
   lease: Lease,
@@ -16,11 +16,11 @@ export function chooseNode(
   for (const node of nodes.values()) {
     const freeCpus = freeForWaiting(node).cpus
     if (node.bundle === undefined && freeCpus < requirement.cpusMin) continue
-    // Attempts that were given up may still run on a node that has been silent.
+    // Skip unresponsive nodes: they may still be running attempts whose leases have expired.
     if (moment.nowMs - node.lastSyncMs > LEASE_MS || !mayTake(node, lease, requirement)) continue
     const share = freeCpus / Math.max(1, node.capacity.cpus)
     const isAvoided = lease.terms?.avoid.includes(node.peerId) === true
-    // A job that asks for a range of processors ends sooner where more of them are free.
+    // A job with a CPU range finishes sooner on a node with more free CPUs.
     const cpus = node.bundle === undefined ? Math.min(requirement.cpusMax, freeCpus) : 0
     const power = node.speed * (Math.max(requirement.cpusMin, cpus) / requirement.cpusMin)
     const score = (isAvoided ? -1e6 : 0) + power * 10 + share
@@ -39,7 +39,7 @@ function mayTake(node: NodeEntry, lease: Lease, requirement: Requirement): boole
   )
 }
 
-/** For a job that several nodes build: whether this node builds it or has built it. Its vote would count only once. */
+/** Whether the node already builds or has built this job under verification, so that its vote would not count. */
 function isBarred(node: NodeEntry, { job, attempt, terms }: Lease): boolean {
   if (terms?.barred === undefined) return false
   if (terms.barred.includes(node.peerId)) return true

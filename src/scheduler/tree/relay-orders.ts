@@ -1,6 +1,4 @@
-/**
- * What nodes are told of the leases of the parent that were passed on to them.
- */
+/** Computes the part of a child's desired state that concerns leases forwarded from the parent. */
 import { LEASE_MS, type Lease } from '../../wire/work/work-messages.ts'
 import type { Claim, NodeEntry } from '../state/node-entry.ts'
 import type { Parent } from './parent.ts'
@@ -15,15 +13,15 @@ export class RelayOrders {
     this.#parent = parent
   }
 
-  /** Leases that the node does not know yet. Marks them as sent in `seq`. */
+  /** Returns the leases that the node has not confirmed, and marks them as sent in `seq`. */
   grantsFor(node: NodeEntry, seq: number): Lease[] {
     const leases: Lease[] = []
-    // Under a lease that is over nothing is begun; what was begun goes on.
+    // Start nothing new once this node's own lease has expired; running attempts continue.
     if (this.#parent.leaseMsBelow() === 0) return leases
     for (const relayed of node.relayed.values()) {
       if (relayed.confirmed || relayed.finished !== undefined || relayed.lease === undefined)
         continue
-      // An earlier life of the node may have begun it below.
+      // If the child has restarted, its previous process may already have forwarded the lease.
       if (relayed.fate !== 'open' || relayed.boot !== node.boot) continue
       relayed.sentSeq = seq
       leases.push({ ...relayed.lease, limits: relayed.limits ?? relayed.lease.limits })
@@ -31,7 +29,7 @@ export class RelayOrders {
     return leases
   }
 
-  /** The lease did not fit the message. */
+  /** Marks a lease as unsent because it did not fit into the message. */
   defer(id: string): void {
     const relayed = this.#table.find(id)
     if (relayed !== undefined) relayed.sentSeq = 0
@@ -60,14 +58,14 @@ export class RelayOrders {
     return relayed === undefined ? undefined : relayed.fate === 'acknowledged'
   }
 
-  /** Claims that the nodes above make for what was passed on to the node. */
+  /** Returns the ancestors' CPU claims for the leases forwarded to the node. */
   claimsFor(node: NodeEntry): { attempt: string; cpus: number; why: Claim['why'] }[] {
     return [...node.relayed.values()].flatMap(({ id, claim, finished }) =>
       claim === undefined || finished !== undefined ? [] : [{ attempt: id, ...claim }],
     )
   }
 
-  /** Processors for what was passed on to the node, as it was told or is about to be. */
+  /** Returns the CPU counts of the leases that were forwarded and sent to the node. */
   allotmentsFor(node: NodeEntry): { attempt: string; cpus: number }[] {
     return [...node.relayed.values()].flatMap(({ id, reserved, finished, confirmed, sentSeq }) =>
       finished === undefined && reserved.cpus > 0 && (confirmed || sentSeq > 0)
@@ -77,8 +75,8 @@ export class RelayOrders {
   }
 
   /**
-   * How long leases of the node run from its last message: a lease that is passed on ends before that of this node.
-   * Leases that this node grants itself do not depend on that.
+   * Returns the lease duration to send to the node. Forwarded leases must expire before this node's own; locally
+   * granted ones need not.
    */
   leaseMsFor(node: NodeEntry): number {
     const { attempts, relayed } = node

@@ -1,6 +1,4 @@
-/**
- * The leases of the parent that this node holds or has passed on, and the room that each takes on its node.
- */
+/** The parent's leases that this node holds or has forwarded, and the resources that each reserves. */
 import type { Resources } from '../../wire/work/work-messages.ts'
 import { freeOf } from '../match/match.ts'
 import type { Ledger } from '../state/ledger.ts'
@@ -11,7 +9,7 @@ import { NOTHING } from './relayed.ts'
 export class RelayTable {
   readonly #ledger: Ledger
   readonly #parent: Parent
-  /** By id of the attempt. */
+  /** Leases by attempt id. */
   readonly #relayed = new Map<string, Relayed>()
 
   constructor(ledger: Ledger, parent: Parent) {
@@ -25,7 +23,7 @@ export class RelayTable {
   get size(): number {
     return this.#relayed.size
   }
-  /** Leases that were not passed on yet. */
+  /** Leases that have not been forwarded yet. */
   get held(): Relayed[] {
     return [...this.#relayed.values()].filter(
       ({ node, finished }) => node === undefined && finished === undefined,
@@ -39,13 +37,13 @@ export class RelayTable {
     this.#relayed.set(relayed.id, relayed)
   }
 
-  /** The lease is over for this node and for those below. */
+  /** Releases the lease and removes it from the table. */
   forget(relayed: Relayed): void {
     this.release(relayed)
     this.#relayed.delete(relayed.id)
   }
 
-  /** Takes the lease from the node that has it. */
+  /** Detaches the lease from its node and frees its resources. */
   release(relayed: Relayed): void {
     const { node } = relayed
     if (node === undefined) return
@@ -55,7 +53,7 @@ export class RelayTable {
     this.#ledger.marks.node(node)
   }
 
-  /** Gives the room of the lease back. */
+  /** Frees the lease's resources, but leaves it attached to its node. */
   free(relayed: Relayed): void {
     const { node, reserved } = relayed
     if (node === undefined || reserved === NOTHING) return
@@ -66,7 +64,7 @@ export class RelayTable {
     this.#ledger.marks.room.add(node)
   }
 
-  /** Passes the lease on to the node; it leaves the one that had it. */
+  /** Assigns the lease to the node, releasing it from any previous one. */
   assign(relayed: Relayed, node: NodeEntry, reserved: Resources): void {
     this.release(relayed)
     relayed.node = node
@@ -79,11 +77,11 @@ export class RelayTable {
     this.#ledger.marks.node(node)
   }
 
-  /** Changes the number of processors of the lease. */
+  /** Changes the lease's CPU count. */
   allot(relayed: Relayed, wanted: number): void {
     const { node, reserved } = relayed
     if (node === undefined || reserved === NOTHING) return
-    // The parent may not know yet what else has begun on the node; it repeats the number with every message.
+    // Cap at the free CPUs: the parent's view may be stale, and it resends the count in every message.
     const cpus = Math.min(wanted, reserved.cpus + Math.max(0, freeOf(node).cpus))
     if (reserved.cpus === cpus) return
     node.allocated.cpus += cpus - reserved.cpus
@@ -93,7 +91,7 @@ export class RelayTable {
     this.#parent.tell()
   }
 
-  /** The node that has the lease should hear of the change. */
+  /** Schedules an update to the node that holds the lease. */
   tell({ node }: Relayed): void {
     if (node !== undefined) this.#ledger.tell(node)
   }

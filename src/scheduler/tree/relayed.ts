@@ -1,6 +1,4 @@
-/**
- * A lease that is passed on: how it begins, and which node's report about it counts.
- */
+/** Helpers for relayed leases: creating them, and deciding which child's report is authoritative. */
 import type {
   AttemptOutcome,
   Lease,
@@ -9,10 +7,10 @@ import type {
 } from '../../wire/work/work-messages.ts'
 import type { NodeEntry, Relayed } from '../state/node-entry.ts'
 
-/** Reserved for what takes no room, or none any more. */
+/** Sentinel for a lease that reserves no resources. */
 export const NOTHING: Resources = { cpus: 0, memoryBytes: 0, diskBytes: 0 }
 
-/** The node is connected and reports the attempt, as its own or of a node below it. */
+/** Whether the node is connected and reports the attempt as running on it or in its subtree. */
 export function isHeldBy(node: NodeEntry | undefined, { id, isAway }: Relayed): boolean {
   return node?.connected === true && !isAway && node.running.has(id)
 }
@@ -23,17 +21,12 @@ export function mayRun({ node, id, confirmed, sentSeq }: Relayed): boolean {
   return node.running.has(id) || (!confirmed && sentSeq > node.heardSeq)
 }
 
-/**
- * The outcome of a cancelled lease. If a node below had to give the attempt back, its owner grants the job elsewhere.
- */
+/** Returns the outcome of a cancelled lease: `returned` if it was preempted, so that the job is rescheduled. */
 export function givenUp({ takenBack }: Relayed): AttemptOutcome {
   return takenBack === undefined ? { kind: 'cancelled' } : { kind: 'returned', message: takenBack }
 }
 
-/**
- * Whether the report of `node` counts: the machine may have connected to another parent, and until the old one notices
- * that, both report the attempt.
- */
+/** Whether `node` has taken over the attempt. When a machine switches parents, both report it for a while. */
 export function hasMoved(
   relayed: Relayed,
   node: NodeEntry,
@@ -52,7 +45,7 @@ export function leaseResources(lease: Lease | undefined): Resources {
   return { cpus, memoryBytes, diskBytes }
 }
 
-/** A lease that has just come, or an attempt that was told of without one. */
+/** Creates the entry for a newly received lease, or for an attempt that a child reported without one. */
 export function newRelayed(id: string, nowMs: number, lease?: Lease): Relayed {
   return {
     id,

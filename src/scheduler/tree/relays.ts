@@ -1,10 +1,9 @@
 /**
- * Leases of the parent that this node passes on: to its own worker, to a child, or to a subtree.
+ * Forwards the parent's leases to the local worker, a child or a subtree.
  *
- * A lease keeps the id of its attempt on the way down. Its outcome goes up unchanged, and the acknowledgement of the
- * parent comes down again. So nothing of a lease is durable here: after a restart this node, or another one in its
- * place, learns all leases from below. This node does not retry: a lease that failed or finds no room goes back to the
- * owner.
+ * A lease keeps its attempt id on the way down. Its outcome goes up unchanged, and the parent's acknowledgement comes
+ * back down. Nothing is journaled here: after a restart, this node or its replacement learns all leases from the
+ * children. Relays never retry; a lease that fails or cannot be placed is returned to the coordinator.
  */
 import {
   LEASE_MS,
@@ -40,7 +39,7 @@ import type { LeasesAhead } from './leases-ahead.ts'
 import type { Parent } from './parent.ts'
 import type { RelayTable } from './relay-table.ts'
 
-/** A lease that finds no room goes back after this. */
+/** How long a lease may wait for free capacity before it is returned. */
 const RETURN_MS = 2_000
 
 const NO_BYTES = { peer: 0, mirror: 0, local: 0 } as const
@@ -57,7 +56,7 @@ interface Parts {
 export class Relays {
   readonly #ledger: Ledger
   readonly #parts: Parts
-  /** Leases may be held here that are to be passed on. */
+  /** Whether there may be leases waiting to be forwarded. */
   #isToPlace = false
 
   constructor(ledger: Ledger, parts: Parts) {
@@ -76,19 +75,18 @@ export class Relays {
 
   down(isRing: boolean): void {
     this.#parts.parent.disconnected()
-    // Drains are no leases: they hold until the parent says otherwise. After a ring they are dropped: the order was our
-    // own.
+    // Inherited overrides survive a disconnect, unless the link was a cycle, in which case they were our own.
     if (isRing) {
       this.#parts.drains.setInherited([])
       this.#parts.slots.setInherited([])
     }
-    // Leases that were not passed on yet are dropped: their owner grants the jobs again.
+    // Drop leases that were not forwarded yet; their coordinator will grant the jobs again.
     for (const relayed of [...this.#table.all])
       if (relayed.node === undefined && relayed.finished === undefined) this.#table.forget(relayed)
     this.#ledger.tellAll()
   }
 
-  /** Takes in the desired state that the parent sends. `sentAtMs` is when the sync that it answers was sent. */
+  /** Applies the parent's desired state. `sentAtMs` is when the report that it responds to was sent. */
   orders(peerId: string, message: DesiredMessage, sentAtMs: number): void {
     const leaseUntilMs = this.#parts.parent.hear(peerId, message, sentAtMs)
     if (leaseUntilMs === undefined) return
@@ -118,7 +116,7 @@ export class Relays {
     const { nowMs } = this.#ledger.moment
     const relayed = newRelayed(lease.attempt, nowMs, lease)
     this.#table.add(relayed)
-    // The connection stood still for so long that the parent has given the room of this lease to other jobs.
+    // The connection stalled until the lease expired, so the parent has reused its capacity.
     if (leaseUntilMs <= nowMs)
       this.#end(relayed, { kind: 'returned', message: 'the lease had ended when it arrived' })
   }
@@ -130,7 +128,7 @@ export class Relays {
     this.#table.tell(relayed)
   }
 
-  /** These come before others of their machine; what was said of others before is over. */
+  /** Replaces the CPU claims of all relayed leases. */
   #claim(claims: NonNullable<DesiredMessage['claims']>): void {
     const wanted = new Map(claims.map(({ attempt, ...claim }) => [attempt, claim]))
     for (const relayed of this.#table.all) {
@@ -151,7 +149,7 @@ export class Relays {
     this.#table.tell(relayed)
   }
 
-  /** The parent has the outcome durably: the nodes below may forget it. */
+  /** Handles the parent's acknowledgement that it has journaled the outcome, so the child may drop it. */
   #acknowledge(id: string): void {
     const relayed = this.#table.find(id)
     if (relayed === undefined || relayed.fate === 'acknowledged') return
@@ -162,7 +160,7 @@ export class Relays {
       this.#table.forget(relayed)
   }
 
-  /** Passes on what is held here and finds room; what finds none for too long goes back. */
+  /** Forwards held leases that now fit, and returns those that have waited too long. */
   settle(): void {
     if (!this.#isToPlace) return
     this.#isToPlace = false
@@ -182,7 +180,7 @@ export class Relays {
         })
   }
 
-  /** The worker of this node is in the list of nodes as well. */
+  /** Whether any node other than the local worker is connected. */
   get #hasNodesBelow(): boolean {
     const { nodes, selfId } = this.#ledger
     return nodes.values().some(({ peerId, connected }) => connected && peerId !== selfId)
@@ -221,19 +219,19 @@ export class Relays {
     }
   }
 
-  /** How long a lease that is passed on now runs: it ends before that of this node. */
+  /** Returns the expiry time for a lease forwarded now. */
   #leaseBelow(): number {
     return this.#ledger.moment.nowMs + this.#parts.parent.leaseMsBelow() + LEASE_SLACK_MS
   }
 
-  // ---- what nodes say
+  // ---- reports from children
 
-  /** True when the attempt is one of the parent's, or may be. */
+  /** Handles a child's report of a running attempt. Returns whether it is, or may be, a relayed lease. */
   heardRunning(node: NodeEntry, running: RunningAttempt): boolean {
     const relayed = this.#table.find(running.attempt) ?? this.#foreign(running.attempt, node)
     if (relayed === undefined) return false
     if (relayed.finished !== undefined && relayed.node !== node) {
-      // The attempt was given up while the node was not heard of: it takes room there until the node has stopped it.
+      // The lease expired while the node was unreachable. Count its resources until the node stops the attempt.
       if (relayed.node === undefined && running.runner === undefined)
         this.#table.assign(relayed, node, running.held ?? leaseResources(relayed.lease))
       return true
@@ -268,7 +266,7 @@ export class Relays {
     if (relayed.node !== node && !this.#mayTell(relayed, node, finished)) return true
     relayed.confirmed = true
     if (relayed.node !== node) this.#table.assign(relayed, node, NOTHING)
-    // The lease takes no room any more. It stays with its node until the node has dropped it.
+    // Free the resources, but keep the lease attached until the node stops reporting it.
     this.#table.free(relayed)
     if (relayed.finished === undefined)
       this.#parts.quarantine.passedOn(node, finished.outcome, relayed)
@@ -285,15 +283,12 @@ export class Relays {
     return true
   }
 
-  /**
-   * Whether `node`, to which the lease was not passed on, may report its outcome: only on behalf of the machine that
-   * runs it.
-   */
+  /** Whether to accept an outcome from a node that does not hold the lease: only on behalf of the machine that ran it. */
   #mayTell(relayed: Relayed, node: NodeEntry, { outcome, runner }: FinishedAttempt): boolean {
-    // The loss of the old connection is known.
+    // Ignore a loss reported over an old route while the current holder still runs the attempt.
     const isResult = outcome.kind === 'built' || outcome.kind === 'failed'
     if (!isResult && isHeldBy(relayed.node, relayed)) return false
-    // An attempt that was not known here is for its owner to judge.
+    // Pass unknown attempts on for their coordinator to validate.
     if (relayed.lease === undefined && relayed.node === undefined) return true
     const named = runner?.peerId ?? node.peerId
     if (relayed.runner?.peerId !== named) return false
@@ -301,8 +296,8 @@ export class Relays {
   }
 
   /**
-   * A lease that another parent granted, or that was granted before a restart of this node. The node that granted it
-   * decides about it.
+   * Adopts a reported attempt that was granted through another parent or before a restart. Its coordinator decides
+   * whether it continues.
    */
   #foreign(id: string, node: NodeEntry): Relayed | undefined {
     if (!this.#ledger.hasParents || this.#table.size >= RUNNING_MAX) return undefined
@@ -313,7 +308,7 @@ export class Relays {
     return relayed
   }
 
-  /** The node has told all that it has: what it was given and does not know is gone. */
+  /** Reconciles after a child's full report: a lease that it received but no longer lists is lost. */
   heardAll(node: NodeEntry): void {
     for (const relayed of [...node.relayed.values()]) {
       const { id } = relayed
@@ -361,7 +356,7 @@ export class Relays {
     this.#parts.parent.tell()
   }
 
-  // ---- time
+  // ---- timers
 
   tick(): void {
     const { nowMs } = this.#ledger.moment
@@ -399,7 +394,7 @@ export class Relays {
     this.#end(relayed, outcome)
   }
 
-  /** The node is drained: what it has not begun goes back to its owner, with `isAll` what it runs as well. */
+  /** Returns a drained node's unstarted leases to their coordinator; with `isAll`, running ones too. */
   takeBack(node: NodeEntry, isAll: boolean, message: string): void {
     for (const relayed of [...node.relayed.values()]) {
       const hasBegun = relayed.confirmed && relayed.phase !== 'leased'
@@ -407,7 +402,7 @@ export class Relays {
     }
   }
 
-  /** The node is revoked: whatever it runs, for this node or further below, goes back to its owner. */
+  /** Returns all leases running on a revoked node, at any depth, to their coordinator. */
   handBack(peerId: string, message: string): void {
     for (const relayed of [...this.#table.all])
       if ((relayed.runner ?? relayed.node)?.peerId === peerId) this.#return(relayed, message)
@@ -418,8 +413,7 @@ export class Relays {
     relayed.fate = 'cancelled'
     relayed.takenBack = message
     this.#table.tell(relayed)
-    // The node may have started the attempt, or be about to: the attempt takes room there until the node reports its
-    // end.
+    // If the node may be running the attempt, keep its resources reserved until the node reports its end.
     if (!mayRun(relayed)) this.#end(relayed, givenUp(relayed))
   }
 

@@ -1,4 +1,4 @@
-/** What this node reports to its parent: the leases that it passed on, their outcomes, and what it could take. */
+/** Builds this node's report to its parent: relayed leases, their outcomes, and available capacity. */
 import {
   RUNNING_MAX,
   type SyncMessage,
@@ -16,12 +16,9 @@ import { NOTHING } from './relayed.ts'
 import type { Drains } from '../nodes/drains.ts'
 import { nodesWithoutSlots } from '../nodes/slot-support.ts'
 
-/** After a start the nodes below are waited for so long before what they run counts as known. */
+/** Grace period after a restart for descendants to report their running attempts. */
 const RECOVERY_MS = 20_000
-/**
- * Each level reports this much less recovery time than the level below it, so that the report ends if it travels around
- * a ring of nodes.
- */
+/** Subtracted from the reported recovery time at each hop, so that it runs out even if nodes form a cycle. */
 const HOP_MS = 250
 
 interface Parts {
@@ -41,14 +38,14 @@ export class Report {
     this.#parts = parts
   }
 
-  /** The daemon was restarted: the machines below report the attempts that ran before. */
+  /** Starts the grace period in which descendants report their attempts after a restart. */
   recover(): void {
     const { takesChildren, moment, recoveringUntilMs } = this.#ledger
     if (takesChildren && moment.nowMs < recoveringUntilMs)
       this.#recoveringUntilMs = moment.nowMs + RECOVERY_MS
   }
 
-  /** The sync message to the parent; undefined without one. */
+  /** Builds the sync message; undefined if no parent is connected. */
   of(seq: number): SyncMessage | undefined {
     const { parent, relayTable, drains, leasesAhead } = this.#parts
     const { ackSeq } = parent
@@ -79,10 +76,7 @@ export class Report {
     }
   }
 
-  /**
-   * For how long this node, or a node below it, may not know yet which attempts run and which nodes build below it; 0
-   * or less when all of them know.
-   */
+  /** Returns the longest remaining restart grace period of this node or a descendant; 0 or less if there is none. */
   #recoveringMs(): number {
     const { nodes, moment } = this.#ledger
     let untilMs = this.#recoveringUntilMs
@@ -91,7 +85,7 @@ export class Report {
     return untilMs - moment.nowMs
   }
 
-  /** The machine is named only if it is not this node. */
+  /** Returns the report's `runner` field, which is omitted if this node runs the attempt itself. */
   #runnerOf({ runner }: Relayed): { runner?: NodeRef } {
     return runner === undefined || runner.peerId === this.#ledger.selfId ? {} : { runner }
   }

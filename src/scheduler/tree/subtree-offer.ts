@@ -1,7 +1,6 @@
 /**
- * What a node reports to its parent of the jobs that could run on it and below it. A single machine reports its free
- * room. A subtree reports how many jobs it could take of each class that waits above. Memory is never summed up: a job
- * runs on one machine.
+ * Computes the capacity that a node offers its parent. A single machine reports its resources. A subtree reports how
+ * many jobs of each waiting class it could accept. Memory is never summed, since a job runs on one machine.
  */
 import type { Environment } from '../../wire/jobs/environment.ts'
 import {
@@ -22,11 +21,11 @@ import { unconfirmedOf } from '../nodes/offers.ts'
 import type { LeasesAhead } from './leases-ahead.ts'
 import { HOST_STATES_MAX, type HostFilesWire } from '../../wire/jobs/host-files.ts'
 
-/** Environments that a subtree tells of; further ones get nothing from above. */
+/** Maximum number of environments that a subtree reports; the rest get no jobs from ancestors. */
 const ENVIRONMENTS_MAX = 64
-/** A node that has been away for less may come back: what it has is not gone. */
+/** How long an offline node's environments are still reported, in case it returns. */
 const AWAY_MS_MAX = 10 * 60_000
-/** When the first node could be free, where nothing is known of how long its jobs run. */
+/** Assumed time until a busy node is free, if its jobs have no estimates. */
 const UNKNOWN_MS = 60_000
 const NOTHING: Resources = { cpus: 0, memoryBytes: 0, diskBytes: 0 }
 
@@ -45,14 +44,14 @@ type Offered = Pick<
   | 'hostFiles'
 >
 
-/** What waits above this node, and what was sent down already. */
+/** The job classes queued at ancestors, and the leases already received from the parent. */
 interface Above {
   readonly classes: ReadonlyMap<string, Requirement>
   readonly heldCount: number
   readonly leasesAhead: LeasesAhead
 }
 
-/** `classes` wait above; `heldCount` leases have found no room here yet. */
+/** Returns the capacity fields of the sync message. `above.heldCount` is the number of leases not yet placed. */
 export function offerOfSubtree(ledger: Ledger, drains: Drains, above: Above): Offered {
   const offer = isAlone(ledger) ? ownOffer(ledger, drains, above) : jointOffer(ledger, above)
   const away = awayOf(ledger)
@@ -60,7 +59,7 @@ export function offerOfSubtree(ledger: Ledger, drains: Drains, above: Above): Of
   return { ...offer, away: { ...away, environments: [...away.environments] } }
 }
 
-/** Whether nothing but the worker of this node could build anything here: it is no subtree to its parent. */
+/** Whether no child can build, so that the parent sees this node as a single machine. */
 export function isAlone(ledger: Ledger): boolean {
   for (const { peerId, connected, environments } of ledger.nodes.values())
     if (connected && environments.length > 0 && peerId !== ledger.selfId) return false
@@ -73,7 +72,7 @@ function workersOf(ledger: Ledger): NodeEntry[] {
   )
 }
 
-/** Environments and capacity of nodes that went away lately and may come back. */
+/** Returns the environments and largest capacity of the nodes that recently went offline. */
 function awayOf({ nodes, moment }: Ledger): NodeEntry['away'] {
   const places = new Places()
   let capacity = NOTHING
@@ -98,7 +97,7 @@ function largerOf(a: Resources, b: Resources): Resources {
   }
 }
 
-/** The worker of this node is all there is: the parent sees it as it is, less what runs for others. */
+/** Returns the local worker's offer: its capacity minus the attempts that this node granted itself. */
 function ownOffer(ledger: Ledger, drains: Drains, { leasesAhead }: Above): Offered {
   const self = ledger.nodes.get(ledger.selfId)
   if (self === undefined || self.ackSeq === 0)
@@ -128,7 +127,7 @@ function ownOffer(ledger: Ledger, drains: Drains, { leasesAhead }: Above): Offer
   }
 }
 
-/** Drained or in quarantine by its own judgement it takes nothing; a drain that came from above is known there. */
+/** Returns the state to report: `draining` for a local drain or quarantine. The parent knows about its own drains. */
 function stateForParent(drains: Drains, self: NodeEntry): SyncMessage['state'] {
   switch (self.state) {
     case 'ready':
@@ -149,7 +148,7 @@ function stateForParent(drains: Drains, self: NodeEntry): SyncMessage['state'] {
 function jointOffer(ledger: Ledger, { classes, heldCount }: Above): Offered {
   const workers = workersOf(ledger)
   const places = new Places()
-  // The most that any one machine has: a job runs on one.
+  // Take the maximum rather than the sum, since a job runs on one machine.
   const capacity = { cpus: 0, memoryBytes: 0, diskBytes: 0 }
   const cpus = { total: 0, busy: 0 }
   let slots = -heldCount
@@ -186,7 +185,7 @@ function hostFilesOf(workers: readonly NodeEntry[]): HostFilesWire {
   }
 }
 
-/** Processors of a machine, or of all machines of a subtree. */
+/** Returns the total and busy CPUs of a machine, or of a relay's whole subtree. */
 export function cpusOf(node: NodeEntry): BundleOffer['cpus'] {
   return node.bundle?.cpus ?? { total: node.capacity.cpus, busy: busyCpusOf(node) }
 }
@@ -197,7 +196,7 @@ function slotsOf(node: NodeEntry): number {
   return Math.max(0, freeForWaiting(node).cpus)
 }
 
-/** One offer for each environment: the node that grants chooses the environment. */
+/** Returns one offer per environment for the class, because the granting node chooses the environment. */
 function offersOfClass(
   ledger: Ledger,
   { key, requirement }: { readonly key: string; readonly requirement: Requirement },
@@ -237,7 +236,7 @@ function offersOfClass(
   }))
 }
 
-/** When the first of what runs there is expected to end. */
+/** Returns the expected time until the node's next relayed attempt ends. */
 function freeInMsOf({ moment }: Ledger, node: NodeEntry): number {
   let freeInMs = UNKNOWN_MS
   for (const { lease, sinceMs } of node.relayed.values()) {
@@ -249,7 +248,7 @@ function freeInMsOf({ moment }: Ledger, node: NodeEntry): number {
   return freeInMs
 }
 
-/** How many jobs of the class fit the free room of the node, without what is kept for attempts there. */
+/** Returns how many jobs of the class fit into the node's unreserved free capacity. */
 function startableOn(requirement: Requirement, node: NodeEntry): number {
   const free = freeForWaiting(node)
   if (free.cpus < requirement.cpusMin) return 0
@@ -266,7 +265,7 @@ function startableOn(requirement: Requirement, node: NodeEntry): number {
   )
 }
 
-/** The offers of the subtree for the class, less the grants since its report; empty for a single machine. */
+/** Returns a relay's offers for the class, minus unconfirmed grants; empty for a single machine. */
 export function offeredBy(node: NodeEntry, key: string): BundleOfferItem[] {
   if (node.bundle === undefined) return []
   const unconfirmed = unconfirmedOf(node)
@@ -277,7 +276,7 @@ export function offeredBy(node: NodeEntry, key: string): BundleOfferItem[] {
   }))
 }
 
-/** Equal for equal environments. An environment object never changes. */
+/** Cached JSON of each environment. Safe because environment objects are immutable. */
 const keys = new WeakMap<Environment, string>()
 
 function keyOf(environment: Environment): string {
@@ -286,12 +285,12 @@ function keyOf(environment: Environment): string {
   return known
 }
 
-/** The environments of a message, each once, and their places in it. */
+/** Deduplicates the environments of a message and assigns each an index. */
 class Places {
   readonly environments: Environment[] = []
   readonly #places = new Map<string, number>()
 
-  /** Undefined where there is no room for another one. */
+  /** Returns the environment's index, adding it if new; undefined if the list is full. */
   of(environment: Environment): number | undefined {
     const key = keyOf(environment)
     const known = this.#places.get(key)

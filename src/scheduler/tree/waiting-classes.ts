@@ -1,8 +1,8 @@
 /**
- * The requirement classes that wait here and above, as they are named to nodes that speak for a subtree.
+ * Announces to relays which job classes are waiting here or at an ancestor.
  *
- * A class stays named for a while after its last job began: then the next job of the class need not wait for the
- * subtrees to report what they could take of it. Each list has a version, and a node is told a list once.
+ * A class stays listed for a while after its queue empties, so that its next job need not wait for new offers. The list
+ * is versioned, and each version is sent to a node once.
  */
 import { CLASSES_MAX } from '../../wire/work/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
@@ -12,9 +12,9 @@ import type { Requirement } from '../state/requirement.ts'
 import { classOf, requirementToWire } from '../match/requirement-wire.ts'
 import type { Parent } from './parent.ts'
 
-/** How often it is looked whether a class does not wait any more. */
+/** Interval between checks for classes to drop from the list. */
 const LOOK_MS = 5_000
-/** How long a class is named after its last job has left. */
+/** How long a class stays listed after its queue empties. */
 const NAMED_MS = 60_000
 
 interface Parts {
@@ -25,10 +25,10 @@ interface Parts {
 export class WaitingClasses {
   readonly #ledger: Ledger
   readonly #parts: Parts
-  /** The class that waited longest ago is first. */
+  /** Recently queued local classes, least recent first. */
   readonly #seen = new Map<string, { readonly requirement: Requirement; lastMs: number }>()
   #lookedAtMs = Number.NEGATIVE_INFINITY
-  /** The version of the classes here and above at the last look. */
+  /** The value of `#newestVersion` when the list was last computed. */
   #seenVersion = -1
   #keys = ''
   #list: readonly NamedClass[] = []
@@ -42,12 +42,12 @@ export class WaitingClasses {
   get #newestVersion(): number {
     return this.#parts.queues.classesMade + this.#parts.parent.classesVersion
   }
-  /** A class has come to wait that did not before. */
+  /** Whether a class may have been added since the list was last computed. */
   get #hasNew(): boolean {
     return this.#newestVersion !== this.#seenVersion
   }
 
-  /** Classes that wait above are first. */
+  /** Returns the classes to announce, those of ancestors first. */
   list(): readonly NamedClass[] {
     const { nowMs } = this.#ledger.moment
     if (!this.#hasNew && nowMs - this.#lookedAtMs < LOOK_MS) return this.#list
@@ -73,7 +73,7 @@ export class WaitingClasses {
     return this.#list
   }
 
-  /** Has subtrees told of what came to wait. */
+  /** Notifies connected relays if the list has changed. */
   announce(): void {
     if (!this.#hasNew) return
     const before = this.version

@@ -1,4 +1,4 @@
-/** The end of attempts, whatever the reason, and the next try of their jobs. */
+/** Ends attempts and schedules retries of their jobs. */
 import type { BlobRef } from '../../wire/core/digest.ts'
 import type { Fact, LostCause } from '../../wire/work/journal-records.ts'
 import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
@@ -20,16 +20,16 @@ import {
 } from '../state/model.ts'
 
 /**
- * Delays after the first, second ... failure of the infrastructure. The first failure may concern a single node; if
- * others follow, the cause is larger, such as a network failure or a rack that restarts, and takes longer to pass.
+ * Retry delays after successive infrastructure failures. The first may involve only one node; repeated failures suggest
+ * a longer outage, such as a network fault or a restarting rack.
  */
 const RETRY_MS = [250, 15_000, 60_000, 240_000] as const
-/** The same for sources that cannot be fetched. These delays are shorter, so that a wrong address is reported soon. */
+/** Retry delays for sources that cannot be fetched. They are short so that a wrong URL is reported soon. */
 const SOURCE_RETRY_MS = [250, 1_000, 4_000, 15_000] as const
-/** Failures of the infrastructure that have a code of their own. */
+/** Infrastructure error codes that are reported unchanged; all others become MESH0505. */
 const TOLD_AS_IS = ['MESH0501', 'MESH0503', 'MESH0504'] as const
 
-/** A worker cannot date the end of a job in a slot further back than this. */
+/** Maximum time by which a worker can backdate the end of a job in a slot. */
 const LAG_MS_MAX = 5_000
 
 interface Parts {
@@ -90,7 +90,7 @@ export class Attempts {
     this.end(attempt, 'cancelled', message, finished)
   }
 
-  /** True if a revoked node runs the attempt: it is ended, and reports about it do not count. */
+  /** Ends the attempt if its node is revoked. Returns true in that case, and the caller must ignore the report. */
   endIfRevoked(attempt: Attempt): boolean {
     const revoked = this.#ledger.state.nodeFacts.revoked.get(runnerOf(attempt).peerId)
     if (revoked === undefined) return false
@@ -112,8 +112,7 @@ export class Attempts {
       )
     }
     if (job.waiters.size === 0) return
-    // Neither job nor node has failed: the job is granted again at once. The time on a node that refused it counts as
-    // waiting.
+    // Nothing failed, so retry without delay. Time spent on a node that refused the job counts as waiting.
     if (isNobodysFailure(cause)) {
       if (cause !== 'refused') job.waitingSinceMs = this.#ledger.moment.nowMs
       return
@@ -121,7 +120,7 @@ export class Attempts {
     const delays = cause === 'inputs' ? SOURCE_RETRY_MS : RETRY_MS
     job.notBeforeMs =
       this.#ledger.moment.nowMs + (delays[Math.min(job.infraFailures, delays.length) - 1] ?? 0)
-    // No node can take it sooner.
+    // The backoff does not count towards the wait limit.
     job.waitingSinceMs = job.notBeforeMs
   }
 }
@@ -134,7 +133,7 @@ function lagOf(
   return Math.min(LAG_MS_MAX, Math.max(0, atWall - startedAtWall - fetch - build - upload))
 }
 
-/** The log of an attempt that was begun and gave no result. */
+/** Returns the log of an unsuccessful attempt, if it has one. */
 function logOf(outcome: FinishedAttempt['outcome'] | undefined): BlobRef | null {
   const hasLog =
     outcome?.kind === 'failed' ||
@@ -148,6 +147,6 @@ function exitCodeOf(outcome: FinishedAttempt['outcome'] | undefined): number | n
   return outcome?.kind === 'failed' ? outcome.exitCode : null
 }
 
-/** Why what a revoked node ran has ended. */
+/** Returns the error message for an attempt aborted by its node's revocation. */
 export const takenBackFrom = ({ node, by }: Pick<Revoked, 'node' | 'by'>): string =>
   `taken back from ${node.name}: it was revoked by ${by}`

@@ -1,4 +1,4 @@
-/** Nodes as they come, report and go. */
+/** Handles nodes connecting, reporting their state and disconnecting. */
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { ephemeralMsOf, readCertificate } from '../../wire/trust/certificate.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
@@ -24,9 +24,9 @@ import { causeOfLoss } from './poison.ts'
 import type { Below } from '../state/members.ts'
 import { buildersOf } from '../state/votes.ts'
 
-/** How long a node may say that it does not know yet what runs below it. */
+/** Cap on the restart grace period that a relay may report. */
 const RECOVERING_MS_MAX = 30_000
-/** A node that still has acknowledged nothing so long after its first report ignores this one. */
+/** A node that has acknowledged nothing this long after its first report is treated as ignoring commands. */
 const IGNORED_MS = 15_000
 
 interface Parts {
@@ -51,7 +51,7 @@ export class Attendance {
     this.#parts = parts
   }
 
-  /** Adds the nodes that were known before the restart: they are away, and count as able to do what they could. */
+  /** Restores the nodes known before a restart as offline, with their last known capabilities. */
   remember(nodes: readonly Seen[]): void {
     for (const { record, environments, capacity, seenWallMs, ephemeralMs } of nodes) {
       const isRevoked = this.#ledger.state.nodeFacts.revoked.has(record.peerId)
@@ -72,7 +72,7 @@ export class Attendance {
     }
   }
 
-  /** A node that sleeps is not lost: its jobs wait for it. */
+  /** Updates an offline node's power state. Jobs keep waiting for a sleeping node. */
   power({ peerId, state, note }: Extract<Event, { type: 'power' }>): void {
     const node = this.#ledger.nodes.get(peerId)
     if (node === undefined || node.connected) return
@@ -135,12 +135,12 @@ export class Attendance {
     node.version = version
     node.boot = boot
     node.connected = true
-    // After a restart the node may have other checks.
+    // A restarted node may have different admission checks.
     if (isNewLife) this.#parts.refusals.forget(record.peerId)
     node.told = { state: 'ready', note: '' }
     node.state = 'ready'
     node.note = ''
-    // Nothing is granted before its first sync tells what it has and what it runs.
+    // The node gets no leases until its first sync reports its capacity and running attempts.
     node.ackSeq = 0
     node.heardSeq = 0
     node.ignoresOrders = false
@@ -165,13 +165,13 @@ export class Attendance {
     this.#ledger.marks.hostFilesVersion += 1
   }
 
-  /** What the journal says that the node runs takes room there until its lease ends. */
+  /** Reserves resources on the node for the live attempts that the journal assigns to it. */
   #reserveLive(node: NodeEntry): void {
     for (const attempt of this.#ledger.state.leases.get(node.peerId) ?? [])
       this.#parts.occupancy.reserve(node, attempt)
   }
 
-  /** A child tells of the nodes below it. */
+  /** Handles a child's report of its descendants. */
   below(peerId: string, below: Below): void {
     this.#ledger.members.take(peerId, below)
     const records = below.added.map(({ record }) => record)
@@ -183,7 +183,7 @@ export class Attendance {
     const node = this.#ledger.nodes.get(peerId)
     if (node === undefined || !node.connected) return
     node.connected = false
-    // A node that this owner drains reports `draining` too, and may still die. Earlier versions do not say that they leave.
+    // Older versions signal a graceful shutdown only as `draining`, which counts unless an operator drained the node.
     node.leftOrderly =
       node.told.isLeaving === true ||
       (node.told.state === 'draining' && this.#parts.drains.of(node) === undefined)
@@ -254,8 +254,7 @@ export class Attendance {
       if (isLive(attempt)) {
         this.#parts.occupancy.renew(attempt, nowMs + LEASE_MS + LEASE_SLACK_MS)
         const isTold = node.running.has(attempt.id) || node.finished.has(attempt.id)
-        // The node was told of the grant and does not know the attempt, or it was told before it restarted: the process
-        // that held the attempt is gone.
+        // If the node received the grant, or has restarted since, and does not report the attempt, the attempt is lost.
         const wasTold =
           attempt.confirmed ||
           attempt.boot !== node.boot ||
@@ -280,7 +279,7 @@ export class Attendance {
     if (hadEnvironments !== node.environments.length) this.#ledger.marks.fleetVersion += 1
   }
 
-  /** A machine only says that jobs of it have come further: its leases are renewed with the next heartbeat. */
+  /** Whether the report only advances attempts' phases. It then needs no response until the next heartbeat. */
   #isMereProgress(node: NodeEntry, { finished, facts, bundle, running }: SyncMessage): boolean {
     if (node.ackSeq === 0 || finished.length > 0 || facts !== undefined || bundle !== undefined)
       return false
@@ -308,10 +307,10 @@ export class Attendance {
     }
     attempt.isAway = running.awayMs !== undefined
     if (running.runner !== undefined) attempt.runner = running.runner
-    // The journal has the number of processors at the grant, not what the attempt gave up since.
+    // The journal has only the CPU count at grant time; the attempt may have shrunk since.
     if (!isLive(attempt) && !node.attempts.has(attempt) && running.held !== undefined)
       attempt.allotted = Math.min(attempt.allotted, running.held.cpus)
-    // The attempt takes room on the node, also if it has ended here.
+    // The attempt uses the node's resources even if the scheduler has already ended it.
     this.#parts.occupancy.reserve(node, attempt)
     const isRefused = this.#parts.attempts.endIfRevoked(attempt)
     if (
@@ -322,7 +321,7 @@ export class Attendance {
       fitsWaiters(attempt) &&
       !buildersOf(job).has(runnerOf(attempt).peerId)
     ) {
-      // The attempt was given up and is found again: of two runs the one that began first is expected to end first.
+      // A lost attempt has reappeared. Keep it instead of its replacement, since it started earlier.
       for (const other of job.attempts.toReversed())
         if (isLive(other) && (job.votesWanted <= 1 || buildersOf(job).size >= job.votesWanted))
           this.#parts.attempts.end(
@@ -334,7 +333,7 @@ export class Attendance {
       bind(this.#ledger, job.waiters, attempt.system, attempt.userland)
       for (const step of job.waiters) this.#ledger.show(step)
     }
-    // Also what has ended here runs on there until it hears so, with what it has.
+    // An ended attempt also holds its CPUs until the node is notified.
     if (running.held !== undefined) this.#parts.occupancy.heard(node, attempt, running.held.cpus)
     if (!isLive(attempt)) return
     const isChanged =
@@ -350,10 +349,7 @@ export class Attendance {
     if (isChanged) for (const step of job.waiters) this.#ledger.show(step)
   }
 
-  /**
-   * Whether the attempt now belongs to `node`: a machine below may have connected to another parent, while the old
-   * holder has lost its connection to it.
-   */
+  /** Whether the attempt's lease should move to `node`, because its machine has switched parents. */
   #hasMoved(
     attempt: Attempt,
     node: NodeEntry,

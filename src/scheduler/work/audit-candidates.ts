@@ -1,4 +1,4 @@
-/** Finished jobs that may be audited: a share of them, chosen by lot. */
+/** Keeps a random sample of finished jobs as candidates for audits. */
 import { remember } from '../../base/oldest.ts'
 import { sha256 } from '../../wire/core/digest.ts'
 import type { VoteWire } from '../../wire/work/journal-records.ts'
@@ -6,21 +6,21 @@ import type { Ledger } from '../state/ledger.ts'
 import type { Attempt, Job } from '../state/model.ts'
 import { isAudit, voteOfAttempt } from '../state/votes.ts'
 
-/** Finished jobs that are remembered to be audited; of more the oldest are not. */
+/** Maximum number of audit candidates; the oldest is evicted. */
 const CANDIDATES_MAX = 1_000
 
 export interface Candidate {
   readonly job: Job
   readonly vote: VoteWire
-  /** How often an audit of the job was begun and given up. */
+  /** Number of aborted audits of this job. */
   readonly tries: number
 }
 
 export class AuditCandidates {
   readonly #ledger: Ledger
-  /** The share of the finished jobs, from 0 to 1; 0 for no audits. */
+  /** Fraction of finished jobs to sample, from 0 (no audits) to 1. */
   readonly share: number
-  /** By action; what finished last is last, and comes first. */
+  /** Candidates by action digest, oldest first. */
   readonly #candidates = new Map<string, Candidate>()
 
   constructor(ledger: Ledger, share: number) {
@@ -32,16 +32,16 @@ export class AuditCandidates {
     return this.#candidates.size
   }
 
-  /** The last few, the newest first. */
+  /** Returns up to `count` candidates, newest first. */
   newest(count: number): Candidate[] {
     return [...this.#candidates.values()].slice(-count).toReversed()
   }
 
-  /** The job has a result that is used. */
+  /** Considers a successfully finished job for an audit. */
   finished(job: Job): void {
     if (this.share === 0) return
     const { resolved, credentials, isPrivate } = job
-    // No further node is given a secret for that.
+    // Never expose secrets to another node just for an audit.
     if (isPrivate || credentials.length > 0) return
     if (!resolved.sealed || resolved.network || resolved.fetch !== undefined) return
     const attempt = job.attempts.findLast(({ state }) => state === 'done')
@@ -65,7 +65,7 @@ export class AuditCandidates {
   }
 }
 
-/** Draws by a hash that no builder can know before the end of the attempt, and that is the same in a replay. */
+/** Samples by a hash that the builder cannot predict, and that is deterministic on replay. */
 function isDrawn({ id, endedAtWall }: Attempt, share: number): boolean {
   const lot = Number.parseInt(sha256(`audit ${id} ${endedAtWall ?? 0}`).slice(0, 8), 16)
   return lot < share * 2 ** 32

@@ -1,14 +1,11 @@
-/**
- * The userlands that requests are built with: for each system that of the first thing that was made for it, so that
- * objects of two userlands never meet.
- */
+/** Binds a request to the userland of its first build on each system, so that outputs of different userlands are never mixed. */
 import assert from 'node:assert/strict'
 import type { Userland } from '../../wire/jobs/environment.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Step } from '../state/model.ts'
 import { fitsBinding, mergeUserlands, sameUserland } from '../match/userlands.ts'
 
-/** The steps wait for something that is made with `userland`: from now on everything else of their requests is, too. */
+/** Binds the steps' requests to `userland` for `system`. */
 export function bind(
   ledger: Ledger,
   steps: Iterable<Step>,

@@ -1,9 +1,10 @@
 /**
- * Decides which jobs their client sends to a slot, and moves jobs from there to the durable path.
+ * Decides which jobs are "cleared": their client may send them directly to a slot. Also moves such jobs back to the
+ * scheduler's queue.
  *
- * A job is cleared only to the session whose step began it, so a restarted root chooses the same one.
+ * A job is cleared only to the session whose step created it, so a restarted root chooses the same one.
  *
- * **Invariant:** an action that was cleared is not queued while a slot may run it unreported.
+ * **Invariant:** a cleared action is not queued while a slot may be running it unreported.
  */
 import { Deadlines } from '../../base/indexed-heap.ts'
 import { isRemoteAction } from '../../wire/jobs/remote-action.ts'
@@ -18,10 +19,10 @@ import type { Poison } from './poison.ts'
 
 /** Other requests wait this long for the client to start a job that they share. */
 const SHARED_MS = 10_000
-/** A job that is known to need more memory, and declares none, gets a lease of its own that reserves it. */
+/** A job with no declared memory that was measured above this size gets its own lease instead of a slot. */
 const LEARNT_BYTES_MAX = 2 ** 30
 
-/** An action that the root takes back may be on its way to a worker, or queued there. No new slot begins for this long. */
+/** Pause on new slots after the root reclaims an action, which may still be in flight to a worker or queued there. */
 const IN_FLIGHT_MS = 5_000
 
 interface Parts {
@@ -31,7 +32,7 @@ interface Parts {
   readonly queues: Queues
 }
 
-/** A second run of a compile only costs time. Actions and uncached jobs may have side effects. */
+/** Whether the job may have side effects, as remote actions and uncached jobs can. Compiles are safe to repeat. */
 export const mustRunOnce = (job: Job): boolean => job.isPrivate || isRemoteAction(job.resolved)
 
 export class Clearing {
@@ -67,7 +68,7 @@ export class Clearing {
       }
   }
 
-  /** The client gives these jobs back. */
+  /** Moves jobs that the client has returned to the scheduler's queue. */
   returned({ request, session, names }: Extract<Event, { type: 'returned' }>): void {
     const steps = this.#ledger.state.requests.get(request)?.steps
     for (const name of names) {
@@ -90,7 +91,7 @@ export class Clearing {
     return step && shape && this.#parts.sessions.demandFor(step, shape)
   }
 
-  /** To be called when a job has changed. True if the job waits for its client or for slots, and not in the queue. */
+  /** Re-evaluates a changed job. Returns true if it waits for its client or for slots, and must not be queued. */
   look(job: Job): boolean {
     const { sessions } = this.#parts
     const demand = sessions.demandOf.get(job)
@@ -182,7 +183,7 @@ export class Clearing {
     return slots.size > 0
   }
 
-  /** The instruction for the step's client; undefined during the lookup, in the session's slot, and after the end. */
+  /** Returns whether the client may send the job to a slot; undefined during lookup, while in a slot, or once ended. */
   verdictOf({ job, phase, id }: Step): 'cleared' | 'withheld' | undefined {
     if (phase !== 'open' || job === undefined || job.phase === 'lookup') return undefined
     if (job.id !== id) return 'withheld'
@@ -196,6 +197,6 @@ export class Clearing {
 const runsInSlot = ({ attempts }: Job): boolean =>
   attempts.some((attempt) => attempt.inSlot !== undefined && isLive(attempt))
 
-/** A person has given this job a priority or a number of CPUs, which a shared slot does not have. */
+/** Whether a user has overridden the job's priority or CPU count, which a shared slot cannot honour. */
 const hasOrders = ({ waiters }: Job): boolean =>
   waiters.values().some(({ boost, slots }) => boost !== undefined || slots !== undefined)

@@ -1,7 +1,7 @@
 /**
- * What follows from a revocation: the node gets no more jobs, and its reports no longer count. Its attempts run
- * elsewhere at once, which counts as no failure. Results that it made since the given date, and results built from
- * those, are built again if a request needs them. If the outputs are equal, later steps use the stored results.
+ * Applies a node revocation. The node gets no more jobs and its reports are ignored. Its attempts are rescheduled
+ * without counting as failures. Results that it built since the given time, and their dependents, are rebuilt if a
+ * request needs them; if the outputs are unchanged, later steps hit the cache.
  */
 import type { Built, Fact } from '../../wire/work/journal-records.ts'
 import type { Ledger } from '../state/ledger.ts'
@@ -22,7 +22,7 @@ import type { Job, Request, Step } from '../state/model.ts'
 import type { Revoked } from '../state/node-facts.ts'
 import { isAuditJob } from '../state/votes.ts'
 
-/** Derivations that a notice names; of more it tells the number. */
+/** Maximum number of derivations named in a notice; the rest are only counted. */
 const NAMED_MAX = 5
 
 type Found = readonly (readonly [Step, Finding])[]
@@ -44,7 +44,7 @@ export class Distrust {
     this.#parts = parts
   }
 
-  /** Said again, only an earlier date and `rebuild` change anything; the latter is about requests that have ended. */
+  /** Revokes a node. Repeating it has an effect only with an earlier time, or with `rebuild` for finished requests. */
   revoke({ node, by, sinceWall, rebuild }: Extract<Event, { type: 'revoked' }>): void {
     const { state } = this.#ledger
     const known = state.nodeFacts.revoked.get(node.peerId)
@@ -56,11 +56,11 @@ export class Distrust {
     )
     addGiven(found, state.requests.values())
     for (const [request, steps] of Map.groupBy(found, ([step]) => step.request))
-      // The end of one may have pushed out another.
+      // Finishing one request may have evicted another from the history.
       if (state.requests.has(request.wire.id)) this.#judge(request, steps, rebuild)
   }
 
-  /** A request that had ended goes on: what counts no more in it is not built upon. */
+  /** Rechecks a reopened request's results against all revocations. */
   renew(id: string): void {
     const { requests, nodeFacts } = this.#ledger.state
     const request = requests.get(id)
@@ -68,13 +68,13 @@ export class Distrust {
     this.#judge(request, [...distrustedSteps([request], (built) => this.#counts(built))], false)
   }
 
-  /** Whether what it made then may still be used. */
+  /** Whether the result is trusted: its builder is not revoked, or built it before the cut-off time. */
   #counts({ by, atWall }: Built): boolean {
     const revoked = this.#ledger.state.nodeFacts.revoked.get(by)
     return revoked === undefined || atWall < revoked.sinceWall
   }
 
-  /** Its votes no longer count: jobs that wait for votes need other builders. */
+  /** Journals the revocation, and marks the jobs that lose a verification vote through it. */
   #disown({ node, by, sinceWall }: Pick<Revoked, 'node' | 'by' | 'sinceWall'>): void {
     const { state, moment } = this.#ledger
     const compared: Job[] = []
@@ -86,7 +86,7 @@ export class Distrust {
     for (const job of compared) this.#ledger.marks.job(job)
   }
 
-  /** Its attempts are taken back, at any depth below, and its connection counts as closed. */
+  /** Aborts the revoked node's attempts, wherever it is in the tree, and treats it as disconnected. */
   #cutOff(peerId: string): void {
     const { state, nodes } = this.#ledger
     const { attendance, relays, stores } = this.#parts
@@ -96,9 +96,9 @@ export class Distrust {
     const note = `revoked by ${revoked.by}`
     attendance.nodeDown(peerId, note)
     if (entry !== undefined) {
-      // It may have been away before, for another reason.
+      // `nodeDown` does not set the note if the node was already offline.
       entry.note = note
-      // The nodes to which it passed leases on are not to blame for the lost connection.
+      // Do not count the disconnect as a crash of the nodes to which it forwarded leases.
       entry.leftOrderly = true
       // A revoked node does not come back: no job waits for it.
       entry.environments = []
@@ -110,7 +110,7 @@ export class Distrust {
     relays.handBack(peerId, takenBackFrom(revoked))
   }
 
-  /** Builds again the steps that a request needs, and records the others. */
+  /** Rebuilds the tainted steps that the request still needs, and only flags the rest. */
   #judge(request: Request, found: Found, rebuild: boolean): void {
     const goesOn = request.state === 'active' || (rebuild && request.state !== 'cancelled')
     const isToBegin = ([step, { how }]: Found[number]): boolean =>
@@ -136,7 +136,7 @@ export class Distrust {
     this.#ledger.notice(request, why)
     const steps = found.map(([step]) => step)
     this.#parts.startOver.run({ request, steps, fact: factOf(request, found, true), why })
-    // Others may have been revoked since it had ended.
+    // Other nodes may have been revoked since the request finished.
     if (!wasActive) this.renew(request.wire.id)
   }
 

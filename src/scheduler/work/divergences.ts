@@ -1,4 +1,4 @@
-/** Outputs of one action that differ: what is journaled of them, and that both are kept. */
+/** Journals cases in which two runs of an action produced different outputs, and preserves both results. */
 import { VERIFY_MAX } from '../../wire/jobs/derivation.ts'
 import type { VoteWire } from '../../wire/work/journal-records.ts'
 import { blobOf, type Entry } from '../../wire/core/tree.ts'
@@ -13,7 +13,7 @@ export class Divergences {
     this.#ledger = ledger
   }
 
-  /** Two runs of one action gave different outputs, although no comparison was asked for. */
+  /** Records a divergence found outside verification, through a late result or a rebuild. */
   differ(
     found: 'late' | 'rebuilt',
     step: Step,
@@ -37,7 +37,7 @@ export class Divergences {
     this.keep([used, other])
   }
 
-  /** Both results stay: what no store node has is copied to one, as well as that can be done. */
+  /** Copies the diverging outputs to a store node, on a best-effort basis. */
   keep(votes: readonly VoteWire[]): void {
     const stores = [...this.#ledger.nodes.values()].filter(
       ({ connected, record, state }) =>

@@ -1,4 +1,4 @@
-/** How audits end: what came of them is journaled, and their requests are forgotten. */
+/** Finishes audits: journals their outcome and deletes their requests. */
 import type { Ledger } from '../state/ledger.ts'
 import type { Divergences } from './divergences.ts'
 import type { Attempts } from './attempts.ts'
@@ -19,7 +19,7 @@ export class EndedAudits {
     this.#parts = parts
   }
 
-  /** The comparison is made. */
+  /** Journals the outcome of a completed audit and deletes its request. */
   compared(job: Job, outcome: Audited['outcome']): void {
     const [step] = job.waiters
     const audits = step?.request.wire.audits
@@ -55,7 +55,7 @@ export class EndedAudits {
     this.drop(step.request, 'it is compared')
   }
 
-  /** Ends the attempts of the audit, and forgets its request. */
+  /** Cancels the audit's attempts and deletes its request. */
   drop(request: Request, why: string): void {
     const { id } = request.wire
     for (const { job } of request.steps.values())

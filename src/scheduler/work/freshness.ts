@@ -20,10 +20,10 @@ export type Verdict = 'fresh' | 'stale' | 'scanning' | 'returning'
 
 interface Workers {
   readonly digests: ReadonlySet<Digest>
-  /** Also of workers that are offline. */
+  /** VM kernels of all workers, including offline ones. */
   readonly kernels: ReadonlySet<Digest>
   readonly isScanning: boolean
-  /** Some report no state, or there are none: nothing speaks against a result without a label. */
+  /** Whether some worker reports no host files, or there is none, so that unlabelled results cannot be ruled out. */
   readonly isPartial: boolean
   /** No worker is connected, and some that are offline have reported no state since this node started. */
   readonly isUnknown: boolean
@@ -39,13 +39,13 @@ export class Freshness {
     this.#ledger = ledger
   }
 
-  /** Grows whenever a verdict may have changed. */
+  /** Increases whenever a cached result's freshness may have changed. */
   get version(): number {
     const { marks, hasJustRestarted } = this.#ledger
     return marks.fleetVersion + marks.hostFilesVersion + (hasJustRestarted ? 0 : 1)
   }
 
-  /** Changes whenever a result that was a cache hit may be none any more: other nodes then drop their copies. */
+  /** Changes whenever a cached result may have become invalid, which makes other nodes drop their copies. */
   get stamp(): Digest {
     const { state, marks } = this.#ledger
     return sha256(
@@ -53,7 +53,7 @@ export class Freshness {
     )
   }
 
-  /** The digests by which an endpoint judges results itself; null while nothing is known of the workers. */
+  /** The workers' digests, with which other nodes check freshness locally; null until workers have reported. */
   get hosts(): string[] | null {
     return this.#workers().isUnknown ? null : this.#hosts()
   }
@@ -67,7 +67,7 @@ export class Freshness {
     return [...new Set([...bases, ...digests, ...kernels])].toSorted()
   }
 
-  /** A result does not name its kernel, but the digest of its action covers it. */
+  /** Whether some worker has the VM kernel that built the result. Only the action digest identifies the kernel. */
   hasKernelOf(resolved: ResolvedDerivation, { action, builder, userland }: ActionResult): boolean {
     if (resolved.vm === undefined || resolved.vm.kernel !== undefined) return true
     const { system } = builder
@@ -79,7 +79,7 @@ export class Freshness {
       .some((kernel) => digestWith(kernel) === action)
   }
 
-  /** The answer for a caller that cannot wait. */
+  /** Like `judge`, but gives a yes or no for callers that cannot wait. */
   isFresh(result: ActionResult): boolean {
     const verdict = this.judge(result)
     return verdict === 'fresh' || (verdict === 'returning' && this.#workers().isUnknown)
@@ -92,7 +92,7 @@ export class Freshness {
     const node = this.#ledger.nodes.get(builder.peerId)
     const own = node?.connected === true ? node.hostFiles : undefined
     if (own?.sinceWallMs !== undefined) {
-      // An older version gave no label, and neither does a worker before its first scan has ended.
+      // Results have no `hostFiles` label if built by an older version or before the worker's first scan ended.
       const isUnchanged = own.sinceWallMs < endedAtWallMs - usage.wallMs
       return hostFiles === undefined && isUnchanged ? 'fresh' : 'stale'
     }
@@ -110,7 +110,7 @@ export class Freshness {
     return this.#known.workers
   }
 
-  /** Without a connected worker, the last reports of those that are offline count. */
+  /** Summarizes the connected workers' host files or, if none is connected, the offline workers' last reports. */
   #survey(): Workers {
     const all = [...this.#ledger.nodes.values()].filter((node) => node.environments.length > 0)
     const connected = all.filter((node) => node.connected)

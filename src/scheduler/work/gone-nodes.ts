@@ -1,30 +1,29 @@
 /**
- * Forgets nodes that have left the mesh: two weeks after they were seen last, a minute after the end of a revoked one, by
- * the order of a person, and when there are too many. An ephemeral node is forgotten after its own time, and at once when
- * it was stopped in order.
+ * Removes offline nodes: after two weeks, a minute after revocation, on an operator's command, or when the node table
+ * is full. An ephemeral node is removed after its own timeout, or at once after a graceful shutdown.
  */
 import type { Ledger } from '../state/ledger.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
-/** Nodes that are remembered; over it the one away for longest goes. */
+/** Maximum number of known nodes; the one offline for longest is evicted. */
 export const NODES_MAX = 10_000
-/** A machine that is off for a holiday is still known afterwards. */
+/** How long an offline node stays known; long enough to cover a holiday. */
 export const AWAY_MS_MAX = 14 * 24 * 3600 * 1000
-/** What a revoked node ran is given up before. */
+/** Delay before removing a revoked node, so that its attempts end first. */
 const REVOKED_MS = 60_000
-/** A node whose work is not given up yet is looked at again after this. */
+/** Recheck interval for a node that is due for removal but still has attempts. */
 const RETRY_MS = 5_000
 
 export class GoneNodes {
   readonly #ledger: Ledger
-  /** When the next node is forgotten, at the earliest. */
+  /** The earliest time at which a node may be due for removal. */
   nextDeadlineMs = Number.POSITIVE_INFINITY
 
   constructor(ledger: Ledger) {
     this.#ledger = ledger
   }
 
-  /** The node is away from now on, or was revoked while it was away. */
+  /** Schedules removal of a node that went offline, or was revoked while offline. */
   wentAway(node: NodeEntry): void {
     this.nextDeadlineMs = Math.min(this.nextDeadlineMs, this.#dueMs(node))
   }
@@ -52,7 +51,7 @@ export class GoneNodes {
     return moment.nowMs + lastSeenWall + (ephemeralMs ?? AWAY_MS_MAX) - moment.wallMs
   }
 
-  /** By the order of a person. Nodes that are there, or whose work is not given up yet, stay. */
+  /** Removes nodes on an operator's command, except those that are connected or still have attempts. */
   forget(peerIds: readonly string[]): void {
     for (const peerId of peerIds) {
       const node = this.#ledger.nodes.get(peerId)
@@ -60,7 +59,7 @@ export class GoneNodes {
     }
   }
 
-  /** For one more node. */
+  /** Evicts the node that has been offline for longest, if the node table is full. */
   makeRoom(): void {
     if (this.#ledger.nodes.size < NODES_MAX) return
     let longest: NodeEntry | undefined

@@ -1,4 +1,4 @@
-/** Grants: the lease of a job for a node that can start it. */
+/** Grants leases: creates and journals an attempt of a job on a chosen node. */
 import { derivedId } from '../../base/random.ts'
 import { encoded, makeAction } from '../../wire/jobs/action.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
@@ -26,7 +26,7 @@ interface Setting {
 export class Grants {
   readonly #ledger: Ledger
   readonly #occupancy: Occupancy
-  /** The setting of the last grant: a node with several free processors mostly gets several jobs of one class. */
+  /** Cached from the last grant, since a node with several free CPUs usually gets several jobs of one class. */
   #setting: Setting | undefined
 
   constructor(ledger: Ledger, occupancy: Occupancy) {
@@ -34,7 +34,7 @@ export class Grants {
     this.#occupancy = occupancy
   }
 
-  /** Grants the job, which is in no queue, to the node, which can start it. A job that runs gets one more attempt. */
+  /** Starts a new attempt of the job on the node. The job must not be queued, and must fit the node. */
   grant(
     job: Job,
     node: NodeEntry,
@@ -44,7 +44,7 @@ export class Grants {
     if (environment === undefined) return
     const { userland, fingerprint } = this.#settingOf(requirement, environment)
     const action = encoded(makeAction(job.resolved, environment, fingerprint))
-    // The free processors of a subtree are not known here: the node that passes the lease on chooses the number.
+    // A subtree's free CPUs are unknown here, so the relay chooses the actual count.
     const freeCpus = node.bundle === undefined ? freeForWaiting(node).cpus : requirement.cpusMax
     const cpus = Math.max(requirement.cpusMin, Math.min(requirement.cpusMax, freeCpus))
     const n = job.attempts.length + 1
@@ -83,7 +83,7 @@ export class Grants {
       attempt.urls = [...job.waiters].flatMap(({ derivation }) => derivation.fetch?.urls ?? [])
     this.#occupancy.reserve(node, attempt)
     bind(this.#ledger, job.waiters, environment.system, userland)
-    // Steps that wait at other jobs of the same key may be able to share this run.
+    // Steps waiting for other jobs with the same key may be able to share this attempt.
     for (const other of this.#ledger.state.openJobs.get(job.key) ?? [])
       this.#ledger.marks.jobs.add(other)
     this.#ledger.tell(node)

@@ -1,7 +1,4 @@
-/**
- * What the scheduler learns from the end of an attempt: additional fields of its fact, the speed of its node, and which
- * requests end sooner or later than expected.
- */
+/** Uses the measurements of an ended attempt to update its node's speed and its requests' critical paths. */
 import type { Fact } from '../../wire/work/journal-records.ts'
 import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
@@ -20,7 +17,7 @@ export class Learning {
     this.#criticalPaths = criticalPaths
   }
 
-  /** Additional fields of the `ended` fact of the attempt. To be called before the fact is applied. */
+  /** Returns the measurement fields for the attempt's `ended` record. Call before the record is applied. */
   ending(
     attempt: Attempt,
     state: Extract<Fact, { type: 'ended' }>['state'],
@@ -30,7 +27,7 @@ export class Learning {
     if (usage === null) return {}
     const measured = finished?.measured
     const node = this.#ledger.nodes.get(attempt.node.peerId)
-    // Only the machine itself can report its speed if it is below a subtree.
+    // For a machine behind a relay, only its self-reported speed is known.
     const isDirect = node !== undefined && node.bundle === undefined
     const speed = clampSpeed(isDirect ? node.speed : (measured?.speed ?? 1))
     if (state === 'done' && attempt.job.resolved.fetch === undefined) {
@@ -38,7 +35,7 @@ export class Learning {
       if (step !== undefined) {
         const isEmulated = attempt.machine !== undefined
         const expected = this.#ledger.state.estimates.of(step.derivation, isEmulated)
-        // How slow emulation is says nothing of the machine.
+        // Emulated runs do not reflect the machine's speed.
         if (isDirect && !isEmulated) this.speeds.observed(node, usage.wallMs, expected)
         for (const waiter of attempt.job.waiters)
           this.#criticalPaths.ended(waiter, usage.wallMs * speed, expected.durationMs)

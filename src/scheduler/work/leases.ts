@@ -1,4 +1,4 @@
-/** Leases that end because the node that holds them was not heard of in time. */
+/** Expires the leases of nodes that have not reported in time. */
 import type { Ledger } from '../state/ledger.ts'
 import type { Occupancy } from '../nodes/occupancy.ts'
 import type { Attempts } from './attempts.ts'
@@ -50,7 +50,7 @@ export class Leases {
     )
   }
 
-  /** Live attempts on nodes that have not come back since the restart. */
+  /** Returns the live attempts on nodes that have not reconnected since the restart. */
   #orphans(): Attempt[] {
     const orphans: Attempt[] = []
     for (const jobs of this.#ledger.state.openJobs.values())

@@ -1,7 +1,4 @@
-/**
- * Orders of people for requests and jobs: boost, hold, release, cancel, retry, and the number of processors. Each is a
- * fact. Repeating an order changes nothing.
- */
+/** Applies operator actions: drain, boost, hold, release, cancel, retry and CPU overrides. All are journaled and idempotent. */
 import type { Lever } from '../state/events.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Drains } from '../nodes/drains.ts'
@@ -94,7 +91,7 @@ export class Levers {
     }
   }
 
-  /** A running job gets as many processors as its node has free, at once; a waiting job asks for as many. */
+  /** Overrides a job's CPU count. A running attempt is resized at once, as far as its node has free CPUs. */
   #size(step: Step, cpus: number | null, by: string): void {
     if ((step.slots?.cpus ?? null) === cpus) return
     const { job, request, derivation } = step
@@ -115,7 +112,7 @@ export class Levers {
     }
   }
 
-  /** Also lifts the quarantine of the selected nodes: a person who undrains a node vouches for it. */
+  /** Undrains the selected nodes and also lifts their quarantine. */
   #undrain(selector: string): void {
     this.#parts.drains.undrain(selector)
     const terms = parseSelector(selector)
@@ -123,7 +120,7 @@ export class Levers {
       if (isSelected(terms, node)) this.#parts.quarantine.pardon(node.peerId)
   }
 
-  /** The time that it was held is no time that it waited for a node. */
+  /** Restarts the wait timers, since time on hold does not count towards the wait limit. */
   #released(request: Request, step: Step | undefined): void {
     for (const { job } of step === undefined ? request.steps.loaded() : [step])
       if (job?.phase === 'waiting') job.waitingSinceMs = this.#ledger.moment.nowMs

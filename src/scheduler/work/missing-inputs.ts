@@ -1,6 +1,6 @@
 /**
- * Attempts that could not get their inputs: the nodes that should have them are asked, what is nowhere is built again, and
- * what is out of reach is waited for.
+ * Handles attempts that could not fetch their inputs. Queries the expected holders, then rebuilds inputs that are lost
+ * and waits for those that are only unreachable.
  */
 import { entriesOf } from '../../wire/jobs/derivation.ts'
 import { inputsOf } from '../../wire/jobs/derivation-inputs.ts'
@@ -25,7 +25,7 @@ import {
 } from '../state/model.ts'
 import { isResolvedTo } from '../state/resolved.ts'
 
-/** Missing inputs of one attempt that are asked about; further ones are met by the next attempt. */
+/** Maximum number of missing inputs queried per attempt; the next attempt finds the rest. */
 const ASKS_MAX = 64
 const NOBODY_ASKED: Answers = { held: new Map(), answered: new Set() }
 
@@ -48,7 +48,7 @@ export class MissingInputs {
     this.#parts = parts
   }
 
-  /** Asks the connected nodes that should have the missing inputs: they may have them without a way to the node. */
+  /** Queries the inputs' connected holders, to distinguish lost inputs from unreachable ones. */
   ask(attempt: Attempt, finished: FinishedAttempt, outcome: Missing): void {
     if (attempt.missing !== undefined) return
     const asks = outcome.inputs.slice(0, ASKS_MAX).flatMap((digest) => {
@@ -76,7 +76,7 @@ export class MissingInputs {
     else this.#missing(attempt, finished, finished.outcome, answers)
   }
 
-  /** `held` are the inputs that other nodes have, although the attempt could not get them. */
+  /** Ends the attempt and rebuilds lost inputs. `held` lists inputs that exist but that it could not fetch. */
   #missing(
     attempt: Attempt,
     finished: FinishedAttempt,
@@ -101,11 +101,10 @@ export class MissingInputs {
       const tried = this.#parts.reach.addWithheld(digest, runnerOf(attempt).peerId)
       if (tried === undefined) continue
       lost.add(digest)
-      // The report of a single node may have a cause on that node.
+      // Blame the builder only if several nodes failed; a single failure may be the fetching node's fault.
       if (tried.size > 1) owed.add(digest)
     }
-    // No input is lost: each is on a connected node without a way to this one, or on a node that is away. The job
-    // waits.
+    // No input is lost, only unreachable or on an offline node, so the job waits.
     if (lost.size === 0) {
       this.#parts.attempts.end(attempt, 'failed', `MESH0501: ${outcome.message}`, finished)
       return
@@ -113,7 +112,7 @@ export class MissingInputs {
     const rewinds: { readonly step: Step; readonly producers: readonly Step[] }[] = []
     let isSource = false
     for (const step of job.waiters) {
-      // A producer that was run again since may have given another output: then this step is merely late.
+      // If a dependency was already rebuilt with different outputs, the step only needs to be resolved again.
       const producers = isResolvedTo(step, job.key) ? producersOf(step, lost) : []
       if (producers === undefined) isSource = true
       else rewinds.push({ step, producers })
@@ -143,7 +142,7 @@ export class MissingInputs {
       this.#parts.attempts.end(attempt, 'lost', `MESH0501: ${outcome.message}`, finished, 'inputs')
   }
 
-  /** Counts the missing inputs against their builders. A builder that did not answer may be busy. */
+  /** Counts lost inputs towards their builders' quarantine. A builder that did not respond may be busy and is exempt. */
   #blame(
     job: Job,
     { owed, answered }: { readonly owed: ReadonlySet<Digest> } & Pick<Answers, 'answered'>,
@@ -158,12 +157,12 @@ export class MissingInputs {
   }
 }
 
-/** An input of the job by its digest. */
+/** Looks up one of the job's inputs by digest. */
 function entryOf({ resolved }: Job, digest: Digest): Entry | undefined {
   return entriesOf(resolved).find((entry) => entry.kind !== 'symlink' && entry.digest === digest)
 }
 
-/** The steps whose outputs are the lost inputs of `step`; undefined when one of them is a source. */
+/** Returns the steps that produced the lost inputs of `step`; undefined if a lost input is a source. */
 function producersOf(step: Step, lost: ReadonlySet<Digest>): Step[] | undefined {
   const producers = new Set<Step>()
   for (const input of inputsOf(step.derivation)) {
@@ -184,7 +183,7 @@ function producersOf(step: Step, lost: ReadonlySet<Digest>): Step[] | undefined 
   return producers.size === 0 ? undefined : [...producers]
 }
 
-/** Whether the input can be built again for all waiters of the job, so that they need not wait for a way to it. */
+/** Whether the input can be rebuilt for all of the job's waiters, instead of waiting for it to become reachable. */
 function mayRemake({ waiters }: Job, digest: Digest): boolean {
   const lost = new Set([digest])
   return [...waiters].every((step) =>

@@ -1,4 +1,4 @@
-/** Jobs that ran out of memory are tried again with twice as much, as far as a node has that. */
+/** Retries jobs that ran out of memory with twice as much, up to the size of the largest matching node. */
 import { formatSize } from '../../base/units.ts'
 import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
@@ -8,7 +8,7 @@ import { mayEverStart } from '../match/match.ts'
 import type { Attempt } from '../state/model.ts'
 import { requirementOf } from '../match/requirements.ts'
 
-/** How often a job that runs out of memory is tried with twice as much. */
+/** Maximum number of times that a job's memory is doubled. */
 const DOUBLINGS_MAX = 4
 
 type Failed = Extract<FinishedAttempt['outcome'], { kind: 'failed' }>
@@ -61,7 +61,7 @@ export class MoreMemory {
     return { ...outcome, message: message.slice(0, 4096).toWellFormed() }
   }
 
-  /** The largest memory of the nodes that could run the job if it needed none. */
+  /** Returns the most memory of any node that meets the job's other requirements. */
   #largestMemory({ job }: Attempt): number {
     if (job.waiters.size === 0) return 0
     const requirement = { ...requirementOf(job.waiters), memoryBytes: 0 }
@@ -73,7 +73,7 @@ export class MoreMemory {
   }
 }
 
-/** How much it had that was not enough; `told` is what its node said of its end. */
+/** Returns the amount of memory that proved insufficient for the attempt. */
 function shortOf(attempt: Attempt, { measured, usage }: Told): number {
   return memoryThatWasShort(attempt, measured?.memoryBytes ?? usage?.maxRssBytes ?? 0)
 }

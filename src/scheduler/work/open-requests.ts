@@ -1,4 +1,4 @@
-/** When an open request closes: with the last report of its client, or when the client has been silent. */
+/** Closes an open request when its client sends the final report or times out. */
 import { Deadlines } from '../../base/indexed-heap.ts'
 import { formatDuration } from '../../base/units.ts'
 import { OPEN_IDLE_MS, OPEN_SILENT_MS, type ReportOrder } from '../../wire/jobs/build-report.ts'
@@ -7,7 +7,7 @@ import type { Request } from '../state/model.ts'
 import type { Requests } from './requests.ts'
 import { SharedReports } from './shared-reports.ts'
 
-/** Stands for the endpoints that fed a request before a restart, until they have had time to report. */
+/** Placeholder for the entry nodes that served a request before a restart, until they have had time to report. */
 const UNKNOWN_NODES = ''
 
 interface Activity {
@@ -33,13 +33,13 @@ export class OpenRequests {
     return this.#deadlines.nextMs
   }
 
-  /** After a restart each client gets its full time again. */
+  /** Restarts each client's timeout after a restart. */
   recover(): void {
     for (const request of this.#ledger.state.active)
       if (request.inParts?.isOpen === true) this.heard(request, UNKNOWN_NODES)
   }
 
-  /** The client has sent a part or a report, through `node`. */
+  /** Records that the client sent a part or a report through `node`. */
   heard(request: Request, node: string | undefined): void {
     if (node !== undefined) this.#sharesOf(request).heard(node, this.#ledger.moment.nowMs)
     this.#activities.set(request, { heardMs: this.#ledger.moment.nowMs, idleSinceMs: undefined })
@@ -55,7 +55,7 @@ export class OpenRequests {
     if (!isLast) return this.heard(request, share?.node)
     if (share !== undefined) shares.left(share.node)
     const active = shares.active(this.#ledger.moment.nowMs)
-    // An endpoint of an older version does not name itself.
+    // Entry nodes of older versions do not identify themselves.
     const hasOthers =
       share === undefined
         ? active.filter((node) => node !== UNKNOWN_NODES).length > 1
@@ -72,7 +72,7 @@ export class OpenRequests {
     return shares
   }
 
-  /** To be called when a request in parts has changed. */
+  /** Updates the timeout of an open request that has changed. */
   look(request: Request): void {
     const activity = this.#activities.get(request)
     if (activity === undefined || request.inParts?.isOpen !== true) {
@@ -102,7 +102,7 @@ export class OpenRequests {
     }
   }
 
-  /** The report decides, because a job that failed here may have succeeded on the client's machine. */
+  /** Closes the request based on the client's report, since a job that failed here may have succeeded locally. */
   #close(request: Request): void {
     const failedCount = request.inParts?.report?.counts.failed ?? request.failedCount
     this.#requests.close(request, failedCount > 0 ? 'failed' : 'done')

@@ -1,4 +1,4 @@
-/** How attempts end, and what follows: results pinned, failures told, lost inputs made again, another try. */
+/** Handles the reported outcomes of attempts: stores results, reports failures, rebuilds lost inputs and retries. */
 import { cidOf } from '../../wire/core/digest.ts'
 import type { LostCause } from '../../wire/work/journal-records.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
@@ -22,7 +22,7 @@ import { fitsStep } from '../match/userlands.ts'
 import { isCacheable } from '../state/credentials.ts'
 import type { SlotSupply } from './slot-supply.ts'
 
-/** A job that a subtree had no room for is granted again after this: the subtree has reported its room by then. */
+/** Retry delay for a job that a relay returned for lack of capacity; enough for the relay to report again. */
 const RETURNED_MS = 100
 interface Parts {
   readonly slotSupply: SlotSupply
@@ -46,13 +46,13 @@ export class Outcomes {
     this.#parts = parts
   }
 
-  /** Goes on with failed attempts that waited to be explained. */
+  /** Resumes failed attempts whose error message was waiting for a program search. */
   resume(): void {
     for (const { node, finished } of this.#parts.programSearch.answered())
       this.finish(node, finished, undefined)
   }
 
-  /** Takes in what the node says of the end of an attempt. */
+  /** Handles a node's report that an attempt has ended. */
   finish(node: NodeEntry, finished: FinishedAttempt, result: ActionResult | undefined): void {
     const attempt = this.#ledger.state.attempts.get(finished.attempt)
     if (attempt === undefined) return
@@ -63,22 +63,22 @@ export class Outcomes {
     }
     const { outcome } = finished
     if (attempt.node.peerId !== node.peerId) {
-      // The machine reports by way of another node. Only a result counts: the loss of the old connection is known.
+      // The report came through a node that does not hold the lease. Accept only a build success or failure.
       if (outcome.kind !== 'built' && outcome.kind !== 'failed') return
       if (runnerOf(attempt).peerId !== (finished.runner?.peerId ?? node.peerId)) return
     }
-    // An attempt never changes its machine. A result is signed; any other report must name that machine.
+    // An attempt never changes machines. Unless the report has a signed result, it must name the known machine.
     const known =
       attempt.runner?.peerId ?? (hasBegunThere(attempt) ? attempt.node.peerId : undefined)
     const told = finished.runner?.peerId
     if (result === undefined && known !== undefined && told !== undefined && told !== known) {
-      // Two machines were named for the attempt, and none reports that it runs: one of the reports is wrong.
+      // Reports disagree about which machine ran the attempt, and it is no longer running.
       if (isLive(attempt) && !node.running.has(attempt.id))
         this.#parts.attempts.end(attempt, 'lost', `${node.record.name} told of two who ran it`)
       return
     }
-    // A failure is not signed, and an owner that restarts forgets which machines below its relays run what: any member
-    // could name itself.
+    // Failures are unsigned, and a restarted coordinator does not know which machine behind a relay ran an attempt, so
+    // any member could forge one.
     const isKnownRunner = known !== undefined || attempt.waitedIn !== undefined
     const isBelow = told !== undefined && told !== attempt.node.peerId
     if (outcome.kind === 'failed' && isBelow && !isKnownRunner) {
@@ -90,7 +90,7 @@ export class Outcomes {
     attempt.confirmed = true
     if (this.#parts.attempts.endIfRevoked(attempt)) return
     const isLate = !isLive(attempt)
-    // A machine that has given an invalid result, or has said that it is broken, cannot have seen the build fail.
+    // Do not trust a build failure from a machine that already sent an invalid result or reported itself broken.
     const isContradicted = outcome.kind === 'failed' && attempt.cause === 'broken'
     if (
       isLate &&
@@ -186,7 +186,7 @@ export class Outcomes {
         )
       return
     }
-    // Without a waiter the result is stored as that of one node.
+    // Without waiters, skip verification and store the result as unverified.
     if (job.votesWanted > 1 && job.waiters.size > 0) {
       this.#parts.verify.built(attempt, finished, result)
       return
@@ -204,7 +204,7 @@ export class Outcomes {
     this.#parts.auditCandidates.finished(job)
   }
 
-  /** A result that came second: equal ones are ignored, a different one is told. */
+  /** Compares a late result with the one in use, and reports a divergence if they differ. */
   #compare(attempt: Attempt, result: ActionResult): void {
     for (const step of attempt.job.shownBy)
       if (
@@ -248,7 +248,7 @@ export class Outcomes {
         this.#parts.attempts.end(other, 'superseded', `${attempt.node.name} was first`)
     for (const step of waiters) {
       const { limit, exceeded, code } = outcome
-      // A step whose own limit was not reached waits for another run.
+      // A step with a more generous limit than the one exceeded waits for another attempt.
       if (limit !== undefined && ownLimit(step, limit.name) > limit.value) continue
       if (exceeded?.name === 'output' && ownOutputMax(step) > exceeded.value) continue
       if (exceeded?.name === 'disk' && ownDiskMax(step, attempt) > exceeded.value) continue
@@ -267,12 +267,10 @@ export class Outcomes {
   }
 }
 
-/**
- * The holder of the lease runs the attempt itself: if it had passed the lease on, it would have named the other node.
- */
+/** Whether the attempt has started. If no other runner was reported, the lease holder runs it itself. */
 const hasBegunThere = ({ confirmed, state }: Attempt): boolean => confirmed && state !== 'leased'
 
-/** A source that no mirror has says nothing about the node that looked for it. */
+/** Classifies an infrastructure failure. A source that no mirror has is not the node's fault. */
 function causeOfFailure({
   code,
   died,
@@ -288,11 +286,11 @@ function ownLimit(step: Step, name: 'timeout' | 'silent' | 'log'): number {
 
 const ownOutputMax = ({ derivation }: Step): number => derivation.run.maxOutputBytes ?? Infinity
 
-/** A step without `needs.disk` has no limit, unless the attempt had none either: then it was that of its machine. */
+/** Returns the step's disk limit, or 0 if the attempt had none and so hit the machine's own limit. */
 const ownDiskMax = ({ derivation }: Step, attempt: Attempt): number =>
   attempt.diskBytes === 0 ? 0 : derivation.needs.diskBytes || Infinity
 
-/** The step has joined a fetch that was under way, and knows of a place that it did not try. */
+/** Whether the step joined a running fetch and has a URL that the attempt did not try. */
 const hasOtherUrl = ({ derivation }: Step, { urls }: Attempt): boolean =>
   urls !== undefined && derivation.fetch?.urls.some((url) => !urls.includes(url)) === true
 
@@ -300,7 +298,7 @@ function keptOf({ kept }: Extract<AttemptOutcome, { kind: 'failed' }>): { kept?:
   return kept === undefined || kept.kind === 'symlink' ? {} : { kept: cidOf(kept.digest, 'object') }
 }
 
-/** A fetched source must have the declared digest. For other outputs no digest is known. */
+/** Whether the output exists and, for a fetch, has the declared digest. */
 function isDeclared({ resolved }: Job, output: Entry | undefined): boolean {
   if (output === undefined) return false
   return (
@@ -308,10 +306,7 @@ function isDeclared({ resolved }: Job, output: Entry | undefined): boolean {
   )
 }
 
-/**
- * Whether the userland of the attempt fits all present waiters of the job. A late attempt may have been begun for
- * others.
- */
+/** Whether the attempt's userland suits all current waiters, who may differ from those that it was started for. */
 export function fitsWaiters(attempt: Attempt): boolean {
   return [...attempt.job.waiters].every((step) => fitsStep(attempt.userland, attempt.system, step))
 }

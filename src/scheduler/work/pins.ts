@@ -1,4 +1,4 @@
-/** Results that are given to the steps that wait for them. */
+/** Assigns ("pins") a job's result to the steps that wait for it, and unblocks their dependents. */
 import type { ActionResult } from '../../wire/jobs/result.ts'
 import { builtBy } from '../state/built-by.ts'
 import type { Ledger } from '../state/ledger.ts'
@@ -31,7 +31,7 @@ export class Pins {
     this.#parts = parts
   }
 
-  /** Gives the result, on which `agreed` nodes agree, to those `takers` that wait for the job. */
+  /** Assigns the result to those `takers` that still wait for the job. `agreed` is how many nodes produced it. */
   pinAll(
     job: Job,
     takers: readonly Step[],

@@ -1,6 +1,6 @@
 /**
- * Poison: a job that nodes die of. After three of them it is given to no other, in whatever request it
- * comes back, until a person says that it is to be tried again or a day has passed.
+ * Blocks poison jobs. After three nodes have crashed while running a job, it fails in every request until a user
+ * retries it or a day has passed.
  */
 import type { Digest } from '../../wire/core/digest.ts'
 import type { LostCause } from '../../wire/work/journal-records.ts'
@@ -9,9 +9,9 @@ import type { Requests } from './requests.ts'
 import { failureOf, type Attempt, type Job } from '../state/model.ts'
 import type { Death } from '../state/node-facts.ts'
 
-/** Nodes that may die while they run one job. */
+/** Number of node crashes after which a job is blocked. */
 const DEATHS_OF_ONE_JOB_MAX = 3
-/** A death is held against a job for so long. */
+/** How long a node crash counts against a job. */
 const DEATH_MS = 24 * 3600 * 1000
 
 export class Poison {
@@ -23,7 +23,7 @@ export class Poison {
     this.#requests = requests
   }
 
-  /** The attempt was lost with its node, or otherwise. */
+  /** Records a crash against the job if the attempt was lost because its node died. */
   ended({ id, job, node, runner }: Attempt, cause: LostCause | undefined): void {
     if (cause !== 'died') return
     const { wallMs } = this.#ledger.moment
@@ -36,7 +36,7 @@ export class Poison {
     })
   }
 
-  /** The deaths that count against the job now. */
+  /** Returns the recent node crashes that count against the job. */
   deathsOf(key: Digest): readonly Death[] {
     const { wallMs } = this.#ledger.moment
     const deaths = this.#ledger.state.nodeFacts.deaths.get(key) ?? []
@@ -61,9 +61,9 @@ export class Poison {
   }
 }
 
-/** Why an attempt that its node is not heard of any more, or does not know any more, was lost. */
+/** Classifies a lost attempt: `died` if it had started and its node did not shut down gracefully. */
 export function causeOfLoss(attempt: Attempt, leftOrderly: boolean): LostCause {
-  // An attempt that was never reported may not have reached its node, or may be from before a restart of the owner.
+  // An unconfirmed attempt may never have reached its node, or may predate a coordinator restart.
   const hasBegun = attempt.confirmed && attempt.state !== 'leased'
   return hasBegun && !leftOrderly ? 'died' : 'unheard'
 }

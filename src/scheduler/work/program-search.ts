@@ -1,8 +1,7 @@
 /**
- * Finds out which nodes have a program. Nodes look for programs only when they are asked. This module keeps the
- * questions that no waiting job asks, and what waits for the answers: new requests, which would otherwise be bound to a
- * userland without the programs that they declare, and failed attempts, whose message names the nodes that have the
- * missing program.
+ * Finds out which nodes have a program; nodes probe for programs only on request. New requests wait for the responses,
+ * so that they are not bound to a userland that lacks their tools. Failed attempts wait too, so that their error can
+ * name the nodes that have the missing program.
  */
 import { listSome } from '../../base/units.ts'
 import { toolOf, type Environment } from '../../wire/jobs/environment.ts'
@@ -15,9 +14,9 @@ import { ASKED_MAX, searchesIn, soughtBy } from '../match/programs.ts'
 
 type Failed = Extract<AttemptOutcome, { kind: 'failed' }>
 
-/** How long a request or a failed attempt waits for answers of the nodes. */
+/** How long a request or a failed attempt waits for the nodes' responses. */
 const ANSWER_MS = 2_000
-/** How long a question is repeated, for nodes that come back. */
+/** How long a query stays active, so that reconnecting nodes get it too. */
 const ASKED_MS = 10_000
 /** Messages of shells and `env` for a missing program, each with the name of the program. */
 const NOT_FOUND: readonly RegExp[] = [
@@ -25,22 +24,22 @@ const NOT_FOUND: readonly RegExp[] = [
   /command not found: ([^\s:'"‘’]+)\s*$/,
   /env: ['"‘]?([^\s:'"‘’]+)['"’]?: No such file or directory\s*$/,
 ]
-/** What a node says of a builder that it does not have, without walls or with them. */
+/** Matches a worker's error for a missing builder, with or without a sandbox. */
 const NO_BUILDER = /: (?:spawn \S+ ENOENT|No such file or directory)$/
 const EXIT_NOT_FOUND = 127
 const LINES_READ_MAX = 20
 
 export class ProgramSearch {
   readonly #ledger: Ledger
-  /** Until when nodes are asked for a program, by the name of the program. */
+  /** Expiry time of each active query, by program name. */
   readonly #asked = new Map<string, number>()
-  /** Failed attempts that wait for an answer. */
+  /** Failed attempts that wait for the nodes' responses. */
   readonly #held = new Map<
     Attempt,
     { readonly program: string; readonly finished: FinishedAttempt; readonly untilMs: number }
   >()
 
-  /** The steps of accepted requests and parts that are not open yet, and until when they wait for answers. */
+  /** Newly accepted steps that wait for the nodes' responses, with their deadlines. */
   readonly #preparing = new Map<readonly Step[], number>()
 
   constructor(ledger: Ledger) {
@@ -80,7 +79,7 @@ export class ProgramSearch {
     return true
   }
 
-  /** Asks the nodes for the programs that new steps declare; `takeReady` gives the steps when those are known. */
+  /** Queries the nodes for the programs that new steps declare. `takeReady` returns the steps afterwards. */
   prepare(steps: readonly Step[]): void {
     this.#ledger.searches.add(searchesIn(steps))
     const programs = soughtBy(steps)
@@ -88,7 +87,7 @@ export class ProgramSearch {
     if (programs.length > 0 && !this.isKnown(programs)) this.ask(programs)
   }
 
-  /** Steps that were prepared and can be opened now: the nodes have answered, or have had their time. */
+  /** Dequeues the prepared steps whose queries have been answered or have timed out. */
   takeReady(): (readonly Step[])[] {
     const ready: (readonly Step[])[] = []
     for (const [steps, untilMs] of this.#preparing) {
@@ -100,8 +99,8 @@ export class ProgramSearch {
   }
 
   /**
-   * The failure, with the nodes that have the missing program in its message. Undefined while nodes are being asked:
-   * `answered` then gives the attempt later.
+   * Adds the nodes that have a missing program to the failure message. Returns undefined while the query is pending;
+   * `answered` then returns the attempt later.
    */
   explain(attempt: Attempt, finished: FinishedAttempt, failure: Failed): Failed | undefined {
     const program = missingProgram(attempt.job.resolved.builder, failure)
@@ -118,7 +117,7 @@ export class ProgramSearch {
     }
     this.#held.delete(attempt)
     const where = this.#whereIs(program, attempt)
-    // That the builder was not found is what `where` says, with the node.
+    // For a missing builder, `where` already says everything.
     const message = failure.code === 'MESH0406' ? where : `${failure.message}: ${where}`
     return { ...failure, message: message.slice(0, 4096).toWellFormed() }
   }
@@ -126,7 +125,7 @@ export class ProgramSearch {
   #whereIs(program: string, attempt: Attempt): string {
     const { name } = runnerOf(attempt)
     if (attempt.isolation === 'image') return `${program} is not in its image`
-    // What its own node has told may be of before the program was removed there.
+    // Exclude the attempt's own node, whose report may predate the program's removal.
     const others = this.#ledger.nodes
       .values()
       .filter(({ bundle, peerId }) => bundle !== undefined || peerId !== attempt.node.peerId)
@@ -140,7 +139,7 @@ export class ProgramSearch {
     return `${lacking}; ${listSome(owners)} ${owners.length === 1 ? 'has' : 'have'} it: needs.tools = ["${program}"] keeps the job to such nodes`
   }
 
-  /** Failed attempts whose failure can be explained now. */
+  /** Returns the failed attempts whose query has been answered or has timed out. */
   answered(): { readonly node: NodeEntry; readonly finished: FinishedAttempt }[] {
     const answered: { node: NodeEntry; finished: FinishedAttempt }[] = []
     for (const [attempt, { program, finished, untilMs }] of this.#held) {
@@ -160,17 +159,14 @@ export class ProgramSearch {
   }
 }
 
-/**
- * The digest of a program in the environment; null if the program is missing, undefined if the node has not reported
- * it. Builds in an image do not see the programs of the host.
- */
+/** Returns the program's digest; null if it is missing or the environment is an image, undefined if not probed. */
 const known = (environment: Environment, program: string): string | null | undefined =>
   environment.isolation === 'image' ? null : toolOf(environment, program)
 
 const isTold = ({ environments }: NodeEntry, program: string): boolean =>
   environments.every((environment) => known(environment, program) !== undefined)
 
-/** The program that the build did not find, according to the message of its shell or its sandbox. */
+/** Returns the program that the build could not find, parsed from the shell's or the sandbox's error. */
 export function missingProgram(
   builder: string,
   { code, exitCode, message, logTail }: Pick<Failed, 'code' | 'exitCode' | 'message' | 'logTail'>,
@@ -186,5 +182,5 @@ export function missingProgram(
   return undefined
 }
 
-/** The name of a program that is searched in PATH; undefined for a path. */
+/** Returns `text` if it is a bare program name, and undefined if it is a path. */
 const nameOf = (text: string): string | undefined => ToolName.safeParse(text).data

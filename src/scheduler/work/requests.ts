@@ -1,13 +1,13 @@
-/** How steps fail and requests end, and how many ended requests are kept. */
+/** Fails steps, closes requests, and limits the history of finished requests. */
 import type { Failure } from '../../wire/api/api.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Stores } from '../nodes/stores.ts'
 import type { Request, Step } from '../state/model.ts'
 
-/** Finished requests, and the weight of their steps, that are kept for `mesh jobs`; the oldest request goes first. */
+/** Maximum number of finished requests kept for `mesh jobs`; the oldest is evicted. */
 const FINISHED_REQUESTS_MAX = 10_000
 export const FINISHED_STEPS_MAX = 10_000
-/** The same for requests in parts. They are counted apart, so that builds push no other request out of the history. */
+/** Maximum number of finished open requests kept. A separate limit, so that they do not evict other requests. */
 export const FINISHED_IN_PARTS_MAX = 1_000
 const FINISHED_STEPS_IN_PARTS_MAX = 40_000
 
@@ -22,7 +22,7 @@ export class Requests {
 
   close(request: Request, state: 'done' | 'failed' | 'cancelled'): void {
     const isOpen = request.inParts?.isOpen === true
-    // The client of an open request has taken each output, and no copies are made.
+    // Outputs of open requests are not replicated, since the client has already downloaded them.
     const replicas = state === 'done' && !isOpen ? this.#stores.fewestCopiesOf(request) : undefined
     const report = isOpen ? request.inParts?.report : undefined
     this.#ledger.fact({
@@ -37,7 +37,7 @@ export class Requests {
     this.#evict(request)
   }
 
-  /** Forgets finished requests of the same kind as `last` beyond the limits, but never `last` itself. */
+  /** Evicts the oldest finished requests of the same kind as `last` down to the limits, but never `last` itself. */
   #evict(last: Request): void {
     const history = this.#ledger.state.historyOf(last)
     const [countMax, weightMax] =

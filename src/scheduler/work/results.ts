@@ -1,4 +1,4 @@
-/** Results that are stored, or that other owners answered for: steps that wait for the same take them. */
+/** Completes waiting steps with results from the action cache or from other coordinators. */
 import type { ActionResult } from '../../wire/jobs/result.ts'
 import { madeUntilWall } from '../state/built-by.ts'
 import type { Ledger } from '../state/ledger.ts'
@@ -19,7 +19,7 @@ const WAIT_MS = { scanning: 30_000, returning: 5_000 }
 const STALE_NOTICE =
   'some jobs are built again: their cached results are from a worker whose files (/usr) have changed since, or which is offline'
 
-/** A lookup whose results cannot be judged yet. */
+/** A cache lookup whose results' freshness is not known yet. */
 interface Held {
   readonly results: readonly ActionResult[]
   readonly sinceMs: number
@@ -39,7 +39,7 @@ export class Results {
   readonly #ledger: Ledger
   readonly #parts: Parts
   readonly #held = new Map<string, Held>()
-  /** The version of the verdicts by which the held lookups were judged last. */
+  /** `Freshness.version` when the held lookups were last evaluated. */
   #version = 0
   nextDeadlineMs = Number.POSITIVE_INFINITY
 
@@ -48,7 +48,7 @@ export class Results {
     this.#parts = parts
   }
 
-  /** Results that count: the builder of some may have been revoked while they were on their way. */
+  /** Filters out results whose builder was revoked while they were in flight. */
   #trusted(results: readonly ActionResult[]): readonly ActionResult[] {
     const { revoked } = this.#ledger.state.nodeFacts
     if (revoked.size === 0) return results
@@ -77,7 +77,7 @@ export class Results {
     this.#use(job, fresh)
   }
 
-  /** Judges the held lookups again if a worker has reported, or their time is over. */
+  /** Re-evaluates the held lookups if a worker has reported or a deadline has passed. */
   resume(): void {
     if (this.#held.size === 0) return
     const { version } = this.#parts.freshness
@@ -116,7 +116,7 @@ export class Results {
     this.#ledger.enqueue(job)
   }
 
-  /** Another owner has a result for the same job: steps that wait for it here use it. */
+  /** Applies another coordinator's results to local steps that wait for the same jobs. */
   found(told: readonly ActionResult[]): void {
     for (const result of this.#trusted(told))
       if (this.#parts.freshness.isFresh(result)) this.#found(result)
