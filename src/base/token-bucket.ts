@@ -2,7 +2,7 @@
  * How much somebody may have of something: a burst at once, then so much a second. What costs more than there is
  * leaves a debt, so that what is known only afterwards can be paid for too. Pure.
  */
-import { remember } from './oldest.ts'
+import { BoundedMap } from './bounded-map.ts'
 
 /** Those who are remembered; of more the one that was seen longest ago begins anew. */
 const KEYS_MAX = 10_000
@@ -14,7 +14,9 @@ export interface BucketOptions {
 
 export class TokenBuckets {
   readonly #options: BucketOptions
-  readonly #buckets = new Map<string, { readonly tokens: number; readonly atMs: number }>()
+  readonly #buckets = new BoundedMap<string, { readonly tokens: number; readonly atMs: number }>(
+    KEYS_MAX,
+  )
 
   constructor(options: BucketOptions) {
     this.#options = options
@@ -29,7 +31,7 @@ export class TokenBuckets {
   /** Takes so many tokens of `key`, whether it has them or not; fewer than none gives them back. */
   spend(key: string, cost: number, nowMs: number): void {
     const tokens = Math.min(this.#options.burst, this.#tokens(key, nowMs) - cost)
-    remember(this.#buckets, key, { tokens, atMs: nowMs }, KEYS_MAX)
+    this.#buckets.setNewest(key, { tokens, atMs: nowMs })
   }
 
   /** Takes one token of `key` where it has one; 0, or after how many ms there will be one. */

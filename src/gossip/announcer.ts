@@ -11,7 +11,7 @@ import { backoffMs } from '../base/backoff.ts'
 import { deadline, type Clock, type Timer } from '../base/clock.ts'
 import { MeshError } from '../base/errors.ts'
 import type { Random } from '../base/random.ts'
-import { oldestOf } from '../base/oldest.ts'
+import { BoundedMap } from '../base/bounded-map.ts'
 import {
   ANNOUNCED_MAX,
   ANNOUNCED_MS,
@@ -61,7 +61,9 @@ interface Session {
 export class Announcer implements Disposable {
   readonly #deps: AnnouncerDeps
   /** Oldest first, with the index nodes that are told of each. */
-  readonly #digests = new Map<Digest, readonly string[]>()
+  readonly #digests = new BoundedMap<Digest, readonly string[]>(ANNOUNCED_MAX, (digest) =>
+    this.#drop(digest),
+  )
   readonly #sessions = new Map<string, Session>()
   readonly #lifetime = new AbortController()
   /** Called when the index nodes know all. */
@@ -82,7 +84,6 @@ export class Announcer implements Disposable {
    */
   add(digest: Digest, size: number, kind: 'root' | 'part'): void {
     if ((kind === 'part' && size < ANNOUNCE_BYTES_MIN) || this.#digests.has(digest)) return
-    for (const oldest of oldestOf(this.#digests, ANNOUNCED_MAX)) this.#drop(oldest)
     this.#place(digest, this.#directory.indexNodesOf(digest))
     this.#arm()
   }

@@ -20,7 +20,7 @@ import {
 import { ANNOUNCE_BYTES_MIN } from './announcer.ts'
 import type { BlobDirectory } from './directory.ts'
 import { NobodyCache, type Doubts } from './nobody-cache.ts'
-import { remember } from '../base/oldest.ts'
+import { BoundedMap } from '../base/bounded-map.ts'
 import { orAborted } from '../base/or-aborted.ts'
 import { StoreAsker } from './store-asker.ts'
 
@@ -79,7 +79,9 @@ export class BlobLookups implements Disposable {
   readonly #lifetime = new AbortController()
   readonly #stores: StoreAsker
   readonly #nobody = new NobodyCache()
-  readonly #told = new Map<Digest, { readonly found: Found; readonly untilMs: number }>()
+  readonly #told = new BoundedMap<Digest, { readonly found: Found; readonly untilMs: number }>(
+    TOLD_MAX,
+  )
   readonly #flights = new Map<Digest, Flight>()
   /** Those of them that no question has left for. */
   #gathered: Flight[] = []
@@ -142,7 +144,7 @@ export class BlobLookups implements Disposable {
     const untilMs = this.#deps.clock.nowMs() + TOLD_MS
     const refs = places.providers.map(([digest]) => ({ digest, size: 0 }))
     for (const [digest, found] of foundIn(places, refs))
-      remember(this.#told, digest, { found, untilMs }, TOLD_MAX)
+      this.#told.setNewest(digest, { found, untilMs })
   }
 
   /** Another index is asked from now on, or the same one anew: it may know more. */

@@ -2,7 +2,7 @@
  * What nobody had when it was last asked for, and until when it is not asked for again: longer each time.
  * Whoever is told that it came takes it out. Pure.
  */
-import { oldestOf } from '../base/oldest.ts'
+import { BoundedMap } from '../base/bounded-map.ts'
 import type { Digest } from '../wire/core/digest.ts'
 import type { PeerRecord } from '../wire/trust/peer-record.ts'
 
@@ -29,7 +29,7 @@ interface Nobody {
 }
 
 export class NobodyCache {
-  readonly #nobody = new Map<Digest, Nobody>()
+  readonly #nobody = new BoundedMap<Digest, Nobody>(NOBODY_MAX)
 
   /** Defined while it is not to be asked for. */
   find(digest: Digest, nowMs: number): Doubts | undefined {
@@ -52,9 +52,7 @@ export class NobodyCache {
       before === undefined ? FIRST_MS : before.holdMs * GROWTH,
       isWatched ? WATCHED_MAX_MS : MAX_MS,
     )
-    this.#nobody.delete(digest)
-    for (const oldest of oldestOf(this.#nobody, NOBODY_MAX)) this.#nobody.delete(oldest)
-    this.#nobody.set(digest, { untilMs: nowMs + holdMs, holdMs, doubts })
+    this.#nobody.setNewest(digest, { untilMs: nowMs + holdMs, holdMs, doubts })
   }
 
   delete(digest: Digest): void {

@@ -14,7 +14,7 @@ import {
   type Announcement,
   type Fingerprint,
 } from '../wire/core/announcement.ts'
-import { oldestOf } from '../base/oldest.ts'
+import { BoundedMap } from '../base/bounded-map.ts'
 import type { Digest } from '../wire/core/digest.ts'
 import { isSameSet } from '../wire/core/set-digest.ts'
 
@@ -50,7 +50,7 @@ export class ProviderTable {
   /** Least recently added digest first, and in each the least recently added peer first. */
   readonly #records = new Map<Digest, Record[]>()
   /** The one that was heard of longest ago first. */
-  readonly #peers = new Map<string, Announcer>()
+  readonly #peers = new BoundedMap<string, Announcer>(PEERS_MAX, (_, peer) => startOver(peer))
   readonly #digestsMax: number
 
   constructor(options: { readonly digestsMax?: number } = {}) {
@@ -167,7 +167,10 @@ export class ProviderTable {
       if (records.every((record) => record.peer === fullest || !isLive(record, nowMs)))
         this.#drop(digest)
     }
-    for (const oldest of oldestOf(this.#records, this.#digestsMax)) this.#drop(oldest)
+    if (this.#records.size < this.#digestsMax) return
+    // Dropping many at once keeps this scan rare.
+    for (const oldest of this.#records.keys().take(Math.ceil(this.#digestsMax / 64)))
+      this.#drop(oldest)
   }
 
   #drop(digest: Digest): void {
@@ -191,9 +194,7 @@ export class ProviderTable {
       count: 0,
       total: 0,
     }
-    this.#peers.delete(peerId)
-    for (const oldest of oldestOf(this.#peers, PEERS_MAX)) this.forgetPeer(oldest)
-    this.#peers.set(peerId, peer)
+    this.#peers.setNewest(peerId, peer)
     return peer
   }
 }

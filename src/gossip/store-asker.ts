@@ -3,6 +3,7 @@
  * stores at the same time. One that does not answer is named as a guess, and not asked again for a while.
  */
 import type { Logger } from 'pino'
+import { BoundedMap } from '../base/bounded-map.ts'
 import { deadline, type Clock } from '../base/clock.ts'
 import { MeshError } from '../base/errors.ts'
 import { HAVE_ITEMS_MAX } from '../wire/blobs/cas-messages.ts'
@@ -31,7 +32,7 @@ interface StoreAskerDeps {
 export class StoreAsker {
   readonly #deps: StoreAskerDeps
   readonly #lifetime: AbortSignal
-  readonly #silentUntilMs = new Map<string, number>()
+  readonly #silentUntilMs = new BoundedMap<string, number>(SILENT_MAX)
   /** Messages sent since the start. */
   haves = 0
 
@@ -89,10 +90,7 @@ export class StoreAsker {
       return await orAborted(has(store, digests, limit.signal), limit.signal)
     } catch (error) {
       log.debug({ err: error, peer: store.peerId }, 'store did not say what it has')
-      this.#silentUntilMs.delete(store.peerId)
-      this.#silentUntilMs.set(store.peerId, clock.nowMs() + SILENT_MS)
-      const [first] = this.#silentUntilMs.size > SILENT_MAX ? this.#silentUntilMs.keys() : []
-      if (first !== undefined) this.#silentUntilMs.delete(first)
+      this.#silentUntilMs.setNewest(store.peerId, clock.nowMs() + SILENT_MS)
       return undefined
     }
   }

@@ -4,6 +4,7 @@
  *
  * Bounded in blobs, in peers of each, and in blobs of one peer; the one that was joined longest ago goes. Pure.
  */
+import { BoundedMap } from '../base/bounded-map.ts'
 import { randomFraction, type Random } from '../base/random.ts'
 import type { Digest } from '../wire/core/digest.ts'
 
@@ -19,7 +20,9 @@ const PARTIALS_PER_SWARM_MAX = 1_024
 export class SwarmTracker {
   readonly #random: Random
   /** Each with its peers and when they are given up, both in the order of the last join. */
-  readonly #swarms = new Map<Digest, Map<string, number>>()
+  readonly #swarms = new BoundedMap<Digest, Map<string, number>>(SWARMS_MAX, (digest, peers) => {
+    for (const peer of peers.keys()) this.leave(digest, peer)
+  })
   /** What each has joined, the one that it joined longest ago first. */
   readonly #joined = new Map<string, Set<Digest>>()
 
@@ -34,8 +37,7 @@ export class SwarmTracker {
 
   join(digest: Digest, peerId: string, nowMs: number): void {
     const peers = this.#pruned(digest, nowMs) ?? new Map<string, number>()
-    this.#swarms.delete(digest)
-    this.#swarms.set(digest, peers)
+    this.#swarms.setNewest(digest, peers)
     peers.delete(peerId)
     peers.set(peerId, nowMs + PARTIAL_MS)
     const joined = this.#joined.get(peerId) ?? new Set()
@@ -47,9 +49,6 @@ export class SwarmTracker {
     const [oldestPeer] = peers.keys()
     if (peers.size > PARTIALS_PER_SWARM_MAX && oldestPeer !== undefined)
       this.leave(digest, oldestPeer)
-    const [oldest] = this.#swarms
-    if (this.#swarms.size > SWARMS_MAX && oldest !== undefined)
-      for (const peer of oldest[1].keys()) this.leave(oldest[0], peer)
   }
 
   /** It has all of the blob, or nothing. */

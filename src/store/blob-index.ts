@@ -8,6 +8,7 @@ import { existsSync } from 'node:fs'
 import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import type { Logger } from 'pino'
+import { BoundedMap } from '../base/bounded-map.ts'
 import { digestFromBytes, type Digest } from '../wire/core/digest.ts'
 import type { StoreStats } from './blob-store.ts'
 import {
@@ -53,7 +54,7 @@ export class BlobIndex {
   readonly #healer: LevelHealer
   readonly #log: Logger
   readonly #pending = new Map<Digest, Change>()
-  readonly #recent = new Map<Digest, BlobRecord>()
+  readonly #recent = new BoundedMap<Digest, BlobRecord>(RECENT_MAX)
   #writing: Promise<number> | undefined
   #isDraining = false
   #stats: StoreStats
@@ -92,7 +93,6 @@ export class BlobIndex {
     const value = this.#db.getSync(keyOf(BLOB, digest))
     if (value === undefined) return undefined
     const record = decodeRecord(value)
-    if (this.#recent.size >= RECENT_MAX) this.#recent.clear()
     this.#recent.set(digest, record)
     return record
   }

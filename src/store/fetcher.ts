@@ -29,7 +29,7 @@ import type { CompleteTrees } from './fetch/complete-trees.ts'
 import { firstAnswer, firstToBegin } from './fetch/hedge.ts'
 import { BrokenOff, bytesFromAny } from './fetch/side-by-side.ts'
 import { SourceHealth } from './fetch/source-health.ts'
-import { remember } from '../base/oldest.ts'
+import { BoundedMap } from '../base/bounded-map.ts'
 import { orAborted } from '../base/or-aborted.ts'
 import { within } from './stall-limit.ts'
 import type { Swarms } from './swarm/swarms.ts'
@@ -150,7 +150,7 @@ class StoreFetcher implements Fetcher {
   readonly #slots = new ByteWindow({ bytesMax: SLOTS })
   /** Fetches in flight. Only the initiator sees a failure; other waiters then retry on their own. */
   readonly #flights = new Map<Digest, Promise<FetchedBytes>>()
-  readonly #trees = new Map<Digest, Tree>()
+  readonly #trees = new BoundedMap<Digest, Tree>(KNOWN_TREES_MAX)
   readonly #recent = new RecentTrees()
 
   constructor(deps: FetcherDeps, mirrors: readonly BlobSource[]) {
@@ -565,7 +565,7 @@ class StoreFetcher implements Fetcher {
   async #readTree(ref: BlobRef, options: FetchOptions): Promise<Tree> {
     const known = this.#trees.get(ref.digest)
     const tree = known ?? (await this.#decodeTree(ref, options))
-    if (ref.size <= KNOWN_TREE_BYTES_MAX) remember(this.#trees, ref.digest, tree, KNOWN_TREES_MAX)
+    if (ref.size <= KNOWN_TREE_BYTES_MAX) this.#trees.setNewest(ref.digest, tree)
     return tree
   }
 

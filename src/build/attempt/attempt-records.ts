@@ -9,6 +9,7 @@ import { appendFileSync, closeSync, openSync } from 'node:fs'
 import { readFile, rename, writeFile } from 'node:fs/promises'
 import type { Logger } from 'pino'
 import * as z from 'zod'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import type { Clock } from '../../base/clock.ts'
 import { hasCode } from '../../base/errors.ts'
 import { diskSpace } from '../../io/fs/disk-space.ts'
@@ -83,7 +84,7 @@ export class AttemptRecords {
   /** By attempt, the oldest first. */
   readonly #records = new Map<string, AttemptRecord>()
   /** Why those that went did. */
-  readonly #gone = new Map<string, string>()
+  readonly #gone = new BoundedMap<string, string>(GONE_MAX)
   /** How many records need a blob. */
   readonly #users = new Map<Digest, number>()
   #bytes = 0
@@ -234,10 +235,6 @@ export class AttemptRecords {
     })
     if (remove.length > 0) this.#deps.leases.change(HOLDER, { add: [], remove }, HOLD_MS)
     this.#gone.set(record.attempt, why)
-    for (const oldest of this.#gone.keys()) {
-      if (this.#gone.size <= GONE_MAX) break
-      this.#gone.delete(oldest)
-    }
   }
 
   #rewrite(): void {

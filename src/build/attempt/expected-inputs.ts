@@ -2,7 +2,7 @@
  * Brings what leases take that wait here for a processor, so that their builds begin at once when it is their turn. What
  * cannot be had is met by the attempt itself.
  */
-import { forgetOldest } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { decodeAction, type Action } from '../../wire/jobs/action.ts'
 import { SLOT_VARIABLE } from '../../wire/work/slot-leases.ts'
 import type { Lease } from '../../wire/work/work-messages.ts'
@@ -25,7 +25,7 @@ export interface ExpectedInputsDeps {
 export class ExpectedInputs {
   readonly #deps: ExpectedInputsDeps
   readonly #ending = new AbortController()
-  readonly #seen = new Map<string, true>()
+  readonly #seen = new BoundedMap<string, true>(BROUGHT_MAX)
   readonly #actions = new WeakMap<Lease['action'], Action>()
   #waiting: Lease[] = []
   #working: Promise<void> | undefined
@@ -54,7 +54,6 @@ export class ExpectedInputs {
   async #work(): Promise<void> {
     for (let lease = this.#waiting.shift(); lease !== undefined; lease = this.#waiting.shift()) {
       this.#seen.set(lease.attempt, true)
-      forgetOldest(this.#seen, BROUGHT_MAX)
       try {
         await this.#bring(lease)
       } catch {

@@ -12,7 +12,7 @@ import { basename, dirname, join } from 'node:path'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
-import { remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { mapLimited, nextTurn } from '../../io/async/map-limited.ts'
 import { inlineFileWorkers, runJob, type FileWorkers } from '../../files/threads/file-workers.ts'
 import type {
@@ -172,7 +172,7 @@ class Trees implements MaterializedTrees {
   /** The trees that have a core, oldest first. */
   readonly #withCores = new Map<string, KeptTree>()
   /** Trees that only one build has used, in the order of their release. */
-  readonly #patchable = new Map<string, Patchable>()
+  readonly #patchable = new BoundedMap<string, Patchable>(PATCHABLE_MAX)
   readonly #diffs: TreeDiffs
   readonly #making = new Map<string, Promise<KeptTree>>()
   #entryCount = 0
@@ -251,7 +251,7 @@ class Trees implements MaterializedTrees {
         isReleased = true
         tree.useCount--
         const layer = this.#patchable.get(key)
-        if (layer !== undefined) remember(this.#patchable, key, layer, PATCHABLE_MAX)
+        if (layer !== undefined) this.#patchable.setNewest(key, layer)
         if (this.#kept.get(key) !== tree) this.#removeUnused(tree)
         this.#evict()
       },
@@ -294,7 +294,7 @@ class Trees implements MaterializedTrees {
         equal.isExact &&
         tree.entryCount <= PATCHABLE_ENTRIES_MAX
       )
-        remember(this.#patchable, key, { how, entry, tree, equal }, PATCHABLE_MAX)
+        this.#patchable.setNewest(key, { how, entry, tree, equal })
       this.#entryCount += tree.entryCount
       this.#bytes += tree.bytes
       this.#kept.set(key, tree)

@@ -4,7 +4,7 @@
  */
 import { rmdirSync, unlinkSync } from 'node:fs'
 import { basename, dirname } from 'node:path'
-import { remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import type { FileEntry, LaidDirectory } from '../../files/threads/lay-job.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
@@ -50,7 +50,7 @@ interface Pair {
 
 export class TreeDiffs {
   readonly #store: Pick<BlobStore, 'read'>
-  readonly #listings = new Map<Digest, Listing>()
+  readonly #listings = new BoundedMap<Digest, Listing>(LISTINGS_MAX)
 
   constructor(store: Pick<BlobStore, 'read'>) {
     this.#store = store
@@ -90,7 +90,7 @@ export class TreeDiffs {
       if (bytes === undefined || bytes.byteLength > LISTING_BYTES_MAX) return undefined
       listing = new Map(decodeTree(bytes).map(({ name, entry }) => [name, entry]))
     }
-    remember(this.#listings, ref.digest, listing, LISTINGS_MAX)
+    this.#listings.setNewest(ref.digest, listing)
     return listing
   }
 }

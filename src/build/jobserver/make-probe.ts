@@ -1,4 +1,5 @@
 /** Detects which make a build would find, by running it with the build's sandbox, root and PATH, once per environment. */
+import { BoundedMap } from '../../base/bounded-map.ts'
 import type { BuildSpec } from '../executor/executor-protocol.ts'
 import { BUILD_PATH } from '../../wire/jobs/action.ts'
 import { makeStyleOf, type MakeStyle } from '../../jobserver/make-style.ts'
@@ -18,7 +19,7 @@ export type TrialEnd =
 export type RunTrial = (spec: Omit<BuildSpec, 'attempt' | 'directory'>) => Promise<TrialEnd>
 
 export class MakeProbe {
-  readonly #known = new Map<string, Promise<MakeStyle>>()
+  readonly #known = new BoundedMap<string, Promise<MakeStyle>>(KNOWN_MAX)
 
   styleFor(spec: BuildSpec, run: RunTrial): Promise<MakeStyle> {
     if (spec.mayRunMake === false) return Promise.resolve('none')
@@ -26,7 +27,6 @@ export class MakeProbe {
     const key = JSON.stringify(trial)
     let known = this.#known.get(key)
     if (known === undefined) {
-      if (this.#known.size >= KNOWN_MAX) this.#known.clear()
       known = this.#probe(run(trial), key)
       this.#known.set(key, known)
     }

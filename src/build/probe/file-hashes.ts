@@ -1,6 +1,7 @@
 /** sha256 of programs of the host, remembered in a file by path, size, time and inode: hashing them all takes a second. */
 import { readFileSync, realpathSync, renameSync, statSync, writeFileSync } from 'node:fs'
 import * as z from 'zod'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { openFile, readAt } from '../../io/fs/file-io.ts'
 import { ifThere } from '../../io/fs/if-there.ts'
 import { DigestHex, Hasher, type Digest } from '../../wire/core/digest.ts'
@@ -18,7 +19,9 @@ const CacheFile = z.object({
 
 export class FileHashes {
   readonly #path: string
-  readonly #entries = new Map<string, { readonly stamp: string; readonly digest: Digest }>()
+  readonly #entries = new BoundedMap<string, { readonly stamp: string; readonly digest: Digest }>(
+    CACHE_ENTRIES_MAX,
+  )
   #isChanged = false
 
   constructor(path: string) {
@@ -43,7 +46,6 @@ export class FileHashes {
     const known = this.#entries.get(path)
     if (known?.stamp === stamp) return known.digest
     const digest = await hashFile(path)
-    if (this.#entries.size >= CACHE_ENTRIES_MAX) this.#entries.clear()
     this.#entries.set(path, { stamp, digest })
     this.#isChanged = true
     return digest

@@ -2,7 +2,7 @@
 import { readFileSync, readlinkSync } from 'node:fs'
 import { hostname } from 'node:os'
 import { basename } from 'node:path'
-import { remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { derivedId } from '../../base/random.ts'
 import { bootId, liveStatOf, readProcess, type ProcessStat } from '../../proc/process-stat.ts'
 import type { Context } from '../../client/invocation/context.ts'
@@ -26,7 +26,7 @@ export interface Identity {
 }
 
 /** Cache of the outermost build tool at or above a process, keyed by pid and start time. */
-const known = new Map<string, Identity | undefined>()
+const known = new BoundedMap<string, Identity | undefined>(KNOWN_MAX)
 let machine: string | undefined
 
 export function identityOf({ env, cwd, pid }: Pick<Context, 'env' | 'cwd' | 'pid'>): Identity {
@@ -70,7 +70,7 @@ export const isOver = ({ leader }: Identity): boolean =>
 function wrapperIdentity(wrapper: ProcessStat): Identity {
   const key = `wrapper ${wrapper.pid} ${wrapper.startTicks}`
   const identity = known.get(key) ?? identityOfLeader(wrapper)
-  remember(known, key, identity, KNOWN_MAX)
+  known.setNewest(key, identity)
   return identity
 }
 
@@ -88,7 +88,7 @@ function remembered(stat: ProcessStat, find: () => Identity | undefined): Identi
   // A shell that ends with `exec make` keeps its id and its start time.
   const key = `${stat.pid} ${stat.startTicks} ${stat.name}`
   const identity = known.has(key) ? known.get(key) : find()
-  remember(known, key, identity, KNOWN_MAX)
+  known.setNewest(key, identity)
   return identity
 }
 

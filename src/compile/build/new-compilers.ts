@@ -1,10 +1,10 @@
 /** Tracks the compilers of one build that the mesh is not known to have. The first job of such a compiler waits for its upload. */
-import { remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 
 const KNOWN_MAX = 64
 
 /** The compilers that any build of this process has found on the mesh. */
-const known = new Map<string, true>()
+const known = new BoundedMap<string, true>(KNOWN_MAX)
 
 export class NewCompilers {
   readonly #keys = new Set<string>()
@@ -22,6 +22,6 @@ export class NewCompilers {
 
   markKnown(key: string): void {
     this.#keys.delete(key)
-    remember(known, key, true, KNOWN_MAX)
+    known.setNewest(key, true)
   }
 }

@@ -2,7 +2,7 @@
  * Interned, pre-split paths. A compile looks up hundreds of names in a dozen directories each, and splitting and
  * hashing new strings would dominate that time.
  */
-import { remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 
 const KNOWN_MAX = 200_000
 
@@ -40,10 +40,10 @@ export class SplitPath {
   }
 }
 
-const paths = new Map<string, SplitPath>()
+const paths = new BoundedMap<string, SplitPath>(KNOWN_MAX)
 
 export function splitPath(text: string): SplitPath {
   let path = paths.get(text)
-  if (path === undefined) remember(paths, text, (path = new SplitPath(text)), KNOWN_MAX)
+  if (path === undefined) paths.setNewest(text, (path = new SplitPath(text)))
   return path
 }

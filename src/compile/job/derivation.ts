@@ -5,7 +5,7 @@
  */
 import { createReadStream, readFileSync } from 'node:fs'
 import { basename } from 'node:path'
-import { remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { derivedId } from '../../base/random.ts'
 import { SMALL_FILE_BYTES, type IngestedBlob } from '../../files/ingest.ts'
 import { COMPILE_SCRIPT_NAME } from '../../wire/jobs/compile-action.ts'
@@ -100,7 +100,7 @@ interface Tree {
 
 export class Derivations {
   /** Encoded trees, keyed by the digest of the layer's text. */
-  readonly #trees = new Map<Digest, Tree>()
+  readonly #trees = new BoundedMap<Digest, Tree>(LAYERS_KNOWN_MAX)
   readonly #listings = new Listings()
 
   /** Builds the derivation for a job. Its name is the base name of `output` plus a hash of the job. */
@@ -142,7 +142,7 @@ export class Derivations {
   #knownTreeOf(layer: Layer): Tree {
     const key = sha256(layer.text)
     const tree = this.#trees.get(key) ?? treeOf(layer, this.#listings)
-    remember(this.#trees, key, tree, LAYERS_KNOWN_MAX)
+    this.#trees.setNewest(key, tree)
     return tree
   }
 }

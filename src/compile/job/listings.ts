@@ -1,5 +1,5 @@
 /** Encodes each directory of headers once, however many compiles have it with the same files. */
-import { remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { encodeInSteps, type Folder, type ListingSink } from '../../files/folder.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
@@ -14,7 +14,10 @@ function textOf(entry: Entry): string {
 }
 
 export class Listings {
-  readonly #known = new Map<Digest, { readonly entry: Directory; readonly bytes: Uint8Array }>()
+  readonly #known = new BoundedMap<
+    Digest,
+    { readonly entry: Directory; readonly bytes: Uint8Array }
+  >(KNOWN_MAX)
 
   /** Encodes a directory like `encodeFolder`, reusing cached listings. */
   encode(sink: ListingSink, folder: Folder, path = '.', depth = 0): Directory {
@@ -34,7 +37,7 @@ export class Listings {
     // Subdirectories are already encoded, so one step is enough.
     if (listing === undefined) encodeInSteps({ addBytes }, entries, path, depth).next()
     if (listing === undefined) throw new Error(`${path} was not encoded`)
-    remember(this.#known, key, listing, KNOWN_MAX)
+    this.#known.setNewest(key, listing)
     sink.addBytes(listing.entry.digest, listing.bytes)
     return listing.entry
   }

@@ -1,7 +1,7 @@
 /** The keys by which this node signs what it tells clients of Nix and Guix. */
 import { readFile } from 'node:fs/promises'
 import { MeshError, messageOf } from '../../base/errors.ts'
-import { remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { onDemand } from '../../base/on-demand.ts'
 import { publicKeyIn, signText } from '../../nix/narinfo.ts'
 import type { GuixSigner } from '../../nix/guix-signature.ts'
@@ -54,7 +54,7 @@ export function cacheKeys(
   { signer, seed }: { readonly signer: Signer; readonly seed: Uint8Array },
   nix: NixKey = ownKey(node, signer),
 ): CacheKeys {
-  const signatures = new Map<string, string>()
+  const signatures = new BoundedMap<string, string>(SIGNATURES_MAX)
   return {
     nix: {
       publicKey: nix.publicKey,
@@ -62,7 +62,7 @@ export function cacheKeys(
         const known = signatures.get(text)
         if (known !== undefined) return known
         const signed = nix.sign(text)
-        remember(signatures, text, signed, SIGNATURES_MAX)
+        signatures.setNewest(text, signed)
         return signed
       },
     },

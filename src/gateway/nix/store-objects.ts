@@ -1,6 +1,6 @@
 /** The objects of Nix and Guix stores that the mesh has, wherever it has them. */
 import { hasCode, MeshError } from '../../base/errors.ts'
-import { remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { sameLists } from '../../base/same-lists.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import { encodeClosure, readClosure, type Closure, type StoreObject } from '../../nix/closure.ts'
@@ -81,9 +81,9 @@ interface Question {
 
 export class StoreObjects {
   readonly #deps: StoreObjectsDeps
-  readonly #known = new Map<string, PlacedObject>()
+  readonly #known = new BoundedMap<string, PlacedObject>(KNOWN_MAX)
   /** Objects whose content nobody gave: no build counts on them until they are added, built or given again. */
-  readonly #lost = new Map<string, true>()
+  readonly #lost = new BoundedMap<string, true>(KNOWN_MAX)
   readonly #bringing = new Map<string, Promise<StoreObject>>()
   readonly #loading = new Map<string, Promise<Place | undefined>>()
   #question: Question | undefined
@@ -289,7 +289,7 @@ export class StoreObjects {
   /** What an object refers to is asked for next, mostly of this node. */
   async #keep(place: Place): Promise<void> {
     for (const [path, object] of place.objects)
-      remember(this.#known, hashIn(path), { ...object, place }, KNOWN_MAX)
+      this.#known.setNewest(hashIn(path), { ...object, place })
     const { digest, size } = place.entry
     // Under the name of a derivation the index has its log.
     const paths = [...place.objects.keys()].filter((path) => !isDerivation(path))
@@ -393,7 +393,7 @@ export class StoreObjects {
       if (blobOf(entry) !== undefined) await this.#deps.obtain(entry, signal)
       this.#lost.delete(hashIn(path))
     } catch (error) {
-      if (hasCode(error, 'MESH0501')) remember(this.#lost, hashIn(path), true, KNOWN_MAX)
+      if (hasCode(error, 'MESH0501')) this.#lost.setNewest(hashIn(path), true)
       throw error
     }
   }

@@ -6,7 +6,7 @@ import type { Logger } from 'pino'
 import { request, type Dispatcher } from 'undici'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
-import { remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { isSigned, narInfoText, parseNarInfo, type NarInfo } from '../../nix/narinfo.ts'
 import { hashIn } from '../../nix/store-path.ts'
 import { openOutward } from '../../store/outward.ts'
@@ -48,7 +48,7 @@ export class Upstreams implements AsyncDisposable {
   /** In hex. */
   readonly #guixKeys: ReadonlySet<string>
   #caches: readonly Cache[] | undefined
-  readonly #known = new Map<string, Known>()
+  readonly #known = new BoundedMap<string, Known>(KNOWN_MAX)
   readonly #asking = new Map<string, Promise<NarInfo | undefined>>()
 
   /** `urls` are asked in their order; each ends with a slash. */
@@ -149,7 +149,7 @@ export class Upstreams implements AsyncDisposable {
   }
 
   #remember(hash: string, info: NarInfo | undefined): void {
-    remember(this.#known, hash, { info, atMs: this.#clock.nowMs() }, KNOWN_MAX)
+    this.#known.setNewest(hash, { info, atMs: this.#clock.nowMs() })
   }
 
   async #askOne({ url, dispatcher }: Cache, hash: string): Promise<NarInfo | undefined> {

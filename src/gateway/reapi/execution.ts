@@ -7,6 +7,7 @@
  * instance name.
  */
 import assert from 'node:assert/strict'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import type { Timer } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { orAborted } from '../../base/or-aborted.ts'
@@ -121,7 +122,7 @@ export class Executions {
   readonly #images = new ActionImages()
   readonly #operations = new Map<string, Operation>()
   /** Names of those that have ended, the first one first. */
-  readonly #ended = new Set<string>()
+  readonly #ended = new BoundedMap<string, true>(ENDED_MAX, (name) => this.#operations.delete(name))
 
   constructor(deps: ExecutionDeps) {
     this.#deps = deps
@@ -406,12 +407,7 @@ export class Executions {
       operation.response = errorResponse(error)
     }
     this.#setStage(operation, proto.EXECUTION_STAGE.completed)
-    this.#ended.add(operation.name)
-    for (const name of this.#ended) {
-      if (this.#ended.size <= ENDED_MAX) return
-      this.#ended.delete(name)
-      this.#operations.delete(name)
-    }
+    this.#ended.set(operation.name, true)
   }
 
   async #remember(

@@ -1,6 +1,6 @@
 /** Directories as clients of the Remote Execution API describe them, made into trees of the mesh. Files are the same blobs. */
 import { MeshError } from '../../base/errors.ts'
-import { remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { plural } from '../../base/units.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
@@ -62,7 +62,7 @@ export class InputRoots {
   readonly #store: BlobStore
   /** How the clients write that describe these directories. */
   readonly text: ClientText
-  readonly #known = new Map<Digest, Promise<Made>>()
+  readonly #known = new BoundedMap<Digest, Promise<Made>>(KNOWN_MAX)
 
   constructor(store: BlobStore, text = UNICODE) {
     this.#store = store
@@ -105,7 +105,7 @@ export class InputRoots {
     const known = this.#known.get(ref.digest)
     if (known !== undefined) return known
     const making = this.#convert(ref)
-    remember(this.#known, ref.digest, making, KNOWN_MAX)
+    this.#known.setNewest(ref.digest, making)
     const forget = (): void => void this.#known.delete(ref.digest)
     making.then(({ missing }) => missing.length > 0 && forget(), forget)
     return making

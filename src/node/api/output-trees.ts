@@ -4,7 +4,7 @@
  */
 import { sleep, type Clock } from '../../base/clock.ts'
 import { hasCode } from '../../base/errors.ts'
-import { oldestOf } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import { OUTPUTS_PER_CALL_MAX, type EndpointCall } from '../../wire/caches/endpoint-messages.ts'
@@ -21,7 +21,7 @@ type Placed = [file: Digest, tree: BlobRef]
 
 export class OutputTrees {
   readonly #links: EndpointLinks
-  readonly #trees = new Map<Digest, BlobRef>()
+  readonly #trees = new BoundedMap<Digest, BlobRef>(FILES_MAX)
   readonly #learntAtMs = new WeakMap<BlobRef, number>()
   readonly #clock: Clock
 
@@ -41,9 +41,7 @@ export class OutputTrees {
 
   #remember(files: readonly Placed[]): void {
     for (const [file, tree] of files) {
-      this.#trees.delete(file)
-      for (const oldest of oldestOf(this.#trees, FILES_MAX)) this.#trees.delete(oldest)
-      this.#trees.set(file, tree)
+      this.#trees.setNewest(file, tree)
       this.#learntAtMs.set(tree, this.#clock.nowMs())
     }
   }

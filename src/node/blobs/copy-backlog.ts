@@ -1,6 +1,6 @@
 /** The goal for blobs that no table lists, such as the logs of failed jobs: each is uploaded to a store node once. */
 import { COPY_TRIES_MAX } from '../../base/copy-retry.ts'
-import { remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { hasBytes, type BlobEntry } from '../../store/whole-entries.ts'
 import type { CopyReason } from '../../wire/blobs/copies.ts'
 import type { Digest } from '../../wire/core/digest.ts'
@@ -15,7 +15,9 @@ export class CopyBacklog implements Goal {
   readonly reason: CopyReason
   readonly gatherMs = GATHER_MS
   readonly #copy: Route
-  readonly #waiting = new Map<Digest, { readonly entry: BlobEntry; failureCount: number }>()
+  readonly #waiting = new BoundedMap<Digest, { readonly entry: BlobEntry; failureCount: number }>(
+    COPY_BACKLOG_MAX,
+  )
   #problem: string | undefined
 
   constructor(reason: CopyReason, copy: Route) {
@@ -26,7 +28,7 @@ export class CopyBacklog implements Goal {
   /** Returns true if the goal should run. After a failure, new entries wait for the retry. */
   add(entries: readonly Entry[]): boolean {
     for (const entry of entries.filter(hasBytes))
-      remember(this.#waiting, entry.digest, { entry, failureCount: 0 }, COPY_BACKLOG_MAX)
+      this.#waiting.setNewest(entry.digest, { entry, failureCount: 0 })
     return this.#waiting.size > 0 && this.#problem === undefined
   }
 

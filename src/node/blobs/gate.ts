@@ -8,7 +8,7 @@ import { TLSSocket } from 'node:tls'
 import { deadline, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { orAborted } from '../../base/or-aborted.ts'
-import { forgetOldest } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { openToken, type AccessToken } from '../../wire/trust/access-token.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
 import { SKEW_MS } from '../../wire/trust/greeting.ts'
@@ -41,7 +41,7 @@ export class Gate {
   readonly isOpen: boolean
   /** What all wait for together while no issuer is known. */
   #starting: Promise<void> | undefined
-  readonly #signed = new Map<string, AccessToken>()
+  readonly #signed = new BoundedMap<string, AccessToken>(TOKENS_MAX)
   readonly #connections = new Map<TLSSocket, Connection>()
 
   constructor(
@@ -141,7 +141,6 @@ export class Gate {
     // What a stranger signs must not push out what counts.
     if (said.issuer !== this.#tokens.issuer) return said
     this.#signed.set(token, said)
-    forgetOldest(this.#signed, TOKENS_MAX)
     return said
   }
 

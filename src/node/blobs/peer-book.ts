@@ -4,7 +4,7 @@
  */
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
-import { remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { isSignedByItself, type PeerRecord } from '../../wire/trust/peer-record.ts'
 import { isLoopback } from '../config/config-values.ts'
@@ -28,7 +28,7 @@ export class PeerBook {
   readonly #clock: Clock
   readonly #log: Logger
   readonly #loopback: string
-  readonly #pages = new Map<string, Page>()
+  readonly #pages = new BoundedMap<string, Page>(PEERS_MAX)
   readonly #warned = new Set<string>()
 
   constructor(
@@ -56,7 +56,7 @@ export class PeerBook {
 
   #keep(page: Page): PeerRecord {
     const { peerId } = page.signed
-    remember(this.#pages, peerId, page, PEERS_MAX)
+    this.#pages.setNewest(peerId, page)
     return page.usable
   }
 

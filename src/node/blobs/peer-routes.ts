@@ -7,7 +7,7 @@
  */
 import { deadline, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
-import { remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { within } from '../../store/stall-limit.ts'
 import { CAS_FRAME_BYTES_MAX, type FrameChannel } from '../../wire/codec/frame-channel.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
@@ -57,7 +57,7 @@ interface Route {
 export class PeerRoutes {
   readonly #deps: PeerRoutesDeps
   readonly #signal: AbortSignal
-  readonly #routes = new Map<string, Route>()
+  readonly #routes = new BoundedMap<string, Route>(ROUTES_MAX)
 
   constructor(deps: PeerRoutesDeps, signal: AbortSignal) {
     this.#deps = deps
@@ -195,7 +195,7 @@ export class PeerRoutes {
     const isFresh = known !== undefined && nowMs - known.atMs < (isBlocked ? BLOCKED_MS : OPEN_MS)
     if (isFresh && known.seq === proof?.seq) return known
     const route = { seq: proof?.seq, atMs: nowMs }
-    remember(this.#routes, peerId, route, ROUTES_MAX)
+    this.#routes.setNewest(peerId, route)
     return route
   }
 }

@@ -1,7 +1,7 @@
 /** Tells who a client of the caches is and what it may do: by a cache token, an OIDC token, or its roles as a member. */
 import { deadline, type Clock } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
-import { remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { orAborted } from '../../base/or-aborted.ts'
 import { GRANT, GrantMade, type Grant } from '../../wire/caches/cache-catalog.ts'
 import type { Credential } from '../../wire/caches/cache-messages.ts'
@@ -51,8 +51,11 @@ interface Exchange {
 
 export class CacheAccess {
   readonly #deps: AccessDeps
-  readonly #passes = new Map<Digest, { readonly identity: CacheIdentity; readonly atMs: number }>()
-  readonly #exchanges = new Map<Digest, Exchange>()
+  readonly #passes = new BoundedMap<
+    Digest,
+    { readonly identity: CacheIdentity; readonly atMs: number }
+  >(KNOWN_MAX)
+  readonly #exchanges = new BoundedMap<Digest, Exchange>(KNOWN_MAX)
 
   constructor(deps: AccessDeps) {
     this.#deps = deps
@@ -101,7 +104,7 @@ export class CacheAccess {
       const { said, principal } = principals.identify(proof, from?.peerId)
       if (said.subject !== null) throw new Error(`${said.user} has signed a single call`)
       const identity = ofMember(principal)
-      remember(this.#passes, digest, { identity, atMs: clock.nowMs() }, KNOWN_MAX)
+      this.#passes.setNewest(digest, { identity, atMs: clock.nowMs() })
       return identity
     } catch (error) {
       throw new MeshError('MESH0607', `the bearer token is not valid: ${messageOf(error)}`)
@@ -160,7 +163,7 @@ export class CacheAccess {
   #exchange(token: string, digest: Digest): Exchange {
     const exchange: Exchange = { grant: this.#askRoot(token, digest) }
     exchange.grant.catch(() => (exchange.failedAtMs = this.#deps.clock.nowMs()))
-    remember(this.#exchanges, digest, exchange, KNOWN_MAX)
+    this.#exchanges.setNewest(digest, exchange)
     return exchange
   }
 

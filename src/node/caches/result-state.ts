@@ -1,6 +1,6 @@
 /** The part of the action cache that is in the root's durable state, and so in etcd and in backups. */
 import * as z from 'zod'
-import { remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { readPrivateObject } from '../../io/fs/private-file.ts'
 import { Withdrawals, type Withdrawal } from '../../store/results/withdrawals.ts'
 import type { CacheEntry } from '../../wire/caches/cache-messages.ts'
@@ -25,7 +25,7 @@ const Stored = z.object({
 export class ResultState {
   readonly #document: Document | undefined
   #stored: z.infer<typeof Stored> = { replica: 0, withdrawals: [] }
-  replaced = new Map<Digest, number>()
+  readonly replaced = new BoundedMap<Digest, number>(REPLACED_MAX)
   #claiming: Promise<void> | undefined
 
   /** A node that is not the root has no document. Throws MESH0104 and MESH0109. */
@@ -38,7 +38,8 @@ export class ResultState {
       without: 'those that a keeper has stay in force',
     }
     this.#stored = readPrivateObject(Stored, document, texts) ?? this.#stored
-    this.replaced = new Map(this.#stored.replaced)
+    this.replaced.clear()
+    for (const [key, wallMs] of this.#stored.replaced ?? []) this.replaced.set(key, wallMs)
   }
 
   get withdrawals(): Withdrawal[] {
@@ -52,8 +53,7 @@ export class ResultState {
   }
 
   addReplaced(entries: readonly CacheEntry[]): Promise<void> {
-    for (const { key, writtenAtWallMs } of entries)
-      remember(this.replaced, key, writtenAtWallMs, REPLACED_MAX)
+    for (const { key, writtenAtWallMs } of entries) this.replaced.setNewest(key, writtenAtWallMs)
     return this.#write()
   }
 

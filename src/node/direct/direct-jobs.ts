@@ -1,5 +1,5 @@
 /** The direct path of a node: sends its clients' jobs to workers, serves those of other nodes, and passes streams on. */
-import { remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { orAborted } from '../../base/or-aborted.ts'
 import { orLate } from '../../base/or-late.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
@@ -62,7 +62,7 @@ class Holder implements DirectJobs {
   /** All three are by peer id. */
   readonly #links = new Map<string, WorkerLink>()
   readonly #opening = new Map<string, Promise<WorkerLink | undefined>>()
-  readonly #redialAtMs = new Map<string, number>()
+  readonly #redialAtMs = new BoundedMap<string, number>(WORKER_LINKS_MAX)
 
   constructor(deps: DirectDeps, routes: JobRoutes) {
     this.#deps = deps
@@ -133,7 +133,7 @@ class Holder implements DirectJobs {
       return link
     } catch (error) {
       log.info({ err: error, peer: worker.name }, 'worker was not reached for direct jobs')
-      remember(this.#redialAtMs, peerId, clock.nowMs() + REDIAL_MS, WORKER_LINKS_MAX)
+      this.#redialAtMs.setNewest(peerId, clock.nowMs() + REDIAL_MS)
       return undefined
     }
   }

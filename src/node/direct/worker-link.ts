@@ -1,7 +1,7 @@
 /** The holder's end of a job stream. */
 import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
-import { remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { orAborted } from '../../base/or-aborted.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
@@ -55,7 +55,7 @@ export class WorkerLink {
   readonly #stream: MessageStream
   readonly #seen = new SeenBlobs()
   readonly #calls = new Map<number, (answer: WorkerAnswer | undefined) => void>()
-  readonly #sessions = new Map<string, true>()
+  readonly #sessions = new BoundedMap<string, true>(SESSIONS_MAX)
   /** A job is packed when the one before has left, so that it follows the blobs that it leaves out. */
   #turn: Promise<unknown> = Promise.resolve()
   #sentRecord: PeerRecord | undefined
@@ -123,7 +123,7 @@ export class WorkerLink {
     })
     if (call === undefined) return undefined
     this.#sentRecord = record
-    remember(this.#sessions, `${job.session} ${job.user}`, true, SESSIONS_MAX)
+    this.#sessions.setNewest(`${job.session} ${job.user}`, true)
     return call
   }
 

@@ -11,7 +11,7 @@ import type { Logger } from 'pino'
 import { deadline, sleep, type Clock } from '../../base/clock.ts'
 import { connectReason } from '../../base/connect-reason.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
-import { forgetOldest } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { allPids } from '../../proc/process-stat.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
 import { publicKeyBytes, signerOfSeed } from '../../wire/core/signature.ts'
@@ -243,11 +243,10 @@ const REFUSALS_MAX = 256
 
 /** What ended dialled connections. libp2p passes on the messages of errors alone, by which they are found again. */
 class Refusals {
-  readonly #errors = new Map<string, MeshError>()
+  readonly #errors = new BoundedMap<string, MeshError>(REFUSALS_MAX)
 
   add(error: MeshError): void {
     this.#errors.set(error.message, error)
-    forgetOldest(this.#errors, REFUSALS_MAX)
   }
 
   find(error: unknown): MeshError | undefined {

@@ -5,7 +5,7 @@
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError, messageOf, type ErrorCode } from '../../base/errors.ts'
-import { remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { networkOf } from '../../base/network-of.ts'
 import { TokenBuckets } from '../../base/token-bucket.ts'
 import { formatDuration } from '../../base/units.ts'
@@ -76,10 +76,10 @@ export interface Arrival {
 export class Doorkeeper implements Greeter {
   readonly #deps: DoorkeeperDeps
   readonly #options: DoorkeeperOptions
-  readonly #standings = new Map<string, Standing>()
+  readonly #standings = new BoundedMap<string, Standing>(PEERS_MAX)
   readonly #refusals = new TokenBuckets(REFUSALS)
   /** Why members that were connected earlier are refused now, by peer id. */
-  readonly #refused = new Map<string, string>()
+  readonly #refused = new BoundedMap<string, string>(PEERS_MAX)
   #checkArrival: (arrival: Arrival) => void = () => undefined
 
   constructor(deps: DoorkeeperDeps, options: DoorkeeperOptions) {
@@ -138,7 +138,7 @@ export class Doorkeeper implements Greeter {
       const host = /^\/ip[46]\/([^/]+)/.exec(address)?.[1] ?? address
       if (this.#refusals.take(networkOf(host), clock.nowMs()) === 0)
         log.info({ peer, address, reason: messageOf(error) }, 'peer refused')
-      if (this.#standings.has(peer)) remember(this.#refused, peer, messageOf(error), PEERS_MAX)
+      if (this.#standings.has(peer)) this.#refused.setNewest(peer, messageOf(error))
       return refusalOf(error)
     }
   }
@@ -170,7 +170,7 @@ export class Doorkeeper implements Greeter {
   }
 
   #keep(peerId: string, standing: Standing): void {
-    remember(this.#standings, peerId, standing, PEERS_MAX)
+    this.#standings.setNewest(peerId, standing)
     this.#refused.delete(peerId)
   }
 

@@ -1,5 +1,5 @@
 /** Computes a job's requirement from the steps that wait for it. */
-import { remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import type { KernelNeed, Userland } from '../../wire/jobs/environment.ts'
 import { hostsOf, BUILTIN_FETCH, VM_GUARD } from '../../wire/jobs/derivation.ts'
 import { placesOf } from './job-places.ts'
@@ -65,7 +65,7 @@ function requirementOfAll(steps: readonly Step[]): Requirement {
 /** Maximum number of cached memory variants per requirement; the oldest is evicted. */
 const AMOUNTS_MAX = 32
 /** Cache for `withMemory`. Memory estimates are rounded, so there are few distinct amounts. */
-const byMemory = new WeakMap<Requirement, Map<number, Requirement>>()
+const byMemory = new WeakMap<Requirement, BoundedMap<number, Requirement>>()
 
 /** Returns the requirement with `memoryBytes` replaced. */
 export function withMemory(requirement: Requirement, memoryBytes: number): Requirement {
@@ -74,8 +74,8 @@ export function withMemory(requirement: Requirement, memoryBytes: number): Requi
   if (known !== undefined) return known
   const { bindings, key: _key, ...parts } = requirement
   const made = makeRequirement({ ...parts, memoryBytes }, bindings)
-  const amounts = byMemory.get(requirement) ?? new Map<number, Requirement>()
-  remember(amounts, memoryBytes, made, AMOUNTS_MAX)
+  const amounts = byMemory.get(requirement) ?? new BoundedMap<number, Requirement>(AMOUNTS_MAX)
+  amounts.setNewest(memoryBytes, made)
   byMemory.set(requirement, amounts)
   return made
 }

@@ -5,7 +5,7 @@
  *
  * Quarantines are journaled; failure counts reset on restart.
  */
-import { forgetOldest, remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { LostCause, NodeRef } from '../../wire/work/journal-records.ts'
 import type { AttemptOutcome } from '../../wire/work/work-messages.ts'
@@ -32,9 +32,9 @@ interface Streak {
 export class Quarantine {
   readonly #ledger: Ledger
   /** Current failure streaks by peer id. */
-  readonly #streaks = new Map<string, Streak>()
+  readonly #streaks = new BoundedMap<string, Streak>(STREAKS_MAX)
   /** For each peer id, the jobs whose reported outputs could not be fetched, and when. */
-  readonly #hollow = new Map<string, Map<Digest, number>>()
+  readonly #hollow = new BoundedMap<string, BoundedMap<Digest, number>>(STREAKS_MAX)
   /** End of each node's quarantine on the monotonic clock, by peer id. */
   readonly #untilMs = new Map<string, number>()
   /** When the next quarantine ends, or infinity if there is none. */
@@ -123,9 +123,9 @@ export class Quarantine {
     // An offline node is not expected to serve outputs.
     if (this.#ledger.nodes.get(node.peerId)?.connected !== true) return
     const { nowMs } = this.#ledger.moment
-    const hollow = this.#hollow.get(node.peerId) ?? new Map<Digest, number>()
-    remember(hollow, key, nowMs, FAILURES_MAX)
-    remember(this.#hollow, node.peerId, hollow, STREAKS_MAX)
+    const hollow = this.#hollow.get(node.peerId) ?? new BoundedMap<Digest, number>(FAILURES_MAX)
+    hollow.setNewest(key, nowMs)
+    this.#hollow.setNewest(node.peerId, hollow)
     const count = [...hollow.values()].filter((atMs) => atMs > nowMs - HOLLOW_MS).length
     if (count < FAILURES_MAX) return
     this.#hollow.delete(node.peerId)
@@ -200,7 +200,6 @@ export class Quarantine {
     if (known !== undefined) return known
     const streak = { keys: new Set<Digest>(), goneAtWall: -1 }
     this.#streaks.set(peerId, streak)
-    forgetOldest(this.#streaks, STREAKS_MAX)
     return streak
   }
 

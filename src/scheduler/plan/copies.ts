@@ -5,7 +5,7 @@
  * The client's copy counts as a replica. Replica locations are journaled; running copies and retry times are not.
  */
 import { COPY_RETRY_MS } from '../../base/copy-retry.ts'
-import { forgetOldest } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import { blobOf, type Entry } from '../../wire/core/tree.ts'
 import type { Ledger } from '../state/ledger.ts'
@@ -72,7 +72,7 @@ export class Copies {
   /** Requests that wait for replication, oldest first. */
   readonly #storing = new Map<Request, Care>()
   /** Completed but under-replicated requests, oldest first. */
-  readonly #repairs = new Map<Request, Care>()
+  readonly #repairs = new BoundedMap<Request, Care>(REPAIRS_MAX)
   readonly #copies = new Map<string, Running>()
   #copyCount = 0
   /** Requests that `plan` has not processed yet. */
@@ -179,7 +179,6 @@ export class Copies {
     if (this.#repairs.has(request) || this.#lacking(request).length === 0) return
     const { failed, problem } = before ?? { failed: new Map<string, Failed>(), problem: '' }
     this.#repairs.set(request, { untilMs: Infinity, failed, problem })
-    forgetOldest(this.#repairs, REPAIRS_MAX)
     this.#fresh.add(request)
   }
 

@@ -4,7 +4,7 @@
  * Reachability is inferred from peer records. After a failed fetch, the pair of nodes counts as unreachable with
  * increasing backoff, or until either node or any store connects.
  */
-import { remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { imageFor, variantFor, type Place } from '../../wire/jobs/derivation.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
@@ -61,12 +61,14 @@ export class Reach {
   readonly #queues: Queues
   readonly #providersOf: ProvidersOf
   /** Unreachable pairs, keyed by the holder's and the fetching node's peer ids. */
-  readonly #noWays = new Map<string, { readonly count: number; readonly untilMs: number }>()
-  readonly #absent = new Map<Digest, Absence>()
+  readonly #noWays = new BoundedMap<string, { readonly count: number; readonly untilMs: number }>(
+    NO_WAYS_MAX,
+  )
+  readonly #absent = new BoundedMap<Digest, Absence>(NO_WAYS_MAX)
   /**
    * For each input, the nodes that could not fetch it although another node has it; a node is listed once for each try.
    */
-  readonly #withheld = new Map<Digest, readonly string[]>()
+  readonly #withheld = new BoundedMap<Digest, readonly string[]>(NO_WAYS_MAX)
   /** Jobs barred from some node because it cannot fetch their inputs. */
   readonly #cutJobs = new Set<Job>()
 
@@ -163,14 +165,14 @@ export class Reach {
     const pair = `${holder} ${node}`
     const count = (this.#noWays.get(pair)?.count ?? 0) + 1
     const forMs = NO_WAY_MS[Math.min(count, NO_WAY_MS.length) - 1] ?? 0
-    remember(this.#noWays, pair, { count, untilMs: this.#ledger.moment.nowMs + forMs }, NO_WAYS_MAX)
+    this.#noWays.setNewest(pair, { count, untilMs: this.#ledger.moment.nowMs + forMs })
   }
 
   /** Records a failed fetch of an input that another node has. At WITHHELD_MAX failures, returns the nodes that tried. */
   addWithheld(digest: Digest, node: string): ReadonlySet<string> | undefined {
     const tried = [...(this.#withheld.get(digest) ?? []), node]
     if (tried.length < WITHHELD_MAX) {
-      remember(this.#withheld, digest, tried, NO_WAYS_MAX)
+      this.#withheld.setNewest(digest, tried)
       return undefined
     }
     this.#withheld.delete(digest)
@@ -196,7 +198,7 @@ export class Reach {
     const forMs =
       without.size === 0 ? ABSENT_MS : (NO_WAY_MS[Math.min(count, NO_WAY_MS.length) - 1] ?? 0)
     const untilMs = this.#ledger.moment.nowMs + forMs
-    remember(this.#absent, digest, { untilMs, count, without }, NO_WAYS_MAX)
+    this.#absent.setNewest(digest, { untilMs, count, without })
     return true
   }
 

@@ -4,6 +4,7 @@
  * A score is the average CPU count over the half-life plus the CPUs in use now, divided by the weight. The lowest group
  * score goes first; within a group, the lowest user score.
  */
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { matchesGlob } from '../../base/glob.ts'
 import type { Ledger } from '../state/ledger.ts'
 import { isLive, usersOf, type Job } from '../state/model.ts'
@@ -52,7 +53,7 @@ export class Shares {
   readonly #groups: readonly Group[]
   readonly #fallback: Group
   /** Cached group of each user. */
-  readonly #known = new Map<string, Group>()
+  readonly #known = new BoundedMap<string, Group>(GROUPS_KNOWN_MAX)
   /** CPUs in use by each user, in millionths. */
   readonly #running = new Map<string, number>()
   /** Decayed use of each group, and when it was summed up. */
@@ -179,7 +180,6 @@ export class Shares {
     const group =
       this.#groups.find(({ users }) => users.some((pattern) => matchesGlob(pattern, user))) ??
       this.#fallback
-    if (this.#known.size >= GROUPS_KNOWN_MAX) this.#known.clear()
     this.#known.set(user, group)
     return group
   }

@@ -7,7 +7,7 @@
  *
  * This is durable state: `State.evolve` builds it from journal records, and compaction writes a snapshot.
  */
-import { oldestOf } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { RecentNumbers } from '../../base/recent-numbers.ts'
 import { sha256 } from '../../wire/core/digest.ts'
 import type { Derivation } from '../../wire/jobs/derivation.ts'
@@ -90,9 +90,7 @@ interface KeysOfRuns {
 
 export class Estimates {
   /** Recent outcomes by key, least recently updated first. */
-  readonly #rings = new Map<string, Ring>()
-  /** A batch of the oldest keys of `#rings`; a large Map is slow to find its first key after many deletions. */
-  #oldest = new Set<string>()
+  readonly #rings = new BoundedMap<string, Ring>(ESTIMATE_KEYS_MAX)
   readonly #all = new RecentNumbers(ALL_OUTCOMES_MAX)
   #fallback: Estimate | undefined
   /** Incremented whenever `#rings` changes. */
@@ -177,7 +175,6 @@ export class Estimates {
   clear(): void {
     this.#version += 1
     this.#rings.clear()
-    this.#oldest.clear()
     this.#all.clear()
     this.#fallback = undefined
   }
@@ -249,17 +246,7 @@ export class Estimates {
   #setNewest(key: string, ring: Ring): void {
     this.#version += 1
     this.#hasEmulated ||= key.startsWith(EMULATED)
-    this.#forget(key)
-    this.#rings.set(key, ring)
-    if (this.#rings.size <= ESTIMATE_KEYS_MAX) return
-    if (this.#oldest.size === 0) this.#oldest = new Set(oldestOf(this.#rings, ESTIMATE_KEYS_MAX))
-    const [oldest = ''] = this.#oldest
-    this.#forget(oldest)
-  }
-
-  #forget(key: string): void {
-    this.#rings.delete(key)
-    this.#oldest.delete(key)
+    this.#rings.setNewest(key, ring)
   }
 }
 

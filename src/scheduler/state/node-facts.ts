@@ -1,5 +1,5 @@
 /** Journaled node state: drains, CPU overrides, quarantines, revocations, and jobs during which nodes crashed. */
-import { forgetOldest } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { Fact, NodeRef } from '../../wire/work/journal-records.ts'
 import { TRUST_FACTS_MAX } from '../../wire/trust/trust-fact.ts'
@@ -74,11 +74,11 @@ export class NodeFacts {
   /** CPU count overrides by selector, oldest first. */
   readonly slots = new Map<string, SlotOrder>()
   /** Quarantines by peer id. */
-  readonly quarantines = new Map<string, Quarantined>()
+  readonly quarantines = new BoundedMap<string, Quarantined>(QUARANTINES_MAX)
   /** Node crashes by the key of the job that was running. */
-  readonly deaths = new Map<Digest, readonly Death[]>()
+  readonly deaths = new BoundedMap<Digest, readonly Death[]>(KILLERS_MAX)
   /** Revocations by peer id. They are permanent. */
-  readonly revoked = new Map<string, Revoked>()
+  readonly revoked = new BoundedMap<string, Revoked>(TRUST_FACTS_MAX)
 
   evolve(fact: NodeFact, factSeq: number): void {
     switch (fact.type) {
@@ -99,9 +99,7 @@ export class NodeFacts {
         this.slots.delete(fact.selector)
         return
       case 'quarantined':
-        this.quarantines.delete(fact.node.peerId)
-        this.quarantines.set(fact.node.peerId, fact)
-        forgetOldest(this.quarantines, QUARANTINES_MAX)
+        this.quarantines.setNewest(fact.node.peerId, fact)
         return
       case 'pardoned':
         this.quarantines.delete(fact.node)
@@ -111,12 +109,10 @@ export class NodeFacts {
         const before = this.deaths.get(key) ?? []
         if (before.length >= DEATHS_MAX) return
         this.deaths.set(key, [...before, { attempt, node, atWall }])
-        forgetOldest(this.deaths, KILLERS_MAX)
         return
       }
       case 'revoked':
         this.revoked.set(fact.node.peerId, fact)
-        forgetOldest(this.revoked, TRUST_FACTS_MAX)
         return
     }
   }

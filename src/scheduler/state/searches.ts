@@ -1,14 +1,14 @@
 /** Maps tool aliases to their name and PATH (wire/jobs/tool-search.ts), collected from requests and the parent. */
-import { remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { aliasOf, type ToolSearch } from '../../wire/jobs/tool-search.ts'
 
 const SEARCHES_MAX = 4096
 
 export class Searches {
-  readonly #byAlias = new Map<string, ToolSearch>()
+  readonly #byAlias = new BoundedMap<string, ToolSearch>(SEARCHES_MAX)
 
   add(searches: Iterable<ToolSearch>): void {
-    for (const search of searches) remember(this.#byAlias, aliasOf(search), search, SEARCHES_MAX)
+    for (const search of searches) this.#byAlias.setNewest(aliasOf(search), search)
   }
 
   /** Returns the lookups for those of `tools` that are known aliases. */

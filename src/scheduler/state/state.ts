@@ -37,7 +37,7 @@ import { stepsToTryAgain } from './try-again.ts'
 import { UsageTable } from './usage.ts'
 import { Comparisons, hasVoted, votesWantedBy } from './votes.ts'
 import { makeSlot } from './make-slot.ts'
-import { remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import type { ReadonlyPagedMap } from './paged-map.ts'
 
 /** Notices kept per request; later ones are dropped. */
@@ -62,7 +62,7 @@ export class State implements LearntState {
   readonly openJobs: ReadonlyMap<string, ReadonlySet<Job>> = this.#tables.openJobs
   readonly finished: ReadonlySet<Request> = this.#tables.finished
   /** Slots that the root has ended. A reconnecting worker may still run them, and their CPUs count until it stops. */
-  readonly stoppedSlots = new Map<string, Attempt>()
+  readonly stoppedSlots = new BoundedMap<string, Attempt>(STOPPED_SLOTS_MAX)
   /** Outcomes of verification builds and audits. */
   readonly comparisons = new Comparisons()
   readonly nodeFacts = new NodeFacts()
@@ -341,7 +341,7 @@ export class State implements LearntState {
     learnFrom(this, attempt, fact)
     if (job.slot !== undefined) {
       if (fact.state === 'lost' || job.slot.like.request.state === 'cancelled')
-        remember(this.stoppedSlots, attempt.id, attempt, STOPPED_SLOTS_MAX)
+        this.stoppedSlots.setNewest(attempt.id, attempt)
       return this.closeSlot(job)
     }
     for (const { request } of job.waiters) {

@@ -2,7 +2,7 @@
  * Durable state of build verification. A vote is one node's result for a job; this module records which results agreed,
  * which diverged, and which were audited.
  */
-import { remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { BUILTIN_FETCH } from '../../wire/jobs/derivation.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { Fact, NodeRef, VoteWire } from '../../wire/work/journal-records.ts'
@@ -105,11 +105,11 @@ export function hasVoted(job: Job, { attempt, node }: Pick<VoteWire, 'attempt' |
 
 export class Comparisons {
   /** Divergences by user-visible job id, oldest first. */
-  readonly divergences = new Map<string, Divergence>()
+  readonly divergences = new BoundedMap<string, Divergence>(DIVERGENCES_MAX)
   /** Matching votes by action digest, least recently confirmed first. */
-  readonly agreements = new Map<Digest, readonly VoteWire[]>()
+  readonly agreements = new BoundedMap<Digest, readonly VoteWire[]>(AGREEMENTS_MAX)
   /** Audit records by action digest, oldest first. */
-  readonly audited = new Map<Digest, Audited>()
+  readonly audited = new BoundedMap<Digest, Audited>(AUDITED_MAX)
 
   /** Removes the votes that `counts` rejects, and drops agreements left with fewer than two. */
   disown(counts: (vote: VoteWire) => boolean): void {
@@ -123,15 +123,15 @@ export class Comparisons {
   evolve(fact: Divergence | Audited | FactOf<'verified'>): void {
     switch (fact.type) {
       case 'diverged':
-        remember(this.divergences, fact.job, fact, DIVERGENCES_MAX)
+        this.divergences.setNewest(fact.job, fact)
         // A differing vote contradicts earlier agreements.
         for (const { action } of fact.votes) this.agreements.delete(action)
         return
       case 'verified':
-        remember(this.agreements, fact.action, fact.votes, AGREEMENTS_MAX)
+        this.agreements.setNewest(fact.action, fact.votes)
         return
       case 'audited':
-        remember(this.audited, fact.action, fact, AUDITED_MAX)
+        this.audited.setNewest(fact.action, fact)
         return
     }
   }

@@ -5,7 +5,7 @@
  * restored from a backup. A process is therefore rejected only if, by this node's monotonic clock, it was already
  * running when this node first connected to the higher epoch.
  */
-import { remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import type { ParentProcess } from '../state/events.ts'
 
 /** Maximum number of parents whose current epoch is tracked. */
@@ -22,14 +22,16 @@ export interface MetProcess {
 
 export class Fence {
   /** Known parent processes, by peer id and boot id. */
-  readonly #met = new Map<string, MetProcess>()
+  readonly #met = new BoundedMap<string, MetProcess>(PROCESSES_MAX)
   /** For each parent's peer id, the process whose message was last accepted. */
-  readonly #current = new Map<string, { readonly epoch: number; readonly metAtMs: number }>()
+  readonly #current = new BoundedMap<string, { readonly epoch: number; readonly metAtMs: number }>(
+    PARENTS_MAX,
+  )
 
   meet({ peerId, boot, upMs = 0 }: ParentProcess, nowMs: number): MetProcess {
     const key = `${peerId} ${boot}`
     const met = this.#met.get(key) ?? { peerId, metAtMs: nowMs, runningSinceMs: nowMs - upMs }
-    remember(this.#met, key, met, PROCESSES_MAX)
+    this.#met.setNewest(key, met)
     return met
   }
 
@@ -39,7 +41,7 @@ export class Fence {
     if (current?.epoch === epoch && current.metAtMs === metAtMs) return true
     if (current !== undefined && epoch < current.epoch && runningSinceMs <= current.metAtMs)
       return false
-    remember(this.#current, peerId, { epoch, metAtMs }, PARENTS_MAX)
+    this.#current.setNewest(peerId, { epoch, metAtMs })
     return true
   }
 }

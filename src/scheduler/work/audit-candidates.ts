@@ -1,5 +1,5 @@
 /** Keeps a random sample of finished jobs as candidates for audits. */
-import { remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { sha256 } from '../../wire/core/digest.ts'
 import type { VoteWire } from '../../wire/work/journal-records.ts'
 import type { Ledger } from '../state/ledger.ts'
@@ -21,7 +21,7 @@ export class AuditCandidates {
   /** Fraction of finished jobs to sample, from 0 (no audits) to 1. */
   readonly share: number
   /** Candidates by action digest, oldest first. */
-  readonly #candidates = new Map<string, Candidate>()
+  readonly #candidates = new BoundedMap<string, Candidate>(CANDIDATES_MAX)
 
   constructor(ledger: Ledger, share: number) {
     this.#ledger = ledger
@@ -57,7 +57,7 @@ export class AuditCandidates {
 
   remember(candidate: Candidate): void {
     const { action } = candidate.vote
-    remember(this.#candidates, action, candidate, CANDIDATES_MAX)
+    this.#candidates.setNewest(action, candidate)
   }
 
   forget({ vote }: Candidate): void {

@@ -3,6 +3,7 @@
  * so that they are not bound to a userland that lacks their tools. Failed attempts wait too, so that their error can
  * name the nodes that have the missing program.
  */
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { listSome } from '../../base/units.ts'
 import { toolOf, type Environment } from '../../wire/jobs/environment.ts'
 import { ToolName } from '../../wire/core/names.ts'
@@ -32,7 +33,7 @@ const LINES_READ_MAX = 20
 export class ProgramSearch {
   readonly #ledger: Ledger
   /** Expiry time of each active query, by program name. */
-  readonly #asked = new Map<string, number>()
+  readonly #asked = new BoundedMap<string, number>(ASKED_MAX)
   /** Failed attempts that wait for the nodes' responses. */
   readonly #held = new Map<
     Attempt,
@@ -60,12 +61,7 @@ export class ProgramSearch {
 
   ask(programs: readonly string[]): void {
     for (const program of programs) {
-      this.#asked.delete(program)
-      this.#asked.set(program, this.#ledger.moment.nowMs + ASKED_MS)
-    }
-    for (const oldest of this.#asked.keys()) {
-      if (this.#asked.size <= ASKED_MAX) break
-      this.#asked.delete(oldest)
+      this.#asked.setNewest(program, this.#ledger.moment.nowMs + ASKED_MS)
     }
     for (const node of this.#ledger.nodes.values())
       if (node.connected && programs.some((program) => !isTold(node, program)))

@@ -1,11 +1,15 @@
 /** The sessions of open requests, with their direct jobs and slots. Volatile: made anew from steps and grants. */
 import assert from 'node:assert/strict'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import type { Derivation } from '../../wire/jobs/derivation.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { ReportedJob } from '../state/events.ts'
 import { slotDerivation } from '../state/make-slot.ts'
 import { Marked } from '../state/marked.ts'
 import type { Attempt, Job, Request, SessionRef, Step } from '../state/model.ts'
+
+/** Maximum number of jobs of a session that workers report before the client submits them. */
+const EARLY_MAX = 4_096
 
 export interface Session extends SessionRef {
   /** Undefined after a restart. */
@@ -14,7 +18,7 @@ export interface Session extends SessionRef {
   readonly requests: Set<Request>
   readonly demands: Map<string, Demand>
   /** By name: reports that came before their job's part, or during its lookup. */
-  readonly early: Map<string, { readonly slot: Attempt; readonly reported: ReportedJob }>
+  readonly early: BoundedMap<string, { readonly slot: Attempt; readonly reported: ReportedJob }>
   /** The jobs that the client waited for at its last part. The root's own count includes unreported results. */
   jobCount: number
   /** Grows when the pools may have changed. */
@@ -78,7 +82,7 @@ export class Sessions {
       firstPart,
       requests: new Set(),
       demands: new Map(),
-      early: new Map(),
+      early: new BoundedMap(EARLY_MAX),
       jobCount: Number.POSITIVE_INFINITY,
       poolsVersion: 0,
     }

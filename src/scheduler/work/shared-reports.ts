@@ -1,16 +1,16 @@
 /** The endpoints that feed one open request, and the sum of their reports. */
-import { remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { OPEN_IDLE_MS, REPORT_SLOWEST_MAX, type BuildReport } from '../../wire/jobs/build-report.ts'
 
 /** Nodes and reports of one request; beyond it the one that was heard longest ago is forgotten. */
 const SHARES_MAX = 256
 
 export class SharedReports {
-  readonly #heardMs = new Map<string, number>()
-  readonly #reports = new Map<string, BuildReport>()
+  readonly #heardMs = new BoundedMap<string, number>(SHARES_MAX)
+  readonly #reports = new BoundedMap<string, BuildReport>(SHARES_MAX)
 
   heard(node: string, nowMs: number): void {
-    remember(this.#heardMs, node, nowMs, SHARES_MAX)
+    this.#heardMs.setNewest(node, nowMs)
   }
 
   left(node: string): void {
@@ -24,7 +24,7 @@ export class SharedReports {
 
   /** Replaces the report of one share, and returns the sum of all. */
   sumWith(share: string, report: BuildReport): BuildReport {
-    remember(this.#reports, share, { ...report, misses: [], local: [] }, SHARES_MAX)
+    this.#reports.setNewest(share, { ...report, misses: [], local: [] })
     const all = [...this.#reports.values()]
     const sum = (name: keyof BuildReport['counts']): number =>
       Math.min(

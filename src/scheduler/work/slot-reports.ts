@@ -1,5 +1,4 @@
 /** Turns the jobs that workers report from their slots into attempts, whose outcomes are judged like any other. */
-import { remember } from '../../base/oldest.ts'
 import { actionDigest, makeAction } from '../../wire/jobs/action.ts'
 import type { SlotJob } from '../../wire/work/slot-leases.ts'
 import { fingerprintOfUserland, fitsStep } from '../match/userlands.ts'
@@ -16,8 +15,6 @@ import type { SlotSupply } from './slot-supply.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { isCacheable } from '../state/credentials.ts'
 
-/** Early reports of one session. Beyond that the oldest is dropped, and its job counts as not started. */
-const EARLY_MAX = 4_096
 /** Attempts of one job. Reports of further ones are ignored. */
 const ATTEMPTS_MAX = 32
 /** After a cancel, the workers have this long to report the jobs that they had finished. */
@@ -53,7 +50,7 @@ export class SlotReports {
       const { early } = demand.session
       if (step !== undefined && !this.#isEarly(step)) this.#record(step, slot, reported)
       else if (early.get(reported.name)?.reported.result === undefined)
-        remember(early, reported.name, { slot, reported }, EARLY_MAX)
+        early.setNewest(reported.name, { slot, reported })
       if (reported.isLast === true) slotSupply.startsNothing(demand, slot)
     }
   }

@@ -4,7 +4,7 @@
  */
 import type { Clock } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
-import { remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { orAborted } from '../../base/or-aborted.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { packKey, PIECE_BYTES } from '../../wire/caches/bucket-format.ts'
@@ -38,7 +38,7 @@ export class BucketReader {
   /** The failure that suspends reads. The caller clears it after a successful request. */
   failure: MeshError | undefined
   readonly #deps: ReaderDeps
-  readonly #blocks = new Map<string, Promise<Uint8Array | undefined>>()
+  readonly #blocks = new BoundedMap<string, Promise<Uint8Array | undefined>>(BLOCKS_MAX)
 
   constructor(deps: ReaderDeps) {
     this.#deps = deps
@@ -145,7 +145,7 @@ export class BucketReader {
     const known = this.#blocks.get(name)
     if (known !== undefined) return known
     const block = this.#readBlock(pack, number)
-    remember(this.#blocks, name, block, BLOCKS_MAX)
+    this.#blocks.setNewest(name, block)
     const forget = (): void => void this.#blocks.delete(name)
     void block.then(() => this.#deps.clock.setTimer(BLOCK_KEPT_MS, forget), forget)
     return block

@@ -3,7 +3,7 @@ import type { Logger } from 'pino'
 import type * as z from 'zod'
 import type { Clock } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
-import { remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import {
@@ -49,7 +49,7 @@ export class BucketView implements Contents {
   /** The start of the last complete refresh. */
   refreshedAtMs: number | undefined
   /** The keys of damaged objects, with the time at which each was found. */
-  readonly damaged = new Map<string, number>()
+  readonly damaged = new BoundedMap<string, number>(DAMAGED_MAX)
   readonly unreadable: ObjectFaults
   readonly undeletable: ObjectFaults
   /** Removed pins by tombstone key, oldest first. */
@@ -89,7 +89,7 @@ export class BucketView implements Contents {
   noteDamage(key: string): void {
     const { clock, log, objects } = this.#deps
     if (!this.damaged.has(key)) log.error({ bucket: objects.url, key }, 'object is damaged')
-    remember(this.damaged, key, clock.nowMs(), DAMAGED_MAX)
+    this.damaged.setNewest(key, clock.nowMs())
   }
 
   /**

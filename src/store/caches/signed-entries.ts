@@ -4,7 +4,7 @@
  */
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
-import { oldestOf } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import type { CacheEntry, EntryQuery } from '../../wire/caches/cache-messages.ts'
 import { EMPTY_DIGEST, sha256, type Digest } from '../../wire/core/digest.ts'
 import type { Signer } from '../../wire/core/signature.ts'
@@ -57,7 +57,7 @@ export class SignedEntries {
   readonly #own: BuiltInCache
   readonly #isSound: (entry: InlineEntry) => boolean
   /** Digests of recently verified entries. Hashing is a hundred times cheaper than verifying. */
-  readonly #verified = new Set<Digest>()
+  readonly #verified = new BoundedMap<Digest, true>(VERIFIED_MAX)
   #writtenAtWallMs = 0
 
   /** `isSound` validates an entry's value after its signature is verified. */
@@ -122,13 +122,8 @@ export class SignedEntries {
       )
       return false
     }
-    this.#remember(digest)
+    this.#verified.set(digest, true)
     return true
-  }
-
-  #remember(digest: Digest): void {
-    for (const oldest of oldestOf(this.#verified, VERIFIED_MAX)) this.#verified.delete(oldest)
-    this.#verified.add(digest)
   }
 
   /** Returns a timestamp that is after all past writes of this process, and before future ones. */
@@ -155,7 +150,7 @@ export class SignedEntries {
         writtenAtWallMs: Math.max(nowWallMs, (replaced.get(value.key)?.writtenAtWallMs ?? 0) + 1),
       })),
     )
-    for (const entry of written) this.#remember(sha256(signedBytesOf(entry)))
+    for (const entry of written) this.#verified.set(sha256(signedBytesOf(entry)), true)
     return [...replaced.values()]
   }
 

@@ -7,7 +7,7 @@
 import assert from 'node:assert/strict'
 import type { Logger } from 'pino'
 import { MeshError } from '../../base/errors.ts'
-import { forgetOldest } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { Chunker } from '../../formats/fastcdc.ts'
 import type { FileWorkers } from '../../files/threads/file-workers.ts'
 import {
@@ -70,7 +70,7 @@ class StoreChunkIndex implements ChunkIndex {
   readonly #table: ChunkTable
   readonly #making = new Map<Digest, Promise<Uint8Array | undefined>>()
   readonly #room = new ByteWindow({ bytesMax: LISTS_AT_ONCE })
-  readonly #queued = new Set<Digest>()
+  readonly #queued = new BoundedMap<Digest, true>(LISTS_QUEUED_MAX)
   readonly #closing = new AbortController()
   #background: Promise<void> | undefined
 
@@ -180,14 +180,13 @@ class StoreChunkIndex implements ChunkIndex {
 
   add({ digest, size }: BlobRef): void {
     if (!isChunked(size) || this.#closing.signal.aborted) return
-    this.#queued.add(digest)
-    forgetOldest(this.#queued, LISTS_QUEUED_MAX)
+    this.#queued.set(digest, true)
     this.#background ??= this.#makeQueued()
   }
 
   /** Computes queued lists one at a time, which leaves a slot free for on-demand requests. */
   async #makeQueued(): Promise<void> {
-    for (const blob of this.#queued) {
+    for (const blob of this.#queued.keys()) {
       this.#queued.delete(blob)
       try {
         // A blob with a known list is back after eviction, so restore its chunk locations.

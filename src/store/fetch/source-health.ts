@@ -3,7 +3,7 @@
  * while; those that failed are tried last. Pure: time is passed in.
  */
 import { backoffMs } from '../../base/backoff.ts'
-import { remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import type { Random } from '../../base/random.ts'
 import type { BlobSource, SourceError } from '../blob-source.ts'
 
@@ -75,7 +75,7 @@ export interface SourceReport {
 
 export class SourceHealth {
   readonly #random: Random
-  readonly #health = new Map<string, Health>()
+  readonly #health = new BoundedMap<string, Health>(SOURCES_MAX)
   #failureCount = 0
 
   constructor(deps: { readonly random: Random }) {
@@ -273,7 +273,7 @@ export class SourceHealth {
       suspendedUntilMs: 0,
       reason: '',
     }
-    remember(this.#health, name, health, SOURCES_MAX)
+    this.#health.setNewest(name, health)
     return health
   }
 }

@@ -7,7 +7,7 @@
  */
 import { subtle } from 'node:crypto'
 import { closeSync, fstatSync } from 'node:fs'
-import { remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { runJob } from '../../files/threads/file-workers.ts'
 import type { CheckedFile } from '../../files/threads/check-job.ts'
 import { PIECE_BYTES } from '../../io/fs/file-io.ts'
@@ -32,7 +32,7 @@ type Parts = Pick<StoreParts, 'clock' | 'layout' | 'files' | 'checks' | 'workers
 export class VerifiedReads {
   readonly #parts: Parts
   /** Checksums depend only on the digest, so they stay valid if the file is replaced. */
-  readonly #checksums = new Map<Digest, Uint32Array>()
+  readonly #checksums = new BoundedMap<Digest, Uint32Array>(CHECKSUMMED_BLOBS_MAX)
   readonly #hashing = new Map<Digest, Promise<CheckedFile | undefined>>()
 
   constructor(parts: Parts) {
@@ -82,7 +82,7 @@ export class VerifiedReads {
       const proof = this.#hashOnce(ref).then((intact) => intact?.inode === ino)
       return new FileReader(file, { path, sizeBytes, range, held: { clock, proof } })
     }
-    remember(this.#checksums, digest, checksums, CHECKSUMMED_BLOBS_MAX)
+    this.#checksums.setNewest(digest, checksums)
     return new FileReader(file, { path, sizeBytes, range, pieces: { checksums, onDamage } })
   }
 
@@ -101,7 +101,7 @@ export class VerifiedReads {
     const file = { path, digest, timeSeconds: FILE_TIME_SECONDS, wantsChecksums: true }
     const [checked] = await runJob(workers, 'check-files', [file], size)
     if (checked?.checksums === undefined) return checks.check(digest).then(() => undefined)
-    remember(this.#checksums, digest, checked.checksums, CHECKSUMMED_BLOBS_MAX)
+    this.#checksums.setNewest(digest, checked.checksums)
     return checked
   }
 }

@@ -1,5 +1,5 @@
 /** A negative cache, with exponential backoff, of blobs that no source had. Pure. */
-import { remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 
 /** Initial lifetime of an entry; doubles with each miss. */
@@ -9,7 +9,9 @@ const ABSENT_MS_MAX = 60_000
 const ABSENCES_MAX = 100_000
 
 export class Absences {
-  readonly #absent = new Map<Digest, { readonly untilMs: number; readonly forMs: number }>()
+  readonly #absent = new BoundedMap<Digest, { readonly untilMs: number; readonly forMs: number }>(
+    ABSENCES_MAX,
+  )
 
   has(digest: Digest, nowMs: number): boolean {
     return (this.#absent.get(digest)?.untilMs ?? 0) > nowMs
@@ -18,7 +20,7 @@ export class Absences {
   add(digest: Digest, nowMs: number): void {
     const before = this.#absent.get(digest)
     const forMs = before === undefined ? ABSENT_MS : Math.min(2 * before.forMs, ABSENT_MS_MAX)
-    remember(this.#absent, digest, { untilMs: nowMs + forMs, forMs }, ABSENCES_MAX)
+    this.#absent.setNewest(digest, { untilMs: nowMs + forMs, forMs })
   }
 
   delete(digest: Digest): void {

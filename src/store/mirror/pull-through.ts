@@ -9,7 +9,7 @@ import { join } from 'node:path'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
-import { remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { Hasher, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import { SIZE_MS, SMALL_BLOB_BYTES_MAX, type BlobSource } from '../blob-source.ts'
@@ -93,7 +93,7 @@ class StorePullThrough implements PullThrough {
   readonly #slots = new ByteWindow({ bytesMax: PULLS_AT_ONCE })
   readonly #pulls = new Map<Digest, Pull>()
   readonly #questions = new Map<Digest, Promise<KnownSize | undefined>>()
-  readonly #sizes = new Map<Digest, KnownSize>()
+  readonly #sizes = new BoundedMap<Digest, KnownSize>(SIZES_MAX)
   readonly #absences = new Absences()
   readonly #stats = { hits: 0, misses: 0, absent: 0, bytesIn: 0, bytesOut: 0 }
   #spoolCount = 0
@@ -210,7 +210,7 @@ class StorePullThrough implements PullThrough {
     this.#absences.delete(digest)
     const [sizeBytes, from] = told
     const known = { sizeBytes, from, untilMs: clock.nowMs() + SIZE_KNOWN_MS }
-    remember(this.#sizes, digest, known, SIZES_MAX)
+    this.#sizes.setNewest(digest, known)
     return known
   }
 

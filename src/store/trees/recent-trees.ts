@@ -1,5 +1,5 @@
 /** Trees whose listings this node had lately. A request names them as bases, and the sender omits their directories. */
-import { remember } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { BASES_MAX } from '../../wire/blobs/cas-messages.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 
@@ -7,11 +7,11 @@ const PER_LIST_MAX = BASES_MAX / 3
 const SENDERS_MAX = 256
 
 export class RecentTrees {
-  readonly #latest = new Map<Digest, true>()
+  readonly #latest = new BoundedMap<Digest, true>(PER_LIST_MAX)
   /** Kept separately, so that many small jobs cannot evict a tree that is expensive to resend. */
-  readonly #large = new Map<Digest, true>()
+  readonly #large = new BoundedMap<Digest, true>(PER_LIST_MAX)
   /** Kept per sender, since a base helps only if the sender has it and other users' jobs must not evict it. */
-  readonly #bySender = new Map<string, Map<Digest, true>>()
+  readonly #bySender = new BoundedMap<string, BoundedMap<Digest, true>>(SENDERS_MAX)
 
   add(
     roots: readonly Digest[],
@@ -19,12 +19,12 @@ export class RecentTrees {
   ): void {
     const lists = isLarge ? [this.#latest, this.#large] : [this.#latest]
     for (const sender of senders) {
-      const list = this.#bySender.get(sender) ?? new Map<Digest, true>()
-      remember(this.#bySender, sender, list, SENDERS_MAX)
+      const list = this.#bySender.get(sender) ?? new BoundedMap<Digest, true>(PER_LIST_MAX)
+      this.#bySender.setNewest(sender, list)
       lists.push(list)
     }
     for (const list of lists)
-      for (const root of roots.slice(-PER_LIST_MAX)) remember(list, root, true, PER_LIST_MAX)
+      for (const root of roots.slice(-PER_LIST_MAX)) list.setNewest(root, true)
   }
 
   basesFor(sender: string): Digest[] {

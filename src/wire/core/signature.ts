@@ -3,7 +3,7 @@ import { createPrivateKey, createPublicKey, sign, verify, type KeyObject } from 
 import { base58btc } from 'multiformats/bases/base58'
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
-import { forgetOldest } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { PeerId } from './names.ts'
 
 export const SIGNATURE_BYTES = 64
@@ -62,14 +62,13 @@ const PEER_ID_HEAD = Buffer.from('002408011220', 'hex')
 
 /** Size of the public key cache. Parsing a key costs as much as a signature. */
 const KEYS_MAX = 4_096
-const keys = new Map<string, KeyObject>()
+const keys = new BoundedMap<string, KeyObject>(KEYS_MAX)
 
 export function publicKeyOf(peerId: string): KeyObject {
   const known = keys.get(peerId)
   if (known !== undefined) return known
   const key = readPublicKey(peerId)
   keys.set(peerId, key)
-  forgetOldest(keys, KEYS_MAX)
   return key
 }
 

@@ -1,6 +1,6 @@
 /** Environments: where an action runs on a node, and the fingerprint that keys a host's own toolchain. */
 import * as z from 'zod'
-import { forgetOldest } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { encodeCbor } from '../codec/cbor.ts'
 import { DigestBytes, DigestHex, digestBytes, sha256, type Digest } from '../core/digest.ts'
 import { Feature, ImageName, System, text, ToolName } from '../core/names.ts'
@@ -96,7 +96,7 @@ export function userlandFor(userland: Userland, tools: readonly string[]): Userl
 
 /** Fingerprints that were asked for last: each lease needs that of its node twice. */
 const FINGERPRINTS_MAX = 1_024
-const fingerprints = new Map<string, Digest>()
+const fingerprints = new BoundedMap<string, Digest>(FINGERPRINTS_MAX)
 
 /** The fingerprint under which `tools` of this environment work; undefined while one is not probed yet. */
 export function fingerprintOf(
@@ -124,6 +124,5 @@ export function fingerprintOf(
     }),
   )
   fingerprints.set(key, fingerprint)
-  forgetOldest(fingerprints, FINGERPRINTS_MAX)
   return fingerprint
 }

@@ -6,7 +6,7 @@
  * goes on to hold: a revocation is never forgotten.
  */
 import { MeshError } from '../../base/errors.ts'
-import { forgetOldest } from '../../base/oldest.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { formatDuration } from '../../base/units.ts'
 import type { Fingerprint } from '../core/announcement.ts'
 import { sha256, type Digest } from '../core/digest.ts'
@@ -46,7 +46,7 @@ export class TrustBook {
   readonly #facts = new Map<Digest, { readonly bytes: Bytes; readonly fact: TrustFact }>()
   /** Of what neighbours should know too. */
   readonly #fingerprint = new SetDigest()
-  readonly #certificates = new Map<Digest, Certificate>()
+  readonly #certificates = new BoundedMap<Digest, Certificate>(CERTIFICATES_MAX)
   readonly #isGiven: (certificate: Certificate) => boolean
   readonly #onAdmitted: (certificate: Certificate, bytes: Uint8Array) => void
 
@@ -259,7 +259,6 @@ export class TrustBook {
     // What a stranger signs must not push out what counts.
     if (!this.#authorities.has(certificate.issuer)) return certificate
     this.#certificates.set(digest, certificate)
-    forgetOldest(this.#certificates, CERTIFICATES_MAX)
     return certificate
   }
 }

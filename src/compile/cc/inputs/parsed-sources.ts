@@ -1,5 +1,5 @@
 /** Caches the directives of each source in the file index, and the paths of the headers that they name. */
-import { remember } from '../../../base/oldest.ts'
+import { BoundedMap } from '../../../base/bounded-map.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
 import type { FileIndex, FileNode } from '../../inputs/file-index.ts'
 import { splitPath, type SplitPath } from '../../inputs/split-path.ts'
@@ -14,7 +14,7 @@ interface ParsedSource {
 }
 
 const sources = new WeakMap<FileNode, ParsedSource>()
-const headers = new Map<HeaderName, SplitPath>()
+const headers = new BoundedMap<HeaderName, SplitPath>(HEADERS_MAX)
 
 /** Returns the version of the file that was parsed last, without reading the disk. */
 export const lastParsed = (node: FileNode): ParsedSource | undefined => sources.get(node)
@@ -36,7 +36,7 @@ export function pathOfHeader(name: HeaderName): SplitPath {
   if (path === undefined) {
     const text = Buffer.from(name.slice(1, -1), 'latin1').toString()
     if (text.includes('\uFFFD')) throw new LocalOnly('the name of a header is not UTF-8')
-    remember(headers, name, (path = splitPath(text)), HEADERS_MAX)
+    headers.setNewest(name, (path = splitPath(text)))
   }
   return path
 }

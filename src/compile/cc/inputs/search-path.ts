@@ -1,5 +1,5 @@
 /** Remembers which directories of a search path may have a header, so that later compiles skip the others. */
-import { remember } from '../../../base/oldest.ts'
+import { BoundedMap } from '../../../base/bounded-map.ts'
 import type { FileIndex, FileNode } from '../../inputs/file-index.ts'
 import type { SplitPath } from '../../inputs/split-path.ts'
 
@@ -7,7 +7,7 @@ const SEARCH_PATHS_MAX = 16
 const NAMES_MAX = 20_000
 
 /** Cached search paths, keyed by the file index's root so that a reset of the index drops them. */
-const known = new WeakMap<FileNode, Map<string, SearchPath>>()
+const known = new WeakMap<FileNode, BoundedMap<string, SearchPath>>()
 
 export class SearchPath {
   readonly #directories: readonly FileNode[]
@@ -21,7 +21,7 @@ export class SearchPath {
 
   /** The index must have compared the directories with the disk since its last refresh. */
   static of({ root }: FileIndex, directories: readonly FileNode[]): SearchPath {
-    const all = known.get(root) ?? new Map<string, SearchPath>()
+    const all = known.get(root) ?? new BoundedMap<string, SearchPath>(SEARCH_PATHS_MAX)
     known.set(root, all)
     const key = directories.map(({ path }) => `${path}\0`).join('')
     const old = all.get(key)
@@ -31,7 +31,7 @@ export class SearchPath {
         (one, at) => one === old.#directories[at] && one.absentVersion === old.#versions[at],
       )
     const searchPath = isCurrent ? old : new SearchPath(directories)
-    remember(all, key, searchPath, SEARCH_PATHS_MAX)
+    all.setNewest(key, searchPath)
     return searchPath
   }
 

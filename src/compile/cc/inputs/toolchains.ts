@@ -1,7 +1,7 @@
 /** Caches probed toolchains until one of their files changes. */
 import { basename, dirname, resolve } from 'node:path'
 import type { Clock } from '../../../base/clock.ts'
-import { remember } from '../../../base/oldest.ts'
+import { BoundedMap } from '../../../base/bounded-map.ts'
 import { findProgram } from '../../../io/fs/find-program.ts'
 import type { Context } from '../../../client/invocation/context.ts'
 import type { CompileCommand } from '../command/compile-command.ts'
@@ -29,7 +29,7 @@ interface Known {
 export class Toolchains {
   readonly #clock: Clock
   readonly #index: FileIndex
-  readonly #known = new Map<string, Known>()
+  readonly #known = new BoundedMap<string, Known>(KNOWN_MAX)
 
   constructor(clock: Clock, index: FileIndex) {
     this.#clock = clock
@@ -68,7 +68,7 @@ export class Toolchains {
       return { toolchain, watched, stamp: this.#stampOf(watched) }
     })
     known = { asked, atMs: this.#clock.nowMs(), isUsable: false }
-    remember(this.#known, key, known, KNOWN_MAX)
+    this.#known.setNewest(key, known)
     const { toolchain } = await asked
     known.isUsable = !toolchain.isWrapper
     return toolchain

@@ -7,7 +7,7 @@ import type { Logger } from 'pino'
 import * as z from 'zod'
 import type { Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
-import { forgetOldest } from '../../../base/oldest.ts'
+import { BoundedMap } from '../../../base/bounded-map.ts'
 import type { Random } from '../../../base/random.ts'
 import { readPrivate, writePrivate } from '../../../io/fs/private-file.ts'
 import { DigestHex, sha256, type Digest } from '../../../wire/core/digest.ts'
@@ -56,8 +56,8 @@ export class Sessions {
   /** Of its own: a browser has one set of cookies for all ports of a host. */
   #cookie: string
   /** By the hash of what the other side has. */
-  readonly #codes = new Map<Digest, Held>()
-  readonly #sessions = new Map<Digest, Held>()
+  readonly #codes = new BoundedMap<Digest, Held>(CODES_MAX)
+  readonly #sessions = new BoundedMap<Digest, Held>(SESSIONS_MAX)
   #writing: Promise<void> = Promise.resolve()
 
   /** With those of an earlier life. */
@@ -84,7 +84,7 @@ export class Sessions {
     // Other endpoints cannot verify a user of a node without a certificate.
     if (shared !== undefined && (asker.proof ?? asker.principal?.holder) !== undefined)
       return shared.add('link', principals.prove(asker, null, CODE_MS + SESSION_MS), CODE_MS)
-    return this.#keep(this.#codes, asker, CODE_MS, CODES_MAX)
+    return this.#keep(this.#codes, asker, CODE_MS)
   }
 
   /** The cookie for a code, as `set-cookie` wants it. Throws MESH0111 for one that was used or is too old. */
@@ -111,7 +111,7 @@ export class Sessions {
       throw new MeshError('MESH0111', 'this login link was used, or is older than 5 minutes', {
         hints: ['make another: mesh dashboard'],
       })
-    const secret = this.#keep(this.#sessions, held.asker, SESSION_MS, SESSIONS_MAX)
+    const secret = this.#keep(this.#sessions, held.asker, SESSION_MS)
     this.#write()
     return `${this.#cookie}=${secret}`
   }
@@ -146,10 +146,9 @@ export class Sessions {
     await this.#deps.shared?.written()
   }
 
-  #keep(held: Map<Digest, Held>, asker: Caller, forMs: number, countMax: number): string {
+  #keep(held: Map<Digest, Held>, asker: Caller, forMs: number): string {
     const secret = Buffer.from(this.#deps.random.bytes(32)).toString('base64url')
     held.set(sha256(secret), { asker, untilWallMs: this.#deps.clock.wallMs() + forMs })
-    forgetOldest(held, countMax)
     return secret
   }
 

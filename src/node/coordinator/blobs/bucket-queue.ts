@@ -3,7 +3,7 @@
  * after a restart and after an overflow, and store nodes skip what the bucket has.
  */
 import { COPY_TRIES_MAX, copyRetryMs } from '../../../base/copy-retry.ts'
-import { remember } from '../../../base/oldest.ts'
+import { BoundedMap } from '../../../base/bounded-map.ts'
 import { BATCH_ENTRIES_MAX, type Saved } from '../../../wire/blobs/bucket.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
 import type { Entry } from '../../../wire/core/tree.ts'
@@ -25,7 +25,7 @@ export class BucketQueue {
   readonly #known: () => Iterator<Entry>
   readonly #waiting = new Map<Digest, Queued>()
   /** The times at which outputs were given out. */
-  readonly #recent = new Map<Digest, number>()
+  readonly #recent = new BoundedMap<Digest, number>(RECENT_MAX)
   #scan: Iterator<Entry> | undefined
   #needsScan = true
   #writtenShare = 0
@@ -79,7 +79,7 @@ export class BucketQueue {
     const batch = due.take(BATCH_ENTRIES_MAX).toArray()
     for (const { entry } of batch) {
       this.#waiting.delete(entry.digest)
-      remember(this.#recent, entry.digest, nowMs, RECENT_MAX)
+      this.#recent.setNewest(entry.digest, nowMs)
     }
     return batch
   }

@@ -8,7 +8,7 @@ import type { Logger } from 'pino'
 import * as z from 'zod'
 import type { Clock } from '../../../base/clock.ts'
 import { MeshError, messageOf } from '../../../base/errors.ts'
-import { forgetOldest } from '../../../base/oldest.ts'
+import { BoundedMap } from '../../../base/bounded-map.ts'
 import { shortened } from '../../../base/shortened.ts'
 import { readPrivateObject } from '../../../io/fs/private-file.ts'
 import type { Grant, SignedByRoot } from '../../../wire/caches/cache-catalog.ts'
@@ -40,7 +40,7 @@ interface GrantsDeps {
 export class OidcGrants {
   readonly #deps: GrantsDeps
   readonly #document: Document
-  readonly #seen: Map<Digest, number>
+  readonly #seen = new BoundedMap<Digest, number>(SEEN_MAX)
   /** Only issuers that a rule has named. */
   readonly #issuers = new Map<string, OidcIssuer>()
 
@@ -51,7 +51,7 @@ export class OidcGrants {
     })
     this.#deps = deps
     this.#document = document
-    this.#seen = new Map(seen)
+    for (const [digest, wallMs] of seen ?? []) this.#seen.set(digest, wallMs)
   }
 
   /** Throws MESH0607, or MESH0504 while the issuer cannot be reached. */
@@ -129,7 +129,7 @@ export class OidcGrants {
       if (nowWallMs - atWallMs <= VALID_MS_MAX) break
       this.#seen.delete(old)
     }
-    forgetOldest(this.#seen.set(digest, nowWallMs), SEEN_MAX)
+    this.#seen.set(digest, nowWallMs)
     await this.#document
       .write(() => encodeObject(Seen, [...this.#seen]))
       .catch((error: unknown) =>

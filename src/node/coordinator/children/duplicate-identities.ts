@@ -4,7 +4,7 @@
  * node that reconnects. Pure.
  */
 import { MeshError } from '../../../base/errors.ts'
-import { forgetOldest } from '../../../base/oldest.ts'
+import { BoundedMap } from '../../../base/bounded-map.ts'
 
 const PEERS_MAX = 10_000
 /** A node that was restarted may be refused for some seconds, until the end of its old connection is noticed. */
@@ -26,8 +26,8 @@ interface Refusal {
 
 export class DuplicateIdentities {
   /** By peer id: the start that was let in last. */
-  readonly #starts = new Map<string, Start>()
-  readonly #refusals = new Map<string, Refusal>()
+  readonly #starts = new BoundedMap<string, Start>(PEERS_MAX)
+  readonly #refusals = new BoundedMap<string, Refusal>(PEERS_MAX)
 
   /**
    * A node wants to connect, or has done so. `presentId` is the start that is connected now and answers, if there is one.
@@ -42,14 +42,12 @@ export class DuplicateIdentities {
     const present = this.#starts.get(peerId)
     if (presentId === undefined || presentId === start.id) {
       if (present?.id !== start.id) this.#starts.set(peerId, start)
-      forgetOldest(this.#starts, PEERS_MAX)
       return
     }
     const text = `two machines use the identity of ${name}: ${present?.where} is connected, ${start.where} is refused`
     const before = this.#refusals.get(peerId)
     const goesOn = before !== undefined && nowMs - before.atMs < TOLD_MS
     this.#refusals.set(peerId, { text, sinceMs: goesOn ? before.sinceMs : nowMs, atMs: nowMs })
-    forgetOldest(this.#refusals, PEERS_MAX)
     throw new MeshError('MESH0115', text, {
       hints: [
         'if one is a copy of the other, give it a key of its own: mesh token create, then there mesh-node join --new-key TOKEN',

@@ -1,6 +1,6 @@
 /** `GET /api/timeline`: attempts as bars on a timeline. They are tracked only while a client is watching. */
 import { MeshError } from '../../../base/errors.ts'
-import { oldestOf } from '../../../base/oldest.ts'
+import { BoundedMap } from '../../../base/bounded-map.ts'
 import {
   isLive,
   runnerOf,
@@ -25,7 +25,7 @@ interface Known {
 export class Timeline {
   readonly #state: State
   /** By attempt, the one that changed last at the end. */
-  readonly #bars = new Map<string, Known>()
+  readonly #bars = new BoundedMap<string, Known>(BARS_MAX)
   #seq = 0
   /** Each time that somebody begins to look, all is told anew. */
   #epoch = 0
@@ -72,7 +72,6 @@ export class Timeline {
   #note(attempt: Attempt): void {
     if (attempt.job.slot !== undefined) return
     if (this.#bars.get(attempt.id)?.bar.state === attempt.state) return
-    for (const id of oldestOf(this.#bars, BARS_MAX)) this.#bars.delete(id)
     this.#bars.delete(attempt.id)
     this.#seq += 1
     this.#bars.set(attempt.id, { seq: this.#seq, bar: barOf(attempt) })

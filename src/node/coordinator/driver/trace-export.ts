@@ -7,7 +7,7 @@ import { request as send, type Dispatcher } from 'undici'
 import * as z from 'zod'
 import { sleep, type Clock } from '../../../base/clock.ts'
 import { messageOf } from '../../../base/errors.ts'
-import { remember } from '../../../base/oldest.ts'
+import { BoundedMap } from '../../../base/bounded-map.ts'
 import { collectBytes } from '../../../io/async/collect-bytes.ts'
 import { jobView, requestView } from '../../../scheduler/explain/views.ts'
 import { AUDIT_USER } from '../../../scheduler/plan/audits.ts'
@@ -56,7 +56,7 @@ export class TraceExport implements AsyncDisposable {
   readonly #pending: Finished[] = []
   readonly #ending = new AbortController()
   /** The last end of each request that was told: it may be told again, and may end again. */
-  readonly #told = new Map<string, number>()
+  readonly #told = new BoundedMap<string, number>(TOLD_MAX)
   #sending: Promise<void> | undefined
   /** Spans since the start. */
   readonly counts = { sent: 0, dropped: 0 }
@@ -74,7 +74,7 @@ export class TraceExport implements AsyncDisposable {
     const { id, user, traceparent, graph } = ended.wire
     const { endedAtWall = 0 } = ended
     if (user === AUDIT_USER || this.#told.get(id) === endedAtWall) return
-    remember(this.#told, id, endedAtWall, TOLD_MAX)
+    this.#told.setNewest(id, endedAtWall)
     if (this.#pending.length >= PENDING_MAX) {
       this.#drop(ended.steps.size, 'the collector is too slow')
       return

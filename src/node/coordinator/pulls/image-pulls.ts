@@ -5,7 +5,7 @@
 import type { Logger } from 'pino'
 import type { Clock } from '../../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../../base/errors.ts'
-import { remember } from '../../../base/oldest.ts'
+import { BoundedMap } from '../../../base/bounded-map.ts'
 import { memberOf } from '../../../scheduler/state/crowding.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import { PullOrder, type PullProgress, type PullState } from '../../../wire/images/image-pull.ts'
@@ -65,8 +65,11 @@ export class ImagePulls implements AsyncDisposable {
   readonly #lifetime = new AbortController()
   /** The name of the image is the key of these two maps. */
   readonly #running = new Map<string, Pull>()
-  readonly #outcomes = new Map<string, Outcome>()
-  readonly #ofBuilds = new Map<string, { readonly image: PulledImage; readonly untilMs: number }>()
+  readonly #outcomes = new BoundedMap<string, Outcome>(OUTCOMES_MAX)
+  readonly #ofBuilds = new BoundedMap<
+    string,
+    { readonly image: PulledImage; readonly untilMs: number }
+  >(BUILD_IMAGES_MAX)
 
   constructor(deps: ImagePullsDeps) {
     this.#deps = deps
@@ -105,12 +108,7 @@ export class ImagePulls implements AsyncDisposable {
     const settled = this.#ofBuild(key)
     const { image, warnings } = settled ?? found
     if (key !== undefined && settled === undefined)
-      remember(
-        this.#ofBuilds,
-        key,
-        { image, untilMs: clock.nowMs() + BUILD_IMAGE_MS },
-        BUILD_IMAGES_MAX,
-      )
+      this.#ofBuilds.setNewest(key, { image, untilMs: clock.nowMs() + BUILD_IMAGE_MS })
     pulled.used(image)
     return { image: api.viewOf(image), warnings: [...warnings] }
   }
@@ -185,7 +183,7 @@ export class ImagePulls implements AsyncDisposable {
     const progress = { step: 'resolving', receivedBytes: 0, totalBytes: 0, fileCount: 0 }
     const waiters = new Set<() => void>()
     const end = (outcome: Omit<Outcome, 'atMs'>): void => {
-      remember(this.#outcomes, name, { ...outcome, atMs: clock.nowMs() }, OUTCOMES_MAX)
+      this.#outcomes.setNewest(name, { ...outcome, atMs: clock.nowMs() })
       this.#running.delete(name)
       for (const wake of waiters) wake()
     }

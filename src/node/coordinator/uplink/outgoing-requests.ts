@@ -5,7 +5,7 @@
 import type { Logger } from 'pino'
 import { deadline, type Clock } from '../../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../../base/errors.ts'
-import { forgetOldest } from '../../../base/oldest.ts'
+import { BoundedMap } from '../../../base/bounded-map.ts'
 import { orAborted } from '../../../base/or-aborted.ts'
 import type { RequestView } from '../../../wire/api/api.ts'
 import type { RequestWire } from '../../../wire/work/journal-records.ts'
@@ -52,9 +52,9 @@ export class OutgoingRequests implements AsyncDisposable {
   /** Requests that a parent may have taken over although its answer was not heard. */
   readonly #offered = new Set<string>()
   /** Requests that their owner did not take, and why. */
-  readonly #refused = new Map<string, MeshError>()
+  readonly #refused = new BoundedMap<string, MeshError>(ENDED_MAX)
   /** Requests that were cancelled while they waited here. */
-  readonly #withdrawn = new Map<string, RequestView>()
+  readonly #withdrawn = new BoundedMap<string, RequestView>(ENDED_MAX)
 
   constructor(deps: OutgoingDeps) {
     this.#deps = deps
@@ -111,7 +111,6 @@ export class OutgoingRequests implements AsyncDisposable {
   async withdraw(request: RequestWire): Promise<RequestView> {
     const view = viewOfWithdrawn(request, this.#deps.clock.wallMs())
     this.#withdrawn.set(request.id, view)
-    forgetOldest(this.#withdrawn, ENDED_MAX)
     await this.#deps.outbox.remove(request.id)
     return view
   }
@@ -218,7 +217,6 @@ export class OutgoingRequests implements AsyncDisposable {
         if (!isRefusal(error)) throw error
         log.warn({ err: error, request: request.id }, 'request was refused by its coordinator')
         this.#refused.set(request.id, error)
-        forgetOldest(this.#refused, ENDED_MAX)
       }
       this.#offered.delete(request.id)
     }

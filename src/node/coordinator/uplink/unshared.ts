@@ -1,4 +1,5 @@
 /** Tracks results that this node coordinated and has not yet reported to the nodes above. */
+import { BoundedMap } from '../../../base/bounded-map.ts'
 import type { SignedResult } from '../../../wire/jobs/result.ts'
 import { OFFERED_RESULTS_MAX } from '../../../wire/work/work-messages.ts'
 
@@ -6,7 +7,7 @@ import { OFFERED_RESULTS_MAX } from '../../../wire/work/work-messages.ts'
 const UNSHARED_MAX = 10_000
 
 export class Unshared {
-  readonly #results = new Set<SignedResult>()
+  readonly #results = new BoundedMap<SignedResult, true>(UNSHARED_MAX)
   #isSharing = false
 
   get size(): number {
@@ -14,11 +15,7 @@ export class Unshared {
   }
 
   add(results: readonly SignedResult[]): void {
-    for (const result of results) this.#results.add(result)
-    for (const oldest of this.#results) {
-      if (this.#results.size <= UNSHARED_MAX) return
-      this.#results.delete(oldest)
-    }
+    for (const result of results) this.#results.set(result, true)
   }
 
   /**
@@ -34,7 +31,7 @@ export class Unshared {
     try {
       for (;;) {
         const known = this.#results
-          .values()
+          .keys()
           .filter(({ builder, owner }) => isKnown(builder.peerId) && isKnown(owner?.peerId ?? ''))
         const some = [...known.take(OFFERED_RESULTS_MAX)]
         if (some.length === 0) return

@@ -2,7 +2,7 @@
  * One link to a parent, as a pure state machine: the messages to the parent, the handling of its messages, and loop
  * detection. `Uplink` runs it over the network; the simulator runs it in virtual time.
  */
-import { forgetOldest } from '../../../base/oldest.ts'
+import { BoundedMap } from '../../../base/bounded-map.ts'
 import { FactsTeller } from '../../worker/facts-teller.ts'
 import type { Event } from '../../../scheduler/state/events.ts'
 import type { Below } from '../../../scheduler/state/members.ts'
@@ -92,7 +92,7 @@ export class UplinkSession {
   readonly #selfId: string
   #seq = 0
   /** When each sync was sent, by its number. */
-  readonly #sentAtMs = new Map<number, number>()
+  readonly #sentAtMs = new BoundedMap<number, number>(SENT_MAX)
   /** Nodes below that the parent was told of. */
   readonly #told = new Map<string, Told>()
   #hasToldWhole = false
@@ -167,7 +167,6 @@ export class UplinkSession {
     this.#said = said
     this.#seq += 1
     this.#sentAtMs.set(this.#seq, nowMs)
-    forgetOldest(this.#sentAtMs, SENT_MAX)
     const { facts, ...words } = message
     const told = this.#facts.next(facts, this.#seq)
     return told === undefined ? words : { ...words, facts: told }

@@ -1,0 +1,44 @@
+/** The map behind mesh's in-memory caches and histories. */
+
+/** The eviction cursor is dropped after writes to this share of the capacity, since V8 keeps old tables alive for it. */
+const CURSOR_SHARE = 1 / 8
+
+/** A Map with at most `sizeMax` entries. A new key evicts the oldest entry; reading does not change the order. */
+export class BoundedMap<K, V> extends Map<K, V> {
+  readonly #sizeMax: number
+  readonly #onEvict: ((key: K, value: V) => void) | undefined
+  /** A new iterator would skip all deleted slots again, which makes evictions quadratic. */
+  #cursor: MapIterator<[K, V]> | undefined
+  #cursorWrites = 0
+
+  /** `onEvict` runs while the entry is still in the map, and may delete it. */
+  constructor(sizeMax: number, onEvict?: (key: K, value: V) => void) {
+    super()
+    this.#sizeMax = sizeMax
+    this.#onEvict = onEvict
+  }
+
+  /** An existing key keeps its place in the order. */
+  override set(key: K, value: V): this {
+    super.set(key, value)
+    if (this.size > this.#sizeMax) this.#evictOldest()
+    if (++this.#cursorWrites > this.#sizeMax * CURSOR_SHARE) {
+      this.#cursor = undefined
+      this.#cursorWrites = 0
+    }
+    return this
+  }
+
+  /** Makes the entry the last one to be evicted. */
+  setNewest(key: K, value: V): void {
+    this.delete(key)
+    this.set(key, value)
+  }
+
+  #evictOldest(): void {
+    const { value: oldest } = (this.#cursor ??= this.entries()).next()
+    if (oldest === undefined) return
+    this.#onEvict?.(...oldest)
+    this.delete(oldest[0])
+  }
+}
