@@ -1,4 +1,4 @@
-/** A first-in first-out queue with a hard limit: what does not fit is refused, never dropped silently. */
+/** A FIFO queue with a hard limit. When full, it rejects new items instead of dropping them silently. */
 import assert from 'node:assert/strict'
 
 export class BoundedQueue<T> {
@@ -15,7 +15,7 @@ export class BoundedQueue<T> {
     return this.#items.length
   }
 
-  /** False when the queue is full or closed; the caller decides what that means. */
+  /** Appends an item. Returns false if the queue is full or closed. */
   push(item: T): boolean {
     if (this.#closed) return false
     const waiting = this.#waiting
@@ -29,7 +29,7 @@ export class BoundedQueue<T> {
     return true
   }
 
-  /** The next item, waiting for one; undefined once the queue is closed and empty. One reader at a time. */
+  /** Waits for the next item; undefined once the queue is closed and empty. Allows one reader at a time. */
   shift(): Promise<T | undefined> {
     assert(this.#waiting === undefined, 'one reader at a time')
     const item = this.#items.shift()

@@ -1,4 +1,4 @@
-/** Time as a dependency: the one place of the daemon and the client that reads clocks and sets timers. */
+/** The injectable clock. The daemon and the client read time and set timers only through this module. */
 
 /** A cancellable timer; disposing it after it fired is harmless. */
 export interface Timer {
@@ -14,7 +14,7 @@ export interface Clock {
   setTimer(delayMs: number, fire: () => void): Timer
 }
 
-/** The machine's own clocks. */
+/** Returns a `Clock` backed by the real system time. */
 export function systemClock(): Clock {
   return {
     nowMs: () => Math.floor(performance.now()),
@@ -27,10 +27,10 @@ export function systemClock(): Clock {
   }
 }
 
-/** The time of the system's clock with fractions: for what is over before a millisecond has passed. */
+/** Returns monotonic time with sub-millisecond precision. */
 export const exactMs = (): number => performance.now()
 
-/** The processor time of this thread, in steps of the kernel's tick. It stands still while the process does. */
+/** Returns this thread's CPU time, at kernel tick resolution. It does not advance while the process is suspended. */
 export function threadMs(): number {
   const { user, system } = process.threadCpuUsage()
   return (user + system) / 1000
@@ -56,8 +56,8 @@ export function sleep(clock: Clock, delayMs: number, signal?: AbortSignal): Prom
 }
 
 /**
- * A timer for the time that somebody else is given. It runs in two halves, so that a process that stood still does not
- * blame the other side: it still has one half left, in which it reads the answer that has come meanwhile.
+ * Sets a timeout for a peer. It runs as two consecutive halves, so that after this process stalls, it still has time to
+ * read a response that arrived meanwhile.
  */
 export function setLimit(clock: Clock, limitMs: number, fire: () => void): Timer {
   const halfMs = Math.floor(limitMs / 2)
@@ -67,7 +67,7 @@ export function setLimit(clock: Clock, limitMs: number, fire: () => void): Timer
   return { cancel: () => timer.cancel() }
 }
 
-/** A signal that aborts when `heard` was not called for `limitMs`. Its timer ends when the signal is disposed of. */
+/** Creates an idle timeout: its signal aborts if `heard` is not called for `limitMs`. Dispose of it to stop the timer. */
 export function silenceLimit(
   clock: Clock,
   limitMs: number,
@@ -94,7 +94,7 @@ export function silenceLimit(
   }
 }
 
-/** A deadline as a signal. It ends with the block that has it, so that no timer lingers. */
+/** Returns a signal that aborts after `delayMs`. Declare it with `using`, so that its timer ends with the scope. */
 export function deadline(
   clock: Clock,
   delayMs: number,

@@ -1,4 +1,4 @@
-/** Splits a command line into options and operands. Each program and each command checks what it was given. Pure. */
+/** Splits a command line into options and operands. Callers validate the values. */
 import { parseArgs } from 'node:util'
 
 export interface OptionForm {
@@ -11,7 +11,7 @@ export interface OptionForm {
 
 interface GivenOption {
   readonly name: string
-  /** As it was written: `--name`, or `-n`. */
+  /** The option as typed: `--name` or `-n`. */
   readonly rawName: string
   readonly value: string | undefined
 }
@@ -26,9 +26,8 @@ export interface GivenLine {
 }
 
 /**
- * Throws what `errorOf` makes of the first problem. `isGuarded` refuses a value that begins with two dashes unless it is
- * written `--name=VALUE`: most likely the value was forgotten. With `isCommand` the first operand is a command, and what
- * follows it belongs to that.
+ * Parses `argv`, and throws `errorOf(problem)` for the first problem. `isGuarded` treats a separate value that starts
+ * with `--` as missing. With `isCommand`, option parsing stops at the first operand.
  */
 export function splitCommandLine(
   argv: readonly string[],

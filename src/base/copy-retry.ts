@@ -1,6 +1,6 @@
-/** The retry policy of all replication. A node that connects ends each of these waits. */
+/** The retry policy for all replication. Any backoff ends early when a node connects. */
 
-/** The waits after the first, second ... failure in a row. */
+/** Delays after each consecutive failure. */
 export const COPY_RETRY_MS = [1_000, 4_000, 16_000, 60_000, 60_000] as const
 const LATER_RETRY_MS = 600_000
 

@@ -1,4 +1,4 @@
-/** How an error ends a command: as text for people, as JSON for scripts, and as an exit code. */
+/** Converts a command's error to text, JSON and an exit code. */
 import {
   ERRORS,
   hasCode,
@@ -17,10 +17,10 @@ export interface ErrorReport {
   readonly exit: number
 }
 
-/** By code of the operating system, such as `ENOENT`: errors that the user can do something about. */
+/** Maps OS error codes that the user can act on, such as `ENOENT`, to mesh error codes. */
 export type SystemErrors = Readonly<Record<string, ErrorCode>>
 
-/** An error that is neither in the table of codes nor in `known` is an internal one, and is reported with its stack. */
+/** Builds the report for an error. An unrecognized error is treated as internal and includes its stack. */
 export function reportOf(error: unknown, known: SystemErrors): ErrorReport {
   if (isMeshError(error)) {
     const { code, message, where, hints, exit } = error
@@ -34,7 +34,7 @@ export function reportOf(error: unknown, known: SystemErrors): ErrorReport {
   return { code: 'MESH0001', message, hints: [], exit: ERRORS.MESH0001.exit }
 }
 
-/** How a terminal shows the parts of a report. */
+/** Functions that style the parts of a report for a terminal. */
 export interface ReportStyle {
   readonly code: (text: string) => string
   readonly help: (text: string) => string

@@ -1,11 +1,11 @@
 /**
- * Every error a person can meet: one append-only table of codes, and the exception that carries one.
+ * All user-visible errors: an append-only table of codes, and the exception that carries a code.
  *
- * `mesh explain CODE` and docs/errors.md are made from this table. A code never changes its meaning;
- * a retired one stays in the table.
+ * `mesh explain CODE` and docs/errors.md are generated from this table. A code never changes its meaning, and retired
+ * codes stay in the table.
  */
 
-/** Exit codes of `mesh`, after reference practice (Bazel, sysexits). Scripts rely on them. */
+/** Exit codes of `mesh`, modelled on Bazel and sysexits. Scripts rely on them. */
 export const EXIT = {
   ok: 0,
   buildFailed: 1,
@@ -26,9 +26,9 @@ interface ErrorEntry {
   /** One short sentence, without the observed values: those are in the message. */
   readonly title: string
   readonly exit: number
-  /** Whether the same command may work later with nothing changed by its user. */
+  /** Whether the same command may succeed later without any change. */
   readonly retryable: boolean
-  /** What it means and what to do, for `mesh explain`. */
+  /** The error's meaning and remedy, shown by `mesh explain`. */
   readonly explain: string
 }
 
@@ -470,13 +470,13 @@ export function isErrorCode(text: string): text is ErrorCode {
 
 export interface MeshErrorOptions {
   readonly cause?: unknown
-  /** `file:line:column`, a node's name, a URL. */
+  /** Where the error occurred: `file:line:column`, a node name or a URL. */
   readonly where?: string
-  /** What to do, one command or sentence each. */
+  /** Suggested fixes, each one command or sentence. */
   readonly hints?: readonly string[]
 }
 
-/** An error with a code of the table; the message has the observed values in one or more lines. */
+/** An error with a code from `ERRORS`. The message contains the specifics and may span several lines. */
 export class MeshError extends Error {
   override readonly name = 'MeshError'
   readonly code: ErrorCode
@@ -495,7 +495,7 @@ export class MeshError extends Error {
   }
 }
 
-/** Also of another copy of this module: the API that a generator imports is bundled apart from the command. */
+/** Checks by name rather than `instanceof`, because the generator API bundles its own copy of this module. */
 export function isMeshError(error: unknown): error is MeshError {
   return error instanceof Error && error.name === 'MeshError'
 }
@@ -508,19 +508,19 @@ export function hasCode(error: unknown, ...codes: readonly string[]): boolean {
 /** Whether a disk, or a quota on it, is full. */
 export const isDiskFull = (error: unknown): boolean => hasCode(error, 'ENOSPC', 'EDQUOT')
 
-/** The end of Node's message for a certificate of an unknown authority: a flag that people who run mesh cannot set. */
+/** Node's advice for an unknown CA. It is replaced, because users of mesh cannot set that flag. */
 const ADVICE_OF_NODE =
   /; if the root CA is installed locally, try running Node\.js with --use-system-ca/
 const ADVICE =
   ': its CA certificate has to be in /etc/ssl/certs, or in the file that SSL_CERT_FILE names for this process'
 
-/** The text of anything thrown, for a message that names a cause. */
+/** Returns the message of any thrown value. */
 export function messageOf(error: unknown): string {
   if (error instanceof AggregateError) return error.errors.map(messageOf).join('; ')
   return error instanceof Error ? error.message.replace(ADVICE_OF_NODE, ADVICE) : String(error)
 }
 
-/** The message behind its place, which some name themselves: in lists they stand alone. */
+/** Prefixes the message with its location, unless it already mentions it. */
 export function placed({
   message,
   where,

@@ -1,12 +1,12 @@
-/** Texts in columns for a terminal that is narrower than they are: lines break between words. Pure. */
+/** Word-wraps text with aligned columns to the terminal width. */
 
-/** Where less is left beside a column, its text begins below it. */
+/** Minimum width of the last column; if less is left, its text starts on the next line. */
 const TEXT_WIDTH_MIN = 24
 const BELOW = ' '.repeat(6)
 
 /**
- * Lines of at most `columns` where the words allow it. The last column of a line, which two blanks separate from the one
- * before it, continues where it begins. Without `columns` nothing is changed.
+ * Wraps lines to `columns` at word boundaries; a no-op if that is undefined. Continuation lines align with the last
+ * column, which is the text after the last run of two or more spaces.
  */
 export function fold(
   lines: readonly string[],
@@ -39,6 +39,6 @@ function foldLine(line: string, columns: number, widthOf: (text: string) => numb
   return [...lines, current]
 }
 
-/** The same for a text that ends with a newline. */
+/** Like `fold`, for a multi-line string. */
 export const foldText = (text: string, columns: number | undefined): string =>
   fold(text.split('\n'), columns).join('\n')

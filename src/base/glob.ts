@@ -1,10 +1,10 @@
-/** Patterns with `*` (any text) and `?` (one character), as people write them for names. */
+/** Glob matching for names, with `*` (any text) and `?` (one character). */
 
-/** Whether the whole of `text` has the form of `pattern`. O(pattern × text), whatever the pattern. */
+/** Whether `pattern` matches all of `text`. O(pattern × text) in the worst case. */
 export function matchesGlob(pattern: string, text: string): boolean {
   let at = 0
   let from = 0
-  // Where the last star was, and how much of the text it has taken so far.
+  // Backtracking state: the position of the last `*`, and where its match in the text ends.
   let star = -1
   let taken = 0
   while (at < text.length) {

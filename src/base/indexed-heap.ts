@@ -1,11 +1,8 @@
-/**
- * A binary heap whose members know their place, so that any of them can be taken out or moved in O(log n):
- * the queues of waiting jobs and everything that waits for a time.
- */
+/** A binary heap whose elements store their own index, so any element can be removed or reordered in O(log n). */
 
-/** What stands in a heap; it stands in one heap only. */
+/** An element of an `IndexedHeap`. It can be in only one heap at a time. */
 export interface HeapMember {
-  /** Its place in the heap, kept by the heap; -1 outside. */
+  /** The element's index, maintained by the heap; -1 if it is in none. */
   heapAt: number
 }
 
@@ -24,7 +21,7 @@ export class IndexedHeap<T extends HeapMember> {
   get first(): T | undefined {
     return this.#members[0]
   }
-  /** In no useful order. */
+  /** All elements, unsorted. */
   get members(): readonly T[] {
     return this.#members
   }
@@ -46,13 +43,13 @@ export class IndexedHeap<T extends HeapMember> {
     this.moved(last)
   }
 
-  /** The member's order may have changed. */
+  /** Restores heap order after the element's sort key has changed. */
   moved(member: T): void {
     this.#rise(member)
     this.#sink(member)
   }
 
-  /** The first few in order, without taking any out: O(count²) at worst, for small counts. */
+  /** Returns the first `count` elements in order without removing them. O(count²), so keep `count` small. */
   some(count: number): T[] {
     const found: T[] = []
     const open: T[] = this.#members.slice(0, 1)
@@ -112,7 +109,7 @@ interface Deadline<K> extends HeapMember {
   atMs: number
 }
 
-/** Keys with the time that each waits for. Those of one time come in the order in which they were set. */
+/** A priority queue of keys by deadline. Ties are broken by insertion order. */
 export class Deadlines<K> {
   readonly #heap = new IndexedHeap<Deadline<K>>((a, b) => a.atMs - b.atMs || a.seq - b.seq)
   readonly #byKey = new Map<K, Deadline<K>>()
@@ -121,7 +118,7 @@ export class Deadlines<K> {
   get size(): number {
     return this.#heap.size
   }
-  /** Infinity when there is none. */
+  /** The earliest deadline, or infinity if there is none. */
   get nextMs(): number {
     return this.#heap.first?.atMs ?? Number.POSITIVE_INFINITY
   }
@@ -130,12 +127,12 @@ export class Deadlines<K> {
     return this.#byKey.has(key)
   }
 
-  /** The time that the key waits for; undefined for a key without one. */
+  /** Returns the key's deadline, if it has one. */
   timeOf(key: K): number | undefined {
     return this.#byKey.get(key)?.atMs
   }
 
-  /** Sets or moves the time that the key waits for. */
+  /** Sets or changes the key's deadline. */
   set(key: K, atMs: number): void {
     const known = this.#byKey.get(key)
     if (known !== undefined) {
@@ -155,7 +152,7 @@ export class Deadlines<K> {
     this.#heap.remove(known)
   }
 
-  /** Takes out those whose time has come, the earliest first. */
+  /** Removes and returns the keys that are due, earliest first. */
   takeDue(nowMs: number): K[] {
     const due: K[] = []
     for (let first = this.#heap.first; first !== undefined; first = this.#heap.first) {

@@ -1,4 +1,4 @@
-/** Timers do not keep a process alive: a program that only waits for one would end there. */
+/** Keeps the process running until disposed of. Needed while waiting only for `Clock` timers, which are unref'd. */
 
 export function keepAlive(): Disposable {
   const { port1: port } = new MessageChannel()

@@ -1,7 +1,4 @@
-/**
- * `make`, which runs again only when an argument is not the same object or value as at the last call. It is for what each
- * message needs and seldom changes.
- */
+/** Memoizes the latest call of `make`. Arguments are compared by identity. */
 export function withLastResult<Args extends readonly unknown[], Result>(
   make: (...args: Args) => Result,
 ): (...args: Args) => Result {

@@ -1,6 +1,6 @@
 /** "Did you mean": the known words that are nearest to a mistyped one. */
 
-/** At most `count` of `known`, nearest first; only those that a slip of the fingers explains. */
+/** Returns up to `count` words of `known`, nearest first, of which `word` is a plausible typo or a prefix. */
 export function nearest(word: string, known: Iterable<string>, count = 1): string[] {
   const limit = Math.max(1, Math.floor(word.length / 3))
   return [...known]
@@ -16,7 +16,7 @@ export function nearestOf(word: string, known: readonly string[], count: number)
   return known.toSorted((a, b) => editDistance(word, a) - editDistance(word, b)).slice(0, count)
 }
 
-/** Insertions, deletions, replacements and swaps of neighbours (optimal string alignment). */
+/** Counts insertions, deletions, substitutions and adjacent swaps (optimal string alignment distance). */
 function editDistance(a: string, b: string): number {
   let before: number[] = []
   let above = Array.from({ length: b.length + 1 }, (_, at) => at)

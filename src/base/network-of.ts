@@ -1,6 +1,6 @@
-/** Whom an address belongs to, where somebody has a bound who has no other name. */
+/** Identifies anonymous clients by network address, for per-client limits. */
 
-/** What its owner cannot choose of an address: all of an IPv4 one, and half of an IPv6 one. */
+/** Returns the part of an address that its user cannot vary: a whole IPv4 address, or an IPv6 /64 prefix. */
 export function networkOf(address: string): string {
   const v4 = /(?:\d+\.){3}\d+$/.exec(address)
   if (v4 !== null) return v4[0]

@@ -1,4 +1,4 @@
-/** How messages show characters that look like other characters or are invisible. */
+/** Makes look-alike and invisible characters recognizable in messages. */
 
 /** Characters that editors, word processors and web pages put in the place of a plain character. */
 const MISTAKEN: ReadonlyMap<string, string> = new Map([
@@ -14,10 +14,10 @@ const MISTAKEN: ReadonlyMap<string, string> = new Map([
   ...Array.from('‐‑‒–—−', (dash) => [dash, `a typographic dash (${dash}): type -`] as const),
 ])
 
-/** The character that was probably meant; undefined for a character that is not easily mistaken for another. */
+/** Describes a look-alike character and what to type instead; undefined for any other character. */
 export const mistaken = (character: string): string | undefined => MISTAKEN.get(character)
 
-/** Finds the first mistakable character in a line of TOML or JSON that is outside strings and comments. */
+/** Finds the first look-alike character outside strings and comments in a line of TOML or JSON. */
 export function findMistaken(
   line: string,
 ): { readonly column: number; readonly what: string } | undefined {
@@ -31,12 +31,12 @@ export function findMistaken(
 
 const UNSEEN = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}\u00a0\u2007\u202f\u3000]/gu
 
-/** A name as a list shows it: unchanged, or quoted with escapes where it has invisible characters, as in `"out\r"`. */
+/** Returns the name unchanged or, if it has invisible characters, quoted with escapes, as in `"out\r"`. */
 export function visible(name: string): string {
   return name.search(UNSEEN) === -1 && name === name.trim() && name !== '' ? name : quoted(name)
 }
 
-/** The text as a JSON string, with escapes also for characters that look like a blank or are invisible. */
+/** Quotes text as a JSON string, also escaping invisible and space-like characters. */
 export const quoted = (text: string): string =>
   JSON.stringify(text).replaceAll(
     UNSEEN,

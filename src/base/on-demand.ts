@@ -1,9 +1,9 @@
-/** Something that is opened when it is first needed. */
+/** A lazily opened resource. */
 
 export interface OnDemand<T> {
-  /** Calls share one attempt. A failure is not remembered: the next call tries again. */
+  /** Opens the resource once; concurrent calls share the attempt. After a failure, the next call retries. */
   readonly get: () => Promise<T>
-  /** What was opened, once an attempt under way has ended. It opens nothing and never rejects. */
+  /** Returns the resource if it is open, waiting for a pending attempt. Never opens it and never rejects. */
   readonly ifOpen: () => Promise<T | undefined>
 }
 

@@ -1,6 +1,6 @@
-/** Not waiting any longer than a signal allows, whatever becomes of the work. */
+/** Makes a wait abortable without cancelling the underlying work. */
 
-/** The value of `promise`, or the reason of `signal` thrown as soon as it aborts. */
+/** Settles like `promise`, or rejects with the signal's reason as soon as it aborts. */
 export function orAborted<T>(promise: Promise<T>, signal: AbortSignal): Promise<T> {
   return new Promise((resolve, reject) => {
     if (signal.aborted) reject(signal.reason)

@@ -1,7 +1,7 @@
 /** Bounds a wait without stopping the work. */
 import type { Clock } from './clock.ts'
 
-/** The outcome of `work`, or `late` once `limitMs` have passed. */
+/** Returns the result of `work`, or the fallback `late` after `limitMs`. */
 export async function orLate<T>(
   clock: Clock,
   work: Promise<T>,

@@ -1,6 +1,6 @@
-/** One word of a POSIX shell, whatever is in it. */
+/** Quotes any string as a single POSIX shell word. */
 export const quote = (word: string): string => `'${word.replaceAll("'", String.raw`'\''`)}'`
 
-/** The same, as people write it: without quotes where it needs none. */
+/** Quotes a POSIX shell word only if necessary. */
 export const quoted = (word: string): string =>
   /^[A-Za-z0-9_./:,=@%+-]+$/.test(word) ? word : quote(word)

@@ -1,15 +1,15 @@
-/** Randomness as a dependency, and the short ids made from it. */
+/** Injectable randomness, and short ids generated from it. */
 import { hash, randomBytes } from 'node:crypto'
 
 export interface Random {
   bytes(count: number): Uint8Array
 }
 
-/** A question to the system costs as much as four thousand bytes: few are taken from those of an earlier one. */
+/** Small requests are served from a pool, since one call to the OS costs as much as generating about 4 KB. */
 const POOL_BYTES = 4096
 const FEW_BYTES_MAX = 12
 
-/** Bytes from the operating system, each of them given once. */
+/** Returns a `Random` backed by the operating system's secure generator. */
 export function systemRandom(): Random {
   let pool = new Uint8Array()
   let next = 0
@@ -29,7 +29,7 @@ export function systemRandom(): Random {
 /** Digits and letters without those that people confuse (0/o, 1/l, i, u): 30 symbols. */
 const ALPHABET = '23456789abcdefghjkmnpqrstvwxyz'
 
-/** An id such as `r-k3m9qx2vwbch`: the prefix and `length` random symbols (4.9 bits each). */
+/** Returns an id such as `r-k3m9qx2vwbch`: the prefix and `length` random symbols of 4.9 bits each. */
 export function randomId(random: Random, prefix: string, length = 12): string {
   let id = `${prefix}-`
   while (id.length < prefix.length + 1 + length) {
@@ -41,15 +41,15 @@ export function randomId(random: Random, prefix: string, length = 12): string {
   return id
 }
 
-/** A fraction in [0, 1), for jitter. */
+/** Returns a number in [0, 1), for jitter. */
 export function randomFraction(random: Random): number {
   const [a = 0, b = 0, c = 0] = random.bytes(3)
   return (a * 65536 + b * 256 + c) / 16777216
 }
 
-/** A repeatable id: the same text gives the same id. For ids that a pure core mints. */
+/** Returns a deterministic id derived from `text`, for code that must not use randomness. */
 export function derivedId(prefix: string, text: string, length = 12): string {
-  // As text: a buffer of its own costs more than the hash.
+  // Request a string, because allocating a Buffer costs more than the hash.
   const bytes = hash('sha256', text, 'binary')
   const codes: number[] = []
   for (let at = 0; at < length; at++) codes.push(ALPHABET.charCodeAt(bytes.charCodeAt(at) % 30))

@@ -1,10 +1,10 @@
-/** How often something happens, over the last seconds. */
+/** Measures an event rate over a sliding window. */
 
-/** Seconds that are looked back on. */
+/** Length of the window in seconds. */
 const SPAN_S = 10
 
 export class Rate {
-  /** One counter per second, used in turn. */
+  /** A ring buffer with one counter per second. */
   readonly #counts = Array.from({ length: SPAN_S }, () => 0)
   #second = 0
   #startedAtMs: number | undefined
@@ -16,7 +16,7 @@ export class Rate {
     this.#counts[at] = (this.#counts[at] ?? 0) + count
   }
 
-  /** The mean; of a shorter time while there is no longer one. */
+  /** Returns the mean rate over the window, or since the first event if that is more recent. */
   perSecond(nowMs: number): number {
     if (this.#startedAtMs === undefined) return 0
     this.#advance(nowMs)

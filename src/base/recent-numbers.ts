@@ -1,4 +1,4 @@
-/** The last so many numbers, in the order in which they came and sorted: adding one needs no sorting. */
+/** A sliding window of numbers, kept both in insertion order and sorted. */
 export class RecentNumbers {
   readonly #countMax: number
   readonly #inOrder: number[] = []
@@ -8,11 +8,11 @@ export class RecentNumbers {
     this.#countMax = countMax
   }
 
-  /** The oldest first. */
+  /** The numbers, oldest first. */
   get inOrder(): readonly number[] {
     return this.#inOrder
   }
-  /** The smallest first. */
+  /** The numbers in ascending order. */
   get sorted(): readonly number[] {
     return this.#sorted
   }
@@ -29,7 +29,7 @@ export class RecentNumbers {
     this.#sorted.length = 0
   }
 
-  /** The place of the first number that is not smaller. */
+  /** Returns the index of the first sorted number that is at least `value`. */
   #placeOf(value: number): number {
     let low = 0
     for (let high = this.#sorted.length; low < high;) {

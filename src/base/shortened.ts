@@ -1,6 +1,6 @@
-/** Of words that somebody else chose, in a message for people and logs. */
+/** Default length limit for untrusted text in messages and logs. */
 const CHARS_MAX = 1_000
 
-/** The beginning of a text of any length: a whole character is its last one. */
+/** Truncates text to `charsMax` with an ellipsis, leaving no broken surrogate pair. */
 export const shortened = (text: string, charsMax = CHARS_MAX): string =>
   text.length > charsMax ? `${text.slice(0, charsMax).toWellFormed()}…` : text

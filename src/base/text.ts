@@ -28,17 +28,14 @@ export function readText(bytes: Uint8Array): Read {
   return { problem: `line ${line} is not UTF-8: byte 0x${bytes[at]?.toString(16)}` }
 }
 
-/** The text of a file or a stream; `where` names it in the error. Throws MESH0201. */
+/** Decodes bytes as text. Throws MESH0201, with `where` as the location. */
 export function textOf(bytes: Uint8Array, where: string): string {
   const read = readText(bytes)
   if ('text' in read) return read.text
   throw new MeshError('MESH0201', `${read.problem}; save the file as UTF-8`, { where })
 }
 
-/**
- * The offset of the first invalid byte, where the decoder had to put U+FFFD. The text itself may also contain that
- * character.
- */
+/** Returns the offset of the first invalid UTF-8 byte, skipping any U+FFFD that the text really contains. */
 function firstWrongByte(bytes: Uint8Array): number {
   const text = new TextDecoder('utf-8', { ignoreBOM: true }).decode(bytes)
   let offset = 0

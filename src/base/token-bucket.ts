@@ -1,10 +1,7 @@
-/**
- * How much somebody may have of something: a burst at once, then so much a second. What costs more than there is
- * leaves a debt, so that what is known only afterwards can be paid for too. Pure.
- */
+/** Token-bucket rate limiting per key. A balance may go negative, so costs can be charged after the fact. */
 import { BoundedMap } from './bounded-map.ts'
 
-/** Those who are remembered; of more the one that was seen longest ago begins anew. */
+/** Maximum number of buckets; the least recently used is evicted. */
 const KEYS_MAX = 10_000
 
 export interface BucketOptions {
@@ -22,19 +19,19 @@ export class TokenBuckets {
     this.#options = options
   }
 
-  /** After how many ms `key` has a token, or another one; 0 while it has. */
+  /** Returns the time until `key` has a token; 0 if it has one now. */
   waitMs(key: string, nowMs: number): number {
     const tokens = this.#tokens(key, nowMs)
     return tokens >= 1 ? 0 : Math.ceil(((1 - tokens) / this.#options.perSecond) * 1000)
   }
 
-  /** Takes so many tokens of `key`, whether it has them or not; fewer than none gives them back. */
+  /** Deducts `cost` tokens, even if the balance goes negative. A negative cost is a refund. */
   spend(key: string, cost: number, nowMs: number): void {
     const tokens = Math.min(this.#options.burst, this.#tokens(key, nowMs) - cost)
     this.#buckets.setNewest(key, { tokens, atMs: nowMs })
   }
 
-  /** Takes one token of `key` where it has one; 0, or after how many ms there will be one. */
+  /** Takes one token and returns 0, or returns the time in ms until one is available. */
   take(key: string, nowMs: number): number {
     const waitMs = this.waitMs(key, nowMs)
     if (waitMs === 0) this.spend(key, 1, nowMs)

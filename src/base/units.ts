@@ -1,20 +1,20 @@
-/** Sizes and durations as people write and read them: "8 GiB", "4g", "1h30m", "10 min". Used for files, flags, variables and tables. */
+/** Parses and formats human-readable sizes and durations: "8 GiB", "4g", "1h30m", "10 min". */
 
 const SIZE_UNITS = ['B', 'KiB', 'MiB', 'GiB', 'TiB'] as const
 const SIZE = /^\s*(\d{1,15}(?:\.\d{1,3})?)\s*([kmgt]?)(?:i?b?|bytes?)\s*$/i
 const SIZE_POWERS = ['', 'k', 'm', 'g', 't']
-/** Sizes without a unit are bytes from here on. A smaller number is more likely a size whose unit was forgotten. */
+/** Smallest size accepted without a unit. A smaller number probably means that the unit was forgotten. */
 const BARE_BYTES_MIN = 1024 ** 2
 const DURATION_PART = /\s*(\d{1,9}(?:\.\d{1,3})?)\s*([a-z]*)\s*/iy
 const SECOND_MS = 1000
 const MINUTE_MS = 60 * SECOND_MS
 const HOUR_MS = 60 * MINUTE_MS
 const DAY_MS = 24 * HOUR_MS
-/** Each unit with its other names. */
+/** Each unit's length in ms and its accepted spellings. */
 const DURATION_UNITS: readonly (readonly [number, RegExp])[] = [
   [1, /^(?:ms|msecs?|milliseconds?)$/i],
   [SECOND_MS, /^(?:s|secs?|seconds?)$/i],
-  // An M alone means months elsewhere.
+  // A bare upper-case M is rejected, since other tools read it as months.
   [MINUTE_MS, /^(?:m|[Mm][Ii][Nn](?:s|utes?)?)$/],
   [HOUR_MS, /^(?:h|hrs?|hours?)$/i],
   [DAY_MS, /^(?:d|days?)$/i],
@@ -22,7 +22,7 @@ const DURATION_UNITS: readonly (readonly [number, RegExp])[] = [
 ]
 
 /**
- * Bytes of a size such as "8 GiB", "512M" or "4gb"; undefined for any other text. All units are powers of 1024, as for
+ * Parses a size such as "8 GiB", "512M" or "4gb" to bytes; undefined if invalid. All units are powers of 1024, as in
  * docker, systemd and make.
  */
 export function parseSize(text: string): number | undefined {
@@ -34,7 +34,7 @@ export function parseSize(text: string): number | undefined {
   return Number.isSafeInteger(bytes) ? bytes : undefined
 }
 
-/** Milliseconds of a duration such as "90s", "1h30m", "10 min" or "2 days"; undefined for any other text. */
+/** Parses a duration such as "90s", "1h30m", "10 min" or "2 days" to ms; undefined if invalid. */
 export function parseDuration(text: string): number | undefined {
   let total = 0
   let end = 0
@@ -59,7 +59,7 @@ export function parseDuration(text: string): number | undefined {
   return end > 0 && Number.isSafeInteger(rounded) ? rounded : undefined
 }
 
-/** "512 B", "12.4 GiB", "340 MiB": three significant digits at most, from 100 on none behind the point. */
+/** Formats a size with one decimal below 100 and none above: "512 B", "12.4 GiB", "340 MiB". */
 export function formatSize(bytes: number): string {
   let value = bytes
   let unit = 0
@@ -71,7 +71,7 @@ export function formatSize(bytes: number): string {
   return `${Number(value.toFixed(value >= 100 ? 0 : 1))} ${SIZE_UNITS[unit]}`
 }
 
-/** The size with its exact value, for a file that is read again: "1500 MiB". */
+/** Formats a size without rounding, so that it parses back exactly: "1500 MiB". */
 export function writeSize(bytes: number): string {
   let value = bytes
   let unit = 0
@@ -82,7 +82,7 @@ export function writeSize(bytes: number): string {
   return `${value} ${SIZE_UNITS[unit]}`
 }
 
-/** "0.4s", "12s", "1m02s", "3h05m", "2d04h". */
+/** Formats a duration: "0.4s", "12s", "1m02s", "3h05m", "2d04h". */
 export function formatDuration(ms: number): string {
   const clamped = Math.max(0, ms)
   if (clamped < 950) return clamped === 0 ? '0s' : `${Math.max(0.1, clamped / 1000).toFixed(1)}s`
@@ -95,7 +95,7 @@ export function formatDuration(ms: number): string {
   return `${Math.floor(hours / 24)}d${two(hours % 24)}h`
 }
 
-/** A limit as people set it, without a part that is 0: "5m", "24h", "1h30m", "7d". */
+/** Formats a configured time limit, omitting zero parts: "5m", "24h", "1h30m", "7d". */
 export function formatLimit(ms: number): string {
   const hours = Math.round(ms / MINUTE_MS) / 60
   if (Number.isInteger(hours) && hours >= 1 && hours <= 48) return `${hours}h`
@@ -104,11 +104,11 @@ export function formatLimit(ms: number): string {
 
 const two = (value: number): string => String(value).padStart(2, '0')
 
-/** "1 job", "3 jobs". */
+/** Formats a count with its noun: "1 job", "3 jobs". */
 export const plural = (count: number, noun: string): string =>
   `${count} ${noun}${count === 1 ? '' : 's'}`
 
-/** Names in one list, before the others are only counted. */
+/** Default number of names shown before "and N more". */
 const LISTED_MAX = 3
 
 export function listSome(names: readonly string[], max = LISTED_MAX): string {

@@ -1,9 +1,8 @@
 /**
- * Hours of the week in which another rule holds, in local time: how people write them, and whether they are now. Pure:
- * the time and the rules of the time zone are given.
+ * Parses and evaluates weekly time windows such as "mon-fri 08:00-18:00". The caller supplies the time and zone.
  *
- * What holds is decided by the clock on the wall, so that a window moves with summer time: one from 02:00
- * to 03:00 is skipped, or lasts two hours, in the nights when the clock is changed.
+ * Windows follow local time, including daylight saving: when the clocks change, 02:00-03:00 is skipped or lasts two
+ * hours.
  */
 
 /** Monday is 0. */
@@ -13,29 +12,28 @@ export const MINUTES_PER_DAY = 24 * 60
 const MINUTE_MS = 60_000
 const DAY_MS = MINUTES_PER_DAY * MINUTE_MS
 
-/** Hours that begin on each of `days`; over midnight where `to` is not after `from`. */
+/** A time range that starts on each of `days`. It crosses midnight if `to` is not after `from`. */
 export interface TimeWindow {
   /** Sorted, no duplicates, not empty. */
   readonly days: readonly Weekday[]
-  /** Minutes after midnight, 0 to 1439. */
+  /** Start in minutes after midnight, 0 to 1439. */
   readonly from: number
-  /** 1 to 1440. */
+  /** End in minutes after midnight, 1 to 1440. */
   readonly to: number
 }
 
-/** What a clock on the wall shows. */
 export interface LocalTime {
   readonly day: Weekday
   /** Minutes after midnight. */
   readonly minute: number
 }
 
-/** The local time at a moment, in ms since the epoch. */
+/** Converts ms since the Unix epoch to local time. */
 export type LocalTimeOf = (wallMs: number) => LocalTime
 
-/** Local time in `timeZone`, or that of the process. */
+/** Returns a converter for `timeZone`, by default the process's time zone. */
 export function localTimeIn(timeZone?: string): LocalTimeOf {
-  // A formatter takes 25 ms to make.
+  // Avoid Intl.DateTimeFormat where possible: creating one takes 25 ms.
   if (timeZone === undefined) return localTime
   const format = new Intl.DateTimeFormat('en-GB', {
     timeZone,
@@ -70,15 +68,15 @@ export function holdsAt({ days, from, to }: TimeWindow, { day, minute }: LocalTi
   return days.includes(weekdayAt(day - 1)) && minute < to
 }
 
-/** The first of the windows that holds; its index, as several may be alike. */
+/** Returns the index of the first window that contains `time`. */
 export function windowAt(windows: readonly TimeWindow[], time: LocalTime): number | undefined {
   const at = windows.findIndex((window) => holdsAt(window, time))
   return at === -1 ? undefined : at
 }
 
 /**
- * When another window holds than now, or none; undefined where that never happens. Right but for a change of
- * the clock within the hour before it; it is for people, what holds is asked of `windowAt`.
+ * Returns when the active window next changes, or undefined if it never does. For display only: it may be wrong within
+ * an hour of a daylight saving change.
  */
 export function nextChangeMs(
   windows: readonly TimeWindow[],
@@ -94,7 +92,7 @@ export function nextChangeMs(
     const inMinutes = (edge - now.minute + MINUTES_PER_DAY) % MINUTES_PER_DAY
     for (let day = 0; day <= 7; day++) {
       const guess = thisMinuteMs + inMinutes * MINUTE_MS + day * DAY_MS
-      // The clock may have been changed on the way there.
+      // Correct for a daylight saving change between now and then.
       const off = (edge - localTimeOf(guess).minute + MINUTES_PER_DAY) % MINUTES_PER_DAY
       const shift = off > MINUTES_PER_DAY / 2 ? off - MINUTES_PER_DAY : off
       moments.push(guess + shift * MINUTE_MS)
@@ -106,7 +104,7 @@ export function nextChangeMs(
     .find((atMs) => windowAt(windows, localTimeOf(atMs)) !== current)
 }
 
-/** In lower case, and without the words that stand for several days. */
+/** Lower-cases the text and rewrites "weekdays", "weekends" and "every day" to canonical forms. */
 const plainDays = (text: string): string =>
   text
     .toLowerCase()
@@ -114,7 +112,7 @@ const plainDays = (text: string): string =>
     .replaceAll(/\bweekends?\b/g, 'sat,sun')
     .replaceAll(/\bevery ?day\b/g, 'daily')
 
-/** The days that "mon-fri,sun" or "weekdays" names; undefined for another text. */
+/** Parses days such as "mon-fri,sun" or "weekdays"; undefined if invalid. */
 export function parseDays(text: string): Weekday[] | undefined {
   const words = plainDays(text)
   if (words === 'daily') return [0, 1, 2, 3, 4, 5, 6]
@@ -130,7 +128,7 @@ export function parseDays(text: string): Weekday[] | undefined {
   return [...days].toSorted((a, b) => a - b)
 }
 
-/** Minutes after midnight of "09:30", "9" or "6 pm", up to 24:00; undefined for another text. */
+/** Parses "09:30", "9" or "6 pm" to minutes after midnight, up to 24:00; undefined if invalid. */
 export function parseClock(text: string): number | undefined {
   const [, hours = '', minutes = '00', half] =
     /^(\d{1,2})(?::(\d{2})(?::00(?:\.0+)?)?)?(?: ?([ap])m)?$/i.exec(text) ?? []
@@ -146,7 +144,7 @@ const two = (value: number): string => String(value).padStart(2, '0')
 export const clockText = (minute: number): string =>
   `${two(Math.floor(minute / 60))}:${two(minute % 60)}`
 
-/** Days and hours in any order: "mon-fri 08:00-18:00", "weekdays 8am-6pm", "8-18", "sat,sun"; undefined for another text. */
+/** Parses a window such as "mon-fri 08:00-18:00", "8am-6pm weekdays", "8-18" or "sat,sun"; undefined if invalid. */
 export function parseHours(written: string): TimeWindow | undefined {
   const text = plainDays(written)
     .replaceAll(/\b\d{1,2}(?::\d\d)? ?[ap]m\b/g, (time) => {
@@ -161,12 +159,12 @@ export function parseHours(written: string): TimeWindow | undefined {
   const from = start === undefined ? 0 : parseClock(start)
   const to = end === undefined ? MINUTES_PER_DAY : parseClock(end)
   if (days === undefined || from === undefined || to === undefined) return undefined
-  // Midnight ends the day that it is written for.
+  // An end time of 00:00 means 24:00 of the same day.
   const window = { days, from, to: to === 0 ? MINUTES_PER_DAY : to }
   return from === to || from === MINUTES_PER_DAY ? undefined : window
 }
 
-/** Writes the same hours always in the same way; `parseHours` reads it. */
+/** Formats a window in the canonical form that `parseHours` accepts. */
 export function hoursText({ days, from, to }: TimeWindow): string {
   const [first = 0] = days
   const last = days.at(-1) ?? first

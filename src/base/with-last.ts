@@ -1,6 +1,6 @@
-/** Items of a stream, each with whether it is known to be the last one: its end then needs no message of its own. */
+/** Flags a stream's last item where possible, so that the end of the stream needs no separate message. */
 
-/** The next item is asked for before this one is passed on. */
+/** Reads one item ahead. `isLast` is true only if the stream ends within one turn of the event loop. */
 export async function* withLast<T>(
   items: AsyncIterable<T>,
 ): AsyncGenerator<{ readonly item: T; readonly isLast: boolean }> {
@@ -10,7 +10,7 @@ export async function* withLast<T>(
       const { value: item, done } = await next
       if (done === true) return
       next = iterator.next()
-      // Its failure is thrown when it is waited for, if it ever is.
+      // Prevent an unhandled rejection; the error is still thrown if `next` is awaited.
       next.catch(() => undefined)
       const turn = new Promise<false>((resolve) => void setImmediate(resolve, false))
       const isLast = await Promise.race([
@@ -24,7 +24,7 @@ export async function* withLast<T>(
       if (isLast) return
     }
   } finally {
-    // The stream may wait for something that nobody needs any more.
+    // Do not await: the source may be blocked on an item that is no longer needed.
     iterator.return?.().catch(() => undefined)
   }
 }

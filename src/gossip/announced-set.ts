@@ -1,9 +1,8 @@
 /**
- * What one index node should know of this node, and what it is known to know: makes the announcements that
- * lead from one to the other, one at a time.
+ * Synchronizes this node's set of blobs with one index node, through a sequence of delta announcements.
  *
- * An announcement that got no answer is sent again as it was, for it may have been taken in. An index node
- * that turns out to hold another set is told everything, newest first. Pure.
+ * An unanswered announcement is resent unchanged, since it may have been applied. If the index node's fingerprint
+ * differs, the whole set is resent, newest first. No I/O.
  */
 import {
   ANNOUNCEMENT_ITEMS_MAX,
@@ -16,21 +15,21 @@ import { isSameSet, SetDigest } from '../wire/core/set-digest.ts'
 type Change = 'added' | 'gone'
 
 export class AnnouncedSet {
-  /** What should be announced, oldest first. */
+  /** The digests to announce, oldest first. */
   readonly #digests = new Set<Digest>()
   readonly #whole = new SetDigest()
-  /** What leads from `#told` to the set. */
+  /** Changes that have not been sent yet. */
   #pending = new Map<Digest, Change>()
-  /** The set after the last announcement that was made. */
+  /** Fingerprint of the set as of the last announcement. */
   #told = new SetDigest()
-  /** What the index node confirmed; null before it is told everything; undefined while that is not known. */
+  /** The fingerprint that the index node confirmed; null if a full resend is due, undefined if unknown. */
   #held: Fingerprint | null | undefined
   #unanswered: Announcement | undefined
 
   get size(): number {
     return this.#digests.size
   }
-  /** Whether there is anything to say. */
+  /** Whether an announcement needs to be sent. */
   get hasNews(): boolean {
     return this.#unanswered !== undefined || this.#held === undefined || this.#pending.size > 0
   }
@@ -52,20 +51,20 @@ export class AnnouncedSet {
     this.#change(digest, 'gone')
   }
 
-  /** What takes back an unsent change is no change. */
+  /** Queues a change. An opposite unsent change cancels out. */
   #change(digest: Digest, change: Change): void {
     const unsent = this.#pending.get(digest)
     if (unsent === undefined || unsent === change) this.#pending.set(digest, change)
     else this.#pending.delete(digest)
   }
 
-  /** The announcement to send; a renewal when there is nothing to say. The same one until it is answered. */
+  /** Returns the next announcement, or a renewal if nothing changed. Repeats it until `answered` is called. */
   next(): Announcement {
     this.#unanswered ??= this.#held === undefined ? this.#question() : this.#step(this.#held)
     return this.#unanswered
   }
 
-  /** Whether it holds all of the set already, as after a lost connection or a restart of this node. */
+  /** Returns a probe for whether the index node already has the whole set, as after a reconnect or restart. */
   #question(): Announcement {
     this.#pending = new Map()
     const whole = this.#whole.value
@@ -90,8 +89,8 @@ export class AnnouncedSet {
   }
 
   /**
-   * Takes the answer to the last `next`. An index node that holds something else is told everything; false
-   * when that was not to be expected, so that it is not done over and over without a pause.
+   * Handles the response to the last announcement. A fingerprint mismatch schedules a full resend. Returns false if the
+   * mismatch was unexpected, so that the caller backs off.
    */
   answered(held: Fingerprint | null): boolean {
     const sent = this.#unanswered
@@ -109,7 +108,7 @@ export class AnnouncedSet {
     return wasQuestion
   }
 
-  /** The set that a question was about: changes since then are pending. */
+  /** Reconstructs the set as of the probe, by undoing the pending changes. */
   #setBefore(): SetDigest {
     const set = new SetDigest()
     for (const digest of this.#digests) if (!this.#pending.has(digest)) set.include(digest)

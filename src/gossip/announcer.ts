@@ -1,10 +1,8 @@
 /**
- * Tells the index which blobs this node has, so that others find them: roots, and blobs that are worth a
- * record. The small blobs of a tree are found by way of its root.
+ * Announces this node's blobs to the index nodes, so that peers can find them. Only tree roots and large blobs are
+ * announced; small blobs are found through their root.
  *
- * Nothing is sent per blob: changes gather while an announcement is under way or was just sent. What an
- * index node was told holds while it is renewed by its fingerprint, and a lost connection costs one message
- * when nothing changed meanwhile.
+ * Changes are batched. Announcements are renewed by fingerprint, so a reconnect costs one message if nothing changed.
  */
 import type { Logger } from 'pino'
 import { backoffMs } from '../base/backoff.ts'
@@ -22,16 +20,16 @@ import type { Digest } from '../wire/core/digest.ts'
 import { AnnouncedSet } from './announced-set.ts'
 import type { BlobDirectory } from './directory.ts'
 
-/** Blobs below this are announced only as roots. */
+/** Smaller blobs are announced only if they are roots. */
 export const ANNOUNCE_BYTES_MIN = 64 * 1024
-/** Between two announcements to one index node. */
+/** Minimum interval between announcements to one index node. */
 export const ANNOUNCE_PACE_MS = 250
-/** After an announcement that left nothing untold: a worker gets a few blobs with each job, and the owner knows its outputs. */
+/** Batching delay once an index node is up to date. Harmless, since the coordinator already knows job outputs. */
 export const ANNOUNCE_GATHER_MS = 1_000
 const RENEW_MS = ANNOUNCED_MS / 4
-/** `known` waits no longer for the index nodes: one of them may be away. */
+/** Timeout for `known`, since an index node may be offline. */
 const KNOWN_MS_MAX = 2_000
-/** An index node takes in what many announce at once little by little. */
+/** Response timeout. It is long because an index node applies a burst of announcements gradually. */
 const ANSWER_MS = 120_000
 const BACKOFF = { firstMs: 1_000, maxMs: 60_000 }
 
@@ -46,13 +44,13 @@ interface AnnouncerDeps {
   ) => Promise<Announced>
 }
 
-/** One index node. */
+/** The announcement state for one index node. */
 interface Session {
   readonly set: AnnouncedSet
   /** No announcement is sent before this time. */
   pacedUntilMs: number
   renewAtMs: number
-  /** In a row. */
+  /** Number of consecutive failures. */
   failures: number
   retryAtMs: number
   isSending: boolean
@@ -60,18 +58,18 @@ interface Session {
 
 export class Announcer implements Disposable {
   readonly #deps: AnnouncerDeps
-  /** Oldest first, with the index nodes that are told of each. */
+  /** Announced digests, oldest first, each with its index nodes. */
   readonly #digests = new BoundedMap<Digest, readonly string[]>(ANNOUNCED_MAX, (digest) =>
     this.#drop(digest),
   )
   readonly #sessions = new Map<string, Session>()
   readonly #lifetime = new AbortController()
-  /** Called when the index nodes know all. */
+  /** Callbacks to run once all index nodes are up to date. */
   #waiting: (() => void)[] = []
   #directory: BlobDirectory = { indexNodes: [], indexNodesOf: () => [] }
   #timer: Timer | undefined
   #timerAtMs = Number.POSITIVE_INFINITY
-  /** Announcements and digests in them, sent since the start. */
+  /** Total announcements and digests sent. */
   readonly counts = { messages: 0, digests: 0 }
 
   constructor(deps: AnnouncerDeps) {
@@ -79,8 +77,8 @@ export class Announcer implements Disposable {
   }
 
   /**
-   * This node has the blob and will keep it for a while. `root`: somebody may ask for it by name (the tree
-   * or file of an output or a source, a log). Beyond ANNOUNCED_MAX the oldest are taken back.
+   * Announces a blob. A `root` may be requested directly: an output, a source or a log. Beyond ANNOUNCED_MAX, the
+   * oldest blobs are withdrawn.
    */
   add(digest: Digest, size: number, kind: 'root' | 'part'): void {
     if ((kind === 'part' && size < ANNOUNCE_BYTES_MIN) || this.#digests.has(digest)) return
@@ -88,7 +86,7 @@ export class Announcer implements Disposable {
     this.#arm()
   }
 
-  /** Resolves when the index nodes know of all that was added, or after KNOWN_MS_MAX. */
+  /** Resolves when all index nodes are up to date, or after KNOWN_MS_MAX. */
   async known(): Promise<void> {
     if (this.#isKnown) return
     const { promise, resolve } = Promise.withResolvers<void>()
@@ -104,17 +102,17 @@ export class Announcer implements Disposable {
     return this.#sessions.values().every(({ set, isSending }) => !isSending && !set.hasNews)
   }
 
-  /** This node does not have them any more: evicted, damaged. */
+  /** Withdraws blobs that were evicted or found corrupt. */
   forget(digests: Iterable<Digest>): void {
     for (const digest of digests) this.#drop(digest)
     this.#arm()
   }
 
-  /** From now on these are the index nodes; only records whose index nodes changed are sent again. */
+  /** Switches to a new directory. Only digests whose index nodes changed are announced again. */
   use(directory: BlobDirectory): void {
     this.#directory = directory
     const indexNodes = new Set(directory.indexNodes)
-    // Whoever is no index node any more is told nothing: what it holds ends by itself.
+    // A former index node needs no withdrawal; its records expire.
     for (const indexNode of this.#sessions.keys())
       if (!indexNodes.has(indexNode)) this.#sessions.delete(indexNode)
     for (const [digest, before] of this.#digests) {
@@ -128,8 +126,8 @@ export class Announcer implements Disposable {
   }
 
   /**
-   * The index node can be reached, again: it is told at once, or asked whether it still knows. Also one that
-   * has nothing of this node, for it may hold what was announced before a restart.
+   * Syncs with an index node as soon as it connects, even with nothing to announce: it may hold records from before
+   * this node restarted.
    */
   reached(indexNode: string): void {
     if (!this.#directory.indexNodes.includes(indexNode)) return

@@ -1,10 +1,8 @@
 /**
- * Finds out who has blobs, with few questions: what is wanted at the same time goes into one message to each
- * index node, a digest is asked for once however many want it, and what nobody had is not asked for again
- * for a while. A blob that the index knows nothing of may still be in a store: each store node gets one
- * batched `have`.
+ * Locates blobs with few queries. Concurrent lookups are deduplicated and batched per index node, and misses are
+ * cached. Blobs unknown to the index are looked for on the store nodes, with one batched `have` each.
  *
- * The answers are hints for a fetcher. Nothing here throws for a peer that cannot be asked.
+ * Results are only hints for the fetcher. An unreachable peer causes no error.
  */
 import type { Logger } from 'pino'
 import { deadline, type Clock, type Timer } from '../base/clock.ts'
@@ -24,30 +22,30 @@ import { BoundedMap } from '../base/bounded-map.ts'
 import { orAborted } from '../base/or-aborted.ts'
 import { StoreAsker } from './store-asker.ts'
 
-/** How long an index node may take. */
+/** Timeout for a query to an index node. */
 const ASK_MS = 5_000
-/** Digests in one search that are watched at once; of bigger ones only those that were asked for before. */
+/** Largest batch in which all digests are watched; in larger batches, only those that missed before. */
 const WATCHED_AT_ONCE_MAX = 16
-/** Digests that are searched for at a time; one more is not found. */
+/** Maximum number of concurrent lookups; further ones report no providers. */
 const SEARCHES_MAX = 1_000_000
-/** How long reports of absence gather. */
+/** Batching delay for reports that a peer lacks a blob. */
 const ABSENT_MS = 2_000
 
-/** How long it counts what the index says unasked, and of how many blobs. */
+/** How long locations pushed by the index are cached. */
 const TOLD_MS = 10_000
 const TOLD_MAX = 1_024
 
 interface BlobLookupsDeps {
   readonly clock: Clock
   readonly log: Logger
-  /** Who is to be asked. */
+  /** Returns the current index nodes. */
   readonly directory: () => BlobDirectory
   readonly ask: (
     indexNode: string,
     question: Question,
     signal: AbortSignal,
   ) => Promise<BlobLocations>
-  /** Which of the digests the store node has, by position. */
+  /** Queries a store node; returns one flag per digest. */
   readonly has: (
     store: PeerRecord,
     digests: readonly Digest[],
@@ -56,11 +54,11 @@ interface BlobLookupsDeps {
 }
 
 interface Found extends Doubts {
-  /** Those that should have it, best first. */
+  /** Peers that should have the blob, best first. */
   readonly providers: readonly PeerRecord[]
-  /** Others that are fetching it. */
+  /** Peers that are currently fetching the blob. */
   readonly swarm: readonly PeerRecord[]
-  /** Store nodes, for what is known of nobody. */
+  /** Store nodes to try if no provider is known. */
   readonly stores: readonly PeerRecord[]
 }
 
@@ -68,7 +66,7 @@ interface Flight {
   readonly ref: BlobRef
   readonly found: Promise<Found>
   readonly settle: (found: Found) => void
-  /** What it finds out was overtaken: somebody has it. */
+  /** Whether the blob may have appeared during the lookup, so that a miss must not be cached. */
   hasAppeared: boolean
 }
 
@@ -83,7 +81,7 @@ export class BlobLookups implements Disposable {
     TOLD_MAX,
   )
   readonly #flights = new Map<Digest, Flight>()
-  /** Those of them that no question has left for. */
+  /** Lookups waiting to be sent in the next batch. */
   #gathered: Flight[] = []
   #absent: [Digest, string][] = []
   #absentTimer: Timer | undefined
@@ -94,14 +92,14 @@ export class BlobLookups implements Disposable {
     this.#stores = new StoreAsker(deps, this.#lifetime.signal)
   }
 
-  /** Since the start: questions to index nodes, to store nodes, and digests that were searched for. */
+  /** Total queries to index nodes, queries to store nodes, and digests looked up. */
   get counts(): { readonly questions: number; readonly haves: number; readonly digests: number } {
     return { ...this.#counts, haves: this.#stores.haves }
   }
 
   /**
-   * Who has what. `within`: the refs are parts of that tree; the small ones are where it is, and are not
-   * asked for one by one. Throws only the reason of `signal`.
+   * Finds the providers of `refs`. If they belong to the tree `within`, small blobs are assumed to be wherever the tree
+   * is. Throws only if `signal` aborts.
    */
   async locate(
     refs: readonly BlobRef[],
@@ -130,7 +128,7 @@ export class BlobLookups implements Disposable {
     return asLocated(found, refs)
   }
 
-  /** The index says that somebody has these. */
+  /** Invalidates cached misses for blobs that the index now has a provider for. */
   appeared(digests: Iterable<Digest>): void {
     for (const digest of digests) {
       this.#nobody.delete(digest)
@@ -139,7 +137,7 @@ export class BlobLookups implements Disposable {
     }
   }
 
-  /** The index says who has what is likely to be looked up next: that takes no question then. */
+  /** Caches locations that the index pushed, so that looking them up needs no query. */
   told(places: BlobLocations): void {
     const untilMs = this.#deps.clock.nowMs() + TOLD_MS
     const refs = places.providers.map(([digest]) => ({ digest, size: 0 }))
@@ -147,13 +145,13 @@ export class BlobLookups implements Disposable {
       this.#told.setNewest(digest, { found, untilMs })
   }
 
-  /** Another index is asked from now on, or the same one anew: it may know more. */
+  /** Clears all cached misses. Call after connecting to an index node, which may know more. */
   forgetNobody(): void {
     this.#nobody.clear()
     for (const flight of this.#flights.values()) flight.hasAppeared = true
   }
 
-  /** The peer did not have it: those that keep the record are told. Reports beyond a bound are dropped. */
+  /** Reports to the index that a peer did not have a blob. Reports are batched; on overflow the oldest is dropped. */
   absent(digest: Digest, peerId: string): void {
     if (this.#absent.length >= ABSENT_ITEMS_MAX) this.#absent.shift()
     this.#absent.push([digest, peerId])
@@ -192,7 +190,7 @@ export class BlobLookups implements Disposable {
     const flight = { ref, found, settle, hasAppeared: false }
     this.#flights.set(digest, flight)
     this.#gathered.push(flight)
-    // What is wanted in one turn of the event loop travels together.
+    // Batch all lookups made in one turn of the event loop.
     if (this.#gathered.length === 1) setImmediate(() => void this.#fly())
     return found
   }
@@ -217,7 +215,7 @@ export class BlobLookups implements Disposable {
         const { have, perhaps } = inStores.get(digest) ?? { have: [], perhaps: [] }
         const { away = [] } = found.get(digest) ?? {}
         if (inStores.has(digest)) found.set(digest, { ...NOBODY, providers: have, perhaps, away })
-        // Small blobs come with their trees, unannounced: no word of them is to be waited for.
+        // Small blobs are not announced, so a watch on them would never fire.
         const isWatched = watched.has(digest) && size >= ANNOUNCE_BYTES_MIN
         if (inStores.has(digest) && have.length === 0 && !hasAppeared)
           this.#nobody.note(digest, { isWatched, perhaps, away }, nowMs)
@@ -231,7 +229,7 @@ export class BlobLookups implements Disposable {
     }
   }
 
-  /** Each of its index nodes is asked for a digest until one knows somebody. */
+  /** Queries each digest's index nodes in turn until one knows a provider. */
   async #askIndex(
     refs: readonly BlobRef[],
     found: Map<Digest, Found>,
@@ -265,7 +263,7 @@ export class BlobLookups implements Disposable {
     }
   }
 
-  /** Undefined when it does not answer. */
+  /** Queries one index node. Returns undefined on failure or timeout. */
   async #ask(indexNode: string, question: Question): Promise<BlobLocations | undefined> {
     const { clock, log, ask } = this.#deps
     using limit = deadline(
@@ -302,7 +300,7 @@ const PLAIN: Question = { refs: [], entries: [], failed: [], asksStores: true }
 const isNobody = ({ providers, swarm }: Found): boolean =>
   providers.length === 0 && swarm.length === 0
 
-/** What the answer says of each digest that was asked for. */
+/** Splits a response into one entry per requested digest. */
 function foundIn(answer: BlobLocations, refs: readonly BlobRef[]): Map<Digest, Found> {
   const peersAt = (indexes: readonly number[] | undefined): PeerRecord[] =>
     (indexes ?? []).flatMap((at) => answer.peers[at] ?? [])

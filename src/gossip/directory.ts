@@ -1,14 +1,13 @@
 /**
- * Which nodes keep the records of a digest: the index. It is the parent.
+ * Maps a digest to its index nodes, which record who has the blob. In production the only index node is the parent.
  *
- * The announcer (announcer.ts) and the lookups (blob-lookups.ts) also work with several index nodes, which
- * test/sim/routing.test.ts simulates.
+ * announcer.ts and blob-lookups.ts also support several, which test/sim/routing.test.ts simulates.
  */
 import type { Digest } from '../wire/core/digest.ts'
 
 export interface BlobDirectory {
   readonly indexNodes: readonly string[]
-  /** Those that keep its records, in the order in which they are to be asked; empty when no node does. */
+  /** Returns the digest's index nodes in query order; may be empty. */
   indexNodesOf(digest: Digest): readonly string[]
 }
 

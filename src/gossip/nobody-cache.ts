@@ -1,7 +1,4 @@
-/**
- * What nobody had when it was last asked for, and until when it is not asked for again: longer each time.
- * Whoever is told that it came takes it out. Pure.
- */
+/** A negative cache for blob lookups, with exponentially growing expiry. The caller deletes an entry when the blob appears. */
 import { BoundedMap } from '../base/bounded-map.ts'
 import type { Digest } from '../wire/core/digest.ts'
 import type { PeerRecord } from '../wire/trust/peer-record.ts'
@@ -9,16 +6,16 @@ import type { PeerRecord } from '../wire/trust/peer-record.ts'
 const FIRST_MS = 5_000
 const GROWTH = 4
 const MAX_MS = 60_000
-/** Where the index says when somebody has it. Not for ever: an announcement may have been dropped. */
+/** Maximum expiry for a blob that the index watches. Finite, since a notification may be lost. */
 const WATCHED_MAX_MS = 15 * 60_000
-/** Beyond it those that were noted longest ago are asked for again. */
+/** Maximum number of entries; the oldest is evicted. */
 const NOBODY_MAX = 16_384
 
-/** Who may have it all the same. */
+/** Nodes that may have a blob even though the lookup missed. */
 export interface Doubts {
-  /** Store nodes that could not be asked. */
+  /** Store nodes that could not be queried. */
   readonly perhaps: readonly PeerRecord[]
-  /** Names of nodes that have it and are away. */
+  /** Names of offline nodes that have the blob. */
   readonly away: readonly string[]
 }
 
@@ -31,13 +28,13 @@ interface Nobody {
 export class NobodyCache {
   readonly #nobody = new BoundedMap<Digest, Nobody>(NOBODY_MAX)
 
-  /** Defined while it is not to be asked for. */
+  /** Returns the cached miss, unless it has expired. */
   find(digest: Digest, nowMs: number): Doubts | undefined {
     const nobody = this.#nobody.get(digest)
     return nobody !== undefined && nobody.untilMs > nowMs ? nobody.doubts : undefined
   }
 
-  /** Whether it was asked for in vain lately. */
+  /** Whether a recent lookup missed, even if its entry has expired. */
   has(digest: Digest): boolean {
     return this.#nobody.has(digest)
   }

@@ -1,12 +1,9 @@
 /**
- * Who has which blob, as far as an index node was told: up to 8 peers per digest, a bounded number of
- * digests.
+ * An index node's table of which peers have which blobs, with up to 8 peers per digest.
  *
- * A record is a lease. Where a peer announced its blobs itself, all its records live as long as its last
- * renewal says, whatever their number; what this node concluded by itself (the results of a build, what it
- * had moved) lives on its own. A wrong record costs one question, so dead ones are dropped when they are come
- * across. When the table is full, the peer that fills it most loses its oldest: nobody pushes out what others have.
- * Pure: the caller brings the time.
+ * Records expire. One renewal extends all records that a peer announced; records that this node inferred (build
+ * results, completed copies) expire individually. Expired records are removed lazily. When the table is full, the peer
+ * with the most records loses its oldest, so one peer cannot evict the others. The caller supplies the time.
  */
 import {
   ANNOUNCED_MAX,
@@ -20,36 +17,36 @@ import { isSameSet } from '../wire/core/set-digest.ts'
 
 export const PROVIDERS_PER_DIGEST_MAX = 8
 const PROVIDED_DIGESTS_MAX = 200_000
-/** This part of a full table is given up at once: looking for it takes time. */
+/** Fraction of a full table that is evicted at once, to amortize the scan. */
 const GIVEN_UP_SHARE = 1 / 32
-/** Beyond it the announcements of those that were heard of longest ago are forgotten. */
+/** Maximum number of peers; the least recently active is evicted. */
 const PEERS_MAX = 10_000
 
-/** What a peer announced. */
+/** The state of one peer's announcements. */
 interface Announcer {
   readonly peerId: string
-  /** Records of an earlier one do not count. */
+  /** Incremented to invalidate all records that the peer has announced. */
   generation: number
   held: Fingerprint | null
   untilMs: number
-  /** Live announced records. */
+  /** Number of records announced in the current generation. */
   count: number
-  /** Records of all kinds, dead ones too. */
+  /** Number of records of any kind, including expired ones. */
   total: number
 }
 
 interface Record {
   readonly peer: Announcer
-  /** When what this node concluded by itself ends; 0 without that. */
+  /** Expiry of a record that this node inferred; 0 if it was only announced. */
   untilMs: number
-  /** In which the peer announced it; -1 when it did not. */
+  /** The peer's generation when it announced the blob; -1 if it did not. */
   generation: number
 }
 
 export class ProviderTable {
   /** Least recently added digest first, and in each the least recently added peer first. */
   readonly #records = new Map<Digest, Record[]>()
-  /** The one that was heard of longest ago first. */
+  /** Peers by id, least recently active first. */
   readonly #peers = new BoundedMap<string, Announcer>(PEERS_MAX, (_, peer) => startOver(peer))
   readonly #digestsMax: number
 
@@ -57,19 +54,19 @@ export class ProviderTable {
     this.#digestsMax = options.digestsMax ?? PROVIDED_DIGESTS_MAX
   }
 
-  /** Digests, those included whose records are dead but were not come across. */
+  /** Number of digests, including those whose records have expired but are not yet removed. */
   get size(): number {
     return this.#records.size
   }
 
-  /** This node knows by itself that the peer has it. */
+  /** Records that the peer has the blob, as inferred by this node. */
   add(digest: Digest, peerId: string, nowMs: number): void {
     this.#put(digest, this.#peer(peerId), nowMs).untilMs = nowMs + ANNOUNCED_MS
   }
 
   /**
-   * Takes in what the peer says of itself, when it starts from what is held here; gives what is held after
-   * that. A repeated one changes nothing but the lease.
+   * Applies a peer's delta if it starts from the stored fingerprint, and returns the resulting fingerprint. A repeated
+   * announcement only extends the expiry.
    */
   announce(
     peerId: string,
@@ -97,7 +94,7 @@ export class ProviderTable {
     return to
   }
 
-  /** The peer does not have it. */
+  /** Removes the peer as a provider of the blob. */
   forget(peerId: string, digest: Digest): void {
     const records = this.#records.get(digest)
     const at = records?.findIndex(({ peer }) => peer.peerId === peerId) ?? -1
@@ -106,7 +103,7 @@ export class ProviderTable {
     if (records.length === 0) this.#records.delete(digest)
   }
 
-  /** Nothing that the peer announced counts any more. O(1). */
+  /** Invalidates all of the peer's announcements in O(1). */
   forgetPeer(peerId: string): void {
     const peer = this.#peers.get(peerId)
     if (peer === undefined) return
@@ -114,12 +111,12 @@ export class ProviderTable {
     this.#peers.delete(peerId)
   }
 
-  /** Records that the peer announced and that are here. */
+  /** Returns the number of stored records that the peer announced. */
   announcedBy(peerId: string): number {
     return this.#peers.get(peerId)?.count ?? 0
   }
 
-  /** Newest first. */
+  /** Returns the blob's providers, newest first. */
   of(digest: Digest, nowMs: number): string[] {
     const records = this.#records.get(digest)
     if (records === undefined) return []
@@ -127,7 +124,7 @@ export class ProviderTable {
     return live.map(({ peer }) => peer.peerId).toReversed()
   }
 
-  /** Drops the dead ones. */
+  /** Removes the digest's expired records and returns the rest. */
   #live(digest: Digest, records: Record[], nowMs: number): Record[] {
     const live = records.filter((record) => isLive(record, nowMs))
     if (live.length === records.length) return records
@@ -137,26 +134,26 @@ export class ProviderTable {
     return live
   }
 
-  /** The record, as the newest of its digest. */
+  /** Gets or creates the peer's record, and makes it the digest's newest. */
   #put(digest: Digest, peer: Announcer, nowMs: number): Record {
     const records = this.#live(digest, this.#records.get(digest) ?? [], nowMs)
     this.#records.delete(digest)
     if (this.#records.size >= this.#digestsMax) this.#makeRoom(nowMs)
     const at = records.findIndex((record) => record.peer.peerId === peer.peerId)
     const [old] = at === -1 ? [] : records.splice(at, 1)
-    // A peer that was forgotten meanwhile is another announcer.
+    // If the peer was evicted and re-added, the old record points to a stale entry.
     const record = old?.peer === peer ? old : { peer, untilMs: old?.untilMs ?? 0, generation: -1 }
     if (record !== old) {
       peer.total += 1
       if (old !== undefined) this.#removed([old])
     }
     if (records.length >= PROVIDERS_PER_DIGEST_MAX) this.#removed(records.splice(0, 1))
-    // `push` would reserve room for 16 further records.
+    // Use `concat`, because `push` would over-allocate by 16 elements.
     this.#records.set(digest, records.concat(record))
     return record
   }
 
-  /** Dead records, and the oldest of the peer that has most, where nobody else has the blob. O(digests). */
+  /** Evicts the oldest digests that have expired or are provided only by the peer with the most records. O(digests). */
   #makeRoom(nowMs: number): void {
     let fullest: Announcer | undefined
     for (const peer of this.#peers.values())

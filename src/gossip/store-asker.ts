@@ -1,6 +1,6 @@
 /**
- * Asks store nodes which of many blobs they have: one `have` of up to HAVE_ITEMS_MAX digests to each, all
- * stores at the same time. One that does not answer is named as a guess, and not asked again for a while.
+ * Queries store nodes in parallel for which blobs they have, in batches of HAVE_ITEMS_MAX. An unresponsive store is
+ * returned as a possible holder, and is not queried again for a while.
  */
 import type { Logger } from 'pino'
 import { BoundedMap } from '../base/bounded-map.ts'
@@ -11,12 +11,12 @@ import type { Digest } from '../wire/core/digest.ts'
 import type { PeerRecord } from '../wire/trust/peer-record.ts'
 import { orAborted } from '../base/or-aborted.ts'
 
-/** Store nodes that are asked in one search; more are named unasked. */
+/** Maximum number of stores queried per lookup; the rest are returned as possible holders. */
 const STORES_ASKED_MAX = 8
 const HAVE_MS = 1_000
-/** How long a store node that did not answer is left alone. */
+/** Backoff for a store node that did not respond. */
 const SILENT_MS = 30_000
-/** Most unresponsive store nodes in back-off; the oldest entry is evicted. */
+/** Maximum number of store nodes in backoff; the oldest is evicted. */
 const SILENT_MAX = 256
 
 interface StoreAskerDeps {
@@ -33,7 +33,7 @@ export class StoreAsker {
   readonly #deps: StoreAskerDeps
   readonly #lifetime: AbortSignal
   readonly #silentUntilMs = new BoundedMap<string, number>(SILENT_MAX)
-  /** Messages sent since the start. */
+  /** Total number of `have` queries sent. */
   haves = 0
 
   constructor(deps: StoreAskerDeps, lifetime: AbortSignal) {
@@ -41,7 +41,7 @@ export class StoreAsker {
     this.#lifetime = lifetime
   }
 
-  /** For each digest those of its stores that have it, and those that did not say. Never rejects. */
+  /** Returns, per digest, the stores that have it and those that did not respond. Never rejects. */
   async ask(
     wanted: ReadonlyMap<Digest, { readonly stores: readonly PeerRecord[] }>,
   ): Promise<Map<Digest, { readonly have: PeerRecord[]; readonly perhaps: PeerRecord[] }>> {

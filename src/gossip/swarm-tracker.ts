@@ -1,36 +1,36 @@
 /**
- * Who is fetching which big blob: those that have parts of it. Asking who has it is joining, so a crowd that
- * wants the same blob at once costs one question each; whoever does not ask again in time has left.
+ * Tracks which peers are downloading each large blob and so have parts of it. A lookup implicitly joins the blob's
+ * swarm, and membership expires unless the lookup is repeated.
  *
- * Bounded in blobs, in peers of each, and in blobs of one peer; the one that was joined longest ago goes. Pure.
+ * Swarms, peers per swarm and swarms per peer are all bounded; the least recently joined is evicted.
  */
 import { BoundedMap } from '../base/bounded-map.ts'
 import { randomFraction, type Random } from '../base/random.ts'
 import type { Digest } from '../wire/core/digest.ts'
 
-/** A partial provider is named for this long after it asked. */
+/** How long a peer stays in a swarm after its last lookup. */
 export const PARTIAL_MS = 120_000
-/** Partial providers that one asker hears of. */
+/** Maximum number of swarm peers returned per lookup. */
 export const SWARM_PEERS_MAX = 16
 const SWARMS_MAX = 10_000
-/** As many as a node takes part in: see store/swarm/swarms.ts. */
+/** Matches the limit on the swarms that a node joins, in store/swarm/swarms.ts. */
 const SWARMS_PER_PEER_MAX = 256
 const PARTIALS_PER_SWARM_MAX = 1_024
 
 export class SwarmTracker {
   readonly #random: Random
-  /** Each with its peers and when they are given up, both in the order of the last join. */
+  /** For each blob, its peers and their expiry times. Both maps are ordered by last join. */
   readonly #swarms = new BoundedMap<Digest, Map<string, number>>(SWARMS_MAX, (digest, peers) => {
     for (const peer of peers.keys()) this.leave(digest, peer)
   })
-  /** What each has joined, the one that it joined longest ago first. */
+  /** The swarms of each peer, least recently joined first. */
   readonly #joined = new Map<string, Set<Digest>>()
 
   constructor(deps: { readonly random: Random }) {
     this.#random = deps.random
   }
 
-  /** Whether anybody is still at it. */
+  /** Whether any peer is still downloading the blob. */
   isOn(digest: Digest, nowMs: number): boolean {
     return this.#pruned(digest, nowMs) !== undefined
   }
@@ -51,7 +51,7 @@ export class SwarmTracker {
       this.leave(digest, oldestPeer)
   }
 
-  /** It has all of the blob, or nothing. */
+  /** Removes a peer that has finished or abandoned the download. */
   leave(digest: Digest, peerId: string): void {
     const peers = this.#swarms.get(digest)
     if (peers?.delete(peerId) === true && peers.size === 0) this.#swarms.delete(digest)
@@ -63,7 +63,7 @@ export class SwarmTracker {
     for (const digest of this.#joined.get(peerId) ?? []) this.leave(digest, peerId)
   }
 
-  /** Up to SWARM_PEERS_MAX at random, without the asker. */
+  /** Returns up to SWARM_PEERS_MAX random peers of the swarm, excluding `asker`. */
   others(digest: Digest, asker: string, nowMs: number): string[] {
     const peers = [...(this.#pruned(digest, nowMs)?.keys() ?? [])].filter((peer) => peer !== asker)
     const chosen: string[] = []
@@ -78,7 +78,7 @@ export class SwarmTracker {
     return chosen
   }
 
-  /** Without those whose time is over. */
+  /** Removes the swarm's expired peers and returns the rest; undefined if none remain. */
   #pruned(digest: Digest, nowMs: number): Map<string, number> | undefined {
     const peers = this.#swarms.get(digest)
     if (peers === undefined) return undefined

@@ -1,10 +1,7 @@
-/**
- * "Tell me when": who waits for a digest that nobody has. One word for each, when somebody has it; without
- * it, the wait ends by itself. So a digest that does not exist costs nothing while it is wanted. Pure.
- */
+/** One-shot subscriptions to blobs that no node has yet. A peer is notified when the blob appears, so it need not poll. */
 import type { Digest } from '../wire/core/digest.ts'
 
-/** A wait that is not renewed ends after this. */
+/** A watch expires after this time unless renewed. */
 export const WATCH_MS = 3600_000
 const WATCHES_PER_PEER_MAX = 4_096
 const WATCHES_MAX = 100_000
@@ -18,14 +15,14 @@ interface Watch {
 export class Watches {
   readonly #byDigest = new Map<Digest, Map<string, Watch>>()
   readonly #byPeer = new Map<string, Set<Digest>>()
-  /** The one that was renewed longest ago first; all last equally long. */
+  /** All watches in order of expiry. */
   readonly #inOrder = new Set<Watch>()
 
   get size(): number {
     return this.#inOrder.size
   }
 
-  /** False when there is no room: the peer has to ask again by itself. */
+  /** Adds or renews a watch. Returns false if a limit is reached; the peer must then poll. */
   add(digest: Digest, peerId: string, nowMs: number): boolean {
     const old = this.#byDigest.get(digest)?.get(peerId)
     if (old !== undefined) {
@@ -45,12 +42,12 @@ export class Watches {
     return true
   }
 
-  /** What anybody waits for. */
+  /** Returns all watched digests. */
   digests(): IterableIterator<Digest> {
     return this.#byDigest.keys()
   }
 
-  /** The digest has come: gives those that waited, and their waits are over. */
+  /** Removes the watches on a blob that has appeared, and returns the peers to notify. */
   take(digest: Digest, nowMs: number): string[] {
     const watches = [...(this.#byDigest.get(digest)?.values() ?? [])]
     for (const watch of watches) this.#remove(watch)

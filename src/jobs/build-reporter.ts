@@ -1,4 +1,4 @@
-/** Sends a build's own counts to its open requests. A report also keeps a request open. */
+/** Sends the client's build statistics to its open requests. The reports also act as heartbeats. */
 import type { Clock, Timer } from '../base/clock.ts'
 import type { ReportOrder } from '../wire/jobs/build-report.ts'
 import type { JobPort } from './port.ts'
@@ -21,7 +21,7 @@ export class BuildReporter {
     this.#deps = deps
   }
 
-  /** Reports periodically, until no request is needed. */
+  /** Reports periodically until `needed` returns no requests. */
   start(): void {
     this.#timer ??= this.#deps.clock.setTimer(REPORT_MS, () => {
       this.#timer = undefined
@@ -35,7 +35,7 @@ export class BuildReporter {
     this.#timer?.cancel()
   }
 
-  /** Never rejects: the next report repeats a lost one, and silence closes a request too. */
+  /** Sends one report. Never rejects: the next report replaces a lost one, and an idle request closes anyway. */
   async send(id: string, how: Pick<ReportOrder, 'isLast' | 'isInterrupted'>): Promise<void> {
     const { port, contents } = this.#deps
     const order: ReportOrder = { ...contents(), ...how }

@@ -1,7 +1,7 @@
 /**
- * The client of an open request, for `mesh cc` and the Remote Execution API: tracks which request has each job, until the job
- * ends or is cancelled. Where the root leases slots, a session sends the jobs to the workers, and their results come sooner.
- * An older root makes an ordinary request of each part, so then each part has one job.
+ * The client of an open request, for `mesh cc` and the Remote Execution API. Tracks each job's request until the job
+ * ends or is cancelled. If the root leases slots, a session sends jobs directly to workers for lower latency. An older
+ * root treats each part as a separate request, so it gets one job per part.
  */
 import type { Clock } from '../base/clock.ts'
 import { MeshError } from '../base/errors.ts'
@@ -17,42 +17,42 @@ import { RequestStreams } from './request-streams.ts'
 import type { RootPatience } from './root-deadline.ts'
 import { Session } from './session.ts'
 
-/** Cancels within this time are sent together, and so are the jobs that clients ask for again after a restart. */
+/** Batching window for cancellations, and for jobs that clients resume after a restart. */
 const GATHER_MS = 100
 const ROOT_SLOW_MS = 1_000
-/** A finished build keeps its request open this long for workers that have yet to report, as after a restart of the root. */
+/** How long a finished build keeps its request open for late worker reports, e.g. after a root restart. */
 const UNREPORTED_MS = 45_000
 
 /** The build whose jobs share a request. */
 export interface Group {
   readonly title: string
-  /** Set at an endpoint, since other endpoints may have jobs in the same request. */
+  /** Identifies this API endpoint's report, since other endpoints may submit to the same request. */
   readonly share: ReportOrder['share']
   report(): BuildReport
-  /** Whether its client may send more jobs. */
+  /** Whether the build tool may still send more jobs. */
   mayContinue(): boolean
 }
 
 export interface QueueOptions {
-  /** The id of the request that the first job begins. */
+  /** The id for the request that the first job creates. */
   readonly id: string
   readonly priority: number
   readonly replacesCached: boolean
   readonly patience: RootPatience
   /**
-   * A job may run twice, and its name stands for its content. Other processes may add equal jobs to the request, or cancel
-   * it to build locally.
+   * Whether jobs are safe to run twice and are named by their content. Other processes may then add equal jobs to the
+   * request, or cancel it to build locally.
    */
   readonly areJobsPure?: boolean
-  /** Without one the queue is for a single job. */
+  /** The build that the jobs belong to. If omitted, the queue runs a single job. */
   readonly group?: Group
 }
 
 interface Pending extends PromiseWithResolvers<Ending> {
   readonly job: Job
-  /** Undefined until a request has it. */
+  /** The request that accepted the job; undefined until then. */
   request?: Taker
-  /** Only ordinary requests have events of jobs. */
+  /** The job's latest state. Open requests do not send job events, so it stays unset for them. */
   view?: JobView
   session?: Session | undefined
 }
@@ -60,26 +60,26 @@ interface Pending extends PromiseWithResolvers<Ending> {
 export class JobQueue {
   readonly #deps: { readonly clock: Clock; readonly random: Random }
   readonly #options: QueueOptions
-  /** By the name of the derivation. A cancelled job stays until the mesh has been told. */
+  /** Unfinished jobs by derivation name. A cancelled job stays until its cancellation is sent. */
   readonly #pending = new Map<string, Pending>()
   readonly #resumed: [Pending, Taker][] = []
   readonly #parts: PartSender<Pending>
   readonly #streams: RequestStreams
   readonly #reporter: BuildReporter
-  /** With the credentials of the latest call: those of an earlier one may have expired. */
+  /** The latest caller's port, since the credentials of an earlier one may have expired. */
   #port: JobPort
   #id: string
   #root: 'unknown' | 'older' | 'current' = 'unknown'
-  /** The request that took the last part. */
+  /** Id of the request that accepted the latest part. */
   #joinedId: string | undefined
-  /** The last one takes new jobs. Earlier ones belong to requests that are full. */
+  /** Slot sessions. The last accepts new jobs; earlier ones belong to requests that are full. */
   #sessions: Session[] = []
-  /** For pure jobs: the results that the stream has brought, since a request runs a name once. */
+  /** Results of pure jobs by name, kept because a request runs each name only once. */
   readonly #ended = new Map<string, Ending>()
   /** Pure jobs that slots have built, and whose results the root does not have yet. */
   readonly #unreported = new Set<string>()
   readonly #reported: Alarm
-  /** The jobs that run, as the root said last. */
+  /** Number of running jobs, as last reported by the root. */
   #runningCount = 0
   #wasLastCached = false
   #isGathering = false
@@ -121,7 +121,7 @@ export class JobQueue {
       clock,
       port: () => this.#port,
       contents: () => ({ report: group?.report(), share: group?.share }),
-      // A request that has a successor closes by itself after its last job.
+      // A superseded request needs no heartbeat once its last job has ended.
       needed: () =>
         openIdsOf(this.#streams.requests).filter(
           (id) => id === this.#id || this.#pendingOf(id).length > 0,
@@ -143,7 +143,7 @@ export class JobQueue {
     return this.#pending.has(name) || (ending !== undefined && !ending.outputs && !ending.failure)
   }
 
-  /** Throws the reason of the job's signal, and whatever keeps the mesh from running the job. */
+  /** Submits a job and waits for it. Rejects if its signal aborts or the mesh cannot run it. */
   run(job: Job, port: JobPort): Promise<Ending> {
     const ended = this.#ended.get(job.derivation.name)
     if (ended !== undefined) return Promise.resolve(ended)
@@ -153,7 +153,7 @@ export class JobQueue {
     return pending.promise
   }
 
-  /** The same for a job that the request has already. */
+  /** Like `run`, for a job that was already submitted to `request`. */
   resume(job: Job, port: JobPort, request: Taker): Promise<Ending> {
     const pending = this.#add(job, port)
     this.#resumed.push([pending, request])
@@ -161,9 +161,9 @@ export class JobQueue {
     return pending.promise
   }
 
-  /** Ends this client's part, and with `isLast` closes the open requests. No job is waited for any more. Never rejects. */
+  /** Shuts the queue down and rejects unfinished jobs. With `isLast`, also closes the open requests. Never rejects. */
   async close({ isLast } = { isLast: true }): Promise<void> {
-    // The root may not have heard yet of jobs that slots have built.
+    // Jobs built in slots may not have been submitted to the root yet.
     if (!this.#parts.isIdle) await this.#parts.flush()
     this.#cancelAbandoned()
     if (this.#sessions.length > 0) await this.#closeSessions()
@@ -195,7 +195,7 @@ export class JobQueue {
     await Promise.all(this.#sessions.splice(0).map((session) => session.close()))
   }
 
-  /** A result that replaces a cached one must be stored before its client sees it, so it takes the durable path. */
+  /** Adds the job to a slot session, unless it replaces a cached result: that must be stored before the client sees it. */
   #joinSession(pending: Pending): void {
     const { clock, random } = this.#deps
     const { group, replacesCached, areJobsPure: mayRunTwice = false } = this.#options
@@ -259,7 +259,7 @@ export class JobQueue {
     return isFirst && this.#options.areJobsPure !== true ? 'trial' : 'batch'
   }
 
-  /** Whether the unsent jobs would only queue. A cache hit would not, and hits come in runs. */
+  /** Whether unsent jobs can be delayed because they would only queue. Not after a cache hit, since hits come in runs. */
   #mayGather(unsentCount: number): boolean {
     if (this.#root !== 'current' || this.#wasLastCached) return false
     // The build may be over, and its process about to end.
@@ -283,7 +283,7 @@ export class JobQueue {
     try {
       await this.#submit(part, session)
     } catch (error) {
-      // The mesh refuses a whole part because of one derivation.
+      // One bad derivation fails the whole part, so resend its jobs individually.
       const isOffline = error instanceof MeshError && error.code.startsWith('MESH01')
       if (part.length > 1 && !isOffline) for (const one of part) await this.#send([one])
       else this.#reject(part, error)
@@ -320,7 +320,7 @@ export class JobQueue {
       !part.some((one) => this.#isPending(one)) &&
       !this.#streams.has(request.id)
     ) {
-      // All was cancelled while the part was on its way.
+      // All jobs were cancelled while the part was in flight.
       await this.#port.cancel(request.id)
       return
     }
@@ -335,7 +335,7 @@ export class JobQueue {
   #taken(some: readonly Pending[], request: Taker): void {
     if (request.accepted === 'owned')
       this.#root = request.isOpen === undefined ? 'older' : 'current'
-    // A request that is full or closed has a successor.
+    // If the old request was full or closed, the root has started a new one.
     if (request.isOpen === true) this.#id = request.id
     for (const one of some) one.request = request
     const session = request.isOpen === true ? some[0]?.session : undefined
@@ -350,7 +350,7 @@ export class JobQueue {
     if (some.some(({ job }) => job.signal.aborted)) this.#gather()
   }
 
-  // ---- following
+  // ---- event handling
 
   #hear({ id, accepted }: Taker, event: Event): void {
     if (event.type === 'results') {
@@ -373,7 +373,7 @@ export class JobQueue {
       this.#runningCount = event.request.counts.running
       for (const name of event.started ?? []) this.#pending.get(name)?.job.onRunning?.(true)
       if (accepted === 'owned' || event.request.accepted === 'local') return
-      // This node kept the part while the root was away. Only now is it known which request took it.
+      // The local node buffered the part while the root was offline, so its request is known only now.
       this.#streams.leave(id)
       this.#taken(this.#pendingOf(id), event.request)
     } else if (event.type === 'end') {
@@ -391,7 +391,7 @@ export class JobQueue {
     this.#unreported.delete(name)
     if (this.#options.areJobsPure)
       this.#ended.set(name, { ...ending, attempt: undefined, blobs: undefined })
-    // Nobody else ends the stream of an open request in which a single job was resumed.
+    // An open request's stream outlives a single resumed job, so close it here.
     if (this.#options.group === undefined && pending?.request?.isOpen !== undefined)
       this.#streams.leave(pending.request.id)
   }
@@ -412,7 +412,7 @@ export class JobQueue {
   #gather(): void {
     const act = (): void => {
       this.#isGathering = false
-      // A new stream begins with the results so far.
+      // Reopen the streams, because a new stream replays all earlier results.
       const resumed = this.#resumed.splice(0)
       for (const [, { id }] of resumed) this.#streams.leave(id)
       for (const [pending, request] of resumed) this.#taken([pending], request)
@@ -427,7 +427,7 @@ export class JobQueue {
 
   // ---- cancelling
 
-  /** A client that has left with all of its jobs ends the request as a whole. */
+  /** Cancels aborted jobs, or the whole request if the client has aborted all of them and left. */
   #cancelAbandoned(): void {
     const { group } = this.#options
     const isWanted = ({ job }: Pending): boolean => !job.signal.aborted
@@ -435,7 +435,7 @@ export class JobQueue {
     for (const { id, isOpen, accepted } of this.#streams.requests) {
       const all = this.#pendingOf(id)
       const abandoned = all.filter((one) => !isWanted(one))
-      // The id of a kept part may stand for the whole request by the time that a cancel arrives.
+      // Do not cancel a locally buffered part: by the time the cancel arrives, its id may refer to the whole request.
       if (abandoned.length === 0 || (accepted === 'local' && isAnyWanted)) continue
       this.#reject(abandoned, undefined)
       const isWhole =
@@ -453,7 +453,7 @@ export class JobQueue {
       this.#streams.leave(id)
       const isShared = isOpen === true && group?.share !== undefined
       if (isShared) for (const { job } of abandoned) void this.#cancelJob(id, job.derivation.name)
-      // Bazel gives up all other actions when one fails.
+      // Bazel aborts all other actions when one fails; report that as a failure, not a cancellation.
       const hasFailed = isOpen === true && (group?.report().counts.failed ?? 0) > 0
       if (hasFailed) void this.#reporter.send(id, { isLast: true })
       else if (isShared) {
@@ -463,7 +463,7 @@ export class JobQueue {
     }
   }
 
-  /** Later jobs go into a new request. */
+  /** Cancels the request. Later jobs go into a new one. */
   #cancelRequest(id: string): void {
     this.#beginAnew()
     this.#port.cancel(id).catch(() => undefined)
@@ -478,7 +478,7 @@ export class JobQueue {
 const openIdsOf = (requests: readonly Taker[]): string[] =>
   requests.flatMap(({ id, isOpen }) => (isOpen === true ? id : []))
 
-/** An ordinary request tells the results of its jobs when it ends. */
+/** Extracts a job's result from the final state of a request that is not an open request. */
 function endingIn({ outputs, failures, counts }: RequestView, name: string, job?: JobView): Ending {
   const attempt = decisiveAttempt(job?.attempts ?? [])
   return {

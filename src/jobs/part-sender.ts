@@ -1,15 +1,15 @@
-/** Cuts a queue of jobs into the parts of a request. Jobs that arrive while one part is on its way travel in the next. */
+/** Batches jobs into the parts of a request. Jobs that arrive while a part is in flight go into the next one. */
 import type { Clock, Timer } from '../base/clock.ts'
 import type { Job } from './port.ts'
 
 const PART_JOBS_MAX = 256
-/** Characters of the arguments in one part; a single job may have more. */
+/** Maximum total length of the arguments in a part, unless it has only one job. */
 const PART_CHARS_MAX = 1024 * 1024
-/** New jobs gather this long while the workers have enough to do. A part costs the root far more than a job in it. */
+/** Batching delay while the workers are busy. The root's cost per part is far higher than its cost per job. */
 const PART_MS = 500
 const SINGLE_PARTS_MAX = 16
 
-/** `single` parts have one job each, and several are in flight. A `trial` is one such part, which finds the root's version. */
+/** `batch`: many jobs. `single`: one job, with several parts in flight. `trial`: one job, to detect the root's version. */
 export type PartKind = 'batch' | 'single' | 'trial'
 
 interface PartSenderDeps<T> {
@@ -41,7 +41,7 @@ export class PartSender<T extends { readonly job: Job }> {
     this.#unsent = new Set([...some, ...this.#unsent])
   }
 
-  /** False if the job has been sent. */
+  /** Removes an unsent job. Returns false if it was already sent. */
   remove(one: T): boolean {
     return this.#unsent.delete(one)
   }

@@ -1,4 +1,4 @@
-/** The calls by which a build reaches its node: over HTTP for `mesh cc`, and in process for the Remote Execution API. */
+/** The interface from a build to its node: over HTTP for `mesh cc`, and in-process for the Remote Execution API. */
 import * as z from 'zod'
 import { hasCode } from '../base/errors.ts'
 import {
@@ -21,7 +21,7 @@ export interface DirectPort {
 }
 
 export interface JobPort {
-  /** Resolves with the request that took the jobs. */
+  /** Submits a part, and resolves with the request that accepted it. */
   submit(
     id: string,
     part: Part,
@@ -30,30 +30,30 @@ export interface JobPort {
   get(path: string): Promise<unknown>
   post(path: string, body?: unknown): Promise<unknown>
   events(request: string, signal: AbortSignal, isBrief: boolean): AsyncIterable<Event>
-  /** Undefined for a client that would not keep a slot busy. */
+  /** Runs jobs directly in slots. Undefined for a client with too few jobs to keep a slot busy. */
   readonly direct?: DirectPort | undefined
 }
 
-/** `accepted` is `local` for a part that the node keeps, which may yet join a request with another id. */
+/** The request that accepted a part. `accepted` is `local` while the node buffers the part; the id may still change. */
 export type Taker = Pick<RequestView, 'id' | 'isOpen' | 'accepted'>
 
 export interface Job {
   readonly derivation: Derivation
-  /** The name of its request, if it gets one of its own. */
+  /** The request name to use if the job is submitted on its own. */
   readonly title: string
   /** Cancels the job. */
   readonly signal: AbortSignal
-  /** The mesh has the job, in the request or part with this id. */
+  /** Called when the mesh accepts the job, with the id of its request or part. */
   onAccepted?(id: string): void
   onRunning?(isRunning: boolean): void
 }
 
-/** A cancelled job has neither outputs nor a failure. `blobs` are outputs that came with the result. */
+/** A job's outcome; cancelled if it has neither outputs nor a failure. `blobs` are outputs sent inline. */
 export type Ending = Pick<JobResult, 'cached' | 'node' | 'outputs' | 'failure' | 'attempt'> &
   Partial<Pick<JobResult, 'job' | 'buildMs'>> &
   Pick<Extract<DirectOutcome, { kind: 'built' }>, 'blobs'>
 
-/** Does nothing to a job that has ended. Throws MESH0601 and MESH0603. */
+/** Cancels a job by name; a no-op if it has ended. Throws MESH0601 or MESH0603. */
 export async function cancelJob(port: JobPort, request: string, name: string): Promise<void> {
   const query = new URLSearchParams({ request, name }).toString()
   for (const { id } of parseWith(z.array(JobView), await port.get(`/api/jobs?${query}`), 'jobs'))

@@ -73,7 +73,7 @@ export class RequestStreams {
     this.#streams.delete(id)
   }
 
-  /** Returns the requests that were followed. */
+  /** Closes all streams and returns their requests. */
   leaveAll(): Taker[] {
     const { requests } = this
     for (const { id } of requests) this.leave(id)

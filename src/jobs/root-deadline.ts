@@ -1,4 +1,4 @@
-/** Limits how long a build waits for a lost root. Build tools do not show what a job waits for. */
+/** Limits how long a build waits for an offline root, since build tools would just appear to hang. */
 import type { Clock, Timer } from '../base/clock.ts'
 import type { Event } from '../wire/api/api.ts'
 

@@ -1,6 +1,6 @@
 /**
- * Sends the jobs of one request to the slots that the root has leased to this client. Only a success ends a job here. In
- * every other case the job goes to another slot, or its end comes from the root.
+ * Sends a request's jobs directly to the slots that the root has leased to this client. Only a success completes a job
+ * here; otherwise it is retried in another slot, or the root reports its outcome.
  */
 import type { Clock, Timer } from '../base/clock.ts'
 import type { Digest } from '../wire/core/digest.ts'
@@ -18,7 +18,7 @@ import type { Ending, Job, JobPort } from './port.ts'
 const MISSES_MIN = 8
 /** While jobs are this short, each slot has a second one queued at its worker, which hides the round trip. */
 const SHORT_MS = 3_000
-/** A worker gets no job for this long after it bounced one, or after its connection failed. */
+/** How long a worker gets no jobs after it rejected one (`bounced`) or its connection failed (`lost`). */
 const PAUSE_MS = { bounced: 100, lost: 10_000 }
 const TRIES_MAX = 4
 const RETURN_AGAIN_MS = 1_000
@@ -27,11 +27,11 @@ interface Ticket {
   readonly job: Job
   readonly shape: Digest
   state: 'new' | 'cleared' | 'withheld'
-  /** Set from the job's dispatch on, until it may be dispatched again. */
+  /** Aborts the dispatched job. Cleared when the job may be dispatched again. */
   sent?: AbortController | undefined
-  /** The name of the worker whose answer is awaited. */
+  /** Name of the worker whose response is pending. */
   at?: string | undefined
-  /** The root's result, if it came before that answer. */
+  /** The root's result, if it arrived before the worker's response. */
   reported?: Ending
   tries: number
 }
@@ -62,7 +62,7 @@ export class Session {
   readonly #deps: SessionDeps
   readonly #mayRunTwice: boolean
   readonly #tickets = new Map<string, Ticket>()
-  /** By shape. */
+  /** Jobs waiting for a slot, by the kind of slot that they need. */
   readonly #waiting = new Map<Digest, Waiting>()
   #lanes = new Map<string, Lane>()
   #missCount = 0
@@ -91,7 +91,7 @@ export class Session {
     return this.#mayRunTwice && this.#missCount >= MISSES_MIN
   }
 
-  /** Whether the slots stay busy without a new part, and the root knows roughly how many are needed. */
+  /** Whether the next part can be delayed: the slots have enough work, and the root knows roughly how many are needed. */
   mayGather(): boolean {
     const { slotCount } = this
     if (slotCount === 0 || this.#waiting.size > 1) return false
@@ -107,7 +107,7 @@ export class Session {
     this.#missCount = 0
   }
 
-  /** Keeps the slots busy during a fail-over. */
+  /** Stops waiting for the root's cache lookups, to keep the slots busy during a fail-over. */
   rootIsSlow(): void {
     this.#missCount = MISSES_MIN
     this.#dispatch()
@@ -122,7 +122,7 @@ export class Session {
     this.#dispatch()
   }
 
-  /** Stops the job at its worker, unless it must run once: others may wait for it, so the root decides that. */
+  /** Removes a job and aborts it on its worker. A run-once job may have other waiters, so only the root stops it. */
   remove(name: string): void {
     const ticket = this.#tickets.get(name)
     if (ticket === undefined) return
@@ -131,7 +131,7 @@ export class Session {
     if (this.#mayRunTwice) ticket.sent?.abort()
   }
 
-  /** The root's result may overtake the worker's answer, which brings the outputs. True if the job waits for that answer. */
+  /** Holds back a root result that overtook the worker's response, which carries the outputs. Returns true if held. */
   defers(name: string, ending: Ending): boolean {
     const ticket = this.#tickets.get(name)
     if (ticket?.at !== ending.node || ending.outputs === undefined) return false
@@ -201,7 +201,7 @@ export class Session {
     if (this.request !== undefined) this.giveBack(this.request, returned)
   }
 
-  /** The last jobs of a build wait here for the first slot that is free. */
+  /** Returns the least loaded worker with capacity. A build's last jobs are not queued at workers, but wait here. */
   #freeLane(lanes: readonly Lane[], waitingCount: number): Lane | undefined {
     const loadOf = ({ inFlight, pool, pause }: Lane): number =>
       pause ? Infinity : inFlight / pool.slots.length
@@ -258,7 +258,7 @@ export class Session {
     lane.pause = { why, timer }
   }
 
-  /** Has the root run these jobs. The call is repeated until the root answers or the session closes. */
+  /** Hands the jobs over to the root's scheduler. Retries until the root responds or the session closes. */
   giveBack(request: string, names: readonly string[]): void {
     const { clock, port } = this.#deps
     for (const name of names) this.remove(name)

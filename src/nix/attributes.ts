@@ -1,4 +1,4 @@
-/** What a derivation says of itself beside its builder: as variables, or as one JSON object. */
+/** Reads a Nix derivation's attributes, from environment variables or from structured attributes (`__json`). */
 import { MeshError, messageOf } from '../base/errors.ts'
 import type { StoreDerivation } from './derivation-text.ts'
 import { isObject } from './structured-json.ts'
@@ -11,7 +11,7 @@ export class Attributes {
   readonly #variables: ReadonlyMap<string, string>
   readonly #structured: unknown
 
-  /** Throws MESH0201. */
+  /** Throws MESH0201 if `__json` is not a JSON object. */
   constructor({ env }: Described) {
     this.#variables = new Map(env)
     const json = this.#variables.get('__json')
@@ -20,7 +20,7 @@ export class Attributes {
       this.#structured = parseObject(Buffer.from(json, 'latin1').toString('utf8'))
   }
 
-  /** Words of an attribute; undefined where it is not given. Only structured attributes have others below them. */
+  /** Returns an attribute as a list of words, or undefined if unset. Only structured attributes can be nested. */
   wordsOf(...path: readonly string[]): string[] | undefined {
     if (!this.isStructured)
       return path.length > 1

@@ -1,7 +1,7 @@
 /**
- * What a builder of Nix or Guix finds: its arguments and variables, and files in the directory where it begins.
+ * Computes the arguments, environment and initial files of a Nix or Guix builder.
  *
- * Outputs may depend on any of it, so it is what the daemons of Nix and Guix give, to the letter.
+ * Outputs may depend on any of these, so they must match the Nix and Guix daemons exactly.
  */
 import { hash } from 'node:crypto'
 import { MeshError } from '../base/errors.ts'
@@ -12,27 +12,27 @@ import { entriesOf, isObject, JsonNumber, parseJson, printJson } from './structu
 import { nameOf, parseStorePath, type StoreDirectory } from './store-path.ts'
 import { graphJson, graphText, type GraphSource } from './reference-graph.ts'
 
-/** Where attributes are that are structured, in its directory. */
+/** Names of the structured attribute files in the build directory. */
 const ATTRIBUTES = { json: '.attrs.json', shell: '.attrs.sh' } as const
 const PLACEHOLDER = /\/[0-9a-z]{52}/g
 
 export interface BuilderFiles {
-  /** The directory in which it begins, and the only one besides /tmp that it can write. */
+  /** The builder's working directory; the only writable one besides /tmp. */
   readonly directory: string
   readonly argv: readonly string[]
   readonly env: Readonly<Record<string, string>>
-  /** By their names there. */
+  /** Contents of the files to create in `directory`, by name. */
   readonly files: ReadonlyMap<string, string>
 }
 
 interface Surroundings extends GraphSource {
   readonly store: StoreDirectory
   readonly cores: number
-  /** Variables that name the proxies of this machine. */
+  /** This machine's proxy environment variables. */
   readonly proxies?: Readonly<Record<string, string>> | undefined
 }
 
-/** Throws MESH0203 for what cannot be given to it. */
+/** Throws MESH0203 if the derivation has a value that cannot be passed to the builder. */
 export function filesOfBuilder(
   derivation: StoreDerivation,
   { store, cores, proxies = {}, ...source }: Surroundings,
@@ -75,10 +75,10 @@ export function filesOfBuilder(
     env[name] = directory
   if (fixedOutput(derivation) !== undefined) {
     env['NIX_OUTPUT_CHECKED'] = '1'
-    // It may ask for any variable of the daemon. What is not set, or no proxy, is empty.
+    // `impureEnvVars` may name any variable, but only proxy settings are passed through; the rest are empty.
     for (const name of impureVariables(attributes, json)) env[name] = proxies[name] ?? ''
   }
-  // Guix tells no more.
+  // Only Nix sets NIX_LOG_FD and TERM.
   const isNix = store === '/nix/store'
   return {
     directory,
@@ -104,7 +104,7 @@ function impureVariables(attributes: ReadonlyMap<string, string>, json: unknown)
 
 const words = (value = ''): string[] => value.split(/\s+/).filter(Boolean)
 
-/** Programs get bytes, and the mesh passes text on. */
+/** Decodes a latin1 byte string as UTF-8, since mesh passes arguments as text. Throws MESH0203 if invalid. */
 function decoded(what: string, value: string): string {
   const bytes = Buffer.from(value, 'latin1')
   const text = bytes.toString('utf8')
@@ -112,7 +112,7 @@ function decoded(what: string, value: string): string {
   throw new MeshError('MESH0203', `${what} of the derivation is not UTF-8`)
 }
 
-/** `builtins.placeholder` stands for the path of an output, which is not known while the derivation is written. */
+/** Maps each output's `builtins.placeholder` string to its store path. */
 function placeholdersOf({ outputs }: StoreDerivation): ReadonlyMap<string, string> {
   const placeholderOf = (name: string): string =>
     `/${encodeNix32(hash('sha256', `nix-output:${name}`, 'buffer'))}`
@@ -138,7 +138,7 @@ function structuredAttributes(
   return { json: printJson(all), shell: lines.map((line) => `${line}\n`).join('') }
 }
 
-/** A declaration for bash; undefined for what it cannot hold. */
+/** Returns a bash `declare` line for the attribute, or undefined if bash cannot represent it. */
 function shellLine(name: string, value: unknown): string | undefined {
   if (!/^[A-Za-z_][A-Za-z0-9_]*$/.test(name)) return undefined
   const simple = shellWord(value)
@@ -159,6 +159,6 @@ function shellWord(value: unknown): string | undefined {
   if (typeof value === 'boolean') return value ? '1' : ''
   if (value === null) return "''"
   if (!(value instanceof JsonNumber) || !Number.isInteger(Number(value.text))) return undefined
-  // Nix gives bash the lowest 32 bits.
+  // Nix truncates these numbers to 32 bits.
   return `${BigInt.asIntN(32, BigInt(/^-?\d+$/.test(value.text) ? value.text : Number(value.text)))}`
 }

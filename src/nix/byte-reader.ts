@@ -1,17 +1,17 @@
-/** Reads what Nix writes: numbers of 64 bits, strings behind their lengths, and archives of both. */
+/** Reads the primitives of Nix's wire format: 64-bit integers and length-prefixed strings. */
 import { MeshError } from '../base/errors.ts'
 import { shortened } from '../base/shortened.ts'
 import { TARGET_BYTES_MAX } from '../wire/core/tree.ts'
 import { paddingOf } from './nar.ts'
 
-/** The longest word of an archive: a name, or the target of a link. */
+/** Maximum length of a NAR token, such as a file name or symlink target. */
 const WORD_BYTES_MAX = TARGET_BYTES_MAX + 1
 const SHOWN_CHARS_MAX = 400
 
 export const malformed = (why: string): MeshError =>
   new MeshError('MESH0210', `this is no archive of Nix: ${shortened(why, SHOWN_CHARS_MAX)}`)
 
-/** Words, numbers and contents out of a stream. Waits for no more bytes than it is asked for. */
+/** Reads integers, strings and file contents from a stream. Never waits for more bytes than requested. */
 export class ByteReader {
   readonly #source: AsyncIterator<Uint8Array>
   #piece: Buffer = Buffer.alloc(0)
@@ -29,7 +29,7 @@ export class ByteReader {
     return !(await this.#fill())
   }
 
-  /** False at the end. */
+  /** Ensures that the buffer has unread bytes. Returns false at the end of the stream. */
   async #fill(): Promise<boolean> {
     while (this.#at === this.#piece.byteLength) {
       const next = await this.#source.next()
@@ -41,7 +41,7 @@ export class ByteReader {
     return true
   }
 
-  /** Exactly so many bytes, copied. */
+  /** Reads exactly `count` bytes into a new buffer. */
   async bytes(count: number): Promise<Buffer> {
     if (this.#piece.byteLength - this.#at >= count) {
       this.#at += count
@@ -52,7 +52,7 @@ export class ByteReader {
     return Buffer.concat(parts)
   }
 
-  /** So many bytes as they come. Each piece is valid until the next one. */
+  /** Streams the next `count` bytes. Each chunk is valid only until the next is read. */
   async *content(count: number): AsyncGenerator<Uint8Array> {
     for (let left = count; left > 0;) {
       if (!(await this.#fill())) throw malformed('it ends early')
@@ -74,7 +74,7 @@ export class ByteReader {
     if (bytes.some((byte) => byte !== 0)) throw malformed('what fills up a word is not zero')
   }
 
-  /** The bytes of a string behind its length, and what fills up its last word. */
+  /** Reads a length-prefixed byte string and its padding. */
   async string(bytesMax: number): Promise<Buffer> {
     const size = await this.number(bytesMax)
     const bytes = await this.bytes(size)

@@ -1,9 +1,8 @@
 /**
- * A closure: an object of a store with all that it refers to, as one directory.
+ * Encodes a closure (a store object and everything that it references) as one directory.
  *
- * The directory has each object under its name, and the file `registration`, which tells what Nix knows of each:
- * `nix-store --load-db` reads it. So a closure travels, is kept and is compared like any other output, and equal
- * objects are the same blobs in all closures.
+ * The directory holds each object under its name, plus a `registration` file in the format of `nix-store --load-db`. A
+ * closure is thus transferred, stored and compared like any other output, and closures share blobs.
  */
 import { MeshError } from '../base/errors.ts'
 import { OBJECT_BYTES_MAX } from '../wire/codec/cbor.ts'
@@ -20,21 +19,21 @@ import type { NarSum } from './nar.ts'
 import { baseOf, parseStorePath } from './store-path.ts'
 
 const REGISTRATION = 'registration'
-/** The largest derivation, and the largest registration of a closure: some 100,000 objects. */
+/** Maximum size of a derivation or of a closure's registration file; enough for about 100,000 objects. */
 export const TEXT_BYTES_MAX = 64 * 1024 * 1024
 
 export interface StoreObject {
   readonly path: string
   readonly entry: Entry
   readonly nar: NarSum
-  /** Paths, itself among them where it names itself. Sorted. */
+  /** Store paths that the object references, possibly including its own; sorted. */
   readonly references: readonly string[]
 }
 
-/** Objects by their paths. */
+/** Store objects by path. */
 export type Closure = ReadonlyMap<string, StoreObject>
 
-/** The objects of `roots` with all that they refer to. Throws MESH0206 for a reference that is not in `known`. */
+/** Returns `roots` and their transitive references. Throws MESH0206 for a path that is not in `known`. */
 export function closureOf(known: Closure, roots: Iterable<string>): Closure {
   const closure = new Map<string, StoreObject>()
   const pending = [...roots]
@@ -50,7 +49,7 @@ export function closureOf(known: Closure, roots: Iterable<string>): Closure {
 
 export interface EncodedClosure {
   readonly entry: Extract<Entry, { kind: 'dir' }>
-  /** What has to be stored besides the objects themselves. */
+  /** The registration file and directory listing, which the caller must store. */
   readonly blobs: readonly (readonly [BlobRef, Uint8Array])[]
 }
 
@@ -71,20 +70,20 @@ export function encodeClosure(closure: Closure): EncodedClosure {
   }
 }
 
-/** Path, hash, size, nobody as its maker, number of references, references: a line each. */
+/** Formats a registration entry, one field per line: path, hash, size, empty deriver, reference count, references. */
 function registered({ path, nar, references }: StoreObject): string {
   const lines = [path, nar.sha256, `${nar.sizeBytes}`, '', `${references.length}`, ...references]
   return `${lines.join('\n')}\n`
 }
 
-/** The file `registration` in the listing of a closure. Throws MESH0210 where there is none. */
+/** Finds the `registration` file in a closure's listing. Throws MESH0210 if it is missing. */
 export function registrationIn(listing: Uint8Array): BlobRef {
   const found = entryIn(decodeTree(listing), REGISTRATION)
   if (found?.kind === 'file') return found
   throw new MeshError('MESH0210', `the input is no closure: it lacks the file "${REGISTRATION}"`)
 }
 
-/** `whole` gives a blob of so many bytes at most. Throws MESH0210 for what `encodeClosure` does not write. */
+/** Loads a closure, reading its blobs with `whole`. Throws MESH0210 if it is malformed. */
 export async function readClosure(
   ref: BlobRef,
   whole: (ref: BlobRef, bytesMax: number) => Promise<Uint8Array>,
@@ -93,7 +92,7 @@ export async function readClosure(
   return decodeClosure(listing, await whole(registrationIn(listing), TEXT_BYTES_MAX))
 }
 
-/** Throws MESH0210 for what `encodeClosure` does not write. */
+/** The inverse of `encodeClosure`. Throws MESH0210 for malformed input. */
 export function decodeClosure(listing: Uint8Array, registration: Uint8Array): Closure {
   const entries = new Map(decodeTree(listing).map(({ name, entry }) => [name, entry]))
   const closure = new Map<string, StoreObject>()
@@ -113,7 +112,7 @@ export function decodeClosure(listing: Uint8Array, registration: Uint8Array): Cl
   return closure
 }
 
-/** All objects of several closures. Throws MESH0405 where two have different objects at one path. */
+/** Returns the union of the closures. Throws MESH0405 if two have different objects at the same path. */
 export function mergeClosures(closures: Iterable<Closure>): Closure {
   const merged = new Map<string, StoreObject>()
   for (const closure of closures)

@@ -1,8 +1,8 @@
 /**
- * Paths that follow from a derivation: its own, and those of its outputs.
+ * Computes the store paths of a derivation and its outputs.
  *
- * The path of an output depends on all that it is made from, but for what is known by its content: how a declared
- * source was fetched changes nothing behind it.
+ * An output path depends on all inputs, but a fixed-output input contributes only its content hash, not how it is
+ * fetched.
  */
 import { hash } from 'node:crypto'
 import { MeshError } from '../base/errors.ts'
@@ -19,7 +19,7 @@ import {
 const SUFFIX = '.drv'
 const sha256 = (text: string): string => hash('sha256', Buffer.from(text, 'latin1'), 'hex')
 
-/** The declared content of the only output; undefined for what is known by its inputs. */
+/** Returns the output of a fixed-output derivation; undefined for any other derivation. */
 export function fixedOutput({
   outputs,
 }: StoreDerivation): StoreDerivation['outputs'][number] | undefined {
@@ -27,7 +27,7 @@ export function fixedOutput({
   return outputs.length === 1 && output?.name === 'out' && output.hash !== '' ? output : undefined
 }
 
-/** Where a store has the derivation; `name` ends with `.drv`. */
+/** Computes the derivation's store path. `name` ends with `.drv`. */
 export function derivationPath(
   store: StoreDirectory,
   name: string,
@@ -37,16 +37,16 @@ export function derivationPath(
   return textPath(store, name, { sha256: sha256(text), references: referencesOf(derivation) })
 }
 
-/** The references of the derivation as an object: its inputs, and none of the outputs that it names. Sorted. */
+/** Returns the sorted references of the `.drv` file: its inputs, but not its outputs. */
 export const referencesOf = ({ inputSources, inputDerivations }: StoreDerivation): string[] =>
   [...new Set([...inputSources, ...inputDerivations.map(([input]) => input)])].toSorted()
 
-/** Hashes derivations in the order in which they are made from each other; each is given once. */
+/** Hashes and validates derivations. Add each one once, dependencies first. */
 export class DerivationHashes {
-  /** Of each derivation by its path, as those that use it see it. */
+  /** The hash that represents each derivation in its dependents, by path. */
   readonly #known = new Map<string, string>()
 
-  /** Throws MESH0203 for a derivation whose own path, or one of whose outputs, does not follow from it. */
+  /** Adds a derivation. Throws MESH0203 if its path or an output path does not match its contents. */
   add(path: string, derivation: StoreDerivation, text: string): void {
     const parsed = parseStorePath(path)
     if (parsed === undefined || !parsed.base.endsWith(SUFFIX))
@@ -64,7 +64,7 @@ export class DerivationHashes {
     )
   }
 
-  /** Inputs by what they are made from; equal ones become one. */
+  /** Replaces input derivation paths with their hashes, merging inputs with equal hashes. */
   #withHashes(derivation: StoreDerivation): StoreDerivation {
     const inputs = new Map<string, Set<string>>()
     for (const [path, outputs] of derivation.inputDerivations) {
@@ -81,14 +81,14 @@ export class DerivationHashes {
   }
 }
 
-/** Throws MESH0203 for an output that does not follow from the derivation, whose inputs are hashes. */
+/** Throws MESH0203 if an output path is wrong. The derivation's inputs must already be replaced by hashes. */
 function checkOutputs(path: string, derivation: StoreDerivation): void {
   for (const [output, expected] of outputsOf(path, derivation))
     if (derivation.outputs.find(({ name }) => name === output)?.path !== expected)
       throw forged(path, `its output "${output}" would be ${expected}`)
 }
 
-/** The paths that its outputs have to have. */
+/** Computes the expected path of each output. */
 function outputsOf(path: string, derivation: StoreDerivation): Map<string, string> {
   const { store = '/nix/store', base = '' } = parseStorePath(path) ?? {}
   const name = nameOf(base).slice(0, -SUFFIX.length)
@@ -112,7 +112,7 @@ function outputsOf(path: string, derivation: StoreDerivation): Map<string, strin
   )
 }
 
-/** Without the paths of its outputs, which are not known before it is hashed. */
+/** Blanks the derivation's output paths, which cannot be part of the hash that determines them. */
 function masked(derivation: StoreDerivation): StoreDerivation {
   const names = new Set(derivation.outputs.map(({ name }) => name))
   return {

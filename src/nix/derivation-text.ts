@@ -1,15 +1,14 @@
 /**
- * Derivations of Nix and Guix as they lie in a store: `Derive([outputs],[inputs],…)`.
+ * Parses and prints Nix and Guix `.drv` files: `Derive([outputs],[inputs],…)`.
  *
- * All strings have one character for each byte (latin1): what is in a derivation need not be UTF-8, and sorted
- * strings are then sorted by bytes.
+ * Strings hold one character per byte (latin1), because derivations need not be UTF-8 and must sort bytewise.
  */
 import { MeshError } from '../base/errors.ts'
 
 interface DerivationOutput {
   readonly name: string
   readonly path: string
-  /** `sha256`, `r:sha256` …, where the content is declared; else empty. */
+  /** Hash algorithm of a fixed output, such as `sha256` or `r:sha256`; otherwise empty. */
   readonly algorithm: string
   readonly hash: string
 }
@@ -28,7 +27,7 @@ const HEAD = 'Derive('
 const BACKSLASH = 0x5c
 const ESCAPES: Readonly<Record<string, string>> = { n: '\n', r: '\r', t: '\t' }
 
-/** `where` names the file, for messages. Throws MESH0201. */
+/** Parses a `.drv` file. Throws MESH0201, with `where` as the location. */
 export function parseDerivation(text: string, where: string): StoreDerivation {
   if (text.startsWith('DrvWithVersion('))
     throw new MeshError('MESH0203', 'dynamic derivations are not supported', { where })
@@ -86,7 +85,7 @@ class Reader {
     if (this.#at < this.#text.length) throw this.#error('the end')
   }
 
-  /** So many strings, each after a comma. */
+  /** Reads `count` strings, each preceded by a comma. */
   more(count: number): string[] {
     return Array.from({ length: count }, () => {
       this.expect(',')
@@ -116,7 +115,7 @@ class Reader {
     return raw.includes('\\') ? unescaped(raw) : raw
   }
 
-  /** After an odd number of backslashes. */
+  /** Whether the character at `at` follows an odd number of backslashes. */
   #isEscaped(at: number, start: number): boolean {
     let first = at
     while (first > start && this.#text.charCodeAt(first - 1) === BACKSLASH) first--
@@ -133,7 +132,7 @@ class Reader {
 const unescaped = (raw: string): string =>
   raw.replaceAll(/\\([\s\S])/g, (_all, letter: string) => ESCAPES[letter] ?? letter)
 
-/** The one text of a derivation. Sorts all but the arguments. */
+/** Prints a derivation in canonical form, with all lists sorted except the arguments. */
 export function printDerivation(derivation: StoreDerivation): string {
   const { outputs, inputDerivations, inputSources, system, builder, args, env } = derivation
   const parts = [

@@ -1,28 +1,25 @@
-/** What the builders of Nix and Guix that only download something are asked for. */
+/** Interprets derivations that use the built-in download builders of Nix and Guix. */
 import { isSet } from './attributes.ts'
 import { fixedOutput } from './derivation-hash.ts'
 import type { StoreDerivation } from './derivation-text.ts'
 import { encodeNix32 } from './nix32.ts'
 
-/** Builders that are no programs. */
+/** Whether the builder is built into the daemon instead of being a program. */
 export const isBuiltin = ({ builder }: StoreDerivation): boolean => builder.startsWith('builtin:')
 
 export interface Download {
   readonly urls: readonly string[]
-  /** Of the file itself; undefined where the content is hashed in another way. */
+  /** The file's flat sha256; undefined if the output uses another kind of hash. */
   readonly sha256: string | undefined
   readonly isExecutable: boolean
-  /** It is an archive of Nix, whose content is wanted. */
+  /** Whether the download is a NAR that must be unpacked. */
   readonly isUnpacked: boolean
 }
 
-/** The sources that Guix has kept: `guix publish` serves them as `/file/NAME/sha256/HASH`, with HASH in Nix base 32. */
+/** Guix's source mirror. It serves `/file/NAME/sha256/HASH`, with HASH in Nix base 32. */
 const KEPT = 'https://ci.guix.gnu.org/file'
 
-/**
- * Undefined for any other builder. `mirrors` is the text of the file in which Guix lists what `mirror://NAME/` stands
- * for.
- */
+/** Describes a built-in download; undefined for other builders. `mirrors` is the text of Guix's mirror list. */
 export function downloadOf(derivation: StoreDerivation, mirrors: string): Download | undefined {
   const { builder, env } = derivation
   const fixed = fixedOutput(derivation)
@@ -31,7 +28,7 @@ export function downloadOf(derivation: StoreDerivation, mirrors: string): Downlo
   const variables = new Map(env)
   const url = Buffer.from(variables.get('url') ?? '', 'latin1').toString()
   const sha256 = fixed.algorithm === 'sha256' ? fixed.hash : undefined
-  // Guix writes a string of Scheme, or a list of them.
+  // Guix writes the URL as a Scheme string or list of strings.
   const written = [...url.matchAll(/"([^"\\]+)"/g)].map(([, each = '']) => each)
   const urls = written.length === 0 ? [url] : written.flatMap((each) => fromMirrors(each, mirrors))
   if (builder === 'builtin:download' && sha256 !== undefined) {
@@ -46,7 +43,7 @@ export function downloadOf(derivation: StoreDerivation, mirrors: string): Downlo
   }
 }
 
-/** `(gnu "https://…" "https://…")` says where `mirror://gnu/…` may be. */
+/** Expands a URL such as `mirror://gnu/…` using the entry `(gnu "https://…" …)` of the mirror list. */
 function fromMirrors(url: string, mirrors: string): string[] {
   const [, name, path = ''] = /^mirror:\/\/([^/]+)\/(.*)$/.exec(url) ?? []
   if (name === undefined) return [url]

@@ -1,13 +1,10 @@
-/**
- * Signatures of Guix: ECDSA over the curve of Ed25519, which is not the signature of the same name and which Node does
- * not have.
- */
+/** Guix signatures: ECDSA over the Ed25519 curve. This differs from EdDSA, and Node does not implement it. */
 import { createHash, hash } from 'node:crypto'
 import { ed25519 } from '@noble/curves/ed25519.js'
 
 const { Point } = ed25519
 const { Fn: scalars } = Point
-/** A hash has three bits more than the order of the curve. */
+/** A sha256 hash is three bits longer than the curve's order. */
 const EXTRA_BITS = 3n
 const SIGNATURE = /^Signature: 1;([^;\n]*);([\w+/]+=*)$/m
 
@@ -18,11 +15,11 @@ const hexOf = (value: bigint): string => {
   return digits.length % 2 === 0 ? digits : `0${digits}`
 }
 
-/** Signs in the name of a node. `seed` is known to it alone. */
+/** Signs on behalf of a node, with a key derived from the node's secret `seed`. */
 export class GuixSigner {
   readonly #secret: bigint
   readonly #name: string
-  /** As `guix archive --authorize` reads it. */
+  /** The public key in the format of `guix archive --authorize`. */
   readonly publicKey: string
 
   constructor(name: string, seed: Uint8Array) {
@@ -33,10 +30,10 @@ export class GuixSigner {
     this.publicKey = `(public-key (ecc (curve Ed25519) (q #${Buffer.from(point).toString('hex').toUpperCase()}#)))`
   }
 
-  /** The line that follows a signed text, which ends with a line feed. */
+  /** Returns the `Signature:` line for `text`, which must end with a newline. */
   line(text: string): string {
     const digest = digestOf(text)
-    // The same for the same text, and known to nobody else.
+    // A deterministic nonce, derived from the secret key and the digest.
     const nonce = scalarOf(createHash('sha512').update(`${this.#secret}\0${digest}`).digest('hex'))
     const r = scalars.create(Point.BASE.multiply(nonce).toAffine().x)
     const s = scalars.mul(
@@ -49,8 +46,8 @@ export class GuixSigner {
 }
 
 /**
- * The key that has signed what stands before the signature, in hex; undefined for a text without a right one. What
- * follows the signature may be changed by anybody.
+ * Verifies the `Signature:` line and returns the signer's key in hex; undefined if it is missing or invalid. Text after
+ * that line is not signed.
  */
 export function signerOfText(text: string): string | undefined {
   const [line, , encoded = ''] = SIGNATURE.exec(text) ?? []
@@ -69,6 +66,6 @@ export function signerOfText(text: string): string | undefined {
     )
     return scalars.create(point.toAffine().x) === scalarOf(r) ? key.toLowerCase() : undefined
   } catch {
-    return undefined // a key that is no point of the curve, or numbers that no signature has
+    return undefined // the key is not on the curve, or r or s is invalid
   }
 }

@@ -1,7 +1,7 @@
 /** Hashes as Nix and Guix write them: `sha256:<base 32 or hex>`, `sha256-<base 64>`, or the digits alone. */
 import { decodeNix32 } from './nix32.ts'
 
-/** Bytes of each kind of hash. */
+/** Digest size in bytes for each algorithm. */
 const SIZES = { md5: 16, sha1: 20, sha256: 32, sha512: 64 } as const
 type HashAlgorithm = keyof typeof SIZES
 
@@ -12,7 +12,7 @@ export interface NamedHash {
 
 const isAlgorithm = (text: string): text is HashAlgorithm => Object.hasOwn(SIZES, text)
 
-/** `algorithm` is that of a text which names none. Undefined for anything else. */
+/** Parses a hash; undefined if invalid. `algorithm` is the default for text without a prefix. */
 export function parseHash(text: string, algorithm?: string): NamedHash | undefined {
   const [, named = algorithm ?? '', mark = '', digits = ''] =
     /^(?:([a-z0-9]+)([:-]))?([\w+/=]+)$/.exec(text.trim()) ?? []
@@ -22,7 +22,7 @@ export function parseHash(text: string, algorithm?: string): NamedHash | undefin
   return bytes && { algorithm: named, hex: Buffer.from(bytes).toString('hex') }
 }
 
-/** The length tells which base it is. */
+/** Decodes hex, Nix base 32 or base 64, depending on the length. */
 function fromDigits(digits: string, size: number): Uint8Array | undefined {
   if (digits.length !== size * 2) return decodeNix32(digits, size) ?? fromBase64(digits, size)
   return /^[0-9a-fA-F]+$/.test(digits) ? Buffer.from(digits, 'hex') : undefined

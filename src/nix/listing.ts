@@ -1,4 +1,4 @@
-/** The files of an object as binary caches list them (`HASH.ls`), each with its place in the archive. */
+/** Builds a binary cache's `HASH.ls` file: a store object's files with their offsets in the NAR. */
 import { decodeTree, type Entry } from '../wire/core/tree.ts'
 import { narString, paddingOf, type PourBlob } from './nar.ts'
 
@@ -27,7 +27,7 @@ const LINK = sizeOf('(', 'type', 'symlink', 'target')
 const DIRECTORY = sizeOf('(', 'type', 'directory')
 const ENTRY = sizeOf('entry', '(', 'name', 'node')
 
-/** Reads the directories alone. */
+/** Computes the listing from directory blobs only, without reading file contents. */
 export async function listingOf(entry: Entry, pour: PourBlob): Promise<Listing> {
   let at = START
   const list = async (one: Entry): Promise<Listed> => {

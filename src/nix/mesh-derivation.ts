@@ -1,8 +1,8 @@
 /**
- * A derivation of Nix or Guix as one of the mesh.
+ * Converts a Nix or Guix derivation to a mesh derivation.
  *
- * It has its own text without its inputs as one input, and the closures of these as the others: equal work has an equal
- * key, whatever derivation it comes from.
+ * One input is the `.drv` text with its inputs removed; the others are the closures of those inputs. Equal work thus
+ * has the same job key, whichever derivation it comes from.
  */
 import {
   BUILTIN_STORE,
@@ -24,26 +24,26 @@ import { printDerivation, type StoreDerivation } from './derivation-text.ts'
 import { isBuiltin } from './download.ts'
 import { baseOf, hashIn, nameOf } from './store-path.ts'
 
-/** What Hydra gives to builds that ask for nothing else. */
+/** Default time limits for store builds; the same as Hydra's. */
 export const STORE_RUN: RunLimits = {
   ...DEFAULT_LIMITS,
   timeoutMs: 10 * 3600_000,
   maxSilentMs: 3600_000,
 }
 const NAME_CHARS_MAX = 100
-/** The most CPUs of one build. */
+/** Maximum number of CPUs per build. */
 const CPUS_MAX = 64
-/** What Nix asks for that every machine of a mesh has, or that is said by the processors. */
+/** Nix system features that need no node feature: every node has them, or they map to a CPU count. */
 const PLAIN_FEATURES = new Set(['big-parallel', 'benchmark', 'nixos-test', 'uid-range'])
 
-/** Nothing of a machine takes part: as its root a build has an image without files. Its listing has to be stored. */
+/** The empty image that store builds run in, so that they see nothing of the host. This blob must be stored. */
 export const EMPTY_ROOT = encodeTree([])
 const ROOT: InputRef = {
   kind: 'entry',
   entry: { kind: 'dir', ...refOfBytes(EMPTY_ROOT) },
 }
 
-/** An output is a variable. */
+/** Converts an output name to a valid environment variable name. */
 export const variableOf = (output: string): string =>
   output.replaceAll(/[^A-Za-z0-9_]|^(?=\d)/g, '_')
 
@@ -52,14 +52,14 @@ const plainName = (base: string): string =>
     .replaceAll(/[^A-Za-z0-9_.+-]/g, '_')
     .slice(0, NAME_CHARS_MAX)
 
-/** The name that people know. */
+/** Returns a display name for a `.drv` path, without the hash and extension. */
 export const nameOfDerivation = (path: string): string =>
   plainName(baseOf(path).replace(/\.drv$/, '')).replace(/^[.-]/, '_')
 
-/** An input is a file name with a dot, or it would be a variable of the builder. */
+/** Returns the input name for a store path. The dot keeps it from becoming an environment variable. */
 export const inputNamed = (path: string): string => `${hashIn(path)}.${plainName(baseOf(path))}`
 
-/** The text that a worker is given. `sources`: the only objects that it sees, if not all of the closures. */
+/** Returns the `.drv` text to send to a worker. If `sources` is given, the build sees only those objects. */
 export const recipeOf = (derivation: StoreDerivation, sources: readonly string[] = []): Buffer =>
   Buffer.from(
     printDerivation({ ...derivation, inputDerivations: [], inputSources: sources }),
@@ -93,7 +93,7 @@ export function meshDerivation(
   }
 }
 
-/** Makes closures of objects that exist: out of its inputs, or fetched by the worker. `outputs` has their paths. */
+/** Returns a derivation that outputs the closures of existing store paths, taken from inputs or fetched. */
 export function objectsDerivation(
   name: string,
   outputs: ReadonlyMap<string, string>,
@@ -103,7 +103,7 @@ export function objectsDerivation(
     name,
     builder: BUILTIN_STORE,
     args: [],
-    // Whoever looks for an object finds what made it.
+    // Record the output paths, so that the job that produced a store path can be found.
     env: Object.fromEntries(outputs),
     inputs,
     outputs: [...outputs.keys()],

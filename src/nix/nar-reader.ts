@@ -1,4 +1,4 @@
-/** Takes an archive of Nix apart: its files and directories become blobs, and all of it an entry. */
+/** Unpacks a NAR (Nix archive) into blobs and trees. */
 import { collectBytes } from '../io/async/collect-bytes.ts'
 import { SMALL_FILE_BYTES } from '../files/ingest.ts'
 import { MeshError } from '../base/errors.ts'
@@ -16,12 +16,12 @@ import { ByteReader, malformed } from './byte-reader.ts'
 import { NAR_MAGIC, type NarSum } from './nar.ts'
 
 export interface NarSink {
-  /** Takes the content of a file; it is read to its end before anything else is. */
+  /** Stores a file's contents. Must consume `content` fully before resolving. */
   file(content: AsyncIterable<Uint8Array>, sizeBytes: number): Promise<BlobRef>
   tree(ref: BlobRef, bytes: Uint8Array): Promise<void>
 }
 
-/** Stores what an archive consists of. */
+/** Returns a sink that writes to a blob store. */
 export const sinkInto = (store: {
   put(source: Uint8Array | AsyncIterable<Uint8Array>, expected?: BlobRef): Promise<BlobRef>
 }): NarSink => ({
@@ -30,7 +30,7 @@ export const sinkInto = (store: {
   tree: async (ref, bytes) => void (await store.put(bytes, ref)),
 })
 
-/** Throws MESH0210 for whatever is not the one archive of its content, and for what follows it. */
+/** Throws MESH0210 for a non-canonical NAR or trailing bytes. */
 export async function readNar(source: AsyncIterable<Uint8Array>, sink: NarSink): Promise<Entry> {
   const reader = new ByteReader(source)
   try {
@@ -43,7 +43,7 @@ export async function readNar(source: AsyncIterable<Uint8Array>, sink: NarSink):
   }
 }
 
-/** Throws MESH0502 for another archive than `nar`; `where` says whose it is. */
+/** Like `readNar`, but throws MESH0502 if the hash or size differs from `nar`. `where` names the source. */
 export async function readKnownNar(
   source: AsyncIterable<Uint8Array>,
   sink: NarSink,
@@ -101,7 +101,7 @@ async function readFile(reader: ByteReader, sink: NarSink): Promise<Entry> {
     await reader.expect('')
     word = await reader.word()
   }
-  // Nix writes the contents of an empty file too. Without them, the archive that is served would have another hash.
+  // Require `contents` even for an empty file, as Nix writes it; otherwise the NAR would be served with another hash.
   if (word !== 'contents') throw malformed(`a file has ${JSON.stringify(word)}`)
   const sizeBytes = await reader.number(BLOB_BYTES_MAX)
   const ref = await sink.file(reader.content(sizeBytes), sizeBytes)

@@ -1,24 +1,24 @@
-/** Archives of Nix and Guix: the one sequence of bytes that a file, link or directory has. */
+/** Writes NARs (Nix archives), the canonical serialization of a file, symlink or directory. */
 import { Hasher, type BlobRef, type Digest } from '../wire/core/digest.ts'
 import { decodeTree, type Entry } from '../wire/core/tree.ts'
 import type { ReadBlob } from '../files/materialize.ts'
 
 export const NAR_MAGIC = 'nix-archive-1'
-/** Small pieces are sent together. */
+/** Small writes are buffered up to this size. */
 const PIECE_BYTES = 64 * 1024
 const EMPTY = Buffer.alloc(8)
 
-/** Bytes that fill the last word of eight. */
+/** Returns the padding needed to reach a multiple of 8 bytes. */
 export const paddingOf = (sizeBytes: number): number => (8 - (sizeBytes % 8)) % 8
 
-/** A number of 64 bits, the lowest byte first. */
+/** Encodes a 64-bit little-endian integer. */
 export function narNumber(value: number): Buffer {
   const bytes = Buffer.alloc(8)
   bytes.writeBigUInt64LE(BigInt(value))
   return bytes
 }
 
-/** A string behind its length, filled up to a whole word. */
+/** Encodes a length-prefixed string, padded to a multiple of 8 bytes. */
 export function narString(text: string): Buffer {
   const size = Buffer.byteLength(text)
   const bytes = Buffer.alloc(8 + size + paddingOf(size))
@@ -38,9 +38,9 @@ const ENTRY = strings('entry', '(', 'name')
 const NODE = strings('node')
 const END = strings(')')
 
-/** Takes bytes in their order, and may be called again before it has resolved. The bytes may change as soon as it has. */
+/** Consumes chunks in order. May be called again before it resolves; the buffer may be reused once it has. */
 export type Take = (bytes: Uint8Array) => Promise<void>
-/** Passes all bytes of a blob on. */
+/** Streams a blob's bytes to `take`. */
 export type PourBlob = (ref: BlobRef, take: Take) => Promise<void>
 
 export const pourBy =
@@ -49,7 +49,7 @@ export const pourBy =
     for await (const piece of read(ref)) await take(piece)
   }
 
-/** Passes the archive of an entry on. `pour` gives the blobs of which it consists. */
+/** Streams the entry's NAR to `take`, reading its blobs with `pour`. */
 export async function pourNar(entry: Entry, pour: PourBlob, take: Take): Promise<void> {
   let pending: Uint8Array[] = []
   let pendingBytes = 0
@@ -63,7 +63,7 @@ export async function pourNar(entry: Entry, pour: PourBlob, take: Take): Promise
     pendingBytes = 0
     await take(bytes)
   }
-  // Copied, since its buffer is used again.
+  // Copy the chunk, since its buffer will be reused.
   const keep = async (bytes: Uint8Array): Promise<void> => add(Buffer.from(bytes))
   const walk = async (one: Entry): Promise<void> => {
     if (one.kind === 'symlink') {
@@ -95,13 +95,13 @@ export async function pourNar(entry: Entry, pour: PourBlob, take: Take): Promise
   await flush()
 }
 
-/** What an archive is known by. */
+/** The hash and size of a NAR. */
 export interface NarSum {
   readonly sha256: Digest
   readonly sizeBytes: number
 }
 
-/** `look` sees each piece of the archive. */
+/** Computes the hash and size of the entry's NAR. `look` is called with each chunk. */
 export async function sumOf(
   entry: Entry,
   pour: PourBlob,

@@ -1,4 +1,4 @@
-/** What a binary cache tells of an object, and the signature on it. */
+/** Parses, prints, signs and verifies `.narinfo` files, a binary cache's metadata for a store object. */
 import { createPrivateKey, createPublicKey, sign, verify } from 'node:crypto'
 import { MeshError } from '../base/errors.ts'
 import { collectBytes } from '../io/async/collect-bytes.ts'
@@ -15,24 +15,24 @@ export interface NarInfo {
   readonly nar: NarSum
   /** Full paths, in the order in which they are signed. */
   readonly references: readonly string[]
-  /** Where the archive is, relative to the cache. */
+  /** URL of the NAR, relative to the cache. */
   readonly url: string
   readonly compression: string
   readonly signatures: readonly string[]
-  /** The base name of the derivation that built it. */
+  /** Base name of the derivation that built the object. */
   readonly deriver?: string | undefined
-  /** How its path follows from its content; such an object needs no signature. */
+  /** The `CA` field of a content-addressed object, which needs no signature. */
   readonly contentAddress?: string | undefined
-  /** Other caches that may have it. No cache tells this: it is for whoever fetches. */
+  /** Other caches to try when fetching. A mesh extension that real caches do not send. */
   readonly caches?: readonly string[] | undefined
 }
 
-/** The text of a `.narinfo`, as it comes over a connection. */
+/** Reads a `.narinfo` from a stream, up to INFO_BYTES_MAX. */
 export async function narInfoText(source: AsyncIterable<Uint8Array>): Promise<string> {
   return Buffer.from(await collectBytes(source, INFO_BYTES_MAX)).toString('utf8')
 }
 
-/** Undefined for a text that lacks what is needed. Unknown fields are no mistake. */
+/** Parses a `.narinfo`; undefined if a required field is missing. Unknown fields are ignored. */
 export function parseNarInfo(text: string): NarInfo | undefined {
   const fields = new Map<string, string[]>()
   for (const line of text.split(/\r?\n/)) {
@@ -66,10 +66,10 @@ export function parseNarInfo(text: string): NarInfo | undefined {
   }
 }
 
-/** In the order in which they are unpacked with the least effort. */
+/** Compression formats, cheapest to decompress first. */
 const COMPRESSIONS = ['none', 'zstd', 'gzip', 'br', 'xz', 'lzip', 'bzip2']
 
-/** Caches of Guix have an archive in several compressions. */
+/** Picks the archive that is cheapest to decompress. Guix caches offer several. */
 function bestArchive(
   urls: readonly string[],
   compressions: readonly string[],
@@ -104,7 +104,7 @@ export function printNarInfo(info: NarInfo): string {
 export const nixHash = ({ sha256 }: Pick<NarSum, 'sha256'>): string =>
   encodeNix32(Buffer.from(sha256, 'hex'))
 
-/** What is signed: neither the address nor the compression of the archive is part of it. */
+/** Returns the string that is signed. It excludes the NAR's URL and compression. */
 export const fingerprintOf = ({
   path,
   nar,
@@ -112,11 +112,11 @@ export const fingerprintOf = ({
 }: Pick<NarInfo, 'path' | 'nar' | 'references'>): string =>
   `1;${path};sha256:${nixHash(nar)};${nar.sizeBytes};${references.join(',')}`
 
-/** DER before the 32 bytes of a key. */
+/** The DER prefix that precedes a raw 32-byte Ed25519 key. */
 const PRIVATE_HEAD = Buffer.from('302e020100300506032b657004220420', 'hex')
 const PUBLIC_HEAD = Buffer.from('302a300506032b6570032100', 'hex')
 
-/** `name:` and the key in base 64. Throws MESH0104. */
+/** Parses a key of the form `name:base64`. Throws MESH0104. */
 function parseKey(
   text: string,
   bytesMin: number,
@@ -128,13 +128,13 @@ function parseKey(
   return { name, bytes }
 }
 
-/** The public half of a secret key, which has both. Throws MESH0104. */
+/** Extracts the public key from a Nix secret key. Throws MESH0104. */
 export function publicKeyIn(secretKey: string): string {
   const { name, bytes } = parseKey(secretKey, 64)
   return `${name}:${bytes.subarray(32).toString('base64')}`
 }
 
-/** Signs by a secret key as `nix key generate-secret` writes it. Throws MESH0104. */
+/** Signs text with a key in the format of `nix key generate-secret`. Throws MESH0104. */
 export function signText(text: string, secretKey: string): string {
   const { name, bytes } = parseKey(secretKey, 64)
   const key = createPrivateKey({
@@ -145,7 +145,7 @@ export function signText(text: string, secretKey: string): string {
   return `${name}:${sign(null, Buffer.from(text), key).toString('base64')}`
 }
 
-/** Whether one of the public keys has signed it. */
+/** Whether the object has a valid signature from one of the keys. */
 export function isSigned(
   info: Pick<NarInfo, 'path' | 'nar' | 'references' | 'signatures'>,
   publicKeys: readonly string[],
@@ -166,6 +166,6 @@ export function isSigned(
   })
 }
 
-/** The file `nix-cache-info`. A lower priority is asked first; the public cache has 40. */
+/** Returns the `nix-cache-info` file. Caches with a lower priority are queried first; the public cache has 40. */
 export const cacheInfo = (store: StoreDirectory, priority: number): string =>
   `StoreDir: ${store}\nWantMassQuery: 1\nPriority: ${priority}\n`

@@ -1,7 +1,7 @@
-/** The base 32 of Nix and Guix, whose text has the last digits first. */
+/** The base 32 encoding of Nix and Guix, which starts from the last byte. */
 
 const ALPHABET = '0123456789abcdfghijklmnpqrsvwxyz'
-/** The value of each character code; NO_DIGIT for all that are none. */
+/** Maps a character code to its digit value, or to NO_DIGIT. */
 export const DIGITS = new Uint8Array(256).fill(0xff)
 export const NO_DIGIT = 0xff
 for (let value = 0; value < ALPHABET.length; value++) DIGITS[ALPHABET.charCodeAt(value)] = value
@@ -19,7 +19,7 @@ export function encodeNix32(bytes: Uint8Array): string {
   return text
 }
 
-/** Undefined for another length, for letters that the alphabet lacks, and for bits beyond the last byte. */
+/** Decodes `byteCount` bytes. Returns undefined for a wrong length, an invalid character or excess bits. */
 export function decodeNix32(text: string, byteCount: number): Uint8Array | undefined {
   if (text.length !== lengthOf(byteCount)) return undefined
   const bytes = new Uint8Array(byteCount)

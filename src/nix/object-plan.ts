@@ -1,22 +1,22 @@
 /**
- * How a build gets objects that exist already: from a closure in the mesh, or by jobs that fetch them from binary
- * caches, each after what it refers to. So workers fetch them, and nobody passes them on.
+ * Plans how a build gets existing store objects: from a closure in the mesh, or through jobs that fetch them from
+ * binary caches in reference order. Workers thus download them directly.
  */
 import { OBJECTS, type Derivation, type InputRef } from '../wire/jobs/derivation.ts'
 import { refOfBytes, type BlobRef, type Digest } from '../wire/core/digest.ts'
 import { inputNamed, nameOfDerivation, objectsDerivation } from './mesh-derivation.ts'
 import { printNarInfo, type NarInfo } from './narinfo.ts'
 
-/** Where an object is. */
+/** The location of a store object. */
 export type FoundObject =
   | {
       readonly kind: 'mesh'
       readonly path: string
       readonly closure: BlobRef
-      /** What it refers to that the closure lacks. */
+      /** Referenced store paths that the closure does not contain. */
       readonly needs: readonly string[]
     }
-  /** Its address is absolute. */
+  /** In a binary cache; `info.url` is absolute. */
   | { readonly kind: 'cache'; readonly path: string; readonly info: NarInfo }
 
 export type FindObjects = (paths: readonly string[]) => Promise<ReadonlyMap<string, FoundObject>>
@@ -24,20 +24,20 @@ export type FindObjects = (paths: readonly string[]) => Promise<ReadonlyMap<stri
 export class ObjectPlan {
   readonly #find: FindObjects
   readonly #found = new Map<string, FoundObject | undefined>()
-  /** Names of the derivations that fetch objects. */
+  /** The name of the fetch derivation for each store path. */
   readonly #names = new Map<string, string>()
   readonly #taken: Set<string>
   readonly derivations: Derivation[] = []
-  /** What has to be stored besides. */
+  /** Blobs that `derivations` refer to, which the caller must store. */
   readonly blobs = new Map<Digest, Uint8Array>()
 
-  /** `taken`: names that are in the graph already. */
+  /** `taken` holds the derivation names already used in the graph. */
   constructor(find: FindObjects, taken: Set<string>) {
     this.#find = find
     this.#taken = taken
   }
 
-  /** Those of the paths that can be had, with all that they refer to. */
+  /** Returns those of `paths` whose whole closure can be obtained. */
   async available(paths: readonly string[]): Promise<ReadonlySet<string>> {
     await this.#locate(paths)
     return new Set(paths.filter((path) => this.#isWhole(path)))
@@ -62,7 +62,7 @@ export class ObjectPlan {
     return object !== undefined && referencesOf(object).every((other) => this.#isWhole(other, seen))
   }
 
-  /** Closures that together have the objects, all of which are available. */
+  /** Returns the derivation inputs that provide the paths, which must all be available. */
   inputsFor(paths: Iterable<string>): Record<string, InputRef> {
     const inputs: Record<string, InputRef> = {}
     const add = (path: string): void => {
@@ -89,7 +89,7 @@ export class ObjectPlan {
     return { kind: 'output', derivation: name, output: 'out' }
   }
 
-  /** Adds a derivation whose outputs are objects that exist: out of `inputs`, or fetched. */
+  /** Adds a derivation that outputs existing store objects, taken from `inputs` or fetched. */
   add(
     name: string,
     outputs: ReadonlyMap<string, string>,
@@ -119,7 +119,7 @@ export class ObjectPlan {
   }
 }
 
-/** What has to be found besides. */
+/** Returns the other store paths that must be located for this object. */
 const referencesOf = (object: FoundObject): readonly string[] =>
   object.kind === 'mesh'
     ? object.needs

@@ -1,9 +1,9 @@
-/** What outputs may refer to, and how large they may be. Pure; each check gives what is wrong in words, or nothing. */
+/** Checks a Nix build's outputs against the derivation's reference and size restrictions. */
 import { Attributes } from './attributes.ts'
 import { closureOf, type Closure } from './closure.ts'
 import type { StoreDerivation } from './derivation-text.ts'
 
-/** `known` has all outputs and whatever they refer to. */
+/** Describes the first violation, if any. `known` must contain the outputs and their closures. */
 export function findProblem(derivation: StoreDerivation, known: Closure): string | undefined {
   const attributes = new Attributes(derivation)
   return (
@@ -13,7 +13,7 @@ export function findProblem(derivation: StoreDerivation, known: Closure): string
   )
 }
 
-/** Objects are removed when nothing refers to them: two that refer to each other would stay for ever. */
+/** Detects reference cycles between outputs, which could never be garbage-collected. */
 function findCircle({ outputs }: StoreDerivation, known: Closure): string | undefined {
   const paths = new Set(outputs.map(({ path }) => path))
   const namedBy = (path: string): string[] =>
@@ -39,8 +39,8 @@ const RULES = [
 ] as const
 
 /**
- * What the derivation itself says of its outputs: paths, or names of its outputs. Structured attributes say it of each
- * output, which then counts among its own requisites.
+ * Checks `allowedReferences` and related attributes, which list store paths or output names. With structured attributes
+ * they are per output, and an output counts among its own requisites.
  */
 function findForbidden(
   { outputs }: StoreDerivation,

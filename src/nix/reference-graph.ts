@@ -7,11 +7,11 @@ import { fixedPath, nameOf, parseStorePath, textPath } from './store-path.ts'
 export interface GraphSource {
   /** All objects that the builder sees. */
   readonly inputs: Closure
-  /** The paths of the outputs of each derivation among them. */
+  /** Output paths of each `.drv` file among `inputs`. */
   readonly outputsOf?: ReadonlyMap<string, readonly string[]> | undefined
 }
 
-/** For each object its path, nobody as its maker, and its references: a line each. */
+/** Formats the closure of `root`, one field per line: path, empty deriver, reference count, references. */
 export const graphText = (source: GraphSource, root: string): string =>
   objectsOf(source, [root])
     .map(({ path, references }) => `${[path, '', references.length, ...references].join('\n')}\n`)
@@ -33,7 +33,7 @@ export function graphJson(source: GraphSource, roots: readonly string[]): unknow
   })
 }
 
-/** Sorted by path. A derivation brings its outputs along. A root may be any path in an object. */
+/** Returns the closure of `roots`, sorted, including the outputs of its `.drv` files. A root may be a subpath. */
 function objectsOf({ inputs, outputsOf }: GraphSource, roots: readonly string[]): StoreObject[] {
   const named = roots.map((path) => path.split('/').slice(0, 4).join('/'))
   const outputs = [...closureOf(inputs, named).keys()].flatMap((path) => outputsOf?.get(path) ?? [])
@@ -42,7 +42,7 @@ function objectsOf({ inputs, outputsOf }: GraphSource, roots: readonly string[])
   )
 }
 
-/** A closure does not record how a path was made, so each way by sha256 is tried. */
+/** Infers the object's content address, which closures do not record, by trying each sha256 scheme. */
 function contentAddressOf({ path, entry, nar, references }: StoreObject): string | undefined {
   const { store = '/nix/store', base = '' } = parseStorePath(path) ?? {}
   const name = nameOf(base)

@@ -1,19 +1,19 @@
 /**
- * Finds the objects of a store that bytes refer to: the hashes of their names, wherever they stand.
+ * Scans bytes for references to store objects, by searching for the hash part of their paths.
  *
- * As in Nix, what is compressed or encoded hides its references.
+ * As in Nix, references in compressed or encoded data are not found.
  */
 import { DIGITS, NO_DIGIT } from './nix32.ts'
 import { HASH_CHARS } from './store-path.ts'
 
-/** The first digits of all wanted hashes are one bit each: text of digits alone needs no further look. */
+/** Length of the hash prefixes in the bitmap that rejects most candidates without a set lookup. */
 const PREFIX_CHARS = 4
 
 export class WantedHashes {
   readonly #hashes: ReadonlySet<string>
   readonly #prefixes = new Uint8Array(1 << (PREFIX_CHARS * 5 - 3))
 
-  /** The first 32 letters of the names of all objects that may be meant. */
+  /** `hashes` are the 32-character hash parts of all candidate store paths. */
   constructor(hashes: Iterable<string>) {
     this.#hashes = new Set(hashes)
     for (const hash of this.#hashes) {
@@ -26,7 +26,7 @@ export class WantedHashes {
     return this.#hashes.size
   }
 
-  /** The hash that stands there. */
+  /** Returns the candidate hash that starts at offset `at`, if any. */
   at(bytes: Buffer, at: number): string | undefined {
     const prefix = prefixAt(bytes, at)
     if (((this.#prefixes[prefix >> 3] ?? 0) & (1 << (prefix & 7))) === 0) return undefined
@@ -35,11 +35,11 @@ export class WantedHashes {
   }
 }
 
-/** Looks through one object. */
+/** Scans one store object, chunk by chunk. */
 export class ReferenceScanner {
   readonly #wanted: WantedHashes
   readonly #found = new Set<string>()
-  /** The end of what was seen: a hash may begin there. */
+  /** The last bytes seen, for hashes that span two chunks. */
   #tail: Buffer = Buffer.alloc(0)
 
   constructor(wanted: WantedHashes) {
@@ -65,14 +65,14 @@ export class ReferenceScanner {
   #scan(bytes: Buffer): void {
     const last = bytes.byteLength - HASH_CHARS
     for (let at = 0; at <= last;) {
-      // From the end: one letter that no hash has rules out all places up to it.
+      // Check backwards: an invalid character rules out every start position up to it.
       let check = HASH_CHARS - 1
       while (check >= 0 && DIGITS[bytes[at + check] ?? 0] !== NO_DIGIT) check--
       if (check >= 0) {
         at += check + 1
         continue
       }
-      // All places of a run of digits, each of which needs one further letter.
+      // Slide through a run of valid digits, checking only one new character per position.
       do {
         const hash = this.#wanted.at(bytes, at)
         if (hash !== undefined) this.#found.add(hash)

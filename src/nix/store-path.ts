@@ -1,16 +1,16 @@
-/** Store paths: `/nix/store/HASH-NAME`, whose hash tells how the object came to be. */
+/** Parses and computes store paths: `/nix/store/HASH-NAME`. */
 import { hash } from 'node:crypto'
 import { encodeNix32 } from './nix32.ts'
 
-/** The stores that are known; their objects may lie side by side. */
+/** The supported store directories, which can be used side by side. */
 export const STORES = ['/nix/store', '/gnu/store'] as const
 export type StoreDirectory = (typeof STORES)[number]
 
-/** Letters of the hash in the name of an object. */
+/** Length of a store path's hash part. */
 export const HASH_CHARS = 32
 const HASH_BYTES = 20
 const NAME_CHARS_MAX = 211
-/** Of an object: 32 digits of base 32, a dash, and its name. */
+/** Matches a store path's base name: 32 base 32 digits, a dash and a name. */
 const BASE_NAME = /^[0-9a-df-np-sv-z]{32}-[0-9a-zA-Z+\-._?=]+$/
 
 export interface StorePath {
@@ -19,7 +19,7 @@ export interface StorePath {
   readonly base: string
 }
 
-/** Undefined for whatever is not the path of an object itself. */
+/** Parses a top-level store path; undefined for anything else, including subpaths. */
 export function parseStorePath(path: string): StorePath | undefined {
   const store = STORES.find((directory) => path.startsWith(`${directory}/`))
   if (store === undefined) return undefined
@@ -30,14 +30,14 @@ export function parseStorePath(path: string): StorePath | undefined {
 export const isBaseName = (base: string): boolean =>
   base.length <= HASH_CHARS + 1 + NAME_CHARS_MAX && BASE_NAME.test(base)
 
-/** `HASH-NAME`, of the path of an object. */
+/** Returns the `HASH-NAME` part of a store path. */
 export const baseOf = (path: string): string => path.slice(path.lastIndexOf('/') + 1)
-/** The name behind the hash. */
+/** Returns the `NAME` part of `HASH-NAME`. */
 export const nameOf = (base: string): string => base.slice(HASH_CHARS + 1)
 export const hashOf = (base: string): string => base.slice(0, HASH_CHARS)
 export const hashIn = (path: string): string => hashOf(baseOf(path))
 
-/** The path of an object of `type`, of whose making `inner` is the sha256 in hex. */
+/** Computes a store path from its type, inner sha256 (hex) and name. */
 function makePath(store: StoreDirectory, type: string, inner: string, name: string): string {
   const digest = hash('sha256', `${type}:sha256:${inner}:${store}:${name}`, 'buffer')
   const folded = new Uint8Array(HASH_BYTES)
@@ -46,7 +46,7 @@ function makePath(store: StoreDirectory, type: string, inner: string, name: stri
   return `${store}/${encodeNix32(folded)}-${name}`
 }
 
-/** Of a text that refers to other objects, such as a derivation. */
+/** Computes the store path of a text file with references, such as a `.drv`. */
 export function textPath(
   store: StoreDirectory,
   name: string,
@@ -55,7 +55,7 @@ export function textPath(
   return makePath(store, ['text', ...references.toSorted()].join(':'), sha256, name)
 }
 
-/** Of an output that is known by what it is made from. */
+/** Computes the store path of an input-addressed output. */
 export function outputPath(
   store: StoreDirectory,
   name: string,
@@ -67,7 +67,7 @@ export function outputPath(
 const outputName = (name: string, output: string): string =>
   output === 'out' ? name : `${name}-${output}`
 
-/** Of an output that is known by its content. `algorithm` begins with `r:` where the archive is hashed, not the file. */
+/** Computes the store path of a fixed output. An `r:` prefix on `algorithm` means that the NAR is hashed. */
 export function fixedPath(
   store: StoreDirectory,
   name: string,

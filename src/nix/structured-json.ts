@@ -1,6 +1,6 @@
-/** JSON as Nix writes it, which an output may hold: keys in the order of their bytes, and numbers as they were written. */
+/** Reproduces Nix's JSON exactly, since outputs may embed it: keys sorted bytewise and numbers kept verbatim. */
 
-/** A number by its text: Nix has integers of 64 bits. */
+/** A number kept as text, since Nix's 64-bit integers do not fit in a double. */
 export class JsonNumber {
   readonly text: string
 
@@ -20,7 +20,7 @@ export const isObject = (value: unknown): value is Record<string, unknown> =>
   !Array.isArray(value) &&
   !(value instanceof JsonNumber)
 
-/** An object of JavaScript has keys such as `9` and `10` first, whatever their order was. */
+/** Returns the entries sorted bytewise. An object cannot hold this order: JavaScript puts integer keys first. */
 export const entriesOf = (value: Record<string, unknown>): [string, unknown][] =>
   Object.entries(value).toSorted(([a], [b]) => Buffer.compare(Buffer.from(a), Buffer.from(b)))
 

@@ -1,4 +1,4 @@
-/** The sessions of open requests, with their direct jobs and slots. Volatile: made anew from steps and grants. */
+/** The sessions of open requests, with their direct jobs and slots. Volatile: rebuilt from steps and grants. */
 import assert from 'node:assert/strict'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import type { Derivation } from '../../wire/jobs/derivation.ts'
@@ -12,31 +12,31 @@ import type { Attempt, Job, Request, SessionRef, Step } from '../state/model.ts'
 const EARLY_MAX = 4_096
 
 export interface Session extends SessionRef {
-  /** Undefined after a restart. */
+  /** Id of the session's first part; undefined after a restart. */
   readonly firstPart: string | undefined
-  /** Several if a request was full and the client went on in another. */
+  /** The session's requests; more than one if a request filled up and the client continued in another. */
   readonly requests: Set<Request>
   readonly demands: Map<string, Demand>
-  /** By name: reports that came before their job's part, or during its lookup. */
+  /** Reports that arrived before their job's part or during its cache lookup, by derivation name. */
   readonly early: BoundedMap<string, { readonly slot: Attempt; readonly reported: ReportedJob }>
-  /** The jobs that the client waited for at its last part. The root's own count includes unreported results. */
+  /** Number of jobs that the client was waiting for at its last part. The root's count lags behind it. */
   jobCount: number
-  /** Grows when the pools may have changed. */
+  /** Incremented when the session's slot pools may have changed. */
   poolsVersion: number
 }
 
-/** The jobs of one session, request and shape, and their slots. */
+/** The direct jobs of one session and request that need the same kind of slot (`shape`), and their slots. */
 export interface Demand {
   readonly session: Session
   readonly request: Request
   readonly shape: Digest
   readonly derivation: Derivation
-  /** The step that was cleared last. */
+  /** The most recently cleared step, used as the template for new slots. */
   like: Step
-  /** Jobs that no worker has reported yet, each with the time when it was cleared; the oldest first. */
+  /** Jobs that the client may send to a slot and no worker has reported yet, with their clearing times; oldest first. */
   readonly cleared: Map<Job, number>
   readonly running: Set<Job>
-  /** Jobs on their way to the durable path, each with the slots that may still run it. */
+  /** Jobs being moved to the scheduler's queue, each with the slots that may still run it. */
   readonly fenced: Map<Job, Set<Attempt>>
   /** Slots in the queue. */
   readonly waiting: Set<Job>
@@ -45,9 +45,9 @@ export interface Demand {
   /** Slots that are recalled, or whose worker is offline. */
   readonly leaving: Set<Attempt>
   reportedAtMs: number
-  /** New jobs take the durable path until then. */
+  /** Until this time, new jobs go through the scheduler's queue instead of slots. */
   durableUntilMs: number
-  /** No slot is queued before then. */
+  /** Earliest time at which another slot may be queued. */
   notBeforeMs: number
 }
 

@@ -1,8 +1,8 @@
-/** The endpoints that feed one open request, and the sum of their reports. */
+/** Tracks the entry nodes that submit to one open request, and sums their build reports. */
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { OPEN_IDLE_MS, REPORT_SLOWEST_MAX, type BuildReport } from '../../wire/jobs/build-report.ts'
 
-/** Nodes and reports of one request; beyond it the one that was heard longest ago is forgotten. */
+/** Maximum number of nodes, and of reports, per request; the least recently updated is evicted. */
 const SHARES_MAX = 256
 
 export class SharedReports {
@@ -17,12 +17,12 @@ export class SharedReports {
     this.#heardMs.delete(node)
   }
 
-  /** The nodes that have neither left nor fallen silent. */
+  /** Returns the nodes that have neither left nor timed out. */
   active(nowMs: number): string[] {
     return [...this.#heardMs].flatMap(([node, atMs]) => (nowMs - atMs < OPEN_IDLE_MS ? [node] : []))
   }
 
-  /** Replaces the report of one share, and returns the sum of all. */
+  /** Replaces one sender's report, and returns the sum of all reports. */
   sumWith(share: string, report: BuildReport): BuildReport {
     this.#reports.setNewest(share, { ...report, misses: [], local: [] })
     const all = [...this.#reports.values()]

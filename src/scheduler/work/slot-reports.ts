@@ -1,4 +1,4 @@
-/** Turns the jobs that workers report from their slots into attempts, whose outcomes are judged like any other. */
+/** Records the jobs that workers report from their slots as ordinary attempts. */
 import { actionDigest, makeAction } from '../../wire/jobs/action.ts'
 import type { SlotJob } from '../../wire/work/slot-leases.ts'
 import { fingerprintOfUserland, fitsStep } from '../match/userlands.ts'
@@ -15,7 +15,7 @@ import type { SlotSupply } from './slot-supply.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { isCacheable } from '../state/credentials.ts'
 
-/** Attempts of one job. Reports of further ones are ignored. */
+/** Maximum number of attempts per job; reports of further ones are ignored. */
 const ATTEMPTS_MAX = 32
 /** After a cancel, the workers have this long to report the jobs that they had finished. */
 const AFTER_CANCEL_MS = 10_000
@@ -36,7 +36,7 @@ export class SlotReports {
     this.#parts = parts
   }
 
-  /** Jobs of slots that the node does not run are ignored. */
+  /** Processes a worker's job reports, ignoring those for slots that it does not run. */
   take(peerId: string, jobs: readonly ReportedJob[]): void {
     const { state, moment } = this.#ledger
     const { sessions, slotSupply } = this.#parts
@@ -55,7 +55,7 @@ export class SlotReports {
     }
   }
 
-  /** The job stays cancelled, and the next build gets a cache hit. */
+  /** Caches a result that arrives just after its request was cancelled, so that the next build gets a hit. */
   #cacheAfterCancel(peerId: string, { slot: id, name, finished, result }: ReportedJob): void {
     if (result === undefined || finished?.outcome.kind !== 'built') return
     const { state, moment } = this.#ledger
@@ -79,13 +79,13 @@ export class SlotReports {
     this.#ledger.ask({ type: 'commit', peerId, result, signed: finished.outcome.result })
   }
 
-  /** After a restart a cleared action is looked up again. Its report is journaled at once. */
+  /** Whether a report must wait for the step's cache lookup. Run-once actions recovered at a restart never wait. */
   #isEarly({ phase, job }: Step): boolean {
     if (job?.phase !== 'lookup') return phase === 'blocked'
     return !mustRunOnce(job) || !this.#parts.sessions.demandOf.has(job)
   }
 
-  /** Records the early reports of a job whose lookup has ended. With a cache hit only a result counts, and is not cached. */
+  /** Records a job's early reports once its lookup ends. After a hit, only a result is used, and it is not cached. */
   resume(job: Job, { isHit } = { isHit: false }): void {
     for (const step of job.waiters) {
       const { name } = step.derivation
@@ -124,7 +124,7 @@ export class SlotReports {
     attempt.runner = slot.runner
     attempt.confirmed = true
     if (finished !== undefined) {
-      // Judging a failure may take a moment, and may outlast the slot.
+      // Detach the attempt first: processing a failure may take longer than the slot lives.
       slot.job.slot?.running.delete(attempt)
       this.#parts.outcomes.finish(node, { ...finished, runner: slot.runner }, result)
     } else if (running !== undefined) {
@@ -180,7 +180,7 @@ export class SlotReports {
 const actionIn = ({ system, machine, userland }: Attempt, { resolved }: Job): Digest =>
   actionDigest(makeAction(resolved, { system, machine }, fingerprintOfUserland(system, userland)))
 
-/** A slot serves its session in all its requests. An unfinished step is preferred. */
+/** Finds the named step in any of the session's requests, preferring an unfinished one. */
 function stepOf({ request, session }: Demand, name: string): Step | undefined {
   let step = request.steps.get(name)
   for (const { steps } of session.requests)

@@ -1,4 +1,4 @@
-/** Keeps as many slots queued or granted as each demand has jobs, and follows them to their end. */
+/** Keeps one slot queued or granted for each direct job, and tracks slots until they end. */
 import { Deadlines } from '../../base/indexed-heap.ts'
 import { derivedId } from '../../base/random.ts'
 import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
@@ -15,11 +15,11 @@ import type { NodeEntry } from '../state/node-entry.ts'
 import type { Attempts } from './attempts.ts'
 import { slotsOf, type Demand, type Sessions } from './sessions.ts'
 
-/** A client that has had a slot and a cleared job for this long, and has started nothing, is gone or has no route. */
+/** A client that leaves a slot unused this long, despite having a job, is presumed gone or unable to reach it. */
 const UNUSED_MS = 3_000
-/** After that, or after a worker has refused a slot, new jobs of the demand take the durable path for this long. */
+/** How long new jobs go through the scheduler's queue after a slot went unused or was refused. */
 const DURABLE_MS = 30_000
-/** A relay that had no room for a slot has reported its room after this time. */
+/** Retry delay after a relay returned a slot for lack of capacity; enough for the relay to report again. */
 const RETURNED_MS = 100
 
 interface Parts {
@@ -74,7 +74,7 @@ export class SlotSupply {
     return fleetVersion + hostFilesVersion
   }
 
-  /** Whether the demand can expect slots. */
+  /** Whether slots can currently be granted for the demand's jobs. */
   isServed({ like, durableUntilMs, serving, request }: Demand): boolean {
     if (request.inParts?.isOpen !== true || this.#ledger.moment.nowMs < durableUntilMs) return false
     const version = this.#fleetVersion
@@ -85,7 +85,7 @@ export class SlotSupply {
     return serving.size > 0 || this.#parts.builders.mayEverRun(requirementOf([like]))
   }
 
-  /** The slot is to end after its current job. */
+  /** Asks the slot to end after its current job. */
   recall({ job, node }: Attempt): void {
     if (job.slot === undefined || job.slot.isRecalled) return
     job.slot.isRecalled = true
@@ -93,7 +93,7 @@ export class SlotSupply {
     this.look(job)
   }
 
-  /** The worker or its relay has ended the slot. */
+  /** Handles the end of a slot, as reported by its worker or relay. */
   finished(slot: Attempt, { outcome }: FinishedAttempt): void {
     const { nowMs } = this.#ledger.moment
     const demand = this.#parts.sessions.demandOf.get(slot.job)
@@ -114,7 +114,7 @@ export class SlotSupply {
     else attempts.giveBack(slot, `${slot.node.name} ended its slot`)
   }
 
-  /** A slot has waited as long as its request allows. The time limits of the jobs apply on the durable path. */
+  /** Handles a slot's wait timeout. If no slot is serving, its jobs move to the queue, where their own limits apply. */
   overdue(job: Job): void {
     const { nowMs } = this.#ledger.moment
     const demand = this.#parts.sessions.demandOf.get(job)
@@ -124,7 +124,7 @@ export class SlotSupply {
     this.#parts.sessions.marked.add(demand)
   }
 
-  /** To be called when the job of a slot has changed. */
+  /** Updates the slot's demand after the slot's job has changed. */
   look(job: Job): void {
     const { sessions, refusals, queues } = this.#parts
     const demand = sessions.demandOf.get(job)
@@ -164,14 +164,14 @@ export class SlotSupply {
     this.startsNothing(demand, slot)
   }
 
-  /** The slot has reported all jobs that it will ever start. */
+  /** Records that the slot will start no more jobs, which releases the jobs fenced on it. */
   startsNothing({ session, fenced }: Demand, slot: Attempt): void {
     for (const jobs of [fenced, ...session.demands.values().map((other) => other.fenced)])
       for (const [job, slots] of jobs)
         if (slots.delete(slot) && slots.size === 0) this.#ledger.marks.jobs.add(job)
   }
 
-  /** Puts the waiting slots of a request where its new priority belongs. */
+  /** Requeues a request's waiting slots after its priority has changed. */
   reorder(request: Request): void {
     for (const { demands } of this.#parts.sessions.of(request))
       for (const { waiting } of demands.values())
@@ -185,7 +185,7 @@ export class SlotSupply {
         for (const slot of serving.keys()) this.recall(slot)
   }
 
-  /** To be called when a request in parts has changed. */
+  /** Recalls or cancels the slots of an open request that was put on hold or has closed. */
   lookAtRequest(request: Request): void {
     const { sessions, attempts } = this.#parts
     if (request.hold !== undefined) this.recallAll(request)

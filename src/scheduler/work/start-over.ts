@@ -1,6 +1,4 @@
-/**
- * Steps of a request that run again although nothing of them was lost: a person says so, or what they have counts no more.
- */
+/** Reruns steps because a user retried them or their results were invalidated. */
 import type { Fact } from '../../wire/work/journal-records.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { CriticalPaths } from '../queue/critical-path.ts'
@@ -23,7 +21,7 @@ export class StartOver {
     this.#parts = parts
   }
 
-  /** `fact` sets the steps back; `why` is the reason that is told of attempts which no other step needs. */
+  /** Applies `fact`, which resets the steps, and restarts them. Unneeded attempts are cancelled with message `why`. */
   run({
     request,
     steps,
@@ -45,7 +43,7 @@ export class StartOver {
     for (const step of steps) this.#parts.steps.open(step)
   }
 
-  /** Without this the step would join what runs again, and be bound to its userland. */
+  /** Cancels a job with no waiters. Otherwise the reset step would rejoin it and be bound to its userland. */
   #leave(job: Job, why: string): void {
     if (job.waiters.size > 0) return
     for (const attempt of job.attempts)

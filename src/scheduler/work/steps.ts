@@ -1,4 +1,4 @@
-/** The steps of requests: which job each waits at, what it is pinned to, and what is run again. */
+/** Attaches steps to jobs, sharing a job between steps where possible, and rewinds steps with lost outputs. */
 import { derivedId } from '../../base/random.ts'
 import { jobKey } from '../../wire/jobs/derivation.ts'
 import type { Digest } from '../../wire/core/digest.ts'
@@ -31,14 +31,14 @@ interface Parts {
   readonly userlands: UserlandChoice
 }
 
-/** Steps of one job key with the same demand ask the same of a node. */
+/** Returns a key that is equal for steps of one job that have the same requirements. */
 const demandOf = ({ request, derivation, rebuild }: Step): string =>
   JSON.stringify([request.wire.id, derivation.needs, derivation.run.verify, rebuild])
 
 export class Steps {
   readonly #ledger: Ledger
   readonly #parts: Parts
-  /** Of jobs that several steps wait at: one waiter for each `demandOf`. */
+  /** For each shared job, one representative waiter per `demandOf` key. */
   readonly #demands = new WeakMap<Job, Map<string, Step>>()
 
   constructor(ledger: Ledger, parts: Parts) {
@@ -46,7 +46,7 @@ export class Steps {
     this.#parts = parts
   }
 
-  /** Lets the step join its job if all its inputs are known. */
+  /** Attaches the step to a new or existing job, if all its inputs are known. */
   open(step: Step): void {
     const { request } = step
     if (step.phase !== 'blocked' || request.state !== 'active') return
@@ -87,7 +87,7 @@ export class Steps {
     }
   }
 
-  /** An open job of the key that the step may wait at; a running job is preferred. */
+  /** Returns an open job with this key that the step can share, preferring a running one. */
   #jobFor(step: Step, key: Digest): Job | undefined {
     const running = this.runningJobFor(step, key)
     if (running !== undefined) return running
@@ -96,26 +96,26 @@ export class Steps {
     return undefined
   }
 
-  /** A running job of the key that the step may wait at. */
+  /** Returns a running job with this key that the step can share. */
   runningJobFor(step: Step, key: Digest): Job | undefined {
     for (const job of this.#ledger.state.openJobs.get(key) ?? [])
       if (job.phase === 'leased' && this.#canJoin(step, job)) return job
     return undefined
   }
 
-  /** Whether the step may wait at the job: the same secrets, the same look-up rule, userlands that may be mixed, and no asking for too much. */
+  /** Whether the step can share the job: secrets, cache use, userlands and requirements must be compatible. */
   #canJoin(step: Step, job: Job): boolean {
     if (job.phase === 'closed' || !mayUseRun(step, job)) return false
-    // The job may be running in a slot already, whatever else the step needs.
+    // The job may already be running in a slot, so the step must need the same kind of slot.
     if (job.shape !== undefined && job.shape !== shapeOfStep(step)) return false
-    // A stored result, or a vote from before, may have just the outputs that were lost.
+    // A cached result or an earlier vote may refer to the very outputs that were lost.
     const isOld = job.phase === 'lookup' || job.votes.length > 0
     if (step.rebuild && !job.rebuild && isOld) return false
-    // Comparing each of n equal steps with all waiters would take n² steps, and it adds nothing to a job that has one.
+    // Skip the checks if an equivalent step already waits, which avoids O(n²) for n equal steps.
     const equal = this.#demands.get(job)?.get(demandOf(step))
     const addsNothing = equal !== undefined && job.waiters.has(equal)
     if (!addsNothing && ![...job.waiters].every((other) => mayShareRun(step, other))) return false
-    // With a job of its own the step gets the stored result that the waiters of this one cannot use.
+    // With its own job, the step can use a cached result that this job's waiters could not.
     if (!step.rebuild && job.passedOver.some((result) => this.mayUse(step, result))) return false
     // Outputs of an audit are not used, and an audit ends as soon as a job needs its node.
     if (isAudit(step) || isAuditJob(job)) return false
@@ -135,26 +135,26 @@ export class Steps {
     })
   }
 
-  /** Whether the step may use the stored result, and the rest of its request can then still be built. */
+  /** Whether the step can use the cached result without making the rest of its request unbuildable. */
   mayUse(step: Step, { userland, builder: { system } }: ActionResult): boolean {
     if (!fitsStep(userland, system, step)) return false
-    // Without any worker everything that is stored is used: what is not stored has to wait in any case.
+    // With no workers online, use any cached result; uncached steps must wait anyway.
     const hasWorkers = this.#ledger.nodes
       .values()
       .some((node) => node.connected && node.environments.length > 0)
     return !hasWorkers || this.isServed(step, system, userland)
   }
 
-  /** Whether a machine is there for the rest of the step's request once something made with `userland` is mixed into it. */
+  /** Whether an available node can build the rest of the step's request once it is bound to `userland`. */
   isServed(step: Step, system: string, userland: Userland | null): boolean {
     if (userland === null) return true
     const bound = bindingsOfStep(step).get(system)
     const merged = mergeUserlands(bound, userland)
-    // A request that has this userland already gains nothing by a run of its own.
+    // The request is already bound to this userland, so a separate build would not help.
     if (bound !== undefined && countOf(merged) === countOf(bound)) return true
     const { nodes, isRecovering } = this.#ledger
     return (
-      // The node that made the results may be about to come back.
+      // After a restart, the node that built the result may be about to reconnect.
       (isRecovering ||
         nodes
           .values()
@@ -163,10 +163,7 @@ export class Steps {
     )
   }
 
-  /**
-   * The waiters of one job whose requests need programs or a userland that the node chosen for all waiters together may
-   * lack.
-   */
+  /** Returns the waiters whose requests need programs or a userland that the shared job's node may lack. */
   shortOfPrograms(waiters: readonly Step[]): Step[] {
     if (waiters.length <= 1) return []
     const { queues, userlands } = this.#parts
@@ -177,7 +174,7 @@ export class Steps {
         queues.wishesOf([step]).programs.some((program) => !together.has(program)) ||
         [...bindings].some(
           ([system, one]) =>
-            // A request that has its userland already gains nothing by a run of its own.
+            // A separate build would not help a request that is already bound.
             !step.isIndependent &&
             !bindingsOfStep(step).has(system) &&
             !userlands.suits(step.request, system, one),
@@ -186,8 +183,8 @@ export class Steps {
   }
 
   /**
-   * Whether the rest of the step's request can be built with the userland, and some node with it has all programs that
-   * the request declares; also true if no userland is better.
+   * Whether some node with the userland can build the rest of the step's request, including its declared programs. Also
+   * true if no other userland would do better.
    */
   #suits(step: Step, system: string, userland: Userland): boolean {
     const { queues, userlands } = this.#parts
@@ -195,24 +192,24 @@ export class Steps {
     if (!userlands.suits(step.request, system, userland)) return false
     const declared = programsOf(step.request, system)
     if (declared.length === 0) return true
-    // If no node that the step itself may run on has a program, a build of its own would lack it too.
+    // Ignore programs that no suitable node has, since a separate build would lack them too.
     const wished = new Set(queues.wishesOf([step]).programs)
     const programs = declared.filter((program) => wished.has(program))
     const { nodes, isRecovering } = this.#ledger
     return (
-      // The node that has them may be about to come back.
+      // After a restart, a node with the programs may be about to reconnect.
       isRecovering ||
       nodes.values().some((node) => mayHaveUserland(node, system, userland, programs)) ||
       !nodes.values().some((node) => mayHavePrograms(node, system, programs))
     )
   }
 
-  /** Whether there are nodes that may ever run a job of these waiters, as many as are to; `job` is theirs where they have one. */
+  /** Whether enough known nodes could run a job shared by these waiters. `job` is their current job, if any. */
   isPossible(waiters: readonly Step[], job?: Job): boolean {
     return this.#parts.builders.areEnough(waiters, job)
   }
 
-  /** The step waits for its inputs again. Its job is given up if no other step needs it. */
+  /** Makes the step wait for its inputs again. Its job is abandoned if no other step needs it. */
   reopen(step: Step): void {
     this.#ledger.fact({
       type: 'reopened',
@@ -221,7 +218,7 @@ export class Steps {
     })
   }
 
-  /** Makes the producer of a lost output run again; false when it did so too often. */
+  /** Reruns the producer of a lost output. Returns false if it has reached REWINDS_MAX. */
   rewind(producer: Step, what: string): boolean {
     if (producer.rewinds >= REWINDS_MAX) return false
     const { request } = producer
@@ -244,7 +241,7 @@ export class Steps {
     this.replace(step, 'asked for after the request was done')
   }
 
-  /** Has the lost output of a requested step built again, or says that this was done too often. */
+  /** Rebuilds a requested step's lost output, or adds a notice that the rewind limit was reached. */
   replace(step: Step, what: string): void {
     if (this.rewind(step, what)) return
     const notice = `an output of ${step.derivation.name} was lost again and is not built more than ${REWINDS_MAX} times`
@@ -252,5 +249,4 @@ export class Steps {
   }
 }
 
-/** How many programs the userland names. */
 const countOf = ({ tools }: Userland): number => Object.keys(tools).length

@@ -1,4 +1,4 @@
-/** Requests as they come, and what their clients say of them later. */
+/** Accepts requests and their parts, and handles later client actions such as cancel and detach. */
 import type { RequestWire } from '../../wire/work/journal-records.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { ProgramSearch } from './program-search.ts'
@@ -33,15 +33,12 @@ export class Submissions {
     this.#parts = parts
   }
 
-  /** Why one more, such as this, does not fit; undefined where it does. */
+  /** Returns why the request cannot be admitted, or undefined if it can. */
   whyFull(wire: Pick<RequestWire, 'user' | 'graph'>): string | undefined {
     return whyFull(this.#ledger.state.active, wire)
   }
 
-  /**
-   * Whether, for each derivation, some node that is known here has its programs and could build it once the node is
-   * free.
-   */
+  /** Whether every derivation matches some known node, including its programs and ignoring current load. */
   couldBuild(wire: RequestWire): boolean {
     const request = makeRequest(wire, 0)
     const steps = [...request.steps.values()]
@@ -52,7 +49,7 @@ export class Submissions {
   submit(wire: RequestWire): void {
     const { state } = this.#ledger
     if (state.requestOrPart(wire.id) !== undefined) return
-    // Only the owner itself audits.
+    // Drop `audits`: only the coordinator itself may create audit requests.
     const { audits: _audits, partOf, session, sessionJobs, ...asked } = wire
     if (partOf === undefined) {
       this.#accept(asked)
@@ -63,7 +60,7 @@ export class Submissions {
     const part = session === undefined || this.#ledger.hasParents ? asked : { ...asked, session }
     if (to.kind === 'new') this.#accept({ ...part, id: to.id }, wire.id)
     else if (to.kind === 'open') this.#add(to.request, part, to.graph)
-    // A client that has not heard the answer asks for the part by its id.
+    // Record the part anyway: a client that missed the response will look it up by id.
     else if ((to.request.inParts?.partIds.length ?? 0) < PARTS_MAX)
       this.#ledger.fact({ type: 'added', request: to.request.wire.id, part: wire.id })
     const request = state.requestOrPart(wire.id)
@@ -115,7 +112,7 @@ export class Submissions {
     const request = this.#ledger.state.requests.get(id)
     if (request === undefined || request.detachable) return
     this.#ledger.fact({ type: 'detachable', request: id })
-    // Sources are at a store node now.
+    // The sources are now on a store node, so more nodes may be able to fetch them.
     this.#parts.reach.refresh()
   }
 

@@ -1,10 +1,9 @@
 /**
- * Builds that several different nodes make, to be compared (`run.verify`).
+ * Verification (`run.verify`): builds a job on several nodes and compares the results.
  *
- * Each result is a vote. The first build is granted like any other. Further builds begin at once on nodes that no
- * waiting job could use (further-builds.ts), or else when the job is first in its queue again. With enough equal votes
- * one result is committed; the first vote that differs fails all steps that asked for a comparison. A step that waits
- * for the same job and asked for one build takes the first vote.
+ * Each result is a vote. The first build is granted normally. The others start at once on nodes that no waiting job
+ * needs, or else when the job reaches the front of its queue again. With enough equal votes one result is committed;
+ * any differing vote fails all steps that requested verification. Steps that did not request it use the first vote.
  */
 import type { VoteWire } from '../../wire/work/journal-records.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
@@ -40,8 +39,8 @@ import { isCacheable } from '../state/credentials.ts'
 type Failed = Extract<FinishedAttempt['outcome'], { kind: 'failed' }>
 
 /**
- * Failures of the build's own making: one beside a success says that the build is not reproducible. Limits,
- * memory and programs that are not there say something of the node.
+ * Failures caused by the build itself, which show non-reproducibility if another node succeeded. Exceeded limits and
+ * missing programs depend on the node instead.
  */
 const OWN_FAILURES: readonly Failed['code'][] = ['MESH0401', 'MESH0403', 'MESH0408']
 
@@ -63,13 +62,13 @@ export class Verify {
     this.#parts = parts
   }
 
-  /** A stored result: if its votes are not enough for all, they count for the nodes that gave them. */
+  /** Counts a cached result's builders as votes, and completes the waiters for which those suffice. */
   lookedUp(job: Job, takers: ReadonlySet<Step>, result: ActionResult): void {
     if (job.votesWanted <= 1 || job.waiters.size === 0 || job.votes.length > 0) return
-    // Builds for all waiters together are made in one environment.
+    // All builds share one environment, so the result must suit every waiter.
     if ([...job.waiters].some((step) => !takers.has(step))) return
     const votes = this.#storedVotes(result)
-    // If too few nodes can add votes in this environment, others may still make all builds in another one.
+    // If too few nodes have the cached result's environment, ignore it and verify from scratch in another.
     const isStuck = !this.#couldGoOn(job, result, votes)
     if (isStuck && this.#parts.builders.areEnough([...job.waiters], undefined)) return
     for (const vote of votes.slice(0, job.votesWanted))
@@ -79,7 +78,7 @@ export class Verify {
     bind(this.#ledger, job.waiters, result.builder.system, result.userland)
   }
 
-  /** The votes of the nodes that are known to have made the stored result. */
+  /** Returns the votes of all nodes known to have produced the cached result. */
   #storedVotes(result: ActionResult): readonly VoteWire[] {
     const agreed = this.#ledger.state.comparisons.agreements.get(result.action)
     const [first] = agreed ?? []
@@ -90,7 +89,7 @@ export class Verify {
     return agreed !== undefined && isSame ? agreed : [voteOf(result.builder, result)]
   }
 
-  /** Whether enough other nodes have the userland of the stored result, for more builds that are comparable. */
+  /** Whether enough other nodes have the cached result's userland to complete the verification. */
   #couldGoOn(job: Job, { builder, userland }: ActionResult, votes: readonly VoteWire[]): boolean {
     const missing = job.votesWanted - votes.length
     if (missing <= 0) return true
@@ -102,7 +101,7 @@ export class Verify {
 
   // ---- outcomes
 
-  /** Takes an honest result of an attempt of a job that several nodes are to build. */
+  /** Records a validated result as a vote. */
   built(attempt: Attempt, finished: FinishedAttempt, result: ActionResult): void {
     const { job } = attempt
     const { attempts } = this.#parts
@@ -134,7 +133,7 @@ export class Verify {
       })
   }
 
-  /** The build failed on one node: true when another has built it, so that the two do not agree. */
+  /** Handles a build failure that contradicts another node's success. Returns false for any other failure. */
   failed(attempt: Attempt, finished: FinishedAttempt, outcome: Failed): boolean {
     const { job } = attempt
     if (job.votesWanted <= 1 || job.votes.length === 0) return false
@@ -155,7 +154,7 @@ export class Verify {
       atWall: this.#ledger.moment.wallMs,
     }
     if (hasVoted(job, vote)) {
-      // A node that speaks for a subtree may name a machine that has voted: that is no second vote.
+      // A relay may report a machine that has already voted; do not count it twice.
       const said = `${node.name} is said to have failed what it has built before`
       this.#parts.attempts.end(attempt, 'lost', said, finished)
       return true
@@ -166,13 +165,13 @@ export class Verify {
     return true
   }
 
-  /** Names of the nodes that built the job, for the message of a failure elsewhere; empty if none did. */
+  /** Returns a failure message suffix that names the nodes on which the job succeeded; empty if there are none. */
   otherBuilders(job: Job): string {
     const names = job.votes.map(({ node }) => node.name)
     return names.length === 0 ? '' : ` (it was built on ${names.join(', ')})`
   }
 
-  /** Gives the result to the steps whose votes are there, or fails them if the votes differ. */
+  /** Completes the steps that have enough equal votes, or fails them if the votes differ. */
   settle(job: Job): void {
     const { votes } = job
     const [first] = votes
