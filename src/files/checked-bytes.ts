@@ -2,7 +2,7 @@
 import { MeshError } from '../base/errors.ts'
 import { cidOf, Hasher, type BlobRef } from '../wire/core/digest.ts'
 
-/** Passes on at most `ref.size` bytes. Throws MESH0502 after the last of them if they are not the blob. */
+/** Passes through at most `ref.size` bytes, then throws MESH0502 if they do not match `ref`. */
 export async function* checkedBytes(
   source: AsyncIterable<Uint8Array>,
   ref: BlobRef,

@@ -4,27 +4,27 @@
  */
 import type { FileEntry } from './threads/lay-job.ts'
 
-/** Larger files are programs and archives, which nobody edits, and which images have under a hundred names. */
+/** Maximum size of a copied duplicate. Larger files are programs and archives: never edited, and often linked many times. */
 const TWIN_BYTES_MAX = 1024 * 1024
-/** The bytes of all copies in one tree are bounded: a small listing may name one blob very often. */
+/** Maximum total size of the copies in one tree, since a small listing can reference one blob many times. */
 const TWINS_BYTES_MAX = 64 * 1024 * 1024
 /** A copy takes at least one block of the disk. */
 const BLOCK_BYTES = 4096
 
-/** Whether each of some equal files in one tree gets an inode of its own. */
+/** Returns whether each of these identical files would get its own inode. */
 export const areAllCopied = (files: readonly Pick<FileEntry, 'size'>[]): boolean =>
   files.every(
     ({ size }) => size > 0 && size <= TWIN_BYTES_MAX && size * files.length < TWINS_BYTES_MAX,
   )
 
-// The store has another file for a program.
+// Executables get their own key, since the store keeps a separate file for them.
 const keyOf = ({ digest, executable }: FileEntry): string => (executable ? `x${digest}` : digest)
 
 export class EqualFiles {
   readonly #seen = new Set<string>()
   #copiedBytes = 0
 
-  /** To be asked for each file of the tree. */
+  /** Returns whether a file is a duplicate that should be copied. Call it once for every file of the tree. */
   needsCopy(file: FileEntry): boolean {
     const { size } = file
     if (size === 0 || size > TWIN_BYTES_MAX || this.#copiedBytes >= TWINS_BYTES_MAX) return false

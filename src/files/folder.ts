@@ -11,7 +11,7 @@ export interface ListingSink {
   addBytes(digest: Digest, bytes: Uint8Array): void
 }
 
-/** The entry of the whole directory. Throws MESH0210 for one that no tree holds. */
+/** Encodes a directory recursively and returns its entry. Throws MESH0210 if it exceeds the tree limits. */
 export function encodeFolder(sink: ListingSink, folder: Folder): Directory {
   const steps = encodeInSteps(sink, folder)
   for (;;) {
@@ -20,7 +20,7 @@ export function encodeFolder(sink: ListingSink, folder: Folder): Directory {
   }
 }
 
-/** The same for a caller that must not block: it yields each directory once that is encoded. */
+/** Like `encodeFolder`, but yields after each directory so that the caller need not block. */
 export function* encodeInSteps(
   sink: ListingSink,
   folder: Folder,

@@ -1,9 +1,9 @@
 /**
- * Files, directories and symbolic links on their way in: from a path to an entry, with every blob handed
- * to a sink. Used by the client for the user's files; outputs of builds come in through workers/.
+ * Converts a local path to a tree entry, passing each blob to a sink. The client uses this for user files; build
+ * outputs go through threads/.
  *
- * Never follows a link. What no tree may hold (sockets, devices, names that are not UTF-8 ...) is refused
- * with MESH0207 naming the path; so is a file that changes while it is read.
+ * Symlinks are never followed. Unsupported files (sockets, devices, non-UTF-8 names) and files that change during the
+ * read throw MESH0207.
  */
 import { closeSync, constants, fstatSync, openSync, readSync, type BigIntStats } from 'node:fs'
 import { hasCode } from '../base/errors.ts'
@@ -14,17 +14,17 @@ import { mapLimited, nextTurn } from '../io/async/map-limited.ts'
 import { changed, kindOf, refused, unreadable } from './refusal.ts'
 import { walk, type WalkOptions } from './walk.ts'
 
-/** Files up to this size are read with calls that block: three times as fast as awaiting each. */
+/** Files up to this size are read synchronously, which is three times faster. */
 export const SMALL_FILE_BYTES = 64 * 1024
 const FILES_AT_ONCE = 16
-/** Other work gets its turn after this many files. */
+/** Number of files between yields to the event loop. */
 const FILES_PER_TURN = 64
 
-/** Takes what is found. Its calls overlap, at most 16 at a time. */
+/** Receives files and listings, with up to 16 concurrent calls. */
 export interface IngestSink {
-  /** Takes a regular file that may be big; gives its digest and size. */
+  /** Consumes a regular file of any size, and returns its digest and size. */
   file(path: string): Promise<BlobRef>
-  /** Takes the listing of a directory. */
+  /** Consumes a directory listing. */
   tree(ref: BlobRef, bytes: Uint8Array): Promise<void>
 }
 
@@ -32,10 +32,10 @@ export interface IngestOptions extends WalkOptions {
   readonly signal?: AbortSignal
 }
 
-/** A blob as the client sees it: small enough to keep by the thousand, opened when it is sent. */
+/** A lightweight handle to a blob, whose contents are read only for the upload. */
 export interface IngestedBlob {
   readonly ref: BlobRef
-  /** The bytes, from memory or read again; throws MESH0207 when the file changed since it was hashed. */
+  /** Streams the contents. Throws MESH0207 if the file has changed since it was hashed. */
   readonly open: () => AsyncIterable<Uint8Array>
 }
 
@@ -58,7 +58,7 @@ export function hashingSink(onBlob: (blob: IngestedBlob) => void | Promise<void>
   }
 }
 
-/** The entry of what is at `path`. Every blob that it needs has gone to the sink when it resolves. */
+/** Returns the entry for `path`, after passing all its blobs to the sink. */
 export async function ingest(
   sink: IngestSink,
   path: string,
@@ -90,7 +90,7 @@ async function takeAll(
   })
 }
 
-/** sha256 of a regular file that does not change meanwhile, and what it was. Never follows a link. */
+/** Hashes a regular file and returns its identity. Throws if it is a symlink or changes during the read. */
 export async function hashFile(
   path: string,
 ): Promise<{ readonly ref: BlobRef; readonly identity: FileIdentity }> {
@@ -107,13 +107,13 @@ export async function hashFile(
   }
 }
 
-/** Inode, size and times: equal before and after a read means that nobody wrote meanwhile. */
+/** A file's inode, size and times, compared to detect concurrent writes. */
 export type FileIdentity = string
 export function identityOf(stat: BigIntStats): FileIdentity {
   return `${stat.dev} ${stat.ino} ${stat.size} ${stat.mtimeNs} ${stat.ctimeNs}`
 }
 
-/** What an open file is, before it is read. Throws MESH0207 for what cannot be a blob. */
+/** Stats an open file. Throws MESH0207 if it is not regular or is too large. */
 export function regularFile(
   path: string,
   file: number,
@@ -126,28 +126,28 @@ export function regularFile(
   return { stat, size, identity: identityOf(stat) }
 }
 
-/** Throws MESH0207 when somebody wrote meanwhile. */
+/** Throws MESH0207 if the file no longer matches `identity`. */
 export function mustBeSame(path: string, file: number, identity: FileIdentity): void {
   if (identityOf(fstatSync(file, { bigint: true })) !== identity) throw changed(path)
 }
 
-/** Opens a file to read and nothing else: no link, and no pipe that would wait for a writer. The caller closes it. */
+/** Opens a file read-only, without following symlinks or blocking. The caller closes it. */
 export function openFile(path: string): number {
   try {
-    // Not blocking: a pipe that took the place of a file would hold the open for ever.
+    // Without O_NONBLOCK, a FIFO that replaced the file would block forever.
     return openSync(path, constants.O_RDONLY | constants.O_NOFOLLOW | constants.O_NONBLOCK)
   } catch (error) {
     throw hasCode(error, 'ELOOP') ? changed(path) : unreadable(path, error)
   }
 }
 
-/** All bytes of an open file, at most `sizeBytes`. */
+/** Reads up to `sizeBytes` from the start of an open file. */
 export function readSmall(file: number, sizeBytes: number): Uint8Array {
   const bytes = Buffer.allocUnsafe(sizeBytes)
   let at = 0
   while (at < sizeBytes) {
     const count = readSync(file, bytes, at, sizeBytes - at, at)
-    if (count === 0) break // it became shorter: its identity tells
+    if (count === 0) break // truncated; the identity check catches this
     at += count
   }
   return bytes.subarray(0, at)
@@ -159,7 +159,7 @@ async function hashLarge(file: number): Promise<BlobRef['digest']> {
   return hasher.digest()
 }
 
-/** The bytes of an open file from its beginning; the caller closes it. Each piece is valid until the next. */
+/** Streams an open file without closing it. Each piece is valid until the next. */
 async function* readOpenFile(file: number): AsyncGenerator<Uint8Array> {
   const buffer = Buffer.allocUnsafe(PIECE_BYTES)
   for (let at = 0; ;) {

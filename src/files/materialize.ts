@@ -17,12 +17,12 @@ import { mapLimited } from '../io/async/map-limited.ts'
 
 const FILES_AT_ONCE = 16
 
-/** The bytes of a blob; throws when it cannot be had. `isTree`: all that is in that tree is read next. */
+/** Streams a blob, or throws if it is unavailable. `isTree` hints that the tree's contents will be read next. */
 export type ReadBlob = (ref: BlobRef & { readonly isTree?: boolean }) => AsyncIterable<Uint8Array>
 
 /**
- * Writes the entry at exactly `path`, whose parent exists and which itself must not (MESH0209). After a
- * failure nothing of it is left. Throws MESH0502 for bytes that do not match, MESH0503 for a full disk.
+ * Writes the entry at `path`, which must not exist (MESH0209) but whose parent must. Cleans up on failure. Throws
+ * MESH0502 on a digest mismatch, and MESH0503 on a full disk.
  */
 export async function materialize(
   read: ReadBlob,

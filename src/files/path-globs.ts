@@ -2,8 +2,8 @@
 import { basename, matchesGlob } from 'node:path'
 
 /**
- * Whether a glob matches `relative`, a path under the root. A glob with `/` at its end is for directories alone. One with
- * `/` elsewhere is for the whole path, and any other for the name at any depth.
+ * Returns whether any glob matches a relative path. A trailing `/` matches only directories. A glob with any other `/`
+ * matches the whole path; otherwise it matches the name at any depth.
  */
 export function matchesAny(
   globs: readonly string[],

@@ -1,18 +1,18 @@
-/** What no tree may hold and what could not be read, in words for the one who asked for it. */
+/** Errors for files that cannot be read or stored in a tree. */
 import type { BigIntStats } from 'node:fs'
 import { hasCode, MeshError, messageOf } from '../base/errors.ts'
 
-/** `why` follows the path: "is a socket". */
+/** Builds a MESH0207 error. `why` follows the path, e.g. "is a socket". */
 export function refused(path: string, why: string): MeshError {
   return new MeshError('MESH0207', `${path} ${why}`, { where: path })
 }
 
-/** For a directory that is over a limit of trees. */
+/** Builds the error for a directory that exceeds a tree limit. */
 export function tooLarge(path: string, why: string): MeshError {
   return new MeshError('MESH0210', `${path} ${why}`, { where: path })
 }
 
-/** A file that was written while it was read: reading it again may help. */
+/** Thrown if a file changes while it is read; a retry may succeed. */
 export class ChangedFile extends MeshError {
   constructor(path: string) {
     super('MESH0207', `${path} changed while it was read`, { where: path })
@@ -21,7 +21,7 @@ export class ChangedFile extends MeshError {
 
 export const changed = (path: string): MeshError => new ChangedFile(path)
 
-/** What a failed call on `path` means; what is told already stays as it is. */
+/** Wraps a file system error for `path`; a MeshError is returned unchanged. */
 export function unreadable(path: string, cause: unknown): MeshError {
   if (cause instanceof MeshError) return cause
   if (hasCode(cause, 'ENOENT'))

@@ -1,9 +1,8 @@
 /**
- * The walk over a directory, a file or a link that becomes an entry: what is refused, in which order things
- * come, and how listings are made; what is done with the files is left to whoever drives it.
+ * Walks a path and builds its tree listings, leaving file contents to the caller.
  *
- * A generator, so that one walk serves the client, which awaits its sink, and worker threads, which do not
- * wait at all. Never follows a link. Throws MESH0205, MESH0207 and MESH0210 naming the path.
+ * It is a generator so that both the asynchronous client and synchronous file threads can drive it. Never follows
+ * symlinks. Throws MESH0205, MESH0207 and MESH0210.
  */
 import { lstatSync, opendirSync, readdirSync, readlinkSync, type BigIntStats } from 'node:fs'
 import { join } from 'node:path'
@@ -20,16 +19,16 @@ import {
 import { matchesAny } from './path-globs.ts'
 import { kindOf, refused, tooLarge, unreadable } from './refusal.ts'
 
-/** Other work gets its turn after this many entries. */
+/** Number of entries between yields to other work. */
 const ENTRIES_PER_TURN = 64
-/** A file takes at least so much of a listing beside its name. A listing that cannot fit is refused before files are read. */
+/** Minimum listing bytes per file, besides its name. Used to reject oversized listings before reading files. */
 const FILE_BYTES_MIN = 70
 /** The entries of a larger directory are counted before all their names are loaded. */
 const LARGE_DIRECTORY_BYTES = 1024n * 1024n
 
 /**
- * `files`: regular files of one directory, answered with their digests and sizes in the same order;
- * `tree`: a listing, all of whose entries came before; undefined: nothing, let others have their turn.
+ * `files`: the caller responds with the files' refs, in order. `tree`: a listing, yielded after all its entries.
+ * Undefined: a chance to run other work.
  */
 type WalkStep =
   | { readonly kind: 'files'; readonly paths: readonly string[] }
@@ -37,18 +36,17 @@ type WalkStep =
   | undefined
 export type Walk<T = Entry> = Generator<WalkStep, T, readonly BlobRef[] | undefined>
 
-/** What was found below the root. */
 export interface Found {
   readonly path: string
-  /** Under the root. */
+  /** Path relative to the root of the walk. */
   readonly relative: string
   readonly stat: BigIntStats
 }
 
 export interface WalkOptions {
-  /** Globs, as path-globs.ts reads them. */
+  /** Globs to exclude; see path-globs.ts. */
   readonly exclude?: readonly string[] | undefined
-  /** True for what is not taken, although no glob excludes it. Asked before anything of it is read. */
+  /** Returns true to skip an entry. Called before the entry is read. */
   readonly leaveOut?: ((found: Found) => boolean) | undefined
 }
 
@@ -64,10 +62,10 @@ export function* walk(path: string, options: WalkOptions = {}): Walk {
 
 interface Directory {
   readonly path: string
-  /** Under the root, with `/` at its end; empty for the root. */
+  /** Path relative to the root, with a trailing `/`; empty for the root. */
   readonly relative: string
   readonly depth: number
-  /** Of the directory itself, as its file system reports it. */
+  /** The directory's own `stat` size. */
   readonly sizeBytes: bigint
 }
 
@@ -138,7 +136,7 @@ export function fileEntry(ref: BlobRef | undefined, stat: BigIntStats): Entry {
   return { kind: 'file', digest, size, executable: (stat.mode & 0o111n) !== 0n }
 }
 
-/** Reads no further than to the first entry over the limit. Slower than `list` for a small directory. */
+/** Checks the entry limit without loading all names. Slower than `list` for a small directory. */
 function hasTooMany(path: string, isTaken: (name: string) => boolean): boolean {
   try {
     using directory = opendirSync(path, { bufferSize: 1024 })
@@ -175,7 +173,7 @@ function readTarget(path: string): string {
   return target
 }
 
-/** The name as text, if that loses nothing. */
+/** Decodes a name or link target; throws if it is not valid UTF-8. */
 function utf8(bytes: Buffer, where: string): string {
   const name = bytes.toString('utf8')
   if (Buffer.from(name).equals(bytes)) return name

@@ -1,8 +1,8 @@
-/** Archives as Linux unpacks them when it starts (cpio, "newc"): of root, without times. */
+/** Writes cpio "newc" archives for a Linux initramfs. Entries are owned by root and have no timestamps. */
 
 export interface CpioEntry {
   readonly path: string
-  /** With the kind of the file, as `stat` has it. */
+  /** Mode including the file type bits, as in `stat`. */
   readonly mode: number
   readonly sizeBytes: number
   readonly content: AsyncIterable<Uint8Array> | Iterable<Uint8Array>
@@ -15,10 +15,10 @@ export const MODE = {
   link: 0o120777,
 } as const
 
-/** Bytes that make a length a multiple of four. */
+/** Returns the padding to a multiple of four bytes. */
 const padding = (length: number): Uint8Array => new Uint8Array((4 - (length % 4)) % 4)
 
-/** Archives may stand behind one another. */
+/** Streams an archive. Archives may be concatenated. */
 export async function* cpioOf(
   entries: AsyncIterable<CpioEntry> | Iterable<CpioEntry>,
 ): AsyncGenerator<Uint8Array> {

@@ -8,17 +8,17 @@ import { closeSync, constants, openSync, readSync } from 'node:fs'
 import { hasCode } from '../base/errors.ts'
 
 export interface Elf {
-  /** `x86_64-linux`; undefined for a machine that has no name here. */
+  /** Target system, e.g. `x86_64-linux`; undefined for an unknown machine type. */
   readonly system: string | undefined
   readonly bits: 32 | 64
   /** `e_machine`. */
   readonly machine: number
   readonly kind: 'executable' | 'shared' | 'object' | 'other'
-  /** The program that loads it, such as /lib64/ld-linux-x86-64.so.2; undefined: static, or a library. */
+  /** The dynamic loader, e.g. /lib64/ld-linux-x86-64.so.2; undefined for static programs and libraries. */
   readonly interpreter: string | undefined
-  /** DT_NEEDED, in its order. */
+  /** DT_NEEDED entries, in order. */
   readonly needed: readonly string[]
-  /** Directories of DT_RPATH and DT_RUNPATH as they are written: `$ORIGIN` is left in. */
+  /** Directories of DT_RPATH and DT_RUNPATH, with `$ORIGIN` unexpanded. */
   readonly rpath: readonly string[]
   readonly runpath: readonly string[]
   readonly soname: string | undefined
@@ -31,7 +31,7 @@ const STRINGS_BYTES_MAX = 16 * 1024 * 1024
 const STRING_BYTES_MAX = 4096
 const NEEDED_MAX = 1024
 
-/** By `e_machine`, for 32 and 64 bits, little endian unless said otherwise. */
+/** Systems by `e_machine`, word size and byte order. */
 const SYSTEMS: ReadonlyMap<string, string> = new Map([
   ['3/32/le', 'i686-linux'],
   ['8/32/be', 'mips-linux'],
@@ -60,10 +60,10 @@ const DT_SONAME = 14
 const DT_RPATH = 15
 const DT_RUNPATH = 29
 
-/** Up to `length` bytes from `at`; fewer at the end of the file. */
+/** Reads up to `length` bytes at offset `at`. */
 type Read = (at: number, length: number) => Buffer
 
-/** What the file at `path` is; undefined where it is no ELF file, no regular one, or cannot be opened. Follows links. */
+/** Parses the file at `path`, following symlinks. Returns undefined unless it is a readable, regular ELF file. */
 export function readElf(path: string): Elf | undefined {
   let file: number
   try {
@@ -79,7 +79,7 @@ export function readElf(path: string): Elf | undefined {
       return bytes.subarray(0, readSync(file, bytes, 0, length, at))
     })
   } catch (error) {
-    // A directory opens well, and is no file to read from; neither is a pipe.
+    // Directories and pipes can be opened, but not read at an offset.
     if (hasCode(error, 'EISDIR', 'ESPIPE', 'EAGAIN', 'EINVAL')) return undefined
     throw error
   } finally {
@@ -87,7 +87,7 @@ export function readElf(path: string): Elf | undefined {
   }
 }
 
-/** The same of bytes in memory. */
+/** Like `readElf`, for bytes in memory. */
 export function parseElf(bytes: Uint8Array): Elf | undefined {
   const all = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength)
   return parse((at, length) => all.subarray(at, at + length))
@@ -126,7 +126,7 @@ function parse(read: Read): Elf | undefined {
 
 const KINDS: Readonly<Record<number, Elf['kind']>> = { 1: 'object', 2: 'executable', 3: 'shared' }
 
-/** Numbers of one byte order and width. */
+/** Reads integers in a file's byte order and word size. */
 class Words {
   readonly #isLittle: boolean
   readonly bits: 32 | 64
@@ -142,7 +142,7 @@ class Words {
   word(bytes: Buffer, at: number): number {
     return this.#isLittle ? bytes.readUInt32LE(at) : bytes.readUInt32BE(at)
   }
-  /** An address, offset or size. Beyond 2^53 it is not exact, and then it lies in no file. */
+  /** Reads an address, offset or size. Values above 2^53 are inexact, but out of range anyway. */
   long(bytes: Buffer, at: number): number {
     if (this.bits === 32) return this.word(bytes, at)
     return Number(this.#isLittle ? bytes.readBigUInt64LE(at) : bytes.readBigUInt64BE(at))
@@ -216,7 +216,7 @@ function dynamicOf(
   }
 }
 
-/** Up to the NUL; undefined where none comes. */
+/** Decodes a NUL-terminated string; undefined if it is unterminated. */
 function stringIn(bytes: Buffer): string | undefined {
   const end = bytes.indexOf(0)
   return end === -1 ? undefined : bytes.toString('utf8', 0, end)

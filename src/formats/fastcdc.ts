@@ -9,28 +9,28 @@ import { hash as hashOf } from 'node:crypto'
 import { CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, type Chunk } from '../wire/blobs/chunk-list.ts'
 import { Hasher } from '../wire/core/digest.ts'
 
-/** Up to here a cut must satisfy the strict mask (20 bits), from here on the loose one (16): lengths gather around it. */
+/** Target chunk size. Shorter chunks must match the strict mask (20 bits), longer ones the loose mask (16). */
 const USUAL_BYTES = 256 * 1024
-/** The high bits: each depends on as many bytes as it stands high. */
+/** The masks use the high bits, which depend on the most input bytes. */
 const STRICT_MASK = 0xfffff000
 const LOOSE_MASK = 0xffff0000
 
-/** What each byte adds: the first 32 bits, big-endian, of sha256("mesh gear v1 <byte>"). */
+/** Gear table: for each byte, the first 32 bits, big-endian, of sha256("mesh gear v1 <byte>"). */
 export const GEAR = Int32Array.from({ length: 256 }, (_, byte) =>
   Number.parseInt(hashOf('sha256', `mesh gear v1 ${byte}`).slice(0, 8), 16),
 )
 
 /** Finds the cuts of one stream, fed in pieces of any size. */
 export class FastCdc {
-  /** Of the chunk that is not complete. */
+  /** Length of the current chunk so far. */
   #length = 0
   #hash = 0
 
-  /** The index after the last byte of the current chunk, or undefined when it goes on beyond `bytes`. */
+  /** Returns the end index of the current chunk, or undefined if it continues past `bytes`. */
   findCut(bytes: Uint8Array, start: number): number | undefined {
     const indexAt = (length: number): number =>
       Math.min(bytes.byteLength, start + Math.max(0, length - this.#length))
-    // No cut comes before the shortest length, so nothing is computed up to there.
+    // Skip hashing up to the minimum chunk size.
     let at = indexAt(CHUNK_BYTES_MIN)
     for (const { lengthMax, scan } of ZONES) {
       const end = indexAt(lengthMax)
@@ -50,7 +50,7 @@ export class FastCdc {
   }
 }
 
-/** The hash after `end`: a byte is shifted out of it after 32 others, so no more are looked at. */
+/** Returns the hash at `end`. Only the last 32 bytes affect it. */
 function roll(bytes: Uint8Array, from: number, end: number, hashBefore: number): number {
   let hash = hashBefore
   for (let at = Math.max(from, end - 32); at < end; at++)
@@ -59,10 +59,10 @@ function roll(bytes: Uint8Array, from: number, end: number, hashBefore: number):
 }
 
 /**
- * The index after the first byte whose hash has no bit of the mask; one function for each mask.
+ * Returns the index after the first byte at which `hash & mask` is zero.
  *
- * Two on purpose: V8's Maglev tier would inline a single one into its caller, where its loop is never
- * compiled by the optimising tier, and run at a fifth of the speed. A call site with two targets is not inlined.
+ * Deliberately duplicated per mask: V8's Maglev would inline a single function, whose loop would then never be fully
+ * optimized and run five times slower. A call site with two targets is not inlined.
  */
 function scanStrictly(
   bytes: Uint8Array,
@@ -90,22 +90,22 @@ function scanLoosely(
   }
   return undefined
 }
-/** How long a chunk may be for each of the masks. */
+/** Chunk length up to which each mask applies. */
 const ZONES = [
   { lengthMax: USUAL_BYTES, scan: scanStrictly },
   { lengthMax: CHUNK_BYTES_MAX, scan: scanLoosely },
 ]
 
-/** Makes the chunks of one stream. Hashes each byte once; O(chunks) of memory. */
+/** Splits a stream into chunks and hashes each, in O(chunks) memory. */
 export class Chunker {
   readonly #cdc = new FastCdc()
   readonly #chunks: Chunk[] = []
   #hasher = new Hasher()
   #offset = 0
-  /** Of the chunk that is not complete. */
+  /** Length of the current chunk so far. */
   #length = 0
 
-  /** Keeps nothing of `bytes`. Blocks for about 2 ms per MiB. */
+  /** Consumes `bytes` without retaining them. Blocks for about 2 ms per MiB. */
   add(bytes: Uint8Array): void {
     for (let at = 0; at < bytes.byteLength;) {
       const cut = this.#cdc.findCut(bytes, at)
@@ -117,7 +117,7 @@ export class Chunker {
     }
   }
 
-  /** The last chunk ends where the stream does. */
+  /** Completes the last chunk and returns all chunks. */
   finish(): readonly Chunk[] {
     if (this.#length > 0) this.#complete()
     return this.#chunks

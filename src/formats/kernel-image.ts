@@ -1,11 +1,11 @@
-/** Recognises the files that Linux boots from, by the marks in Documentation/arch/x86/boot.rst and arm64/booting.rst. */
+/** Recognises Linux kernel images by their magic numbers (Documentation/arch/x86/boot.rst, arm64/booting.rst). */
 
-/** The name of such a file in /boot; the group is its version. */
+/** Matches a kernel's file name in /boot, capturing its version. */
 export const KERNEL_NAME = /^(?:vmlinuz|bzImage|Image)(?:-(.+?))?(?:\.gz)?$/
 export const KERNEL_HEAD_BYTES = 1024
 export const KERNEL_BYTES_MAX = 128 * 1024 * 1024
 
-/** Undefined for another file. Only kernels for arm64 come compressed as a whole. */
+/** Returns a kernel image's system, or undefined. A gzip file is assumed to be arm64, the only kind shipped that way. */
 export function kernelSystemOf(head: Uint8Array): string | undefined {
   const has = (at: number, mark: string): boolean =>
     Buffer.from(mark, 'latin1').equals(head.subarray(at, at + mark.length))

@@ -1,7 +1,4 @@
-/**
- * Where the dynamic loader would find a library: run paths, the directories of ld.so.conf, the built-in
- * ones. Worked out from files, without running anything. Source: ld.so(8) of glibc.
- */
+/** Resolves shared libraries as glibc's ld.so(8) does (run paths, ld.so.conf, defaults), without executing anything. */
 import { readFileSync, realpathSync } from 'node:fs'
 import { dirname, isAbsolute, join, matchesGlob, resolve } from 'node:path'
 import { hasCode } from '../base/errors.ts'
@@ -11,7 +8,7 @@ import { namesIn } from '../io/fs/names-in.ts'
 const CONFIG = '/etc/ld.so.conf'
 const INCLUDES_MAX = 64
 
-/** Debian's name of the directory of a system, and where others keep the libraries of one width. */
+/** Debian multiarch triplets by system. */
 const TRIPLETS: Readonly<Record<string, string>> = {
   'x86_64-linux': 'x86_64-linux-gnu',
   'i686-linux': 'i386-linux-gnu',
@@ -22,7 +19,7 @@ const TRIPLETS: Readonly<Record<string, string>> = {
   's390x-linux': 's390x-linux-gnu',
 }
 
-/** Names of directories below /usr/lib that may be there. */
+/** Possible multiarch subdirectories of /usr/lib. */
 export const LIBRARY_TRIPLETS: readonly string[] = Object.values(TRIPLETS)
 
 interface File {
@@ -31,12 +28,12 @@ interface File {
   readonly rpaths: readonly string[]
 }
 
-/** A library that a program or another library names. */
+/** A DT_NEEDED dependency. */
 interface Needed {
   readonly name: string
-  /** Undefined where the loader would not find it. */
+  /** Undefined if the loader would not find the library. */
   readonly path: string | undefined
-  /** Run paths that it inherits from who needs it. */
+  /** Run paths inherited from the file that needs the library. */
   readonly rpaths: readonly string[]
 }
 
@@ -44,12 +41,12 @@ export class Libraries {
   readonly #configured = configuredDirectories()
   readonly #more = new Set<string>()
 
-  /** Directories where a compiler finds libraries, asked last: those of another system lie there. */
+  /** Adds a compiler's library directory, which is searched last. Cross toolchains keep their libraries there. */
   addDirectory(directory: string): void {
     this.#more.add(directory)
   }
 
-  /** All that the loader opens for a file, which itself has inherited `rpaths`. */
+  /** Resolves a file's direct dependencies. */
   neededBy(by: File): Needed[] {
     const { elf, rpaths } = by
     const inherited = elf.runpath.length > 0 ? [] : [...elf.rpath, ...rpaths]
@@ -76,7 +73,7 @@ export class Libraries {
     return undefined
   }
 
-  /** Whether the loader looks there without being told of it. */
+  /** Returns whether the directory is on the loader's built-in search path. */
   isDefault(directory: string, elf: Elf): boolean {
     return this.defaults(elf).includes(directory)
   }

@@ -1,6 +1,6 @@
 /**
- * The bytes of a tar archive, whatever it is compressed with, which its first bytes tell. gzip and zstd are
- * read here; for xz and bzip2 their own programs are asked, with no more memory than their largest levels take.
+ * Decompresses a tar archive, detecting the format by its magic bytes. gzip and zstd are built in; xz and bzip2 run as
+ * external programs with bounded memory.
  */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -21,7 +21,7 @@ export interface ArchiveOptions {
   readonly refusesPrograms?: boolean
 }
 
-/** What `source` holds, decompressed. Throws MESH0207 for bytes that no decompressor takes. */
+/** Streams the decompressed archive. Throws MESH0207 if decompression fails. */
 export async function* openArchive(
   source: AsyncIterable<Uint8Array>,
   options: ArchiveOptions = {},
@@ -54,7 +54,7 @@ export async function* openArchive(
   }
 }
 
-/** Whether it comes from zlib or zstd: they have many words for bytes that they do not take. */
+/** Returns whether the error is a zlib or zstd decoding error. */
 const isDamaged = (error: unknown): boolean =>
   error instanceof Error && 'code' in error && /^(?:Z|ZSTD)_/.test(String(error.code))
 
@@ -64,7 +64,7 @@ function decompressed(
   { refusesPrograms = false }: ArchiveOptions,
 ): AsyncIterable<Uint8Array> {
   if (magic.startsWith('1f8b')) return through(source, createGunzip())
-  // Some archives begin with a frame that is to be skipped.
+  // A zstd stream may start with a skippable frame.
   if (magic.startsWith('28b52ffd') || /^5.2a4d18/.test(magic)) return unzstd(source)
   const program = magic === 'fd377a585a00' ? 'xz' : magic.startsWith('425a68') ? 'bzip2' : undefined
   if (program === undefined) return source
@@ -97,7 +97,7 @@ async function* byProgram(
     if (said.length < 16) said.push(piece)
   })
   const ended = once(child, 'close')
-  // Whoever reads is told by the exit code; a child that ends early breaks the pipe to it.
+  // Ignore a broken pipe from an early exit; the exit code reports the failure.
   const feeding = pipeline(Readable.from(source), child.stdin).catch(() => undefined)
   try {
     await once(child, 'spawn')

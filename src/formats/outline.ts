@@ -1,13 +1,12 @@
 /**
- * Finds where the keys and values of a TOML or JSON text stand, without building any value.
+ * Indexes the positions of keys and values in TOML or JSON text, without building values.
  *
- * It runs before the real parser, so that a text that is too deep or has too many entries is refused before memory is
- * spent on it. It checks no syntax: it stops at the first thing that it does not understand, which the parser then
- * reports. The inside of a deep value is scanned again when a position in it is asked for.
+ * It runs before the real parser, to reject overly deep or large input cheaply. It stops at a syntax error and leaves
+ * the report to the parser. Deeply nested values are rescanned on demand.
  */
 import { TomlProblem, tomlValue } from './toml-value.ts'
 
-/** Both counted from 1. */
+/** A 1-based line and column. */
 export interface Position {
   readonly line: number
   readonly column: number
@@ -21,9 +20,9 @@ export interface OutlineOptions {
   readonly limit?: { readonly tables: readonly string[]; readonly max: number }
 }
 
-/** Of a value, counted in tables and lists. */
+/** Maximum nesting depth of tables and lists. */
 export const DEPTH_MAX = 200
-/** Keys in inline tables are recorded at once down to this depth, which is where `limit` counts. */
+/** Depth to which keys of inline tables are indexed eagerly, as `limit` requires. */
 const RECORDED_DEPTH = 2
 
 /** A key of a table, or an element of a list. Offsets are -1 where the text has none. */
@@ -32,7 +31,7 @@ class Place {
   readonly depth: number
   valueAt = -1
   below: Map<string, Place> | undefined
-  /** Of a `[[list]]`: its last table. */
+  /** The last table of a `[[list]]`. */
   last: Place | undefined
   isCounted = false
 
@@ -51,14 +50,14 @@ const BARE_KEY = /[\w-]+/y
 const BARE_VALUE = /[^,\]}#\n]+/y
 
 export class Outline {
-  /** The first place at which the text is over a limit; the scan has stopped there. */
+  /** The first limit violation, at which the scan stopped. */
   excess: { readonly of: 'depth' | 'keys'; readonly position: Position } | undefined
   readonly #text: string
   readonly #options: OutlineOptions
   readonly #top = new Place(-1, 0)
   #at = 0
   #count = 0
-  /** Offsets at which lines begin, as far as positions were asked for. */
+  /** Offsets of line starts, computed lazily. */
   readonly #lineStarts = [0]
 
   constructor(text: string, options: OutlineOptions) {
@@ -69,14 +68,14 @@ export class Outline {
     else this.#value(this.#top, 0, RECORDED_DEPTH)
   }
 
-  /** Of the path itself, else of its other side, else of what encloses it. */
+  /** Returns the position of a path's key or value, falling back to the other one, then to the nearest ancestor. */
   find(side: 'key' | 'value', path: Path): Position | undefined {
     const { keyAt, valueAt } = this.#nearest(path)
     const at = (side === 'key' && keyAt !== -1) || valueAt === -1 ? keyAt : valueAt
     return at === -1 ? undefined : this.positionOf(at)
   }
 
-  /** Of a value that is written at exactly this path. */
+  /** Returns the position of the value at exactly this path. */
   findValue(path: Path): Position | undefined {
     const { depth, valueAt } = this.#nearest(path)
     return depth === path.length && valueAt !== -1 ? this.positionOf(valueAt) : undefined
@@ -118,7 +117,7 @@ export class Outline {
       else if (!this.#pair(table, table.depth, RECORDED_DEPTH)) return
   }
 
-  /** `[table]` or `[[list]]`; gives the table that the next keys belong to. */
+  /** Scans `[table]` or `[[list]]`, and returns the table for the following keys. */
   #header(): Place | undefined {
     const isList = this.#text.charCodeAt(this.#at + 1) === OPEN_LIST
     this.#at += isList ? 2 : 1
@@ -139,7 +138,7 @@ export class Outline {
     return place
   }
 
-  /** `key = value` in a table at `depth`. Nothing is recorded without a `table`. */
+  /** Scans `key = value`, recording it in `table` if that is given. */
   #pair(table: Place | undefined, depth: number, recordedDepth: number): boolean {
     let place = table
     let below = depth
@@ -180,7 +179,7 @@ export class Outline {
     return true
   }
 
-  /** The first place of a key stays. */
+  /** Records a key; a repeated key keeps its first position. */
   #add(table: Place, name: string, keyAt: number): Place | undefined {
     const known = table.below?.get(name)
     if (known !== undefined) return known
@@ -243,7 +242,7 @@ export class Outline {
     return true
   }
 
-  /** Skips white space and comments, and gives the next character; NaN at the end. */
+  /** Skips whitespace and comments, and returns the next character code; NaN at the end. */
   #peek(): number {
     const text = this.#text
     for (; this.#at < text.length; this.#at++) {
@@ -255,7 +254,7 @@ export class Outline {
   }
 }
 
-/** Undefined for an escape that the format does not have. */
+/** Unescapes a quoted key; undefined if an escape is invalid. */
 function unescaped(name: string, { format }: OutlineOptions): string | undefined {
   try {
     if (format === 'json') return String(JSON.parse(`"${name}"`))

@@ -1,8 +1,8 @@
 /**
- * Sparse files of tar archives, which have only the parts that are not zeros, behind a map of their places.
+ * Sparse files in tar archives, stored as a map followed by the non-zero regions.
  *
- * GNU tar writes the map into the header of a file (type `S`), and in pax archives before its contents (version 1.0, as
- * bsdtar does). Source: the manual of GNU tar, "Storing Sparse Files".
+ * GNU tar puts the map in the header (type `S`), or before the contents in pax archives (version 1.0, like bsdtar).
+ * Source: the GNU tar manual, "Storing Sparse Files".
  */
 
 export interface SparseMap {
@@ -12,7 +12,7 @@ export interface SparseMap {
 
 const ZEROS = new Uint8Array(64 * 1024)
 
-/** The whole file, out of the parts that `body` has one behind the other. */
+/** Streams the full file, filling the holes between the stored regions with zeros. */
 export async function* expandSparse(
   body: { part(length: number): AsyncIterable<Uint8Array> },
   { parts, size }: SparseMap,
@@ -26,7 +26,7 @@ export async function* expandSparse(
   }
 }
 
-/** Whether the parts lie in their order within the file, and have as many bytes as came. */
+/** Returns whether the regions are ordered, lie within the file, and add up to `storedBytes`. */
 export function isRightMap({ parts, size }: SparseMap, storedBytes: number): boolean {
   let end = 0
   let sum = 0

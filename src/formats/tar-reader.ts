@@ -1,9 +1,8 @@
 /**
- * Reads a tar archive as a stream: ustar, pax and GNU long names; sizes in octal or base 256.
+ * A streaming tar reader: ustar, pax and GNU long names; sizes in octal or base 256.
  *
- * Names come as they are written; who takes them must not believe them. A damaged header, a name without an
- * end or an archive that ends inside a file is MESH0207. Source: pax(1) of POSIX.1-2024; the manual of GNU
- * tar, "Basic Tar Format".
+ * Paths are not sanitized. Corrupt or truncated archives throw MESH0207. Source: pax(1) of POSIX.1-2024; the GNU tar
+ * manual, "Basic Tar Format".
  */
 import { MeshError } from '../base/errors.ts'
 import { formatSize } from '../base/units.ts'
@@ -14,21 +13,21 @@ export interface TarItem {
   readonly kind: 'file' | 'dir' | 'symlink' | 'hardlink' | 'device' | 'pipe' | 'special'
   readonly size: number
   readonly executable: boolean
-  /** Of links. */
+  /** Target of a symlink or hard link. */
   readonly target: string
 }
 
 const BLOCK = 512
-/** Of a long name, and of one pax header. */
+/** Maximum size of a long name or pax header. */
 const META_BYTES_MAX = 1024 * 1024
 const SPARSE_PARTS_MAX = 1_000_000
-/** What may follow the last entry. */
+/** Maximum amount of data after the end marker. */
 const TRAILER_BYTES_MAX = 1024 ** 3
 const ZEROS = Buffer.alloc(64 * 1024)
 
 /**
- * The body of an item must be read before the next one is asked for; what is left of it is skipped. The source is read
- * to its end, where a decompressor checks its checksum. `warn` is told of signs that entries were lost.
+ * Yields each entry; unread body bytes are skipped on the next iteration. Drains the source, so that a decompressor
+ * verifies its checksum. Calls `warn` if entries appear to be missing.
  */
 export async function* readTar(
   source: AsyncIterable<Uint8Array>,
@@ -73,12 +72,12 @@ export async function* readTar(
     longTarget = undefined
     yield { item, body: map === undefined ? body : expandSparse(body, map) }
     await body.skip()
-    // umoci ends a layer with the last byte of its last file.
+    // umoci omits the padding after a layer's last file.
     if (await bytes.hasMore()) await bytes.skip((BLOCK - (stored % BLOCK)) % BLOCK)
   }
 }
 
-/** Reads what follows an empty block. Throws MESH0211 where that has no end. */
+/** Drains the data after the end marker. Throws MESH0211 beyond TRAILER_BYTES_MAX. */
 async function readTrailer(bytes: Bytes, warn: (text: string) => void): Promise<void> {
   const endBytes = bytes.position
   let hasData = false
@@ -118,7 +117,7 @@ async function sparseMap(
   return map
 }
 
-/** Four parts in the header, then blocks of 21 as long as the one before says that another follows. */
+/** Reads a GNU sparse map: four regions in the header, then extension blocks of 21 each. */
 async function headerParts(head: Buffer, bytes: Bytes): Promise<SparseMap['parts']> {
   const parts: { at: number; length: number }[] = []
   const read = (block: Buffer, start: number, count: number): void => {
@@ -137,7 +136,7 @@ async function headerParts(head: Buffer, bytes: Bytes): Promise<SparseMap['parts
   return parts
 }
 
-/** Before the contents, as lines: how many parts there are, then place and length of each, up to a whole block. */
+/** Reads a pax sparse map: lines with the count, then each region's offset and length, padded to a block. */
 async function leadingParts(body: Body): Promise<SparseMap['parts']> {
   const numbers: number[] = []
   let line = ''
@@ -205,7 +204,7 @@ function nameOf(head: Buffer): string {
   return prefix === '' ? name : `${prefix}/${name}`
 }
 
-/** Octal text, or, where the first bit is set, a big-endian number. */
+/** Parses a numeric field: octal text, or big-endian binary if the high bit is set. */
 function numberAt(head: Buffer, at: number, length: number): number {
   if (((head[at] ?? 0) & 0x80) !== 0) {
     let value = (head[at] ?? 0) & 0x7f
@@ -218,7 +217,7 @@ function numberAt(head: Buffer, at: number, length: number): number {
   return Number.parseInt(text, 8)
 }
 
-/** What is used of extended headers: nothing else is kept, however many there are. */
+/** The pax keys in use. Others are discarded, which bounds memory. */
 const SPARSE_KEYS = {
   major: 'GNU.sparse.major',
   name: 'GNU.sparse.name',
@@ -244,7 +243,7 @@ function paxValues(bytes: Buffer): ReadonlyMap<string, string> {
       const key = bytes.toString('utf8', space + 1, equals)
       if (PAX_KEYS.includes(key))
         values.set(key, bytes.toString('utf8', equals + 1, at + length - 1))
-      // Older versions have no `major`, but a map here.
+      // Older sparse formats have no `major` key, and keep their map in the pax header.
       else if (key.startsWith('GNU.sparse.') && !values.has(SPARSE_KEYS.major))
         values.set(SPARSE_KEYS.major, '0')
     }
@@ -277,7 +276,7 @@ class Body implements AsyncIterable<Uint8Array> {
     return this.#left
   }
 
-  /** The next `length` bytes, or what is left. */
+  /** Yields up to `length` more bytes. */
   async *part(length: number): AsyncGenerator<Uint8Array> {
     const end = Math.max(0, this.#left - length)
     while (this.#left > end) {
@@ -294,18 +293,18 @@ class Body implements AsyncIterable<Uint8Array> {
   }
 }
 
-/** A stream that is read in pieces of the reader's size. */
+/** A buffered reader over a byte stream. */
 class Bytes {
   readonly #source: AsyncIterator<Uint8Array>
   #piece: Buffer = Buffer.alloc(0)
-  /** Bytes that were taken. */
+  /** Number of bytes consumed. */
   position = 0
 
   constructor(source: AsyncIterable<Uint8Array>) {
     this.#source = source[Symbol.asyncIterator]()
   }
 
-  /** At least one byte and at most `bytesMax`. */
+  /** Reads between 1 and `bytesMax` bytes. */
   async some(bytesMax: number): Promise<Buffer> {
     if (!(await this.hasMore())) throw broken('it ends too early')
     const piece = this.#piece.subarray(0, bytesMax)
@@ -314,7 +313,7 @@ class Bytes {
     return piece
   }
 
-  /** Exactly `length`; undefined where the stream ends before its first byte. */
+  /** Reads exactly `length` bytes; undefined if the stream has already ended. */
   async take(length: number): Promise<Buffer | undefined> {
     if (!(await this.hasMore())) return undefined
     const pieces: Buffer[] = []
@@ -323,7 +322,7 @@ class Bytes {
     return Buffer.concat(pieces)
   }
 
-  /** A body that is text, with what pads it. */
+  /** Reads a long name or pax header, and skips its padding. */
   async text(length: number): Promise<Buffer> {
     if (length > META_BYTES_MAX) throw broken(`a name or header has ${length} bytes`)
     const bytes = length === 0 ? Buffer.alloc(0) : await this.take(length)

@@ -3,9 +3,9 @@ import { createReadStream } from 'node:fs'
 import { stat } from 'node:fs/promises'
 
 export interface TarFile {
-  /** Where it is in the archive, up to 255 bytes. */
+  /** Path in the archive, up to 255 bytes. */
   readonly path: string
-  /** What it has: a file, or the bytes themselves. */
+  /** The contents, or the path of a file to read them from. */
   readonly from: string | Uint8Array
   readonly isExecutable: boolean
 }
@@ -45,14 +45,14 @@ function headOf(path: string, size: number, mode: number): Uint8Array {
   head.write('0', 156)
   head.write('ustar\u{0}00', 257)
   head.write(prefix, 345)
-  // The sum counts itself as blanks.
+  // The checksum is computed with its own field set to spaces.
   head.fill(' ', 148, 156)
   const sum = head.reduce((total, byte) => total + byte, 0)
   head.write(`${sum.toString(8).padStart(6, '0')}\0 `, 148)
   return head
 }
 
-/** A long path is cut at a slash. */
+/** Splits a long path at a slash into the ustar prefix and name. */
 function splitPath(path: string): readonly [prefix: string, name: string] {
   if (Buffer.byteLength(path) <= NAME_BYTES) return ['', path]
   const at = path.indexOf('/', path.length - NAME_BYTES - 1)

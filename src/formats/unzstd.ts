@@ -1,12 +1,11 @@
 /**
- * Decompresses zstd. A stream may have many frames: parallel compressors and archives that can be read from the
- * middle write one after the other. The decoder of Node ends with a frame whose last byte is not the last one of its
- * piece, and drops the rest of that piece; here the next frame is read from there.
+ * Decompresses multi-frame zstd streams, as parallel and seekable compressors write them. Node's decoder stops if a
+ * frame ends in the middle of an input buffer, so a new decoder continues from there.
  */
 import { constants, createZstdDecompress, type ZstdDecompress } from 'node:zlib'
 
 export interface UnzstdOptions {
-  /** Frames that need more memory are refused; left out: 128 MiB. */
+  /** Maximum window size; 128 MiB by default. */
   readonly windowBytesMax?: number
 }
 
@@ -33,7 +32,7 @@ export async function* unzstd(
   }
 }
 
-/** Reads frames up to one that ends within a piece. */
+/** Wraps Node's decoder, which stops at the first frame that ends in the middle of a buffer. */
 class Decoder {
   readonly #stream: ZstdDecompress
   #error: Error | undefined
@@ -61,7 +60,7 @@ class Decoder {
     return this.#stream.bytesWritten
   }
 
-  /** Gives what the bytes decompress to. A decoder that has not taken all of them is over. */
+  /** Yields the decompressed bytes. If some input is left unconsumed, the decoder has ended. */
   async *add(bytes: Uint8Array): AsyncGenerator<Uint8Array> {
     let isTaken = false
     this.#stream.write(bytes, () => {

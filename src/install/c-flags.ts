@@ -1,6 +1,6 @@
 /** The compiler flags of all C code in mesh. */
 
-/** For packages and tests only: a warning of a newer compiler must not cost a user's daemon its sandbox. */
+/** Used only for packages and tests, so that a newer compiler's warning cannot break a user's sandbox. */
 export const STRICT_FLAGS = ['-Wall', '-Wextra', '-Wformat-security', '-Werror'] as const
 
 const BRANCH_PROTECTION: Readonly<Record<string, readonly string[]>> = {

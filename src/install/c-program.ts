@@ -10,26 +10,26 @@ import { hardeningFlags, PRELOAD_FLAGS, STATIC_FLAGS, STRICT_FLAGS } from './c-f
 
 const COMPILE_MS = 60_000
 const OWN_COMPILERS = ['cc', 'gcc', 'clang'] as const
-/** By the architecture that they compile for. */
+/** Cross compilers by target architecture. */
 export const CROSS_COMPILERS: Readonly<Record<string, string>> = {
   x64: 'x86_64-linux-gnu-gcc',
   arm64: 'aarch64-linux-gnu-gcc',
 }
-/** A package has the compiled programs here. */
+/** Directory of the precompiled programs in a package. */
 const SHIPPED = join(import.meta.dirname, '../build/sandbox')
 const SOURCES = join(import.meta.dirname, '../build')
 
 export interface CProgram {
   readonly name: string
-  /** Relative to `src/build`. The first one includes the others. */
+  /** Source files relative to `src/build`. The first includes the others. */
   readonly sources: readonly [string, ...string[]]
-  /** The program runs where there is no C library. */
+  /** Whether the program must run without a C library installed. */
   readonly mustBeStatic?: boolean
   /** A library for LD_PRELOAD, which loads with any version of the C library. */
   readonly isPreloaded?: boolean
 }
 
-/** The program for `arch`: from the package, or from `directory`, where it is compiled if need be. */
+/** Returns the path of the program for `arch`: the packaged binary, or one compiled on demand in `directory`. */
 export async function findProgram(
   program: CProgram,
   directory: string,
@@ -40,7 +40,7 @@ export async function findProgram(
   return paths.find((path) => existsSync(path)) ?? (await compileProgram(program, directory, arch))
 }
 
-/** Has the digest of the sources and flags, so that a change of them makes another program. */
+/** Returns a directory name that hashes the sources and flags, so that any change causes a recompile. */
 function folderOf({ sources }: CProgram, arch: string): string {
   const texts = sources.map((path) => readFileSync(join(SOURCES, path)))
   return `${sha256(Buffer.concat([...texts, Buffer.from(hardeningFlags(arch).join())]))}-${arch}`
@@ -54,7 +54,7 @@ export const findCompiler = (arch: string): string | undefined =>
     .map((one) => findTool(one))
     .find((path) => path !== undefined)
 
-/** The flags to try on a user's machine, the best first: it may lack a static C library, or have an old compiler. */
+/** Returns flag sets to try, best first. The user's machine may lack a static libc or have an old compiler. */
 function flagChoices({ mustBeStatic, isPreloaded }: CProgram, arch: string): string[][] {
   const links =
     isPreloaded === true
@@ -75,7 +75,7 @@ export async function compileProgram(
   if (compiler === undefined)
     throw new Error(`no C compiler (${compilersFor(arch).join(', ')}) in ${SEARCH_PATH}`)
   const path = join(directory, folderOf(program, arch), name)
-  // Two at once compile in two directories; the last rename wins, with the same program.
+  // Concurrent compiles use separate directories and produce the same program; the last rename wins.
   const temporary = await mkdtemp(join(directory, 'compile-'))
   try {
     const compile = (flags: readonly string[]): Promise<unknown> =>

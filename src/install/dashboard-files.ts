@@ -9,7 +9,7 @@ import { promisify } from 'node:util'
 import { hasCode } from '../base/errors.ts'
 
 const SOURCES = join(import.meta.dirname, '../web')
-/** A checkout makes the files with it. */
+/** The script that bundles the dashboard in a checkout. */
 const BUNDLER = join(SOURCES, '../../scripts/bundle-web.ts')
 
 export interface DashboardFiles {

@@ -7,18 +7,18 @@ import { Hasher, sha256 } from '../wire/core/digest.ts'
 import { installationFiles, NODE_PROGRAMS, type Arch } from './installation.ts'
 import { bytesOf, tarOf } from '../formats/tar-writer.ts'
 
-/** Of the script, which is filled up to it. */
+/** Size to which the shell script is padded. */
 const SCRIPT_BYTES = 4096
 
 export interface SingleFileOptions {
   readonly arch: Arch
   readonly version: string
-  /** The program for that machine. */
+  /** Path of the Node binary for `arch`. */
   readonly node: string
   readonly dist?: string
 }
 
-/** Equal installations give equal bytes. */
+/** Streams the self-extracting file. The output is reproducible. */
 export async function singleFile(root: string, options: SingleFileOptions): Promise<Readable> {
   const { arch, version } = options
   const files = await installationFiles(root, options)

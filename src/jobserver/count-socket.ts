@@ -14,13 +14,13 @@ import type { Clock } from '../base/clock.ts'
 import { MeshError, messageOf } from '../base/errors.ts'
 import type { Random } from '../base/random.ts'
 
-/** Clients of one build at once; one more is closed at once. */
+/** Maximum number of concurrent clients per build; further connections are closed. */
 export const CLIENTS_MAX = 1024
-/** What a client may say before it has said its token. */
+/** Maximum length of a client's token line. */
 const HELLO_BYTES_MAX = 256
-/** How long it may take to. */
+/** Timeout for a client to send its token. */
 const HELLO_MS = 30_000
-/** Of an address of a unix socket, without the byte that ends it. */
+/** Maximum length of a Unix socket path, excluding the NUL. */
 export const SOCKET_PATH_BYTES_MAX = 107
 
 /** `<number>-<24 hexadecimal digits>`, as build-control's own server makes them. */
@@ -28,7 +28,7 @@ export const makeToken = (random: Random): string =>
   `1-${Buffer.from(random.bytes(12)).toString('hex')}`
 
 export class CountSocket implements AsyncDisposable {
-  /** Undefined while nobody is admitted. */
+  /** The accepted token; undefined rejects all clients. */
   #token: Buffer | undefined
   readonly #server: Server
   readonly #directoryFd: number
@@ -40,10 +40,10 @@ export class CountSocket implements AsyncDisposable {
     this.#directoryFd = directoryFd
   }
 
-  /** Listens at `path`, in a directory that is there and may be moved later. Throws MESH0505. */
+  /** Listens at `path`, whose directory must exist and may be moved later. Throws MESH0505. */
   static async open({ clock }: { readonly clock: Clock }, path: string): Promise<CountSocket> {
     const server = createServer()
-    // By way of the directory's descriptor, since the whole path may be longer than an address.
+    // Bind through the directory's descriptor, since the full path may exceed the socket address limit.
     const directoryFd = openSync(dirname(path), constants.O_RDONLY | constants.O_DIRECTORY)
     try {
       await new Promise<void>((resolve, reject) => {
@@ -61,7 +61,7 @@ export class CountSocket implements AsyncDisposable {
     }
     const socket = new CountSocket(server, directoryFd)
     server.on('error', () => {
-      // One client could not be accepted: it builds without being told, and the others go on.
+      // A failed accept affects only that client, which builds without a job count.
     })
     server.on('connection', (connection) => socket.#accept(clock, connection))
     return socket
@@ -71,7 +71,7 @@ export class CountSocket implements AsyncDisposable {
     return this.#clients.size
   }
 
-  /** Tells everybody, if it is another number. */
+  /** Sets the job count, and sends it to all clients if it changed. */
   set(count: number): void {
     const next = Math.max(1, count)
     if (next === this.#count) return
@@ -79,13 +79,12 @@ export class CountSocket implements AsyncDisposable {
     for (const client of this.#clients) client.tell(next)
   }
 
-  /** Ends the connections of the clients so far. From now on only clients with this token are told; without a token no client is. */
+  /** Disconnects all clients, and from now on accepts only `token`; undefined rejects all. */
   admit(token: string | undefined): void {
     for (const client of this.#clients) client.end()
     this.#token = token === undefined ? undefined : Buffer.from(token)
   }
 
-  /** Whoever comes later is refused. */
   async [Symbol.asyncDispose](): Promise<void> {
     const closed = new Promise((resolve) => this.#server.close(resolve))
     this.admit(undefined)
@@ -94,7 +93,7 @@ export class CountSocket implements AsyncDisposable {
   }
 
   #accept(clock: Clock, connection: Socket): void {
-    // A client that went is seen at its `close`; why it went is of no interest.
+    // Socket errors are followed by `close`, which cleans up.
     connection.on('error', () => {})
     if (this.#clients.size >= CLIENTS_MAX) {
       connection.destroy()
@@ -115,14 +114,13 @@ export class CountSocket implements AsyncDisposable {
 
   #isToken(word: Buffer): boolean {
     if (this.#token === undefined) return false
-    // Of equal length for the comparison, which then takes the same time whatever differs.
+    // Pad to equal length for the constant-time comparison.
     const given = Buffer.alloc(this.#token.length)
     word.copy(given)
     return timingSafeEqual(given, this.#token) && word.length === this.#token.length
   }
 }
 
-/** One connection. */
 class Client {
   readonly #socket: Socket
   readonly #current: () => number
@@ -135,7 +133,7 @@ class Client {
     socket.on('data', (bytes: Buffer) => this.#heard(bytes, isToken))
   }
 
-  /** At most one number waits in this process for a client that does not read: then comes the latest. */
+  /** Sends the count. If the client is slow, updates are coalesced and only the latest follows. */
   tell(count: number): void {
     if (this.#hello !== undefined || this.#told === count || this.#socket.writableLength > 0) return
     this.#told = count
@@ -150,7 +148,7 @@ class Client {
     if (this.#hello !== undefined) this.#socket.destroy()
   }
 
-  /** What known clients say is read and thrown away: left unread it would keep us from hearing their end. */
+  /** Checks the client's token. Later input is discarded, but must be read in order to detect a disconnect. */
   #heard(bytes: Buffer, isToken: (word: Buffer) => boolean): void {
     if (this.#hello === undefined) return
     this.#hello = Buffer.concat([this.#hello, bytes.subarray(0, HELLO_BYTES_MAX + 1)])

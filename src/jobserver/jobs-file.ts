@@ -2,10 +2,10 @@
 import { chmodSync, mkdirSync, renameSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 
-/** Its name in the directory where a build is told things. */
+/** Name of the job count file. */
 export const JOBS_NAME = 'jobs'
 
-/** By rename, so that nobody ever reads half a number; a directory that is made here has no readers yet. */
+/** Writes the count atomically by rename, or directly if the directory is new and so has no readers. */
 export function writeJobsFile(directory: string, jobs: number): void {
   const path = join(directory, JOBS_NAME)
   const isNew = mkdirSync(directory, { recursive: true }) !== undefined

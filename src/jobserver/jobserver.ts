@@ -18,17 +18,17 @@ export interface JobserverDeps {
   readonly clock: Clock
   readonly random: Random
   readonly pool: TokenPool
-  /** Makes a FIFO that its owner alone may open; Node cannot. */
+  /** Creates a FIFO that only its owner can open. Node has no mkfifo. */
   readonly makeFifo: (path: string) => Promise<void>
 }
 
 export interface ServedBuild {
-  /** Of the build; its own in the pool. */
+  /** The build's id, unique in the token pool. */
   readonly id: string
-  /** Has the files of the jobserver. Whoever made it removes it. */
+  /** Directory for the jobserver's files. The caller creates and removes it. */
   readonly directory: string
   readonly jobs: number
-  /** More jobs are never lent to it; absent: none. */
+  /** Maximum job count including borrowed tokens. By default the build borrows none. */
   readonly jobsMost?: number | undefined
   readonly busy?: () => number | undefined
 }
@@ -45,8 +45,8 @@ export class Jobserver implements AsyncDisposable {
   }
 
   /**
-   * Makes the files in the directory of its first build. `owner` is whom builds run as, where that is not who we are.
-   * Throws MESH0505, or what the system says of the directory.
+   * Creates the FIFO and socket in the first build's directory. `owner` is the build user, if not the current user.
+   * Throws MESH0505 or a file system error.
    */
   static async open(
     deps: JobserverDeps,
@@ -70,7 +70,7 @@ export class Jobserver implements AsyncDisposable {
     }
   }
 
-  /** Serves the next build, after `release`. Nothing of the last build is in the FIFO: the kernel drops a pipe that nobody has open. */
+  /** Serves the next build, after `release`. The FIFO is empty, since the kernel discards a closed pipe's contents. */
   serve({ id, directory, jobs, jobsMost = jobs, busy }: ServedBuild): void {
     const { random, pool } = this.#deps
     const fifo = new TokenFifo(join(directory, FIFO_NAME))
@@ -91,10 +91,7 @@ export class Jobserver implements AsyncDisposable {
     this.#socket.set(jobs)
   }
 
-  /**
-   * What tools look at. `directory` is what the build sees ours as; `descriptors` what it inherits, both
-   * opened on the FIFO.
-   */
+  /** Returns the build's jobserver variables. `seen` has the directory and inherited FIFO descriptors as the build sees them. */
   variables(
     style: MakeStyle,
     seen: { readonly directory: string; readonly descriptors: readonly [number, number] },
@@ -109,7 +106,7 @@ export class Jobserver implements AsyncDisposable {
     }
   }
 
-  /** The build is over: its tokens go to others, and its token is good for nothing. */
+  /** Ends the build: returns its job tokens to the pool and invalidates its socket token. */
   async release(): Promise<void> {
     const served = this.#served
     if (served === undefined) return

@@ -3,20 +3,20 @@
  * internal error when it is given a FIFO.
  */
 
-/** `fifo`: by path (make 4.4, ninja 1.13, cargo); `descriptors`: two inherited ones; `none`: not at all. */
+/** How the jobserver is passed: by FIFO path (make 4.4, ninja 1.13, cargo), as two inherited descriptors, or not at all. */
 export type MakeStyle = 'fifo' | 'descriptors' | 'none'
 
-/** What `make --version` gave; undefined where there is no make, and so none that could be confused. */
+/** Chooses the style from the output of `make --version`, which is undefined if there is no make. */
 export function makeStyleOf(version: string | undefined): MakeStyle {
   if (version === undefined) return 'fifo'
   const [, major = '0', minor = '0'] = /^GNU Make (\d+)\.(\d+)/.exec(version) ?? []
   const release = Number(major) * 1000 + Number(minor)
   if (release >= 4004) return 'fifo'
-  // Before 4.2 the option had another name; a make that is not GNU's has another meaning for all of it.
+  // GNU make before 4.2 used a different option name, and other makes interpret the flags differently.
   return release >= 4002 ? 'descriptors' : 'none'
 }
 
-/** The variables that make, ninja, cargo and gcc -flto=jobserver look at. */
+/** Returns the variables that make, ninja, cargo and gcc -flto=jobserver read. */
 export function jobserverVariables(
   style: MakeStyle,
   at: { readonly path: string; readonly descriptors: readonly [number, number] },
@@ -27,14 +27,14 @@ export function jobserverVariables(
   return { MAKEFLAGS: flags, CARGO_MAKEFLAGS: flags }
 }
 
-/** What somebody set as MAKEFLAGS, without a number of jobs and without a jobserver that is not ours. */
+/** Removes the job count, load limit and jobserver options from MAKEFLAGS. */
 export function withoutJobserver(flags: string): string {
-  // Up to `--` are options, behind it variables: `ks -j8 --jobserver-auth=3,4 -- CC=clang`.
+  // Options come before `--`, and variables after: `ks -j8 --jobserver-auth=3,4 -- CC=clang`.
   const [options = '', ...variables] = flags.trim().split(/(?=(?:^|\s)--(?:\s|$))/)
   const words = options
     .split(/\s+/)
     .filter((word) => word !== '' && !/^(?:-j\d*|-l[\d.]*|--jobs(?:erver).*)$/.test(word))
-    // make writes the letters of its first word without a dash, and no other word may be so.
+    // make omits the dash in the first word, which is valid only there, so restore it.
     .map((word, at) => (at === 0 && /^[A-Za-z]+$/.test(word) ? `-${word}` : word))
   return [...words, ...variables.map((text) => text.trim())].join(' ')
 }

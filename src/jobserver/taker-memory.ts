@@ -1,24 +1,24 @@
 /** The layout of the memory that token-taker.ts shares with its threads: integers, changed only with Atomics. */
 
-/** Builds that may owe tokens at once. */
+/** Maximum number of builds that owe tokens at the same time. */
 export const SLOTS_MAX = 1024
-/** Counts what threads should look at; they sleep on it. */
+/** Index of the counter on which idle threads wait; incremented to wake them. */
 export const WAKE = 0
-/** Then for each slot: the descriptor of its FIFO, how many tokens are owed, */
+/** Offsets of per-slot arrays: the FIFO's descriptor, and the number of tokens owed. */
 export const FD = 1
 export const DEBT = FD + SLOTS_MAX
-/** which thread waits in it, and whether that should go elsewhere. */
+/** Offsets of per-slot arrays: the thread that reads the FIFO, and a flag that asks it to leave. */
 export const OWNER = DEBT + SLOTS_MAX
 export const AWAY = OWNER + SLOTS_MAX
 export const MEMORY_BYTES = 4 * (AWAY + SLOTS_MAX)
-/** Of a slot without an owner; threads count from 1. */
+/** Owner value of an unclaimed slot; threads are numbered from 1. */
 export const NOBODY = 0
 
 export interface TakerData {
   readonly shared: SharedArrayBuffer
   readonly thread: number
 }
-/** What a thread tells: it took so many tokens. */
+/** A thread's report of the tokens that it reclaimed. */
 export interface Taken {
   readonly slot: number
   readonly count: number

@@ -9,7 +9,7 @@ import { hasCode } from '../base/errors.ts'
 import { AWAY, DEBT, FD, NOBODY, OWNER, SLOTS_MAX, WAKE, type TakerData } from './taker-memory.ts'
 
 const READ_BYTES_MAX = 256
-/** It runs for microseconds at a time. */
+/** Nice value of the thread. A high priority is harmless, since it runs for microseconds at a time. */
 const PRIORITY = -19
 
 const { shared, thread }: TakerData = workerData
@@ -25,7 +25,7 @@ for (let slot = 0; ;) {
     continue
   }
   slot = next
-  // Looked at once more: who forgives a debt sees us here afterwards, and puts a token in so that we go on.
+  // Reread the debt after claiming the slot. If it is cancelled later, the main thread sees the claim and unblocks us.
   let owed = Atomics.load(memory, DEBT + slot)
   while (owed > 0 && Atomics.load(memory, AWAY + slot) === 0) {
     const fd = Atomics.load(memory, FD + slot)
@@ -38,8 +38,8 @@ for (let slot = 0; ;) {
 }
 
 /**
- * ninja takes a token back within microseconds of giving it: on a busy machine only who is woken at once is
- * faster. Of this thread alone, in Linux; where it is not allowed, it takes longer.
+ * Raises this thread's priority, if permitted. ninja retakes a token within microseconds, so on a busy machine only a
+ * thread that wakes immediately can get it first.
  */
 function hurry(): void {
   try {
@@ -49,7 +49,7 @@ function hurry(): void {
   }
 }
 
-/** The next slot that owes and has no owner: ours now. */
+/** Claims the next unowned slot that owes tokens. */
 function claimAfter(last: number): number | undefined {
   for (let step = 1; step <= SLOTS_MAX; step++) {
     const slot = (last + step) % SLOTS_MAX

@@ -1,21 +1,20 @@
 /**
- * The FIFO that the jobs of one build take their tokens from: one byte is one token (the POSIX jobserver of
- * GNU make, https://www.gnu.org/software/make/manual/html_node/POSIX-Jobserver.html).
+ * A build's token FIFO, one byte per token (https://www.gnu.org/software/make/manual/html_node/POSIX-Jobserver.html).
  *
- * Kept open for reading and writing all the time: a client that found it without a writer would see its end.
+ * It is kept open for reading and writing, since clients would see EOF without a writer.
  */
 import { closeSync, constants, openSync, readSync, writeSync } from 'node:fs'
 import { hasCode } from '../base/errors.ts'
 
-/** What a pipe of Linux holds, and so the most tokens of one build. */
+/** Maximum number of tokens per build: the capacity of a Linux pipe. */
 export const TOKENS_MAX = 65_536
 /** make and ninja write back what they have read; any byte will do for a new one. */
 const TOKEN = '+'.charCodeAt(0)
-/** For all FIFOs: each read and write is over when it returns. */
+/** Buffer shared by all FIFOs, which is safe because the I/O is synchronous. */
 const bytes = Buffer.alloc(TOKENS_MAX)
 
 export class TokenFifo {
-  /** Reading from it waits: for the thread that takes tokens, and nobody else. */
+  /** A blocking descriptor, only for the thread that reclaims tokens. */
   readonly waitingFd: number
   readonly #fd: number
 
@@ -28,7 +27,7 @@ export class TokenFifo {
     if (count > 0) writeSync(this.#fd, bytes.fill(TOKEN, 0, count), 0, count)
   }
 
-  /** Takes up to `count` free tokens; how many there were. Never waits. */
+  /** Takes up to `count` free tokens without blocking, and returns how many. */
   take(count: number): number {
     if (count <= 0) return 0
     try {
@@ -39,14 +38,14 @@ export class TokenFifo {
     }
   }
 
-  /** Counts the free tokens, and drops those over `limit`: clients gave back more than they had. */
+  /** Counts the free tokens, discarding any over `limit`, which clients must have made up. */
   count(limit: number): number {
     const free = Math.min(this.take(TOKENS_MAX), limit)
     this.put(free)
     return free
   }
 
-  /** Nobody waits in `waitingFd` any more. */
+  /** Closes the FIFO. No thread may still be blocked on `waitingFd`. */
   close(): void {
     closeSync(this.#fd)
     closeSync(this.waitingFd)

@@ -9,30 +9,30 @@
  * Invariant: giving never raises the tokens in circulation above the total granted.
  */
 
-/** What a look at a build's tokens shows. */
+/** A measurement of a build's token use. */
 export interface TokenSample {
-  /** Tokens that nobody has taken. */
+  /** Number of tokens in the FIFO. */
   readonly free: number
-  /** Processors that the build keeps busy; absent where that is not known. */
+  /** Number of CPUs that the build keeps busy, if known. */
   readonly busy?: number | undefined
 }
 
-/** What one build has and should have. */
+/** A build's current and target token counts. */
 export interface TokenAccount {
   readonly id: string
-  /** Of the node. */
+  /** Tokens granted to the build by the node. */
   readonly granted: number
-  /** More are never lent to it. */
+  /** Maximum number of tokens, including borrowed ones. */
   readonly most: number
-  /** Out: free in its FIFO, or taken by its jobs. */
+  /** Tokens in circulation: in the build's FIFO or held by its jobs. */
   readonly placed: number
-  /** What it should have now: more or less than granted where tokens are lent. */
+  /** Target for `placed`: the grant, plus borrowed or minus lent tokens. */
   readonly wanted: number
 }
 
-/** A borrower that left its tokens lying is not asked again for so many samples. */
+/** Number of samples for which a build that left borrowed tokens unused cannot borrow more. */
 const DEAF_SAMPLES = 25
-/** Of a processor: so much less than a whole one still counts as a busy one. */
+/** A CPU counts as busy if it is idle for less than this fraction. */
 const BUSY_SLACK = 0.25
 
 interface State {
@@ -41,12 +41,12 @@ interface State {
   most: number
   placed: number
   wanted: number
-  /** Of the last sample; undefined before the first. */
+  /** Free tokens in the last sample; undefined before the first. */
   free: number | undefined
-  /** Free in the last two samples, and not needed by jobs that run without tokens. */
+  /** Tokens that were free in the last two samples, and are not offset by jobs that run without tokens. */
   idle: number
   isHungry: boolean
-  /** Samples for which it is lent nothing. */
+  /** Remaining samples during which the build cannot borrow more. */
   deaf: number
 }
 
@@ -66,7 +66,7 @@ export class TokenLedger {
     return this.#states.get(id)
   }
 
-  /** A build begins with nothing placed. */
+  /** Adds a build, initially with no tokens in circulation. */
   open(id: string, granted: number, most: number): void {
     this.#states.set(id, {
       id,
@@ -89,12 +89,12 @@ export class TokenLedger {
     this.#share()
   }
 
-  /** All that it had is free for others again, whatever its processes did with it. */
+  /** Removes a build and frees all its tokens, whether or not its processes returned them. */
   close(id: string): void {
     if (this.#states.delete(id)) this.#share()
   }
 
-  /** Takes note of looks at builds, and decides anew who lends to whom. */
+  /** Records new samples and recomputes lending. */
   sampled(samples: ReadonlyMap<string, TokenSample>): void {
     for (const [id, sample] of samples) {
       const state = this.#states.get(id)
@@ -103,7 +103,7 @@ export class TokenLedger {
     this.#share()
   }
 
-  /** `count` tokens of a build were taken out of its FIFO. */
+  /** Records that `count` tokens were removed from a build's FIFO. */
   took(id: string, count: number): void {
     const state = this.#states.get(id)
     if (state === undefined) return
@@ -112,7 +112,7 @@ export class TokenLedger {
     state.idle = Math.max(0, state.idle - count)
   }
 
-  /** How many tokens each build is to be given now; they count as placed from here on. */
+  /** Returns the number of tokens to add to each build's FIFO, and counts them as placed. */
   give(): Map<string, number> {
     const gifts = new Map<string, number>()
     let room = this.grantedCount - this.#sum((state) => state.placed)
@@ -128,7 +128,7 @@ export class TokenLedger {
     return gifts
   }
 
-  /** Everybody gets what it needs of its own grant; what is left goes one by one to those that need more. */
+  /** Gives each build as much of its own grant as it needs, and lends the rest to the builds with the fewest tokens. */
   #share(): void {
     const states = [...this.#states.values()]
     let pot = 0
@@ -145,7 +145,7 @@ export class TokenLedger {
       poorest.wanted++
       pot--
     }
-    // Nobody wants the rest: it stays where it was granted, so that its owner has it at once.
+    // Leave unwanted tokens with the builds that they were granted to, for immediate use.
     for (const state of states) {
       if (pot === 0) break
       const back = Math.min(pot, Math.max(0, state.granted - state.wanted))
@@ -169,14 +169,14 @@ function look(state: State, { free, busy }: TokenSample): void {
   state.idle = Math.min(free, state.free ?? 0, spare)
   state.free = free
   state.deaf = Math.max(0, state.deaf - 1)
-  // Tokens that were lent to it and lie about: its jobs are as many as it has.
+  // Borrowed tokens are idle, so the build cannot run more jobs in parallel.
   if (state.placed > state.granted && state.idle > 0) state.deaf = DEAF_SAMPLES
-  // Without a first token nothing can be seen but what its one job makes of its processor.
+  // For a build with no tokens, the only sign of demand is its one job's CPU use.
   const isBusy = state.placed > 0 || busy === undefined || busy > 1 - BUSY_SLACK
   state.isHungry = free === 0 && isBusy
 }
 
-/** How many tokens it would use. */
+/** Returns the number of tokens that a build could use. */
 function needOf(state: State): number {
   if (state.isHungry) return Math.max(state.granted, state.deaf > 0 ? state.placed : state.most)
   const inUse = state.placed - state.idle

@@ -9,17 +9,17 @@ import { TokenLedger, type TokenAccount, type TokenSample } from './token-ledger
 import type { TokenFifo } from './token-fifo.ts'
 import { TokenTaker } from './token-taker.ts'
 
-/** Idle in two looks, a token is lent: well within half a second. */
+/** Sampling interval. A token is lent after two idle samples, so within half a second. */
 const SAMPLE_MS = 200
-/** Lending takes two builds and a token. Without them a look only drops tokens that a client has made up. */
+/** Sampling interval when nothing can be lent, and sampling only discards tokens that a client made up. */
 const SAMPLE_WITHOUT_LENDING_MS = 2_000
 
 export interface PooledBuild {
   /** Tokens granted. */
   readonly tokens: number
-  /** More are never lent to it; absent: none. */
+  /** Maximum number of tokens including borrowed ones. By default the build borrows none. */
   readonly most?: number
-  /** Processors that its processes keep busy; looked at only when there is something to lend. */
+  /** Returns the number of CPUs that the build keeps busy. Called only if there are tokens to lend. */
   readonly busy?: () => number | undefined
 }
 
@@ -36,7 +36,7 @@ export class TokenPool implements AsyncDisposable {
   readonly #onError: (error: Error) => void
   #next: { readonly timer: Timer; readonly afterMs: number } | undefined
 
-  /** `onError` hears of a thread that failed; builds then keep what they owe until they end. */
+  /** `onError` is called if a thread fails; builds then keep the tokens that they owe until they end. */
   constructor(clock: Clock, onError: (error: Error) => void) {
     this.#clock = clock
     this.#onError = onError
@@ -51,7 +51,7 @@ export class TokenPool implements AsyncDisposable {
     return this.#ledger.accounts
   }
 
-  /** Fills the FIFO of a build that begins. Its owner closes the FIFO after `close`. */
+  /** Adds a build and fills its FIFO. The caller closes the FIFO after `close`. */
   open(id: string, fifo: TokenFifo, { tokens, most = tokens, busy }: PooledBuild): void {
     this.#members.set(id, { fifo, busy })
     this.#ledger.open(id, tokens, most)
@@ -65,7 +65,7 @@ export class TokenPool implements AsyncDisposable {
     this.#arm()
   }
 
-  /** The build is over: all that it had goes to others. Resolves when nobody uses its FIFO any more. */
+  /** Removes a build and redistributes its tokens. Resolves once no thread uses its FIFO. */
   async close(id: string): Promise<void> {
     const member = this.#members.get(id)
     if (member === undefined) return
@@ -83,7 +83,7 @@ export class TokenPool implements AsyncDisposable {
 
   #moved(fifo: TokenFifo, count: number): void {
     for (const [id, member] of this.#members) if (member.fifo === fifo) this.#ledger.took(id, count)
-    // A call to the thread is no reason to settle: what it put in is what it takes out.
+    // A wake-up token (negative count) needs no rebalancing, since the thread takes it out again.
     if (count > 0) this.#settle()
   }
 
@@ -118,7 +118,7 @@ export class TokenPool implements AsyncDisposable {
     this.#settle()
   }
 
-  /** Looks at processors cost, so they are left alone unless somebody has a token to lend. */
+  /** Samples all builds. CPU use is expensive to measure, so it is skipped unless tokens can be lent. */
   #look(): Map<string, TokenSample> {
     const free = new Map<string, number>()
     for (const { id, placed } of this.#ledger.accounts)

@@ -22,17 +22,17 @@ import {
 } from './taker-memory.ts'
 import type { TokenFifo } from './token-fifo.ts'
 
-/** Each costs some 5 MiB. When the owner of a machine comes home, all of its builds owe at once. */
+/** Maximum number of threads, at about 5 MiB each. When a workstation's user returns, all builds owe tokens at once. */
 const THREADS_MAX = 4
-/** How long a thread waits for one build while another owes too. */
+/** How long a thread blocks on one build while another also owes tokens. */
 const TURN_MS = 300
-/** Between two looks at whether a thread has left a FIFO that is to be closed. */
+/** Polling interval while waiting for a thread to leave a FIFO. */
 const LEAVE_MS = 2
 
 export interface TakerEvents {
-  /** `count` tokens came out of this FIFO. */
+  /** Called when `count` tokens were reclaimed from a FIFO. */
   readonly onTaken: (fifo: TokenFifo, count: number) => void
-  /** A token was put into this FIFO to call a thread away. */
+  /** Called when a token is written to a FIFO to unblock a thread. */
   readonly onPut: (fifo: TokenFifo) => void
   readonly onError: (error: Error) => void
 }
@@ -45,9 +45,9 @@ export class TokenTaker {
   readonly #threads = new Map<number, Worker>()
   #started = 0
   #turn: Timer | undefined
-  /** The slot that a thread was last called away from. */
+  /** The slot whose thread was last asked to leave. */
   #lastAway = -1
-  /** No thread may be waiting when the process ends: the end would wait for it. */
+  /** Unblocks all threads, since a blocked thread would keep the process from exiting. */
   readonly #onExit = (): void => this.#callAll()
 
   constructor(clock: Clock, events: TakerEvents) {
@@ -55,7 +55,7 @@ export class TokenTaker {
     this.#events = events
   }
 
-  /** So many tokens of this FIFO are owed from now on. Throws MESH0211 for one FIFO too many. */
+  /** Sets the number of tokens to reclaim from a FIFO. Throws MESH0211 beyond SLOTS_MAX FIFOs. */
   owe(fifo: TokenFifo, count: number): void {
     const slot = this.#slotOf(fifo, count > 0)
     if (slot === undefined) return
@@ -69,7 +69,7 @@ export class TokenTaker {
     this.#turn ??= this.#clock.setTimer(TURN_MS, () => this.#nextTurn())
   }
 
-  /** Nothing is owed of it any more; resolves when nobody waits in it. */
+  /** Cancels a FIFO's debt, and resolves once no thread is blocked on it. */
   async leave(fifo: TokenFifo): Promise<void> {
     const slot = this.#slots.indexOf(fifo)
     if (slot === -1) return
@@ -81,7 +81,7 @@ export class TokenTaker {
     this.#slots[slot] = undefined
   }
 
-  /** Every FIFO was left before. */
+  /** Stops the threads. `leave` must have been called for every FIFO. */
   async close(): Promise<void> {
     this.#turn?.cancel()
     process.off('exit', this.#onExit)
@@ -115,9 +115,9 @@ export class TokenTaker {
   #start(): void {
     const number = ++this.#started
     const workerData: TakerData = { shared: this.#memory.buffer, thread: number }
-    // The same extension as this file: sources run as they are, packages from dist/.
+    // Use this file's extension, which differs between a checkout and dist/.
     const program = join(import.meta.dirname, `taker-thread${extname(import.meta.filename)}`)
-    // Without the options of this process: a test runner's are not for threads.
+    // Do not inherit execArgv, which may hold test runner options.
     const thread = new Worker(program, { name: 'tokens', workerData, execArgv: [], env: {} })
     thread.unref()
     thread.on('message', ({ slot, count }: Taken) => {
@@ -146,7 +146,7 @@ export class TokenTaker {
     if (owing.length === 0) return
     this.#turn = this.#clock.setTimer(TURN_MS, () => this.#nextTurn())
     if (owing.every((slot) => this.#ownerOf(slot) !== NOBODY)) return
-    // Round and round, so that whoever gives nothing back does not keep all threads for ever.
+    // Rotate round-robin, so that builds that never return tokens cannot occupy all threads.
     const waiting = [...this.#slots.keys()].filter((slot) => this.#ownerOf(slot) !== NOBODY)
     const slot = waiting.find((at) => at > this.#lastAway) ?? waiting[0]
     const fifo = slot === undefined ? undefined : this.#slots[slot]
@@ -161,7 +161,7 @@ export class TokenTaker {
     for (const [slot, fifo] of this.#slots.entries()) {
       if (fifo === undefined) continue
       Atomics.store(this.#memory, DEBT + slot, 0)
-      // One for each thread, and for clients that may be faster.
+      // Enough tokens for every thread, even if clients take some first.
       fifo.put(16)
     }
   }

@@ -4,8 +4,8 @@ import { ignoreGone } from './process-stat.ts'
 import { descendantsOf } from './process-tree.ts'
 
 /**
- * Bytes that the process and all below it have; each has its part of what it shares with others. Files that are mapped do
- * not count, for the kernel can drop them; before Linux 5.3 they cannot be told apart.
+ * Returns the proportional set size of a process tree. Mapped files, which the kernel can drop, are excluded on Linux
+ * 5.3 and later.
  */
 export async function memoryOfTree(pid: number): Promise<number> {
   let bytes = 0

@@ -2,47 +2,46 @@
 import { readdirSync, readFileSync } from 'node:fs'
 import { hasCode } from '../base/errors.ts'
 
-/** Clock ticks of all times here: USER_HZ, which is 100 on all systems that Node runs on. */
+/** USER_HZ, the unit of the times in /proc; 100 on all systems that Node runs on. */
 export const TICKS_PER_SECOND = 100
 
 export interface ProcessStat {
   readonly pid: number
-  /** The first 15 bytes of the name of its program. */
+  /** The first 15 bytes of the program's name. */
   readonly name: string
-  /** `R` for running or ready to run, `Z` for a process that its parent has not waited for. */
+  /** Process state, e.g. `R` (runnable) or `Z` (zombie). */
   readonly state: string
   readonly parent: number
   readonly group: number
   readonly session: number
-  /** Processor time of the process, and of those of its children that ended and were waited for. */
+  /** CPU time of the process and its reaped children. */
   readonly cpuTicks: number
-  /** Since the boot. The kernel reuses process ids, but a process id and a start time name one process. */
+  /** Start time since boot. Together with the pid, it identifies a process despite pid reuse. */
   readonly startTicks: number
   readonly residentPages: number
 }
 
-/** Undefined for a process that is gone, and for one that this user may not see. */
+/** Returns undefined if the process has exited or is hidden from this user. */
 export function statOf(pid: number, proc = '/proc'): ProcessStat | undefined {
   const text = readProcess(() => readFileSync(`${proc}/${pid}/stat`, 'latin1'))
   return text === undefined ? undefined : parseStat(pid, text)
 }
 
-/** Like `statOf`, but a process that waits to be reaped counts as gone. */
+/** Like `statOf`, but returns undefined for zombies too. */
 export function liveStatOf(pid: number): ProcessStat | undefined {
   const stat = statOf(pid)
   return stat?.state === 'Z' || stat?.state === 'X' ? undefined : stat
 }
 
-/** Names one boot of this machine, within which start times are comparable. */
+/** Returns the kernel's boot id. Start times are comparable only within one boot. */
 export function bootId(): string {
   return readFileSync('/proc/sys/kernel/random/boot_id', 'utf8').trim()
 }
 
-/** The numbers of all processes that this user may see. */
+/** Returns the pids of all processes visible to this user. */
 export const allPids = (proc = '/proc'): number[] =>
   readdirSync(proc).map(Number).filter(Number.isInteger)
 
-/** All processes that this user may see. */
 export function allProcesses(proc = '/proc'): ProcessStat[] {
   return allPids(proc).flatMap((pid) => statOf(pid, proc) ?? [])
 }
@@ -64,7 +63,7 @@ function parseStat(pid: number, text: string): ProcessStat {
   }
 }
 
-/** Undefined when the process that `read` reads of is gone, or is hidden from this user. */
+/** Runs a read of /proc, returning undefined if the process has exited or is hidden. */
 export function readProcess<T>(read: () => T): T | undefined {
   try {
     return read()
@@ -73,7 +72,7 @@ export function readProcess<T>(read: () => T): T | undefined {
   }
 }
 
-/** Throws every error but those of a process that is gone or hidden. */
+/** Rethrows an error unless it means that the process has exited or is hidden. */
 export function ignoreGone(error: unknown): undefined {
   if (!hasCode(error, 'ENOENT', 'ESRCH', 'EACCES', 'EPERM', 'EINVAL')) throw error
 }

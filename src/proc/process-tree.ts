@@ -1,15 +1,14 @@
-/** The processes below a process, by way of /proc/PID/task/TID/children. */
+/** Lists a process's descendants using /proc/PID/task/TID/children. */
 import { readdirSync, readFileSync } from 'node:fs'
 import { readProcess, statOf, type ProcessStat } from './process-stat.ts'
 
-/** Threads of one process whose children are listed. */
+/** Maximum number of threads per process whose children are listed. */
 const THREADS_MAX = 256
 const DESCENDANTS_MAX = 512
 
 /**
- * The children of a process, whichever of its threads started them: cargo, the runtime of Go and thread pools seldom use
- * the first thread. Empty when the process is gone. Synchronous, so that the listed processes still exist when the
- * caller uses them.
+ * Returns the children of all of a process's threads, since cargo and Go rarely fork from the main one. Empty if the
+ * process has exited. Synchronous, so that the list is still current when used.
  */
 export function childrenOf(pid: number, proc = '/proc'): number[] {
   const tasks = `${proc}/${pid}/task`
@@ -22,10 +21,10 @@ export function childrenOf(pid: number, proc = '/proc'): number[] {
     .map(Number)
 }
 
-/** Up to `countMax` processes below `pid`, parents before their children. Processes whose parent has ended are missing. */
+/** Returns up to `countMax` descendants, parents first. Orphans are not found. */
 export function descendantsOf(pid: number, countMax = DESCENDANTS_MAX, proc = '/proc'): number[] {
   const found = [pid]
-  // The loop also goes through what it adds.
+  // The array grows during iteration.
   for (const one of found) {
     if (found.length > countMax) break
     found.push(...childrenOf(one, proc))
@@ -33,7 +32,7 @@ export function descendantsOf(pid: number, countMax = DESCENDANTS_MAX, proc = '/
   return found.slice(1, countMax + 1)
 }
 
-/** The process and up to `countMax` processes below it, without those that ended meanwhile. */
+/** Returns the stats of a process and up to `countMax` descendants, skipping those that have exited. */
 export function statsOfTree(pid: number, countMax: number, proc = '/proc'): ProcessStat[] {
   return [pid, ...descendantsOf(pid, countMax, proc)].flatMap((one) => statOf(one, proc) ?? [])
 }

@@ -2,7 +2,7 @@
 import { hasCode } from '../base/errors.ts'
 import { allProcesses } from './process-stat.ts'
 
-/** A process that was not stopped yet may have started another one, so the processes are listed again, up to this often. */
+/** Maximum number of rescans for processes that were forked while the signals were being sent. */
 const ROUNDS_MAX = 20
 
 /** Sends SIGKILL to a process, or to a process group given as a negative number. */
@@ -17,9 +17,9 @@ export function killProcess(pid: number): void {
 type TreeSignal = 'SIGSTOP' | 'SIGCONT' | 'SIGTERM' | 'SIGKILL'
 
 /**
- * Signals all processes below `pid`, parents first: to stop them or have them go on where there is no freezer of control
- * groups, or to end them. `isRootIncluded` includes `pid` itself and its session. Returns how many processes got the
- * signal. A process that has left both the tree and the session is not reached.
+ * Signals all descendants of `pid`, parents first, and returns their number. Used to kill a tree, or to pause it
+ * without a cgroup freezer. `isRootIncluded` adds `pid` and its session. Misses processes that left both tree and
+ * session.
  */
 export function signalTree(
   pid: number,
@@ -34,7 +34,7 @@ export function signalTree(
       reached.add(one)
       send(one, signal)
     }
-    // Processes that a running one starts run as well.
+    // Children of resumed processes are already running.
     if (signal === 'SIGCONT') break
   }
   return reached.size
@@ -49,7 +49,7 @@ function treeOf(root: number, isRootIncluded: boolean): number[] {
   }
   const found = new Set(isRootIncluded ? [root] : (children.get(root) ?? []))
   for (const pid of ofSession) found.add(pid)
-  // The loop also goes through what it adds.
+  // The set grows during iteration.
   for (const pid of found) for (const child of children.get(pid) ?? []) found.add(child)
   return [...found]
 }

@@ -1,4 +1,4 @@
-/** What is told of an image beside its tree: found by looking into it. */
+/** Derives an image's metadata from its contents. */
 import { MeshError } from '../../base/errors.ts'
 import type { ImageOrder } from '../../wire/images/images.ts'
 import type { Entry } from '../../wire/core/tree.ts'
@@ -18,8 +18,8 @@ const WIDE: Readonly<Record<string, string>> = {
 }
 
 /**
- * `system` is the system that the user gave, if any; `declared` counts where neither that nor a program tells it. Throws MESH0203 where the system cannot be determined or the
- * programs are for another one, MESH0207 for an entry that is not a directory.
+ * Describes an image. Its system is the user's `system`, else the detected one, else `declared`. Throws MESH0203 if
+ * that is unknown or conflicts with the programs, and MESH0207 if `entry` is not a directory.
  */
 export async function describeImage(
   read: ReadBlob,

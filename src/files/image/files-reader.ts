@@ -1,8 +1,7 @@
 /**
- * Makes the tree of an image from tar archives. No path of an archive ever becomes one of the file system: contents go
- * to a spool, and the tree is made in memory.
+ * Builds an image's tree from tar archives. Contents go to a spool file and the tree is built in memory.
  *
- * So a hostile archive can neither climb out nor follow a link out; what it may cost is bounded.
+ * Archive paths never touch the file system, so a hostile archive cannot escape; its resource use is bounded.
  */
 import { join } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
@@ -22,29 +21,29 @@ import { isOfSystem, type LeftOut } from './left-out.ts'
 import { overlay, throughLinks } from './overlay.ts'
 import type { Spool } from './spool.ts'
 
-/** Other work gets its turn after this many entries. */
+/** Number of entries between yields to the event loop. */
 const ENTRIES_PER_TURN = 500
 
 export interface ImageSink {
   /** Gets the blobs of the finished tree. */
   readonly upload: ListingSink & { add(blob: IngestedBlob): void }
   readonly leftOut: LeftOut
-  /** Told of each file that was read. */
+  /** Called for each file read. */
   readonly progress: { add(sizeBytes: number): void | Promise<void> }
   readonly spool: Spool
 }
 
-/** The counts are of all layers together. */
+/** Limits that apply to all layers combined. */
 export interface ReadLimits extends ArchiveOptions {
   readonly entriesMax?: number
-  /** Bounds paths and targets of links, which stay in memory. */
+  /** Maximum total size of paths and link targets, which are held in memory. */
   readonly pathBytesMax?: number
 }
 
 export interface ReadImage {
   readonly entry: Entry
   readonly warnings: readonly string[]
-  /** The config of a container image supplies this. */
+  /** Environment variables from a container image's config. */
   readonly env?: Readonly<Record<string, string>>
   readonly system?: string | undefined
 }
@@ -61,7 +60,7 @@ export class FilesReader {
     this.#limits = limits
   }
 
-  /** Entries that the archive leaves out count as well: one path may make a hundred of them. */
+  /** Counts an entry. Implicit parent directories count too, since one path can create a hundred. */
   readonly #onEntry = (): void => {
     const { entriesMax = IMAGE_ENTRIES_MAX } = this.#limits
     if (++this.#count > entriesMax)
@@ -78,7 +77,7 @@ export class FilesReader {
       )
   }
 
-  /** With `lower` the archive is a layer: its paths go through links, and its hard links may name files of `lower`. */
+  /** Reads an archive. With `lower` it is a layer: paths follow symlinks, and hard links may target files in `lower`. */
   async read(
     tar: AsyncIterable<Uint8Array>,
     { lower, warn }: { readonly lower?: Folder; readonly warn?: (text: string) => void },
@@ -138,7 +137,7 @@ export class FilesReader {
       : this.#blobs.get(entry.digest)?.open()
   }
 
-  /** Puts the layers together. Throws MESH0207, MESH0210 and MESH0211. */
+  /** Merges an image's layers into one tree. Throws MESH0207, MESH0210 and MESH0211. */
   async unpack(image: ContainerImage): Promise<ReadImage> {
     const { env, warnings } = parseEnv(image.env)
     let root: Folder = new Map()
@@ -150,7 +149,7 @@ export class FilesReader {
     return { entry: await this.finish(root), warnings, env, system }
   }
 
-  /** Sends what the tree has, and nothing that only a lower layer had. */
+  /** Encodes the tree and uploads its blobs, omitting files that upper layers replaced. */
   async finish(root: Folder): Promise<Entry> {
     const { upload } = this.#to
     const steps = encodeInSteps(upload, root)
@@ -173,7 +172,7 @@ function find(root: Folder | undefined, segments: readonly string[]): Entry | Fo
   return found
 }
 
-/** Throws MESH0207 for a path that climbs out, or has what no tree holds. */
+/** Splits an archive path. Throws MESH0207 for `..` and other paths that a tree cannot contain. */
 export function segmentsOf(path: string): string[] {
   const segments = path.split('/').filter((segment) => segment !== '' && segment !== '.')
   if (segments.length > TREE_DEPTH_MAX || !segments.every(isSegment))
@@ -184,7 +183,7 @@ export function segmentsOf(path: string): string[] {
   return segments
 }
 
-/** Folders that an archive leaves out are made. What is no folder is not gone through, whatever it points to. */
+/** Returns the directory at `segments`, creating missing ones. Throws instead of following a symlink or file. */
 function folderAt(
   root: Folder,
   segments: readonly string[],
@@ -216,7 +215,7 @@ function targetOf({ path, target }: TarItem): string {
   return target
 }
 
-/** A hard link becomes an equal file, of the first of the trees that has it. */
+/** Resolves a hard link to its target's entry in the first tree that has it. */
 function linkedEntry(
   trees: readonly (Folder | undefined)[],
   place: readonly string[],

@@ -1,7 +1,4 @@
-/**
- * Looks into a tree as a program would that has it as its root: links are followed inside of it, however
- * they are written. Nothing of the file system here is touched.
- */
+/** Reads paths in a tree as if chrooted into it: symlinks resolve within the tree, never on the host. */
 import { MeshError } from '../../base/errors.ts'
 import { checkedBytes } from '../checked-bytes.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
@@ -10,7 +7,7 @@ import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
 import { IMAGE_ENTRIES_MAX } from '../../wire/images/images.ts'
 import { decodeTree, entryIn, type Entry, type Tree } from '../../wire/core/tree.ts'
 
-/** As the kernel does. */
+/** Maximum number of symlinks per lookup, as in Linux. */
 const LINKS_MAX = 40
 
 export class Inside {
@@ -23,7 +20,7 @@ export class Inside {
     this.#root = root
   }
 
-  /** The file or directory at an absolute path, its last link followed too; undefined where there is none. */
+  /** Resolves an absolute path, following all symlinks; undefined if it does not exist. */
   async find(path: string): Promise<Entry | undefined> {
     let rest = path.split('/').filter((segment) => segment !== '' && segment !== '.')
     let links = 0
@@ -51,20 +48,20 @@ export class Inside {
     return here
   }
 
-  /** The bytes of a file there; undefined where there is none, or where it is larger than `bytesMax`. */
+  /** Reads a file; undefined if it is missing or exceeds `bytesMax`. */
   async read(path: string, bytesMax: number): Promise<Uint8Array | undefined> {
     const entry = await this.find(path)
     if (entry?.kind !== 'file' || entry.size > bytesMax) return undefined
     return collectBytes(this.#read(entry), entry.size)
   }
 
-  /** The names in a directory there; none where it is missing. */
+  /** Lists a directory; empty if it is missing. */
   async list(path: string): Promise<string[]> {
     const entry = await this.find(path)
     return entry?.kind === 'dir' ? (await this.#tree(entry)).map(({ name }) => name) : []
   }
 
-  /** All files and all that is in it, counted. Throws MESH0211 for more than an image may have. */
+  /** Returns the total file size and entry count. Throws MESH0211 beyond IMAGE_ENTRIES_MAX. */
   async measure(): Promise<{ readonly sizeBytes: number; readonly fileCount: number }> {
     let sizeBytes = 0
     let fileCount = 0

@@ -1,4 +1,4 @@
-/** What an image does not take of what was found, counted, so that people are told. */
+/** Counts the files skipped during an image import, for a summary to the user. */
 import { plural } from '../../base/units.ts'
 
 type Reason = 'socket' | 'pipe' | 'device' | 'special' | 'unreadable' | 'system'
@@ -12,10 +12,10 @@ const WORDS: Readonly<Record<Exclude<Reason, 'system'>, string>> = {
   unreadable: 'unreadable file',
 }
 
-/** These hold what a kernel or a running system puts there. */
+/** Directories that are populated at run time, and left empty in images. */
 const SYSTEM_FOLDERS = ['dev', 'proc', 'run', 'sys']
 
-/** Whether a path under the root lies in a folder that an image has empty. */
+/** Returns whether a path is below /dev, /proc, /run or /sys. */
 export function isOfSystem(relative: string): boolean {
   const slash = relative.indexOf('/')
   return slash !== -1 && SYSTEM_FOLDERS.includes(relative.slice(0, slash))
@@ -35,7 +35,7 @@ export class LeftOut {
     return Object.fromEntries(this.#counts)
   }
 
-  /** One line; undefined where nothing was left out. */
+  /** A one-line summary; undefined if nothing was skipped. */
   get line(): string | undefined {
     const parts = [...this.#counts].map(([reason, count]) =>
       reason === 'system'

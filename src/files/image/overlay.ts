@@ -1,13 +1,13 @@
-/** One layer of an image over those below it, as "Applying Changesets" in layer.md of the OCI image specification has it. */
+/** Applies image layers as specified by "Applying Changesets" in the OCI image spec (layer.md). */
 import type { Entry } from '../../wire/core/tree.ts'
 import type { Folder } from '../folder.ts'
 
-/** Links that follow each other; Linux allows 40. */
+/** Maximum number of symlinks per lookup, as in Linux. */
 const LINKS_MAX = 40
 const WHITEOUT = '.wh.'
 const OPAQUE = '.wh..wh..opq'
 
-/** `upper` over `lower`: `.wh.NAME` takes NAME away, and the opaque mark all that a directory had. */
+/** Applies `upper` to `lower`. `.wh.NAME` deletes NAME; the opaque marker hides a directory's lower contents. */
 export function overlay(lower: Folder, upper: Folder): Folder {
   const merged: Folder = upper.has(OPAQUE) ? new Map() : new Map(lower)
   for (const name of upper.keys())
@@ -28,9 +28,8 @@ interface Level {
 }
 
 /**
- * Where a path of a layer leads: links above its last name are followed inside the image, as containerd does when it applies
- * a layer. So `lib/a` goes to `usr/lib/a`, unless the layer has replaced the link by an entry `lib/`. A path through a file
- * or a ring of links stays as it is.
+ * Resolves symlinks in a layer path's parent directories within the image, as containerd does: `lib/a` becomes
+ * `usr/lib/a` unless the layer replaced the link. A path through a file or symlink loop is unchanged.
  */
 export function throughLinks(path: readonly string[], top: Level): readonly string[] {
   const rest = path.slice(0, -1).toReversed()

@@ -1,4 +1,4 @@
-/** A directory, such as debootstrap makes, as an image: what no image holds is left out and counted. */
+/** Imports a root directory (e.g. from debootstrap) as an image, skipping and counting unsupported files. */
 import { accessSync, constants, type BigIntStats } from 'node:fs'
 import { MeshError } from '../../base/errors.ts'
 import type { Entry } from '../../wire/core/tree.ts'
@@ -7,7 +7,7 @@ import { kindOf } from '../refusal.ts'
 import type { Found } from '../walk.ts'
 import { isOfSystem, type LeftOut } from './left-out.ts'
 
-/** Throws MESH0207 for what cannot be read, unless `skipsUnreadable`. */
+/** Throws MESH0207 for an unreadable file, unless `skipsUnreadable` is set. */
 export async function readDirectory(
   to: { readonly sink: IngestSink; readonly leftOut: LeftOut },
   path: string,
@@ -46,7 +46,7 @@ function isReadable(path: string, stat: BigIntStats): boolean {
     accessSync(path, constants.R_OK | (stat.isDirectory() ? constants.X_OK : 0))
     return true
   } catch {
-    // Whatever the reason, reading it would fail for the same one.
+    // Any error here would also make the read fail.
     return false
   }
 }

@@ -1,4 +1,4 @@
-/** What an image is, found by looking into it: the system that its programs run on, and what people call it. */
+/** Detects an image's system and distribution label from its files. */
 import { parseElf } from '../../formats/elf.ts'
 import { KERNEL_BYTES_MAX, KERNEL_NAME, kernelSystemOf } from '../../formats/kernel-image.ts'
 import type { Inside } from './inside.ts'
@@ -59,7 +59,7 @@ async function labelOf(inside: Inside): Promise<string> {
     ]
       .filter((part) => part !== '')
       .join('-')
-    // No control character gets into a table of people.
+    // Strip control characters, since the label is shown in tables.
     return name
       .replaceAll(/\p{Cc}/gu, '')
       .slice(0, LABEL_MAX)
@@ -68,7 +68,7 @@ async function labelOf(inside: Inside): Promise<string> {
   return ''
 }
 
-/** Of os-release(5): shell assignments, quoted or not. */
+/** Parses os-release(5): shell assignments, quoted or not. */
 function valuesOf(text: string): ReadonlyMap<string, string> {
   const values = new Map<string, string>()
   for (const line of text.split('\n')) {

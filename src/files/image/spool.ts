@@ -1,4 +1,4 @@
-/** Holds the contents of the files of an image until they are sent: one behind the other, in a temporary file. */
+/** Buffers an image's file contents in one temporary file until they are uploaded. */
 import { closeSync, mkdtempSync, openSync, rmdirSync, unlinkSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -9,13 +9,13 @@ import { Hasher } from '../../wire/core/digest.ts'
 import { IMAGE_BYTES_MAX } from '../../wire/images/images.ts'
 import type { IngestedBlob } from '../ingest.ts'
 
-/** Contents gather up to so much before they are written. */
+/** Size of the write buffer. */
 const WRITE_BYTES = 4 * 1024 * 1024
 
 export interface SpoolOptions {
-  /** Where the file is made. It has no name, so it ends with the process. */
+  /** Directory for the spool file, which is unlinked at once so that it cannot outlive the process. */
   readonly directory?: string
-  /** Awaited before so many more bytes are written; it throws to refuse them. */
+  /** Awaited before each write; throws to refuse it. */
   readonly admit?: (sizeBytes: number) => Promise<void>
 }
 
@@ -36,7 +36,7 @@ export class Spool implements Disposable {
     rmdirSync(directory)
   }
 
-  /** Throws MESH0211 beyond what an image may have. */
+  /** Appends and hashes a file's contents. Throws MESH0211 beyond IMAGE_BYTES_MAX. */
   async add(body: AsyncIterable<Uint8Array>): Promise<IngestedBlob> {
     const at = this.#writtenBytes + this.#gatheredBytes
     const hasher = new Hasher()

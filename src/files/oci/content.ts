@@ -5,7 +5,7 @@ import { hasCode, MeshError } from '../../base/errors.ts'
 import { formatSize } from '../../base/units.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 
-/** Of an index, a manifest or a config. Registries have the same limit for manifests. */
+/** Maximum size of an index, manifest or config; the same as registries allow for manifests. */
 const DOCUMENT_BYTES_MAX = 4 * 1024 * 1024
 
 export const OciDigest = z
@@ -13,14 +13,14 @@ export const OciDigest = z
   .regex(/^(?:sha256:[0-9a-f]{64}|sha512:[0-9a-f]{128})$/, 'expected a sha256 or sha512 digest')
 
 export interface Expected {
-  /** For messages: `the layer sha256:…`. */
+  /** Description for error messages, e.g. `the layer sha256:…`. */
   readonly what: string
   readonly digest?: string | undefined
   readonly size?: number | undefined
 }
 
 export interface Content extends Expected {
-  /** The bytes, unchecked. Throws MESH0207 where they are missing. */
+  /** Streams the unverified bytes. Throws MESH0207 if they are missing. */
   open(): AsyncIterable<Uint8Array>
 }
 
@@ -61,7 +61,7 @@ export class DigestCheck implements AsyncIterable<Uint8Array> {
     return { next: () => this.#pieces.next() }
   }
 
-  /** Gives the digest of all bytes. Throws MESH0207 where it or their size is not the expected one. */
+  /** Drains the stream and returns its digest. Throws MESH0207 on a digest or size mismatch. */
   async finish(): Promise<string> {
     for await (const _ of this.#pieces);
     if (this.#failure !== undefined) throw this.#failure.error
@@ -80,7 +80,7 @@ export class DigestCheck implements AsyncIterable<Uint8Array> {
   }
 }
 
-/** A JSON document with its digest. Throws MESH0207, and MESH0211 for one that is too large. */
+/** Reads and verifies a JSON document. Throws MESH0207, or MESH0211 if it is too large. */
 export async function readDocument(
   content: Content,
 ): Promise<{ readonly value: unknown; readonly digest: string }> {

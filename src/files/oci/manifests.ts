@@ -8,9 +8,9 @@ import { parseWith } from '../../wire/codec/cbor.ts'
 import { systemNamed } from '../../wire/core/systems.ts'
 import { OciDigest, readDocument, type Content } from './content.ts'
 
-/** Layers of one image, and entries of one index. */
+/** Maximum number of layers per image, and of entries per index. */
 const PARTS_MAX = 1_000
-/** Indexes and manifests that are read to find one image. */
+/** Maximum number of indexes and manifests read to find one image. */
 const MANIFESTS_MAX = 1_000
 
 /** Go writes `null` for an empty list. */
@@ -47,10 +47,10 @@ const Config = Platform.extend({
 const CONFIG_TYPE = /^application\/vnd\.(?:oci\.image\.config|docker\.container\.image)\.v1\+json$/
 const NAME_ANNOTATIONS = ['io.containerd.image.name', 'org.opencontainers.image.ref.name']
 
-/** Where the bytes of an image are: a directory, an archive or a registry. What it gives is checked by the reader. */
+/** A directory, archive or registry that supplies an image's bytes. The caller verifies them. */
 export interface ContentSource {
   has(descriptor: Descriptor): boolean
-  /** `manifest` is an index as well. Throws MESH0207 for what it does not have. */
+  /** Streams content; the kind `manifest` includes indexes. Throws MESH0207 if it is missing. */
   open(descriptor: Descriptor, kind: ContentKind): AsyncIterable<Uint8Array>
 }
 type ContentKind = 'manifest' | 'config' | 'layer'
@@ -59,28 +59,28 @@ type ContentKind = 'manifest' | 'config' | 'layer'
 interface Origin {
   /** References and bare tags. */
   readonly names: readonly string[]
-  /** Of its manifest and of the indexes above that. */
+  /** Digests of the image's manifest and its parent indexes. */
   readonly digests: readonly string[]
   readonly platform?: Platform | undefined
 }
 
 export interface ContainerImage extends Origin {
-  /** The digest of its config, which covers its files and settings. */
+  /** Digest of the image config, which covers its files and settings. */
   readonly id: string
   readonly platform: Platform
-  /** `NAME=VALUE`. */
+  /** Environment variables as `NAME=VALUE`. */
   readonly env: readonly string[]
-  /** The lowest first. They are not read yet. */
+  /** The unread layers, lowest first. */
   readonly layers: readonly Content[]
-  /** The digest of each layer without its compression. */
+  /** Digests of the uncompressed layers. */
   readonly diffIds: readonly string[]
 }
 
-/** `linux/arm/v7`. */
+/** Formats a platform, e.g. `linux/arm/v7`. */
 export const platformText = ({ os, architecture, variant = '' }: Platform): string =>
   [os, architecture, variant].filter((part) => part !== '').join('/')
 
-/** Undefined for another operating system, and for a variant that not all machines of the system run. */
+/** Maps an OCI platform to a system; undefined for non-Linux, or a CPU variant that not all such machines support. */
 export const systemOf = (platform: Platform): string | undefined =>
   systemNamed(platformText(platform).replace(/\/v1$/, ''))
 
@@ -102,7 +102,7 @@ export async function imageOfParts(
 }
 
 /**
- * The images that an index or a manifest leads to. Of an index that has `system`, the other platforms are not read.
+ * Returns the images reachable from an index or manifest. If an index has `system`, its other platforms are skipped.
  * Throws MESH0207, MESH0210 and MESH0211.
  */
 export function imagesBelow(

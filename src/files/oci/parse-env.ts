@@ -1,11 +1,11 @@
-/** The `Env` of a container image as variables that builds can get. */
+/** Converts a container image's `Env` to build variables. */
 import { MeshError } from '../../base/errors.ts'
 import { ImageEnv } from '../../wire/images/images.ts'
 import { VariableName } from '../../wire/core/names.ts'
 
 type Env = Record<string, string>
 
-/** Reads `NAME=VALUE`. Throws MESH0211 for more than an image may have. */
+/** Parses `NAME=VALUE` entries. Throws MESH0211 if they exceed the size limit. */
 export function parseEnv(entries: readonly string[]): {
   readonly env: Env
   readonly warnings: readonly string[]

@@ -5,8 +5,8 @@ import { DigestCheck } from './content.ts'
 import type { ContainerImage } from './manifests.ts'
 
 /**
- * Gives `take` the tar archive of each layer, the lowest first. A layer is checked after `take` has read it, so nothing
- * may be kept unless this resolves. Throws MESH0207.
+ * Passes each layer's tar stream to `take`, lowest first. Layers are verified afterwards, so the caller must discard
+ * everything if this rejects. Throws MESH0207.
  */
 export async function readLayers(
   { layers, diffIds }: ContainerImage,
@@ -26,7 +26,7 @@ export async function readLayers(
       await take(tar)
     } catch (error) {
       if (!(error instanceof MeshError) || error.code !== 'MESH0207') throw error
-      // A wrong digest says more than what the reader made of the bytes.
+      // Report a digest mismatch in preference to the parse error that it caused.
       await packed.finish()
       const { code, message, hints } = error
       throw new MeshError(code, `${layer.what}: ${message}`, { hints, cause: error })

@@ -5,7 +5,7 @@ import { hasCode } from '../../base/errors.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { hashPieces } from './read-jobs.ts'
 
-/** Other jobs of the worker get their turn after this many small files. */
+/** Number of small files between yields to other jobs. */
 const FILES_PER_TURN = 32
 
 export interface FileToCheck {
@@ -25,7 +25,7 @@ export interface CheckedFile {
   readonly checksums?: Uint32Array
 }
 
-/** Gives the results in the order of the files. Symbolic links are not followed. */
+/** Verifies files and returns the results in order. Symlinks are not followed. */
 export function* checkFilesJob(
   files: readonly FileToCheck[],
 ): Generator<undefined, readonly CheckedFile[]> {

@@ -13,9 +13,9 @@ import {
 class ActiveJob<N extends JobName> {
   readonly #job: Job<N>
   readonly #answer: (answer: Answer<N>) => void
-  /** Values that were sent while it was busy. */
+  /** Values received while the job was busy. */
   readonly #inbox: Sent<N>[] = []
-  /** What it waits for before it goes on. */
+  /** The promise that the job is waiting for. */
   #waiting: Promise<void> | undefined
   #isAsking = false
   #isEnded = false
@@ -36,12 +36,12 @@ class ActiveJob<N extends JobName> {
 
   async stop(): Promise<void> {
     this.#isEnded = true
-    // Files are not closed under a call that uses them.
+    // Let pending I/O finish before the job closes its files.
     await Promise.allSettled([this.#waiting])
     try {
       this.#job.throw(new Error('the job was stopped'))
     } catch {
-      // That error, or what came of it: nobody waits for the result.
+      // Expected: the job rethrows the stop error.
     }
   }
 

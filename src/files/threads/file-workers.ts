@@ -30,20 +30,20 @@ import {
 } from './messages.ts'
 
 const THREADS = 2
-/** A thread without a job for so long ends, and gives its memory back: 30 MiB, and twice as much after a big tree. */
+/** Idle time after which a thread exits, freeing 30 to 60 MiB. */
 const IDLE_MS = 15_000
-/** Within IDLE_MS, jobs for so many bytes run on the calling thread rather than start another: they take about as long. */
+/** Bytes per IDLE_MS that are processed on the calling thread, since starting a thread would take as long. */
 const INLINE_BYTES_MAX = 32 * 1024 * 1024
-/** Jobs at once of one pool: they take turns. One more is refused with MESH0505. */
+/** Maximum number of concurrent jobs per pool; more fail with MESH0505. */
 const JOBS_MAX = 4096
 
 export interface RunningJob<N extends JobName> {
   /**
-   * Starts the job, or sends it the next value: its next part, or its result. Calls may overlap and are
-   * answered in their order. Rejects with what the job throws.
+   * Starts or resumes the job, and returns its next part or result. Overlapping calls resolve in order. Rejects with
+   * the job's error.
    */
   next(...sent: [] | [Sent<N>]): Promise<Step<N>>
-  /** Ends it wherever it is; resolves when it holds nothing any more. Harmless after its end. */
+  /** Aborts the job and waits until it has released its resources. Does nothing if it has ended. */
   stop(): Promise<void>
 }
 
@@ -52,10 +52,10 @@ export interface FileWorkers extends AsyncDisposable {
   start<N extends JobName>(name: N, input: Input<N>, sizeBytes?: number): RunningJob<N>
 }
 
-/** The jobs that tell nothing before their end. */
+/** Jobs that yield no intermediate parts. */
 type PlainJobName = { [N in JobName]: [Part<N>] extends [never] ? N : never }[JobName]
 
-/** Does one job to its end. */
+/** Runs a job to completion. */
 export async function runJob<N extends PlainJobName>(
   workers: Pick<FileWorkers, 'start'>,
   name: N,
@@ -67,7 +67,7 @@ export async function runJob<N extends PlainJobName>(
   throw new Error(`the job ${name} has no parts`)
 }
 
-/** Does the jobs on the calling thread, with turns for others in between. */
+/** Runs jobs on the calling thread, yielding to the event loop between steps. */
 export function inlineFileWorkers(): FileWorkers {
   return {
     start: (name, input) => new InlineJob(JOBS[name](input)),
@@ -114,23 +114,22 @@ class InlineJob<N extends JobName> implements RunningJob<N> {
     try {
       this.#job.throw(new Error('the job was stopped'))
     } catch {
-      // That error, or what came of it: nobody waits for the result.
+      // Expected: the job rethrows the stop error.
     }
   }
 }
 
-/** What failures of threads are told to. */
 interface WorkersLog {
   warn(fields: object, message: string): void
 }
 
-/** Starts no thread yet. Disposing of it fails what is still being done. */
+/** Creates a pool whose threads start on demand. Disposing it rejects running jobs. */
 export function openFileWorkers(
   deps: { readonly log: WorkersLog; readonly clock: Clock },
   options: {
     readonly threads?: number
     readonly jobsMax?: number
-    /** What a thread runs; tests have one that dies. */
+    /** The thread's entry point; overridden in tests. */
     readonly program?: string
   } = {},
 ): FileWorkers {
@@ -169,7 +168,7 @@ class ThreadPool implements FileWorkers {
     return (isInline ? this.#here : this.#pick()).start(name, input)
   }
 
-  /** All threads are busy, and there may be another. */
+  /** Whether all threads are busy and the limit allows another. */
   get #needsNewThread(): boolean {
     const threads = [...this.#threads]
     return threads.length < this.#options.threads && threads.every(({ jobCount }) => jobCount > 0)
@@ -183,7 +182,7 @@ class ThreadPool implements FileWorkers {
     return true
   }
 
-  /** The one with the fewest jobs, or a new one rather than one that is busy. */
+  /** Returns the least loaded thread, or starts one if all are busy. */
   #pick(): Thread {
     let jobCount = 0
     let idlest: Thread | undefined
@@ -222,7 +221,6 @@ class ThreadPool implements FileWorkers {
   }
 }
 
-/** One thread and the jobs that it does. */
 class Thread {
   readonly #worker: Worker
   readonly #jobs = new Map<number, ActiveJob>()
@@ -230,7 +228,7 @@ class Thread {
   #idSeen = 0
 
   constructor(program: string, onEnd: (cause: Error) => void) {
-    // Without the options of this process: a test runner's are not for threads.
+    // Do not inherit execArgv, which may hold test runner options.
     this.#worker = new Worker(program, { name: 'files', execArgv: [] })
     this.#worker.unref()
     let cause = new MeshError('MESH0505', 'a thread for files ended')
@@ -250,7 +248,7 @@ class Thread {
     return this.#jobs.size
   }
 
-  /** Whether it has a job, or was given one since the last call. */
+  /** Returns whether the thread has had a job since the last call. */
   wasUsed(): boolean {
     const isUsed = this.#jobs.size > 0 || this.#lastId !== this.#idSeen
     this.#idSeen = this.#lastId
@@ -273,7 +271,7 @@ class Thread {
   }
 
   async end(): Promise<void> {
-    this.#worker.ref() // or its end would not be waited for
+    this.#worker.ref() // keep the process alive until the thread exits
     await this.#worker.terminate()
   }
 }
@@ -291,7 +289,7 @@ interface ThreadJobOptions<N extends JobName> {
 
 class ThreadJob<N extends JobName> implements RunningJob<N>, ActiveJob {
   readonly #options: ThreadJobOptions<N>
-  /** Calls that wait for their answers, oldest first. */
+  /** Pending `next` calls, oldest first. */
   readonly #waiting: PromiseWithResolvers<Step<N>>[] = []
   readonly #end = Promise.withResolvers<void>()
   #isBegun = false

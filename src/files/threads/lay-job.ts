@@ -24,20 +24,20 @@ import type { BlobRef } from '../../wire/core/digest.ts'
 import { decodeTree, type Entry } from '../../wire/core/tree.ts'
 import { readPieces } from './read-jobs.ts'
 
-/** Files whose paths are asked for in one message. */
+/** Number of store paths requested per message. */
 const FILES_PER_PART = 1024
-/** Other jobs get their turn after this many names: less than a millisecond. */
+/** Number of entries (under 1 ms) between yields to other jobs. */
 const NAMES_PER_TURN = 64
 
-/** What file systems answer that cannot share bytes between files. */
+/** Error codes of file systems without reflink support. */
 const CANNOT_SHARE = ['ENOTSUP', 'EOPNOTSUPP', 'EXDEV', 'EINVAL', 'ENOTTY', 'ENOSYS']
 
 export type FileEntry = Extract<Entry, { kind: 'file' }>
 
 export interface LaidDirectory {
-  /** An empty directory; nobody else writes there. */
+  /** An empty directory that only this job writes to. */
   readonly path: string
-  /** The bytes of its tree. */
+  /** The directory's encoded listing. */
   readonly tree: Uint8Array
 }
 
@@ -45,17 +45,17 @@ export interface LayInput {
   readonly directories: readonly LaidDirectory[]
   /** `link`: read-only and shared with the store; `copy`: writable. */
   readonly how: 'link' | 'copy'
-  /** Of all that is made. */
+  /** The mtime of all created entries. */
   readonly timeSeconds: number
-  /** 0o755 where it is left out. */
+  /** Defaults to 0o755. */
   readonly directoryMode?: number | undefined
-  /** With `link`: the tree is the lower layer of an overlay. */
+  /** Set if the linked tree is the lower layer of an overlay mount. */
   readonly writable?: Writable | undefined
 }
 
 /**
- * Everything in such a tree belongs to the build and has a writable mode. The files of the store have neither, so the links
- * go to copies in `pool`, each of which is made once for many trees.
+ * Options for a tree that the build owns and may write. Store files have the wrong owner and mode, so the tree links to
+ * copies in `pool`, which many trees share.
  */
 interface Writable {
   readonly uid: number
@@ -63,21 +63,21 @@ interface Writable {
   readonly pool: string
 }
 
-/** Where are these? Answered with a source each. Asked again, once, for those that were not there. */
+/** Requests the store path of each file. Files that turn out to be missing are requested once more. */
 export interface LayQuestion {
   readonly files: readonly FileEntry[]
 }
 
 export interface LaySource {
   readonly path: string
-  /** It becomes a file of its own also where others are links. */
+  /** Copy this file even in `link` mode. */
   readonly isCopied: boolean
 }
 
 export interface LaidOut {
-  /** Directories that were made, empty, for trees still to be read. */
+  /** Subdirectories that were created empty and still have to be filled. */
   readonly below: readonly { readonly path: string; readonly ref: BlobRef }[]
-  /** For each directory: its names, and the bytes of its files in the tree's words. */
+  /** Each directory's entry count and total file size, according to its listing. */
   readonly counts: readonly { readonly entryCount: number; readonly bytes: number }[]
   /** The files that were added to the pool. */
   readonly pooled: { readonly count: number; readonly bytes: number }
@@ -94,7 +94,7 @@ export type LayJob<T = LaidOut> = Generator<
   readonly LaySource[] | undefined
 >
 
-/** Throws MESH0210 for what is no tree, ENOENT for a file that is gone. */
+/** Throws MESH0210 for an invalid listing, and ENOENT for a missing store file. */
 export function* layDirectoriesJob(input: LayInput): LayJob {
   const { directories, timeSeconds, writable, directoryMode = 0o755 } = input
   const below: { path: string; ref: BlobRef }[] = []
@@ -132,7 +132,7 @@ export function* layDirectoriesJob(input: LayInput): LayJob {
 }
 
 class Placer {
-  /** By the path of the store's file: a copy of it that has room for more names. */
+  /** Replacement link sources for store files that reached the hard link limit, by store path. */
   readonly #copies = new Map<string, string>()
   readonly #how: LayInput['how']
   readonly #timeSeconds: number
@@ -151,7 +151,7 @@ class Placer {
     if (gone.length > 0) yield* this.#placeWhere(gone, false)
   }
 
-  /** Those whose file was not where it was said to be, if `mayMiss`. */
+  /** Links or copies the files. With `mayMiss`, returns those whose source was missing instead of throwing. */
   *#placeWhere(placements: readonly Placement[], mayMiss: boolean): LayJob<Placement[]> {
     const gone: Placement[] = []
     const sources = yield { files: placements.map(({ entry }) => entry) }
@@ -171,10 +171,7 @@ class Placer {
     return gone
   }
 
-  /**
-   * A second name for the store's file. Empty files are made anew: a link would save nothing, and every
-   * empty file of every tree would be one inode.
-   */
+  /** Hard-links a store file. Empty files are created instead: linking saves nothing, and all would share one inode. */
   *#link(
     { path: from, isCopied }: LaySource,
     { to, entry }: Placement,
@@ -193,7 +190,7 @@ class Placer {
     try {
       linkSync(this.#copies.get(from) ?? from, to)
     } catch (error) {
-      // As many names as the file system allows: 65,000 on ext4.
+      // The file has reached the hard link limit (65,000 on ext4).
       if (!hasCode(error, 'EMLINK')) throw error
       yield* this.#copyBytes(from, to, entry.size)
       finish(to, mode, this.#timeSeconds)
@@ -222,7 +219,7 @@ class Placer {
     finish(to, entry.executable ? 0o755 : 0o644, this.#timeSeconds)
   }
 
-  /** Shares the bytes where the file system can. */
+  /** Copies a file, as a reflink if the file system supports it. */
   *#copyBytes(from: string, to: string, sizeBytes: number): Generator<undefined, void> {
     if (this.#canShare)
       try {
@@ -236,7 +233,7 @@ class Placer {
   }
 }
 
-/** False where the pool lacks the file, has it already, or was removed meanwhile, and where a file has too many names. */
+/** Tries to create a hard link. Returns false if a path is missing, `to` exists, or the link limit is reached. */
 function isLinked(from: string, to: string): boolean {
   try {
     linkSync(from, to)
@@ -247,7 +244,7 @@ function isLinked(from: string, to: string): boolean {
   }
 }
 
-/** In pieces, so that others have their turn. */
+/** Copies a file in pieces, yielding to other jobs in between. */
 function* copyPieces(from: string, to: string, sizeBytes: number): Generator<undefined, void> {
   const source = openSync(from, constants.O_RDONLY | constants.O_NOFOLLOW)
   try {
@@ -266,6 +263,6 @@ function* copyPieces(from: string, to: string, sizeBytes: number): Generator<und
 }
 
 function finish(path: string, mode: number, timeSeconds: number): void {
-  chmodSync(path, mode) // whatever the umask made of it
+  chmodSync(path, mode) // override the umask
   utimesSync(path, timeSeconds, timeSeconds)
 }

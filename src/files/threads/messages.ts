@@ -22,13 +22,13 @@ export type Answer<N extends JobName> =
   | { readonly kind: 'failed'; readonly failure: Failure }
   | { readonly kind: 'stopped' }
 
-/** Those of one job come in the order of the orders that they answer. */
+/** A thread's response. Responses for one job arrive in command order. */
 export interface Report<N extends JobName = JobName> {
   readonly id: number
   readonly answer: Answer<N>
 }
 
-/** An error between threads: structured clones lose the code of a system call and the class of ours. */
+/** A serialized error. Structured cloning would lose the error's `code` and class. */
 export interface Failure {
   readonly message: string
   readonly code?: string
@@ -55,7 +55,7 @@ export function errorOf({ message, code, where, hints = [] }: Failure): Error {
   return Object.assign(new Error(message), { code })
 }
 
-/** What a value gives away when it is sent. */
+/** Returns the buffers to transfer when posting a value. */
 export function givenAway(value: unknown): ArrayBuffer[] {
   return typeof value === 'object' &&
     value !== null &&

@@ -25,13 +25,12 @@ export interface HashedFile {
   readonly identity: FileIdentity
 }
 
-/** Part of a file. */
 export interface FileRange {
   readonly offset: number
   readonly length: number
 }
 
-/** sha256 of a regular file that does not change meanwhile. Throws MESH0205, MESH0207. */
+/** Hashes a regular file, which must not change during the read. Throws MESH0205, MESH0207. */
 export function* hashFileJob(path: string): Generator<undefined, HashedFile> {
   const file = openFile(path)
   try {
@@ -46,7 +45,7 @@ export function* hashFileJob(path: string): Generator<undefined, HashedFile> {
   }
 }
 
-/** The sha256 of each range, in their order; undefined for one that ends beyond the file. */
+/** Returns the sha256 of each range; undefined for a range that extends past the end of the file. */
 export function* hashRangesJob(input: {
   readonly path: string
   readonly ranges: readonly FileRange[]
@@ -72,7 +71,7 @@ export function* hashRangesJob(input: {
   }
 }
 
-/** The chunks of a file of the store, as files/fastcdc.ts cuts them. */
+/** Splits a file into FastCDC chunks. */
 export function* chunkFileJob(path: string): Generator<undefined, readonly Chunk[]> {
   const file = openFile(path)
   try {
@@ -89,7 +88,7 @@ export function* chunkFileJob(path: string): Generator<undefined, readonly Chunk
   }
 }
 
-/** The sha256 of an open file from its beginning; `onPiece` sees its bytes, each valid until the next. */
+/** Hashes an open file, passing each piece to `onPiece`. A piece is valid until the next. */
 export function* hashPieces(
   file: number,
   sizeBytes: number,
@@ -109,7 +108,7 @@ export function* hashPieces(
   return hasher.digest()
 }
 
-/** Up to `length` bytes in pieces of at most PIECE_BYTES; each is valid until the next. Ends with the file. */
+/** Yields up to `length` bytes in pieces of at most PIECE_BYTES. A piece is valid until the next. */
 export function* readPieces(
   file: number,
   offset: number,

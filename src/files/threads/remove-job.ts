@@ -1,7 +1,4 @@
-/**
- * Removes directories whatever a build left in them: some without any permission, names that are not text,
- * and paths deeper than the system allows. Never follows a link.
- */
+/** Removes build directories, handling missing permissions, non-UTF-8 names and overlong paths. Never follows symlinks. */
 import {
   chmodSync,
   lstatSync,
@@ -15,23 +12,23 @@ import { join } from 'node:path'
 import { hasCode } from '../../base/errors.ts'
 import { nextTurn } from '../../io/async/map-limited.ts'
 
-/** Directories are emptied this deep; deeper ones are first moved up, so that no path gets too long. */
+/** Maximum recursion depth. Deeper directories are moved up first, to keep paths short. */
 const DEPTH_MAX = 12
-/** Others get their turn after this many names: less than a millisecond. */
+/** Number of unlinks (under 1 ms) between yields to other jobs. */
 const UNLINKS_PER_TURN = 64
 
-/** A directory and all in it, or a file; what is absent is fine. */
+/** Removes a file or directory tree. A missing path is not an error. */
 export function* removeTreeJob(path: string): Generator<undefined, void> {
   try {
     if (!lstatSync(path).isDirectory()) return unlinkSync(path)
-    // Deep directories are moved up here while it is emptied, and need another round.
+    // Repeat, since deep subdirectories are moved up into `path` while it is emptied.
     while (!tryRmdir(path)) yield* empty(Buffer.from(path), path, 0)
   } catch (error) {
     if (!hasCode(error, 'ENOENT')) throw error
   }
 }
 
-/** Does the job here. */
+/** Runs `removeTreeJob` on the calling thread. */
 export async function removeTree(path: string): Promise<void> {
   const removing = removeTreeJob(path)
   while (removing.next().done !== true) await nextTurn()
@@ -58,7 +55,7 @@ function* empty(directory: Buffer, top: string, depth: number): Generator<undefi
       yield* empty(path, top, depth + 1)
       rmdirSync(path)
     } else {
-      chmodSync(path, 0o700) // the kernel wants to write its `..`
+      chmodSync(path, 0o700) // rename must update the directory's `..`
       renameSync(path, join(mkdtempSync(join(top, '.deep-')), 'd'))
     }
   }

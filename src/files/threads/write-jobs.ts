@@ -25,30 +25,30 @@ import { unreadable } from '../refusal.ts'
 import { walk } from '../walk.ts'
 import { hashPieces } from './read-jobs.ts'
 
-/** Files, or listings, that are told in one message. */
+/** Number of files or listings reported per message. */
 const TAKEN_PER_PART = 256
-/** Other jobs get their turn after this many small files. */
+/** Number of small files between yields to other jobs. */
 const FILES_PER_TURN = 32
 
-/** What every file of a store has. */
+/** Attributes applied to every store file. */
 export interface Finish {
   readonly mode: number
-  /** One time for all: a build must not see when its inputs came. */
+  /** Fixed mtime, so that a build cannot see when its inputs were fetched. */
   readonly timeSeconds: number
 }
 
-/** Bytes of a stream, at the beginning of a buffer that is given away. */
+/** A piece of a stream: the first `length` bytes of a transferred buffer. */
 export interface WritePiece {
   readonly buffer: ArrayBuffer
   readonly length: number
   readonly isLast: boolean
 }
-/** A buffer that comes back to be filled again. */
+/** Returns a buffer to the sender for reuse. */
 export interface WrittenPiece {
   readonly buffer?: ArrayBuffer
 }
 
-/** Writes a new file out of the pieces that it is sent, and hashes it. Its first part asks for the first. */
+/** Writes and hashes a new file from the pieces sent to the job. Each yielded part requests the next piece. */
 export function* writeFileJob(
   input: Finish & { readonly path: string },
 ): Generator<WrittenPiece | Promise<void>, BlobRef, WritePiece | undefined> {
@@ -61,7 +61,7 @@ export function* writeFileJob(
       const piece = yield written
       if (piece === undefined) throw new Error('a piece of a file was not sent')
       const bytes = new Uint8Array(piece.buffer, 0, piece.length)
-      // Hashed while it is written.
+      // Hash concurrently with the write.
       const writing = writeAllAt(file, [bytes], size)
       hasher.update(bytes)
       yield writing
@@ -77,30 +77,27 @@ export function* writeFileJob(
 }
 
 export interface TakeOptions extends Finish {
-  /**
-   * Where nothing is yet: becomes the copy of a file that cannot stay itself, or the directory of such copies
-   * and of listings. Whoever started the job removes what is left of it.
-   */
+  /** An unused path for the file's copy, or for a directory of copies and listings. The caller removes it. */
   readonly temporary: string
   /** Whether the file itself may become the blob. */
   readonly move: boolean
 }
 
-/** A finished file; renaming it makes it a blob, if it still is what it was. */
+/** A finalized file that can be renamed into the store if it still matches `identity`. */
 export interface TakenFile {
   readonly ref: BlobRef
   readonly path: string
   readonly identity: FileIdentity
 }
 
-/** One regular file. Throws MESH0205, MESH0207. */
+/** Prepares a regular file for the store. Throws MESH0205, MESH0207. */
 export function* takeFileJob(
   input: TakeOptions & { readonly path: string },
 ): Generator<undefined, TakenFile> {
   return yield* new Taker(input, () => input.temporary).take(input.path)
 }
 
-/** A file, a link or a directory with all that is in it. Each part is taken before what refers to it. */
+/** Prepares a file, symlink or directory tree for the store, yielding children before their parents. */
 export function* takeTreeJob(
   input: TakeOptions & { readonly path: string },
 ): Generator<readonly TakenFile[] | undefined, Entry> {
@@ -137,7 +134,7 @@ export function* takeTreeJob(
   return step.value
 }
 
-/** Makes finished files, in place where that is possible. */
+/** Finalizes files for the store, in place if possible. */
 class Taker {
   readonly #options: TakeOptions
   readonly #newPath: () => string
@@ -181,7 +178,7 @@ class Taker {
     }
   }
 
-  /** Not what has another name through which it could be changed later, nor what lies elsewhere. */
+  /** Returns whether a file can be moved: it is on the store's device, and no other hard link could modify it. */
   #canStay({ nlink, dev }: BigIntStats): boolean {
     return this.#options.move && nlink === 1n && dev === this.#device
   }
@@ -206,7 +203,7 @@ const writerTo =
     if (copy !== undefined) writeAll(copy.file, bytes)
   }
 
-/** False when we may not. */
+/** Changes the file's owner to this process's user. Returns false if that is not permitted. */
 function becomeOurs(file: number, stat: BigIntStats): boolean {
   const uid = process.geteuid?.()
   if (uid === undefined || stat.uid === BigInt(uid)) return true
@@ -220,7 +217,7 @@ function becomeOurs(file: number, stat: BigIntStats): boolean {
 }
 
 function finish(file: number, { mode, timeSeconds }: Finish): void {
-  fchmodSync(file, mode) // whatever the umask made of it
+  fchmodSync(file, mode) // override the umask
   futimesSync(file, timeSeconds, timeSeconds)
 }
 

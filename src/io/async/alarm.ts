@@ -1,4 +1,4 @@
-/** Lets loops and callers sleep until something happens, for a bounded time. */
+/** A condition variable with timeouts. */
 import type { Clock } from '../../base/clock.ts'
 
 export class Alarm {
@@ -9,7 +9,7 @@ export class Alarm {
     this.#clock = clock
   }
 
-  /** Wakes those that wait now. */
+  /** Wakes all current waiters. */
   ring(): void {
     for (const wake of this.#sleepers) wake()
   }

@@ -2,7 +2,7 @@
 import type { ServerResponse } from 'node:http'
 import { MeshError } from '../../base/errors.ts'
 
-/** Aborts with MESH0304, which is no fault of this node. The client may have left before the route was called. */
+/** Returns a signal that aborts with MESH0304 (a client error) on disconnect, even if that has already happened. */
 export function whenClientLeaves(response: ServerResponse): AbortSignal {
   const controller = new AbortController()
   const abort = (): void => controller.abort(new MeshError('MESH0304', 'the client left'))

@@ -21,7 +21,7 @@ export async function collectBytes(
   return joined(pieces, size)
 }
 
-/** The pieces, of `sizeBytes` together, in an array that is nobody else's. */
+/** Concatenates pieces into a new, unpooled array of `sizeBytes`. */
 export function joined(pieces: readonly Uint8Array[], sizeBytes: number): Uint8Array<ArrayBuffer> {
   const bytes = new Uint8Array(sizeBytes)
   let at = 0

@@ -1,4 +1,4 @@
-/** Waits for a slow reader of a stream, without leaving a listener behind at each pause. */
+/** Backpressure helpers for writable streams that do not leak listeners. */
 import type { Writable } from 'node:stream'
 
 /** Resolves when the stream accepts more bytes, or when it is closed. */
@@ -13,7 +13,7 @@ export function drained(stream: Writable): Promise<void> {
   })
 }
 
-/** Resolves when the bytes have left this process; rejects when nobody listens any more. */
+/** Writes bytes and resolves once they are flushed. Rejects if the stream closes. */
 export function sent(stream: Writable, bytes: Uint8Array): Promise<void> {
   return new Promise((resolve, reject) => {
     const onClose = (): void => reject(new Error('the reader left'))

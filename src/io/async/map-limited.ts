@@ -31,7 +31,7 @@ export async function mapLimited<T, R>(
   return results
 }
 
-/** Lets sockets and timers have their turn in the middle of long work. */
+/** Yields to the event loop, so that I/O and timers can run. */
 export function nextTurn(): Promise<void> {
   return new Promise((resolve) => {
     setImmediate(resolve)

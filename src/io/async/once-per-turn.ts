@@ -11,7 +11,7 @@ export class OncePerTurn {
     this.#asked ??= setImmediate(() => this.hurry())
   }
 
-  /** Does the work now, if it is asked for. */
+  /** Runs the task now, if it is scheduled. */
   hurry(): void {
     if (this.#asked === undefined) return
     clearImmediate(this.#asked)

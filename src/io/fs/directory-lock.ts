@@ -8,7 +8,7 @@ import { connect, createServer, type Socket } from 'node:net'
 import type { Clock } from '../../base/clock.ts'
 import { hasCode } from '../../base/errors.ts'
 
-/** Undefined where one holder has kept the lock for `patienceMs`. */
+/** Acquires the lock. Returns undefined if one holder keeps it for `patienceMs`. */
 export async function lockDirectory(
   clock: Clock,
   directory: string,
@@ -40,7 +40,7 @@ async function hold(name: string): Promise<Disposable> {
   }
 }
 
-/** The holder closes the connections of those who wait. One that is refused has come just too late for that. */
+/** Waits for the holder to close our connection. A refused connection means that the lock was just released. */
 function isReleased(clock: Clock, name: string, patienceMs: number): Promise<boolean> {
   return new Promise((resolve) => {
     const socket = connect(name).resume()

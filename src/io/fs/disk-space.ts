@@ -4,7 +4,7 @@ import { statfs } from 'node:fs/promises'
 
 export interface DiskSpace {
   readonly totalBytes: number
-  /** The space that this user may still write to. */
+  /** Space available to this user. */
   readonly freeBytes: number
 }
 
@@ -17,7 +17,7 @@ export async function diskSpace(path: string): Promise<DiskSpace> {
   return spaceOf(stats)
 }
 
-/** The same without waking another thread, for whoever asks all the time. */
+/** Synchronous `diskSpace`, which is cheaper for frequent callers. */
 export const diskSpaceNow = (path: string): DiskSpace => spaceOf(statfsSync(path))
 
 /**

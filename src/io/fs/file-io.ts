@@ -1,7 +1,7 @@
-/** Positioned reads and writes of open descriptors: what `node:fs` has, without its short counts. */
+/** Positioned reads and writes on file descriptors. Short writes are retried. */
 import { closeSync, openSync, read, writev } from 'node:fs'
 
-/** Pieces in which files are read and written: one trip to the thread pool each. */
+/** Buffer size for file I/O; each piece is one thread pool call. */
 export const PIECE_BYTES = 512 * 1024
 
 /** Opens a file for a `using` block. It opens and closes synchronously, which takes less than a trip to the thread pool. */
@@ -14,7 +14,7 @@ export function openFile(
   return { fd, [Symbol.dispose]: () => closeSync(fd) }
 }
 
-/** Up to `buffer.byteLength` bytes from `positionBytes`; 0 at the end of the file. */
+/** Reads into `buffer` from `positionBytes`. Returns the byte count, 0 at the end of the file. */
 export function readAt(file: number, buffer: Buffer, positionBytes: number): Promise<number> {
   return new Promise((resolve, reject) => {
     read(file, buffer, 0, buffer.byteLength, positionBytes, (error, count) => {

@@ -3,7 +3,7 @@ import { hasCode } from '../../base/errors.ts'
 
 const ABSENT = ['ENOENT', 'ENOTDIR', 'EACCES', 'EISDIR', 'ELOOP']
 
-/** Undefined where the file that `look` reads is not there for this user. `more` has other codes that mean so. */
+/** Returns `look()`, or undefined if the file is missing or inaccessible. `more` adds error codes to ignore. */
 export function ifThere<T>(look: () => T, ...more: readonly string[]): T | undefined {
   try {
     return look()

@@ -1,9 +1,9 @@
-/** `mkdir -p`, without a loop of Node's own: its recursive mkdir never ends where the kernel refuses with ENOENT, as in /proc. */
+/** `mkdir -p`. Node's recursive mkdir loops forever where the kernel always returns ENOENT, as in /proc. */
 import { mkdir, stat } from 'node:fs/promises'
 import { dirname } from 'node:path'
 import { hasCode } from '../../base/errors.ts'
 
-/** Makes a directory and those above it; `mode` is for all that are made. What is there already stays as it is. */
+/** Creates a directory and any missing parents with `mode`. Existing directories are unchanged. */
 export async function makeDirectories(path: string, mode = 0o777): Promise<void> {
   try {
     await mkdir(path, { mode })
@@ -12,7 +12,7 @@ export async function makeDirectories(path: string, mode = 0o777): Promise<void>
     const parent = dirname(path)
     if (!hasCode(error, 'ENOENT') || parent === path) throw error
     await makeDirectories(parent, mode)
-    // Once more and no oftener. Another one may have made it meanwhile.
+    // Retry only once. Another process may have created the directory meanwhile.
     await mkdir(path, { mode }).catch(async (again: unknown) => {
       if (!hasCode(again, 'EEXIST') || !(await stat(path)).isDirectory()) throw again
     })

@@ -2,7 +2,6 @@
 import { readdirSync } from 'node:fs'
 import { hasCode } from '../../base/errors.ts'
 
-/** No names for a directory that is not there or cannot be read. */
 export function namesIn(directory: string): string[] {
   try {
     return readdirSync(directory)

@@ -7,13 +7,13 @@ import { openFile } from './file-io.ts'
 import { makeDirectories } from './make-directories.ts'
 import { replaceFileLater } from './replace-file.ts'
 
-/** Makes a directory for such files. Throws MESH0104 when others have access to it. */
+/** Creates a private directory if needed. Throws MESH0104 if other users can access it. */
 export async function openPrivateDirectory(path: string): Promise<void> {
   await makeDirectories(path, 0o700)
   refuseOthers(path, statSync(path), '700')
 }
 
-/** Undefined when there is none. Throws MESH0104 when others have access to it. */
+/** Reads a private file; undefined if it is missing. Throws MESH0104 if other users can access it. */
 export function readPrivate(path: string): Buffer | undefined {
   try {
     using file = openFile(path, 'r')
@@ -26,8 +26,8 @@ export function readPrivate(path: string): Buffer | undefined {
 }
 
 /**
- * Reads an encoded object from a file or from what stands for one; undefined when there is none. Throws MESH0109 if it is
- * damaged; `without` tells in the message what happens to the node if the file is removed.
+ * Decodes an object from a private file or other source; undefined if it is missing. Throws MESH0109 if it is corrupt,
+ * with `without` as the stated consequence of removing the file.
  */
 export function readPrivateObject<T>(
   schema: Parameters<typeof decodeObject<T>>[0],
@@ -51,7 +51,7 @@ export function readPrivateObject<T>(
   }
 }
 
-/** After a crash at any moment there is the whole file, or what was there before. */
+/** Writes a private file atomically and durably. */
 export const writePrivate = (
   directory: string,
   name: string,

@@ -15,7 +15,7 @@ export function replaceFile(path: string, text: string): void {
   syncDirectory(dirname(path))
 }
 
-/** The same without keeping the event loop for the syncs, which take as long as the disk likes. One at a time per path. */
+/** Like `replaceFile`, but syncs asynchronously. Callers must serialize calls for the same path. */
 export async function replaceFileLater(
   path: string,
   content: Uint8Array | string,
@@ -32,7 +32,7 @@ export async function replaceFileLater(
   await promisify(fsync)(directory.fd)
 }
 
-/** Makes the names in a directory survive a power cut. */
+/** Makes a directory's entries durable. */
 export function syncDirectory(path: string): void {
   using directory = openFile(path, 'r')
   fsyncSync(directory.fd)

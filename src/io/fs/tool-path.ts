@@ -6,17 +6,17 @@ import { BUILD_PATH } from '../../wire/jobs/action.ts'
 /** NixOS and Guix System have their programs here, and in /bin and /usr/bin nothing but `sh` and `env`. */
 const PROFILES = ['/run/current-system/sw', '/run/current-system/profile'] as const
 
-/** For programs that the node itself uses. */
+/** Search path for programs that the node itself runs. */
 export const SEARCH_PATH = [
   '/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin',
   ...PROFILES.flatMap((profile) => [`${profile}/sbin`, `${profile}/bin`]),
 ].join(':')
 
-/** The directory that has `bin`, `lib` and `share` of such a machine; undefined on others. */
+/** Returns the system profile directory on NixOS or Guix System; undefined elsewhere. */
 export const systemProfile = (): string | undefined =>
   PROFILES.find((profile) => existsSync(`${profile}/bin/sh`))
 
-/** Where this machine has the programs that a build finds in its default PATH. */
+/** Returns the host directories that back a build's default PATH. */
 export function buildPath(): string {
   const profile = systemProfile()
   return profile === undefined ? BUILD_PATH : `${profile}/bin`

@@ -7,13 +7,13 @@ import type { OnReadOpts } from 'node:net'
 import { connect, type SecureContext, type TLSSocket } from 'node:tls'
 import type { Digest } from '../../wire/core/digest.ts'
 
-/** Begins a connection. Nothing may be sent before `certificateFault` has found nothing. */
+/** Opens a connection. The caller must check `certificateFault` before sending anything. */
 export function connectPinned(options: {
   readonly host: string
   readonly port: number
-  /** Has the certificate that this side shows. */
+  /** Holds the client certificate. */
   readonly secureContext: SecureContext
-  /** The session of an earlier connection in which the certificate was right. */
+  /** A TLS session to resume, from an earlier verified connection. */
   readonly session?: Buffer | undefined
   readonly ALPNProtocols?: string[]
   readonly onread?: OnReadOpts
@@ -23,7 +23,7 @@ export function connectPinned(options: {
     ALPNProtocols: ['http/1.1'],
     ...rest,
     minVersion: 'TLSv1.3',
-    // Authorities have no say here: see certificateFault.
+    // The certificate is checked by `certificateFault`, not against CAs.
     rejectUnauthorized: false,
     ...(session === undefined ? {} : { session }),
   })
@@ -31,7 +31,7 @@ export function connectPinned(options: {
   return socket
 }
 
-/** Says what is wrong with the certificate that a connected peer showed; undefined for the expected one. */
+/** Returns an error message unless the peer presented the expected certificate. */
 export function certificateFault(socket: TLSSocket, expected: Digest): string | undefined {
   const raw = socket.getPeerX509Certificate()?.raw
   const observed = raw === undefined ? 'none' : hash('sha256', raw)

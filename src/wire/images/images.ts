@@ -1,14 +1,7 @@
 /**
- * Images that have names: root file systems, as trees in the store, that builds ask for.
+ * Named images: root file systems for builds, stored as trees.
  *
- * NAME is an `ImageReference`. The names are at the owner of requests, in its journal; the API below is answered by it from any node.
- *
- * | method and path | body → answer |
- * |---|---|
- * | GET /api/images | → ImageView[], by name and without `env` |
- * | GET /api/images/NAME | → ImageView; `?system=SYSTEM` chooses among pulled ones |
- * | POST /api/images/NAME | ImageOrder → ImageView, once the name is durable |
- * | POST /api/images/NAME/remove | → ImageView, the one that was removed |
+ * The coordinator keeps the names in its journal, and any node forwards `/api/images` to it. See docs/openapi.json.
  */
 import * as z from 'zod'
 import { DigestBytes, DigestHex, Size, type Digest } from '../core/digest.ts'
@@ -23,14 +16,14 @@ import {
   VariableName,
 } from '../core/names.ts'
 
-/** Names that an owner keeps. */
+/** Maximum number of named images per coordinator. */
 export const IMAGES_MAX = 1_000
-/** Of all files of one image together. */
+/** Maximum total size of an image's files. */
 export const IMAGE_BYTES_MAX = 64 * 1024 ** 3
-/** Files, directories and links of one image. */
+/** Maximum number of files, directories and links in an image. */
 export const IMAGE_ENTRIES_MAX = 2_000_000
 
-/** Of the names and values of an image's variables together. */
+/** Maximum total size of an image's environment variables. */
 const IMAGE_ENV_BYTES_MAX = 64 * 1024
 
 const count = z.int().min(0)
@@ -43,49 +36,49 @@ export const ImageEnv = z
   )
 
 const about = <D extends z.ZodType<Digest>>(digest: D) => ({
-  /** Of its tree, which is a directory. */
+  /** Digest of the image's root directory. */
   digest,
   size: Size,
-  /** What its programs run on; `any` for one that has none. */
+  /** System that the image's programs run on; `any` if it has no programs. */
   system: System,
-  /** `debian-12`: for people. */
+  /** Display label, e.g. `debian-12`. */
   label: text(64),
   sizeBytes: count,
   fileCount: count,
-  /** The variables that builds in it get; left out where it has none. Older owners and clients drop them. */
+  /** Environment variables for builds in the image. Older coordinators and clients drop them. */
   env: ImageEnv.optional(),
-  /** The node that was asked to take it in, and so has it. */
+  /** The node that the image was uploaded to. */
   from: z.object({ peerId: PeerId, name: NodeName }),
 })
 
-/** Where an image that the root has pulled comes from. */
+/** Origin of an image that the root pulled from a registry. */
 const Pulled = z.object({
-  /** The digest of the index or manifest that its reference meant. */
+  /** Digest of the index or manifest that the reference resolved to. */
   digest: text(256),
-  /** The digest of its config, which covers its files and variables. */
+  /** Digest of the image config, which covers its files and variables. */
   config: text(256),
-  /** The secret that the root logged in with. The image is only for those who may use that. */
+  /** The secret used for the registry login. Only users with access to it may use the image. */
   secret: CredentialName.optional(),
 })
 
 /** An image in the journal. */
 export const NamedImage = z.object({
   name: ImageName,
-  /** What people call it, where the name was made from a reference. */
+  /** The original reference, if `name` was derived from one. */
   reference: ImageReference.optional(),
   ...about(DigestBytes),
   pulled: Pulled.optional(),
-  /** Counts the trees that the name has had. */
+  /** Incremented each time the name points to a new tree. */
   version: z.int().min(1),
   by: text(256),
-  /** For people. */
+  /** Timestamp, for display only. */
   atWall: count,
 })
 export type NamedImage = z.infer<typeof NamedImage>
 
 export const ImageOrder = z.object({
   ...about(DigestHex),
-  /** A name that means another tree stays as it is, which is refused with MESH0604. */
+  /** Fail with MESH0604 instead of replacing a different image of the same name. */
   isNew: z.boolean().optional(),
 })
 export type ImageOrder = z.infer<typeof ImageOrder>
@@ -100,9 +93,9 @@ export const ImageView = z.object({
   by: z.string(),
   /** ISO time, for display. */
   at: z.string(),
-  /** Store nodes that keep it, by name. */
+  /** Names of the store nodes that have the image. */
   stores: z.array(NodeName),
-  /** Why no store node has it yet, where none has. */
+  /** Why no store node has the image yet. */
   problem: z.string().optional(),
 })
 export type ImageView = z.infer<typeof ImageView>

@@ -1,4 +1,4 @@
-/** Finds a derivation whose action no lease could carry, before anything is uploaded or scheduled. */
+/** Rejects derivations whose action would not fit in a lease, before anything is uploaded or scheduled. */
 import { MeshError } from '../../base/errors.ts'
 import { encodeAction, makeAction } from './action.ts'
 import { ARGS_MAX, INPUTS_MAX, resolveDerivation, type Derivation } from './derivation.ts'
@@ -8,9 +8,9 @@ import type { Entry } from '../core/tree.ts'
 export const ACTION_INLINE_BYTES_MAX = 1024 * 1024
 
 const SOME_DIGEST = sha256('')
-/** Stands for an output that is not built yet. */
+/** Placeholder for an output that is not built yet. */
 const SOME_OUTPUT: Entry = { kind: 'file', digest: SOME_DIGEST, size: 0, executable: false }
-/** More than an input takes with its path and variable, and than all fixed parts of an action take. */
+/** Upper bounds on the encoded size of one input, and of an action's fixed parts. */
 const INPUT_BYTES = 5_000
 const FIXED_BYTES = 64 * 1024
 
@@ -45,7 +45,7 @@ export function checkActionLimits(derivation: Derivation): void {
   }
 }
 
-/** A quick upper bound of the bytes. An argument counts so much that more than ARGS_MAX of them exceed the limit. */
+/** Returns a cheap upper bound on the encoded size. Arguments are weighted so that over ARGS_MAX exceed the limit. */
 function boundOf({ args, env, inputs }: Part): number {
   let bytes = Object.keys(inputs).length * INPUT_BYTES
   for (const arg of args) bytes += 3 * arg.length + ACTION_INLINE_BYTES_MAX / ARGS_MAX

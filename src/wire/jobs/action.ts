@@ -1,9 +1,9 @@
 /**
- * Actions: a resolved derivation in one chosen environment. Exactly what a worker runs; its digest keys
- * the stored result.
+ * An action is a resolved derivation in a specific environment: exactly what a worker runs. Its digest is the action
+ * cache key.
  *
- * All paths are those that a sealed build sees; a worker without a sandbox maps `/build` to a directory
- * of its own (and its results are keyed as unsealed).
+ * Paths are as a hermetic build sees them. A worker without a sandbox maps `/build` to its own directory, and its
+ * results are keyed as non-hermetic.
  */
 import * as z from 'zod'
 import { decodeCanonical, encodeBriefly, encodeCbor, encodeObject } from '../codec/cbor.ts'
@@ -24,7 +24,7 @@ import { OutputName, System, text, VariableName } from '../core/names.ts'
 import { blobOf, compareNames, EntryWire, type Entry } from '../core/tree.ts'
 
 export const BUILD_ROOT = '/build'
-/** Where a build looks its programs up, unless it sets PATH itself. */
+/** Default PATH of a build. */
 export const BUILD_PATH = '/usr/bin:/bin'
 const WORK_DIRECTORY = '/build/work'
 
@@ -41,10 +41,10 @@ const Action = z
       .array(text(ARG_BYTES_MAX))
       .min(1)
       .max(ARGS_MAX + 1),
-    /** Without MESH_*: those may differ between nodes. */
+    /** Excludes the MESH_* variables, which may differ between nodes. */
     env: z.record(VariableName, text(ARG_BYTES_MAX)),
     cwd: AbsolutePath,
-    /** Sorted by path bytes; no path lies in another. */
+    /** Inputs sorted by path bytes; paths may not nest. */
     inputs: z.array(z.tuple([AbsolutePath, EntryWire])).max(INPUTS_MAX),
     /** Sorted by name. */
     outputs: z
@@ -52,13 +52,13 @@ const Action = z
       .min(1)
       .max(OUTPUTS_MAX),
     system: System,
-    /** Digest of the host's userland, or of what names the image. */
+    /** Digest of the host's userland, or of the image's layers. */
     fingerprint: DigestBytes,
-    /** Trees of file systems on top of each other, the uppermost first. */
+    /** Image layers, topmost first. */
     image: z.array(EntryWire).min(1).max(LAYERS_MAX).optional(),
     sealed: z.boolean(),
     network: z.boolean(),
-    /** It runs in a virtual machine, with the kernel in a tree or with the worker's own kernel of that digest. */
+    /** Set for builds in a VM. `kernel` is a supplied kernel tree; `ownKernel` is the digest of the worker's kernel. */
     vm: z
       .object({
         isRoot: z.boolean(),
@@ -75,7 +75,7 @@ const Action = z
   )
 export type Action = z.infer<typeof Action>
 
-/** True when the list is not strictly sorted, or when one path lies in another. */
+/** Returns true if the paths are not strictly sorted, or one is nested in another. */
 function overlaps(paths: readonly string[]): boolean {
   const seen = new Set<string>()
   for (const [at, path] of paths.entries()) {
@@ -98,7 +98,7 @@ export function actionDigest(action: Action): Digest {
   return sha256(encodeBriefly(Action, action))
 }
 
-/** An action with its bytes, for a lease that is sent soon: they share their memory with other bytes. */
+/** An action and its encoding, for a lease about to be sent. The bytes share a pooled buffer. */
 export interface EncodedAction {
   readonly action: Action
   readonly actionBytes: Uint8Array<ArrayBuffer>
@@ -108,7 +108,7 @@ export const encoded = (action: Action): EncodedAction => ({
   actionBytes: encodeBriefly(Action, action),
 })
 
-/** What every sealed build finds in its environment, before its own `env`. */
+/** Default environment of a hermetic build, before its own `env` is applied. */
 const fixedEnv = (): Record<string, string> => ({
   PATH: BUILD_PATH,
   HOME: '/build/home',
@@ -117,7 +117,7 @@ const fixedEnv = (): Record<string, string> => ({
   TZ: 'UTC',
 })
 
-/** The action of a resolved derivation in an environment with `fingerprint`, which an image makes up for. Pure. */
+/** Builds the action for a resolved derivation in an environment. An image overrides `fingerprint`. Pure. */
 export function makeAction(
   resolved: ResolvedDerivation,
   place: Place,
@@ -163,7 +163,7 @@ export function makeAction(
   return action
 }
 
-/** What has to be in the store before the action begins, by what people know it as. */
+/** Returns the inputs, image layers and kernel that an action needs, with display names. */
 export function entriesByName({ inputs, image = [], vm }: Action): [string, Entry][] {
   const all = [...inputs, ...image.map((layer, at): [string, Entry] => [`image ${at + 1}`, layer])]
   if (vm?.kernel !== undefined) all.push(['kernel', vm.kernel])
@@ -173,7 +173,7 @@ export function entriesByName({ inputs, image = [], vm }: Action): [string, Entr
 export const entriesOfAction = (action: Action): Entry[] =>
   entriesByName(action).map(([, entry]) => entry)
 
-/** What stands for the userland of a build in an image: nothing of the machine takes part. */
+/** Returns the fingerprint of a build in an image, which does not depend on the host. */
 function imageFingerprint(system: string, image: readonly Entry[]): Digest {
   const layers = image.map((layer) =>
     digestBytes(blobOf(layer)?.digest ?? sha256(new Uint8Array())),

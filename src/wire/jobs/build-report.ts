@@ -1,15 +1,15 @@
 /**
- * What a client knows about its build and the coordinator does not: local cache hits, why each miss was one, and what was
- * compiled locally. The client sends the whole report each time, so one may be lost or repeated.
+ * A client's report on its build: local cache hits, reasons for misses, and local compiles. The whole report is sent
+ * each time, so losses and repeats are harmless.
  */
 import * as z from 'zod'
 import { PeerId, text } from '../core/names.ts'
 
 const count = z.int().min(0)
 export const REPORT_TEXT_MAX = 256
-/** Different reasons in one list; the rarest ones share the last entry. */
+/** Maximum number of distinct reasons per list; the rarest are merged into the last entry. */
 export const REPORT_REASONS_MAX = 200
-/** File names in one list of reasons, all entries together. */
+/** Maximum total number of file names in a list of reasons. */
 export const REPORT_FILES_MAX = 2_000
 export const REPORT_SLOWEST_MAX = 20
 
@@ -24,7 +24,7 @@ const Reasons = z
 export type Reasons = z.infer<typeof Reasons>
 
 export const BuildReport = z.object({
-  /** What is counted; compiles if absent. Clients of the Remote Execution API have actions. */
+  /** The unit of the counts: `compile` by default, `action` for Remote Execution API clients. */
   unit: z.enum(['compile', 'action']).optional(),
   /** Compiles by where their result came from. Failed ones count only as failed. */
   counts: z.object({
@@ -34,7 +34,7 @@ export const BuildReport = z.object({
     local: count,
     failed: count,
   }),
-  /** Why compiles were no cache hits, the most frequent reason first. */
+  /** Reasons for cache misses, most frequent first. */
   misses: Reasons,
   /** Why compiles ran on the client's machine, the most frequent reason first. */
   local: Reasons,
@@ -50,7 +50,7 @@ export type BuildReport = z.infer<typeof BuildReport>
 export const ReportOrder = z.object({
   report: BuildReport.optional(),
   isLast: z.boolean(),
-  /** From one of several endpoints: reports with different ids add up, and the last node to finish closes the request. */
+  /** Identifies one of several endpoints. Reports with different ids are summed; the last node to finish closes the request. */
   share: z.object({ node: PeerId, id: text(64) }).optional(),
   /** The client has abandoned its jobs, so the request closes as cancelled. */
   isInterrupted: z.boolean().optional(),
@@ -59,5 +59,5 @@ export type ReportOrder = z.infer<typeof ReportOrder>
 
 /** An open request closes when it has no unfinished job and its client has sent nothing for this long. */
 export const OPEN_IDLE_MS = 60_000
-/** After this long without a part or a report it closes although it has unfinished jobs. */
+/** An open request closes after this long without a part or report, even with unfinished jobs. */
 export const OPEN_SILENT_MS = 5 * 60_000

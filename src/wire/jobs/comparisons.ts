@@ -1,11 +1,11 @@
-/** What people see of builds that were compared: the answers of GET /api/jobs/ID/diff and GET /api/audits. */
+/** Results of reproducibility checks: the responses of GET /api/jobs/ID/diff and GET /api/audits. */
 import * as z from 'zod'
 import { EntryJson } from '../core/tree.ts'
 
 const count = z.int().min(0)
 const iso = z.string()
 
-/** How a difference came to light; of newer versions' ways only that there was one is known. */
+/** How a difference was detected. Values from newer versions become `other`. */
 const Found = z.enum(['verify', 'late', 'rebuilt', 'audit', 'other']).catch('other')
 
 export const JobDiff = z.object({
@@ -13,18 +13,18 @@ export const JobDiff = z.object({
   job: z.string(),
   name: z.string(),
   request: z.string(),
-  /** Null where nothing differs. */
+  /** How the difference was detected; null if there is none. */
   found: Found.nullable(),
   agree: z.boolean(),
-  /** Builds of one action; the first one is what the others are compared with. */
+  /** Builds of the same action; the first is the baseline. */
   votes: z.array(
     z.object({
       node: z.string(),
       peerId: z.string(),
       attempt: z.string(),
-      /** Its number among the attempts of the job; null for one that is not among them. */
+      /** The attempt's number within the job; null if it is not one of the job's attempts. */
       n: count.nullable(),
-      /** Null where it failed. */
+      /** Null if the build failed. */
       outputs: z.record(z.string(), EntryJson).nullable(),
       error: z.string().nullable(),
     }),
@@ -32,28 +32,28 @@ export const JobDiff = z.object({
 })
 export type JobDiff = z.infer<typeof JobDiff>
 
-/** Divergences in one answer, the newest first. */
+/** Maximum number of divergences per response, newest first. */
 export const DIVERGED_LISTED_MAX = 1_000
 
 export const Audits = z.object({
   v: z.literal(1),
-  /** Of the finished jobs those that are built again, from 0 to 1; 0 where audits are off. */
+  /** Fraction of finished jobs that are rebuilt for auditing; 0 if audits are off. */
   share: z.number().min(0).max(1),
-  /** Jobs that are to be audited when a node is idle. */
+  /** Number of jobs waiting for an idle node to audit them. */
   candidates: count,
   running: z.array(
     z.object({
       job: z.string(),
       name: z.string(),
       node: z.string(),
-      /** Who built it first. */
+      /** The node that built the job originally. */
       builtBy: z.string(),
       forMs: count,
     }),
   ),
-  /** Audits by outcome, of those that are remembered. */
+  /** Counts of the retained audits by outcome. */
   audited: z.object({ equal: count, different: count, failed: count }),
-  /** However they came to light. */
+  /** Jobs with differing results, whether found by an audit or otherwise. */
   diverged: z.array(
     z.object({
       job: z.string(),
@@ -62,7 +62,7 @@ export const Audits = z.object({
       found: Found,
       at: iso,
       nodes: z.array(z.string()),
-      /** Names of the outputs that differ; empty where it failed on one node. */
+      /** Names of the differing outputs; empty if the build failed on one node. */
       outputs: z.array(z.string()),
     }),
   ),

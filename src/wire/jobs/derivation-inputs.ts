@@ -1,4 +1,4 @@
-/** Lists what a derivation takes. The dashboard uses this too, so it imports nothing. */
+/** Lists a derivation's inputs. Has no imports, since the dashboard uses it too. */
 
 interface Uses<I, L> {
   readonly inputs: Readonly<Record<string, I>>
@@ -11,7 +11,7 @@ export interface WithInputs<I, L = I> extends Uses<I, L> {
   readonly vm?: { readonly kernel?: L | undefined } | undefined
 }
 
-/** All that it may take in any of its variants, its images and its kernel included. */
+/** Returns the inputs of all variants, including image layers and the kernel. */
 export function inputsOf<I, L = I>(derivation: WithInputs<I, L>): (I | L)[] {
   const all = [derivation, ...derivation.variants].flatMap(({ inputs, image = [] }) => [
     ...Object.values(inputs),

@@ -23,7 +23,7 @@ import {
 import { EntryWire, EntryJson, type Entry } from '../core/tree.ts'
 
 export const DERIVATIONS_MAX = 20_000
-/** `count` is left out where counting has stopped at the limit. */
+/** Builds the error for exceeding DERIVATIONS_MAX. Omit `count` if counting stopped at the limit. */
 export function tooManyDerivations(what: string, count?: number): MeshError {
   const observed = count ?? `more than ${DERIVATIONS_MAX}`
   return new MeshError(
@@ -42,34 +42,34 @@ export const ARG_BYTES_MAX = 128 * 1024
 export const OUTPUTS_MAX = 64
 export const VARIANTS_MAX = 64
 const FEATURES_MAX = 64
-/** Images on top of each other. */
+/** Maximum number of image layers. */
 export const LAYERS_MAX = 8
-/** The most nodes that build one derivation to be compared. */
+/** Maximum number of nodes that build one derivation for comparison. */
 export const VERIFY_MAX = 9
-/** Texts by which a line of a log tells that a build is lost. */
+/** Maximum number of `run.fatal` strings, which abort a build that prints one. */
 export const FATAL_TEXTS_MAX = 16
 export const FatalText = text(256).regex(/^[^\n]+$/, 'expected a part of one line')
-/** Secrets of one derivation, and the bytes of one of them. */
+/** Maximum number of secrets per derivation, and size of each. */
 export const CREDENTIALS_MAX = 16
 export const CREDENTIAL_BYTES_MAX = 64 * 1024
 /** The builder that fetches a URL in the worker itself; its output must have the declared sha256. */
 export const BUILTIN_FETCH = 'builtin:fetch'
 /**
- * The builder of objects for stores of Nix and Guix. Its outputs are closures (src/nix/closure.ts), as are its inputs,
- * but for one: RECIPE is the derivation to build; OBJECTS tells of objects that exist, and where they can be fetched.
+ * The builder for Nix and Guix store objects. Inputs and outputs are closures (src/nix/closure.ts), except for one
+ * input: `RECIPE`, the derivation to build, or `OBJECTS`, which lists existing objects and their URLs.
  */
 export const BUILTIN_STORE = 'builtin:store'
 export const RECIPE = 'recipe.drv'
 export const OBJECTS = 'recipe.narinfo'
-/** What nodes tell that can build those. */
+/** Feature advertised by nodes that can run `builtin:store`. */
 export const STORE_FEATURE = 'store-builds'
 /**
- * An older node drops `vm` from a derivation, so clients add a feature that no node has, and a variable. With the feature
- * the job runs nowhere there, and with the variable it has no cache hit. Newer nodes ignore both beside `vm`.
+ * Guards against older nodes, which drop `vm` from a derivation: the feature keeps the job from running there, and the
+ * variable prevents a cache hit. Newer nodes ignore both if `vm` is set.
  */
 export const VM_GUARD = { feature: 'newer-mesh-for-vm', variable: 'mesh_needs_vm' } as const
 
-/** Under `trust.builders` the root adds this tag to every job, and to the nodes that count. No certificate can have a `+`. */
+/** Tag that the root adds to every job and trusted node under `trust.builders`. Certificate tags cannot contain `+`. */
 export const BUILDER_TAG = 'trusted-builder+'
 
 /** An input as written: a source that is in the store, or the output of another derivation. */
@@ -84,9 +84,9 @@ const ms = z
   .min(1)
   .max(30 * 24 * 3600 * 1000)
 
-/** What a node must have. Never part of a key: raising memory does not rebuild. */
+/** A job's resource requirements. Not part of the cache key, so raising memory causes no rebuild. */
 export const Needs = z.object({
-  /** The job may use from `min` to `max` processors; it starts with what is free in that range. */
+  /** CPU range; the job starts with as many as are free within it. */
   cpus: z.object({ min: z.int().min(1).max(4096), max: z.int().min(1).max(4096) }),
   memoryBytes: z
     .int()
@@ -100,7 +100,7 @@ export const Needs = z.object({
 })
 export type Needs = z.infer<typeof Needs>
 
-/** Limits of one run, and what it is given that is in no store. Never part of a key. */
+/** Limits and run-time options of a job. Not part of the cache key. */
 export const RunLimits = z.object({
   timeoutMs: ms,
   maxSilentMs: ms,
@@ -110,23 +110,23 @@ export const RunLimits = z.object({
     .max(2 ** 34),
   /** Retries after a failure of the infrastructure; a failure of the build is never retried. */
   retries: z.int().min(0).max(20),
-  /** Of all outputs together; no limit where it is left out. */
+  /** Maximum total size of the outputs; unlimited by default. */
   maxOutputBytes: z
     .int()
     .min(1)
     .max(2 ** 50)
     .optional(),
-  /** A build that prints a line with one of them is ended at once. */
+  /** The build is aborted as soon as it prints a line containing one of these strings. */
   fatal: z.array(FatalText).max(FATAL_TEXTS_MAX).optional(),
-  /** Keep the build directory of an attempt that fails, for a while, at its node. */
+  /** Keep a failed attempt's build directory on its node for a while. */
   keepFailed: z.boolean().optional(),
-  /** Different nodes that build it, whose outputs must be equal; one where it is left out. */
+  /** Number of distinct nodes that must produce equal outputs; 1 by default. */
   verify: z.int().min(1).max(VERIFY_MAX).optional(),
-  /** Names of secrets that its build is given; who may have them is known to the root. */
+  /** Names of the secrets passed to the build. The root checks access. */
   credentials: z.array(CredentialName).max(CREDENTIALS_MAX).optional(),
   /**
-   * False: it takes no stored result, and what it makes is for its own request alone. Where it is left out,
-   * it is true for what uses no credentials.
+   * If false, the job skips the cache and its result serves only its own request. Defaults to true unless it uses
+   * credentials.
    */
   cache: z.boolean().optional(),
 })
@@ -154,7 +154,7 @@ const derivationSchema = <D extends z.ZodType<Digest>, E extends z.ZodType<Entry
     z.object({ kind: z.literal('output'), derivation: DerivationName, output: OutputName }),
   ])
   const inputs = z.record(InputName, input)
-  /** File systems on top of each other, the uppermost first; none: the host's own tools. */
+  /** Image layers, topmost first. Without any, the host's tools are used. */
   const image = z.array(input).max(LAYERS_MAX).optional()
   return z.object({
     name: DerivationName,
@@ -164,15 +164,14 @@ const derivationSchema = <D extends z.ZodType<Digest>, E extends z.ZodType<Entry
     env: Env,
     inputs,
     outputs: z.array(OutputName).min(1).max(OUTPUTS_MAX),
-    /** What the outputs run on. */
+    /** The system that the outputs run on. */
     system: System,
-    /** Systems of the machines that may run it. Empty: those equal to `system`, and those of the variants. */
+    /** Systems that may run the build. Empty means `system` and the variants' hosts. */
     hosts: z.array(System).max(16),
     image,
     /**
-     * Extra arguments, environment and inputs by the system of the environment that runs it, and, where
-     * `machine` is given, of the machine that emulates that one. An image takes the place of the derivation's;
-     * an empty one means the host's own tools.
+     * Extra arguments, variables and inputs per host system, optionally per emulating `machine`. A variant's image
+     * replaces the derivation's; an empty image selects the host's tools.
      */
     variants: z
       .array(
@@ -180,19 +179,19 @@ const derivationSchema = <D extends z.ZodType<Digest>, E extends z.ZodType<Entry
       )
       .max(VARIANTS_MAX),
     network: z.boolean(),
-    /** Whether it must be built in a private root with nothing undeclared. */
+    /** Whether the build must be hermetic. */
     sealed: z.boolean(),
-    /** It is built in a virtual machine. `kernel` is a tree with a kernel; without one the worker's own is used. */
+    /** Runs the build in a VM. `kernel` is a tree with a kernel; the default is the worker's own. */
     vm: z.object({ isRoot: z.boolean(), kernel: input.optional() }).optional(),
-    /** Further programs of the host whose contents belong to the fingerprint. Sorted, no duplicates. */
+    /** Additional host programs whose contents are part of the fingerprint. Sorted and unique. */
     tools: z.array(ToolName).max(256),
     needs: Needs,
     run: RunLimits,
     /** Only for `builtin:fetch`. */
     fetch: z.object({ urls: z.array(text(4096)).min(1).max(16), sha256: digest }).optional(),
-    /** `file:line` of its definition, for messages. */
+    /** `file:line` of the derivation's definition, for messages. */
     where: text(1024).optional(),
-    /** Lines of that file where what a node must have is asked for. */
+    /** Line numbers of the individual requirements in the file named by `where`. */
     lines: z
       .partialRecord(
         z.enum(['system', 'host', 'cpus', 'memory', 'disk', 'features', 'tools', 'sealed']),
@@ -211,10 +210,10 @@ export type Derivation = z.infer<typeof DerivationWire>
 const graphSchema = <D extends z.ZodType<Derivation>>(derivation: D) =>
   z.object({
     v: z.literal(1),
-    /** What people see in lists: usually the file's name. */
+    /** Display name, usually the graph file's name. */
     name: text(256),
     derivations: z.array(derivation).min(1).max(DERIVATIONS_MAX),
-    /** Names of the derivations that were asked for. */
+    /** Names of the requested derivations. */
     wanted: z.array(DerivationName).min(1).max(DERIVATIONS_MAX),
   })
 export const GraphWire = graphSchema(DerivationWire)
@@ -223,7 +222,7 @@ export type Graph = z.infer<typeof GraphWire>
 
 const ResolvedInputs = z.record(InputName, EntryWire)
 const ResolvedImage = z.array(EntryWire).max(LAYERS_MAX).optional()
-/** All of a derivation that decides its outputs, with every input known. Its canonical bytes are the job's key. */
+/** The parts of a derivation that determine its outputs, with all inputs known. Its digest is the job key. */
 const Resolved = z.object({
   v: z.literal(1),
   builder: text(4096),
@@ -255,7 +254,7 @@ export type ResolvedDerivation = z.infer<typeof Resolved>
 /** Looks an output up; undefined while it is not known yet. */
 export type OutputLookup = (derivation: string, output: string) => Entry | undefined
 
-/** The resolved derivation, or undefined while an input is not known. Pure. */
+/** Resolves a derivation's inputs; returns undefined if any is still unknown. Pure. */
 export function resolveDerivation(
   derivation: Derivation,
   lookup: OutputLookup,
@@ -312,7 +311,7 @@ function resolveInputs(
   return resolved
 }
 
-/** Its layers, none where no image is named; undefined while one of them is not known. */
+/** Resolves an image's layers; returns undefined if any is still unknown. */
 function resolveImage(
   image: readonly InputRef[] | undefined,
   lookup: OutputLookup,
@@ -329,7 +328,7 @@ function resolveImage(
 const entryOf = (input: InputRef, lookup: OutputLookup): Entry | undefined =>
   input.kind === 'entry' ? input.entry : lookup(input.derivation, input.output)
 
-/** The unit of dedupe and of cache look-up, known before any node is chosen. */
+/** Returns the key for deduplication and cache lookup, which is known before a node is chosen. */
 export function jobKey(resolved: ResolvedDerivation): Digest {
   return sha256(encodeBriefly(Resolved, resolved))
 }
@@ -337,17 +336,17 @@ export function jobKey(resolved: ResolvedDerivation): Digest {
 export const encodeJob = (resolved: ResolvedDerivation): Uint8Array<ArrayBuffer> =>
   encodeObject(Resolved, resolved)
 
-/** The names of the derivations that `derivation` takes outputs from, without duplicates. */
+/** Returns the distinct names of the derivations whose outputs `derivation` uses. */
 export function dependenciesOf(derivation: Derivation): string[] {
   const names = new Set<string>()
   for (const input of inputsOf(derivation)) if (input.kind === 'output') names.add(input.derivation)
   return [...names]
 }
 
-/** All that a resolved derivation may take. */
+/** Returns the inputs of all variants of a resolved derivation. */
 export const entriesOf = (resolved: WithInputs<Entry>): Entry[] => inputsOf(resolved)
 
-/** The derivation as it is submitted for a virtual machine. */
+/** Adds `vm` and the VM_GUARD markers to a derivation. */
 export function inVirtualMachine<D extends Pick<Derivation, 'needs' | 'env'>, V>(
   derivation: D,
   vm: V,
@@ -363,16 +362,16 @@ export function inVirtualMachine<D extends Pick<Derivation, 'needs' | 'env'>, V>
   }
 }
 
-/** Where a derivation may run: what an environment is as far as variants look at it. */
+/** The properties of an environment that select a variant and kernel. */
 export interface Place {
   readonly system: string
-  /** The machine's own system, where it emulates that one. */
+  /** The machine's native system, if it emulates `system`. */
   readonly machine?: string | undefined
-  /** Of a virtual machine: the digest of its worker's own kernel. */
+  /** Set for a VM, with the digest of the worker's own kernel. */
   readonly vm?: { readonly kernel?: Digest | undefined } | undefined
 }
 
-/** The variant for an environment: one for just its machine comes before one for whatever machine. */
+/** Returns the variant for an environment, preferring one that names its machine. */
 export function variantFor<
   V extends { readonly host: string; readonly machine?: string | undefined },
 >(variants: readonly V[], { system, machine = system }: Place): V | undefined {
@@ -384,7 +383,7 @@ export function variantFor<
   )
 }
 
-/** The layers that it runs in there; none: the host's own tools. */
+/** Returns the image layers to use in an environment; empty means the host's tools. */
 export function imageFor<I>(
   derivation: {
     readonly image?: readonly I[] | undefined
@@ -399,7 +398,7 @@ export function imageFor<I>(
   return variantFor(derivation.variants, place)?.image ?? derivation.image ?? []
 }
 
-/** The systems of the machines that may run it; the target itself when nothing else is said. */
+/** Returns the systems that may run a derivation; by default its target system and its variants' hosts. */
 export function hostsOf(derivation: {
   readonly system: string
   readonly hosts: readonly string[]

@@ -7,14 +7,14 @@ import type { Derivation } from './derivation.ts'
 import { DigestHex, sha256, type Digest } from '../core/digest.ts'
 import { DerivationName, NodeName, PeerId } from '../core/names.ts'
 
-/** Random; one client process in one request. */
+/** Random id of one client process within one request. */
 export const SessionId = z.string().regex(/^s-[a-z0-9]{16}$/)
 
-/** Only the root may run or look up a job with a virtual machine, agreement or secrets. */
+/** Returns whether a job uses a VM, verification or secrets, so that only the root may run it or look it up. */
 export const needsRoot = ({ vm, run }: Derivation): boolean =>
   vm !== undefined || (run.verify ?? 1) > 1 || (run.credentials ?? []).length > 0
 
-/** Jobs of one shape need the same of a worker, so they share slots. Undefined for a job that needs the durable path. */
+/** Hashes a job's requirements; jobs of the same shape share slots. Undefined if the job cannot be a direct job. */
 export function shapeOf(derivation: Derivation): Digest | undefined {
   const { builder, env, system, hosts, sealed, network, tools, needs, image = [] } = derivation
   const isPlain =
@@ -41,7 +41,7 @@ export const Pool = z.object({
 })
 export type Pool = z.infer<typeof Pool>
 
-/** Root to client. An update may be repeated, and a new event stream begins with the whole state. */
+/** Session update from root to client. Updates may repeat, and each new event stream starts with the full state. */
 export const DirectUpdate = z.object({
   session: SessionId,
   /** Jobs that missed the cache, and that the client is to send to a slot. */
@@ -55,7 +55,7 @@ export type DirectUpdate = z.infer<typeof DirectUpdate>
 
 export const RETURNED_JOBS_MAX = 10_000
 
-/** The body of `POST /api/requests/ID/return`: the root is to run these jobs on the durable path. */
+/** Body of `POST /api/requests/ID/return`, which hands direct jobs back to the root for normal scheduling. */
 export const ReturnedJobs = z.object({
   session: SessionId,
   names: z.array(DerivationName).max(RETURNED_JOBS_MAX),

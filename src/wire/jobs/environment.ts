@@ -7,14 +7,14 @@ import { Feature, ImageName, System, text, ToolName } from '../core/names.ts'
 import { programNameOf } from './tool-search.ts'
 
 /**
- * How strong the walls are, weakest first. `host`: none at all, builds in it are unsealed. `namespace`: a
- * private root with the host's own tools. `image`: a private root made of images, which the job names.
+ * Isolation levels, weakest first. `host`: no sandbox, not hermetic. `namespace`: a private root with the host's tools.
+ * `image`: a private root made of the job's images.
  */
 const ISOLATIONS = ['host', 'namespace', 'image'] as const
 export const Isolation = z.enum(ISOLATIONS)
 export type Isolation = z.infer<typeof Isolation>
 
-/** Images that a node tells of. */
+/** Maximum number of images that a node advertises. */
 const IMAGES_OFFERED_MAX = 64
 
 /** Programs that belong to every fingerprint, where present. */
@@ -33,16 +33,16 @@ const environmentSchema = <D extends z.ZodType<Digest>>(digest: D) =>
   z.object({
     system: System,
     isolation: Isolation,
-    /** `debian-12`: what people read; no decision hangs on it. */
+    /** Label such as `debian-12`, for display only. */
     label: text(64),
     base: digest,
     tools: z.record(ToolName, digest.nullable()),
     features: z.array(Feature).max(64),
-    /** The machine's own system, where it runs programs of `system` by emulating it. */
+    /** The machine's native system, if it emulates `system`. */
     machine: System.optional(),
     /**
-     * Builds run in virtual machines, whose root is made as `isolation` says. `kernel` is the digest of the node's own;
-     * without one it takes only jobs that bring theirs.
+     * Set if builds run in VMs, with a root file system according to `isolation`. `kernel` is the digest of the node's
+     * kernel; if absent, jobs must supply one.
      */
     vm: z.object({ isAccelerated: z.boolean(), kernel: digest.optional() }).optional(),
     /** Images that the node keeps ready; it fetches others when they are needed. */
@@ -55,11 +55,11 @@ export const EnvironmentWire = environmentSchema(DigestBytes)
 export const EnvironmentJson = environmentSchema(DigestHex)
 export type Environment = z.infer<typeof EnvironmentWire>
 
-/** The kernel that a job in a virtual machine needs: any that it brings, any of a node's own, or one of those. */
+/** The kernel that a VM job needs: supplied by the job, any node's own, or a node's own with this digest. */
 export const KernelNeed = z.union([z.enum(['brought', 'own']), DigestHex])
 export type KernelNeed = z.infer<typeof KernelNeed>
 
-/** `namespace debian-12`, `image`, `vm debian-12` or `vm image`. */
+/** Returns a display name such as `namespace debian-12`, `image` or `vm image`. */
 export function environmentName({
   isolation,
   label,
@@ -69,12 +69,12 @@ export function environmentName({
   return kind === label ? kind : `${kind} ${label}`
 }
 
-/** What is known of a tool: its digest, null where the host lacks it, undefined while it is not probed. Tools may be named like members of every object. */
+/** Returns a tool's digest: null if the host lacks it, undefined if not probed. Safe for names like `constructor`. */
 export function toolOf(userland: Pick<Userland, 'tools'>, tool: string): Digest | null | undefined {
   return Object.hasOwn(userland.tools, tool) ? userland.tools[tool] : undefined
 }
 
-/** Like `toolOf`, for the question whether a build finds the program: where an alias is missing, its plain name counts. */
+/** Like `toolOf`, but falls back to the plain program name if an alias (tool-search.ts) is missing. */
 export function programOf(
   userland: Pick<Userland, 'tools'>,
   tool: string,
@@ -83,7 +83,7 @@ export function programOf(
   return digest === null ? toolOf(userland, programNameOf(tool)) : digest
 }
 
-/** The part of a userland that a derivation with `tools` depends on; undefined while one is not probed yet. */
+/** Restricts a userland to `tools`; returns undefined if any is not probed yet. */
 export function userlandFor(userland: Userland, tools: readonly string[]): Userland | undefined {
   const known: Userland['tools'] = {}
   for (const tool of tools) {
@@ -94,11 +94,11 @@ export function userlandFor(userland: Userland, tools: readonly string[]): Userl
   return { base: userland.base, tools: known }
 }
 
-/** Fingerprints that were asked for last: each lease needs that of its node twice. */
+/** Size of the fingerprint cache. Each lease needs its node's fingerprint twice. */
 const FINGERPRINTS_MAX = 1_024
 const fingerprints = new BoundedMap<string, Digest>(FINGERPRINTS_MAX)
 
-/** The fingerprint under which `tools` of this environment work; undefined while one is not probed yet. */
+/** Returns the environment's fingerprint including `tools`; undefined if any is not probed yet. */
 export function fingerprintOf(
   environment: Pick<Environment, 'base' | 'tools' | 'system'>,
   tools: readonly string[],

@@ -1,4 +1,4 @@
-/** What a schema expected, in words for the person who wrote the value. */
+/** Turns schema validation issues into messages for users. */
 import type { z } from 'zod'
 
 export function expectationOf(issue: z.core.$ZodIssue): string {

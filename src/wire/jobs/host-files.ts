@@ -3,13 +3,13 @@ import * as z from 'zod'
 import { DigestBytes } from '../core/digest.ts'
 import { sameLists } from '../../base/same-lists.ts'
 
-/** Different states that one subtree reports. */
+/** Maximum number of distinct states reported per subtree. */
 export const HOST_STATES_MAX = 1024
 
 export const HostFilesWire = z.object({
-  /** One for each state; none for a machine whose files are changing. */
+  /** One digest per distinct state. A machine whose files are changing contributes none. */
   digests: z.array(DigestBytes).max(HOST_STATES_MAX),
-  /** Of a single machine: its files have not changed since then, by its own clock. */
+  /** Time since which the files are unchanged, by the machine's clock. Set only for a single machine. */
   sinceWallMs: z.int().min(0).optional(),
   /** A machine is scanning its files and will report their digest soon. */
   isScanning: z.boolean().optional(),

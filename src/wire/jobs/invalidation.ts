@@ -1,11 +1,10 @@
 /**
- * `POST /api/doubts`, Doubt → Doubted: a worker found a damaged blob in its store, and takes back the results that it
- * built while it may have used the blob. The owner forgets those results: their jobs are built again when a request
- * needs them.
+ * `POST /api/doubts`: a worker that found a corrupt blob invalidates the results that it built while it may have used
+ * the blob. Those jobs are rebuilt when next needed.
  */
 import * as z from 'zod'
 
-/** Milliseconds since the epoch, by the worker's clock. */
+/** The period whose results are invalid, in Unix milliseconds by the worker's clock. */
 export const Doubt = z.object({
   sinceWallMs: z.number().min(0),
   untilWallMs: z.number().min(0),

@@ -7,7 +7,7 @@
  */
 import { BUILD_ROOT, type Action } from './action.ts'
 
-/** Holds the client's digest of the action, so that all which that digest covers is in the job's key. */
+/** Variable with the client's action digest, which makes that digest part of the job key. */
 export const ACTION_VARIABLE = 'mesh_action'
 export const OVERLAID_VARIABLE = 'MESH_OVERLAID'
 export const ACTION_INPUTS = `${BUILD_ROOT}/in/inputs`

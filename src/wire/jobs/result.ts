@@ -1,6 +1,6 @@
 /**
- * Action results: the claim "this action gave these outputs", signed by its builder and countersigned by
- * the owner that granted the attempt. A blob cannot lie; this can, so a reader checks both signatures.
+ * Action results: the claim that an action produced certain outputs, signed by the builder and countersigned by the
+ * coordinator. Unlike blobs, results are not self-verifying, so readers check both signatures.
  */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
@@ -13,26 +13,23 @@ import { EntryJson, EntryWire, type Entry } from '../core/tree.ts'
 
 const usage = {
   wallMs: z.int().min(0),
-  /** User and system time of all its processes. */
+  /** User and system CPU time of all processes. */
   cpuMs: z.int().min(0),
-  /** Of the largest process. */
+  /** Peak RSS of the largest process. */
   maxRssBytes: z.int().min(0),
 }
 export const Usage = z.object(usage)
 export type Usage = z.infer<typeof Usage>
 
-/** What its node measured of a whole attempt, beyond what the result says. */
+/** A worker's measurements of an attempt, in addition to `Usage`. */
 export const Measured = z.object({
-  /** The most memory that all of its processes had at once. */
+  /** Peak memory of all processes combined. */
   memoryBytes: z.int().min(0),
-  /**
-   * `cgroup`: the most that its control group was seen to hold. `sampled`: the largest sum over its processes
-   * that was seen. `largest-process`: of the largest process alone.
-   */
+  /** Source of `memoryBytes`: the cgroup's observed peak, the largest sampled sum over processes, or the largest process. */
   memoryFrom: z.enum(['cgroup', 'sampled', 'largest-process']),
-  /** Of its directories at its end: what it wrote and did not remove. */
+  /** Size of the attempt's directories when it ended. */
   diskBytes: z.int().min(0),
-  /** Of the machine that ran it. */
+  /** Relative speed of the machine. */
   speed: z.number().optional(),
 })
 export type Measured = z.infer<typeof Measured>
@@ -55,17 +52,17 @@ const resultSchema = <
     outputs: z.record(OutputName, entry),
     log: blob,
     usage: Usage,
-    /** The userland that it was built with; null where none takes part (`builtin:fetch`). */
+    /** The userland used for the build; null if there was none (`builtin:fetch`). */
     userland: userlandSchema(digest).nullable(),
     builder: z.object({ peerId: PeerId, name: NodeName, system: System, isolation: Isolation }),
-    /** Milliseconds since the epoch, by the builder's clock; a revocation goes by it. */
+    /** End time in Unix milliseconds by the builder's clock; revocations are compared against it. */
     endedAtWallMs: z.int().min(0),
   })
 
 const ActionResultWire = resultSchema(DigestBytes, EntryWire, BlobRefWire)
 export const ActionResultJson = resultSchema(DigestHex, EntryJson, BlobRefJson)
 export type ActionResult = z.infer<typeof ActionResultWire> & {
-  /** Digest of the files of the host that the build could read, where its worker knew it. */
+  /** Digest of the host files that the build could read, if known. */
   readonly hostFiles?: Digest | undefined
 }
 
@@ -91,17 +88,17 @@ export function signResult({ hostFiles, ...result }: ActionResult, signer: Signe
   return { body, builder: signBytes(signer, Buffer.concat([BUILDER_CONTEXT, body])) }
 }
 
-/** The bytes that the owner signs: they cover the builder's signature. */
+/** Returns the bytes that the coordinator signs, which include the builder's signature. */
 const countersigned = ({ builder, body }: SignedResult): Uint8Array =>
   Buffer.concat([OWNER_CONTEXT, builder.signature, body])
 
-/** The owner's word that it granted the attempt. */
+/** Adds the coordinator's signature, which attests that it granted the attempt. */
 export function countersignResult(signed: SignedResult, owner: Signer): SignedResult {
   const { body, builder } = signed
   return { body, builder, owner: signBytes(owner, countersigned(signed)) }
 }
 
-/** The content of a result, without checking its signatures. Throws MESH0210. */
+/** Decodes a result without verifying its signatures. Throws MESH0210. */
 export function claimOf({ body }: Pick<SignedResult, 'body'>): ActionResult {
   const result = decodeCanonical(ActionResultWire, body, 'action result')
   if (result.userland === null) return result
@@ -109,15 +106,12 @@ export function claimOf({ body }: Pick<SignedResult, 'body'>): ActionResult {
   return hostFiles ? { ...result, userland: { ...result.userland, tools }, hostFiles } : result
 }
 
-/**
- * Opens a result whose builder's signature, and owner's where there is one or where `countersigned`
- * asks for one, hold. Throws MESH0210.
- */
+/** Decodes a result and verifies its signatures. `countersigned` makes the coordinator's mandatory. Throws MESH0210. */
 export function openResult(
   signed: SignedResult,
   options: {
     readonly countersigned: boolean
-    /** The peer that hands the result in, as its connection proves: a builder needs no signature for its own. */
+    /** The authenticated sender. If it is the builder, its signature is not verified. */
     readonly from?: string
   },
 ): ActionResult {

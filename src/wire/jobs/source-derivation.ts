@@ -1,4 +1,4 @@
-/** A file that a worker downloads by itself, as a derivation. Such jobs are alike where the sha256 is, whatever the URLs are. */
+/** Builds the derivation for a file that a worker downloads. Its job key depends on the sha256, not the URLs. */
 import { BUILTIN_FETCH, DEFAULT_LIMITS, DEFAULT_NEEDS, type Derivation } from './derivation.ts'
 
 export const derivationOfSource = (

@@ -1,18 +1,18 @@
-/** Where objects of Nix and Guix stores are, as nodes ask their owner. */
+/** Messages for locating and registering Nix and Guix store objects at the coordinator. */
 import * as z from 'zod'
 import { BlobRefJson, BlobRefWire } from '../core/digest.ts'
 import { PeerId, text } from '../core/names.ts'
 
-/** Hashes of one question. */
+/** Maximum number of objects per query. */
 export const OBJECTS_ASKED_MAX = 1_000
 
-/** By the hashes in the names of the objects. */
+/** Looks up objects by the hash part of their store paths. */
 export const ObjectsQuery = z.object({
   hashes: z.array(z.string().regex(/^[0-9a-z]{32}$/)).max(OBJECTS_ASKED_MAX),
 })
 export type ObjectsQuery = z.infer<typeof ObjectsQuery>
 
-/** The same question to a node by its users. */
+/** A client's lookup of objects by full store path. */
 export const PathsQuery = z.object({ paths: z.array(text(512)).max(OBJECTS_ASKED_MAX) })
 export type PathsQuery = z.infer<typeof PathsQuery>
 
@@ -48,18 +48,18 @@ export const ObjectPlaces = z.object({
     .array(
       z.object({
         path: text(512),
-        /** The listing of a closure that has it. */
+        /** The listing of a closure that contains the object. */
         closure: BlobRefJson,
         upload: UploadInfo.optional(),
       }),
     )
     .max(OBJECTS_ASKED_MAX),
-  /** Derivations whose logs are known, and belong to other users. */
+  /** Derivations whose logs exist but belong to other users. */
   withheld: z.array(text(512)).max(OBJECTS_ASKED_MAX).optional(),
 })
 export type ObjectPlaces = z.infer<typeof ObjectPlaces>
 
-/** What a client has put into the store of a node. */
+/** Reports the objects that a client has uploaded to a node. */
 export const NewObjects = ObjectPlaces.pick({ objects: true }).extend({
   node: PeerId,
   /** Uploaded `.drv` files. Among `objects`, an older coordinator would take them for build logs. */
@@ -70,11 +70,11 @@ export const NewObjects = ObjectPlaces.pick({ objects: true }).extend({
 export type NewObjects = z.infer<typeof NewObjects>
 export type UploadReport = Omit<NewObjects, 'node'>
 
-/** The paths for which the mesh keeps the object that it had. An older coordinator names none. */
+/** Lists the uploads that were discarded in favour of existing objects. Older coordinators list none. */
 export const ObjectsTaken = z.object({ discarded: PathsQuery.shape.paths.default([]) })
 export type ObjectsTaken = z.infer<typeof ObjectsTaken>
 
-/** What a node tells its users: where in the mesh an object is, or what a binary cache says of it. */
+/** Response to `PathsQuery`: each object's closure in the mesh, or its narinfo from a binary cache. */
 export const FoundObjects = z.object({
   objects: z
     .array(
@@ -82,10 +82,10 @@ export const FoundObjects = z.object({
         z.object({
           path: text(512),
           closure: BlobRefJson,
-          /** What it refers to that the closure lacks. */
+          /** References of the object that are not in the closure. */
           needs: z.array(text(512)).max(100_000),
         }),
-        /** As in a file `.narinfo`, but with an absolute address. */
+        /** `info` is the `.narinfo` text, with an absolute URL. */
         z.object({ path: text(512), info: text(1024 * 1024) }),
       ]),
     )

@@ -25,6 +25,6 @@ export type ToolSearch = z.infer<typeof ToolSearch>
 export const aliasOf = ({ name, path }: ToolSearch): string =>
   `${name}+${sha256(path).slice(0, HASH_CHARS)}`
 
-/** The name of the program in an alias; any other name is returned as it is. */
+/** Returns the program name in an alias; other names are returned unchanged. */
 export const programNameOf = (tool: string): string =>
   tool.includes('+') ? (ALIAS.exec(tool)?.[1] ?? tool) : tool

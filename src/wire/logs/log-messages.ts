@@ -1,4 +1,4 @@
-/** What travels about the log of an attempt: the answer of the owner, and the first frame of `/mesh/log/1`. */
+/** Messages for reading an attempt's log: its location from the coordinator, and the first frame of `/mesh/log/1`. */
 import * as z from 'zod'
 import { BlobRefJson } from '../core/digest.ts'
 import { LogView } from './log-view.ts'
@@ -13,14 +13,14 @@ export const LogRequest = z.object({
   peerId: PeerId,
   offsetBytes: z.int().min(0),
   follow: z.boolean(),
-  /** Absent: the whole log. */
+  /** Filter to apply; the whole log by default. */
   view: LogView.optional(),
-  /** Signed by the owner; the node that has the log checks it. */
+  /** Access ticket signed by the coordinator, and checked by the node that has the log. */
   ticket: z.string().max(LOG_TICKET_CHARS_MAX),
 })
 export type LogRequest = z.infer<typeof LogRequest>
 
-/** Where the owner says that a log is. */
+/** A log's location, as the coordinator reports it. */
 export const LogTarget = z.object({
   attempt: z.string(),
   /** The node that runs or ran the attempt; empty where none is known. */
@@ -28,7 +28,7 @@ export const LogTarget = z.object({
   /** Known once the attempt has ended and its log is a blob. */
   blob: BlobRefJson.optional(),
   isLive: z.boolean(),
-  /** For the node `peerId`; empty where that is. */
+  /** Access ticket for the node `peerId`; empty if `peerId` is empty. */
   ticket: z.string().max(LOG_TICKET_CHARS_MAX),
   /** How the attempt ended, for the message when its log is gone. */
   ended: z.string().optional(),

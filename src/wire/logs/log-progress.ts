@@ -1,6 +1,6 @@
 /**
- * How far the reader of a log has come, so that it goes on there when a connection was lost, and gets no record twice.
- * Used by the node that a user asks, and by the user's client. Pure.
+ * Tracks a log reader's position, so that it can resume after a disconnect without duplicates. Used by both the entry
+ * node and the client. Pure.
  */
 import { encodeLogPosition, encodeLogRecord, LogDecoder, wholeRecordBytes } from './log-record.ts'
 import { showsAll, type LogView } from './log-view.ts'
@@ -15,10 +15,10 @@ export class LogProgress {
   readonly #isWhole: boolean
   #offsetBytes: number
   #view: LogView
-  /** Of a whole log: the beginning of a record, which is not given before its end has come. */
+  /** An incomplete record of an unfiltered log, held back until the rest arrives. */
   #held: Uint8Array = new Uint8Array()
   #decoder = new LogDecoder()
-  /** Records that an earlier connection has given, and that this one repeats. */
+  /** Number of records to skip because an earlier connection delivered them. */
   #skip = 0
 
   constructor({ offsetBytes, view }: Remaining) {
@@ -27,7 +27,7 @@ export class LogProgress {
     this.#view = view
   }
 
-  /** Where a reader of the whole log goes on. */
+  /** Offset in the unfiltered log at which to resume. */
   get offsetBytes(): number {
     return this.#offsetBytes
   }
@@ -36,7 +36,7 @@ export class LogProgress {
     return this.#held.byteLength > 0 || this.#decoder.pendingBytes > 0
   }
 
-  /** To be called for each new connection; returns what to ask for. */
+  /** Starts a new connection, and returns the part of the log to request. */
   next(): Remaining {
     this.#skip = Math.max(this.#skip, this.#decoder.since)
     this.#decoder = new LogDecoder()
@@ -44,7 +44,7 @@ export class LogProgress {
     return { offsetBytes: this.#offsetBytes, view: this.#view }
   }
 
-  /** The whole records in `bytes`, and those that it completes, which are new; undefined for none. */
+  /** Consumes bytes and returns the new complete records, if any. */
   take(bytes: Uint8Array): Uint8Array | undefined {
     const fresh = this.#isWhole ? this.#takeWhole(bytes) : this.#takeView(bytes)
     return fresh.byteLength === 0 ? undefined : fresh
@@ -67,7 +67,7 @@ export class LogProgress {
     const { position } = this.#decoder
     if (position !== undefined && position !== before) {
       this.#offsetBytes = position
-      // The last lines were chosen at the first connection.
+      // `tail` applies only to the first connection.
       const { tail: _tail, ...rest } = this.#view
       this.#view = rest
       this.#skip = 0

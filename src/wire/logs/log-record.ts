@@ -1,12 +1,11 @@
 /**
- * The format of a build's log: records of what was read from stdout or stderr, each with its stream and
- * time, so that the exact bytes of either stream and the time of each line survive.
+ * The build log format, which preserves the exact bytes and timing of stdout and stderr.
  *
- * Record = u8 stream (1 stdout, 2 stderr, 3 a message of mesh) | u32 milliseconds since the start |
- * u32 length | bytes; big-endian. A reader resumes at any record boundary.
+ * A record is: u8 stream (1 stdout, 2 stderr, 3 mesh), u32 milliseconds since the start, u32 length, bytes; big-endian.
+ * A reader can resume at any record boundary.
  *
- * What is sent of a part of a log (log-view.ts) has records of a fourth kind in between, which no log has:
- * a position, u64, where reading the whole log goes on after all that came before it.
+ * Filtered logs (log-view.ts) also contain position records (kind 4), which are never stored: the u64 offset in the
+ * full log at which to resume.
  */
 import { MeshError } from '../../base/errors.ts'
 
@@ -23,7 +22,7 @@ const STREAMS: readonly LogStream[] = ['stdout', 'stderr', 'mesh']
 
 const POSITION = 4
 
-/** A position in the whole log. */
+/** Encodes a position record. */
 export function encodeLogPosition(positionBytes: number): Uint8Array<ArrayBuffer> {
   const out = Buffer.alloc(LOG_RECORD_HEAD_BYTES + 8)
   out.writeUInt8(POSITION, 0)
@@ -32,7 +31,7 @@ export function encodeLogPosition(positionBytes: number): Uint8Array<ArrayBuffer
   return out
 }
 
-/** One record; `bytes` has at most LOG_RECORD_BYTES_MAX bytes. */
+/** Encodes a record of at most LOG_RECORD_BYTES_MAX bytes. */
 export function encodeLogRecord(record: LogRecord): Uint8Array<ArrayBuffer> {
   const out = Buffer.alloc(LOG_RECORD_HEAD_BYTES + record.bytes.byteLength)
   out.writeUInt8(STREAMS.indexOf(record.stream) + 1, 0)
@@ -42,7 +41,7 @@ export function encodeLogRecord(record: LogRecord): Uint8Array<ArrayBuffer> {
   return out
 }
 
-/** What the head at `at` says; `stream` is undefined for what is not in a log. */
+/** Parses the record header at `at`. `stream` is undefined for position records and invalid data. */
 export function logRecordHead(
   buffer: Buffer,
   at: number,
@@ -50,7 +49,7 @@ export function logRecordHead(
   return { stream: STREAMS[buffer.readUInt8(at) - 1], lengthBytes: buffer.readUInt32BE(at + 5) }
 }
 
-/** Bytes of the whole records that `bytes` begins with; undefined where it does not begin with one. */
+/** Returns the length of the complete records at the start of `bytes`; undefined if the first header is invalid. */
 export function wholeRecordBytes(bytes: Uint8Array): number | undefined {
   const buffer = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength)
   let at = 0
@@ -70,16 +69,16 @@ export class LogDecoder {
   #position: number | undefined
   #since = 0
 
-  /** The last position that came; a log as it is has none. */
+  /** The last position received. Unfiltered logs have none. */
   get position(): number | undefined {
     return this.#position
   }
-  /** Records that came after it. */
+  /** Number of records since the last position. */
   get since(): number {
     return this.#since
   }
 
-  /** The records that `bytes` completes. */
+  /** Consumes bytes and returns the completed records. */
   push(bytes: Uint8Array): LogRecord[] {
     const records: LogRecord[] = []
     let buffer =
@@ -118,14 +117,14 @@ export class LogDecoder {
   }
 }
 
-/** What the build itself has printed, without the words of mesh. */
+/** Yields the build's stdout and stderr, without mesh's own messages. */
 export async function* printedIn(log: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
   const decoder = new LogDecoder()
   for await (const bytes of log)
     for (const record of decoder.push(bytes)) if (record.stream !== 'mesh') yield record.bytes
 }
 
-/** The start of the note that ends a log whose rest no node gives. */
+/** Returns the prefix of the note appended to a log whose remainder is unavailable. */
 export const lostLogText = (offsetBytes: number): string =>
   offsetBytes === 0 ? 'the log cannot be read' : `the log breaks off at byte ${offsetBytes}`
 

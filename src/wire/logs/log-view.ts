@@ -1,6 +1,6 @@
 /**
- * A part of a log that somebody wants to see: chosen by the node that has the log, so that only that
- * part travels. The offset at which reading begins comes first, then each of these in this order.
+ * Log filters, applied by the node that has the log to save bandwidth. The start offset applies first, then the fields
+ * in order.
  */
 import * as z from 'zod'
 import { text } from '../core/names.ts'
@@ -14,12 +14,12 @@ export const LogView = z.object({
     .array(z.enum(['stdout', 'stderr', 'mesh']))
     .max(3)
     .optional(),
-  /** Only what was read so long after the build had begun, or later: milliseconds. */
+  /** Only records from at least this long after the build started. */
   sinceMs: z.int().min(0).optional(),
-  /** Only lines that this expression (ECMAScript) is found in, colours and other escapes left out. */
+  /** Only lines that match this JavaScript regular expression, ignoring terminal escapes. */
   grep: text(PATTERN_CHARS_MAX).optional(),
   ignoreCase: z.boolean().optional(),
-  /** Of what there is when reading begins, only the last lines; then all that follows. */
+  /** Start with this many of the last existing lines, then send all new ones. */
   tail: z.int().min(1).max(TAIL_LINES_MAX).optional(),
 })
 export type LogView = z.infer<typeof LogView>
@@ -30,7 +30,7 @@ export function showsAll(view: LogView): boolean {
   return streams === undefined && sinceMs === 0 && grep === undefined && tail === undefined
 }
 
-/** Why the expression cannot be used; undefined where it can. */
+/** Returns why a regular expression is invalid, or undefined. */
 export function patternProblem(pattern: string): string | undefined {
   if (pattern.length > PATTERN_CHARS_MAX) return `it is longer than ${PATTERN_CHARS_MAX} characters`
   try {

@@ -1,23 +1,22 @@
 /**
- * A build that runs beside the mesh on a node's machine and takes processors of it: `mesh jobserver`.
+ * Lets a local build (`mesh jobserver`) borrow CPUs from the node on its machine.
  *
- * `POST /api/local-builds` with a LocalBuild is answered by lines of JSON, each a LocalShare, for as long as
- * the connection lasts. Its end gives the processors back, however it comes.
+ * `POST /api/local-builds` streams `LocalShare` updates as JSON lines. The CPUs are released when the connection ends.
  */
 import * as z from 'zod'
 
-/** As many as any derivation can ask for. */
+/** The same limit as for a derivation's CPUs. */
 export const LOCAL_CPUS_MAX = 4096
 export const LOCAL_BUILDS_PATH = '/api/local-builds'
 
 export const LocalBuild = z.object({
-  /** The most that it can use. */
+  /** Maximum number of CPUs that the build can use. */
   cpus: z.int().min(1).max(LOCAL_CPUS_MAX),
-  /** Of the client: what runs below it is no stranger to the node's policy. */
+  /** The client's process id, so that the node's policy does not count its descendants as foreign load. */
   pid: z.int().min(1).optional(),
 })
 export type LocalBuild = z.infer<typeof LocalBuild>
 
-/** Processors that it should use from now on. */
+/** The number of CPUs that the local build should use from now on. */
 export const LocalShare = z.object({ cpus: z.int().min(1).max(LOCAL_CPUS_MAX) })
 export type LocalShare = z.infer<typeof LocalShare>

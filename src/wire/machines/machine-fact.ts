@@ -1,22 +1,22 @@
 /**
- * What a node tells people of its machine, with where it comes from. No job's place hangs on it; `mac` tells which of the
- * machines that are switched it is.
+ * Machine properties that a node reports for display. They do not affect scheduling; `mac` links a node to its
+ * power-managed machine.
  */
 import * as z from 'zod'
 import { text } from '../core/names.ts'
 
-/** Of one node. */
+/** Maximum number of properties per node. */
 export const FACTS_MAX = 64
 export const Fact = z.object({
   name: text(64),
   value: text(256),
   source: z.enum(['probed', 'declared', 'default']),
-  /** Where it comes from, or why it is so. */
+  /** How the value was determined. */
   how: text(512),
 })
 export type Fact = z.infer<typeof Fact>
 
-/** The fact that says whether a node runs virtual machines, and why not. */
+/** Name of the property that says whether a node can run VMs, and if not, why. */
 export const VM_FACT = 'vm'
-/** The same for the guests of one system, on a node that is told to run virtual machines. */
+/** Returns the name of the VM property for one guest system, reported by nodes with VMs enabled. */
 export const vmFactOf = (system: string): string => `${VM_FACT} ${system}`

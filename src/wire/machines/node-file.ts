@@ -4,7 +4,7 @@ import { NodeName, PeerId } from '../core/names.ts'
 
 export const NODE_FILE = 'node.json'
 export const SOCKET_FILE = 'node.sock'
-/** Names the process that has the data directory, also before there is a node.json. */
+/** Identifies the process that has locked the data directory, even before node.json exists. */
 export const LOCK_FILE = 'lock'
 
 export const NodeFile = z.object({
@@ -18,7 +18,7 @@ export const NodeFile = z.object({
   /** Path of the unix socket of the API. */
   socket: z.string(),
   pid: z.int().min(1),
-  /** Protocol ids that it speaks, such as `/mesh/work/1`. */
+  /** Supported protocol ids, such as `/mesh/work/1`. */
   protocols: z.array(z.string()),
 })
 export type NodeFile = z.infer<typeof NodeFile>

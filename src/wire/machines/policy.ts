@@ -1,19 +1,19 @@
-/** How much of a machine is for builds now, and why: as nodes tell it, and as people see it. */
+/** The share of a machine that is currently available for builds, and why. */
 import * as z from 'zod'
 import { text } from '../core/names.ts'
 
 const count = z.int().min(0)
 
 export const PolicyWire = z.object({
-  /** What its owner chose, or the hours of now: `dedicated`, `when-idle`. */
+  /** The active policy, chosen by the machine's user or a schedule, e.g. `dedicated` or `when-idle`. */
   name: text(32),
-  /** Processors for builds, of those that there are in all. */
+  /** CPUs available for builds, out of the total in `of`. */
   cpus: count,
   of: count,
-  /** Memory that there is in all for builds. */
+  /** Total memory for builds. */
   wholeMemoryBytes: count,
   reason: text(512),
-  /** When it may be another one for all that is known, in ms since the epoch, by the clock of the node. */
+  /** When the policy is next expected to change, in Unix milliseconds by the node's clock. */
   untilWall: count.optional(),
 })
 export type PolicyWire = z.infer<typeof PolicyWire>

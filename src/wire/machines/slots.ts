@@ -1,18 +1,13 @@
 /**
- * Words of people on processors: how many a node gives builds, how many a job has. Part of the API:
- *
- * | method and path | body → answer |
- * |---|---|
- * | GET /api/slots | → SlotsView: all that is set |
- * | POST /api/nodes/slots | SlotsOrder → SlotsView of that selector: also of nodes that come later |
- * | POST /api/jobs/ID/slots | JobSlotsOrder → JobView |
+ * Manual CPU count overrides for nodes and jobs: the bodies of `/api/slots`, `/api/nodes/slots` and
+ * `/api/jobs/ID/slots`. A node override also applies to matching nodes that join later.
  */
 import * as z from 'zod'
 import { PeerId, text } from '../core/names.ts'
 
-/** The most processors that anybody can be said to have. */
+/** Maximum CPU count of an override. */
 export const SLOTS_MAX = 4096
-/** The longest that a word on a node may hold by itself. */
+/** Maximum duration of a temporary node override. */
 const SLOTS_MS_MAX = 365 * 24 * 3600 * 1000
 
 const iso = z.string()
@@ -20,18 +15,18 @@ const count = z.int().min(0)
 
 export const SlotsOrder = z.object({
   selector: text(256).min(1),
-  /** 0: nothing; null: what the node gives by itself. */
+  /** CPUs to offer to builds; null removes the override. */
   cpus: count.max(SLOTS_MAX).nullable(),
-  /** Null for ever. */
+  /** Duration of the override; null means indefinite. */
   forMs: z.int().min(1).max(SLOTS_MS_MAX).nullable().default(null),
   reason: text(512).default(''),
 })
 export type SlotsOrder = z.infer<typeof SlotsOrder>
 
-/** Null: what the job asks for by itself. */
+/** Overrides a job's CPU count; null removes the override. */
 export const JobSlotsOrder = z.object({ cpus: z.int().min(1).max(SLOTS_MAX).nullable() })
 
-/** Who set the number, and when. */
+/** A CPU count override, with its author and time. */
 export const SlotsMark = z.object({ cpus: count, by: z.string(), at: iso })
 export type SlotsMark = z.infer<typeof SlotsMark>
 
@@ -42,7 +37,7 @@ const NodeSlotsView = z.object({
   by: z.string(),
   at: iso,
   until: iso.nullable(),
-  /** The nodes that it holds for now, with what they say that they have; others may come, and those of subtrees are not named. */
+  /** Nodes that currently match, with their reported CPUs. Nodes behind relays are not listed. */
   nodes: z.array(
     z.object({ name: z.string(), peerId: PeerId, state: z.string(), cpus: count, busy: count }),
   ),
@@ -54,7 +49,7 @@ const JobSlotsView = z.object({
   name: z.string(),
   request: z.string(),
   state: z.string(),
-  /** What it has now; null for one that does not run. */
+  /** The job's current CPU count; null if it is not running. */
   has: count.nullable(),
   ...SlotsMark.shape,
 })

@@ -1,8 +1,7 @@
 /**
- * Tokens for the data plane: an owner's word that a node belongs to its mesh, good for some minutes.
+ * Short-lived data plane tokens, by which a coordinator attests that a node belongs to its mesh.
  *
- * A token names the certificate of its holder, who shows that one in the TLS handshake (RFC 8705): whoever
- * else gets hold of a token cannot use it.
+ * A token is bound to its holder's TLS certificate (RFC 8705), so a stolen token is useless.
  */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
@@ -14,7 +13,7 @@ import { ROLES, Role } from './roles.ts'
 
 export const TOKEN_MS = 15 * 60_000
 export const TOKEN_TEXT_MAX = 1024
-/** The last moment that a Date can show. */
+/** The largest time that a Date can represent. */
 const WALL_MS_MAX = 8.64e15
 
 const AccessToken = z.object({
@@ -23,16 +22,14 @@ const AccessToken = z.object({
   /** sha256 of the DER of the holder's certificate. */
   certificate: DigestBytes,
   issuer: PeerId,
-  /** What the holder may do. */
   roles: z.array(Role).max(ROLES.length),
-  /** The child of the issuer that asked for it: when that one is cut off, so is who came by way of it. */
+  /** The issuer's child that requested the token. Cutting off that child also invalidates the token. */
   via: PeerId.optional(),
   /** Milliseconds since the epoch, by the issuer's clock. */
   notAfterWallMs: z.int().min(0).max(WALL_MS_MAX),
 })
 export type AccessToken = z.infer<typeof AccessToken>
 
-/** Who a token is for. */
 export type TokenHolder = Pick<AccessToken, 'holder' | 'certificate'>
 
 const KIND: StatementKind<AccessToken> = {
@@ -43,7 +40,7 @@ const KIND: StatementKind<AccessToken> = {
   bytesMax: TOKEN_TEXT_MAX,
 }
 
-/** As base64url. */
+/** Signs a token and encodes it as base64url. */
 export function mintToken(
   { holder, certificate, roles, via }: TokenHolder & Pick<AccessToken, 'roles' | 'via'>,
   notAfterWallMs: number,
@@ -61,10 +58,7 @@ export function mintToken(
   return Buffer.from(signObject(KIND, token, issuer)).toString('base64url')
 }
 
-/**
- * What a token says, if its issuer signed it. Whether that issuer counts, and until when, is the caller's.
- * Throws MESH0210.
- */
+/** Decodes a token and verifies its signature. The caller checks issuer and expiry. Throws MESH0210. */
 export function openToken(token: string): AccessToken {
   if (token.length > TOKEN_TEXT_MAX || !/^[\w-]+$/.test(token))
     throw new MeshError('MESH0210', 'the token is malformed')

@@ -1,19 +1,19 @@
-/** Who did what: `GET /api/deeds` with `user`, `since` and `limit` gives Deed[], the newest first. */
+/** The audit log. `GET /api/deeds` returns its entries, newest first. */
 import * as z from 'zod'
 
 export const DEEDS_MAX = 10_000
 
 export const Deed = z.object({
   at: z.string(),
-  /** The member, or a user of its node. */
+  /** The acting member, or a user of its node. */
   by: z.string(),
-  /** Such as `submit`, or `drain`. */
+  /** The operation, e.g. `submit` or `drain`. */
   did: z.string(),
-  /** To what; empty where there is nothing to name. */
+  /** The operation's target; empty if there is none. */
   to: z.string(),
-  /** What was said with it. */
+  /** Details given with the operation. */
   note: z.string(),
-  /** Why it was refused. */
+  /** Why the operation was refused. */
   denied: z.string().optional(),
 })
 export type Deed = z.infer<typeof Deed>

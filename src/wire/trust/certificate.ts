@@ -1,8 +1,8 @@
 /**
- * Certificates: the word of a mesh's authority that a key belongs to a member, and what that member may do.
+ * Certificates, by which a mesh's CA binds a key to a member and its roles.
  *
- * Nodes and people have the same kind. The holder proves the key itself: in the handshake of a connection, or
- * under what it asks (proof.ts).
+ * Nodes and users have the same kind. The holder proves possession of the key in the connection handshake, or by
+ * signing its request (proof.ts).
  */
 import * as z from 'zod'
 import { NodeName, PeerId } from '../core/names.ts'
@@ -12,7 +12,7 @@ import { openObject, readObject, signObject, type StatementKind } from '../core/
 import { ROLES, Role } from './roles.ts'
 
 export const TAGS_MAX = 16
-/** A property that its operator gives a member, such as `release` or `arm-lab`. */
+/** A label that an operator assigns to a member, such as `release` or `arm-lab`. */
 export const Tag = z
   .string()
   .regex(/^[a-z0-9][a-z0-9_.-]{0,31}$/, 'a tag has 1-32 of a-z 0-9 _ . -')
@@ -20,28 +20,28 @@ export const Tag = z
 const EPHEMERAL = 'ephemeral-'
 
 /**
- * The tag of members whose machines are made to be thrown away, such as `ephemeral-1h`: the mesh forgets them so long
- * after they were last seen. It is a tag because earlier versions refuse certificates with a field that they do not know.
+ * Returns a tag such as `ephemeral-1h`, whose member is removed that long after it was last seen. It is a tag because
+ * older versions reject unknown certificate fields.
  */
 export const ephemeralTag = (forMs: number): string => `${EPHEMERAL}${formatLimit(forMs)}`
 
-/** How long after it was last seen a member with these tags is forgotten; undefined for one that is not ephemeral. */
+/** Returns the duration in a member's ephemeral tag, if it has one. */
 export function ephemeralMsOf(tags: readonly string[]): number | undefined {
   const tag = tags.find((each) => each.startsWith(EPHEMERAL))
   return tag === undefined ? undefined : parseDuration(tag.slice(EPHEMERAL.length))
 }
 
-/** Milliseconds since the epoch, up to the last moment that a Date can show. */
+/** Unix milliseconds, up to the largest time that a Date can represent. */
 export const WallMs = z.int().min(0).max(8.64e15)
 
 export const Certificate = z.object({
   v: z.literal(1),
-  /** The id of the mesh: that of its first authority. */
+  /** The mesh id, which is the id of its first CA key. */
   mesh: PeerId,
-  /** The authority that signed it: the first one, or one that followed it. */
+  /** The signing CA key: the first one or a successor. */
   issuer: PeerId,
   holder: PeerId,
-  /** Unique in the mesh. */
+  /** The member's name, unique in the mesh. */
   name: NodeName,
   /** In the order of ROLES. */
   roles: z.array(Role).min(1).max(ROLES.length),
@@ -53,7 +53,7 @@ export const Certificate = z.object({
 export type Certificate = z.infer<typeof Certificate>
 
 export const CERTIFICATE_BYTES_MAX = 2048
-/** A certificate as it travels. */
+/** An encoded, signed certificate. */
 export const CertificateBytes = z
   .instanceof(Uint8Array)
   .refine((bytes) => bytes.byteLength <= CERTIFICATE_BYTES_MAX)
@@ -72,10 +72,10 @@ export const signCertificate = (
   authority: Signer,
 ): Uint8Array<ArrayBuffer> => signObject(KIND, certificate, authority)
 
-/** What it says, whoever signed it: for a certificate that was checked before. Throws MESH0210. */
+/** Decodes an already verified certificate without checking its signature. Throws MESH0210. */
 export const readCertificate = (bytes: Uint8Array): Certificate => readObject(KIND, bytes)
 
-/** What it says, if its issuer signed it. Whether the issuer counts, and the time, are the caller's. Throws MESH0210. */
+/** Decodes a certificate and verifies its signature. The caller checks issuer and validity period. Throws MESH0210. */
 export const openCertificate = (bytes: Uint8Array): Certificate => openObject(KIND, bytes)
 
 /**

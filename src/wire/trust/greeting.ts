@@ -1,8 +1,8 @@
 /**
- * The first words on a connection between two nodes, before anything else is said on it: who dials, and then
- * either who answers or a refusal. Noise has proved both keys by then.
+ * The handshake that opens a connection between nodes, after Noise has authenticated both keys. The dialer identifies
+ * itself; the listener does the same or refuses.
  *
- * These forms hold for every version of the protocol: they are how two versions find out about each other.
+ * These schemas are the same in all protocol versions, since they negotiate the version.
  */
 import * as z from 'zod'
 import { isErrorCode, MeshError } from '../../base/errors.ts'
@@ -11,49 +11,49 @@ import { RootList, StandbyGrant } from './roots.ts'
 import { CertificateBytes, WallMs } from './certificate.ts'
 import { TrustFactBytes } from './trust-fact.ts'
 
-/** Of what a stranger sends. */
+/** Maximum size of a handshake from an unauthenticated peer. */
 export const GREETING_BYTES_MAX = 16 * 1024
-/** Of an answer, which may hold the successions of an old mesh. */
+/** Maximum size of a response, which may include a long history of CA key rotations. */
 export const ANSWER_BYTES_MAX = 1024 * 1024
 export const SUCCESSIONS_TOLD_MAX = 16
 export const PLACE_MAX = 512
-/** How far two clocks may be apart. */
+/** Maximum allowed clock skew between nodes. */
 export const SKEW_MS = 5 * 60_000
 
 const who = {
-  /** Of the messages between nodes. */
+  /** Range of supported protocol versions. */
   versions: z.object({ min: z.int().min(0), max: z.int().min(0) }),
-  /** Version of the program, for people. */
+  /** Program version, for display. */
   program: text(64),
-  /** What its clock says. */
+  /** The sender's wall clock time. */
   wallMs: WallMs,
-  /** Of its process. Two that run at once with one key are two machines; `place` tells people where: HOST:DIRECTORY. */
+  /** Identifies the process run, to detect two machines that share a key. `place` is HOST:DIRECTORY, for display. */
   start: z.object({ id: text(64), place: text(PLACE_MAX) }).optional(),
   /** Absent from a node that belongs to no mesh. */
   certificate: CertificateBytes.optional(),
-  /** The newest ones, for somebody who was away when the authority changed. */
+  /** The latest CA key rotations, for peers that were offline during one. */
   successions: z.array(TrustFactBytes).max(SUCCESSIONS_TOLD_MAX).default([]),
 }
 const Who = z.object(who)
-/** What a node says of itself. */
+/** A node's self-description in the handshake. */
 export type Who = z.infer<typeof Who>
 
-/** What a joiner gives for a certificate. */
+/** A joining node's request for a certificate. */
 export const JoinRequest = z.object({
   secret: z.instanceof(Uint8Array).refine((bytes) => bytes.byteLength <= 64),
-  /** What it would like to be called. */
+  /** The requested member name. */
   name: NodeName,
 })
 export type JoinRequest = z.infer<typeof JoinRequest>
 
-/** What a joiner gets. */
+/** The response to a successful join. */
 export const Joined = z.object({
   certificate: CertificateBytes,
-  /** How the authority that signed it follows from the one that the mesh is named after. */
+  /** The chain of CA key rotations from the mesh's first key to the certificate's issuer. */
   successions: z.array(TrustFactBytes).max(64),
-  /** The name of the root, for people. */
+  /** The root's name, for display. */
   root: NodeName,
-  /** For a token that adds a root. The certificate is of no use then. */
+  /** Set if the token adds a standby root, in which case the certificate is unused. */
   standby: StandbyGrant.optional(),
 })
 export type Joined = z.infer<typeof Joined>
@@ -61,7 +61,7 @@ export type Joined = z.infer<typeof Joined>
 export const Greeting = z.object({ v: z.literal(1), ...who, join: JoinRequest.optional() })
 export type Greeting = z.infer<typeof Greeting>
 
-/** A stranger is told the code alone. */
+/** A handshake refusal. Non-members get only the code. */
 const Refused = z.object({
   type: z.literal('refused'),
   code: text(16),
@@ -75,7 +75,7 @@ export const GreetingAnswer = z.discriminatedUnion('type', [
 ])
 export type GreetingAnswer = z.infer<typeof GreetingAnswer>
 
-/** What a refusal tells, where it tells nothing more with the words and hints given. */
+/** Converts a refusal to an error, using `otherwise` if it has no message or hints. */
 export function refusalError(
   { code, message, hints }: z.infer<typeof Refused>,
   where: string,

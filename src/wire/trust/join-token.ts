@@ -1,9 +1,8 @@
 /**
- * Join tokens: one word that a person pastes on another machine. It pins the root of the mesh, says where that
- * is, and holds a secret that the root gives a certificate for.
+ * Join tokens, which a user pastes on a new machine. A token holds the root's key and addresses, and a secret to
+ * exchange for a certificate.
  *
- * `meshjoin1_`, two digits that count the rest, and in base58 the canonical bytes with a checksum. The prefix is for
- * those who look for secrets in places where they do not belong.
+ * Format: `meshjoin1_` (for secret scanners), a two-digit length, and the base58 of the canonical bytes and a checksum.
  */
 import { base58btc } from 'multiformats/bases/base58'
 import * as z from 'zod'
@@ -18,45 +17,45 @@ const PREFIX = 'meshjoin1_'
 const CHECKSUM_BYTES = 4
 const SECRET_BYTES = 16
 export const TOKEN_PLACES_MAX = 4
-/** More than the longest one: decoding takes the square of this. */
+/** Input limit, longer than any token. Base58 decoding takes quadratic time. */
 const CHARS_MAX = 2048
-/** Of the count: 58 * 58 is more than any token has. */
+/** Number of base58 digits in the length field. */
 const COUNT_CHARS = 2
 const ALPHABET = '123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz'
 
-/** A host with the ports where nodes, and clients over HTTPS, are answered; 0 for none. */
+/** A `RootAddress` is a host, its port for nodes and its HTTPS port for clients; 0 means none. */
 const Port = z.int().min(0).max(65_535)
 export const RootAddress = z.tuple([text(255), Port, Port])
 export type RootAddress = z.infer<typeof RootAddress>
 
-/** Empty for one that only clients are answered at. */
+/** Returns the multiaddr of an address, or an empty list if it has no node port. */
 export function multiaddrOf([host, port]: RootAddress): string[] {
   if (port === 0) return []
   const kind = host.includes(':') ? 'ip6' : /^[\d.]+$/.test(host) ? 'ip4' : 'dns'
   return [`/${kind}/${host}/tcp/${port}`]
 }
 
-/** Empty for one that only nodes are answered at. */
+/** Returns the HTTPS URL of an address, or an empty list if it has no client port. */
 export const httpsUrlOf = ([host, , port]: RootAddress): string[] =>
   port === 0 ? [] : [`https://${host.includes(':') ? `[${host}]` : host}:${port}`]
 
 export interface JoinToken {
-  /** The peer id of the root: it is proved before the secret leaves. */
+  /** The root's peer id, which is verified before the secret is sent. */
   readonly root: string
-  /** 16 bytes. */
+  /** The join secret, 16 bytes. */
   readonly secret: Uint8Array
   readonly roles: readonly Role[]
-  /** Whole seconds. */
+  /** Expiry time, rounded down to whole seconds. */
   readonly notAfterWallMs: number
-  /** At least one. */
+  /** Addresses of the root; at least one. */
   readonly places: readonly RootAddress[]
 }
 
-/** People copy it: what is in it is short. */
+/** A tuple, to keep tokens short enough to copy. */
 const Packed = z.tuple([
   bytesOf(PUBLIC_KEY_BYTES),
   bytesOf(SECRET_BYTES),
-  /** Bit n tells of role n of ROLES. */
+  /** Bit mask of ROLES. */
   z
     .int()
     .min(1)
@@ -86,15 +85,12 @@ export function encodeJoinToken(token: JoinToken): string {
   return `${PREFIX}${digits.map((digit) => ALPHABET[digit]).join('')}${letters}`
 }
 
-/**
- * Reads the token in a text as people paste it: the whole command that was printed, quotes around the token, or lines that
- * a terminal or a mail program has broken. Throws MESH0110.
- */
+/** Extracts a token from pasted text, tolerating a surrounding command, quotes and line breaks. Throws MESH0110. */
 export function decodeJoinToken(pasted: string): JoinToken {
   if (pasted.length > CHARS_MAX)
     throw damaged(`a join token has at most ${CHARS_MAX} characters, this has ${pasted.length}`)
   const unbroken = pasted
-    // Soft line breaks and quotation marks of mails, then blanks, also those without a width.
+    // Strip email soft line breaks and quote markers, then whitespace, including zero-width characters.
     .replaceAll(/=\r?\n|^[>| \t]+/gm, '')
     .replaceAll(/[\s\u{AD}\u{200B}-\u{200D}\u{2060}\u{FEFF}]/gu, '')
   const start = unbroken.indexOf(PREFIX)
@@ -110,7 +106,7 @@ export function decodeJoinToken(pasted: string): JoinToken {
     ALPHABET.indexOf(digit),
   )
   const expected = high === -1 || low === -1 ? undefined : high * 58 + low
-  // What follows is no part of it, such as a quotation mark or a full stop.
+  // Ignore trailing text, such as a quote or a full stop.
   const letters = rest.slice(COUNT_CHARS, COUNT_CHARS + (expected ?? 0))
   if (expected === undefined || letters.length < expected) {
     const whole = expected === undefined ? '' : ` of ${PREFIX.length + COUNT_CHARS + expected}`
@@ -140,7 +136,7 @@ function decodeLetters(letters: string): Uint8Array | undefined {
   try {
     return base58btc.decode(`z${letters}`)
   } catch {
-    return undefined // a letter that base58 does not have
+    return undefined // not valid base58
   }
 }
 

@@ -1,7 +1,4 @@
-/**
- * What a node says of itself to the whole mesh: where its blobs can be had, and by which certificate its
- * HTTPS side is known. Signed by its own key, for records travel through other nodes.
- */
+/** A node's self-description: its addresses and TLS certificate. Self-signed, since other nodes forward it. */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { CertificateBytes } from './certificate.ts'
@@ -15,27 +12,27 @@ const PeerFacts = z.object({
   peerId: PeerId,
   name: NodeName,
   roles: z.array(Role).max(8),
-  /** libp2p addresses without the peer id; empty when nobody can dial it. */
+  /** libp2p addresses without the peer id; empty if the node cannot be dialled. */
   addresses: z.array(text(256)).max(16),
-  /** Base URL of its HTTP side. One on loopback is of use only where `loopback` is the reader's own. */
+  /** Base URL of the node's HTTP server. A loopback URL is usable only by nodes with the same `loopback`. */
   http: text(256).nullable(),
-  /** sha256 of the DER of its certificate, as a server and as a client. */
+  /** sha256 of the node's TLS certificate in DER, used as both server and client. */
   tls: DigestBytes.optional(),
   /** Equal for two nodes that share one loopback interface: one machine, one network namespace. */
   loopback: text(64).optional(),
-  /** Of the mesh, for its key. */
+  /** The node's mesh membership certificate. */
   certificate: CertificateBytes.optional(),
 })
-/** What a node says, before it is signed. */
+/** The unsigned contents of a peer record. */
 export type PeerFacts = z.infer<typeof PeerFacts>
 
 const Seq = z.int().min(0)
 
 export const PeerRecord = PeerFacts.extend({
-  /** Absent in what was never meant to leave its maker. */
+  /** Absent in records that are only used locally. */
   proof: z
     .object({
-      /** Of two records of one node the one with the higher number is the newer. */
+      /** Sequence number; a node's higher-numbered record is newer. */
       seq: Seq,
       signature: z
         .instanceof(Uint8Array)
@@ -52,7 +49,7 @@ export function signRecord(facts: PeerFacts, seq: number, signer: Signer): PeerR
   return { ...facts, proof: { seq, signature } }
 }
 
-/** Whether the node itself said this. */
+/** Returns whether the record is signed by the node that it describes. */
 export function isSignedByItself(record: PeerRecord): boolean {
   const { proof, ...facts } = record
   if (proof === undefined) return false
@@ -60,7 +57,7 @@ export function isSignedByItself(record: PeerRecord): boolean {
   try {
     return verifyBytes({ peerId: record.peerId, signature }, signedBytes(facts, seq))
   } catch (error) {
-    // Not every text of the right form is the id of a key.
+    // A well-formed peer id may still not encode a valid key.
     if (error instanceof MeshError && error.code === 'MESH0210') return false
     throw error
   }

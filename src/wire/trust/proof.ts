@@ -1,9 +1,9 @@
 /**
- * A member's signature under what it asks of the mesh. It travels with the question to whoever answers it, so
- * that no node on the way can ask for somebody else, or for something else.
+ * A proof is a member's signature on an API call. It is forwarded with the call, so intermediate nodes can neither
+ * impersonate the caller nor alter the call.
  *
- * One that names no subject is good for whatever its holder may do, until it ends: what scripts and browsers
- * show instead of a key of their own.
+ * A proof without a subject is a bearer token for scripts and browsers, valid for all of its holder's rights until it
+ * expires.
  */
 import * as z from 'zod'
 import { DigestBytes, sha256, type Digest } from '../core/digest.ts'
@@ -18,24 +18,24 @@ export const USER_CHARS_MAX = 256
 const Proof = z.object({
   v: z.literal(1),
   holder: PeerId,
-  /** Null for a node that was admitted without one. */
+  /** Null for a node that was admitted without a certificate. */
   certificate: CertificateBytes.nullable(),
-  /** Who asks: the member, or a user of that node. */
+  /** The caller: the member, or a user of its node. */
   user: text(USER_CHARS_MAX),
-  /** What is asked, as `subjectOfCall` or `subjectOfRequest` (facts.ts) tell it, or ANY_QUESTION; null: anything. */
+  /** The authorized call: a digest from `subjectOfCall` or `subjectOfRequest`, `ANY_QUESTION`, or null for any call. */
   subject: DigestBytes.nullable(),
-  /** Of the holder's roles only these count; absent: all. */
+  /** Restricts the proof to these of the holder's roles. */
   roles: z.array(Role).max(ROLES.length).optional(),
-  /** Random: the same order, given twice, is two. */
+  /** Random bytes that distinguish two identical commands. */
   nonce: z.instanceof(Uint8Array).refine((bytes) => bytes.byteLength <= 16),
   notAfterWallMs: WallMs,
 })
 export type Proof = z.infer<typeof Proof>
 
-/** How long a signed question is good for. */
+/** Validity period of a signed call. */
 export const CALL_MS = 5 * 60_000
 export const PROOF_BYTES_MAX = CERTIFICATE_BYTES_MAX + 1024
-/** A proof as it travels. */
+/** An encoded, signed proof. */
 export const ProofBytes = z
   .instanceof(Uint8Array)
   .refine((bytes) => bytes.byteLength <= PROOF_BYTES_MAX)
@@ -51,23 +51,23 @@ const KIND: StatementKind<Proof> = {
 export const signProof = (proof: Proof, holder: Signer): Uint8Array<ArrayBuffer> =>
   signObject(KIND, proof, holder)
 
-/** What it says, if its holder signed it. Throws MESH0210. */
+/** Decodes a proof and verifies its signature. Throws MESH0210. */
 export const openProof = (bytes: Uint8Array): Proof => openObject(KIND, bytes)
 
-/** Of one that is good for whatever only reads. */
+/** Subject of a proof that authorizes any read-only call. */
 export const ANY_QUESTION = sha256('GET')
 
-/** In the header `authorization`: `Mesh` and a proof of one question or order. */
+/** Scheme of the `authorization` header that carries a proof for one call. */
 export const PROOF_SCHEME = 'Mesh'
-/** Beside it, with an order: a proof for questions about what came of that. */
+/** Header sent with a command, holding a second proof for follow-up queries. */
 export const QUESTION_HEADER = 'mesh-question'
-/** What a proof that names no subject looks like as text: a bearer token. For those who look for secrets. */
+/** Prefix of bearer tokens (proofs without a subject), for secret scanners. */
 export const PASS_PREFIX = 'meshpass1_'
 
-/** A call of the API. */
+/** Returns the digest that a proof signs for an API call. */
 export function subjectOfCall(call: {
   readonly verb: string
-  /** With its query. */
+  /** URL path, including the query string. */
   readonly path: string
   readonly body: string
 }): Digest {

@@ -1,8 +1,7 @@
 /**
- * What members of a mesh may do: the one table that every door asks, and that docs/security.md is made from.
+ * The permission table, which all listeners consult and from which docs/security.md is generated.
  *
- * A certificate gives roles. An operation is open to those with one of the roles in its row; what is in no row
- * is open to nobody.
+ * Certificates grant roles. An operation requires one of the roles in its row; anything unlisted is denied.
  */
 import * as z from 'zod'
 
@@ -28,7 +27,7 @@ interface Operation {
 const row = (text: string, roles: readonly Role[]): Operation => ({ text, roles })
 
 const TABLE = {
-  // What nodes do.
+  // Operations of nodes.
   lead: row('give leases, and have blobs moved and kept', ['root', 'relay']),
   relay: row('represent the nodes below it, and report their results', ['root', 'relay']),
   build: row('take leases, and report its results', ['relay', 'worker']),
@@ -57,7 +56,7 @@ const TABLE = {
   ]),
   power: row('power nearby machines on and off for the root', ['root', 'relay', 'worker', 'store']),
   holdCaches: row('keep the entries of named caches', ['store']),
-  // What people do, and nodes for them.
+  // Operations of users, and of nodes acting for them.
   look: row('see nodes, the queue, and why something waits', [
     'root',
     'relay',
@@ -90,14 +89,14 @@ const TABLE = {
 } as const
 
 export type OperationName = keyof typeof TABLE
-/** For documentation and tests. */
+/** The permission table, exported for documentation and tests. */
 export const OPERATIONS: Readonly<Record<OperationName, Operation>> = TABLE
 
 export function may(roles: readonly Role[], operation: OperationName): boolean {
   return TABLE[operation].roles.some((role) => roles.includes(role))
 }
 
-/** Names of all that they may do. */
+/** Returns the names of all operations that the roles allow. */
 export const operationsOf = (roles: readonly Role[]): string[] =>
   Object.entries(OPERATIONS).flatMap(([name, operation]) =>
     operation.roles.some((role) => roles.includes(role)) ? [name] : [],

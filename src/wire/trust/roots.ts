@@ -1,13 +1,9 @@
 /**
- * The roots of a mesh. Several roots are one node to their members, with one key; only the leader listens for them.
+ * Schemas for multiple roots, `/api/roots` and backups. The roots share one key and appear as one node; only the leader
+ * accepts members.
  *
- * | method and path | body → answer |
- * |---|---|
- * | GET /api/roots | → RootsView; a standby answers it on its socket |
- * | POST /api/roots/NAME/lead | → RootsView, once the leader has stepped down for that root |
- * | POST /api/roots/NAME/remove | → RootsView |
- * | POST /api/confirm-restore | → RootsView, once the tokens that a restore has suspended work again |
- * | POST /api/backup | → a backup; only on the socket of a root, since it has the keys of the mesh |
+ * A standby serves `GET /api/roots` on its own socket. Backups contain the mesh's keys, so they are served only on a
+ * root's socket.
  */
 import * as z from 'zod'
 import { NodeName, text } from '../core/names.ts'
@@ -24,7 +20,7 @@ export const RootInfo = z.object({
   places: z.array(RootAddress).max(ROOT_PLACES_MAX),
 })
 
-/** The leader tells this to its children. A later leader has a higher term. */
+/** The list of roots that the leader sends to its children. A later leader has a higher term. */
 export const RootList = z.object({
   term: z.int().min(0),
   leader: NodeName,
@@ -38,13 +34,13 @@ export const EtcdPlace = z.object({
 })
 export type EtcdPlace = z.infer<typeof EtcdPlace>
 
-/** With the root's private key, a new root can read the state in etcd. */
+/** The etcd location and the roots' private key, which a new standby needs to read the state. */
 export const StandbyGrant = EtcdPlace.extend({
   key: z.instanceof(Uint8Array).refine((bytes) => bytes.byteLength === SEED_BYTES),
 })
 export type StandbyGrant = z.infer<typeof StandbyGrant>
 
-/** The changes of this time are missing in a state that was restored. */
+/** The period whose changes were lost by restoring a backup. */
 export const LostTime = z.object({ fromWallMs: z.int().min(0), toWallMs: z.int().min(0) })
 export type LostTime = z.infer<typeof LostTime>
 
@@ -64,7 +60,7 @@ export const RootsView = z.object({
   ),
   /** The mesh-wide settings that differ from their defaults, by names such as `trust.agree`; only for operators. */
   settings: z.record(z.string(), z.unknown()).optional(),
-  /** Sentences, each with what to do. */
+  /** Problem descriptions, each with a suggested fix. */
   problems: z.array(z.string()),
 })
 export type RootsView = z.infer<typeof RootsView>

@@ -1,7 +1,4 @@
-/**
- * Bytes that only the holder of a key can read, whoever passes them on: X25519 with a key that is used once
- * (RFC 7748), HKDF-SHA256 over both public keys, AES-256-GCM.
- */
+/** Public-key encryption: ephemeral X25519 (RFC 7748), HKDF-SHA256 over both public keys, and AES-256-GCM. */
 import {
   createCipheriv,
   createDecipheriv,
@@ -15,14 +12,14 @@ import { MeshError } from '../../base/errors.ts'
 
 export const BOX_KEY_BYTES = 32
 const TAG_BYTES = 16
-/** Fresh keys make a fresh secret each time, so that the nonce may be the same. */
+/** A fixed nonce is safe because each message has a fresh key. */
 const NONCE = Buffer.alloc(12)
 const CONTEXT = 'mesh sealed box v1'
 /** DER head of an X25519 SubjectPublicKeyInfo (RFC 8410); 32 key bytes follow. */
 const SPKI_HEAD = Buffer.from('302a300506032b656e032100', 'hex')
 
 export interface BoxKeys {
-  /** BOX_KEY_BYTES. */
+  /** The raw key, BOX_KEY_BYTES long. */
   readonly publicKey: Uint8Array
   readonly privateKey: KeyObject
 }
@@ -33,7 +30,7 @@ export function makeBoxKeys(): BoxKeys {
   return { publicKey: new Uint8Array(der.subarray(-BOX_KEY_BYTES)), privateKey }
 }
 
-/** Throws MESH0210 for what is no key. */
+/** Encrypts bytes to a public key. Throws MESH0210 if the key is invalid. */
 export function seal(bytes: Uint8Array, publicKey: Uint8Array): Uint8Array {
   const own = makeBoxKeys()
   const key = sharedKey(own.privateKey, publicKey, [own.publicKey, publicKey])
@@ -42,7 +39,7 @@ export function seal(bytes: Uint8Array, publicKey: Uint8Array): Uint8Array {
   return Buffer.concat([own.publicKey, cipher.getAuthTag(), sealed])
 }
 
-/** Throws MESH0210 for what was not sealed for these keys, or was changed. */
+/** Decrypts a box. Throws MESH0210 if it is for another key or was tampered with. */
 export function unseal(box: Uint8Array, { publicKey, privateKey }: BoxKeys): Uint8Array {
   const sender = box.subarray(0, BOX_KEY_BYTES)
   const tag = box.subarray(BOX_KEY_BYTES, BOX_KEY_BYTES + TAG_BYTES)
@@ -78,7 +75,7 @@ export function sharedKey(
   )
 }
 
-/** There is none with a point of small order, which would give everybody the same (RFC 7748, 6.1). */
+/** Computes the X25519 secret. Rejects small-order points, whose secret is predictable (RFC 7748, 6.1). */
 function sharedSecret(privateKey: KeyObject, publicKey: KeyObject): Buffer {
   try {
     return diffieHellman({ privateKey, publicKey })

@@ -1,12 +1,6 @@
 /**
- * Secrets of builds: as the root keeps them, and in its API.
- *
- * | method and path | body → answer |
- * |---|---|
- * | GET /api/secrets | → SecretView[], by name |
- * | POST /api/secrets/NAME | SecretOrder → SecretView; at the root alone |
- * | POST /api/secrets/NAME/remove | → SecretView |
- * | POST /api/releases | ReleaseOrder → Released: what a worker asks before a build begins |
+ * Build secrets: their stored form at the root, and the bodies of `/api/secrets` and `/api/releases`. Secrets can be
+ * set only at the root. A worker fetches them from `/api/releases` before a build starts.
  */
 import * as z from 'zod'
 import { CREDENTIAL_BYTES_MAX, CREDENTIALS_MAX } from '../jobs/derivation.ts'
@@ -16,12 +10,12 @@ import { decodeObject, encodeObject } from '../codec/cbor.ts'
 import { BOX_KEY_BYTES, seal, unseal, type BoxKeys } from './sealed-box.ts'
 
 export const SECRETS_MAX = 256
-/** Who may name a secret: members, or `*`. */
+/** Maximum length of a secret's list of allowed users (members, or `*`). */
 const USERS_MAX = 64
 const base64Of = (bytesMax: number) => z.base64().max(Math.ceil(bytesMax / 3) * 4)
 
 const rights = {
-  /** Of a certificate: only nodes with it are given the secret. */
+  /** Certificate tag that a node needs in order to receive the secret. */
   tag: Tag,
   users: z.array(text(256)).max(USERS_MAX),
 }
@@ -53,11 +47,11 @@ export type SecretView = z.infer<typeof SecretView>
 
 export const ReleaseOrder = z.object({
   attempt: AttemptId,
-  /** What the answer is sealed for. */
+  /** Public key to which the response is encrypted. */
   key: base64Of(BOX_KEY_BYTES),
 })
 export type ReleaseOrder = z.infer<typeof ReleaseOrder>
-/** `sealed` holds dag-cbor of Released. */
+/** `sealed` is the encrypted dag-cbor of `Released`. */
 export const ReleaseAnswer = z.object({ sealed: z.base64() })
 export type ReleaseAnswer = z.infer<typeof ReleaseAnswer>
 export const Released = z
@@ -65,13 +59,13 @@ export const Released = z
   .max(CREDENTIALS_MAX)
 export type Released = z.infer<typeof Released>
 
-/** Base 64 that only the holder of `key`, in base 64 as well, can read. */
+/** Encrypts secrets to `key`. Both the key and the result are base64. */
 export const sealReleased = (
   released: readonly { readonly name: string; readonly value: Uint8Array }[],
   key: string,
 ): string =>
   Buffer.from(seal(encodeObject(Released, released), Buffer.from(key, 'base64'))).toString('base64')
 
-/** Throws MESH0210 for what was not sealed for these keys. */
+/** Decrypts secrets. Throws MESH0210 if they were encrypted to another key. */
 export const openReleased = (sealed: string, keys: BoxKeys): Released =>
   decodeObject(Released, unseal(Buffer.from(sealed, 'base64'), keys), 'secrets')

@@ -1,9 +1,9 @@
 /**
- * What a node knows of who belongs to its mesh: the line of authorities, who is revoked, whose results count.
- * Pure; the signed facts that it is made of are what neighbours exchange (node/trust).
+ * A node's trust state: the chain of CA keys, revocations and policies, built from signed statements that neighbours
+ * exchange (node/trust). Pure.
  *
- * A new authority says anew what still holds, so facts count that the newest one signed. What was learnt before
- * goes on to hold: a revocation is never forgotten.
+ * Only statements of the current CA key are accepted; a new key reissues those that still apply. Earlier statements
+ * stay in force, so a revocation is never forgotten.
  */
 import { MeshError } from '../../base/errors.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
@@ -24,7 +24,7 @@ import {
   type VmPolicy,
 } from './trust-fact.ts'
 
-/** Certificates whose signatures were found right; beyond it the one that was looked at longest ago is checked anew. */
+/** Size of the cache of verified certificates; the oldest is evicted. */
 const CERTIFICATES_MAX = 10_000
 
 type Bytes = Uint8Array<ArrayBuffer>
@@ -36,23 +36,23 @@ interface Known<F extends TrustFact> {
 export class TrustBook {
   /** The id of the mesh. */
   readonly mesh: string
-  /** In their order; the last one signs. `untilWallMs` is how long certificates of the others count. */
+  /** CA keys in order; the last is current. Each key's certificates are valid until `untilWallMs`. */
   readonly #authorities = new Map<string, { untilWallMs: number }>()
   #authority: string
   readonly #revocations = new Map<string, Known<Revocation>>()
   #policy: Known<Policy> | undefined
   #vmPolicy: Known<VmPolicy> | undefined
-  /** All that this is made of, in its order. */
+  /** All accepted statements, in order. */
   readonly #facts = new Map<Digest, { readonly bytes: Bytes; readonly fact: TrustFact }>()
-  /** Of what neighbours should know too. */
+  /** Fingerprint of the statements that are shared with neighbours. */
   readonly #fingerprint = new SetDigest()
   readonly #certificates = new BoundedMap<Digest, Certificate>(CERTIFICATES_MAX)
   readonly #isGiven: (certificate: Certificate) => boolean
   readonly #onAdmitted: (certificate: Certificate, bytes: Uint8Array) => void
 
   /**
-   * `isGiven` is how the root tells its own certificates of a replaced authority from those that somebody else has
-   * signed with that key; nobody else can. `onAdmitted` is told of each certificate that `admit` found valid.
+   * `isGiven` lets the root, which alone knows what it issued, reject certificates forged with a replaced CA key.
+   * `onAdmitted` is called for each certificate that `admit` accepts.
    */
   constructor(
     mesh: string,
@@ -66,7 +66,7 @@ export class TrustBook {
     this.#authorities.set(mesh, { untilWallMs: Infinity })
   }
 
-  /** The key that signs now. */
+  /** The current CA key. */
   get authority(): string {
     return this.#authority
   }
@@ -83,22 +83,22 @@ export class TrustBook {
     return this.#revocations.get(peerId)?.fact
   }
 
-  /** Two nodes that know the same have the same. */
+  /** Equal on two nodes that know the same statements. */
   get fingerprint(): Fingerprint {
     return this.#fingerprint.value
   }
-  /** All that a neighbour should know. */
+  /** The statements to share with neighbours. */
   get facts(): readonly Bytes[] {
     return [...this.#facts.values()].flatMap(({ bytes, fact }) =>
       this.#isTold(fact) ? [bytes] : [],
     )
   }
-  /** For the disk: taken one by one, in this order, it makes the same book. */
+  /** The statements to persist. Replaying them one by one restores this state. */
   get kept(): readonly Bytes[] {
     return [...this.#facts.values()].map(({ bytes }) => bytes)
   }
 
-  /** Those that followed the first authority, for somebody who knows only that one. */
+  /** The CA key rotations, for peers that know only the first key. */
   get successions(): readonly Bytes[] {
     return [...this.#facts.values()].flatMap(({ bytes, fact }) =>
       fact.type === 'succession' ? [bytes] : [],
@@ -106,11 +106,11 @@ export class TrustBook {
   }
 
   /**
-   * Takes in what counts and gives what of it is new, in the order in which it was taken. The rest is left out:
-   * facts of other meshes, of keys that do not sign (any more), revocations over REVOCATIONS_MAX, and what is no fact.
+   * Adds valid statements and returns the new ones in order. Ignores malformed ones, those of other meshes or CA keys,
+   * and revocations beyond REVOCATIONS_MAX.
    *
-   * Only what would count has its signature looked at, which takes ten times as long as to read it. Nobody who has
-   * looked passes on a wrong one, so that what comes after one is left out too.
+   * Signatures cost ten times as much as decoding, so only relevant statements are verified. An honest peer never
+   * forwards a bad signature, so the first one ends the batch.
    */
   take(said: readonly Bytes[]): { readonly bytes: Bytes; readonly fact: TrustFact }[] {
     const taken: { bytes: Bytes; fact: TrustFact }[] = []
@@ -119,7 +119,7 @@ export class TrustBook {
       const fact = this.#facts.has(digest) ? undefined : read(bytes)
       return fact === undefined ? [] : [{ digest, bytes, fact }]
     })
-    // Successions may come in any order, and decide which of the others count.
+    // Apply key rotations first, in chain order, since they determine which other statements are valid.
     for (;;) {
       const next = open.find(({ fact }) => fact.type === 'succession' && this.#counts(fact))
       if (next === undefined) break
@@ -140,7 +140,7 @@ export class TrustBook {
   #counts({ mesh, issuer, ...fact }: TrustFact): boolean {
     if (mesh !== this.mesh || issuer !== this.#authority) return false
     if (fact.type === 'succession') return !this.#authorities.has(fact.next)
-    // Of two policies the newer one holds, and of two revocations of a member the one that takes back more.
+    // The newer policy wins, as does the revocation that invalidates more results.
     if (fact.type === 'policy' || fact.type === 'vm-policy') {
       const before = fact.type === 'policy' ? this.policy : this.vmPolicy
       return before?.issuer !== this.#authority || fact.atWallMs > before.atWallMs
@@ -150,7 +150,7 @@ export class TrustBook {
     return known.issuer !== this.#authority || fact.sinceWallMs < known.sinceWallMs
   }
 
-  /** What the newest authority says, and how it came to be that one. */
+  /** Returns whether a statement is shared with neighbours: key rotations, and statements of the current CA key. */
   #isTold({ type, issuer }: TrustFact): boolean {
     return type === 'succession' || issuer === this.#authority
   }
@@ -158,7 +158,7 @@ export class TrustBook {
   #add({ digest, bytes, fact }: { digest: Digest; bytes: Bytes; fact: TrustFact }): void {
     switch (fact.type) {
       case 'succession':
-        // Neighbours hear it again from the new one. Until then it holds for who knew it, restarts or not.
+        // Stop sharing the old key's statements, which the new key reissues. They stay in force here, across restarts too.
         for (const [old, { fact: said }] of this.#facts)
           if (said.type !== 'succession' && this.#isTold(said)) this.#fingerprint.exclude(old)
         this.#authorities.set(fact.issuer, { untilWallMs: fact.untilWallMs })
@@ -182,19 +182,19 @@ export class TrustBook {
     this.#fingerprint.include(digest)
   }
 
-  /** Something else was said instead. */
+  /** Removes a superseded statement. */
   #drop(old: Known<TrustFact> | undefined): void {
     if (old === undefined) return
     this.#facts.delete(old.digest)
     if (this.#isTold(old.fact)) this.#fingerprint.exclude(old.digest)
   }
 
-  /** Until when a certificate counts, by its own end and that of its authority. */
+  /** Returns when a certificate or its CA key expires, whichever is first. */
   endOf(certificate: Certificate): number {
     return Math.min(certificate.notAfterWallMs, this.#authorityEnd(certificate) ?? 0)
   }
 
-  /** Undefined for an authority that does not sign for this mesh. */
+  /** Returns when the certificate's CA key expires; undefined if the issuer is not trusted. */
   #authorityEnd(certificate: Certificate): number | undefined {
     const { issuer } = certificate
     return issuer === this.#authority || this.#isGiven(certificate)
@@ -202,10 +202,7 @@ export class TrustBook {
       : undefined
   }
 
-  /**
-   * The content of a certificate that was issued just now. Throws the errors of `admit`, and MESH0122 for a certificate
-   * that begins in the future.
-   */
+  /** Validates a newly issued certificate. Throws like `admit`, and MESH0122 if it is not yet valid. */
   judge(bytes: Uint8Array, peerId: string, nowWallMs: number): Certificate {
     const certificate = this.admit(bytes, peerId, nowWallMs)
     const { name, notBeforeWallMs } = certificate
@@ -218,13 +215,11 @@ export class TrustBook {
   }
 
   /**
-   * The content of the certificate that a peer shows, if the certificate is valid now. A certificate that begins in the
-   * future is accepted: the authority signed it while its clock was ahead, and without it the peer could not connect to
-   * have it renewed. Throws MESH0112 for another mesh, MESH0113 for a revoked peer, MESH0114 for a certificate that is
-   * out of date, MESH0210 for any other problem.
+   * Validates a peer's certificate. A not-yet-valid one is accepted, since the CA's clock was ahead and the peer must
+   * connect to renew it. Throws MESH0112 (other mesh), MESH0113 (revoked), MESH0114 (expired) or MESH0210.
    */
   admit(bytes: Uint8Array, peerId: string, nowWallMs: number): Certificate {
-    // Whatever it shows: with a certificate of another mesh it would pass for one of that.
+    // Check revocation first, so that a revoked peer cannot pose as a member of another mesh.
     const revocation = this.revocationOf(peerId)
     if (revocation !== undefined) throw revoked(revocation)
     const certificate = this.#open(bytes)
@@ -256,14 +251,14 @@ export class TrustBook {
     const known = this.#certificates.get(digest)
     if (known !== undefined) return known
     const certificate = openCertificate(bytes)
-    // What a stranger signs must not push out what counts.
+    // Certificates of unknown issuers must not evict valid ones from the cache.
     if (!this.#authorities.has(certificate.issuer)) return certificate
     this.#certificates.set(digest, certificate)
     return certificate
   }
 }
 
-/** Undefined for what is none, and for facts that only newer versions know. */
+/** Decodes a statement; undefined if it is malformed or from a newer version. */
 function read(bytes: Uint8Array): TrustFact | undefined {
   try {
     return readTrustFact(bytes)
@@ -273,7 +268,7 @@ function read(bytes: Uint8Array): TrustFact | undefined {
   }
 }
 
-/** The error that the revoked one is told as well. */
+/** Builds the revocation error, which is also sent to the revoked peer. */
 function revoked({ name, by, reason, atWallMs }: Revocation): MeshError {
   const why = reason === '' ? '' : ` (${JSON.stringify(reason)})`
   return new MeshError(
@@ -283,11 +278,7 @@ function revoked({ name, by, reason, atWallMs }: Revocation): MeshError {
   )
 }
 
-/**
- * Checks the certificate and the successions that a member was given; its trust book begins with them. Throws the
- * errors of `TrustBook.judge` if they were given just now, and those of `TrustBook.admit` if they were `kept` since
- * then.
- */
+/** Validates a join response and builds the initial trust state. Throws like `judge`, or like `admit` if `since` is `kept`. */
 export function openJoined(
   { certificate, successions }: Pick<Joined, 'certificate' | 'successions'>,
   holder: string,

@@ -1,6 +1,6 @@
 /**
- * What the authority of a mesh says to all of its members: who follows it, who is revoked, and whose results
- * count. Signed, so that it may travel through anybody; rare, so that everybody may know all of it.
+ * Statements signed by a mesh's CA key: key rotations, revocations and policies. Any node may forward them, and they
+ * are few enough for every node to hold all.
  */
 import * as z from 'zod'
 import { NodeName, PeerId, text } from '../core/names.ts'
@@ -15,11 +15,11 @@ import {
 import { Tag, TAGS_MAX, WallMs } from './certificate.ts'
 import { VERIFY_MAX } from '../jobs/derivation.ts'
 
-/** Members that are revoked; revoking one more is refused. */
+/** Maximum number of revoked members; further revocations are refused. */
 export const REVOCATIONS_MAX = 10_000
-/** Facts that a node knows: beside those a policy, and each authority that took over. */
+/** Maximum number of statements: revocations, plus policies and key rotations. */
 export const TRUST_FACTS_MAX = REVOCATIONS_MAX + 100
-/** Of those as many are told at once as are looked at in a tenth of a second. */
+/** Maximum number of statements per message; verifying them takes about 0.1 s. */
 export const FACTS_TOLD_MAX = 256
 export const TRUST_FACT_BYTES_MAX = 4096
 
@@ -27,7 +27,7 @@ const head = {
   v: z.literal(1),
   /** The id of the mesh. */
   mesh: PeerId,
-  /** The authority that says it. */
+  /** The signing CA key. */
   issuer: PeerId,
   atWallMs: WallMs,
 }
@@ -35,9 +35,9 @@ const head = {
 const Succession = z.object({
   ...head,
   type: z.literal('succession'),
-  /** What is signed from now on is signed by this key. */
+  /** The new CA key. */
   next: PeerId,
-  /** Until then the certificates of the issuer count as well. */
+  /** Time until which the old key's certificates stay valid. */
   untilWallMs: WallMs,
 })
 
@@ -48,20 +48,20 @@ const Revocation = z.object({
   name: NodeName,
   by: text(256),
   reason: text(512),
-  /** What it built from then on, by the clock of the owner that took it, counts no more; 0: all of it. */
+  /** Results built from this time on, by the coordinator's clock, are invalid; 0 means all. */
   sinceWallMs: WallMs,
 })
 export type Revocation = z.infer<typeof Revocation>
 
-/** Whose results are taken, and what members may see of each other. The newest one holds. */
+/** Policy on trusted builders and on visibility between members. The newest applies. */
 const Policy = z.object({
   ...head,
   type: z.literal('policy'),
-  /** A builder needs one of these; empty: every worker counts. */
+  /** Tags of which a builder needs at least one; empty trusts all workers. */
   builders: z.array(Tag).max(TAGS_MAX),
-  /** So many different builders have to make the same before it is used. */
+  /** Number of distinct builders that must agree on a result before it is used. */
   agree: z.int().min(1).max(VERIFY_MAX),
-  /** Clients may read logs and outputs of each other. */
+  /** Whether clients may read each other's logs and outputs. */
   openLogs: z.boolean(),
 })
 export type Policy = z.infer<typeof Policy>
@@ -72,8 +72,8 @@ export const MemberPattern = z
   .regex(/^[A-Za-z0-9_.*?-]{1,63}$/, 'expected the name of a member, with * for any text')
 
 /**
- * Whose jobs run only in virtual machines. The newest one holds. It is no part of `Policy`, since older members drop a
- * fact with an unknown field.
+ * Members whose jobs must run in VMs; the newest applies. Separate from `Policy`, since older nodes drop statements
+ * with unknown fields.
  */
 const VmPolicy = z.object({
   ...head,
@@ -86,7 +86,7 @@ export type VmPolicy = z.infer<typeof VmPolicy>
 export const TrustFact = z.discriminatedUnion('type', [Succession, Revocation, Policy, VmPolicy])
 export type TrustFact = z.infer<typeof TrustFact>
 
-/** A signed fact as it travels. */
+/** An encoded, signed statement. */
 export const TrustFactBytes = z
   .instanceof(Uint8Array)
   .refine((bytes) => bytes.byteLength <= TRUST_FACT_BYTES_MAX)
@@ -102,12 +102,11 @@ const KIND: StatementKind<TrustFact> = {
 export const signTrustFact = (fact: TrustFact, authority: Signer): Uint8Array<ArrayBuffer> =>
   signObject(KIND, fact, authority)
 
-/** What it says, if its issuer signed it. Whether the issuer counts is the caller's. Throws MESH0210. */
+/** Decodes a statement and verifies its signature. The caller checks the issuer. Throws MESH0210. */
 export const openTrustFact = (bytes: Uint8Array): TrustFact => openObject(KIND, bytes)
 
-/** What it says, whoever signed it. Throws MESH0210. */
+/** Decodes a statement without verifying it. Throws MESH0210. */
 export const readTrustFact = (bytes: Uint8Array): TrustFact => readObject(KIND, bytes)
 
-/** Whether its issuer signed it. */
 export const isTrustFactSigned = (fact: TrustFact, bytes: Uint8Array): boolean =>
   isSigned(KIND, fact, bytes)

@@ -1,9 +1,8 @@
 /**
- * The first words of a client over HTTPS, where certificates of TLS prove no peer id: each side signs what it says
- * together with the hash of the server's certificate, so that nobody in between can pass it on.
+ * The handshake for HTTPS clients (`POST /greeting`, dag-cbor). TLS proves no peer id, so each side signs its message
+ * together with the server certificate's hash, which prevents relaying.
  *
- * `POST /greeting`, dag-cbor in both directions. A client that wants to join first says nothing of itself: the
- * refusal that it gets is signed, and so proves whom it talks to.
+ * A joining client first sends an anonymous handshake; the signed refusal authenticates the server.
  */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
@@ -19,7 +18,7 @@ export const WEB_GREETING_BYTES_MAX = GREETING_BYTES_MAX + 1024
 const spokenIn = (bytesMax: number) =>
   z.object({
     v: z.literal(1),
-    /** Greeting, or GreetingAnswer, in dag-cbor. */
+    /** dag-cbor of `Greeting` or `GreetingAnswer`. */
     words: z.instanceof(Uint8Array).refine((bytes) => bytes.byteLength <= bytesMax),
     speaker: PeerId,
     signature: z.instanceof(Uint8Array).refine((bytes) => bytes.byteLength === SIGNATURE_BYTES),
@@ -31,7 +30,7 @@ type Spoken = z.infer<typeof Asked>
 const ASKED = 'mesh web greeting v1\0'
 const ANSWERED = 'mesh web greeting answer v1\0'
 
-/** `server` is the sha256 of the DER of the certificate that the server showed. */
+/** Signs and encodes a handshake. `server` is the sha256 of the server's certificate in DER. */
 export function sayGreeting(
   words: Uint8Array<ArrayBuffer>,
   server: Digest,
@@ -40,12 +39,12 @@ export function sayGreeting(
   return encodeObject(Asked, spokenBy(speaker, words, boundTo(ASKED, server)))
 }
 
-/** Throws MESH0210 for what its speaker did not sign for this server. */
+/** Decodes a handshake. Throws MESH0210 unless its sender signed it for this server. */
 export function hearGreeting(bytes: Uint8Array, server: Digest): Spoken {
   return checked(decodeObject(Asked, bytes, 'greeting'), boundTo(ASKED, server))
 }
 
-/** `question` is what `sayGreeting` gave: the answer is to that alone. */
+/** Signs a response, binding it to the encoded handshake in `question`. */
 export function answerGreeting(
   words: Uint8Array<ArrayBuffer>,
   question: Uint8Array,
@@ -55,7 +54,7 @@ export function answerGreeting(
   return encodeObject(Answered, spokenBy(speaker, words, boundTo(ANSWERED, server, question)))
 }
 
-/** Throws MESH0210. */
+/** Decodes and verifies a handshake response. Throws MESH0210. */
 export function hearAnswer(bytes: Uint8Array, question: Uint8Array, server: Digest): Spoken {
   return checked(
     decodeObject(Answered, bytes, 'answer to the greeting'),

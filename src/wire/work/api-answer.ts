@@ -1,10 +1,10 @@
-/** What an answer of the API says. */
+/** Parses API responses that were forwarded between nodes. */
 import { isErrorCode, MeshError } from '../../base/errors.ts'
 import { Problem } from '../api/api.ts'
 import { parseWith } from '../codec/cbor.ts'
 import type { ApiAnswer } from './work-messages.ts'
 
-/** The JSON of a good answer. Throws what any other one tells. */
+/** Returns the JSON body of a 200 response; otherwise throws the error in the body. */
 export function answered({ status, body }: Pick<ApiAnswer, 'status' | 'body'>): unknown {
   const value: unknown = JSON.parse(body)
   if (status === 200) return value

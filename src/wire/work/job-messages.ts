@@ -10,15 +10,15 @@ import { SignedResult } from '../jobs/result.ts'
 import { Signature } from '../core/signature.ts'
 
 export const JOB_PROTOCOL = '/mesh/job/1'
-/** From the holder to a store node. The first frame is the worker's `PeerRecord`, and all others are passed on. */
+/** Protocol from a slot's holder to a forwarding store node. The first frame is the worker's `PeerRecord`. */
 export const JOB_FORWARD_PROTOCOL = '/mesh/job-forward/1'
-/** From that store node to the worker: a `TunnelHello` each way, then the encrypted frames of a job stream. */
+/** Protocol from a forwarding store node to the worker: a `TunnelHello` each way, then encrypted job frames. */
 export const JOB_TUNNEL_PROTOCOL = '/mesh/job-tunnel/1'
 
 export const JOB_FRAME_BYTES_MAX = 64 * 1024
 export const JOB_MESSAGE_BYTES_MAX = 4 * 1024 * 1024
 export const CARRIED_BLOBS_MAX = 1_024
-/** Unanswered calls on one stream. */
+/** Maximum number of pending calls per stream. */
 export const JOB_CALLS_MAX = 1_024
 
 const id = z.int().min(0)
@@ -51,7 +51,7 @@ export const WorkerAnswer = z.discriminatedUnion('type', [
     omitted: z.array(BlobRefWire).max(CARRIED_BLOBS_MAX),
   }),
   z.object({ type: z.literal('bounced'), id }),
-  /** Answers a job without a result, and a release. */
+  /** Response to a `release`, or to a job that produced no result. */
   z.object({ type: z.literal('reported'), id }),
 ])
 export type WorkerAnswer = z.infer<typeof WorkerAnswer>

@@ -1,8 +1,8 @@
 /**
- * The journal of an owner: facts, which are changes of its durable state, in the order in which they
- * became true. Replaying them rebuilds the state and decides nothing.
+ * The coordinator's journal records: ordered changes to its durable state. Replay rebuilds the state without making
+ * decisions.
  *
- * Wall-clock fields are for display. A fact about a request or job that is no longer known is ignored.
+ * Wall-clock fields are for display. Records about unknown requests or jobs are ignored.
  */
 import * as z from 'zod'
 import { Failure, Priority, WaitLimitMs } from '../api/api.ts'
@@ -37,61 +37,59 @@ const count = z.int().min(0)
 export const NodeRef = z.object({ peerId: PeerId, name: NodeName })
 export type NodeRef = z.infer<typeof NodeRef>
 
-/** Who built something, and when: by the clock of the owner that took it, or as a stored result says. */
+/** A result's builder and build time, by the coordinator's clock or from the action cache. */
 export const Built = z.object({ by: PeerId, atWall: wallMs })
 export type Built = z.infer<typeof Built>
 
 /** One build of a job that is compared with others. */
 export const VoteWire = z.object({
   attempt: AttemptId,
-  /** Who built it. */
   node: NodeRef,
   action: DigestBytes,
   system: System,
   userland: UserlandWire.nullable(),
-  /** Null where it failed. */
+  /** Null if the build failed. */
   outputs: z.record(OutputName, EntryWire).nullable(),
-  /** Why it failed. */
   error: text(1024).nullable(),
   log: BlobRefWire.nullable(),
-  /** When it was taken, or as a stored result says; left out by older versions. */
+  /** When the result was accepted, or its time in the action cache. Older versions omit it. */
   atWall: wallMs.optional(),
 })
 export type VoteWire = z.infer<typeof VoteWire>
 
-/** A request as it travels to its owner. */
+/** A request as it is sent to its coordinator. */
 export const RequestWire = z.object({
   id: RequestId,
   user: text(256),
-  /** The key of that user's member, as the coordinator has verified it. A later member may have the same name. */
+  /** The member's key, verified by the coordinator. Unlike the name, it cannot be reused by a later member. */
   holder: PeerId.optional(),
-  /** The node that was asked: it has the sources. */
+  /** The node that the request was submitted to, which has the sources. */
   entry: NodeRef,
   graph: GraphWire,
   priority: Priority,
   keepGoing: z.boolean(),
   noWait: z.boolean(),
-  /** The client keeps a copy of what it asked for: one replica. */
+  /** Whether the client keeps a copy of the outputs, which counts as a replica. */
   takesCopy: z.boolean().optional(),
-  /** How long a job of it may wait for a node; WAIT_MS_DEFAULT where it is left out. */
+  /** How long a job may wait for a node; WAIT_MS_DEFAULT by default. */
   waitLimitMs: WaitLimitMs.optional(),
-  /** The trace that it belongs to: for display, so that its user does not sign it. */
+  /** W3C trace context. Informational, so not covered by the user's signature. */
   traceparent: Traceparent.optional(),
-  /** As in a `Submission`. Its user does not sign it: older nodes drop the field, and would then refuse the signature. */
+  /** See `Submission`. Unsigned, since older nodes drop the field and would then reject the signature. */
   replacesCached: z.boolean().optional(),
-  /** As in a `Submission`, and unsigned for the same reason. */
+  /** See `Submission`. Unsigned, since older nodes drop these fields. */
   partOf: RequestId.optional(),
   session: SessionId.optional(),
   sessionJobs: count.optional(),
-  /** The owner's own request to build a finished job again elsewhere; whose result this is compared with. */
+  /** Set on the coordinator's own audit requests: the job to rebuild elsewhere, and the result to compare with. */
   audits: z.object({ job: JobId, vote: VoteWire }).optional(),
   submittedAtWall: wallMs,
-  /** The word of its user, until the owner has looked at it. */
+  /** The user's signature; dropped once the coordinator has verified it. */
   proof: ProofBytes.optional(),
 })
 export type RequestWire = z.infer<typeof RequestWire>
 
-/** Of a request all that its user decides. */
+/** The fields of a request that its user signs. */
 const Asked = RequestWire.pick({
   id: true,
   graph: true,
@@ -104,10 +102,10 @@ const Asked = RequestWire.pick({
 
 type Asked = z.infer<typeof Asked>
 
-/** By graph, which nobody changes: a node asks for the subject of a request several times. */
+/** Memoizes `subjectOfRequest` by graph, which is immutable. */
 const subjects = new WeakMap<Asked['graph'], { readonly rest: string; readonly subject: Digest }>()
 
-/** What its user signs: see ../trust/proof.ts. */
+/** Returns the digest that a request's user signs; see ../trust/proof.ts. */
 export function subjectOfRequest(request: Asked): Digest {
   const { id, graph, priority, keepGoing, noWait, takesCopy, waitLimitMs } = request
   const rest = JSON.stringify([id, priority, keepGoing, noWait, takesCopy, waitLimitMs])
@@ -119,11 +117,9 @@ export function subjectOfRequest(request: Asked): Digest {
 }
 
 /**
- * Why an attempt was lost. `died`: its node went away or was restarted while it was known to run it.
- * `unheard`: the node went away before it said that it has it, or in an orderly way. `broken`: the node says
- * that it cannot run it, or gave a result that is not valid. `inputs`: an input or a source could not be had.
- * `refused`, `drained` and `revoked` are no failures: the node would not begin it, is being emptied, or does not
- * belong to the mesh any more.
+ * Why an attempt was lost. `died`: the node went offline or restarted while running it. `unheard`: the node went
+ * offline before confirming it, or stopped cleanly. `broken`: the node could not run it or returned an invalid result.
+ * `inputs`: an input or source was unavailable. `refused`, `drained` and `revoked` do not count as failures.
  */
 const LOST_CAUSES = [
   'died',
@@ -143,7 +139,7 @@ const StoredIsolation = z.codec(z.enum([...Isolation.options, 'process']), Isola
   encode: (isolation) => isolation,
 })
 
-/** What an operator's or user's word is about: a whole request, or one derivation of it. */
+/** Common fields of manual actions, which target a request or one of its derivations. */
 const lever = {
   request: RequestId,
   derivation: DerivationName.optional(),
@@ -158,23 +154,23 @@ export type BytesMoved = z.infer<typeof BytesMoved>
 export const Phases = z.object({ fetch: count, build: count, upload: count }).partial()
 export type Phases = z.infer<typeof Phases>
 
-/** How fast a node computes, 1 being the reference machine; what says otherwise is clamped. */
+/** Range to which node speeds are clamped; 1 is the reference machine. */
 export const SPEED_MIN = 0.05
 export const SPEED_MAX = 20
 
-/** Ends that something can be learnt from: success, and running out of memory or into a limit of time. */
+/** Outcomes that feed the estimates: success, out of memory, and timeout. */
 const OUTCOME_KINDS = ['done', 'memory', 'limit'] as const
 export type OutcomeKind = (typeof OUTCOME_KINDS)[number]
-/** One outcome in a snapshot: kind, ms at speed 1, memory, disk, processor ms per ms. */
+/** One outcome in a snapshot: kind, ms at speed 1, memory, disk, CPU ms per ms. */
 const OutcomeWire = z.tuple([z.enum(OUTCOME_KINDS), count, count, count, z.number().min(0)])
 export const OUTCOMES_MAX = 32
-/** Of one `learnt` fact, so that no fact is large. */
+/** Maximum list length in a `learnt` record, to keep records small. */
 export const LEARNT_ITEMS_MAX = 256
 
 export const Fact = z.discriminatedUnion('type', [
-  /** The node was started: the time of that in ms, or the last epoch plus one if that is more. */
+  /** The node started. `epoch` is the start time in ms, or the previous epoch plus one if that is greater. */
   z.object({ type: z.literal('epoch'), epoch: count }),
-  /** With `part`, the id of its first part, the request is open: it takes further parts until it is closed. */
+  /** A request was accepted. If `part` (its first part's id) is set, it is open and takes more parts until closed. */
   z.object({ type: z.literal('accepted'), request: RequestWire, part: RequestId.optional() }),
   /** A further part of an open request. `graph` has the derivations that are new, and is absent if none is. */
   z.object({
@@ -190,9 +186,9 @@ export const Fact = z.discriminatedUnion('type', [
       })
       .optional(),
   }),
-  /** No further byte is needed from the submitter. */
+  /** The request needs no more data from its submitter. */
   z.object({ type: z.literal('detachable'), request: RequestId }),
-  /** The client takes no copy after all. */
+  /** The client will no longer keep a copy of the outputs. */
   z.object({ type: z.literal('left'), request: RequestId }),
   /** The request builds for `system` with this userland from now on. */
   z.object({
@@ -201,34 +197,34 @@ export const Fact = z.discriminatedUnion('type', [
     system: System,
     userland: UserlandWire,
   }),
-  /** It may be built for `system` with any userland again: nothing of it is made with the one that it was bound to. */
+  /** Releases the request's userland binding for `system`, since none of its results uses that userland. */
   z.object({ type: z.literal('unbound'), request: RequestId, system: System }),
-  /** The step of `derivation` is resolved and waits at `job`, its own or that of an equal step. */
+  /** The derivation was resolved and attached to `job`, which identical steps share. */
   z.object({
     type: z.literal('joined'),
     request: RequestId,
     derivation: DerivationName,
     job: JobId,
     key: DigestBytes,
-    /** Repeats an earlier record: the job is no longer left to the step's session. */
+    /** Set on a repeated record when the job moves from its session to normal scheduling. */
     isDurable: z.boolean().optional(),
   }),
   z.object({
     type: z.literal('granted'),
     job: JobId,
     attempt: AttemptId,
-    /** The job is a slot for jobs like this step's, and begins with this record. Older versions skip it. */
+    /** Set if this record creates a slot, for jobs like the given one. Older versions skip the record. */
     slotFor: JobId.optional(),
     /** The attempt ran in this slot, and has no lease of its own. */
     inSlot: AttemptId.optional(),
     node: NodeRef,
-    /** Which start of the node it was granted to. */
+    /** Id of the node's process run. */
     boot: text(64),
     system: System,
-    /** The machine's own system, where it emulates that one. */
+    /** The machine's native system, if it emulates `system`. */
     machine: System.optional(),
     isolation: StoredIsolation,
-    /** The node's own kernel, for a virtual machine that brings none. */
+    /** The node's own kernel, for a VM job that supplies none. */
     kernel: DigestBytes.optional(),
     label: text(64),
     action: DigestBytes,
@@ -242,7 +238,7 @@ export const Fact = z.discriminatedUnion('type', [
   z.object({
     type: z.literal('adopted'),
     attempt: AttemptId,
-    /** Where it was found, when that is not where it was granted to. */
+    /** The node running the attempt, if not the one it was granted to. */
     node: NodeRef.optional(),
     boot: text(64).optional(),
   }),
@@ -255,31 +251,31 @@ export const Fact = z.discriminatedUnion('type', [
     phases: Phases,
     bytes: BytesMoved,
     log: BlobRefWire.nullable(),
-    /** Of the command, 128 + N for signal N; 1 for a failure that is not the command's own. */
+    /** The command's exit code: 128 + N for signal N, and 1 for failures outside the command. */
     exitCode: z.int().min(0).max(255).nullable(),
-    /** Who ran it, where that is not whom it was granted to. */
+    /** The node that ran the attempt, if not the one it was granted to. */
     runner: NodeRef.optional(),
-    /** Why it is lost; left out by older versions. */
+    /** Why the attempt was lost. Older versions omit it. */
     cause: LostCause.optional(),
     measured: Measured.optional(),
-    /** Of the machine that ran it, as this owner has come to know it. */
+    /** The coordinator's estimate of the machine's speed. */
     speed: z.number().min(SPEED_MIN).max(SPEED_MAX).optional(),
-    /** An attempt in a slot ended this long before its report came. */
+    /** Delay between the end of an attempt in a slot and its report. */
     lagMs: count.optional(),
     isSlot: z.boolean().optional(),
     atWall: wallMs,
   }),
-  /** The job ran out of memory: it is only granted where it gets this much. */
+  /** The job ran out of memory, so its requirement was raised to `memoryBytes`. */
   z.object({ type: z.literal('raised'), job: JobId, memoryBytes: count }),
-  /** What was learnt from facts that a compaction dropped. The first one takes the place of all that was learnt before. */
+  /** Snapshot of the statistics from records that compaction dropped. A record with `isFirst` resets them. */
   z.object({
     type: z.literal('learnt'),
     isFirst: z.boolean(),
-    /** By key; the one learnt longest ago comes first. */
+    /** Past outcomes by estimate key, oldest first. */
     estimates: z
       .array(z.tuple([text(200), z.array(OutcomeWire).max(OUTCOMES_MAX)]))
       .max(LEARNT_ITEMS_MAX),
-    /** By user: processor ms, decayed up to `atWall`. */
+    /** CPU ms by user, decayed to `atWall`. */
     usage: z.array(z.tuple([text(256), z.number().min(0)])).max(LEARNT_ITEMS_MAX),
     atWall: wallMs,
   }),
@@ -291,19 +287,19 @@ export const Fact = z.discriminatedUnion('type', [
     action: DigestBytes,
     outputs: z.record(OutputName, EntryWire),
     cached: z.boolean(),
-    /** Log of the run that made them. */
+    /** Log of the attempt that built the outputs. */
     log: BlobRefWire.nullable(),
     exitCode: z.int().min(0).max(255),
-    /** The store node that has them from the start: where they were made. */
+    /** Set if a store node built the outputs, and so already has them. */
     store: NodeRef.optional(),
-    /** Nodes that made just these, where more than one was asked. */
+    /** Number of nodes that produced these same outputs, if the job was verified. */
     agreed: z.int().min(1).max(VERIFY_MAX).optional(),
-    /** Left out by older versions. */
+    /** Builder and build time. Older versions omit it. */
     built: Built.optional(),
-    /** The others of those that agreed. */
+    /** The other builders that agreed. */
     builtToo: z.array(Built).max(VERIFY_MAX).optional(),
   }),
-  /** The store node has all that the step's outputs hold. */
+  /** The store node has a complete copy of the step's outputs. */
   z.object({
     type: z.literal('stored'),
     request: RequestId,
@@ -326,33 +322,33 @@ export const Fact = z.discriminatedUnion('type', [
     request: RequestId,
     state: z.enum(['done', 'failed', 'cancelled']),
     rootBytes: count,
-    /** Copies of what was asked for at its end; left out where it is not known. */
+    /** Number of copies of the requested outputs at closing, if known. */
     replicas: count.optional(),
-    /** Of a request that was open: the last report of its client. */
+    /** The client's last report, if the request was open. */
     report: BuildReport.optional(),
     atWall: wallMs,
   }),
   z.object({ type: z.literal('evicted'), request: RequestId }),
-  /** One of several builds of the job that are compared has ended, or is known from an earlier request. */
+  /** A verification build of the job finished, or was reused from an earlier request. */
   z.object({ type: z.literal('voted'), job: JobId, vote: VoteWire }),
-  /** Several nodes made the same of the action: a later request need not ask as many again. */
+  /** Several nodes agreed on the action's outputs; later requests can reuse their votes. */
   z.object({
     type: z.literal('verified'),
     action: DigestBytes,
     votes: z.array(VoteWire).min(2).max(VERIFY_MAX),
   }),
-  /** Builds of one action gave different outputs. `job` is the one that people know. */
+  /** Builds of one action produced different outputs. `job` is the user-visible job. */
   z.object({
     type: z.literal('diverged'),
     job: JobId,
     name: DerivationName,
     request: RequestId,
-    /** By a comparison that was asked for, a result that came late, a rebuild of what was lost, or an audit. */
+    /** How the difference was found: requested verification, a late result, a rebuild of lost outputs, or an audit. */
     found: z.enum(['verify', 'late', 'rebuilt', 'audit']),
     votes: z.array(VoteWire).min(2).max(VERIFY_MAX),
     atWall: wallMs,
   }),
-  /** A finished job was built again elsewhere, to see whether it gives the same. */
+  /** A finished job was rebuilt on another node to check reproducibility. */
   z.object({
     type: z.literal('audited'),
     job: JobId,
@@ -362,21 +358,21 @@ export const Fact = z.discriminatedUnion('type', [
     outcome: z.enum(['equal', 'different', 'failed']),
     atWall: wallMs,
   }),
-  /** It goes before what has a lower priority; said of one derivation it holds for that alone. */
+  /** The priority of the request or derivation was changed. */
   z.object({ type: z.literal('boosted'), ...lever, priority: Priority }),
-  /** Nothing more of it is granted until it is released. */
+  /** The request or derivation gets no new leases until it is released. */
   z.object({ type: z.literal('held'), ...lever, reason: text(512) }),
   z.object({ type: z.literal('released'), ...lever }),
-  /** The derivation is not built for this request, nor what needs it. */
+  /** The derivation and its dependents were cancelled in this request. */
   z.object({ type: z.literal('cancelled'), ...lever, derivation: DerivationName }),
-  /** What failed, was cancelled or skipped is tried again: all of it, or what `derivation` is tied to. */
+  /** Failed, cancelled and skipped steps are retried: all of them, or those connected to `derivation`. */
   z.object({
     type: z.literal('retried'),
     ...lever,
-    /** What was built with the userlands that the request was bound to is built anew as well. */
+    /** Also rebuild the steps that used the request's bound userlands. */
     rebind: z.boolean(),
   }),
-  /** Nodes that match take nothing new. Said again for a selector it replaces what was said before. */
+  /** Matching nodes accept no new jobs. Replaces any earlier drain with the same selector. */
   z.object({
     type: z.literal('drained'),
     id: text(64),
@@ -387,7 +383,7 @@ export const Fact = z.discriminatedUnion('type', [
     deadlineWall: wallMs.nullable(),
   }),
   z.object({ type: z.literal('undrained'), selector: text(256) }),
-  /** Nodes that match give builds so many processors. Said again for a selector it replaces what was said before. */
+  /** Overrides the CPU count of matching nodes. Replaces any earlier override with the same selector. */
   z.object({
     type: z.literal('slotted'),
     id: text(64),
@@ -398,16 +394,16 @@ export const Fact = z.discriminatedUnion('type', [
     atWall: wallMs,
     untilWall: wallMs.nullable(),
   }),
-  /** They give what they give by themselves again. */
+  /** Removes the CPU count override for the selector. */
   z.object({ type: z.literal('unslotted'), selector: text(256), by: text(256), atWall: wallMs }),
-  /** The job of the derivation has so many processors, whatever it asks for; null: what it asks for. */
+  /** Overrides the CPU count of the derivation's job; null removes the override. */
   z.object({
     type: z.literal('sized'),
     ...lever,
     derivation: DerivationName,
     cpus: z.int().min(1).max(SLOTS_MAX).nullable(),
   }),
-  /** A node failed different jobs in a row and gets none for a time, longer each time it happens again. */
+  /** A node failed several different jobs in a row, and gets none for a period that grows with each quarantine. */
   z.object({
     type: z.literal('quarantined'),
     node: NodeRef,
@@ -416,9 +412,9 @@ export const Fact = z.discriminatedUnion('type', [
     forMs: count,
     atWall: wallMs,
   }),
-  /** The node did well, or a person vouches for it. */
+  /** A node's quarantine history was cleared, after a success or by an operator. */
   z.object({ type: z.literal('pardoned'), node: PeerId }),
-  /** The node does not belong to the mesh any more. What it made from `sinceWall` on, and its votes, count no more. */
+  /** The node was revoked. Its votes, and its results from `sinceWall` on, are invalid. */
   z.object({
     type: z.literal('revoked'),
     node: NodeRef,
@@ -426,19 +422,19 @@ export const Fact = z.discriminatedUnion('type', [
     by: text(256),
     atWall: wallMs,
   }),
-  /** What the steps of these derivations have rests on what a revoked node made. */
+  /** The outputs of these derivations depend on a revoked node's results. */
   z.object({
     type: z.literal('distrusted'),
     request: RequestId,
-    /** `isDirect`: made by the node itself, and not from what it made. */
+    /** `isDirect`: built by the revoked node itself, rather than from its outputs. */
     derivations: z
       .array(z.object({ name: DerivationName, node: PeerId, isDirect: z.boolean() }))
       .min(1)
       .max(DERIVATIONS_MAX),
-    /** They begin anew; otherwise they stay as they are. */
+    /** Whether the steps are rebuilt, or keep their outputs. */
     isRebuilt: z.boolean(),
   }),
-  /** The name means this image from now on. */
+  /** An image name was created or updated. */
   NamedImage.extend({ type: z.literal('image-set') }),
   z.object({
     type: z.literal('image-removed'),
@@ -457,13 +453,13 @@ export const Fact = z.discriminatedUnion('type', [
 ])
 export type Fact = z.infer<typeof Fact>
 
-/** The type of an encoded fact, if only a newer version knows that type. */
+/** Returns an encoded record's type if this version does not know it. */
 export function unknownFactType(bytes: Uint8Array): string | undefined {
   const types: readonly string[] = Fact.options.map(({ shape }) => shape.type.value)
   try {
     const { type } = decodeObject(z.object({ type: z.string().max(64) }), bytes, 'fact')
     return types.includes(type) ? undefined : type
   } catch {
-    return undefined // the bytes are not a fact
+    return undefined // not a journal record
   }
 }

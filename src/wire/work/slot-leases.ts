@@ -5,7 +5,7 @@ import { SessionId } from '../jobs/direct.ts'
 import { AttemptId, DerivationName, PeerId, text } from '../core/names.ts'
 import { FinishedAttempt, RunningAttempt } from './work-messages.ts'
 
-/** The action of a slot has this variable, with `SlotTerms` as JSON. Relays of any version pass it on. */
+/** Variable that holds `SlotTerms` as JSON in a slot's action, so that relays of any version forward it. */
 export const SLOT_VARIABLE = 'mesh_slot'
 
 export const SlotTerms = z.object({
@@ -25,10 +25,10 @@ const SlotJob = z.object({
   jobKey: DigestBytes,
   action: DigestBytes,
   startedAtWall: z.int().min(0),
-  /** One of the two is present. The worker chooses the id of the job's own attempt. */
+  /** Exactly one of `running` and `finished` is set. The worker chooses the job's attempt id. */
   running: RunningAttempt.optional(),
   finished: FinishedAttempt.optional(),
-  /** With `running`: the slot is recalled, and starts no job after this one. */
+  /** Set on a running job if its slot was recalled and will start no other. */
   isLast: z.boolean().optional(),
 })
 export type SlotJob = z.infer<typeof SlotJob>
@@ -36,5 +36,5 @@ export const SlotJobs = z.array(SlotJob).max(1_024)
 
 /** `jobs` is the CBOR of `SlotJobs`. A worker repeats finished jobs until a report is answered. */
 export const SlotReport = z.object({ node: PeerId, jobs: z.base64() })
-/** The root asks for the next report no sooner than this, and has these attempts stopped. */
+/** The root's response: the minimum delay before the next report, and attempts to cancel. */
 export const SlotsReported = z.object({ againMs: z.int().min(0), cancel: z.array(AttemptId) })

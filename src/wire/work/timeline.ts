@@ -1,10 +1,6 @@
 /**
- * What a mesh did and how busy it was, for whoever draws it. Part of the API:
- *
- * | method and path | answer |
- * |---|---|
- * | GET /api/timeline?after=CURSOR | Timeline: attempts that changed after an earlier answer, or all that are remembered |
- * | GET /api/history?minutes=N | History: how busy the mesh was, in at most 360 steps |
+ * Data for activity charts. `GET /api/timeline?after=CURSOR` returns the attempts that changed since the cursor, or all
+ * retained ones. `GET /api/history?minutes=N` returns utilization in at most 360 steps.
  */
 import * as z from 'zod'
 import { AttemptState } from '../api/api.ts'
@@ -12,18 +8,17 @@ import { Phases } from './journal-records.ts'
 
 const count = z.int().min(0)
 
-/** One attempt. Times are those of the owner's clock, in milliseconds since 1970. */
+/** One attempt on the timeline. Times are Unix milliseconds by the coordinator's clock. */
 export const Bar = z.object({
-  /** Of the attempt. */
   id: z.string(),
   job: z.string(),
   request: z.string(),
-  /** Of the derivation. */
+  /** The derivation's name. */
   name: z.string(),
   node: z.string(),
   state: AttemptState,
   fromMs: count,
-  /** Null while it runs. */
+  /** Null while the attempt is running. */
   toMs: count.nullable(),
   phases: Phases,
 })
@@ -31,7 +26,7 @@ export type Bar = z.infer<typeof Bar>
 
 export const Timeline = z.object({
   v: z.literal(1),
-  /** For the next question: what changed after this answer. */
+  /** Cursor to pass as `after` in the next request. */
   next: z.string(),
   bars: z.array(Bar),
 })
@@ -42,7 +37,7 @@ export const HISTORY_MINUTES_MAX = 24 * 60
 
 const mean = z.number().min(0)
 
-/** Means over the step that ends at that time; of `built`, `cached` and `failed` how many jobs ended so within it. */
+/** Averages over the step that ends at `at`. `built`, `cached` and `failed` count the jobs that ended in the step. */
 export const Sample = z.object({
   /** Milliseconds since 1970. */
   at: count,

@@ -1,8 +1,8 @@
 /**
- * `/mesh/work/1`: one long-lived framed stream between a node and its parent.
+ * `/mesh/work/1`: the long-lived framed stream between a node and its parent.
  *
- * The child says what is (`sync`), the parent answers what should be (`desired`); both are idempotent and
- * may be repeated. What needs an answer is a `call`; its answers carry the same id, the last one `done`.
+ * The child reports its state (`sync`) and the parent responds with the desired state (`desired`); both are idempotent.
+ * RPCs use `call`; responses carry the call's id, and the last has `done` set.
  */
 import * as z from 'zod'
 import { TOKEN_TEXT_MAX } from '../trust/access-token.ts'
@@ -44,36 +44,35 @@ export const WORK_PROTOCOL = '/mesh/work/1'
 export const CAS_PROTOCOL = '/mesh/cas/1'
 export const LOG_PROTOCOL = '/mesh/log/1'
 export const CACHE_PROTOCOL = '/mesh/cache/1'
-/** The range of versions of the messages below that this program speaks: told before them, in ../trust/greeting.ts. */
+/** Supported protocol versions, exchanged in the handshake. */
 export const WORK_VERSION = { min: 1, max: 1 } as const
-/** In the hello of a node that answers `token`. */
+/** Feature flag: the node handles `token` calls. */
 export const FEATURE_TOKEN = 'token'
-/** In the hello of a node that answers `announce`. */
+/** Feature flag: the node handles `announce` calls. */
 export const FEATURE_ANNOUNCE = 'announce'
-/** In the hello of a node that answers `check` and `keep`. */
+/** Feature flag: the node handles `check` and `keep` calls. */
 export const FEATURE_KEEP = 'keep'
-/** In the hello of a node that passes leases on: it knows `classes`, `bundle`, `below` and `down`. */
+/** Feature flag: the node can relay leases, and understands `classes`, `bundle`, `below` and `down`. */
 export const FEATURE_TREE = 'tree'
-/** In the hello of a node that knows the outcome `refused`. */
+/** Feature flag: the node understands the outcome `refused`. */
 export const FEATURE_REFUSE = 'refuse'
-/** In the hello of a node that answers `images`. */
+/** Feature flag: the node handles `images` calls. */
 export const FEATURE_IMAGES = 'images'
-/** In the hello of a node that tells environments with `vm` from others. */
+/** Feature flag: the node understands `vm` in environments. */
 export const FEATURE_VM = 'vm'
-/** In the hello of a node that asks holders which it cannot dial to dial it. */
+/** Feature flag: the node asks blob holders that it cannot dial to dial back. */
 export const FEATURE_CALL_BACK = 'call-back'
-/** In the hello of a node whose worker serves slots. */
+/** Feature flag: the node's worker serves slots. */
 export const FEATURE_SLOTS = 'slots'
 
-/** A lease runs this long after the last exchange; both sides count on their own monotonic clock. */
+/** Lease duration from the last exchange, measured on each side's monotonic clock. */
 export const LEASE_MS = 20_000
-/** What the granter waits beyond LEASE_MS before it ends exclusivity. */
+/** Extra time that the granting node waits beyond LEASE_MS before it may reassign the job. */
 export const LEASE_SLACK_MS = 5_000
-/** How often each side says something when nothing changes. */
 export const HEARTBEAT_MS = 4_000
 export const RUNNING_MAX = 4096
 export const TOOLS_WANTED_MAX = 256
-/** The largest JSON body that travels inside one message. */
+/** Maximum size of a JSON body within a message. */
 export const API_BODY_BYTES_MAX = 12 * 1024 * 1024
 
 const count = z.int().min(0)
@@ -87,7 +86,7 @@ export const Limits = RunLimits.omit({
   credentials: true,
   cache: true,
 }).extend({
-  /** A slot is to start no further job. */
+  /** Tells a slot to start no further jobs. */
   isRecalled: z.boolean().optional(),
 })
 export type Limits = z.infer<typeof Limits>
@@ -104,22 +103,22 @@ export function sameLimits(a: Limits | undefined, b: Limits): boolean {
   )
 }
 
-/** Requirement classes that a parent names as waiting; the first ones are those that wait for longest. */
+/** Maximum number of waiting requirement classes that a parent sends, longest-waiting first. */
 export const CLASSES_MAX = 256
-/** Jobs of one class that a subtree offers to take at once. */
+/** Maximum number of jobs per class that a subtree offers to take. */
 export const OFFER_COUNT_MAX = 1024
-/** Levels of a tree. */
+/** Maximum depth of the node tree. */
 export const ANCESTORS_MAX = 64
-/** Nodes that one message tells of as being, or no longer being, below a child. */
+/** Maximum number of added or removed descendants per `below` call. */
 export const BELOW_ITEMS_MAX = 1024
 
-/** Systems of one job, and machines for which it does otherwise there. */
+/** Maximum number of system and machine combinations per job. */
 const PLACES_MAX = 160
 
-/** How many programs a node must have at most: those of a derivation, and those of other derivations of its request. */
+/** Maximum number of required programs, including those of other derivations in the request. */
 export const PROGRAMS_MAX = 512
 
-/** What a node must have to run a job: what matching looks at. */
+/** The requirements by which a job is matched to nodes. */
 export const RequirementWire = z.object({
   hosts: z.array(System).max(64),
   isFetch: z.boolean(),
@@ -132,25 +131,25 @@ export const RequirementWire = z.object({
   cpusMax: count,
   memoryBytes: count,
   diskBytes: count,
-  /** By system: the userland that the jobs must be built with. */
+  /** The required userland for each system. */
   bindings: z.array(z.tuple([System, UserlandWire])).max(64),
-  /** Where they are built in images, of all their systems; left out where they never are. */
+  /** Whether the job uses an image on each of its systems. Omitted if it never does. */
   places: z
     .array(z.object({ system: System, machine: System.optional(), image: z.boolean() }))
     .max(PLACES_MAX)
     .optional(),
-  /** Only on machines of this system: builds that are compared, of a job that is made otherwise elsewhere. */
+  /** Restricts the job to machines of this system, so that compared builds use the same variant. */
   machine: System.optional(),
   /** Left out for jobs outside of virtual machines. */
   vm: KernelNeed.optional(),
 })
 export type RequirementWire = z.infer<typeof RequirementWire>
 
-/** What only a node that passes the lease on needs: it chooses who runs the action. */
+/** Lease fields that only relays need, in order to choose a worker. */
 const LeaseTerms = z.object({
   /** System of the environment that the action is for. */
   host: System,
-  /** System of its machine, which is another where that emulates it; left out by older versions: any machine. */
+  /** The machine's native system, which differs from `host` under emulation. Older versions omit it: any machine. */
   machine: System.optional(),
   features: z.array(Feature).max(64),
   cpusMin: count,
@@ -158,11 +157,11 @@ const LeaseTerms = z.object({
   priority: z.int().min(0).max(100),
   /** Expected duration on a node of speed 1; 0 where nothing is known. */
   estimateMs: count,
-  /** Nodes that failed it before. */
+  /** Nodes on which the job has failed before. */
   avoid: z.array(PeerId).max(64),
-  /** Nodes that must not run it: they have built it, and another one's outputs are to be compared with theirs. */
+  /** Nodes that must not run the job, because their results are the ones being verified. */
   barred: z.array(PeerId).max(VERIFY_MAX).optional(),
-  /** Key of its requirement class. */
+  /** Key of the job's requirement class. */
   class: text(64),
 })
 
@@ -170,29 +169,29 @@ const LeaseTerms = z.object({
 export const Lease = z.object({
   attempt: AttemptId,
   job: JobId,
-  /** Name of the derivation, for people. */
+  /** The derivation's name, for display. */
   name: text(128),
   /** Canonical action bytes. */
   action: z.instanceof(Uint8Array).refine((bytes) => bytes.byteLength <= ACTION_INLINE_BYTES_MAX),
   jobKey: DigestBytes,
   userland: UserlandWire.nullable(),
   isolation: Isolation,
-  /** What the action says of its virtual machine, for nodes that pass it on. */
+  /** The action's VM kernel requirement, copied here for relays. */
   vm: KernelNeed.optional(),
-  /** System of the environment; that of the action where it is left out. */
+  /** System of the environment; the action's system by default. */
   host: System.optional(),
-  /** What the job needs of its environment beyond that. */
+  /** Features that the environment must have. */
   features: z.array(Feature).max(64).optional(),
   epoch: count,
   cpus: count,
-  /** It can use so many, where that is more. */
+  /** Maximum number of CPUs that the job can use, if more than `cpus`. */
   cpusMax: count.optional(),
   memoryBytes: count,
   diskBytes: count,
-  /** The most that it may have, where its user said how much it needs; else there is no limit. */
+  /** Memory limit; set only if the user declared the job's memory. */
   memoryLimitBytes: z.int().min(1).optional(),
   limits: Limits,
-  /** Names of the secrets that the build is given. Their values travel apart, to whoever runs it. */
+  /** Names of the build's secrets. The worker fetches their values separately. */
   credentials: z.array(CredentialName).max(CREDENTIALS_MAX).optional(),
   /** Where the inputs are likely to be: digest of an input entry → indexes into `peers`. */
   hints: z.array(z.tuple([DigestBytes, z.array(count).max(8)])).max(10_000),
@@ -202,32 +201,32 @@ export const Lease = z.object({
   terms: LeaseTerms.optional(),
   /** The result is to be labelled with the state of the host's files; older versions cannot use such a result. */
   wantsHostFiles: z.boolean().optional(),
-  /** Given to the build; only where the user has a trace. */
+  /** Trace context passed to the build, if the user supplied one. */
   traceparent: Traceparent.optional(),
 })
 export type Lease = z.infer<typeof Lease>
 
-/** The longest that a node may refuse something; it may do so again. */
+/** Maximum duration of a refusal; the node may refuse again afterwards. */
 export const REFUSAL_MS_MAX = 24 * 3600 * 1000
-/** Drains that an owner keeps. */
+/** Maximum number of drains per coordinator. */
 export const DRAINS_MAX = 1_000
 
-/** Nodes that match take nothing new and are emptied. */
+/** A drain: matching nodes accept no new jobs. */
 export const DrainWire = z.object({
   id: text(64),
   selector: text(256),
   reason: text(512),
   by: text(256),
   atWall: count,
-  /** Until what still runs is taken back; null for never. */
+  /** Time until running jobs are preempted; null for never. */
   leftMs: count.nullable(),
 })
 export type DrainWire = z.infer<typeof DrainWire>
 
-/** Words of people on the processors of nodes that an owner keeps. */
+/** Maximum number of node CPU overrides per coordinator. */
 export const SLOT_ORDERS_MAX = 1_000
 
-/** Nodes that match give builds so many processors. */
+/** A CPU count override for matching nodes. */
 export const SlotOrderWire = z.object({
   id: text(64),
   selector: text(256),
@@ -235,7 +234,7 @@ export const SlotOrderWire = z.object({
   reason: text(512),
   by: text(256),
   atWall: count,
-  /** How much longer; null for ever. */
+  /** Remaining duration; null means indefinite. */
   leftMs: count.nullable(),
 })
 export type SlotOrderWire = z.infer<typeof SlotOrderWire>
@@ -261,14 +260,14 @@ export const AttemptOutcome = z.discriminatedUnion('kind', [
     exitCode: z.int().min(0).max(255),
     /** Set for MESH0402: the limit and the value at which it was enforced. */
     limit: z.object({ name: z.enum(['timeout', 'silent', 'log']), value: count }).optional(),
-    /** The same for limits that came later, apart from those for the sake of peers that do not know them. */
+    /** Like `limit`, for newer kinds of limits. Separate, so that older peers can still parse the message. */
     exceeded: z.object({ name: z.enum(['output', 'disk', 'processes']), value: count }).optional(),
     log: BlobRefWire.nullable(),
     logTail: text(16 * 1024),
-    /** With `keepFailed`: what the attempt left, kept at its node for a while. */
+    /** The build directory, if `keepFailed` is set. The worker keeps it for a while. */
     kept: EntryWire.optional(),
   }),
-  /** An input could not be had: the digests of the input entries. */
+  /** Some inputs were unavailable; `inputs` lists their digests. */
   z.object({
     kind: z.literal('missing'),
     inputs: z.array(DigestBytes).max(10_000),
@@ -279,26 +278,26 @@ export const AttemptOutcome = z.discriminatedUnion('kind', [
     kind: z.literal('infrastructure'),
     code: z.enum(['MESH0503', 'MESH0504', 'MESH0505']),
     message: text(4096),
-    /** The node that ran it died of it, or at it: told by the one above that node. */
+    /** Set by the worker's parent if the worker died during the attempt. */
     died: z.boolean().optional(),
     log: BlobRefWire.optional(),
   }),
   z.object({
     kind: z.literal('cancelled'),
-    /** Its node is stopping in order and hands it back: it runs elsewhere at once, and nobody has failed. */
+    /** The node is stopping cleanly and returns the job, which is rescheduled at once and not counted as a failure. */
     isHandedBack: z.boolean().optional(),
     log: BlobRefWire.optional(),
   }),
-  /** With FEATURE_REFUSE: a check of the node itself would not have it begun; nothing of it was run. */
+  /** The node's own check refused the job before it started. Requires FEATURE_REFUSE. */
   z.object({
     kind: z.literal('refused'),
-    /** This job, all of its derivation's name, or whatever comes. */
+    /** Extent of the refusal: this job, all jobs with its derivation's name, or all jobs. */
     scope: z.enum(['job', 'name', 'all']),
     reason: text(1024),
-    /** How long that holds. */
+    /** Duration of the refusal. */
     forMs: z.int().min(0).max(REFUSAL_MS_MAX),
   }),
-  /** With FEATURE_TREE: a node that passes leases on had no room for it after all; nobody began it. */
+  /** A relay had no free capacity after all, and returns the job unstarted. Requires FEATURE_TREE. */
   z.object({ kind: z.literal('returned'), message: text(4096) }),
 ])
 export type AttemptOutcome = z.infer<typeof AttemptOutcome>
@@ -309,13 +308,13 @@ export const FinishedAttempt = z.object({
   usage: Usage.nullable(),
   phases: Phases,
   bytes: BytesMoved,
-  /** Who ran it, where that is not the sender. */
+  /** The node that ran the attempt, if not the sender. */
   runner: NodeRef.optional(),
   measured: Measured.optional(),
 })
 export type FinishedAttempt = z.infer<typeof FinishedAttempt>
 
-/** Bytes of inputs that have come, and those that are known to be missing at first. */
+/** Input download progress: bytes received, and total bytes known to be needed. */
 const Fetched = z.object({ bytes: Size, ofBytes: Size })
 export type Fetched = z.infer<typeof Fetched>
 
@@ -323,15 +322,15 @@ export const RunningAttempt = z.object({
   attempt: AttemptId,
   phase: z.enum(['leased', 'fetching', 'building', 'uploading']),
   phases: Phases,
-  /** Why it does not go on, for people: its outputs find no room. */
+  /** Why the attempt is blocked, for display; e.g. no disk space for its outputs. */
   waitsFor: text(256).optional(),
-  /** While it takes long to fetch the inputs. */
+  /** Download progress, sent only if fetching the inputs is slow. */
   fetched: Fetched.optional(),
-  /** Who runs it, where that is not the sender. */
+  /** The node that runs the attempt, if not the sender. */
   runner: NodeRef.optional(),
-  /** Since when the sender has no connection to who runs it; it may be told of by another. */
+  /** How long the sender has been disconnected from the runner, which may now report through another node. */
   awayMs: count.optional(),
-  /** What it holds where it runs. */
+  /** Resources allocated to the attempt on its worker. */
   held: Resources.optional(),
 })
 export type RunningAttempt = z.infer<typeof RunningAttempt>
@@ -340,23 +339,23 @@ export type RunningAttempt = z.infer<typeof RunningAttempt>
 const Hello = z.object({
   type: z.literal('hello'),
   features: z.array(text(64)).max(64),
-  /** Version of the program, for people. */
+  /** Program version, for display. */
   mesh: text(64),
   protocols: z.array(text(64)).max(32),
   record: PeerRecord,
-  /** Random at each start of the process: a changed one means that its running attempts are gone. */
+  /** Random id of the process run. A change means that the node's running attempts are gone. */
   boot: text(64),
-  /** Of the granting side; 0 from a node that grants nothing. */
+  /** The sender's epoch; 0 if it grants no leases. */
   epoch: count,
   /** How long the process has been running; left out by older versions. */
   upMs: count.optional(),
 })
 
-/** What a whole subtree could take, by requirement class. */
+/** A subtree's free capacity, by requirement class. */
 const Bundle = z.object({
-  /** Jobs of all classes together that could start now. */
+  /** Total number of jobs that could start now. */
   slots: count,
-  /** Processors of all of it, for display. */
+  /** CPU totals of the subtree, for display. */
   cpus: z.object({ total: count, busy: count }),
   offers: z
     .array(
@@ -365,11 +364,11 @@ const Bundle = z.object({
         class: text(64),
         /** Index into the environments of the same message. */
         environment: count,
-        /** Jobs of the class that could start now; overlaps with those of others. */
+        /** Number of jobs of this class that could start now. Offers may share the same capacity. */
         count,
-        /** Of the fastest node that could take one now, or takes one next. */
+        /** Speed of the fastest node that could take a job now or next. */
         speed: z.number().min(0.01).max(100),
-        /** When one could start; 0 where `count` is not. */
+        /** Time until a job could start; 0 if `count` is positive. */
         freeInMs: count,
       }),
     )
@@ -384,53 +383,47 @@ export type Ahead = z.infer<typeof Ahead>
 const Sync = z.object({
   type: z.literal('sync'),
   seq: count,
-  /** `seq` of the last `desired` that was taken in; 0 for none on this connection. */
+  /** `seq` of the last `desired` processed on this connection, or 0. */
   ackSeq: count,
-  /** `full`: no room for another job; the note says how much there is. */
+  /** `full`: too little disk space for another job; `note` has the details. */
   state: z.enum(['ready', 'draining', 'full']),
-  /** Its last message: the node stops in order. */
+  /** Set in the last message before a clean shutdown. */
   isLeaving: z.boolean().optional(),
-  /**
-   * The node is full of blobs that are still needed, and no store node accepts any of them: it stays full until a
-   * person makes room.
-   */
+  /** The disk is full of needed blobs that no store node accepts, so an operator must free space. */
   isStuck: z.boolean().optional(),
   note: text(1024),
   environments: z.array(EnvironmentWire).max(64),
   capacity: Resources,
   running: z.array(RunningAttempt).max(RUNNING_MAX),
   finished: z.array(FinishedAttempt).max(RUNNING_MAX),
-  /** With FEATURE_TREE: the sender speaks for a subtree; its capacity is for display. */
+  /** Set if the sender represents a subtree, in which case `capacity` is only for display. Requires FEATURE_TREE. */
   bundle: Bundle.optional(),
-  /** With FEATURE_SLOTS: some worker below the sender serves no slots. */
+  /** Whether some worker below the sender serves no slots. Requires FEATURE_SLOTS. */
   lacksSlots: z.boolean().optional(),
-  /** With FEATURE_TREE: what nodes below have that are away and may come back, and the most that one of them has. */
+  /** Environments and largest capacity of offline descendants that may return. Requires FEATURE_TREE. */
   away: z
     .object({ environments: z.array(EnvironmentWire).max(64), capacity: Resources })
     .optional(),
-  /** With FEATURE_TREE: who runs what below is not all known yet, for so long at most. */
+  /** Maximum time until the sender knows all attempts running in its subtree. Requires FEATURE_TREE. */
   recoveringMs: count.optional(),
-  /** How fast its processors are, as it measured: 1 is the reference machine. */
+  /** Self-measured CPU speed; 1 is the reference machine. */
   speed: z.number().optional(),
-  /**
-   * Leases that a single machine takes beyond its free processors, since its jobs are short: as many processors as if it
-   * had, and how long a lease waits there. Absent for none.
-   */
+  /** Extra CPUs' worth of leases that a machine queues because its jobs are short, and how long a lease waits there. */
   ahead: Ahead.optional(),
-  /** Why its capacity is what it is; of a node with a worker. */
+  /** The policy that determines the worker's capacity. */
   policy: PolicyWire.optional(),
-  /** What it tells people of its machine; left out where the receiver has heard it. */
+  /** Machine properties for display; omitted once the receiver has them. */
   facts: z.array(Fact).max(FACTS_MAX).optional(),
   /** Left out by older versions, and by a machine that cannot watch its files. */
   hostFiles: HostFilesWire.optional(),
 })
 export type SyncMessage = z.infer<typeof Sync>
 
-/** Parent to child: what should be. */
+/** Parent to child: the desired state. */
 const Desired = z.object({
   type: z.literal('desired'),
   seq: count,
-  /** `seq` of the last sync that was taken in; 0 for none. */
+  /** `seq` of the last `sync` processed, or 0. */
   ackSeq: count,
   epoch: count,
   grants: z.array(Lease).max(RUNNING_MAX),
@@ -440,31 +433,31 @@ const Desired = z.object({
   ack: z.array(AttemptId).max(RUNNING_MAX),
   /** Programs whose contents the child should hash. */
   tools: z.array(ToolName).max(TOOLS_WANTED_MAX),
-  /** The searches behind the aliases among them. */
+  /** PATH searches for the aliases in `tools`. */
   searches: z.array(ToolSearch).max(TOOLS_WANTED_MAX).optional(),
-  /** With FEATURE_TREE: the classes that wait here or above. */
+  /** Requirement classes with jobs waiting at or above the sender. Requires FEATURE_TREE. */
   classes: z
     .array(z.object({ key: text(64), requirement: RequirementWire }))
     .max(CLASSES_MAX)
     .optional(),
-  /** With FEATURE_TREE: the sender, its parent, and so on up to the root. */
+  /** The path from the sender up to the root. Requires FEATURE_TREE. */
   ancestors: z.array(NodeRef).max(ANCESTORS_MAX).optional(),
   /** Drains that the receiver, or a node below it, may match. */
   drains: z.array(DrainWire).max(DRAINS_MAX).optional(),
-  /** The same of processors; the receiver tells its own worker by `slots`. */
+  /** CPU overrides that may match the receiver or its descendants. A worker gets its own in `slots`. */
   slotOrders: z.array(SlotOrderWire).max(SLOT_ORDERS_MAX).optional(),
-  /** How long leases run from the sending of the sync that `ackSeq` names; LEASE_MS where it is left out. */
+  /** Lease duration, counted from when the sync `ackSeq` was sent; LEASE_MS by default. */
   leaseMs: count.optional(),
-  /** What a person set for the builds of the receiver: so many processors, for so long (null: until told otherwise). */
+  /** Manual override of the receiver's CPU count. A null `leftMs` means indefinite. */
   slots: z.object({ cpus: count.max(4096), leftMs: count.nullable() }).optional(),
-  /** Processors that running attempts should use now; those that are not named go on with what they have. */
+  /** New CPU counts for running attempts; unlisted attempts keep theirs. */
   allotments: z
     .array(z.object({ attempt: AttemptId, cpus: z.int().min(1).max(4096) }))
     .max(RUNNING_MAX)
     .optional(),
   /**
-   * With FEATURE_TREE: attempts below the receiver that come before others of their machine, as far as that has
-   * so many processors: because a person said so, or since they hold up their request.
+   * Attempts in the subtree with first claim on their machine's CPUs, by manual override or because they delay their
+   * request. Requires FEATURE_TREE.
    */
   claims: z
     .array(
@@ -490,37 +483,37 @@ const DOWN_BYTES_MAX = 8 * 1024 * 1024
 export const ABSENT_ITEMS_MAX = 1024
 
 export const Question = z.object({
-  /** Asking for a blob that is fetched in parts is joining its swarm. */
+  /** Blobs to locate. Locating a chunked blob also registers the caller in its swarm. */
   refs: z.array(BlobRefWire).max(LOCATE_ITEMS_MAX),
-  /** Whole trees that are wanted although `failed` could not be used: a store node gets them first. */
+  /** Trees that the `failed` peers could not supply; they are first copied to a store node. */
   entries: z.array(EntryWire).max(1024),
   failed: z.array(PeerId).max(64),
-  /** The asker asks store nodes itself: they are named apart, not as providers of what is unknown. */
+  /** The caller queries store nodes itself, so list them in `stores` instead of as providers of unknown blobs. */
   asksStores: z.boolean().optional(),
-  /** Of `refs`: the asker wants to be told (`appeared`) when somebody has what nobody has yet. */
+  /** Digests from `refs` for which the caller wants an `appeared` call once any node has them. */
   watch: z.array(DigestBytes).max(LOCATE_ITEMS_MAX).optional(),
-  /** Peers that did not have what they were said to have. */
+  /** Stale locations: peers that turned out not to have these blobs. */
   absent: z
     .array(z.tuple([DigestBytes, PeerId]))
     .max(ABSENT_ITEMS_MAX)
     .optional(),
-  /** Instead of a lookup: the coordinator has this peer answer an echo, or dial the asker. */
+  /** Instead of a lookup, asks the coordinator to ping this peer or have it dial the caller. */
   contact: z.object({ peerId: PeerId, wish: z.enum(['echo', 'dial']) }).optional(),
-  /** Instead of a lookup: the answer has the records of the connected ones among these peers. */
+  /** Instead of a lookup, requests the records of these peers, if they are connected. */
   records: z.array(PeerId).max(256).optional(),
 })
 export type Question = z.infer<typeof Question>
 
 /** Calls that a node makes to its parent (up) or to a child (down). */
 export const Call = z.discriminatedUnion('method', [
-  /** Up: take this request over. Answer: Owner. */
+  /** Up: hands a request to the coordinator. Returns `Owner`. */
   z.object({
     method: z.literal('submit'),
     request: RequestWire,
-    /** How many nodes passed it on. */
+    /** Number of nodes that have forwarded the call. */
     hops: z.int().min(0).max(64).optional(),
   }),
-  /** Up: a question or order of a user, who has signed it. Answered by the owner: ApiAnswer. */
+  /** Up: forwards a user's signed API call to the coordinator. Returns `ApiAnswer`. */
   z.object({
     method: z.literal('api'),
     verb: z.enum(['GET', 'POST']),
@@ -529,99 +522,99 @@ export const Call = z.discriminatedUnion('method', [
     proof: ProofBytes,
     hops: z.int().min(0).max(16),
   }),
-  /** Up: the events of a request, as a stream of ApiAnswer. */
+  /** Up: subscribes to a request's events. Returns a stream of `ApiAnswer`. */
   z.object({
     method: z.literal('events'),
     request: text(64),
-    /** Events of jobs may be left out. Older owners send them all the same. */
+    /** Allows omitting job events. Older coordinators send them anyway. */
     isBrief: z.boolean().optional(),
-    /** Under the GET of these events. */
+    /** The user's signature on the equivalent GET request. */
     proof: ProofBytes,
     hops: z.int().min(0).max(16),
   }),
-  /** Up: who has these? Asked for itself, or for a node below. Answer: BlobLocations. */
+  /** Up: locates blobs for the caller or a descendant. Returns `BlobLocations`. */
   Question.extend({ method: z.literal('locate'), asker: PeerId.optional() }),
-  /** Up, with FEATURE_ANNOUNCE: what this node has, or one below it. Answer: Announced. */
+  /** Up (FEATURE_ANNOUNCE): announces the blobs of the caller or a descendant. Returns `Announced`. */
   Announcement.extend({ method: z.literal('announce'), of: PeerId.optional() }),
-  /** Down: somebody has these, which the child wanted to be told. Answer: Done. */
+  /** Down: reports that watched blobs have become available. Returns `Done`. */
   z.object({
     method: z.literal('appeared'),
     digests: z.array(DigestBytes).max(LOCATE_ITEMS_MAX),
   }),
-  /** Up, with FEATURE_TOKEN: a token for a node at or below the asker, who answers for it. Answer: Token. */
+  /** Up (FEATURE_TOKEN): requests an access token for the caller or a descendant that it vouches for. Returns `Token`. */
   z.object({ method: z.literal('token'), holder: PeerId, certificate: DigestBytes }),
-  /** Up: another certificate for a member whose own one grows old. Answer: Certified. */
+  /** Up: renews a member's certificate. Returns `Certified`. */
   z.object({ method: z.literal('certify'), holder: PeerId, certificate: CertificateBytes }),
-  /** Up and down: what the authority said and the other end may not have heard. Answer: Trusted. */
+  /** Up and down: exchanges the CA's signed statements. Returns `Trusted`. */
   z.object({
     method: z.literal('trust'),
-    /** Of all that the sender knows. */
+    /** Fingerprint of the sender's statements. */
     known: Fingerprint,
     facts: z.array(TrustFactBytes).max(FACTS_TOLD_MAX),
-    /** So many of the other end's are not asked for: they came with earlier answers. */
+    /** Paging offset into the receiver's statements. */
     from: z.int().min(0).max(TRUST_FACTS_MAX).default(0),
   }),
-  /** Up, with FEATURE_TREE: results of jobs that are stored above. Answer: Results. */
+  /** Up (FEATURE_TREE): looks up jobs in the ancestors' action cache. Returns `Results`. */
   z.object({ method: z.literal('results'), keys: z.array(DigestBytes).max(RESULT_KEYS_MAX) }),
-  /** Up, with FEATURE_TREE: results that the sender, or a node below it, answered for. Answer: Done. */
+  /** Up (FEATURE_TREE): offers results that the sender or a descendant coordinated. Returns `Done`. */
   z.object({
     method: z.literal('offer'),
     results: z.array(SignedResult).max(OFFERED_RESULTS_MAX),
   }),
-  /** Up, with FEATURE_TREE: the nodes below the sender; `isWhole` begins anew. Answer: Done. */
+  /** Up (FEATURE_TREE): updates the list of the sender's descendants; `isWhole` resets it. Returns `Done`. */
   z.object({
     method: z.literal('below'),
     isWhole: z.boolean(),
     added: z.array(z.object({ record: PeerRecord, parent: PeerId })).max(BELOW_ITEMS_MAX),
     gone: z.array(PeerId).max(BELOW_ITEMS_MAX),
-    /** Of those the ones that the sender has forgotten: ephemeral nodes that were stopped. */
+    /** The nodes in `gone` that were removed for good: stopped ephemeral nodes. */
     forgotten: z.array(PeerId).max(BELOW_ITEMS_MAX).optional(),
   }),
-  /** Down, with FEATURE_TREE: a call for a node below, in dag-cbor. Answer: that of the call. */
+  /** Down (FEATURE_TREE): forwards a dag-cbor call to a descendant, and returns its response. */
   z.object({
     method: z.literal('down'),
     to: PeerId,
     call: z.instanceof(Uint8Array).refine((bytes) => bytes.byteLength <= DOWN_BYTES_MAX),
   }),
   /**
-   * Down, within `down` alone: there are commands for machines beside the node. Where it names programs, it asks instead
-   * whether the node has them in `power/`. Answer: Done, or the error that tells what is missing.
+   * Only within `down`: signals pending power commands or, with `programs`, checks that those exist in `power/`.
+   * Returns `Done`, or an error that names the missing program.
    */
   z.object({ method: z.literal('power'), programs: z.array(text(64)).max(2).optional() }),
-  /** Down, within `down` alone, from the leader of several roots to its children. Answer: Done. */
+  /** Only within `down`: the leader sends its children the list of roots. Returns `Done`. */
   z.object({ method: z.literal('roots'), list: RootList }),
-  /** Down, within `down` alone, from the root. Answer: HandOverAnswer. */
+  /** Only within `down`: a hand-over call from the root. Returns `HandOverAnswer`. */
   z.object({ method: z.literal('handOver'), call: HandOverCall }),
-  /** Down, with FEATURE_TREE: a question of the API about the nodes below. Answer: ApiAnswer. */
+  /** Down (FEATURE_TREE): an API query about the receiver's subtree. Returns `ApiAnswer`. */
   z.object({
     method: z.literal('survey'),
     path: text(4096),
     requirement: RequirementWire.optional(),
-    /** Levels above that wait for the answer too. */
+    /** Number of ancestor levels that are also waiting for the response. */
     depth: z.int().min(0).max(ANCESTORS_MAX),
   }),
-  /** Down: fetch these from the peers. Answer: Done. */
+  /** Down: makes the node fetch entries from the given peers. Returns `Done`. */
   z.object({
     method: z.literal('pull'),
     entries: z.array(EntryWire).max(10_000),
     from: z.array(PeerRecord).max(16),
   }),
-  /** Down: offer these to a store node. Without entries: only connect to `to`. Answer: Done. */
+  /** Down: makes the node offer entries to the store node `to`, or just connect if there are none. Returns `Done`. */
   z.object({ method: z.literal('push'), entries: z.array(EntryWire).max(10_000), to: PeerRecord }),
-  /** Down, with FEATURE_KEEP: which of these are here whole and undamaged? Answer: Checked. */
+  /** Down (FEATURE_KEEP): asks which entries the node has complete and intact. Returns `Checked`. */
   z.object({ method: z.literal('check'), entries: z.array(EntryWire).max(CHECK_ENTRIES_MAX) }),
   /**
-   * Down, with FEATURE_KEEP: a change of the set that is not to be evicted for the caller's sake, which
-   * also renews it. Answer: Done; not ok where the set is another than `base`.
+   * Down (FEATURE_KEEP): updates and renews the caller's set of blobs protected from eviction. Returns `Done`, with
+   * `ok` false if the set does not match `base`.
    */
   z.object({
     method: z.literal('keep'),
-    /** Digest of the set before the change; null to begin anew. */
+    /** Digest of the set before the change; null resets the set. */
     base: DigestBytes.nullable(),
     add: z.array(KeptEntryWire).max(KEEP_CHANGES_MAX),
     remove: z.array(DigestBytes).max(KEEP_CHANGES_MAX),
   }),
-  /** Down, with FEATURE_IMAGES: all images that the node keeps for the caller; others it lets go. Answer: Done. */
+  /** Down (FEATURE_IMAGES): replaces the set of images that the node keeps for the caller. Returns `Done`. */
   z.object({
     method: z.literal('images'),
     owner: PeerId,
@@ -640,18 +633,18 @@ export const Call = z.discriminatedUnion('method', [
 ])
 export type Call = z.infer<typeof Call>
 
-/** Of a request in the answer to its submission. */
+/** Maximum length of the request view in a `submit` response. */
 export const REQUEST_TEXT_MAX = 1024 * 1024
 export const Owner = z.object({
   name: NodeName,
   peerId: PeerId,
-  /** The request that was submitted, as the API shows it; left out by older versions and where it is too long: then it is asked for. */
+  /** The request's API view. If it is omitted (too long, or an older version), the caller fetches it. */
   request: text(REQUEST_TEXT_MAX).optional(),
 })
 export type Owner = z.infer<typeof Owner>
 export const Token = z.object({ token: text(TOKEN_TEXT_MAX) })
 export const Certified = z.object({ certificate: CertificateBytes })
-/** What the other end knows, where that is something else than the asker does; fewer than FACTS_TOLD_MAX: the last ones. */
+/** Response to `trust`: a page of statements if the fingerprints differ. A page under `FACTS_TOLD_MAX` is the last. */
 export const Trusted = z.object({
   known: Fingerprint,
   facts: z.array(TrustFactBytes).max(FACTS_TOLD_MAX),
@@ -659,18 +652,18 @@ export const Trusted = z.object({
 export type Trusted = z.infer<typeof Trusted>
 export const BlobLocations = z.object({
   peers: z.array(PeerRecord).max(256),
-  /** For each asked digest the indexes of the peers that should have it. */
+  /** Each digest's likely holders, as indexes into `peers`. */
   providers: z.array(z.tuple([DigestBytes, z.array(count).max(8)])).max(2048),
-  /** Others that are fetching the digest and have parts of it. */
+  /** Peers that are downloading each blob and have some of its chunks. */
   swarm: z
     .array(z.tuple([DigestBytes, z.array(count).max(16)]))
     .max(LOCATE_ITEMS_MAX)
     .optional(),
-  /** Indexes of store nodes, which may have what has no providers. */
+  /** Indexes of store nodes, to try for blobs without providers. */
   stores: z.array(count).max(8).optional(),
-  /** Those of `watch` of which the asker will be told. */
+  /** The digests from `watch` that the caller will be notified about. */
   watching: z.array(DigestBytes).max(LOCATE_ITEMS_MAX).optional(),
-  /** Names of nodes that have what nobody else has, and are not connected. */
+  /** Names of offline nodes that hold the only copies of each blob. */
   away: z
     .array(z.tuple([DigestBytes, z.array(NodeName).max(8)]))
     .max(LOCATE_ITEMS_MAX)
@@ -682,13 +675,13 @@ export type BlobLocations = z.infer<typeof BlobLocations>
 export const ApiAnswer = z.object({
   status: z.int(),
   body: z.string().max(API_BODY_BYTES_MAX),
-  /** Of a node that cannot ask the root: what it answers for. Printable ASCII, since it becomes a header. */
+  /** The part of the mesh covered by the response, if the root is unreachable. Printable ASCII, for use in a header. */
   part: z
     .string()
     .max(512)
     .regex(/^[ -~]*$/)
     .optional(),
-  /** With results, or the end of a request: where the outputs are, which its follower fetches next. Left out where they are many. */
+  /** Locations of the outputs in a `results` or `end` event, which the caller fetches next. Omitted if there are many. */
   places: BlobLocations.optional(),
 })
 export type ApiAnswer = z.infer<typeof ApiAnswer>
@@ -715,7 +708,7 @@ export const WorkMessage = z.discriminatedUnion('type', [
       .optional(),
     done: z.boolean(),
   }),
-  /** The asker no longer wants the answers of `id`. */
+  /** Cancels the call `id`. */
   z.object({ type: z.literal('abort'), id: count }),
 ])
 export type WorkMessage = z.infer<typeof WorkMessage>
