@@ -99,45 +99,45 @@ export interface LocalDeps {
   readonly blobs: Blobs
   readonly replicator: Replicator
   readonly store: FsBlobStore
-  /** A directory on the disk of the store, which is emptied at each start. */
+  /** Scratch directory on the store's disk, emptied at startup. */
   readonly temporary: string
   readonly registries: RegistryConfig
   readonly signer: Signer
   readonly ownNode: OwnNode
   readonly self: () => PeerRecord
-  /** Told of jobs that a child has finished. */
+  /** Called when a child reports finished jobs. */
   readonly onWork: (peerId: string, jobCount: number) => void
-  /** Where what became of requests is told. */
+  /** Exporter for the traces of finished requests. */
   readonly traces?: TraceExport | undefined
   readonly power: BesideNode
   readonly answerHandOver: (call: HandOverCall) => Promise<HandOverAnswer>
   readonly rootCopies: Pick<RootCopies, 'problems'> | undefined
-  /** This node may have a parent, whose leases it passes on. */
+  /** Whether this node has parents, whose leases it relays. */
   readonly hasParents: boolean
   readonly takesChildren: boolean
-  /** Of the finished jobs those that are built again on idle nodes, from 0 to 1. */
+  /** Fraction of finished jobs to rebuild on idle nodes, from 0 to 1. */
   readonly auditShare: number
-  /** How the nodes are divided among users. */
+  /** Options for sharing capacity among users. */
   readonly shares: ShareOptions
   readonly members: Members
   readonly membersApi: MembersApi
   readonly rootsApi: RootsApi
-  /** Throws MESH0120 at a node that is not the root. */
+  /** Returns the API of named caches. Throws MESH0120 on a non-root node. */
   readonly caches: () => CachesApi
 }
 
-/** The way up of a node that has parents. */
+/** The local coordinator's interface to its parent. */
 interface ParentPort {
-  /** The parent should hear what is here now. */
+  /** Schedules a state report to the parent. */
   sync(): void
   belowChanged(): void
-  /** Never throws. */
+  /** Looks up job keys in the ancestors' action caches. Never throws. */
   results(keys: readonly Digest[]): Promise<readonly SignedResult[]>
-  /** Results that those above do not know. */
+  /** Offers new results to the parent. */
   committed(results: readonly SignedResult[]): void
 }
 
-/** The file of known nodes is written at most this often. */
+/** Minimum interval between writes of the known-nodes file. */
 const KEEP_NODES_MS = 30_000
 
 /** Replays the journal; throws MESH0105, MESH0106, MESH0109. */
@@ -183,7 +183,7 @@ class LocalCoordinator implements Coordinator {
   readonly #api: CoordinatorApi
   readonly #survey: Survey
   readonly #askers: Callers
-  /** At the root alone. */
+  /** Undefined except at the root. */
   readonly #ephemeral: EphemeralMembers | undefined
   readonly #lifetime = new AbortController()
   #parent: ParentPort | undefined
@@ -262,7 +262,7 @@ class LocalCoordinator implements Coordinator {
       policy: () => this.#rules.policy,
       onAccepted: (request, submitted) => {
         this.#locator.addSources(submitted)
-        // A client that waits for the outputs is still there when most requests have ended: the next beat sees to the others.
+        // Most requests end while their client is still waiting, so leave copying those sources to the next heartbeat.
         if (!request.takesCopy) this.#sources.want(request)
       },
     })
@@ -298,7 +298,7 @@ class LocalCoordinator implements Coordinator {
     this.#sources = new RequestSources({
       driver: this.driver,
       replicator,
-      // The submitter waits, so a silent store node soon gives way to the next.
+      // The submitter is waiting, so use a timeout to move on from an unresponsive store node.
       carrier: new Carrier({
         ...holders,
         carry: (peerId, call, limit) => this.calls.move(peerId, call, limit),
@@ -435,7 +435,7 @@ class LocalCoordinator implements Coordinator {
     })
   }
 
-  /** Questions that are not for this node alone go up from now on. */
+  /** Sets the parent that receives state reports, cache lookups and new results. */
   useParent(parent: ParentPort): void {
     this.#parent = parent
   }
@@ -446,7 +446,7 @@ class LocalCoordinator implements Coordinator {
   ownsRequest(id: string): boolean {
     return this.driver.scheduler.state.requestOrPart(id) !== undefined
   }
-  /** Whether an id, or the beginning of one, is of a request or job that this node answers for. */
+  /** Returns whether an id or id prefix matches a request or job that this node coordinates. */
   knows(id: string): boolean {
     const { requests, steps } = this.driver.scheduler.state
     if (this.ownsRequest(id) || steps.has(id)) return true
@@ -455,14 +455,14 @@ class LocalCoordinator implements Coordinator {
     for (const known of ids) if (known.startsWith(id)) return true
     return false
   }
-  /** Somebody at or below this node builds. */
+  /** Whether this node's subtree has a connected worker. */
   get hasWorkers(): boolean {
     for (const { connected, environments } of this.driver.scheduler.nodes.values())
       if (connected && environments.length > 0) return true
     return false
   }
 
-  /** Who has told this node to take nothing new. */
+  /** The drain that applies to this node, if any. */
   get ownDrain(): StandingView['drain'] {
     const { scheduler } = this.driver
     const self = scheduler.nodes.get(this.#deps.self().peerId)
@@ -471,7 +471,7 @@ class LocalCoordinator implements Coordinator {
       : standingView(scheduler, self, this.driver.moment()).drain
   }
 
-  /** The state of this node's replicator; at the root also that of the keepers. */
+  /** Returns this node's replication state, including that of the cache keepers at the root. */
   copies(): CopiesState {
     const { replicator, members, caches, signer } = this.#deps
     const reported =
@@ -488,7 +488,7 @@ class LocalCoordinator implements Coordinator {
     return totals(this.driver.scheduler)
   }
 
-  /** Peers that are known to have it, this node among them. */
+  /** Returns the blob's known providers, which may include this node. */
   providersOf(digest: Digest): readonly string[] {
     return this.#locator.providersOf(digest)
   }
@@ -556,7 +556,7 @@ class LocalCoordinator implements Coordinator {
     return this.#locator.announce(announcement, from, signal)
   }
 
-  /** Blob bytes that went between others by way of store nodes, since the start. */
+  /** Total bytes relayed through store nodes since startup. */
   get relayedBytes(): number {
     return this.#locator.relayedBytes
   }
@@ -585,7 +585,7 @@ class LocalCoordinator implements Coordinator {
     const taken = await this.#results.takeFrom(child, results)
     this.#parent?.committed(taken)
   }
-  /** The way up is there again. */
+  /** Looks up all open jobs in the parent's action cache. Called after reconnecting. */
   async lookAbove(): Promise<void> {
     const parent = this.#parent
     if (parent !== undefined) await this.#results.lookAbove((keys) => parent.results(keys))
@@ -613,12 +613,12 @@ class LocalCoordinator implements Coordinator {
     return this.#children.attach(link, onCall)
   }
 
-  /** A question of the API about the nodes at and below this one. */
+  /** Handles a parent's query about this node's subtree. */
   survey(call: Extract<Call, { method: 'survey' }>, signal: AbortSignal): Promise<ApiAnswer> {
     return this.#survey.answer(call, signal)
   }
 
-  /** Has the worker of this node bring what leases take that wait for it. */
+  /** Has the local worker prefetch the inputs of its queued leases. */
   expectLeases(): void {
     const { leasesAhead } = this.driver.scheduler
     if (leasesAhead.length > 0) this.#deps.ownNode.expect(leasesAhead)

@@ -37,31 +37,31 @@ export interface OpenCoordinatorDeps extends Omit<
   readonly host: Host
   /** The seed of the node's private key. */
   readonly seed: Uint8Array
-  /** At the leader of several roots. */
+  /** Set only at the leader of a mesh with several roots. */
   readonly roots: Roots | undefined
-  /** Called with each new parent: the owner may be another one. */
+  /** Called on connecting to a parent, since the coordinator may have changed. */
   readonly onParent: () => void
   readonly version: string
   readonly boot: string
-  /** Ends when the node stops. */
+  /** Aborted when the node stops. */
   readonly signal: AbortSignal
 }
 
 export interface OpenedCoordinator {
-  /** Answers for the requests of this node and of the nodes below it. */
+  /** The coordinator for requests from this node and its descendants. */
   readonly coordinator: Coordinator
-  /** The same as `authority` where the node has no parents. */
+  /** This node's own scheduler; identical to `coordinator` if the node has no parents. */
   readonly local: LocalCoordinator
   readonly links: Links
   readonly traces: TraceExport | undefined
   readonly teller: RootsTeller | undefined
-  /** At a node with parents. */
+  /** Set only if the node has parents. */
   readonly finder?: Pick<RootFinder, 'knowsSeveralRoots'>
-  /** At the root alone. */
+  /** Undefined except at the root. */
   readonly cachesApi: CachesApi | undefined
 }
 
-/** The stack closes what this opens. Throws MESH0105, MESH0106, MESH0109. */
+/** Opens the coordinator and registers its cleanup on `stack`. Throws MESH0105, MESH0106 and MESH0109. */
 export async function openCoordinator(
   deps: OpenCoordinatorDeps,
   config: Config,
@@ -138,7 +138,7 @@ export async function openCoordinator(
       finder,
       async connect(parent, handlers, signal) {
         const address = finder.addressFor(parent)
-        // The configured parents are dialled in their own turn; these are addresses learnt since the start.
+        // Fall back to addresses learned since startup. The configured parents are dialed separately.
         const others = trust
           .otherAddressesOf(address)
           .filter((other) => !config.parents.includes(other))

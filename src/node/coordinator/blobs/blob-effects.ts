@@ -13,7 +13,7 @@ import { CHECK_ENTRIES_MAX, type Checked } from '../../../wire/work/work-message
 import type { Replicator } from '../../blobs/replicator.ts'
 import type { Carrier, CarrierDeps } from './carry.ts'
 
-/** Nodes hash what they are asked about. One that takes longer has not answered. */
+/** Timeout of a check, which includes the time that nodes need to hash the blobs. */
 const CHECK_MS = 60_000
 const CHECKS_AT_ONCE = 8
 const NONE: ReadonlySet<Digest> = new Set()
@@ -24,7 +24,7 @@ export interface BlobEffectsDeps extends Pick<CarrierDeps, 'recordOf'> {
   readonly apply: (event: Event) => void
   readonly replicator: Replicator
   readonly carrier: Carrier
-  /** False if outputs that the bucket did not give are rebuilt at once: their holders may have been thrown away. */
+  /** Returns false to rebuild outputs missing from the bucket at once: their offline holders may never return. */
   readonly awaitsOffline?: () => boolean
   readonly check: (
     peerId: string,
@@ -55,7 +55,7 @@ export class BlobEffects implements Disposable {
     })
   }
 
-  /** What none of those has who should; nothing as long as one of them is away, busy or silent: it may have it. */
+  /** Returns the blobs that no supposed holder has. Empty while any holder is offline or does not respond. */
   async #lostOf(copy: Copy): Promise<ReadonlySet<Digest>> {
     const { recordOf, awaitsOffline, carrier } = this.#deps
     const others = awaitsOffline?.() === false ? [copy.to] : copy.from
@@ -70,7 +70,7 @@ export class BlobEffects implements Disposable {
     return new Set(digests.filter((digest) => !held.has(digest)))
   }
 
-  /** Returns the reason of a failure. */
+  /** Copies the entries, and returns an error message on failure. */
   async #copy({ entries, from, to, isAwaited }: Copy): Promise<string | undefined> {
     const { recordOf, replicator, carrier } = this.#deps
     const store = recordOf(to)
@@ -82,7 +82,7 @@ export class BlobEffects implements Disposable {
   }
 
   check(attempt: string, asks: readonly Ask[]): void {
-    // Who does not answer does not have it: it is built again, or waited for.
+    // A node that does not respond counts as lacking the blob; the scheduler then rebuilds it or waits.
     void this.#ask(asks).then((answers) => {
       if (!this.#lifetime.signal.aborted) this.#deps.apply({ type: 'checked', attempt, ...answers })
     })

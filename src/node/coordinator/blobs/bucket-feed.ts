@@ -1,6 +1,6 @@
 /**
- * The root's side of a bucket. Store nodes that have one ask for batches of outputs, so a slow bucket only makes a queue
- * grow. The root has no credentials, and does nothing until such a node has reported.
+ * Hands out outputs to save in a bucket. Store nodes with a bucket poll the root for batches, so a slow bucket only
+ * makes a queue grow. The root has no credentials, and is idle until such a node has reported.
  */
 import type { Logger } from 'pino'
 import { sleep, type Clock } from '../../../base/clock.ts'
@@ -28,13 +28,13 @@ import { BucketQueue, type Queued } from './bucket-queue.ts'
 import type { Carrier, CarrierDeps } from './carry.ts'
 import { jobEntries } from './last-copies.ts'
 
-/** A call waits this long for its work. */
+/** Maximum duration of a long poll. */
 const WAIT_MS = 4_000
-/** The first output of a batch waits this long for others. */
+/** Delay that lets more outputs join a batch. */
 const GATHER_MS = 1_000
 const SILENT_MS = 30_000
 const FORGET_MS = 3600_000
-/** Images whose names a restore has lost stay in the bucket for this long, and until the restore is confirmed. */
+/** Minimum time that the bucket keeps images whose names were lost in a restore; longer while it is unconfirmed. */
 const LOST_IMAGES_MS = 30 * 24 * 3600_000
 const NODES_MAX = 64
 
@@ -46,7 +46,7 @@ interface BucketFeedDeps extends Pick<CarrierDeps, 'recordOf'> {
   readonly log: Logger
   readonly state: State
   readonly isRoot: boolean
-  /** Undefined for a node that is too old to be asked. */
+  /** Queries a node's bucket state. Returns undefined if the node's version does not support the query. */
   readonly currentStateOf: (peerId: string) => Promise<BucketState | undefined>
   readonly restoration: Pick<Restoration, 'lost' | 'isPending'> | undefined
   readonly hasCaches: () => boolean
@@ -73,7 +73,7 @@ export class BucketFeed {
     this.#startedAtMs = deps.clock.nowMs()
   }
 
-  /** Outputs that no store node has taken yet. */
+  /** Number of outputs not yet assigned to a store node. */
   get waitingCount(): number {
     return this.#queue?.size ?? 0
   }
@@ -86,14 +86,14 @@ export class BucketFeed {
     return this.#queue !== undefined
   }
 
-  /** A connected node has read the bucket's contents, or has found that it cannot. */
+  /** Whether a connected node has either loaded the bucket's contents or failed to. */
   get isKnown(): boolean {
     return this.#present().some(
       ({ turn: { state } }) => state.isLoaded || state.problems.length > 0,
     )
   }
 
-  /** `isNew` is false for a cache hit. */
+  /** Queues the result's outputs and log for the bucket. `isNew` is false for a cache hit. */
   offer({ outputs, log }: ActionResult, { isNew }: { readonly isNew: boolean }): void {
     if (this.#queue === undefined) return
     const nowMs = this.#deps.clock.nowMs()
@@ -112,7 +112,7 @@ export class BucketFeed {
     if (this.#nodes.size === 0) this.#queue = undefined
   }
 
-  /** Throws MESH0120 at a node that is not the root, and MESH0603. */
+  /** Records a store node's report and returns its next work. Throws MESH0120 on a non-root node, and MESH0603. */
   async turn(turn: BucketTurn, user: string): Promise<BucketWork> {
     const { clock, log, state } = this.#deps
     const before = this.#nodes.get(turn.node)?.turn
@@ -137,7 +137,7 @@ export class BucketFeed {
     return {
       ...(turn.wantsBatch &&
         batch && { batch: { id: batch.id, entries: batch.queued.map(({ entry }) => entry) } }),
-      // An older node would delete the holds of all images that are not in the list.
+      // An older node would unpin every image that is missing from the list.
       ...(ranked[0] === node && (turn.keepsLost ?? !isPending) && { images }),
       ...(lost && (isPending || clock.wallMs() - lost.toWallMs < LOST_IMAGES_MS) && { lost }),
       savesCaches: ranked.find((one) => one.turn.hasCacheIndex) === node,
@@ -148,7 +148,7 @@ export class BucketFeed {
     }
   }
 
-  /** The largest quota for this bucket. A node that is offline counts until it is forgotten. */
+  /** Returns the largest quota that any node has reported for this bucket, including recently offline nodes. */
   #quotaOf({ url, quotaBytes }: BucketState): number {
     const states = [...this.#nodes.values()].map(({ turn }) => turn.state)
     return Math.max(
@@ -165,7 +165,7 @@ export class BucketFeed {
       const { size } = queue
       if (await this.#alarm.until(() => queue.size > size, WAIT_MS, signal))
         await sleep(clock, GATHER_MS, signal)
-      // The node may have given this call up, and made another.
+      // The node may have abandoned this call and made a new one.
       if (node.turn === turn) queued = queue.take(clock.nowMs())
     }
     if (queued.length > 0) node.batch = { id: randomId(random, 'b'), queued }
@@ -202,7 +202,7 @@ export class BucketFeed {
     return record
   }
 
-  /** Throws MESH0603 for a node that has not reported. */
+  /** Copies the entries to the calling store node. Throws MESH0603 if the node has not reported a bucket. */
   async bring({ node: peerId, entries }: BringOrder, user: string): Promise<Brought> {
     const { log, signal } = this.#deps
     const store = this.#storeOf(peerId, user)
@@ -222,7 +222,7 @@ export class BucketFeed {
     return { isDone: copies.isDone }
   }
 
-  /** Entries with the same holders travel together, since a holder that pushes must have all of them. */
+  /** Copies the entries in groups with the same holders, since a holder must have every entry that it pushes. */
   async #copy(entries: readonly Entry[], store: PeerRecord): Promise<void> {
     const { replicator, carrier, signal } = this.#deps
     const groups = Map.groupBy(entries, (entry) =>
@@ -249,12 +249,12 @@ export class BucketFeed {
     return [...this.#nodes.values()].filter((node) => this.#isPresent(node))
   }
 
-  /** Like `summary`, but the nodes confirm that nothing is waiting: their last reports are seconds old. */
+  /** Like `summary`, but confirms an empty backlog with the nodes, whose last reports are seconds old. */
   async currentSummary(): Promise<BucketState | undefined> {
     if (this.summary()?.waiting !== 0) return this.summary()
     const counts = await Promise.all(
       this.#present().map(({ turn }) =>
-        // A silent node may have unsaved data.
+        // A node that does not respond may have unsaved data.
         this.#deps.currentStateOf(turn.node).then(
           (state) => state?.waiting ?? 0,
           () => 1,
@@ -266,7 +266,7 @@ export class BucketFeed {
     return summary && { ...summary, waiting: Math.max(waiting, summary.waiting) }
   }
 
-  /** The bucket as all of its nodes see it; undefined for a mesh without one. */
+  /** Merges the nodes' bucket states. Returns undefined if the mesh has no bucket. */
   summary(): BucketState | undefined {
     const present = this.#present()
     const states = present.map(({ turn }) => turn.state)
@@ -275,7 +275,7 @@ export class BucketFeed {
       states[0] ??
       [...this.#nodes.values()].at(-1)?.turn.state
     if (shown === undefined) return undefined
-    // A node's report has its batch only from its next call on.
+    // A newly assigned batch only appears in the node's next report.
     const waiting = present.reduce(
       (sum, { turn, batch }) => sum + Math.max(turn.state.waiting, batch?.queued.length ?? 0),
       this.#queue?.size ?? 0,
@@ -305,5 +305,5 @@ export class BucketFeed {
   }
 }
 
-/** For an older node, the growth of the bucket stands in for its writes. */
+/** Returns the bytes written to the bucket; for an older node, the bucket's size approximates them. */
 const writtenBytesOf = (turn: BucketTurn): number => turn.writtenBytes ?? turn.state.usedBytes

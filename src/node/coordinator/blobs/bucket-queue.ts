@@ -10,9 +10,9 @@ import type { Entry } from '../../../wire/core/tree.ts'
 
 const WAITING_MAX = 100_000
 const RECENT_MAX = 100_000
-/** A cache hit offers its outputs again after this time, which keeps them from collection. */
+/** Time after which a cache hit queues its outputs again, which protects them from garbage collection. */
 const RECENT_MS = 3600_000
-/** A cache hit also offers them once this share of the bucket has been replaced, since packs age by writes. */
+/** Fraction of the bucket that may be rewritten before cache hits requeue their outputs: packs age by writes. */
 const RECENT_SHARE = 1 / 32
 
 export interface Queued {
@@ -24,13 +24,13 @@ export interface Queued {
 export class BucketQueue {
   readonly #known: () => Iterator<Entry>
   readonly #waiting = new Map<Digest, Queued>()
-  /** The times at which outputs were given out. */
+  /** Time at which each output was last assigned to a store node. */
   readonly #recent = new BoundedMap<Digest, number>(RECENT_MAX)
   #scan: Iterator<Entry> | undefined
   #needsScan = true
   #writtenShare = 0
 
-  /** `known` gives the outputs of all jobs that the scheduler has. */
+  /** `known` iterates over the outputs of all jobs in the scheduler. */
   constructor(known: () => Iterator<Entry>) {
     this.#known = known
   }
@@ -46,13 +46,13 @@ export class BucketQueue {
     this.#put({ entry: { digest, size, kind }, failureCount: 0, dueAtMs: nowMs })
   }
 
-  /** The output was built just now, so an earlier save does not count: its copy may be the one that was lost. */
+  /** Queues a rebuilt output even if it was saved recently, since the saved copy may have been lost. */
   renew(entry: Entry, nowMs: number): void {
     if (entry.kind !== 'symlink') this.#recent.delete(entry.digest)
     this.add(entry, nowMs)
   }
 
-  /** Counts a write, as a share of the quota that pins and images leave. */
+  /** Records a write, as a fraction of the quota not used by pins and images. */
   noteWritten(share: number): void {
     this.#writtenShare += share
     if (this.#writtenShare < RECENT_SHARE) return
@@ -60,7 +60,7 @@ export class BucketQueue {
     this.#recent.clear()
   }
 
-  /** The bucket has lost objects, so no earlier save counts. */
+  /** Queues all known outputs again, after the bucket has lost objects. */
   startOver(nowMs: number): void {
     this.#recent.clear()
     this.#scan = undefined
@@ -97,12 +97,12 @@ export class BucketQueue {
     }
   }
 
-  /** Takes a batch back that its node did not finish. */
+  /** Requeues a batch that its node did not finish. */
   giveBack(batch: readonly Queued[]): void {
     for (const queued of batch) this.#put(queued)
   }
 
-  /** Ends a batch. Returns the number of outputs that are given up. */
+  /** Schedules retries for the batch's failed outputs. Returns the number that have run out of retries. */
   finish(batch: readonly Queued[], failed: ReadonlySet<Digest>, nowMs: number): number {
     let lostCount = 0
     for (const { entry, failureCount } of batch) {

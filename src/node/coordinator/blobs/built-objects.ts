@@ -8,7 +8,7 @@ import type { Driver } from '../driver/driver.ts'
 import { isDerivation } from '../../../nix/store-path.ts'
 import type { Submitter } from '../../trust/denied.ts'
 
-/** Users that are stored with a log; further ones may read it while their requests are listed. */
+/** Maximum number of users stored with a log. Other users can read the log while their requests are retained. */
 const USERS_MAX = 16
 
 interface BuiltObjectsDeps {
@@ -36,7 +36,7 @@ export class BuiltObjects {
     this.learnLog(attempt, log)
   }
 
-  /** By the path of the derivation. */
+  /** Indexes the attempt's log under the derivation's store path. */
   learnLog(attempt: string, log: BlobRef): void {
     const { job } = this.#deps.driver.scheduler.state.attempts.get(attempt) ?? {}
     const { resolved, shownBy = [] } = job ?? {}
@@ -52,7 +52,7 @@ export class BuiltObjects {
     void this.#deps.objects.add(logs)
   }
 
-  /** The digest of a log gives access to it, so it is told only where `mayRead` holds for one of its users. */
+  /** Looks up store objects. A digest grants access, so a log is withheld unless `mayRead` accepts a submitter. */
   async find(
     hashes: readonly string[],
     mayRead: (submitter: Submitter) => boolean,
@@ -75,7 +75,7 @@ export class BuiltObjects {
     }
   }
 
-  /** A request that got the result from the cache has the log of the build that made it. */
+  /** Returns whether a readable request had a cache hit for `path`, which grants access to the original log. */
   #isInRequest(path: string, mayRead: (submitter: Submitter) => boolean): boolean {
     return this.#deps.driver.scheduler.state.requests
       .values()

@@ -6,18 +6,18 @@ import { blobOf, type Entry } from '../../../wire/core/tree.ts'
 import type { Call, Done } from '../../../wire/work/work-messages.ts'
 import { allMissing, NO_STORE, type Route } from '../../blobs/copy-routes.ts'
 
-/** Providers that a store node is told of at once. */
+/** Maximum number of providers in one pull command. */
 const PULLED_FROM_MAX = 16
 
 export type Carry = Extract<Call, { method: 'pull' | 'push' }>
-/** Calls a connected node, or this one. */
+/** Sends a pull or push command to a connected node or the local node. */
 export type CallCarrier = (peerId: string, call: Carry, signal: AbortSignal) => Promise<Done>
 
 export interface CarrierDeps {
-  /** The record of a peer that is connected, or of this node. */
+  /** Returns the record of a connected peer or the local node. */
   readonly recordOf: (peerId: string) => PeerRecord | undefined
   readonly providersOf: (digest: Digest) => readonly string[]
-  /** The peer has the entry now. */
+  /** Called after an entry has been copied to a peer. */
   readonly onCopied: (entry: Entry, peerId: string) => void
   readonly carry: CallCarrier
 }
@@ -29,7 +29,7 @@ export class Carrier {
     this.#deps = deps
   }
 
-  /** Copies to the first of the store nodes that can get all entries. `from` adds to the holders in the index. */
+  /** Returns a route to the first store node that can get all entries. `from` lists holders besides the indexed ones. */
   routeTo(stores: () => readonly PeerRecord[], from: readonly string[] = []): Route {
     return async (entries, signal) => {
       const providers = this.holdersOf(entries, from)
@@ -50,7 +50,7 @@ export class Carrier {
     }
   }
 
-  /** The connected nodes among `from` and the holders of any entry. */
+  /** Returns the connected nodes that are in `from` or hold any of the entries. */
   holdersOf(entries: readonly Entry[], from: readonly string[] = []): PeerRecord[] {
     const { recordOf, providersOf } = this.#deps
     const indexed = entries
@@ -61,13 +61,13 @@ export class Carrier {
 }
 
 export interface Carried {
-  /** Bytes that moved; undefined when there was no way. */
+  /** Bytes transferred; undefined if every attempt failed. */
   readonly bytes: number | undefined
-  /** What each try said that failed. */
+  /** Error messages of the failed attempts. */
   readonly problems: readonly string[]
 }
 
-/** The store may reach a provider; else a provider may reach the store. Only an abort throws. */
+/** Has the store node pull the entries, and falls back to a push by each provider. Throws only on abort. */
 export async function carry(
   call: CallCarrier,
   {

@@ -5,8 +5,8 @@ import type { Pins } from '../../../store/retention/pins.ts'
 import type { Call, Done } from '../../../wire/work/work-messages.ts'
 
 /**
- * Images that `owner` named before and does not name now are let go; pins of people stay as they are. The
- * trees need not be here yet: what comes of them is kept from its first blob on.
+ * Pins `images` and unpins the coordinator's other images; users' pins are unaffected. A tree need not be present yet:
+ * its blobs are protected as they arrive.
  */
 export function holdImages(
   deps: {
@@ -40,7 +40,7 @@ export function holdImages(
         })
     }
   } catch (error) {
-    // A node may have as many pins as it can hold; the owner then tries another one.
+    // The node may have reached its pin limit; the coordinator then tries another node.
     if (!(error instanceof MeshError)) throw error
     return { ok: false, bytes: 0, message: error.message.slice(0, 4096).toWellFormed() }
   }

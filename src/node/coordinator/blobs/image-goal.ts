@@ -20,10 +20,10 @@ import type { Goal, Shortfall } from '../../blobs/copy-goal.ts'
 import type { Replicator } from '../../blobs/replicator.ts'
 import type { Carrier } from './carry.ts'
 
-/** Store nodes that keep each image. */
+/** Number of store nodes that keep each image. */
 const KEEPERS_MAX = 2
 const ROUND_MS = 60_000
-/** At this interval the store nodes confirm their pins and copies, since either may have been removed. */
+/** Interval at which store nodes reconfirm their pins and copies, since either may have been removed. */
 const CONFIRM_MS = 600_000
 const HOLD_MS = 15_000
 const STORES_AT_ONCE = 8
@@ -34,12 +34,11 @@ export interface ImageGoalDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly images: Pick<Images, 'list'>
-  /** Peer id of this node. */
   readonly selfId: string
-  /** Store nodes that are there. */
+  /** Returns the connected store nodes. */
   readonly stores: () => readonly PeerRecord[]
   readonly recordOf: (peerId: string) => PeerRecord | undefined
-  /** The peer has the image. */
+  /** Called when a peer is known to have an image. */
   readonly onKept: (entry: Entry, peerId: string) => void
   readonly replicator: Replicator
   readonly carrier: Carrier
@@ -50,12 +49,12 @@ export class ImageGoal implements Goal {
   readonly reason = 'image'
   readonly roundMs = ROUND_MS
   readonly #deps: ImageGoalDeps
-  /** By digest: peer ids of those that have it whole and pinned. */
+  /** Peer ids of the nodes with a complete, pinned copy of each image. */
   readonly #kept = new Map<Digest, Set<string>>()
   readonly #problems = new Map<Digest, string>()
-  /** By digest: peer ids of those that could not take it. */
+  /** Peer ids of the nodes that failed to store each image. */
   readonly #unable = new Map<Digest, Set<string>>()
-  /** By peer id: what it was told last, and took. */
+  /** The image list that each peer last acknowledged. */
   readonly #told = new Map<string, string>()
   #confirmAtMs = Number.NEGATIVE_INFINITY
 
@@ -63,7 +62,7 @@ export class ImageGoal implements Goal {
     this.#deps = deps
   }
 
-  /** Names of the nodes that keep it, and what is in the way where there is none. */
+  /** Returns the names of the nodes that store the image, or the reason why none does. */
   of(digest: Digest): { readonly stores: readonly string[]; readonly problem: string | undefined } {
     const stores = [...(this.#kept.get(digest) ?? [])]
       .filter((peerId) => this.#unable.get(digest)?.has(peerId) !== true)
@@ -88,7 +87,7 @@ export class ImageGoal implements Goal {
     return { waiting, problem }
   }
 
-  /** Where no store node is there, builds get an image from the node that took it in. */
+  /** Registers each image's importing node as a provider, so that builds can fetch it without a store node. */
   nameOrigins(): void {
     for (const image of this.#deps.images.list())
       this.#deps.onKept(entryOf(image), image.from.peerId)
@@ -113,7 +112,7 @@ export class ImageGoal implements Goal {
     return this.shortfall().waiting === 0
   }
 
-  /** Peer ids of those that are to pin the image now. */
+  /** Returns the peer ids of the nodes that should pin the image. */
   #assign(digest: Digest, stores: readonly PeerRecord[]): ReadonlySet<string> {
     const unable = this.#unable.get(digest) ?? new Set()
     const ranked = rankedFor(digest, stores)
@@ -134,7 +133,7 @@ export class ImageGoal implements Goal {
     for (const table of [this.#kept, this.#unable])
       for (const [digest, peers] of table) {
         if (!digests.has(digest)) table.delete(digest)
-        // Who comes back is asked again: its store may have been replaced.
+        // A node that reconnects is checked again: its store may have been replaced.
         for (const peerId of peers) if (!here.has(peerId)) peers.delete(peerId)
       }
     for (const peerId of this.#told.keys()) if (!here.has(peerId)) this.#told.delete(peerId)
@@ -210,7 +209,7 @@ export class ImageGoal implements Goal {
 
 const entryOf = ({ digest, size }: NamedImage): Entry => ({ kind: 'dir', digest, size })
 
-/** Peer ids, the highest hash of peer and digest first: a node that comes or goes moves only what it gets or had. */
+/** Ranks peer ids by rendezvous hash, so that a node that joins or leaves only moves its own images. */
 function rankedFor(digest: Digest, stores: readonly PeerRecord[]): string[] {
   return stores
     .map(({ peerId }) => ({ peerId, rank: sha256(Buffer.from(`${peerId}/${digest}`)) }))

@@ -15,20 +15,20 @@ import { sourcesOf } from './local-blob-index.ts'
 import type { BlobEffectsDeps } from './blob-effects.ts'
 import { readSteps } from '../../../scheduler/state/archive.ts'
 
-/** Other work gets its turn after so many entries. */
+/** Number of entries to scan before yielding to the event loop. */
 const ENTRIES_PER_TURN = 1_000
 
 export interface SaveDeps
   extends Pick<CarrierDeps, 'providersOf' | 'recordOf'>, Pick<BlobEffectsDeps, 'check'> {
   readonly replicator: Replicator
   readonly carrier: Carrier
-  /** What somebody may ask for; an entry may come several times. */
+  /** Returns the entries that may still be requested, possibly with duplicates. */
   readonly wanted: () => Iterable<Entry>
-  /** Store nodes that are there and stay on. */
+  /** Returns the connected store nodes that will stay powered on. */
   readonly stores: () => readonly PeerRecord[]
 }
 
-/** Sources of requests, images, and the outputs and logs of all jobs that are known. */
+/** Yields request sources, images, and the outputs and logs of all known jobs. */
 export function* wantedEntries(state: State): Generator<Entry> {
   yield* neededEntries(state)
   for (const request of state.requests.values())
@@ -38,7 +38,7 @@ export function* wantedEntries(state: State): Generator<Entry> {
   yield* jobEntries(state)
 }
 
-/** The outputs and logs of all jobs that are known. */
+/** Yields the outputs and logs of all known jobs. */
 export function* jobEntries(state: State): Generator<Entry> {
   for (const step of state.requests.values().flatMap((request) => readSteps(request))) {
     if (step.phase === 'done') yield* entriesOf(step)
@@ -49,7 +49,7 @@ export function* jobEntries(state: State): Generator<Entry> {
   }
 }
 
-/** Why the machine must stay on; undefined when nothing hangs on it. */
+/** Copies blobs that only `holder` has to a store node. Returns the reason, if any, why the machine must stay on. */
 export async function saveOutputs(
   deps: SaveDeps,
   holder: PeerRecord,

@@ -16,19 +16,19 @@ import type { Digest } from '../../../wire/core/digest.ts'
 import { blobOf, type Entry } from '../../../wire/core/tree.ts'
 import { KEEP_CHANGES_MAX, type Call, type Done } from '../../../wire/work/work-messages.ts'
 
-/** How often the sets are made anew: what was used in the last hour is kept anyway. */
+/** Interval at which the sets are recomputed. Nodes keep blobs used in the last hour regardless. */
 const REFRESH_MS = 20_000
-/** How often a set that does not change is renewed; it lasts two hours. */
+/** Renewal interval of an unchanged set. */
 const RENEW_MS = 600_000
-/** A node that hears nothing lets go of its set by itself after this. */
+/** Time after which a node drops a set that has not been renewed. */
 const LET_GO_MS = 2 * 3_600_000
-/** Entries of all sets together; beyond it what comes last in the order above is left to chance. */
+/** Maximum number of entries in all sets; the lowest-priority entries beyond it are unprotected. */
 const ENTRIES_MAX = 65_536
-/** Nodes that are asked to keep one entry. */
+/** Maximum number of nodes that lease one entry. */
 const KEEPERS_MAX = 2
 const NODES_AT_ONCE = 16
 const KEEP_ANSWER_MS = 15_000
-/** Look-ups of providers in one turn of the event loop. */
+/** Number of provider lookups before yielding to the event loop. */
 const LOOKUPS_PER_TURN = 2_048
 
 type Keep = Extract<Call, { method: 'keep' }>
@@ -38,17 +38,17 @@ export interface LeaseSetsDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly state: State
-  /** Who has it, those that are away left out. */
+  /** Returns the online nodes that have the blob. */
   readonly providersOf: (digest: Digest) => readonly string[]
   readonly call: (peerId: string, keep: Keep, signal: AbortSignal) => Promise<Done>
 }
 
-/** What a node took last. */
+/** The lease set that a node last acknowledged. */
 interface Sent {
   readonly kept: Map<Digest, Kept>
   readonly set: SetDigest
   renewedAtMs: number
-  /** What it has is not known any more: it is given all of it anew, or nothing. */
+  /** Whether the node's set is unknown, so that the next refresh must replace it in full. */
   isLost?: boolean
 }
 
@@ -62,7 +62,7 @@ export class LeaseSets {
     this.#deps = deps
   }
 
-  /** Called often; does something when it is due. Never throws. */
+  /** Starts a refresh if one is due. Never throws. */
   beat(signal: AbortSignal): void {
     if (this.#refreshing !== undefined) return
     if (this.#deps.clock.nowMs() - this.#refreshedAtMs < REFRESH_MS) return
@@ -75,7 +75,7 @@ export class LeaseSets {
       })
   }
 
-  /** Sends each node what has changed. */
+  /** Sends each node the changes to its lease set. */
   async refresh(signal: AbortSignal): Promise<void> {
     this.#refreshedAtMs = this.#deps.clock.nowMs()
     const wanted = await this.#wanted()
@@ -87,7 +87,7 @@ export class LeaseSets {
         await this.#send(peerId, kept, signal)
       } catch (error) {
         signal.throwIfAborted()
-        // What it has is not known: it gets all of it next time, or is told that there is nothing.
+        // The node's set is now unknown: next time, send the full set, even if it is empty.
         if (before === undefined || this.#hasLetGo(before)) this.#sent.delete(peerId)
         else this.#sent.set(peerId, { ...before, isLost: true })
         this.#deps.log.debug({ err: error, peer: peerId }, 'lease set was not sent')
@@ -145,7 +145,7 @@ export class LeaseSets {
     if (!isTaken) this.#sent.delete(peerId)
   }
 
-  /** In as many messages as it takes; false when the node has another set. Without changes it is renewed. */
+  /** Sends a delta in batches; an empty delta renews the set. Returns false if the node has a different set. */
   async #change(
     peerId: string,
     sent: Sent,
@@ -192,14 +192,14 @@ function changeOf(
   }
 }
 
-/** What must not go, what is needed soonest first; one entry may come several times. */
+/** Yields the entries to protect from eviction, most urgent first, possibly with duplicates. */
 export function* neededEntries(state: State): Generator<Entry> {
   for (const isRunning of [true, false])
     for (const jobs of state.openJobs.values())
       for (const { phase, resolved } of jobs)
         if ((phase === 'leased') === isRunning) yield* entriesOf(resolved)
   for (const { steps, inParts } of state.active) {
-    // The client of a request in parts takes each output at once.
+    // The client of an open request downloads each output immediately.
     const needed = inParts?.unfinished.values().flatMap(({ dependencies }) => dependencies)
     for (const { outputs } of needed ?? steps.values()) yield* Object.values(outputs ?? {})
   }

@@ -28,36 +28,36 @@ import { carry, type CallCarrier, type Carry } from './carry.ts'
 import type { Event } from '../../../wire/api/api.ts'
 import type { RequestWire } from '../../../wire/work/journal-records.ts'
 
-/** Store nodes that are named for a blob nobody is known to have. */
+/** Maximum number of store nodes suggested for a blob with no known provider. */
 const GUESSES_MAX = 8
-/** Blobs whose places are told unasked: with the end of a request, and with one event of results. */
+/** Maximum numbers of blob locations attached to an `end` event and to a `results` event. */
 const OUTPUTS_TOLD_MAX = 16
 const RESULTS_TOLD_MAX = 1_024
-/** Between two times at which they are added again: before what was concluded of them ends. */
+/** Interval at which outputs are re-added to the index, so that their records do not expire. */
 const OUTPUTS_MS = ANNOUNCED_MS / 2
-/** Peers named in one message. */
+/** Maximum number of peers in one message. */
 const PEERS_NAMED_MAX = 256
-/** Announced digests that are taken in, about a quarter of a processor; more of them wait. */
+/** Rate limit for announced digests, about a quarter of one CPU. Further announcements wait. */
 const ANNOUNCED_PER_MS = 80
-/** What one node may say of others: that they do not have a blob. The truth is that seldom. */
+/** Rate limit for one node's reports that a peer lacks a blob. Genuine reports are rare. */
 const ABSENCES = { perSecond: 1, burst: 1_000 }
-/** How long one store node may take to get what two others need, before the next is tried. */
+/** Timeout for relaying blobs through one store node, before the next is tried. */
 export const RELAY_MS = 60_000
 
 export interface LocalBlobIndexDeps {
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
-  /** Of a node that is there, at any depth below. */
+  /** Returns the record of a connected descendant node. */
   readonly recordOf: (peerId: string) => PeerRecord | undefined
-  /** Also of one that is away. */
+  /** Returns a node's name, even if the node is offline. */
   readonly nameOf: (peerId: string) => string | undefined
-  /** Store nodes that are there, at any depth below. */
+  /** Returns the connected store nodes in this node's subtree. */
   readonly stores: () => readonly PeerRecord[]
   readonly self: () => PeerRecord
   /** Calls a connected child, or this node itself. */
   readonly callDown: CallCarrier
-  /** Tells a node that somebody has these. What is lost on the way is asked for again some time. */
+  /** Notifies a node that the blobs have a provider. If the message is lost, the node eventually queries again. */
   readonly tell: (peerId: string, digests: Digest[]) => void
 }
 
@@ -72,13 +72,13 @@ export class LocalBlobIndex {
   readonly #swarms: SwarmTracker
   readonly #watches = new Watches()
   readonly #absences = new TokenBuckets(ABSENCES)
-  /** When the outputs of requests are added again. */
+  /** Next time at which request outputs are re-added to the index. */
   #outputsAtMs = Number.NEGATIVE_INFINITY
-  /** When the next announcement may be taken in. */
+  /** Earliest time at which the next announcement may be processed. */
   #announceAtMs = 0
-  /** Of each node the last one that it has sent: its next waits for that, and not those of others. */
+  /** The last pending announcement of each node, used to process a node's announcements in order. */
   readonly #announcing = new Map<string, Promise<unknown>>()
-  /** What went by way of store nodes between others since the start. */
+  /** Total bytes relayed through store nodes since startup. */
   relayedBytes = 0
 
   constructor(deps: LocalBlobIndexDeps) {
@@ -99,7 +99,7 @@ export class LocalBlobIndex {
     )
   }
 
-  /** The sources of a request or part are at the node that was asked. */
+  /** Records the entry node as a provider of the sources of a request or part. */
   addSources(request: Pick<RequestWire, 'graph' | 'entry'>): void {
     const sources = sourcesOf(request).flatMap((entry) => blobOf(entry) ?? [])
     this.#addAll(
@@ -108,7 +108,7 @@ export class LocalBlobIndex {
     )
   }
 
-  /** The outputs of finished steps are at their builders and at store nodes, however long ago they were made. */
+  /** Records builders and store nodes as providers of the steps' outputs, regardless of the outputs' age. */
   addOutputs(steps: Iterable<Pick<Step, 'outputs' | 'builtBy' | 'stores'>>): void {
     const nowMs = this.#deps.clock.nowMs()
     if (nowMs < this.#outputsAtMs) return
@@ -125,8 +125,8 @@ export class LocalBlobIndex {
   }
 
   /**
-   * A node says what it has. All of them say all they have when an owner comes back: that is taken in little
-   * by little, so that leases are served meanwhile.
+   * Records the blobs that a node announces. All nodes announce everything when a coordinator returns, so this is
+   * throttled to keep leases responsive.
    */
   async announce(
     announcement: Announcement,
@@ -160,7 +160,7 @@ export class LocalBlobIndex {
     return { held }
   }
 
-  /** A node is there again, and with it what it had. */
+  /** Notifies the nodes that are waiting for blobs held by a reconnected node. */
   attached(peerId: string): void {
     const watched = [...this.#watches.digests()]
     this.#appeared(
@@ -169,7 +169,7 @@ export class LocalBlobIndex {
     )
   }
 
-  /** What it has is remembered; what it was about to get is not. */
+  /** Drops a disconnected node from swarms and watches, but keeps its provider records. */
   detached(peerId: string): void {
     this.#swarms.forgetPeer(peerId)
     this.#watches.forgetPeer(peerId)
@@ -188,7 +188,7 @@ export class LocalBlobIndex {
         this.#deps.tell(watcher, some.slice(at, at + LOCATE_ITEMS_MAX))
   }
 
-  /** What an action's worker should ask first. */
+  /** Returns the peers that a worker should try first for each input of the action. */
   hintsFor(action: Action): Hints {
     const named = new NamedPeers()
     const hints: [Digest, number[]][] = []
@@ -201,17 +201,16 @@ export class LocalBlobIndex {
     return { hints, peers: named.peers }
   }
 
-  /** Whoever has it as far as is known, those that are away included; newest record first. */
+  /** Returns all known providers of the blob, including offline ones, newest record first. */
   providersOf(digest: Digest): string[] {
     return this.#table.of(digest, this.#deps.clock.nowMs())
   }
 
-  /** Those that can be asked. */
   #reachableOf(digest: Digest): PeerRecord[] {
     return this.#recordsOf(this.providersOf(digest))
   }
 
-  /** Those that have it and cannot be asked, by their names. */
+  /** Returns the names of the blob's offline providers. */
   #awayOf(digest: Digest): string[] {
     return this.providersOf(digest).flatMap((peerId) =>
       this.#recordOf(peerId) === undefined ? (this.#deps.nameOf(peerId) ?? []) : [],
@@ -231,7 +230,7 @@ export class LocalBlobIndex {
     return this.#deps.stores().filter(({ peerId }) => !except.has(peerId))
   }
 
-  /** Answers `asker`. With `entries` the providers could not be used: a store node gets them first. */
+  /** Locates blobs for `asker`. A request with `entries` could not use their providers, so a store node relays them. */
   async locate(question: Question, asker: string, signal: AbortSignal): Promise<BlobLocations> {
     if (question.contact !== undefined) return this.#contact(question.contact, asker, signal)
     if (question.records !== undefined)
@@ -245,7 +244,7 @@ export class LocalBlobIndex {
       return { peers: store === undefined ? [] : [store], providers: [] }
     }
     const named = new NamedPeers()
-    // A blob inside a tree is in no table; a store node may have it all the same.
+    // Blobs inside a tree are not indexed, but a store node may still have them.
     const stores = refs.length === 0 ? [] : this.#stores(new Set([asker])).slice(0, GUESSES_MAX)
     const located = {
       providers: new Array<[Digest, number[]]>(),
@@ -275,8 +274,8 @@ export class LocalBlobIndex {
   }
 
   /**
-   * Who has the outputs that the event names. Undefined where they are many. Blobs that travel in parts are left out:
-   * whoever wants those joins others that fetch them.
+   * Returns the providers of the event's outputs, or undefined if there are too many outputs. Omits chunked blobs,
+   * which are downloaded through a swarm.
    */
   outputPlaces(event: Event, asker: string): BlobLocations | undefined {
     if (event.type !== 'end' && event.type !== 'results') return undefined
@@ -297,8 +296,8 @@ export class LocalBlobIndex {
   }
 
   /**
-   * Whoever asks for a blob that travels in parts has parts of it soon. A swarm begins with somebody who has
-   * the whole, and outlives it: what nobody ever had is not to be hoped for from each other.
+   * Adds `asker` to a chunked blob's swarm and returns the other members. A swarm only starts if some provider has the
+   * whole blob, but may outlive that provider.
    */
   #joinSwarm({ digest, size }: BlobRef, asker: string, hasProvider: boolean): PeerRecord[] {
     const nowMs = this.#deps.clock.nowMs()
@@ -307,7 +306,7 @@ export class LocalBlobIndex {
     return this.#recordsOf(this.#swarms.others(digest, asker, nowMs))
   }
 
-  /** An empty pull is an echo and an empty push is a call-back, so nodes of version 0.1 answer both. */
+  /** Requests an echo (as an empty pull) or a call-back (as an empty push), in a form that version 0.1 supports. */
   async #contact(
     { peerId, wish }: NonNullable<Question['contact']>,
     asker: string,
@@ -324,7 +323,7 @@ export class LocalBlobIndex {
     return { peers: [], providers: [], isContacted: ok }
   }
 
-  /** Gets the entries to a store node that the asker can use; undefined when no way is found. */
+  /** Copies the entries to a store node that the caller can use, and returns that node; undefined on failure. */
   async #relay(
     { entries, failed }: Question,
     asker: string,
@@ -343,7 +342,7 @@ export class LocalBlobIndex {
     return undefined
   }
 
-  /** Brings the entries to the store, and gives the bytes that moved; undefined when there is no way. */
+  /** Copies the entries to the store node. Returns the bytes transferred, or undefined on failure. */
   async #carry(
     entries: readonly Entry[],
     providers: readonly PeerRecord[],
@@ -358,12 +357,12 @@ export class LocalBlobIndex {
   }
 }
 
-/** The peers of a message, each once, and their places in it. */
+/** A message's deduplicated list of peers, which its other fields refer to by index. */
 class NamedPeers {
   readonly peers: PeerRecord[] = []
   readonly #indexes = new Map<string, number>()
 
-  /** Leaves out those for which there is no room. */
+  /** Adds the peers and returns their indexes, skipping peers beyond the limit. */
   indexesOf(peers: readonly PeerRecord[]): number[] {
     const indexes: number[] = []
     for (const peer of peers) {
@@ -377,7 +376,7 @@ class NamedPeers {
   }
 }
 
-/** What the submitter alone has at first: the entries that the graph names, without duplicates. */
+/** Returns the distinct source entries of the graph, which at first only the submitter has. */
 export function sourcesOf({ graph }: Pick<RequestWire, 'graph'>): Entry[] {
   const sources = new Map<Digest, Entry>()
   for (const derivation of graph.derivations)

@@ -1,4 +1,4 @@
-/** The sources of each active request should be on a store node, so that the submitter may go offline. */
+/** Copies the sources of each active request to a store node, so that the submitter can go offline. */
 import type { Request } from '../../../scheduler/state/model.ts'
 import type { Replicator } from '../../blobs/replicator.ts'
 import type { Driver } from '../driver/driver.ts'

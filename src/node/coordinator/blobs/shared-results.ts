@@ -5,7 +5,7 @@ import type { SignedResult } from '../../../wire/jobs/result.ts'
 import { RESULT_KEYS_MAX } from '../../../wire/work/work-messages.ts'
 import type { Driver } from '../driver/driver.ts'
 
-/** Results of one job that are told: one for each environment that it was built in. */
+/** Maximum number of results returned for a job, which has one per environment that it was built in. */
 const RESULTS_PER_KEY_MAX = 4
 
 interface SharedResultsDeps {
@@ -21,7 +21,7 @@ export class SharedResults {
     this.#deps = deps
   }
 
-  /** What is stored here; empty where nothing is. */
+  /** Returns the local action cache's results for the job keys. */
   async find(keys: readonly Digest[]): Promise<readonly SignedResult[]> {
     const { actions } = this.#deps
     return [...(await actions.resultsOf(keys)).values()]
@@ -29,7 +29,7 @@ export class SharedResults {
       .map(({ signed }) => actions.countersigned(signed))
   }
 
-  /** Takes in what a child, or a node below it, answered for. Gives those that were new. */
+  /** Imports results coordinated by a child or its descendants. Returns the new results. */
   takeFrom(child: string, results: readonly SignedResult[]): Promise<readonly SignedResult[]> {
     const { driver, mayBuild } = this.#deps
     const isBelow = (peerId: string): boolean =>
@@ -40,7 +40,7 @@ export class SharedResults {
     )
   }
 
-  /** What waits here may have been built above: asks for the results of all open jobs. */
+  /** Queries the parent for cached results of all open jobs. */
   async lookAbove(
     ask: (keys: readonly Digest[]) => Promise<readonly SignedResult[]>,
   ): Promise<void> {

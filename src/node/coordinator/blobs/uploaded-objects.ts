@@ -1,4 +1,4 @@
-/** Takes the store objects that clients upload at any node, unless the mesh has their paths, and audits each upload. */
+/** Indexes the store objects that clients upload to any node, unless their paths exist, and audits each upload. */
 import type { Logger } from 'pino'
 import type { Clock } from '../../../base/clock.ts'
 import { TokenBuckets } from '../../../base/token-bucket.ts'
@@ -16,7 +16,7 @@ import type { AuditLog } from '../../trust/audit-log.ts'
 import { checkWait } from '../calls/callers.ts'
 import { recordHashOf, uploadRecord, withSignatures } from '../../../gateway/nix/upload-records.ts'
 
-/** Uploads of one member. Each is a line of the audit log, whose size is bounded. */
+/** Upload rate limit per member. Each upload adds a line to the size-limited audit log. */
 const UPLOADS = { perSecond: 10, burst: 100_000 }
 
 interface UploadedObjectsDeps {
@@ -35,14 +35,14 @@ interface UploadedObjectsDeps {
 export class UploadedObjects {
   readonly #deps: UploadedObjectsDeps
   readonly #uploads = new TokenBuckets(UPLOADS)
-  /** Uploads of one path are decided one after the other. */
+  /** Pending decisions, used to serialize uploads of the same path. */
   readonly #deciding = new Map<string, Promise<boolean>>()
 
   constructor(deps: UploadedObjectsDeps) {
     this.#deps = deps
   }
 
-  /** Throws MESH0605. */
+  /** Accepts or refuses each uploaded object. Throws MESH0605 if the member exceeds the rate limit. */
   async take(uploads: NewObjects, by: string): Promise<ObjectsTaken> {
     const { node, discarded = [], derivations = [] } = uploads
     const objects = [...uploads.objects, ...derivations]
@@ -76,7 +76,7 @@ export class UploadedObjects {
       objects.find([hash]),
       objects.find([recordHashOf(hash)]),
     ])
-    // Under the name of a derivation the index has the log of its build, so only the record has the file.
+    // The index maps a derivation's path to its build log, so the .drv file is only in the upload record.
     const isFile = isDerivation(path)
     if (isFile && upload === undefined) return false
     if (indexed && (indexed.upload !== undefined || isDerivation(indexed.path) !== isFile))
@@ -99,7 +99,7 @@ export class UploadedObjects {
     return true
   }
 
-  /** The node that took the upload may be a laptop, which sleeps soon. */
+  /** Copies the closure to this node, since the node that received the upload may be a laptop about to sleep. */
   async #copy({ closure }: IndexedObject, node: string): Promise<void> {
     const { blobs, replicator, log, self, recordOf, signal } = this.#deps
     if (!self().roles.includes('store')) return

@@ -24,7 +24,7 @@ import type { Document } from '../../state/documents.ts'
 const StoredCache = CatalogCache.extend({
   by: text(256),
   atWallMs: WallMs,
-  /** Catalogs up to this version have no later id, and no other clearings. */
+  /** Catalog version up to which this cache's `id` and `cleared` are known to be current. */
   idVersion: CatalogVersion.optional(),
 })
 export type StoredCache = z.infer<typeof StoredCache>
@@ -44,9 +44,9 @@ export type StoredCacheToken = z.infer<typeof StoredCacheToken>
 
 const StoredNode = CatalogNode.extend({
   endpoint: EndpointUrls.optional(),
-  /** When the root noticed that it was gone; absent while it is there. */
+  /** Time at which the root noticed that the node was offline; absent while it is online. */
   goneAtWallMs: WallMs.optional(),
-  /** The node has announced its stop. */
+  /** Set if the node announced its shutdown. */
   isExpectedBack: z.literal(true).optional(),
 })
 export type StoredNode = z.infer<typeof StoredNode>
@@ -55,14 +55,14 @@ const Stored = z.object({
   v: z.literal(1),
   version: CatalogVersion,
   caches: z.array(StoredCache).max(CACHES_MAX),
-  /** The oldest first. */
+  /** Cache tokens, oldest first. */
   tokens: z.array(StoredCacheToken).max(CACHE_TOKENS_MAX),
-  /** The longest serving first. */
+  /** Nodes that serve caches, longest-serving first. */
   nodes: z.array(StoredNode).max(CACHE_NODES_MAX),
 })
 export type CacheState = Readonly<z.infer<typeof Stored>>
 
-/** Returns the parts that change, or throws to change nothing. `version` is that of the state afterwards. */
+/** Returns the changed fields of the state, or throws to abort. `version` is the new state's version. */
 type Change = (
   state: CacheState,
   version: number,
@@ -71,7 +71,7 @@ type Change = (
 export class CacheBook {
   readonly #clock: Clock
   readonly #document: Document
-  /** The times of catalogs whose changes the stored state may lack. */
+  /** Ranges of catalog versions (timestamps) whose changes may be missing from the stored state. */
   #gaps: LostTime[]
   #state: CacheState
   #hasFile: boolean
@@ -79,7 +79,7 @@ export class CacheBook {
   #last: Promise<unknown> = Promise.resolve()
   #onChange: () => void = () => undefined
 
-  /** Throws MESH0104 and MESH0109. */
+  /** Loads the stored state. Throws MESH0104 and MESH0109. */
   constructor({ clock }: { readonly clock: Clock }, document: Document, lost?: LostTime) {
     const stored = readPrivateObject(Stored, document, {
       holds: 'the named caches and their tokens',
@@ -103,7 +103,7 @@ export class CacheBook {
     return this.#state.caches.length > 0 && this.#gaps.some((gap) => isLost(gap, version))
   }
 
-  /** Takes the revocations and clearings of a catalog that this root has signed and lost. Throws as `restrict` does. */
+  /** Reapplies revocations and cache clears from a catalog that this root signed but lost. Throws like `restrict`. */
   async recover(later: Catalog, newId: () => string): Promise<void> {
     const { version } = later
     if (!this.lacks(version)) return
@@ -121,17 +121,17 @@ export class CacheBook {
     this.#onChange = listener
   }
 
-  /** Makes a change that counts once it is on disk. Throws MESH0503 with nothing changed. */
+  /** Applies a change once it is on disk. Throws MESH0503 and changes nothing if the write fails. */
   grant(change: Change): Promise<CacheState> {
     return this.#inTurn(change, { isUrgent: false })
   }
 
-  /** Makes a change that takes rights or entries away. It counts even if it cannot be stored, which then throws MESH0503. */
+  /** Applies a change that removes permissions or entries. If the write fails, applies it anyway and throws MESH0503. */
   restrict(change: Change): Promise<CacheState> {
     return this.#inTurn(change, { isUrgent: true })
   }
 
-  /** Stores a restriction that could not be stored before. */
+  /** Retries a failed write of the state. */
   async storeAgain(): Promise<void> {
     if (!this.#isStored) await this.grant(() => ({}))
   }
@@ -159,7 +159,7 @@ export class CacheBook {
     return done
   }
 
-  /** A single node that never had a cache or a token has no file. */
+  /** Writes the state, except on a standalone node that has never had a cache or token. */
   async #write(state: CacheState): Promise<void> {
     const isAlone = state.nodes.every(({ record }) => record.roles.includes('root'))
     if (!this.#hasFile && isAlone && state.caches.length + state.tokens.length === 0) return
@@ -168,7 +168,7 @@ export class CacheBook {
   }
 }
 
-/** Grants nothing, and leaves alone what was made or cleared after that catalog. */
+/** Returns the state with the restrictions of `later` applied. Skips caches and tokens created or cleared since. */
 function restrictedBy(
   later: Catalog,
   { caches, tokens }: CacheState,
@@ -195,7 +195,7 @@ function restrictedBy(
   }
 }
 
-/** Throws MESH0601. */
+/** Returns the cache with this name, or throws MESH0601. */
 export function cacheNamed({ caches }: CacheState, name: string): StoredCache {
   const cache = caches.find((one) => one.name === name)
   if (cache !== undefined) return cache

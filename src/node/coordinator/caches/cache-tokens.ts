@@ -19,7 +19,7 @@ import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
 import { cacheNamed, type CacheBook, type StoredCacheToken } from './cache-book.ts'
 import type { CatalogFeed } from './catalog-feed.ts'
 
-/** Usable tokens of one member who is no operator. */
+/** Maximum number of usable tokens for a member who is not an operator. */
 const MEMBER_TOKENS_MAX = 50
 
 interface TokensDeps {
@@ -101,7 +101,7 @@ export class CacheTokens {
     await this.#deps.feed.confirmed()
   }
 
-  /** A revoked member may have kept the tokens that it made. A later member may have its name. */
+  /** Revokes the tokens that members created before their revocation. A later member may reuse the name. */
   revokeOf(revocations: readonly Revocation[]): Promise<void> {
     return this.#revokeAll(({ by, atWallMs }) =>
       revocations.some(

@@ -1,4 +1,4 @@
-/** Builds the views of named caches from the root's book, its history and the reports of the nodes. */
+/** Builds the API views of named caches from the root's registry, traffic history and node reports. */
 import { listSome } from '../../../base/units.ts'
 import type { Holding } from '../../../wire/caches/cache-catalog.ts'
 import type { CacheDetail, CacheNodeView, CacheView, Span } from '../../../wire/caches/caches.ts'
@@ -20,7 +20,7 @@ export class CacheViews {
     this.#deps = deps
   }
 
-  /** The fullest of the replicas: one that is catching up has less. */
+  /** Returns the usage of the replica with the most entries, since others may still be catching up. */
   holdingOf(cache: StoredCache): Holding | undefined {
     const holdings = this.#deps.book.state.nodes.flatMap(
       (node) => this.#holdingAt(node, cache) ?? [],

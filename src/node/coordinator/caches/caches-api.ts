@@ -67,7 +67,7 @@ export interface CachesApiDeps extends Pick<
 
 type Settings = Pick<TrustConfig, 'oidc' | 'cacheTags'>
 
-/** Throws MESH0104 and MESH0109. */
+/** Loads the cache registry and traffic history. Throws MESH0104 and MESH0109. */
 export async function openCachesApi(
   deps: CachesApiDeps,
   options: { readonly data: string; readonly settings: Settings },
@@ -125,7 +125,7 @@ class CachesApi implements AsyncDisposable {
     this.#following = trust.onFacts(() => void this.followRevocations())
   }
 
-  /** Revokes the tokens of revoked members. Never rejects: what cannot be stored is in force all the same. */
+  /** Revokes the tokens of revoked members. Never rejects: revocations take effect even if they cannot be stored. */
   async followRevocations(): Promise<void> {
     const { trust, log } = this.#deps
     await this.tokens
@@ -145,7 +145,7 @@ class CachesApi implements AsyncDisposable {
     await this.#feed.confirmed()
   }
 
-  /** The last reports of the connected keepers other than this one. */
+  /** Returns the last reported replication state of each connected keeper except `peerId`. */
   copiesExcept(peerId: string): CopiesState[] {
     return this.#book.state.nodes.flatMap((node) =>
       node.record.peerId === peerId ? [] : (this.#feed.replicaOf(node)?.copies ?? []),
@@ -160,7 +160,7 @@ class CachesApi implements AsyncDisposable {
 
   /** Chooses the keepers now, and returns the nodes of the catalog. */
   async place(): Promise<CacheState['nodes']> {
-    // The write may wait for an etcd that was stopped first.
+    // The write may hang if etcd was stopped before this node.
     using limit = deadline(this.#deps.clock, PLACE_MS, () => new Error('the write is slow'))
     await orAborted(this.#feed.place(), limit.signal).catch(() => undefined)
     return this.#book.state.nodes
@@ -230,7 +230,7 @@ class CachesApi implements AsyncDisposable {
       shares.reduce((sum, share) => sum + share[field], 0)
     const state = await this.#book.restrict((before, version) =>
       withCache(before, cache.name, ({ cleared, ageMs }) => {
-        // A version is a time, and what was cleared an age ago has expired everywhere.
+        // Versions are timestamps, and entries cleared more than `ageMs` ago have expired on every node.
         const isFull = cleared.length >= CLEARED_WRITERS_MAX
         const kept = cleared.filter(
           (mark) => !isWriter(writer, mark.writer) && (!isFull || version - mark.version < ageMs),
@@ -251,8 +251,8 @@ class CachesApi implements AsyncDisposable {
   }
 
   /**
-   * Throws MESH0601 for a name that is nobody's and MESH0602 for one of several writers, since the entries of the writer
-   * that was meant would stay. The reports of the nodes lag, so a name counts also without known entries.
+   * Resolves a writer's name. Throws MESH0601 if it is unknown and MESH0602 if it is ambiguous, since the intended
+   * entries would not be cleared. Node reports lag, so a writer need not have known entries.
    */
   #writerNamed(cache: StoredCache, by: string): string {
     const writers = (this.#views.holdingOf(cache)?.writers ?? []).map(({ writer }) => writer)
@@ -346,7 +346,7 @@ class CachesApi implements AsyncDisposable {
 
   async grant(call: UserCall): Promise<{ grant: string }> {
     const { token } = parseWith(GrantOrder, bodyOf(call), 'OIDC token')
-    // The head is taken first: the rules may change while the token is verified.
+    // Read the header first: the rules may change while the token is verified.
     const { head } = this.#feed
     const grant = { ...head, ...(await (await this.#grants.get()).grant(token)) }
     return { grant: Buffer.from(signObject(GRANT, grant, this.#deps.signer)).toString('base64') }

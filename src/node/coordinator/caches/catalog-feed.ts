@@ -1,4 +1,4 @@
-/** Gives the root's catalog of caches to the nodes that ask, takes their reports, and decides which of them serve caches. */
+/** Serves the root's cache catalog to nodes, collects their reports, and chooses the nodes that serve caches. */
 import { isDeepStrictEqual } from 'node:util'
 import type { Logger } from 'pino'
 import type { Clock } from '../../../base/clock.ts'
@@ -27,18 +27,18 @@ import { checkSpeaksFor } from '../../trust/speaks-for.ts'
 import type { CacheBook, CacheState, StoredCacheToken, StoredNode } from './cache-book.ts'
 import { KEEPERS, placed, rankedKeepers, type Candidate } from './placement.ts'
 
-/** A call waits this long for a change. Nodes on its way give the root 15 s. */
+/** Maximum duration of a long poll. Forwarding nodes time out after 15 s. */
 const HOLD_MS = 10_000
-/** Nodes that serve no cache ask this often. */
+/** Polling interval of nodes that serve no cache. */
 const IDLE_MS = 2 * 60_000
-/** They ask more often while few do, since they have to know the present keepers when the root fails. */
+/** Shorter polling interval, used while few nodes poll: they need to know the current keepers if the root fails. */
 const EAGER_MS = 10_000
 const EAGER_CALLS = { perSecond: 5, burst: 50 }
-/** A node that the root does not know yet, because it has just connected to a relay. */
+/** Retry delay for a node that has just connected to a relay and is not yet known to the root. */
 const UNKNOWN_MS = 1_000
-/** A command waits this long for the nodes to apply its change. */
+/** Maximum time that a command waits for the nodes to apply its change. */
 const CONFIRM_MS = 3_000
-/** The next keepers wait for changes too, so that they begin at once when they are chosen. */
+/** Number of standby keepers that also long-poll, so that they start as soon as they are chosen. */
 const WAITING_KEEPERS = 8 * KEEPERS
 const EAGER_ASKERS_MAX = 64
 
@@ -57,13 +57,13 @@ export interface FeedDeps {
   readonly certificate: () => Uint8Array<ArrayBuffer> | undefined
   readonly book: CacheBook
   readonly self: () => PeerRecord
-  /** The record of a connected node, or of the root itself. */
+  /** Returns the record of a connected node or the root itself. */
   readonly recordOf: (peerId: string) => PeerRecord | undefined
   readonly hasBucket: (peerId: string) => boolean
   readonly isLeaving: (peerId: string) => boolean
   readonly isRevoked: (peerId: string) => boolean
   readonly isSuspended: (token: StoredCacheToken) => boolean
-  /** A node needs one of these tags to hold caches; empty allows every store node. */
+  /** Returns the tags of which a node needs one to hold caches; empty allows every store node. */
   readonly holderTags: () => readonly string[]
   readonly rulesVersion: () => number
   readonly signal: AbortSignal
@@ -71,7 +71,7 @@ export interface FeedDeps {
 
 export class CatalogFeed {
   readonly #deps: FeedDeps
-  /** Store nodes and endpoints, as long as they are connected. */
+  /** The connected store nodes and endpoints that poll the catalog. */
   readonly #askers = new Map<string, Asker>()
   readonly #changed: Alarm
   readonly #confirmed: Alarm
@@ -89,7 +89,7 @@ export class CatalogFeed {
     deps.book.onChange(() => this.#changed.ring())
   }
 
-  /** The head of whatever the root signs about caches. */
+  /** The header of all catalogs and grants that the root signs. */
   get head(): SignedByRoot {
     const { signer, certificate, book } = this.#deps
     return {
@@ -136,7 +136,7 @@ export class CatalogFeed {
     return this.#eagerCalls.take('', this.#deps.clock.nowMs()) === 0 ? EAGER_MS : IDLE_MS
   }
 
-  /** Whether the node may change the placement now. A thousand workers that connect at once are left to the next beat. */
+  /** Returns whether this node should trigger placement now. Mass connections wait for the periodic placement. */
   #isNews(
     record: PeerRecord,
     endpoint: EndpointUrls | undefined,
@@ -154,7 +154,7 @@ export class CatalogFeed {
     if (asker !== undefined) asker.replica = replica
   }
 
-  /** Takes a cleared writer out of the reports, which the nodes correct only when they have removed its entries. */
+  /** Removes a cleared writer from the stored reports, which nodes only update after deleting its entries. */
   forgetWriter(cache: string, name: string): void {
     for (const { replica } of this.#askers.values())
       for (const holding of replica?.holdings.filter((one) => one.cache === cache) ?? []) {
@@ -167,7 +167,7 @@ export class CatalogFeed {
       }
   }
 
-  /** Undefined for a node that is not connected. Throws MESH0603 if the caller is another member. */
+  /** Returns the node's record, or undefined if it is offline. Throws MESH0603 if the caller is another member. */
   #recordOf(peerId: string, { user }: Principal): PeerRecord | undefined {
     const record = this.#deps.recordOf(peerId)
     if (record !== undefined) checkSpeaksFor(record, user)
@@ -190,7 +190,7 @@ export class CatalogFeed {
     return Buffer.from(signObject(CATALOG, catalog, this.#deps.signer)).toString('base64')
   }
 
-  /** The root is always listed, since the other nodes read its log of the built-in caches. */
+  /** Adds the root to the list if missing, since the other nodes read its log of the built-in caches. */
   #withRoot(nodes: readonly StoredNode[]): CatalogNode[] {
     const listed = nodes.map(({ record, hasIndex, isKeeper }) => ({ record, hasIndex, isKeeper }))
     const root = this.#deps.self()
@@ -201,7 +201,7 @@ export class CatalogFeed {
     ]
   }
 
-  /** Chooses the nodes anew. Never rejects. */
+  /** Recomputes which nodes serve caches. Never rejects. */
   place(): Promise<void> {
     const { log } = this.#deps
     this.#placing = this.#placing
@@ -254,7 +254,7 @@ export class CatalogFeed {
     return this.#askers.has(record.peerId) && this.#deps.recordOf(record.peerId) !== undefined
   }
 
-  /** The last report of a node with an index; undefined while it is offline. */
+  /** Returns the last report of a node that has a cache index; undefined while it is offline. */
   replicaOf(node: StoredNode): ReplicaState | undefined {
     return node.hasIndex && this.isOnline(node)
       ? this.#askers.get(node.record.peerId)?.replica

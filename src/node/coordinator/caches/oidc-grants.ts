@@ -24,7 +24,7 @@ import { confinedUser } from '../../trust/vm-policy.ts'
 import { CLOCK_TOLERANCE_MS, OidcIssuer } from './oidc-issuer.ts'
 import { isIssuer, mismatchOf, rightsOf, type Claims } from './oidc-rules.ts'
 
-/** Tokens whose first use is remembered; of more the oldest is valid only until it expires. */
+/** Maximum number of tokens whose first use is remembered. The oldest is evicted and falls back to its own expiry. */
 const SEEN_MAX = 20_000
 const USER_CHARS_MAX = 180
 const REASONS_CHARS_MAX = 600
@@ -41,7 +41,7 @@ export class OidcGrants {
   readonly #deps: GrantsDeps
   readonly #document: Document
   readonly #seen = new BoundedMap<Digest, number>(SEEN_MAX)
-  /** Only issuers that a rule has named. */
+  /** Verifiers by issuer URL, created only for issuers that appear in a rule. */
   readonly #issuers = new Map<string, OidcIssuer>()
 
   constructor(deps: GrantsDeps, document: Document) {
@@ -54,7 +54,7 @@ export class OidcGrants {
     for (const [digest, wallMs] of seen ?? []) this.#seen.set(digest, wallMs)
   }
 
-  /** Throws MESH0607, or MESH0504 while the issuer cannot be reached. */
+  /** Exchanges a token for a grant. Throws MESH0607 if it is refused, or MESH0504 if the issuer is unreachable. */
   async grant(token: string): Promise<Omit<Grant, keyof SignedByRoot>> {
     const { clock, principals } = this.#deps
     const digest = sha256(token)
@@ -62,7 +62,7 @@ export class OidcGrants {
     const matching = await this.#verified(token, claims, this.#seen.has(digest))
     const nowWallMs = clock.wallMs()
     const firstSeenWallMs = this.#seen.get(digest) ?? (await this.#note(digest, nowWallMs))
-    // No grant lasts longer than the longest rule may, whatever the issuer says.
+    // Cap the issuer's expiry at the maximum validity that a rule may have.
     const expiresWallMs = Math.min(
       Math.floor(Number(claims['exp']) * 1000) + CLOCK_TOLERANCE_MS,
       nowWallMs + VALID_MS_MAX,
@@ -102,7 +102,7 @@ export class OidcGrants {
     }
   }
 
-  /** The rules that match. Only the holder of a genuine token learns which of its claims matches none. */
+  /** Verifies the token and returns the matching rules. Mismatched claims are only reported for a genuine token. */
   async #verified(token: string, claims: Claims, isKnown: boolean): Promise<OidcRule[]> {
     const { clock, rules } = this.#deps
     const ofIssuer = rules().filter(({ issuer }) => isIssuer(issuer, String(claims['iss'])))

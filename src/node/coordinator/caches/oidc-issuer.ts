@@ -8,17 +8,17 @@ import { openOutward } from '../../../store/outward.ts'
 import { isIssuerUrl } from '../../config/oidc-settings.ts'
 import { isIssuer } from './oidc-rules.ts'
 
-/** Keys are fetched again after this time, or earlier if their `max-age` says so. */
+/** Maximum age of cached keys before a refresh; a lower `max-age` takes precedence. */
 const FRESH_MS = 10 * 60_000
-/** While the issuer is down, its last keys count for this long. */
+/** Maximum age of cached keys while the issuer is down. */
 const STALE_MS = 24 * 3600_000
-/** The least time between two fetches, however many tokens name an unknown key. */
+/** Minimum interval between key fetches, however many tokens refer to an unknown key. */
 const GAP_MS = 1_000
-/** After a failed fetch, tokens do not wait for the issuer for this long. */
+/** Time after a failed fetch during which cached keys are used without a refresh. */
 const DOWN_MS = 10_000
 const ANSWER_MS = 4_000
 const DOCUMENT_BYTES_MAX = 1024 * 1024
-/** The clocks of issuer and root may differ by this much. */
+/** Maximum clock skew between the issuer and the root. */
 export const CLOCK_TOLERANCE_MS = 60_000
 
 const Discovery = z.object({ issuer: z.string(), jwks_uri: z.string().refine(isIssuerUrl) })
@@ -43,7 +43,7 @@ export class OidcIssuer {
     this.#url = url.replace(/\/+$/, '')
   }
 
-  /** Checks signature and times, but no other claim. Throws MESH0607, or MESH0504 if the issuer's keys cannot be had. */
+  /** Verifies the signature and time claims only. Throws MESH0607, or MESH0504 if the issuer's keys are unavailable. */
   async verify(token: string): Promise<void> {
     const keyOf: JWTVerifyGetKey = async (...asked) => {
       const known = this.#keys

@@ -4,17 +4,17 @@ import type { OidcRule } from '../../config/oidc-settings.ts'
 
 export type Claims = Readonly<Record<string, unknown>>
 
-/** Issuers are written with and without a last slash. */
+/** Compares two issuer URLs, ignoring trailing slashes. */
 export const isIssuer = (a: string, b: string): boolean =>
   a.replace(/\/+$/, '') === b.replace(/\/+$/, '')
 
-/** A claim may be a list, and GitLab writes truth values as text where others do not. */
+/** Returns a claim's values as strings. A claim may be a list, and GitLab encodes booleans as strings. */
 const textsOf = (claim: unknown): string[] =>
   [claim]
     .flat()
     .flatMap((one) => (['string', 'number', 'boolean'].includes(typeof one) ? [String(one)] : []))
 
-/** Why the rule is not for these claims, with the token's value and without the rule's; undefined if it is. */
+/** Describes the first claim, if any, that does not match the rule, without revealing the expected value. */
 export function mismatchOf(rule: OidcRule, claims: Claims): string | undefined {
   const shown = (name: string): string => `${name} is ${JSON.stringify(claims[name]) ?? 'absent'}`
   if (!textsOf(claims['iss']).some((issuer) => isIssuer(issuer, rule.issuer))) return shown('iss')
@@ -28,18 +28,18 @@ export function mismatchOf(rule: OidcRule, claims: Claims): string | undefined {
 }
 
 export interface OidcRights {
-  /** The first rule that lets the holder write, or else the first that matches. */
+  /** Name of the first rule that grants write access, or else of the first matching rule. */
   readonly rule: string
   readonly read: string[]
   readonly write: string[]
   readonly maySubmit: boolean
-  /** One matching rule is enough, also after it has ended. */
+  /** Whether any matching rule, even an expired one, requires jobs to run in a VM. */
   readonly requiresVm: boolean
-  /** The end of the rule that ends first. */
+  /** Earliest expiry among the rules in effect. */
   readonly notAfterWallMs: number
 }
 
-/** The rights of all matching rules together; undefined once all of them have ended for this token. */
+/** Returns the combined rights of the matching rules, or undefined if all have expired for this token. */
 export function rightsOf(
   matching: readonly OidcRule[],
   times: {

@@ -7,40 +7,40 @@ import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import type { StoredNode } from './cache-book.ts'
 
 export const KEEPERS = 2
-/** A keeper that announced its stop is replaced after this time: a restart or an upgrade takes less. */
+/** Delay before replacing a keeper that announced its shutdown; long enough for a restart or upgrade. */
 export const REPLACE_MS = 10 * 60_000
-/** The same for a keeper that vanished. */
+/** Delay before replacing a keeper that went offline unannounced. */
 export const REPLACE_LOST_MS = 30_000
 const SUCCESSOR_MS = 60_000
-/** A node that is gone for this long is no longer listed. Until then it may come back with entries that no other has. */
+/** Time that an offline node stays in the catalog, since it may return with entries that no other node has. */
 export const FORGET_MS = 7 * 24 * 3600_000
 
-/** A node that is connected, and has asked for the catalog. */
+/** A connected node that has requested the catalog. */
 export interface Candidate {
   readonly record: PeerRecord
   readonly endpoint: EndpointUrls | undefined
-  /** The node's roles and tags allow it to hold caches. */
+  /** Whether the node's roles and tags allow it to hold caches. */
   readonly mayHold: boolean
   readonly isRoot: boolean
   /** When the node connected. */
   readonly sinceWallMs?: number
   readonly hasBucket?: boolean
-  /** Other machines can dial it. */
+  /** Whether other machines can dial the node. */
   readonly isReachable: boolean
-  /** The nodes whose entries and values it has copied. */
+  /** Peer ids of the nodes whose entries and values this node has copied. */
   readonly copiedFrom: readonly string[]
-  /** Set while the node stops. An ephemeral node leaves for good. */
+  /** Set while the node shuts down; 'for good' if the node is ephemeral. */
   readonly leaves?: 'for now' | 'for good'
 }
 
-/** Endpoints come first, since they serve the values. The root comes late, to keep it out of the data path. */
+/** Ranks a candidate: endpoints first, since they serve values, and the root late, to keep it off the data path. */
 function rankOf({ record, endpoint, isRoot, isReachable }: Candidate): number {
   if (endpoint !== undefined) return 0
   if (!isReachable) return 4
   return isRoot ? 3 : record.roles.includes('worker') ? 2 : 1
 }
 
-/** The nodes that may be keepers, the best first. Among equals the order of `nodes` counts. */
+/** Returns the nodes eligible as keepers, best first. Ties keep the order of `nodes`. */
 export function rankedKeepers(
   nodes: readonly StoredNode[],
   candidates: ReadonlyMap<string, Candidate>,
@@ -51,12 +51,12 @@ export function rankedKeepers(
   const ranked = [...new Set([...keepers, ...candidates.values()])]
     .filter(({ mayHold, leaves }) => mayHold && leaves === undefined)
     .toSorted((a, b) => rankOf(a) - rankOf(b))
-  // Entries reach the bucket only through a keeper that has it.
+  // Entries only reach the bucket through a keeper that has the bucket configured.
   const saver = ranked.find(({ hasBucket }) => hasBucket === true)
   return saver === undefined ? ranked : [...new Set([saver, ...ranked])]
 }
 
-/** A store node that connected after the keeper was lost, or shortly before, is taken for its replacement. */
+/** Returns whether a likely replacement connected after the keeper went offline, or shortly before. */
 function hasSuccessor(
   { goneAtWallMs = Infinity }: StoredNode,
   candidates: ReadonlyMap<string, Candidate>,
@@ -79,7 +79,7 @@ export function placed(
   const gone = nodes
     .filter((node) => !candidates.has(node.record.peerId) && goneMs(node) < FORGET_MS)
     .map((node) => ({ ...node, goneAtWallMs: node.goneAtWallMs ?? nowWallMs }))
-  // A name that has come back with another key belongs to a node with an empty data directory.
+  // Do not wait for a keeper whose name has reappeared with a new key: its data directory was wiped.
   const awaited = [
     ...gone.filter(
       (node) =>
@@ -114,7 +114,7 @@ export function placed(
   const order = [...known.keys()]
   const seniority = ({ record }: StoredNode): number =>
     known.has(record.peerId) ? order.indexOf(record.peerId) : order.length
-  // Beyond the limit, nodes that are gone give way first, and keepers never do.
+  // Over the limit, drop offline nodes first and keepers last.
   return [
     ...present.toSorted((a, b) => Number(b.isKeeper) - Number(a.isKeeper)),
     ...gone.toSorted((a, b) => goneMs(a) - goneMs(b)),

@@ -26,12 +26,12 @@ const STEPS: Readonly<Record<Span, { readonly stepMs: number; readonly count: nu
   '1d': { stepMs: 15 * MINUTE_MS, count: 96 },
   '30d': { stepMs: 360 * MINUTE_MS, count: 120 },
 }
-/** Users with counts of their own in one step, and in one view. The rest are counted together. */
+/** Maximum number of users counted separately per interval and per view. The rest are aggregated. */
 const USERS_MAX = 32
 const STORE_MS = MINUTE_MS
 
 const Sums = z.array(z.tuple([z.string(), Traffic]))
-/** `at` is the number of the step since the epoch, and `bytes` the last size that was reported in it. */
+/** Traffic in one interval. `at` is its index since the Unix epoch, and `bytes` the last reported cache size. */
 const Step = z.object({ at: z.int(), tools: Sums, users: Sums, bytes: z.int().optional() })
 type Step = z.infer<typeof Step>
 const Stored = z.array(z.tuple([z.string(), z.record(Span, z.array(Step))]))
@@ -40,7 +40,7 @@ export class TrafficHistory {
   readonly #clock: Clock
   readonly #log: Logger
   readonly #file: string
-  /** By the name of the cache. Only steps in which something happened are kept, the oldest first. */
+  /** Non-empty intervals by cache name, oldest first. */
   #caches = new Map<string, Record<Span, Step[]>>()
   #changedAtMs: number | undefined
   #storing: Promise<void> = Promise.resolve()
@@ -51,7 +51,7 @@ export class TrafficHistory {
     this.#file = file
   }
 
-  /** A file that cannot be read is an empty history. */
+  /** Loads the history file; starts empty if it is unreadable. */
   async load(): Promise<void> {
     try {
       this.#caches = new Map(Stored.parse(JSON.parse(await readFile(this.#file, 'utf8'))))
@@ -145,7 +145,7 @@ export class TrafficHistory {
     if (this.#clock.nowMs() - (this.#changedAtMs ?? Infinity) >= STORE_MS) void this.store()
   }
 
-  /** Never rejects. */
+  /** Writes the history file if it has changed. Never rejects. */
   store(): Promise<void> {
     if (this.#changedAtMs === undefined) return this.#storing
     this.#changedAtMs = undefined

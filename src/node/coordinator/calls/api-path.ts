@@ -4,14 +4,14 @@ import { shortened } from '../../../base/shortened.ts'
 
 const SHOWN_CHARS_MAX = 200
 
-/** Throws MESH0210. */
+/** Parses an API path. Throws MESH0210 if it is malformed. */
 export function urlOfPath(path: string): URL {
   const url = URL.parse(path, 'http://mesh')
   if (url === null) throw malformed(path)
   return url
 }
 
-/** One word of a path, as it is meant. Throws MESH0210. */
+/** Percent-decodes a path segment. Throws MESH0210 if it is malformed. */
 export function decodeWord(word: string): string {
   try {
     return decodeURIComponent(word)

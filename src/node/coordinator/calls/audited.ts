@@ -7,7 +7,7 @@ import type { AuditLog } from '../../trust/audit-log.ts'
 import { checkWait } from './callers.ts'
 import { byOf, type UserCall } from './user-call.ts'
 
-/** Of one member: the log has a bounded size, and nobody is to push out what others did within the last days. */
+/** Command rate limit per member, so that no member can flush recent entries out of the size-limited audit log. */
 const ORDERS = { perSecond: 5, burst: 10_000 }
 
 export class AuditedOrders {
@@ -18,7 +18,7 @@ export class AuditedOrders {
     this.#log = log
   }
 
-  /** Does the work of an order, and records who gave it. Throws MESH0605 for a member that gives too many orders. */
+  /** Runs a command and records it in the audit log. Throws MESH0605 if the member exceeds the rate limit. */
   async obey<T>(
     {
       route,
@@ -41,7 +41,7 @@ export class AuditedOrders {
   }
 }
 
-/** What is denied is on record as well. */
+/** Runs `work`, and adds an audit entry if it fails with a permission error. */
 export async function withRefusals<T>(
   log: AuditLog,
   deed: Parameters<AuditLog['add']>[0],

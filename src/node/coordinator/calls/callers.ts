@@ -10,9 +10,9 @@ import type { Graph } from '../../../wire/jobs/derivation.ts'
 import type { Principal } from '../../trust/principals.ts'
 import { TimeShares, type TimeSharesDeps } from '../../links/time-shares.ts'
 
-/** Of this thread's time for the questions of one member: a tenth, and five seconds at once after a rest. */
+/** Event loop time in ms for one member's queries: 10% on average, in bursts of up to five seconds. */
 const TIME = { perSecond: 100, burst: 5_000 }
-/** Of the journal, which keeps whatever was accepted until the next start. */
+/** Rate limit on one member's submitted bytes, all of which go into the journal. */
 const SUBMITTED_BYTES = { perSecond: 128 * 1024, burst: 256 * 1024 * 1024 }
 
 type Asking = Pick<Principal, 'user'>
@@ -27,19 +27,19 @@ export class Callers {
     this.#time = new TimeShares(deps, TIME)
   }
 
-  /** The rest of this turn of the event loop is for this question. Throws MESH0605 where there were too many. */
+  /** Charges the rest of this event loop turn to the member. Throws MESH0605 if the member's budget is used up. */
   begin({ user }: Asking): void {
     const member = memberOf(user)
     checkWait(this.#time.waitMs(member), `the queries of ${member} take too much time`)
     this.#time.begin(member)
   }
 
-  /** Resolves when there is time for somebody who is told of changes. */
+  /** Resolves when the member's time budget allows another event stream update. */
   turn({ user }: Asking): Promise<void> {
     return new Promise((resolve) => this.#time.next(memberOf(user), resolve))
   }
 
-  /** Throws MESH0605 for who has submitted too much lately. */
+  /** Charges the graph's size to the member. Throws MESH0605 if the member exceeds the rate limit. */
   submits({ user }: Asking, graph: Graph): void {
     const member = memberOf(user)
     const nowMs = this.#clock.nowMs()
@@ -48,7 +48,7 @@ export class Callers {
   }
 }
 
-/** Throws MESH0605 where there is a time to wait. */
+/** Throws MESH0605 (rate limited) unless `waitMs` is zero. */
 export function checkWait(waitMs: number, message: string): void {
   if (waitMs === 0) return
   throw new MeshError('MESH0605', message, {

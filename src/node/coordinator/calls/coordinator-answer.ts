@@ -3,7 +3,7 @@ import type { RequestView } from '../../../wire/api/api.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import { REQUEST_TEXT_MAX, type Owner } from '../../../wire/work/work-messages.ts'
 
-/** A request that is submitted once more may have thousands of outputs or failures by then: it is asked for instead. */
+/** Builds the response. Omits an oversized view, as a resubmitted request may have; the caller then queries it. */
 export function coordinatorAnswer(
   { name, peerId }: Pick<PeerRecord, 'name' | 'peerId'>,
   view: RequestView,

@@ -12,7 +12,7 @@ import type { Principals } from '../../trust/principals.ts'
 import type { Coordinator } from './coordinator.ts'
 import { queryCoordinator } from './query-coordinator.ts'
 
-/** Everything is asked in the name of this node. */
+/** Calls the coordinator with this node's identity. */
 export class CoordinatorPort implements BlobIndex {
   readonly #peerId: string
   readonly #principals: Principals
@@ -42,7 +42,7 @@ export class CoordinatorPort implements BlobIndex {
     return this.#coordinator.token(holder, { via: undefined, signal })
   }
 
-  /** The answer of the owner to an order. Never throws: errors are answers. */
+  /** Sends a POST to the coordinator. Never throws: errors are returned as responses. */
   async order(path: string, body: string): Promise<ApiAnswer> {
     try {
       const by = { principal: this.#principals.node }
@@ -52,7 +52,7 @@ export class CoordinatorPort implements BlobIndex {
     }
   }
 
-  /** The JSON that the owner answers an order with. Throws what the owner refuses with. */
+  /** Calls the coordinator and returns the JSON response. Throws on an error response. */
   async ask(path: string, body: string): Promise<unknown> {
     return queryCoordinator(
       { coordinator: this.#coordinator, by: { principal: this.#principals.node } },

@@ -29,38 +29,38 @@ import type { ParentStatus } from '../../links/parents.ts'
 import type { ChildCall } from '../../trust/link-rules.ts'
 import type { Caller } from '../../trust/principals.ts'
 
-/** Hops that a question may take up the tree: beyond it two nodes name each other as parents. */
+/** Maximum hops of a call up the tree. Exceeding it indicates a cycle of parents. */
 const HOPS_MAX = 16
 
-/** A question of the API as it travels to the owner. */
+/** An API call as forwarded to the coordinator. */
 export interface ApiCall {
   readonly verb: 'GET' | 'POST'
   /** Path and query, such as `/api/jobs?request=r-…`. */
   readonly path: string
   readonly body: string
   readonly by: Caller
-  /** Nodes that it went through. */
+  /** Number of nodes that have forwarded the call. */
   readonly hops: number
 }
 
-/** How a question of a child got here. */
+/** The origin and cancellation signal of a forwarded call. */
 export interface Passed {
-  /** The child; undefined for questions of this node itself. */
+  /** Peer id of the child that sent the call; undefined for local calls. */
   readonly via: string | undefined
-  /** Nodes that it went through. */
+  /** Number of nodes that have forwarded the call. */
   readonly hops: number
   readonly signal: AbortSignal
 }
 
-/** How the events of a request are asked for. */
+/** Options of a request's event stream. */
 export interface Watching extends Passed {
-  /** The events of the request's jobs are left out. */
+  /** Whether to omit job events. */
   readonly isBrief?: boolean | undefined
-  /** Called before lines that name outputs, with the nodes that have them. */
+  /** Receives the locations of outputs, before the events that refer to those outputs. */
   readonly onPlaces?: (places: BlobLocations) => void
 }
 
-/** A member and its present certificate. */
+/** A member and its current certificate. */
 export interface Certified {
   readonly holder: string
   readonly certificate: Uint8Array<ArrayBuffer>
@@ -68,44 +68,44 @@ export interface Certified {
 
 export interface Coordinator extends AsyncDisposable {
   /**
-   * For users of this node: resolves when the request is durable here or at its owner. Gives the request as the API shows
-   * it, where its owner has said so.
+   * Submits a local user's request, and resolves once it is durable here or at the coordinator. Returns the request's
+   * API view if the coordinator sent one.
    */
   submit(request: RequestWire, by: Caller): Promise<string | undefined>
-  /** For children: resolves when the owner has it. */
+  /** Submits a request forwarded by a child. Resolves once the coordinator has accepted it. */
   handOver(request: RequestWire, from: Passed): Promise<Owner>
-  /** Never throws: errors are answers. */
+  /** Handles an API call. Never throws: errors are returned as responses. */
   answer(call: ApiCall): Promise<ApiAnswer>
-  /** Lines of JSON, each an Event; the last one is its `end`. */
+  /** Streams the request's events as JSON lines, finishing with the `end` event. */
   events(request: string, by: Caller, from: Watching): AsyncIterable<string>
-  /** For children: who has what. */
+  /** Returns the providers of the requested blobs. */
   locate(question: Question, asker: string, signal: AbortSignal): Promise<BlobLocations>
-  /** For children: takes in what they have. Throws MESH0603 where no index is kept. */
+  /** Records the blobs that a child announces. Throws MESH0603 if this node has no blob index. */
   announce(announcement: Announcement, from: string, signal: AbortSignal): Promise<Announced>
-  /** For children: stored results of these jobs, here or above. */
+  /** Looks up job keys in the action caches of this node and its ancestors. */
   results(keys: readonly Digest[], signal: AbortSignal): Promise<readonly SignedResult[]>
-  /** For children: takes in results that they, or nodes below them, answered for. */
+  /** Imports results coordinated by a child or its descendants. */
   offer(results: readonly SignedResult[], child: string): Promise<void>
-  /** For nodes at and below this one: a token of the owner. Throws MESH0120 without one to ask. */
+  /** Gets a coordinator's token for this node or a descendant. Throws MESH0120 if no coordinator is reachable. */
   token(holder: TokenHolder, from: Pick<Passed, 'via' | 'signal'>): Promise<string>
-  /** For nodes at and below this one: another certificate, from the root. Throws what that says, and MESH0120. */
+  /** Has the root renew the certificate of this node or a descendant. Throws the root's error, or MESH0120. */
   certify(member: Certified, signal: AbortSignal): Promise<Uint8Array<ArrayBuffer>>
-  /** Requests that the owner does not have yet. */
+  /** Requests not yet delivered to the coordinator. */
   readonly waiting: ReadonlyMap<string, RequestWire>
   parents(): readonly ParentStatus[]
-  /** The peer that leads to a node that this one is not connected to: a child, else the parent. */
+  /** Returns the next hop towards a node that is not directly connected: a child, or else the parent. */
   hopTo(peerId: string): string | undefined
-  /** What is wrong, for people. */
+  /** Returns human-readable descriptions of current problems. */
   problems(): string[]
-  /** Takes a child in. */
+  /** Accepts a child's connection. */
   attach(link: PeerLink): LinkHandlers
-  /** Begins to serve; called once all else is ready. */
+  /** Starts serving. Called once the rest of the daemon is ready. */
   start(self: PeerRecord): void
-  /** Once per heartbeat. */
+  /** Runs periodic work, once per heartbeat. */
   beat(): void
 }
 
-/** All calls of children but `below`, which is about the link itself. */
+/** Handles every call from a child except `below`, which concerns the link itself. */
 export type AnswerChild = (
   call: Exclude<ChildCall, { method: 'below' }>,
   from: Parameters<LinkHandlers['onCall']>[1],

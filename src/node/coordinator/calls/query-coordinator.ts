@@ -3,7 +3,7 @@ import { answered } from '../../../wire/work/api-answer.ts'
 import type { Coordinator } from './coordinator.ts'
 import type { Caller } from '../../trust/principals.ts'
 
-/** The JSON that a GET of `path` gives, or a POST where there is a body. Throws what the owner answers. */
+/** Sends a GET, or a POST if there is a body, and returns the JSON response. Throws on an error response. */
 export async function queryCoordinator(
   { coordinator, by }: { readonly coordinator: Coordinator; readonly by: Caller },
   path: string,

@@ -12,7 +12,7 @@ export function askObjects(
       const answer = await ask('/api/objects', JSON.stringify(query))
       return parseWith(ObjectPlaces, answer, 'places of store objects').objects
     } catch (error) {
-      // An owner of an earlier version builds none.
+      // An older coordinator lacks this route, and builds no store objects.
       if (error instanceof MeshError && error.code === 'MESH0601') return []
       throw error
     }

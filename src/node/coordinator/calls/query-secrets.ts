@@ -4,7 +4,7 @@ import { parseWith } from '../../../wire/codec/cbor.ts'
 import { openReleased, ReleaseAnswer, type ReleaseOrder } from '../../../wire/trust/secrets.ts'
 import { makeBoxKeys } from '../../../wire/trust/sealed-box.ts'
 
-/** `ask` sends an order of this node to the owner, and throws what that refuses with. */
+/** Returns a function that fetches an attempt's secrets. `ask` calls the coordinator and throws on refusal. */
 export function askSecrets(
   ask: (path: string, body: ReleaseOrder) => Promise<unknown>,
 ): GiveCredentials {

@@ -4,17 +4,17 @@ import type { Principal } from '../../trust/principals.ts'
 
 export interface UserCall {
   readonly verb: 'GET' | 'POST'
-  /** Path and query. */
+  /** URL path, including the query string. */
   readonly path: string
   readonly body: string
   readonly principal: Principal
-  /** Nodes that it went through. */
+  /** Number of nodes that have forwarded the call. */
   readonly hops: number
-  /** The child that passed it on. */
+  /** Peer id of the child that forwarded the call. */
   readonly via?: string | undefined
 }
 
-/** Who gives the order, as it is journaled. */
+/** Returns the caller's user name, truncated for the journal. */
 export const byOf = ({ principal }: UserCall): string => principal.user.slice(0, 256).toWellFormed()
 
 export function bodyOf({ body }: UserCall): unknown {

@@ -16,7 +16,7 @@ import type { Arrival } from '../../trust/doorkeeper.ts'
 import type { Standing } from '../../trust/standing.ts'
 import { DuplicateIdentities } from './duplicate-identities.ts'
 
-/** Links of children; more are refused. */
+/** Maximum number of connected children; more are refused. */
 const CHILDREN_MAX = 4_000
 
 interface Child {
@@ -29,14 +29,14 @@ interface ChildrenDeps {
   readonly locator: LocalBlobIndex
   readonly log: Logger
   readonly self: () => PeerRecord
-  /** Nodes below came, went or moved; a child has forgotten these. */
+  /** Called when descendants connect, disconnect or move. `forgotten` lists the nodes that a child has dropped. */
   readonly onBelow: (forgotten?: readonly string[]) => void
-  /** A child has finished jobs. */
+  /** Called when a child reports finished jobs. */
   readonly onWork: (peerId: string, jobCount: number) => void
-  /** What a connected peer may do. Throws MESH0123 for one that is not admitted any more. */
+  /** Returns a connected peer's permissions. Throws MESH0123 if the peer is no longer admitted. */
   readonly standingOf: (peerId: string) => Standing
   readonly policy: () => Policy | undefined
-  /** The same by what a node says of itself, told by `by`. Throws where that is more than it may. */
+  /** Returns the permissions of a node whose record was relayed by `by`. Throws if the record claims too much. */
   readonly judge: (record: PeerRecord, by: Standing) => Standing
 }
 
@@ -73,7 +73,7 @@ export class Children {
     ]
   }
 
-  /** Throws MESH0115 where another machine is connected with the identity of this one. */
+  /** Throws MESH0115 if another machine with the same identity is already connected. */
   checkArrival({ peerId, name, start, address }: Arrival): void {
     const host = /^\/ip[46]\/([^/]+)/.exec(address)?.[1] ?? address
     const where = `${start.place} (${host})`
@@ -89,10 +89,7 @@ export class Children {
     this.#twins.arrive(node, start, presentId, this.#deps.driver.moment().nowMs)
   }
 
-  /**
-   * Asks a node at any depth below, by way of the child that leads to it; undefined when there is no way.
-   * Throws what the node answers.
-   */
+  /** Calls a descendant through the child that leads to it. Returns undefined without a route; throws remote errors. */
   async call<T>(
     peerId: string,
     call: Call,
@@ -105,7 +102,7 @@ export class Children {
       : direct.call(call, answer, { signal })
   }
 
-  /** The same for a call that the node may not know: in its envelope that costs it no connection. */
+  /** Like `call`, but always uses a `down` envelope, so that a node that lacks the method does not disconnect. */
   async callDown<T>(
     peerId: string,
     call: Call,
@@ -118,20 +115,20 @@ export class Children {
     return hop?.call(down, answer, { signal })
   }
 
-  /** Children that answer for a subtree. */
+  /** Links to the children that can represent a subtree. */
   get subtrees(): PeerLink[] {
     return [...this.#children.values()].flatMap(({ link }) =>
       link.remote.features.includes(FEATURE_TREE) ? [link] : [],
     )
   }
 
-  /** Takes a link in. An older one of the same peer, which has not noticed its end yet, is closed. */
+  /** Registers a child's link, and closes any stale link from the same peer. */
   attach(link: PeerLink, answer: AnswerChild): LinkHandlers {
     const { driver, locator, log, onBelow } = this.#deps
     if (this.#children.size >= CHILDREN_MAX && !this.#children.has(link.peerId))
       throw new MeshError('MESH0303', `this node has ${CHILDREN_MAX} children already`)
     const { record, mesh, protocols, features, boot } = link.remote
-    // Earlier versions do not say when they dial which start of a node they are.
+    // Check again here, since older versions do not send their boot id when dialing.
     this.#checkTwin(record, { id: boot, where: record.http ?? 'a machine of an earlier version' })
     let seq = 0
     const port: NodePort = {
@@ -197,10 +194,7 @@ export class Children {
     }
   }
 
-  /**
-   * What a node at or below a child may do, by the word of the one and the certificate of the other. Throws
-   * MESH0603 for one that is not known to be there.
-   */
+  /** Returns the permissions of the child `via` or of a node below it. Throws MESH0603 for any other node. */
   standingOf(peerId: string, via: string): Standing {
     const { driver, standingOf, judge } = this.#deps
     if (peerId === via) return standingOf(via)
@@ -210,7 +204,7 @@ export class Children {
     return judge(member.record, standingOf(via))
   }
 
-  /** A child speaks for itself and for nodes below it, and for nobody else. */
+  /** Ensures that a child only makes calls on behalf of itself or its descendants. */
   #bySomebodyBelow<C extends Call>(peerId: string, call: C): C {
     const isBelow = (other: string): boolean =>
       this.#deps.driver.scheduler.members.of(other)?.via === peerId
@@ -221,19 +215,19 @@ export class Children {
     return call
   }
 
-  /** What a node is told, with the places of its inputs. Undefined when it is not attached any more. */
+  /** Returns a node's desired state, with input locations; undefined if the node has detached. */
   desired(peerId: string, seq: number): DesiredMessage | undefined {
     const { driver, self, locator } = this.#deps
     const desired = driver.desiredOf(peerId, seq)
     return desired && desiredMessage(desired, seq, self(), (action) => locator.hintsFor(action))
   }
 
-  /** Says something to every child, so that leases are renewed and the dead are noticed. */
+  /** Sends every child its desired state, to renew leases and detect dead connections. */
   heartbeat(): void {
     for (const { port } of this.#children.values()) port.requestDesired()
   }
 
-  /** Its machine was switched off: nobody will hear that from the node. */
+  /** Closes the link to a node whose machine was powered off, since the node cannot close it. */
   part(peerId: string, reason: string): void {
     this.#children.get(peerId)?.link.close(reason)
   }

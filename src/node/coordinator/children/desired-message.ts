@@ -7,13 +7,13 @@ import { ANCESTORS_MAX, type DesiredMessage, type Lease } from '../../../wire/wo
 import type { Desired, Grant } from '../../../scheduler/state/events.ts'
 import { memoryLimitOf } from '../../../scheduler/state/learnt.ts'
 
-/** Of the grants in one message, by a generous guess at what a lease takes beside its action. */
+/** Maximum size of the grants in one message, based on the generous estimates below. */
 const GRANT_BYTES_MAX = WORK_FRAME_BYTES_MAX / 4
 const HINT_BYTES = 64
 const PEER_BYTES = 512
 const LEASE_BYTES = 4096
 
-/** Where the inputs of the action are likely to be. */
+/** Returns the likely providers of the action's inputs. */
 export type HintsFor = (action: Action) => Pick<Lease, 'hints' | 'peers'>
 
 export function desiredMessage(
@@ -86,7 +86,7 @@ function leaseOf(
   }
 }
 
-/** A job that several requests wait for is part of one of their traces. */
+/** Returns the attempt's trace context. A job shared by several requests joins only one of their traces. */
 function traceOf({ id, job }: Grant['attempt']): Pick<Lease, 'traceparent'> {
   for (const { request } of job.waiters)
     if (request.wire.traceparent !== undefined)
@@ -94,7 +94,7 @@ function traceOf({ id, job }: Grant['attempt']): Pick<Lease, 'traceparent'> {
   return {}
 }
 
-/** As many as fit a message; the rest follow when these are confirmed. */
+/** Returns the leases that fit in one message, and defers the rest until these are acknowledged. */
 function fitting(all: readonly Lease[], defer: (attempt: string) => void): Lease[] {
   const leases: Lease[] = []
   let bytes = 0

@@ -7,14 +7,14 @@ import { MeshError } from '../../../base/errors.ts'
 import { BoundedMap } from '../../../base/bounded-map.ts'
 
 const PEERS_MAX = 10_000
-/** A node that was restarted may be refused for some seconds, until the end of its old connection is noticed. */
+/** Time that refusals must persist to be reported: a restarted node is refused until its old link times out. */
 const SURE_MS = 15_000
-/** The other machine tries again at least this often: after that it is gone. */
+/** Maximum retry interval of a refused machine, after which the machine is assumed to be gone. */
 const TOLD_MS = 60_000
 
 interface Start {
   readonly id: string
-  /** For people. */
+  /** Human-readable location of the process. */
   readonly where: string
 }
 
@@ -25,14 +25,11 @@ interface Refusal {
 }
 
 export class DuplicateIdentities {
-  /** By peer id: the start that was let in last. */
+  /** The last admitted process run of each peer. */
   readonly #starts = new BoundedMap<string, Start>(PEERS_MAX)
   readonly #refusals = new BoundedMap<string, Refusal>(PEERS_MAX)
 
-  /**
-   * A node wants to connect, or has done so. `presentId` is the start that is connected now and answers, if there is one.
-   * Throws MESH0115 for another one.
-   */
+  /** Registers a connecting node. Throws MESH0115 if `presentId`, the live process run with this identity, differs. */
   arrive(
     { peerId, name }: { readonly peerId: string; readonly name: string },
     start: Start,

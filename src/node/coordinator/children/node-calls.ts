@@ -26,10 +26,10 @@ import { holdImages } from '../blobs/hold-images.ts'
 import { RELAY_MS } from '../blobs/local-blob-index.ts'
 import type { Driver } from '../driver/driver.ts'
 
-/** How long a node may take to hear that something appeared. */
+/** Timeout of a notification to a node. */
 const TELL_MS = 15_000
 
-/** Whoever asked reads it; who only passes it on need not. */
+/** Schema of forwarded responses, which only the original caller validates. */
 const AnyAnswer = z.unknown()
 
 interface NodeCallsDeps {
@@ -51,19 +51,19 @@ export class NodeCalls {
     this.#deps = deps
   }
 
-  /** Of a node that is connected, or of this one. */
+  /** Returns the record of a connected node or the local node. */
   recordOf(peerId: string): PeerRecord | undefined {
     return this.#isSelf(peerId) ? this.#deps.self() : this.#deps.driver.scheduler.recordOf(peerId)
   }
 
-  /** A call of a node above for one below. */
+  /** Forwards a call from an ancestor to a descendant. */
   async passDown(
     { to, call }: Extract<Call, { method: 'down' }>,
     signal: AbortSignal,
   ): Promise<Uint8Array<ArrayBuffer>> {
     const inner = decodeObject(Call, call, 'call that is passed down')
     const children = this.#deps.children()
-    // An older node closes the connection at an unknown call that comes without its envelope.
+    // An older node disconnects on an unknown call that is not in a `down` envelope.
     const answer = await (inner.method === 'handOver'
       ? children.callDown(to, inner, AnyAnswer, signal)
       : children.call(to, inner, AnyAnswer, signal))
@@ -73,7 +73,7 @@ export class NodeCalls {
 
   // ---- blobs
 
-  /** Has the node move blobs within the time that their size allows. */
+  /** Like `carry`, with a timeout based on the size of the blobs. */
   async move(peerId: string, call: Carry, signal: AbortSignal): Promise<Done> {
     using limit = deadline(
       this.#deps.clock,
@@ -84,7 +84,7 @@ export class NodeCalls {
     return await this.carry(peerId, call, limit.signal)
   }
 
-  /** Only an abort throws. */
+  /** Sends a pull or push command to the node, or runs it locally. */
   async carry(peerId: string, call: Carry, signal: AbortSignal): Promise<Done> {
     if (this.#isSelf(peerId)) return await moveBlobs(this.#deps.blobs, call, signal)
     const answer = await this.#deps.children().call(peerId, call, Done, signal)
@@ -105,7 +105,7 @@ export class NodeCalls {
     signal: AbortSignal,
   ): Promise<Done> {
     if (this.#isSelf(peerId)) return keepBlobs(this.#deps.store.leases, peerId, keep)
-    // A node that does not know the call keeps what it was told as well as it can.
+    // Report success for a node that does not support lease sets; it keeps blobs on a best-effort basis.
     const taken = { ok: true, bytes: 0, message: '' }
     if (!this.#mayKnow(peerId, FEATURE_KEEP)) return taken
     return (await this.#deps.children().call(peerId, keep, Done, signal)) ?? taken
@@ -118,13 +118,13 @@ export class NodeCalls {
   ): Promise<Done> {
     const { clock, store } = this.#deps
     if (this.#isSelf(peerId)) return holdImages({ clock, pins: store.pins }, hold)
-    // An older node keeps what the lease sets name, which the images are part of.
+    // An older node keeps the images through its lease set instead.
     if (!this.#mayKnow(peerId, FEATURE_IMAGES)) return { ok: true, bytes: 0, message: '' }
     const answer = await this.#deps.children().call(peerId, hold, Done, signal)
     return answer ?? { ok: false, bytes: 0, message: 'it is not connected' }
   }
 
-  /** Throws MESH0604 for a node that does not know the call, and MESH0505 for one that is offline. */
+  /** Sends a hand-over call. Throws MESH0604 if the node does not support it, and MESH0505 if it is offline. */
   async handOver(peerId: string, call: HandOverCall, signal: AbortSignal): Promise<HandOverAnswer> {
     const { children, answerHandOver } = this.#deps
     if (this.#isSelf(peerId)) return answerHandOver(call)
@@ -156,7 +156,7 @@ export class NodeCalls {
       )
   }
 
-  // ---- machines beside a node, by its name
+  // ---- power control through a named node
 
   async tellPower(name: string): Promise<void> {
     const { self, power, children } = this.#deps
@@ -167,7 +167,7 @@ export class NodeCalls {
     )
   }
 
-  /** Throws MESH0601 for a program that the node does not have. A node that is away cannot be asked. */
+  /** Throws MESH0601 if the node lacks one of the power control programs. Offline nodes are not checked. */
   async checkPower(name: string, programs: readonly string[]): Promise<void> {
     const { self, power, log, children } = this.#deps
     if (name === self().name) return await power.checkPrograms(programs)
@@ -185,7 +185,7 @@ export class NodeCalls {
     return peerId === this.#deps.self().peerId
   }
 
-  /** False only for a child that says otherwise: of those further below it is not known. */
+  /** Returns false only for a direct child without the feature; the features of deeper nodes are unknown. */
   #mayKnow(peerId: string, feature: string): boolean {
     return this.#deps.children().link(peerId)?.remote.features.includes(feature) !== false
   }
@@ -201,7 +201,7 @@ export class NodeCalls {
     return deadline(clock, TELL_MS, () => new MeshError('MESH0120', 'no answer in time'))
   }
 
-  /** Never throws: what a node does not hear it asks for, or is told again. */
+  /** Sends a best-effort notification. Never throws: the node polls for missed updates, or they are resent. */
   async #tell(
     peer: string,
     what: string,

@@ -21,13 +21,13 @@ import { ApiAnswer, type Call, type RequirementWire } from '../../../wire/work/w
 import type { PeerLink } from '../../links/peer-link.ts'
 import type { Driver } from '../driver/driver.ts'
 
-/** Each level waits less than the one above it, so that what is known below arrives. */
+/** Timeout at the top of the tree. Each level waits less than its parent, so that partial results arrive in time. */
 const SURVEY_MS = 4_000
 const SURVEY_MS_MIN = 500
 const LEVEL_MS = 700
 const ASKED_AT_ONCE = 64
 
-/** Paths that a parent asks for. */
+/** The paths that a parent may query. */
 const NODES_PATH = '/api/nodes'
 const WHY_PATH = '/api/why'
 
@@ -35,13 +35,13 @@ interface SurveyDeps {
   readonly clock: Clock
   readonly driver: Driver
   readonly self: () => PeerRecord
-  /** Links of children that may speak for a subtree. */
+  /** Returns the links to children that can represent a subtree. */
   readonly subtrees: () => readonly PeerLink[]
-  /** Why a node that was connected earlier is refused now. */
+  /** Returns the reason why a previously connected node is now refused. */
   readonly refusalOf: (peerId: string) => string | undefined
 }
 
-/** `depth` is how many nodes above wait for the answer too. */
+/** Context of a subtree query. `depth` is the number of ancestors waiting for the response. */
 export interface Asked {
   readonly depth: number
   readonly signal: AbortSignal
@@ -50,7 +50,7 @@ export interface Asked {
 interface Part<T> {
   readonly peerId: string
   readonly name: string
-  /** Undefined where there was no answer in time. */
+  /** The child's response; undefined after a timeout or error. */
   readonly said: T | undefined
 }
 
@@ -61,7 +61,7 @@ export class Survey {
     this.#deps = deps
   }
 
-  /** What a parent asks. Throws MESH0601 for what it should not. */
+  /** Handles a parent's query. Throws MESH0601 for an unsupported path. */
   async answer(
     { path, requirement, depth }: Extract<Call, { method: 'survey' }>,
     signal: AbortSignal,
@@ -73,7 +73,7 @@ export class Survey {
     throw new MeshError('MESH0601', `nobody below is asked for ${path}`)
   }
 
-  /** The nodes of all levels. A subtree that does not answer is one row, which says so. */
+  /** Lists the nodes at all depths. An unresponsive subtree appears as one row with a note. */
   async nodes(asked: Asked): Promise<NodeView[]> {
     const surveyed = await this.#ask(z.array(NodeView), { path: NODES_PATH }, asked)
     const parts = new Map(surveyed.map((part) => [part.peerId, part]))
@@ -83,14 +83,14 @@ export class Survey {
       if (part === undefined) return [row]
       if (part.said === undefined)
         return [{ ...row, note: 'what is below it is not known: it did not answer in time' }]
-      // The row of the one who speaks for the subtree comes from itself: only there is it a single machine.
+      // Use the relay's own row for itself; the local row describes its whole subtree.
       return part.said.map((node) =>
         node.peerId === row.peerId ? { ...node, parent: name } : node,
       )
     })
   }
 
-  /** Those that are seen from here. */
+  /** Lists this node and its direct children. */
   #ownNodes(): NodeView[] {
     const { driver, self, refusalOf } = this.#deps
     const { scheduler } = driver
@@ -157,7 +157,7 @@ export class Survey {
           status === 200 ? parseWith(schema, JSON.parse(body), `answer of ${who.name}`) : undefined
         return { ...who, said }
       } catch (error) {
-        // Its silence is said in the answer. Only the asker's own end ends the survey.
+        // A failed child is reported in the result. Only the caller's abort stops the survey.
         signal.throwIfAborted()
         if (!(error instanceof MeshError)) throw error
         return { ...who, said: undefined }

@@ -7,7 +7,7 @@ import type { Digest } from '../../../wire/core/digest.ts'
 import type { ActionResult } from '../../../wire/jobs/result.ts'
 import { RESULT_KEYS_MAX } from '../../../wire/work/work-messages.ts'
 
-/** Verifying this many hits takes about 0.1 s. Other work gets a turn between two batches. */
+/** Number of keys to look up before yielding to the event loop. Verifying this many hits takes about 0.1 s. */
 const BATCH = 512
 
 export type Lookup = Extract<Effect, { type: 'lookup' }>
@@ -15,11 +15,11 @@ export type Lookup = Extract<Effect, { type: 'lookup' }>
 interface LookupDeps {
   readonly log: Logger
   readonly actions: Pick<ActionCache, 'resultsOf'>
-  /** Verified results from the parent; undefined at the root. */
+  /** Fetches verified results from the parent; undefined at the root. */
   readonly askParent: ((keys: readonly Digest[]) => Promise<readonly ActionResult[]>) | undefined
 }
 
-/** Never rejects: a cache that cannot be read has no hits. */
+/** Looks jobs up locally, then at the parent. Never rejects: a read error counts as a miss. */
 export async function lookUp(
   { log, actions, askParent }: LookupDeps,
   lookups: readonly Lookup[],

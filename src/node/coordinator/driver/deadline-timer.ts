@@ -1,9 +1,9 @@
 /** Wakes the scheduler at its next deadline. */
 import type { Clock, Timer } from '../../../base/clock.ts'
 
-/** This process, or its machine, stood still if a timer is so late. */
+/** Timer delay that indicates that the process or machine was suspended. */
 const LATE_MS = 2_000
-/** Time to read what nodes said meanwhile: their leases would count as over otherwise. */
+/** Grace period after a suspension, to read pending node messages before expiring their leases. */
 const HEAR_MS = 2_000
 
 export class DeadlineTimer {
@@ -17,7 +17,7 @@ export class DeadlineTimer {
     this.#onDeadline = onDeadline
   }
 
-  /** Calls `onDeadline` at this time, unless it is to be called sooner anyway. */
+  /** Schedules `onDeadline` for this time, unless it is already scheduled earlier. */
   wakeAt(atMs: number): void {
     if (this.#atMs <= atMs) return
     this.stop()

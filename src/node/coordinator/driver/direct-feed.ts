@@ -1,4 +1,4 @@
-/** Tells the sessions of a request which jobs to send, and where their slots are. */
+/** Reports to a request's sessions which jobs they may send, and where their slots are. */
 import type { Scheduler } from '../../../scheduler/scheduler.ts'
 import { runnerOf, unfinishedOf, type Request, type Step } from '../../../scheduler/state/model.ts'
 import type { Session } from '../../../scheduler/work/sessions.ts'
@@ -6,7 +6,7 @@ import { encodeObject } from '../../../wire/codec/cbor.ts'
 import type { DirectUpdate, Pool } from '../../../wire/jobs/direct.ts'
 import { PeerRecord } from '../../../wire/trust/peer-record.ts'
 
-/** Pools are sent whole, so a long list is sent less often: this long after the last one for each pool in it. */
+/** Minimum delay between updates, per pool. The list of pools is sent in full, so a long one is sent less often. */
 const MS_PER_POOL = 5
 
 const encodedRecords = new WeakMap<PeerRecord, string>()
@@ -23,7 +23,7 @@ function poolsOf(scheduler: Scheduler, { demands }: Session): Pool[] {
   for (const { shape, serving } of demands.values())
     for (const slot of serving.keys()) {
       const holder = scheduler.nodes.get(slot.node.peerId)
-      // The relay has not named the worker yet.
+      // The relay has not yet reported which worker has the slot.
       if (holder?.bundle !== undefined && slot.runner === undefined && slot.state === 'leased')
         continue
       const { peerId, name } = runnerOf(slot)
@@ -64,7 +64,7 @@ export class DirectFeed {
     else if (verdict !== this.#verdicts.get(step)) this.#changed.add(step)
   }
 
-  /** When there is an update; infinity if nothing has changed. */
+  /** Time at which the next update is due; infinity if nothing has changed. */
   get dueMs(): number {
     let dueMs = this.#changed.size > 0 ? 0 : Number.POSITIVE_INFINITY
     for (const session of this.#scheduler.sessions.of(this.#request))

@@ -36,25 +36,25 @@ import { Timeline } from './timeline.ts'
 import type { SlotJob } from '../../../wire/work/slot-leases.ts'
 import { pack } from './pack.ts'
 
-/** How long a journal that cannot be written is waited for before the next try. */
+/** Delay before retrying a failed journal write. */
 const JOURNAL_RETRY_MS = 1_000
-/** A journal this long, and twice as long as what is needed of it, is compacted at start. */
+/** Minimum journal length for compaction at startup, which also requires half of the records to be obsolete. */
 const COMPACT_LENGTH_MIN = 10_000
-/** While the node runs it is compacted when it is this long, and three times as long as what is needed of it. */
+/** Minimum journal length for background compaction, which also requires two thirds of it to be obsolete. */
 const COMPACT_RUNNING_LENGTH_MIN = 100_000
-/** Pages that are archived at a time. Each takes a few milliseconds. */
+/** Maximum number of pages archived at a time. Each takes a few milliseconds. */
 const ARCHIVED_PAGES_MAX = 8
 
-/** Where the desired state of a node is sent. */
+/** The channel that sends a node its desired state. */
 export interface NodePort {
-  /** The desired state may have changed: asks for it when it can be sent. */
+  /** Signals that the desired state may have changed. The port fetches it once it is ready to send. */
   requestDesired(): void
 }
 
 export interface Watcher {
-  /** The step looks different now. */
+  /** Called when a step changes. */
   onStep(step: Step): void
-  /** The step of a request in parts has ended, and that is on disk. May be repeated. */
+  /** Called, possibly repeatedly, once the end of an open request's step is on disk. */
   onEnded?(step: Step, ending: Ending): void
   onRequest(): void
 }
@@ -70,54 +70,54 @@ export interface DriverDeps {
   readonly log: Logger
   readonly journal: Journal
   readonly actions: ActionCache
-  /** Whether what a result says counts: its builder may have been revoked. */
+  /** Returns whether a result is still trusted; its builder may have been revoked. */
   readonly isTrusted: (result: ActionResult) => boolean
-  /** Whether the policy of the mesh takes results of a node that a child speaks for, or of a child. */
+  /** Returns whether the mesh's policy accepts results from this child or descendant. */
   readonly mayBuild: (peerId: string) => boolean
   readonly signer: Signer
-  /** Blob bytes that this node has sent and received since its start. */
+  /** Returns the blob bytes that this node has sent and received since startup. */
   readonly ownBlobBytes: () => number
-  /** Told of every result that was committed or found, with the node that should have its outputs. */
+  /** Called for each committed or cached result, with the node that should have its outputs. */
   readonly onResult: (result: ActionResult, peerId: string) => void
-  /** Told of what a build that failed has printed. */
+  /** Called with the log of a failed attempt. */
   readonly onFailureLog?: (attempt: string, log: BlobRef) => void
-  /** Told of requests that have ended, perhaps more than once. */
+  /** Called when a request ends, possibly more than once. */
   readonly onRequestEnd?: ((request: Request) => void) | undefined
-  /** Told of each job that has begun to wait for a node. */
+  /** Called when jobs start waiting for a node. */
   readonly onWaiting?: () => void
-  /** Who has a blob, as far as is known: peer ids. */
+  /** Returns the peer ids of a blob's known providers. */
   readonly providersOf: ProvidersOf
-  /** Moves and looks after blobs for the scheduler; answers with `copied` and `checked`. */
+  /** Handlers of the scheduler's blob effects, which respond with `copied` and `checked` events. */
   readonly onCopy: (copy: Copy) => void
   readonly onCheck: (attempt: string, asks: readonly Ask[]) => void
-  /** Passes on leases of a parent. */
+  /** Whether this node has parents, whose leases it relays. */
   readonly hasParents: boolean
-  /** False for a node that nobody can dial. */
+  /** False if other nodes cannot dial this node. */
   readonly takesChildren?: boolean
-  /** Of the finished jobs those that are built again on idle nodes, from 0 to 1; none where it is left out. */
+  /** Fraction of finished jobs to rebuild on idle nodes, from 0 (the default) to 1. */
   readonly auditShare?: number
-  /** Left out: every user has the same share. */
+  /** Fair-share options. By default all users have equal shares. */
   readonly shares?: ShareOptions
-  /** The parent should hear what is here now. */
+  /** Called when this node's state should be reported to its parent. */
   readonly onUplink: () => void
-  /** Countersigned results of the jobs that are stored above; none where there is nobody above. */
+  /** Fetches countersigned results from the ancestors' action caches; empty without a parent. */
   readonly resultsAbove: (keys: readonly Digest[]) => Promise<readonly SignedResult[]>
-  /** Told of every result that this node has put into its action cache. */
+  /** Called for each result that this node adds to its action cache. */
   readonly onCommitted: (signed: SignedResult, result: ActionResult) => void
 }
 
 type Commit = Extract<Effect, { type: 'commit' }>
 
-/** The facts and results that one write stores, and the effects that wait for it. */
+/** The journal records and results of one write, and the effects that wait for it. */
 interface Batch {
   readonly effects: Effect[]
   readonly facts: Fact[]
   readonly commits: Commit[]
-  /** Steps of requests in parts that these facts end. */
+  /** Steps of open requests that this batch ends. */
   readonly endings: (readonly [Step, Ending])[]
-  /** The commits that were not handed in late, which go into the action cache. */
+  /** The commits that go into the action cache, which excludes late results. */
   readonly stored: Commit[]
-  /** Resolved once the facts of the batch are on disk. */
+  /** Callbacks to run once the batch is on disk. */
   readonly waiting: (() => void)[]
 }
 
@@ -132,7 +132,7 @@ const newBatch = (): Batch => ({
 
 export class Driver {
   readonly scheduler: Scheduler
-  /** Whether this node has a root above it, which answers for requests while it is reached. */
+  /** Whether this node is below a root, which coordinates requests while it is reachable. */
   readonly hasParents: boolean
   readonly #deps: DriverDeps
   readonly #ports = new Map<string, NodePort>()
@@ -143,13 +143,13 @@ export class Driver {
   #syncedSeq = 0
   readonly #timer: DeadlineTimer
   #isStopped = false
-  /** Attempts that were started and that ended, whoever looks. */
+  /** Rates at which attempts start and end. */
   readonly #started = new Rate()
   readonly #ended = new Rate()
   readonly tally = new JobTally()
   readonly history = new History()
   readonly timeline: Timeline
-  /** Why the journal cannot be written, while it cannot. */
+  /** The current journal write error, if any. */
   problem: string | undefined
 
   constructor(deps: DriverDeps) {
@@ -177,7 +177,7 @@ export class Driver {
     await this.synced()
   }
 
-  /** Whether the journal is so long, and so many times longer than what is needed of it. */
+  /** Returns whether the journal is large, or has at least `length` records and `times` as many as it needs. */
   #isLong(length: number, times: number): boolean {
     const { requests, steps, attempts } = this.scheduler.state
     const needed = requests.size * 4 + steps.size * 4 + attempts.size * 2
@@ -185,16 +185,16 @@ export class Driver {
     return journal.isLarge === true || journal.length >= Math.max(length, times * needed)
   }
 
-  /** Drops facts that the present state does not need; to be called when the journal has all that led to it. */
+  /** Returns a function that drops obsolete records. Run it only once the current state is fully journaled. */
   #compaction(): () => Promise<void> {
     const { state } = this.scheduler
     const isNeeded = neededNow(state)
-    // What the dropped facts taught is kept as one fact after the others.
+    // A snapshot at the end of the journal preserves the state derived from the dropped records.
     const learnt = [...snapshotOf(state, this.#deps.clock.wallMs())]
     return () => this.#deps.journal.compact(isNeeded, learnt)
   }
 
-  /** The node goes on meanwhile. */
+  /** Compacts the journal in the background. */
   async #compactMeanwhile(compact: () => Promise<void>): Promise<void> {
     this.#isCompacting = true
     try {
@@ -210,15 +210,12 @@ export class Driver {
     return { nowMs: clock.nowMs(), wallMs: clock.wallMs(), ownBlobBytes: ownBlobBytes() }
   }
 
-  /**
-   * Accepts the request or part; resolves when that is durable, with the request that has it. Throws MESH0202-0211,
-   * MESH0303 or MESH0604.
-   */
+  /** Accepts a request or part, and returns its request once durable. Throws MESH0202-0211, MESH0303 or MESH0604. */
   async submit(wire: RequestWire): Promise<Request | undefined> {
     const { state } = this.scheduler
     if (state.requestOrPart(wire.id) === undefined) this.#check(wire)
     this.apply({ type: 'submit', request: wire })
-    // A cancelled request remembers only so many parts.
+    // A cancelled request only remembers a limited number of parts.
     const request = state.requestOrPart(wire.id) ?? state.requestOrPart(wire.partOf ?? '')
     await this.synced()
     return request
@@ -256,7 +253,7 @@ export class Driver {
       await sleep(clock, PROGRAMS_LOOK_MS)
   }
 
-  /** Applies and resolves when the facts are on disk. */
+  /** Applies the event, and resolves when its journal records are on disk. */
   async applyDurably(event: Event): Promise<void> {
     this.apply(event)
     await this.synced()
@@ -279,9 +276,9 @@ export class Driver {
     const results = new Map<string, ActionResult>()
     const known = this.scheduler.nodes.get(peerId)?.finished
     for (const { attempt, outcome, runner } of message.finished) {
-      // A result is repeated until it is acknowledged; its first coming has told all.
+      // A result is resent until acknowledged, so skip duplicates.
       if (outcome.kind !== 'built' || known?.has(attempt) === true) continue
-      // What is passed on is for its owner to judge.
+      // Results of relayed leases are verified by their own coordinator.
       if (!this.scheduler.state.attempts.has(attempt)) continue
       const result = this.#open(outcome.result, {
         attempt,
@@ -293,7 +290,7 @@ export class Driver {
     this.apply({ type: 'sync', peerId, message, results })
   }
 
-  /** The caller has checked that `sender` is the worker or its relay. */
+  /** Applies a worker's report of direct jobs. The caller has checked that `sender` is the worker or its relay. */
   slotReport(peerId: string, told: readonly SlotJob[], sender: string): void {
     const jobs = told.map((job) => {
       if (job.finished?.outcome.kind !== 'built') return job
@@ -306,7 +303,7 @@ export class Driver {
     this.apply({ type: 'slot-report', peerId, jobs })
   }
 
-  /** Undefined for a result that does not count, which the scheduler treats as a failure of the node. */
+  /** Verifies a signed result. Returns undefined if it is invalid, which the scheduler treats as a node failure. */
   #open(
     signed: SignedResult,
     { attempt, peerId, runner }: Record<'attempt' | 'peerId' | 'runner', string>,
@@ -321,7 +318,7 @@ export class Driver {
     return undefined
   }
 
-  /** Jobs that the node was given, and is about to say that it has finished. */
+  /** Counts the node's leased jobs that this message newly reports as finished. */
   endedBy(peerId: string, { finished }: SyncMessage): number {
     const { nodes, state } = this.scheduler
     const node = nodes.get(peerId)
@@ -335,7 +332,7 @@ export class Driver {
     }).length
   }
 
-  /** What the node should do, as far as it is durable. */
+  /** Returns the node's desired state, limited to decisions that are on disk. */
   desiredOf(peerId: string, seq: number): Desired | undefined {
     return this.scheduler.desiredOf(peerId, this.#syncedSeq, seq, this.#deps.clock.nowMs())
   }
@@ -448,7 +445,7 @@ export class Driver {
 
   readonly #attemptOf = (id: string): Attempt | undefined => this.scheduler.state.attempts.get(id)
 
-  /** Over the last seconds. */
+  /** Recent rates of started and ended attempts. */
   get perSecond(): { readonly started: number; readonly ended: number } {
     const nowMs = this.#deps.clock.nowMs()
     return { started: this.#started.perSecond(nowMs), ended: this.#ended.perSecond(nowMs) }
@@ -462,7 +459,7 @@ export class Driver {
         this.problem = undefined
         return
       } catch (error) {
-        // Nothing leaves meanwhile: the mesh waits for this disk rather than forget what it was told.
+        // Effects stay blocked during the retries: stalling is better than losing acknowledged state.
         this.problem = `the journal cannot be written: ${error instanceof Error ? error.message : String(error)}`
         this.#deps.log.error({ err: error }, 'journal could not be written')
         await sleep(this.#deps.clock, JOURNAL_RETRY_MS)
@@ -470,19 +467,19 @@ export class Driver {
     }
   }
 
-  /** Stores results under the signature of this owner as well. */
+  /** Stores the batch's results in the action cache, and notifies listeners. */
   async #commit({ commits, stored }: Batch): Promise<void> {
     if (stored.length > 0) await this.#deps.actions.keep(stored)
     for (const { result, peerId } of commits) this.#deps.onResult(result, peerId)
     for (const { signed, result } of stored) this.#deps.onCommitted(signed, result)
   }
 
-  /** Whether the owner had given the attempt up before its result says that it ended. */
+  /** Returns whether the coordinator recorded the attempt's end later than the result's own end time allows. */
   #isLate({ peerId, result }: Commit): boolean {
     const { attempt, endedAtWallMs } = result
     const { endedAtWall = 0 } = this.scheduler.state.attempts.get(attempt) ?? {}
     if (madeUntilWall(result) >= endedAtWall) return false
-    // Its node may have been away, or have made the time up, which a later revocation would go by.
+    // The node was offline, or backdated the result, which would evade a later revocation.
     this.#deps.log.info(
       { peer: peerId, attempt, endedAtWallMs, endedAtWall },
       'result was handed in late, and is not stored',
@@ -490,7 +487,7 @@ export class Driver {
     return true
   }
 
-  /** Results that others answered for. Those that do not count, or that `isMeant` refuses, are left out. */
+  /** Imports results from other coordinators, skipping those that are untrusted or rejected by `isMeant`. */
   async take(
     offered: readonly SignedResult[],
     isMeant: (result: ActionResult, ownerId: string) => boolean,
@@ -558,7 +555,7 @@ export class Driver {
     }
     if (lookups.length > 0) void this.#lookUp(lookups)
     for (const peerId of desired) this.#ports.get(peerId)?.requestDesired()
-    // Last, so that the message can say that the worker of this node has begun its next lease.
+    // Report to the parent last, so that the message includes the local worker's newly started lease.
     if (isToTellParent) this.#deps.onUplink()
   }
 
@@ -574,7 +571,7 @@ export class Driver {
     if (events.some((event) => event.results.length === 0)) this.#deps.onWaiting?.()
   }
 
-  /** Those that are told are kept: the next one asks nobody. */
+  /** Looks keys up at the parent, and caches the results locally. */
   async #lookUpAbove(keys: readonly Digest[]): Promise<ActionResult[]> {
     const results: ActionResult[] = []
     await this.take(await this.#deps.resultsAbove(keys), (result) => {

@@ -7,22 +7,22 @@ import type { Event, JobView, RequestView } from '../../../wire/api/api.ts'
 import type { Driver } from './driver.ts'
 import { readSteps } from '../../../scheduler/state/archive.ts'
 
-/** Changes within this time after a message are told together, each job once. */
+/** Time after a message during which changes are coalesced, to one event per job. */
 const GATHER_MS = 100
-/** The counts of a request with several jobs are told at most this often while it goes on. */
+/** Minimum interval between updates of a running request's job counts. */
 const REQUEST_MS = 200
 
-/** How often it is looked at again why jobs wait or are paused, and of how many of each. */
+/** Refresh interval of the reasons why jobs wait or are paused, and the number of jobs refreshed per phase. */
 const REASONS_MS = 1_000
 const REASONS_MAX = 50
 
-/** The outputs come with `end`. */
+/** Strips the outputs from a view; they are only sent in the `end` event. */
 const counts = (view: RequestView): RequestView => ({ ...view, outputs: {} })
 
 const fingerprintOf = (view: JobView | RequestView): number =>
   hash('sha1', JSON.stringify(view), 'buffer').readUIntBE(0, 6)
 
-/** Jobs that may change without an event of their own, since it is the nodes that change. */
+/** Returns the jobs whose views depend on node state, and so may change without a job event. */
 function restlessOf(request: Request): Step[] {
   const open = [...unfinishedOf(request)].filter(({ phase }) => phase === 'open')
   return ['waiting', 'leased'].flatMap((phase) =>
@@ -30,31 +30,31 @@ function restlessOf(request: Request): Step[] {
   )
 }
 
-/** Events as they travel: lines of JSON, each of which begins with the type. */
+/** Encodes events as JSON lines, each of which begins with the `type` field. */
 export const linesOf = (events: readonly Event[]): string =>
   events.map((event) => JSON.stringify(event)).join('\n')
 export const holdsEnd = (lines: string): boolean =>
   lines.startsWith('{"type":"end",', lines.lastIndexOf('\n') + 1)
 
-/** Events told in one message. */
+/** Maximum number of events in one message. */
 const TOGETHER_MAX = 256
 
-/** What one watcher has been told of a request. */
+/** Tracks the state of a request that one watcher has already received. */
 class Told {
   readonly #driver: Driver
   readonly #request: Request
   readonly #ownerName: string
-  /** The watcher is told of no job. */
+  /** Whether to omit job events. */
   readonly #isBrief: boolean
   readonly #changed = new Set<Step>()
-  /** Fingerprints of what was told of each: a watcher of many jobs would otherwise hold them all once more. */
+  /** Fingerprint of the view last sent for each job; keeping the views would take too much memory. */
   readonly #jobs = new Map<string, number>()
   #notices = 0
   #reasonsMs = Number.NEGATIVE_INFINITY
   #requestMs = Number.NEGATIVE_INFINITY
-  /** The counts were left out of the last news. */
+  /** Whether the last update omitted the request's job counts. */
   #areCountsOwed = false
-  /** Of the request as it was told last, without the time that it takes. */
+  /** Fingerprint of the last request view sent, excluding its elapsed time. */
   #requestFingerprint: number | undefined
 
   constructor(
@@ -73,7 +73,7 @@ class Told {
     if (!this.#isBrief) for (const step of steps) this.#changed.add(step)
   }
 
-  /** All that has not been told yet; the counts of the request only when they are due. */
+  /** Returns the unsent events, including the request's job counts only if they are due. */
   news(hasEnded: boolean): Event[] {
     const request = this.#request
     const moment = this.#driver.moment()
@@ -96,7 +96,6 @@ class Told {
     for (const step of this.#changed) {
       const job = jobView(this.#driver.scheduler, step, moment)
       const fingerprint = fingerprintOf(job)
-      // Jobs that look the same as last time are not told again.
       if (this.#jobs.get(step.id) === fingerprint) continue
       this.#jobs.set(step.id, fingerprint)
       events.push({ type: 'job', at, job })
@@ -117,7 +116,7 @@ class Told {
     return events
   }
 
-  /** When there may be news although nothing has changed. */
+  /** Time of the next periodic update. */
   get dueMs(): number {
     return this.#areCountsOwed ? this.#requestMs + REQUEST_MS : this.#reasonsMs + REASONS_MS
   }
@@ -127,11 +126,11 @@ export interface FeedDeps {
   readonly driver: Driver
   readonly clock: Clock
   readonly ownerName: string
-  /** Resolves when there is time for this watcher; what changes meanwhile is told together. */
+  /** Resolves when the watcher's rate limit allows an update. Changes until then are coalesced. */
   readonly turn: () => Promise<void>
 }
 
-/** What changed, gathered; ends after `end`, or when the signal aborts. `isBrief` leaves out the jobs. */
+/** Yields batches of the request's events until `end` or an abort. `isBrief` omits job events. */
 export async function* eventsOf(
   deps: FeedDeps,
   request: Request,
@@ -161,7 +160,7 @@ export async function* eventsOf(
       await turn()
       if (signal.aborted) return
       const isLast = request.state !== 'active'
-      // A client may rely on the end that it is told.
+      // Clients rely on the `end` event, so it must be durable first.
       if (isLast) await driver.synced()
       isChanged = false
       const news = told.news(isLast)
@@ -176,7 +175,7 @@ export async function* eventsOf(
         timer.cancel()
         wake = undefined
       }
-      // Changes are gathered for a moment; the end of the request is told at once.
+      // Wait briefly to coalesce changes, unless the request ends.
       const gatherMs = nextAtMs - clock.nowMs()
       if (request.state === 'active' && gatherMs > 0)
         await new Promise<void>((resolve) => {

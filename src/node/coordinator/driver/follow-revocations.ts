@@ -14,14 +14,14 @@ export function revokedEvent({
   return { type: 'revoked', node, by, sinceWall: sinceWallMs, rebuild: false }
 }
 
-/** The owner has replayed its journal. */
+/** Applies past and future revocations to the scheduler. Call after the journal has been replayed. */
 export function followRevocations(
   trust: Trust,
   driver: Pick<Driver, 'apply' | 'scheduler'>,
 ): Disposable {
   const { revoked } = driver.scheduler.state.nodeFacts
   const tell = (revocation: Revocation): void => {
-    // A new authority says all of them again, and some may come to hold from an earlier date.
+    // A new CA key reissues all revocations. Apply only those that are new or have an earlier effective date.
     const { sinceWall = Infinity } = revoked.get(revocation.holder) ?? {}
     if (revocation.sinceWallMs < sinceWall) driver.apply(revokedEvent(revocation))
   }

@@ -14,7 +14,7 @@ const MINUTES_DEFAULT = 60
 export interface Busy {
   readonly cpus: { readonly total: number; readonly busy: number }
   readonly jobs: { readonly running: number; readonly waiting: number }
-  /** Since the start, by how they ended. */
+  /** Number of jobs ended since startup, by outcome. */
   readonly ended: ReadonlyMap<string, number>
 }
 
@@ -23,7 +23,7 @@ export class History {
   readonly #coarse = new Steps(COARSE_MS)
   #ended: ReadonlyMap<string, number> = new Map()
 
-  /** Once per heartbeat. */
+  /** Records the current load. Called once per heartbeat. */
   take(wallMs: number, { cpus, jobs, ended }: Busy): void {
     const since = (how: string): number => (ended.get(how) ?? 0) - (this.#ended.get(how) ?? 0)
     const look: Look = {
@@ -35,7 +35,7 @@ export class History {
     this.#coarse.add(wallMs, look)
   }
 
-  /** Throws MESH0002. */
+  /** Returns the samples of the last `minutes`. Throws MESH0002 for an invalid value. */
   view(minutes: string | null): HistoryView {
     const span = minutes === null || minutes === '' ? MINUTES_DEFAULT : Number(minutes)
     if (!Number.isInteger(span) || span < 1 || span > HISTORY_MINUTES_MAX)
@@ -54,7 +54,7 @@ interface Look {
   readonly counts: readonly [built: number, cached: number, failed: number]
 }
 
-/** Looks joined to samples, each of which covers one step. */
+/** Aggregates load measurements into one sample per interval. */
 class Steps {
   readonly stepMs: number
   readonly samples: Sample[] = []

@@ -2,15 +2,15 @@
 import type { Attempt } from '../../../scheduler/state/model.ts'
 import type { Fact } from '../../../wire/work/journal-records.ts'
 
-/** Upper ends, in seconds: from a job that does nothing to one that takes hours. */
+/** Histogram bucket bounds for job phases, in seconds. */
 const PHASE_ENDS_S = [0.01, 0.05, 0.25, 1, 5, 15, 60, 300, 1800, 7200, Infinity] as const
-/** From one event of a small mesh to the planning of a large one. */
+/** Histogram bucket bounds for the scheduler's event handling, in seconds. */
 const EVENT_ENDS_S = [0.0001, 0.0005, 0.002, 0.01, 0.05, 0.25, 1, Infinity] as const
 
-/** Durations as Prometheus counts them. */
+/** A Prometheus histogram of durations. */
 export class Durations {
   readonly endsS: readonly number[]
-  /** How many were not longer than each of the ends. */
+  /** Cumulative count for each bucket bound. */
   readonly counts: number[]
   sumS = 0
 
@@ -27,20 +27,20 @@ export class Durations {
 }
 
 export class JobTally {
-  /** Jobs of requests, by how they were settled: `built`, `cached` or `failed`. */
+  /** Job counts by outcome: `built`, `cached` or `failed`. */
   readonly jobs = new Map<string, number>()
-  /** Attempts by their last state. */
+  /** Attempt counts by final state. */
   readonly attempts = new Map<string, number>()
-  /** Attempts that were lost, by why. */
+  /** Counts of lost attempts by cause. */
   readonly lost = new Map<string, number>()
-  /** Jobs that several nodes built, by whether their outputs were `equal` or `different`. */
+  /** Counts of jobs built on several nodes, by whether the outputs were `equal` or `different`. */
   readonly compared = new Map<string, number>()
-  /** `queue`, `fetch`, `build` and `upload`. */
+  /** Durations by phase: `queue`, `fetch`, `build` and `upload`. */
   readonly phases = new Map<string, Durations>()
-  /** What the scheduler took for each event. */
+  /** Time that the scheduler spent on each event. */
   readonly events = new Durations(EVENT_ENDS_S)
 
-  /** `find` gives an attempt that is known. */
+  /** Updates the counts from a journal record. `find` looks up an attempt by id. */
   take(fact: Fact, find: (id: string) => Attempt | undefined, nowMs: number): void {
     const { type } = fact
     if (type === 'pinned') add(this.jobs, fact.cached ? 'cached' : 'built')

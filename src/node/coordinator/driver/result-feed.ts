@@ -1,4 +1,4 @@
-/** The brief event stream of a request in parts: the results of its jobs, those so far and then each new one. */
+/** The brief event stream of an open request: all job results so far, then each new result. */
 import { attemptsOf, jobState, requestView } from '../../../scheduler/explain/views.ts'
 import {
   runnerOf,
@@ -15,7 +15,7 @@ import type { FeedDeps } from './event-feed.ts'
 import { DirectFeed } from './direct-feed.ts'
 import { readSteps } from '../../../scheduler/state/archive.ts'
 
-/** Results within this time after a message travel together. A build tool waits for each of them. */
+/** Time after a message during which results are batched. Short, because a build tool is waiting for each. */
 const GATHER_MS = 4
 const REQUEST_MS = 1_000
 const RESULTS_PER_EVENT_MAX = 256
@@ -40,22 +40,22 @@ function briefOf({ startedAtWall, endedAtWall, phases, exitCode }: Attempt): Job
   return { startedAt: iso(startedAtWall), endedAt, phases, exitCode }
 }
 
-/** The names of the running steps that are not in `named` yet. They are added to it. */
+/** Returns the names of the running steps that are not yet in `named`, and adds those steps to it. */
 function newlyRunning(unfinished: Iterable<Step>, named: WeakSet<Step>): string[] {
   const started = [...unfinished].filter((step) => !named.has(step) && jobState(step) === 'running')
   for (const step of started) named.add(step)
   return started.map(({ derivation }) => derivation.name)
 }
 
-/** The steps that end with a failed one, at any distance. They have no event of their own. */
+/** Returns the transitive dependents of a failed step, which are skipped without an event of their own. */
 function skippedAfter(failed: Step): Set<Step> {
   const found = new Set(failed.dependents)
-  // A set gives also what is added while it is walked through.
+  // Iterating over a Set also visits the elements added during the loop.
   for (const step of found) for (const dependent of step.dependents) found.add(dependent)
   return found
 }
 
-/** Ends after `end`, or when the signal aborts. A job that is built again has another result. */
+/** Yields batches of events until `end` or an abort. A rebuilt job yields a second result. */
 export async function* resultsOf(
   { driver, clock, ownerName, turn }: FeedDeps,
   request: Request,
@@ -100,7 +100,7 @@ export async function* resultsOf(
     while (!signal.aborted) {
       await turn()
       const hasEnded = request.state !== 'active'
-      // A client may rely on the end that it is told.
+      // Clients rely on the `end` event, so it must be durable first.
       if (hasEnded) await driver.synced()
       const moment = driver.moment()
       const at = new Date(moment.wallMs).toISOString()

@@ -11,23 +11,23 @@ import {
 import type { Bar, Timeline as TimelineView } from '../../../wire/work/timeline.ts'
 import type { State } from '../../../scheduler/state/state.ts'
 
-/** The oldest are forgotten. */
+/** Maximum number of bars; the oldest is evicted. */
 const BARS_MAX = 20_000
-/** Nobody has asked for so long: then nobody looks. */
+/** Time after the last query at which tracking stops. */
 const FOLLOWED_MS = 60_000
 
 interface Known {
-  /** Of the change that it had last. */
+  /** Sequence number of the bar's last change. */
   readonly seq: number
   readonly bar: Bar
 }
 
 export class Timeline {
   readonly #state: State
-  /** By attempt, the one that changed last at the end. */
+  /** Bars by attempt id, most recently changed last. */
   readonly #bars = new BoundedMap<string, Known>(BARS_MAX)
   #seq = 0
-  /** Each time that somebody begins to look, all is told anew. */
+  /** Cursor epoch. It changes whenever tracking restarts, so that clients get all bars again. */
   #epoch = 0
   #askedAtMs: number | undefined
 
@@ -35,13 +35,13 @@ export class Timeline {
     this.#state = state
   }
 
-  /** Something of the step has changed. */
+  /** Updates the bars of a changed step. */
   take({ job }: Pick<Step, 'job'>): void {
     if (this.#askedAtMs === undefined || job === undefined) return
     for (const attempt of job.attempts) this.#note(attempt)
   }
 
-  /** What changed after the answer with that `next`; all where there was none, or it is of another life. */
+  /** Returns the bars changed since the cursor `after`, or all bars if it is empty or from another epoch. */
   view(after: string, moment: { readonly nowMs: number; readonly wallMs: number }): TimelineView {
     if (this.#askedAtMs === undefined) this.#begin(moment.wallMs)
     this.#askedAtMs = moment.nowMs
@@ -52,7 +52,7 @@ export class Timeline {
     return { v: 1, next: `${this.#epoch}.${this.#seq}`, bars }
   }
 
-  /** Once per heartbeat. */
+  /** Stops tracking if there has been no recent query. Called once per heartbeat. */
   beat(nowMs: number): void {
     if (this.#askedAtMs === undefined || nowMs - this.#askedAtMs < FOLLOWED_MS) return
     this.#askedAtMs = undefined
@@ -96,7 +96,7 @@ function barOf(attempt: Attempt): Bar {
   }
 }
 
-/** One of those that the job is run for, or was. */
+/** Returns any step that is or was waiting for the job. */
 function stepOf({ waiters, shownBy }: Job): Step | undefined {
   const [step] = waiters.size > 0 ? waiters : shownBy
   return step

@@ -18,22 +18,22 @@ import { otlpSpans, type Finished, type OtlpSpan } from '../../../views/otlp.ts'
 import type { Driver } from './driver.ts'
 import { readSteps } from '../../../scheduler/state/archive.ts'
 
-/** Requests that wait to be sent. */
+/** Maximum number of requests queued for export. */
 const PENDING_MAX = 100
 const TOLD_MAX = 1_000
-/** Of one message: collectors refuse those of more than some megabytes. */
+/** Maximum number of spans per message; collectors reject messages over a few megabytes. */
 const SPANS_MAX = 2_000
 const TIMEOUT_MS = 10_000
-/** Between tries, of which there is one more. */
+/** Delay before each retry. */
 const PAUSES_MS = [1_000, 5_000, 30_000] as const
 
-/** Of an answer, which is read for what it says of refused spans. */
+/** Maximum size of a collector's response. */
 const ANSWER_BYTES_MAX = 64 * 1024
 
 const Answer = z.object({
-  /** Of a refusal. */
+  /** Error message of a rejected export. */
   message: z.string().default(''),
-  /** Of an answer that is a success, but for some spans. */
+  /** Details of the spans rejected from an otherwise successful export. */
   partialSuccess: z
     .object({
       rejectedSpans: z.coerce.number().nonnegative().default(0),
@@ -45,7 +45,7 @@ const Answer = z.object({
 export interface TraceExportDeps {
   readonly clock: Clock
   readonly log: Logger
-  /** Of this node. */
+  /** Name of this node. */
   readonly name: string
   readonly version: string
 }
@@ -55,13 +55,13 @@ export class TraceExport implements AsyncDisposable {
   readonly #url: string
   readonly #pending: Finished[] = []
   readonly #ending = new AbortController()
-  /** The last end of each request that was told: it may be told again, and may end again. */
+  /** Last exported end time of each request, to distinguish a duplicate notification from a reopened request. */
   readonly #told = new BoundedMap<string, number>(TOLD_MAX)
   #sending: Promise<void> | undefined
-  /** Spans since the start. */
+  /** Span counts since startup. */
   readonly counts = { sent: 0, dropped: 0 }
 
-  /** `endpoint` is that of all signals, to which traces add their path. */
+  /** `endpoint` is the OTLP base URL; `/v1/traces` is appended if missing. */
   constructor(deps: TraceExportDeps, endpoint: string) {
     this.#deps = deps
     this.#url = endpoint.endsWith('/v1/traces')
@@ -69,7 +69,7 @@ export class TraceExport implements AsyncDisposable {
       : `${endpoint.replace(/\/+$/, '')}/v1/traces`
   }
 
-  /** Of a request that is told again, only a new end counts. */
+  /** Queues the trace of a finished request, unless it is a duplicate. */
   take(driver: Pick<Driver, 'scheduler' | 'moment'>, ended: Request, ownerName: string): void {
     const { id, user, traceparent, graph } = ended.wire
     const { endedAtWall = 0 } = ended
@@ -144,7 +144,7 @@ export class TraceExport implements AsyncDisposable {
           return
         }
         problem = `it answers ${answer.statusCode}${message && `: ${message}`}`
-        // What it will not take it will not take later either.
+        // Client errors are permanent, so do not retry.
         if (answer.statusCode < 500 && answer.statusCode !== 429) break
       } catch (error) {
         if (this.#ending.signal.aborted) return
@@ -161,7 +161,7 @@ export class TraceExport implements AsyncDisposable {
   }
 }
 
-/** A collector need not say anything, and one behind a reverse proxy may answer with a page. */
+/** Parses a collector's response, tolerating an empty body or a reverse proxy's HTML page. */
 async function wordsOf(body: AsyncIterable<Uint8Array>): Promise<z.infer<typeof Answer>> {
   try {
     const bytes = await collectBytes(body, ANSWER_BYTES_MAX)

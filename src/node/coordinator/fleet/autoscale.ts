@@ -12,21 +12,21 @@ import { scaleRuleAt } from '../../power/scale-policy.ts'
 import { Scaler, type Decision, type Scaled } from '../../power/scaler.ts'
 import type { Driver } from '../driver/driver.ts'
 
-/** Until it is known how long a machine takes to start. */
+/** Assumed boot time of a machine until one has been measured. */
 const WAKE_GUESS_MS = 120_000
-/** A machine that is late is expected soon. */
+/** Assumed remaining boot time of an overdue machine. */
 const SOON_MS = 10_000
-/** It is asked again after so long what a machine alone has. */
+/** Time after which a machine is checked again for blobs that only it has. */
 const CHECKED_MS = 60_000
-/** What a machine draws that nobody has told it of: a part for all, and one for each processor. */
+/** Default power estimate: a base load plus a load per CPU. */
 const WATTS = { all: 50, each: 10 } as const
 
 export interface AutoscaleDeps {
   readonly driver: Driver
   readonly selfName: () => string
   /**
-   * Why a node must stay although it has no work; undefined once all that it alone had is elsewhere. Nodes that are
-   * `resting` may be switched off at any time, and do not count.
+   * Copies blobs that only this node has to another node, and returns the reason, if any, why it must stay on.
+   * `resting` nodes may be powered off at any time, so their copies do not count.
    */
   readonly saveOutputs: (
     node: PeerRecord,
@@ -40,21 +40,21 @@ export class Autoscale {
   readonly #deps: AutoscaleDeps
   readonly #localTimeOf = localTimeIn()
   readonly #scaler = new Scaler()
-  /** Machines whose outputs are being saved, and those where that has ended, with why they must stay on. */
+  /** Machines whose outputs are being copied elsewhere. `#checked` holds the results. */
   readonly #saving = new Set<string>()
   readonly #checked = new Map<
     string,
     { readonly why: string | undefined; readonly untilMs: number }
   >()
 
-  /** Nodes that may be switched off by themselves, by peer id. */
+  /** Peer ids of the nodes that autoscaling may power off. */
   #resting: ReadonlySet<string> = new Set()
 
   constructor(deps: AutoscaleDeps) {
     this.#deps = deps
   }
 
-  /** Decides what is to be done with each machine. `known`: what jobs wait for, where that was asked already. */
+  /** Decides on an action for each machine. `known` is the demand of waiting jobs, if already computed. */
   decide(book: MachineBook, nodeOn: FindNode, known?: readonly Pressure[]): Decision[] {
     const { scheduler } = this.#deps.driver
     const { nowMs, wallMs } = this.#deps.driver.moment()
@@ -75,7 +75,7 @@ export class Autoscale {
     return [...this.#scaler.look(scaled, pressures, rule, nowMs), ...unseen]
   }
 
-  /** Whether the machine may be switched off now. What it alone has is saved before, which may take a while. */
+  /** Returns whether the machine can be powered off now. If unknown, starts saving the blobs that only it has. */
   isFree({ name }: StoredMachine, node: NodeEntry): boolean {
     const known = this.#checked.get(name)
     if (known !== undefined) return known.why === undefined
@@ -123,7 +123,7 @@ export class Autoscale {
     }: {
       readonly book: MachineBook
       readonly vias: ReadonlySet<string | undefined>
-      /** No machine is switched on by itself: it is only told what would be done. */
+      /** Whether automatic power-on is disabled for all machines, which makes this a dry run. */
       readonly isOff: boolean
       readonly nowMs: number
       readonly wallMs: number
@@ -149,7 +149,7 @@ export class Autoscale {
     }
   }
 
-  /** What somebody has drained stays as it is. */
+  /** Returns a reason to leave the machine alone if a user has drained its node. */
   #drainOf({ drain }: StoredMachine, node: NodeEntry): string | undefined {
     const found = this.#deps.driver.scheduler.drains
       .active()
@@ -157,7 +157,7 @@ export class Autoscale {
     return found === undefined ? undefined : `drained by ${found.by}`
   }
 
-  /** Where no machine is switched off by itself, it is told what would be done if all were. */
+  /** Returns the nodes that may be powered off. If no machine has `sleep` set, assumes all do, as a dry run. */
   #restingOf({ machines }: MachineBook, nodeOn: FindNode): ReadonlySet<string> {
     const isTold = machines.every(({ sleep }) => !sleep)
     return new Set(
@@ -169,7 +169,7 @@ export class Autoscale {
     )
   }
 
-  /** A store node may sleep when another one stays on, which is given what only this one has. */
+  /** Returns why a store node must stay on. A worker may sleep if another store node stays on to take its blobs. */
   #storeDutyOf({ peerId, roles }: PeerRecord): string | undefined {
     if (!roles.includes('store')) return undefined
     if (!roles.includes('worker')) return 'it keeps blobs for others: it has the role store alone'
@@ -179,7 +179,7 @@ export class Autoscale {
       : 'it keeps blobs for others, and no other store node stays on: give the root the role store'
   }
 
-  /** Why a node without jobs is needed all the same. */
+  /** Returns the reason, if any, why an idle node must stay on. */
   #dutyOf(node: NodeEntry, vias: ReadonlySet<string | undefined>): string | undefined {
     const { name } = node.record
     const { policy } = node

@@ -1,4 +1,4 @@
-/** The root's side of a hand-over: knows which nodes are leaving, names their successors, and passes their offers on. */
+/** The root's side of a hand-over: tracks leaving nodes, chooses their successors, and forwards their offers. */
 import { deadline, type Clock } from '../../../base/clock.ts'
 import { hasCode, MeshError } from '../../../base/errors.ts'
 import { nextTurn } from '../../../io/async/map-limited.ts'
@@ -27,7 +27,7 @@ import type { Driver } from '../driver/driver.ts'
 import type { RootsApi } from './roots.ts'
 
 const ENTRIES_PER_TURN = 1_000
-/** Nodes between the caller and the root wait 15 s. */
+/** Timeout of a hand-over call, below the 15 s timeout of forwarding nodes. */
 const CALL_MS = 12_000
 const BUCKET_STATE_MS = 1_000
 
@@ -45,7 +45,7 @@ interface DeparturesDeps {
   readonly roots: Pick<RootsApi, 'view'>
   readonly hasParents: boolean
   readonly providersOf: (digest: Digest) => readonly string[]
-  /** Chooses the keepers anew, and returns the nodes of the catalog. */
+  /** Recomputes the cache keepers, and returns the nodes of the catalog. */
   readonly placeCaches: () => Promise<readonly CacheNode[]>
   readonly onStoreLeaving: () => void
   readonly signal: AbortSignal
@@ -53,7 +53,7 @@ interface DeparturesDeps {
 
 export class Departures {
   readonly #deps: DeparturesDeps
-  /** By peer id, with the record of the connection: a node that has started again has another. */
+  /** Leaving nodes by peer id. The record identifies the connection, so a restarted node does not match. */
   readonly #leaving = new Map<string, PeerRecord>()
 
   constructor(deps: DeparturesDeps) {
@@ -65,7 +65,7 @@ export class Departures {
     return record !== undefined && record === this.#deps.calls.recordOf(peerId)
   }
 
-  /** The connected store nodes that are not leaving. */
+  /** Returns the connected store nodes that are not leaving. */
   stores(): PeerRecord[] {
     return this.#deps.driver.scheduler.stores().filter(({ peerId }) => !this.isLeaving(peerId))
   }
@@ -94,7 +94,7 @@ export class Departures {
     return packed(encodeObject(HandOverPlan, { successors, ...wanted }))
   }
 
-  /** A digest permits reading, so only a store node is told of entries that it is not known to have. */
+  /** Lists the entries to hand over. A digest grants access, so only store nodes see entries they may not hold. */
   async #wantedOf(
     { peerId, roles }: PeerRecord,
     prefix: string,
@@ -128,7 +128,7 @@ export class Departures {
     return { outputs, sources, images, isCut }
   }
 
-  /** Throws MESH0603 for entries or pins that the caller may not give, and MESH0505 if the successor is leaving. */
+  /** Forwards an offer to a successor. Throws MESH0603 if it is not permitted, or MESH0505 if the successor leaves. */
   async offer(call: UserCall): Promise<PackedAnswer> {
     const { calls, self, placeCaches } = this.#deps
     const { node, to, offer: text } = parseWith(OfferOrder, bodyOf(call), 'offer')
@@ -148,13 +148,13 @@ export class Departures {
     const answer = stays()
       ? await calls.handOver(to, { kind: 'offer', from, offer }, limit.signal)
       : {}
-    // A successor that began to leave during the call may have listed its data before this arrived.
+    // A successor that began to leave during the call may not include the offered data in its own hand-over.
     if (answer.lacking === undefined || !stays())
       throw new MeshError('MESH0505', 'the node is stopping or offline')
     return packed(encodeObject(Lacking, answer.lacking))
   }
 
-  /** Throws MESH0601 for an unknown name, MESH0602 for an ambiguous one, and MESH0505 for a node that is offline. */
+  /** Checks if a node can be removed safely. Throws MESH0601 (unknown), MESH0602 (ambiguous) or MESH0505 (offline). */
   async check(call: UserCall): Promise<CheckProgress> {
     const { driver, calls, roots, self } = this.#deps
     this.#checkRoot()
@@ -198,7 +198,7 @@ export class Departures {
     return check === undefined ? {} : { check: { ...check, node: root?.name ?? check.node } }
   }
 
-  /** The node's bucket as of now; undefined for a node that is too old to be asked. Throws for a silent one. */
+  /** Queries a node's bucket state. Returns undefined if its version lacks the query; throws on timeout. */
   async bucketOf(peerId: string): Promise<BucketState | undefined> {
     using limit = this.#limit(BUCKET_STATE_MS)
     try {

@@ -7,7 +7,7 @@ import type { Registrar } from '../../trust/registrar.ts'
 import { endDrains } from './forget-nodes.ts'
 import type { Driver } from '../driver/driver.ts'
 
-/** The name under which the root ends drains of machines that are gone. */
+/** User name recorded when the root ends the drains of removed machines. */
 const BY = 'mesh'
 
 interface EphemeralMembersDeps {
@@ -18,13 +18,13 @@ interface EphemeralMembersDeps {
 
 interface Seen {
   readonly atMs: number
-  /** A scheduler had it in its list of nodes, and decides when it is gone. */
+  /** Whether a scheduler has listed the node. If so, that scheduler decides when the node is gone. */
   readonly isListed: boolean
 }
 
 export class EphemeralMembers {
   readonly #deps: EphemeralMembersDeps
-  /** By peer id; after each heartbeat of ephemeral members alone. */
+  /** Last sighting by peer id. Each heartbeat prunes it to ephemeral members. */
   #seen = new Map<string, Seen>()
 
   constructor(deps: EphemeralMembersDeps) {
@@ -32,14 +32,14 @@ export class EphemeralMembers {
   }
 
   /**
-   * The node is gone as soon as it is listed nowhere: it has connected to the root itself, or a node above it has forgotten
-   * it.
+   * Marks a node for removal as soon as no scheduler lists it. Called when it connects directly to the root, or when a
+   * relay forgets it.
    */
   expect(peerId: string): void {
     this.#seen.set(peerId, { atMs: this.#deps.clock.nowMs(), isListed: true })
   }
 
-  /** To be called at each heartbeat. */
+  /** Removes the ephemeral members that are gone. Called once per heartbeat. */
   async beat(): Promise<void> {
     const { clock, driver, registrar } = this.#deps
     const { nodes, members } = driver.scheduler

@@ -7,7 +7,7 @@ import type { MembersApi } from './members-api.ts'
 import type { Driver } from '../driver/driver.ts'
 import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
 
-/** Throws MESH0601 for an unknown name, and MESH0604 for a node that is there. */
+/** Removes the offline nodes with this name. Throws MESH0601 if it is unknown, and MESH0604 for a connected node. */
 export async function forgetNodes(
   driver: Driver,
   members: Pick<MembersApi, 'forget' | 'has'>,
@@ -18,7 +18,7 @@ export async function forgetNodes(
   const known = [...nodes.values()]
   const meant = known.filter(({ peerId, record }) => record.name === name || peerId === name)
   if (meant.length === 0) {
-    // A machine below a relay is not listed for long after it has gone.
+    // A node below a relay soon drops off the list when offline, but may still be a member.
     if (await members.forget([name])) {
       await endDrains(driver, [name], byOf(call))
       return { nodes: [name], members: [] }
@@ -56,7 +56,7 @@ export async function forgetNodes(
   return { nodes: names, members: staying.map(({ record }) => record.name) }
 }
 
-/** What was said of a machine that is gone for good does not hold for the next one of its name. */
+/** Ends the drains of removed nodes, so that they do not apply to a new node with the same name. */
 export async function endDrains(
   driver: Driver,
   names: readonly string[],

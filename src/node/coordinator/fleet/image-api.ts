@@ -27,19 +27,19 @@ import type { ImageGoal } from '../blobs/image-goal.ts'
 export interface ImageApiDeps {
   readonly images: Images
   readonly wallMs: () => number
-  /** Resolves when the fact is on disk. */
+  /** Journals the change, and resolves once it is on disk. */
   readonly record: (fact: ImageFact) => Promise<void>
   readonly keeper: Pick<ImageGoal, 'of'>
   readonly mayUseSecret: (secret: string, user: string) => boolean
-  /** This node's system chooses among the pulled images of a reference where the caller does not. */
+  /** This node's system: the default when a reference has been pulled for several systems. */
   readonly system: string
   /** Called after each change. */
   readonly onChange: () => void
 }
 
 /**
- * Builds elsewhere go by the name: who did not give it needs more to change what it means. A pulled image does not belong
- * to the user who happened to ask first. Throws MESH0603.
+ * Throws MESH0603 unless the caller named the image or has `replaceImages`, since other builds depend on the name. A
+ * pulled image does not belong to the user who first requested it.
  */
 function mayChange({ by, pulled }: NamedImage, { principal }: UserCall): void {
   if ((pulled === undefined && isOf(by, principal)) || may(principal.roles, 'replaceImages')) return
@@ -50,7 +50,7 @@ const isPulledAs = ({ pulled, reference }: NamedImage, text: string): boolean =>
   pulled !== undefined && reference === text
 
 interface Viewer {
-  /** Absent for the coordinator itself. */
+  /** The calling user; absent for the coordinator's internal lookups. */
   readonly principal?: Principal
   readonly system?: string | undefined
 }
@@ -63,16 +63,16 @@ export class ImageApi {
   }
 
   list(viewer: Viewer = {}): ImageView[] {
-    // With their variables, all images would not fit into one answer.
+    // Omit environment variables, so that all images fit in one response.
     return this.#seenBy(viewer).map((image) => this.viewOf({ ...image, env: undefined }))
   }
 
-  /** Throws MESH0601 with the nearest names. */
+  /** Returns the named image, or throws MESH0601 with suggestions. */
   find(name: string, viewer: Viewer = {}): ImageView {
     return this.viewOf(this.#found(name, viewer))
   }
 
-  /** The image that somebody has put under this name, which takes precedence over a registry's. */
+  /** Returns the image uploaded under this name, which takes precedence over a pulled image. */
   findPut(name: string): NamedImage | undefined {
     const image = this.#deps.images.find(imageNameOf(name))
     return image?.pulled === undefined ? image : undefined
@@ -84,7 +84,7 @@ export class ImageApi {
     const stored = imageNameOf(known)
     const { isNew = false, ...order } = parseWith(ImageOrder, bodyOf(call), 'image')
     const before = images.find(stored)
-    // The new image would take the place of a pulled one, or hide it.
+    // The new image would replace or shadow a pulled image.
     const pulled = before ?? images.list().find((one) => isPulledAs(one, known))
     if (pulled?.pulled !== undefined) mayChange(pulled, call)
     if (isNew && before !== undefined && before.digest !== order.digest)
@@ -101,7 +101,7 @@ export class ImageApi {
       before?.digest === order.digest &&
       before.system === order.system &&
       isDeepStrictEqual(before.env ?? {}, order.env ?? {})
-    // A node that declares the same files does not take the variables of the image away.
+    // Keep the image's environment variables when a node declares the same files.
     const isKept = isNew && before?.env !== undefined
     if (!isSame && !isKept) {
       if (before !== undefined) mayChange(before, call)
@@ -124,7 +124,7 @@ export class ImageApi {
     const image = this.#found(name, call)
     const view = this.viewOf(image)
     const { reference = image.name } = image
-    // A reference stands for all its systems and logins.
+    // Removing a reference removes its images for all systems and logins.
     const isReference = image.pulled !== undefined && name !== image.name
     mayChange(image, call)
     const by = byOf(call)
@@ -136,7 +136,7 @@ export class ImageApi {
     return view
   }
 
-  /** The digest of a tree lets any member read it, so others must not learn that of a private image. */
+  /** Returns whether the viewer may see the image. Private images are hidden, since a digest grants read access. */
   #maySee({ pulled }: NamedImage, { principal }: Viewer): boolean {
     if (principal === undefined || pulled?.secret === undefined) return true
     return (
@@ -158,7 +158,7 @@ export class ImageApi {
       pulled.find(({ system }) => system === (viewer.system ?? this.#deps.system)) ?? pulled[0]
     if (image !== undefined) return image
     const missing = `there is no image ${JSON.stringify(name)}`
-    // The nodes of older versions show clients of Bazel no hints.
+    // The hint is part of the message because older nodes do not show hints to Bazel clients.
     if (namesRegistry(name))
       throw new MeshError('MESH0601', `${missing} until it is pulled: mesh image pull ${name}`)
     const names = [...new Set(seen.map((one) => one.reference ?? one.name))]

@@ -21,17 +21,17 @@ import type { ImageApi } from './image-api.ts'
 import type { Driver } from '../driver/driver.ts'
 import type { Survey } from '../children/survey.ts'
 
-/** A machine that was switched on is a node again by then, or broken. */
+/** Time for a powered-on machine's node to connect before the machine is marked broken. */
 const WAKE_MS = 10 * 60_000
-/** The root may read for so long after a machine went off what its node said before. */
+/** Time after a power-off during which stale messages from the node may still arrive. */
 const ECHO_MS = 10_000
-/** The name under which the root itself switches machines, where a user's would stand. */
+/** User name recorded for power commands that the root issues itself. */
 export const SCALER = 'autoscale'
-/** Jobs that begin to wait are looked at together. */
+/** Delay that batches newly waiting jobs into one scaling decision. */
 const GATHER_MS = 250
 const AWAY: ReadonlySet<NodeState> = new Set(['lost', 'sleeping', 'waking', 'broken'])
 
-/** Actions that end all that runs on a machine. */
+/** Power actions that kill everything running on a machine. */
 export const ENDING: ReadonlySet<PowerAction> = new Set(['off', 'provision'])
 const isEnding = (command: StoredCommand | undefined): command is StoredCommand =>
   command !== undefined && ENDING.has(command.action)
@@ -40,15 +40,15 @@ type FindNode = (machine: StoredMachine) => NodeEntry | undefined
 
 export interface MachineControllerDeps extends Pick<AutoscaleDeps, 'saveOutputs'> {
   readonly driver: Driver
-  /** At the root alone, as its secrets. */
+  /** The machine registry; undefined except at the root. */
   readonly machines: MachineBook | undefined
   readonly survey: Pick<Survey, 'nodes'>
   readonly images: Pick<ImageApi, 'find'>
   readonly selfName: () => string
-  /** Tells a node that there are commands for machines beside it. */
+  /** Notifies a node that commands are pending for the machines it controls. */
   readonly tellPower: (node: string) => void
   readonly clock: Clock
-  /** Ends the link to a node. */
+  /** Closes the link to a node. */
   readonly partFrom: (peerId: string, reason: string) => void
   readonly signal: AbortSignal
 }
@@ -56,7 +56,7 @@ export interface MachineControllerDeps extends Pick<AutoscaleDeps, 'saveOutputs'
 export class MachineController {
   readonly #deps: MachineControllerDeps
   readonly #autoscale: Autoscale
-  /** Drains are given and taken back by one at a time. */
+  /** Promise chain that serializes changes to drains. */
   #last: Promise<unknown> = Promise.resolve()
   #isGathering = false
 
@@ -65,32 +65,32 @@ export class MachineController {
     this.#autoscale = new Autoscale(deps)
   }
 
-  /** Throws MESH0120. */
+  /** The machine registry. Throws MESH0120 on a non-root node. */
   get book(): MachineBook {
     if (this.#deps.machines !== undefined) return this.#deps.machines
     throw new MeshError('MESH0120', 'machines are switched by the root, which is unreachable')
   }
 
-  /** To be called by one at a time. Throws MESH0601, MESH0604. */
+  /** Queues a power command for each machine. Must be called within `alone`. Throws MESH0601 and MESH0604. */
   async order(
     { action, ...order }: Omit<PowerOrder, 'action'> & { readonly action: PowerAction },
     by: string,
     entry: string | null = null,
   ): Promise<StoredCommand[]> {
     const given = await this.book.order(order, by, ({ image, isOn }) => {
-      // A machine without a system of its own is given one whenever it is switched on.
+      // A network-booted machine is provisioned at every power-on.
       const isStart = action === 'cycle' || action === 'provision' || (action === 'on' && !isOn)
       return image !== null && isStart
         ? { action: 'provision', start: this.startOf(image) }
         : { action, entry }
     })
-    // From now on they take nothing new.
+    // Start draining the machines that will be powered off.
     await this.free()
     this.#tell(given)
     return given
   }
 
-  /** Throws MESH0601. */
+  /** Returns the network boot parameters for an image. Throws MESH0601 if the image is unknown. */
   startOf(image: string): NonNullable<StoredCommand['start']> {
     const { digest, size, system } = this.#deps.images.find(image)
     return { image: { kind: 'dir', digest, size }, kind: system.replace(/-linux$/, '') }
@@ -100,7 +100,7 @@ export class MachineController {
     return this.#autoscale.view(this.book, this.nodesHere())
   }
 
-  /** Jobs wait: a machine that sleeps may be needed for them. */
+  /** Schedules a scaling decision, since waiting jobs may need a sleeping machine. */
   jobsWait(): void {
     const { machines, clock, signal } = this.#deps
     if (machines?.machines.some(({ wake, isOn }) => wake && isOn === false) !== true) return
@@ -112,7 +112,7 @@ export class MachineController {
     })
   }
 
-  /** Nodes whose machines have just gone off can say nothing of it. */
+  /** Closes the links to nodes whose machines were just powered off, since the nodes cannot close them. */
   partFrom(ended: PowerReport['ended']): void {
     const nodeOn = this.nodesHere()
     const done = new Set(ended.flatMap(({ id, isDone }) => (isDone ? [id] : [])))
@@ -123,7 +123,7 @@ export class MachineController {
     }
   }
 
-  /** Machines that say themselves that they will not come up. */
+  /** Marks booting machines as broken if their consoles report a boot failure. */
   async hearConsoles(consoles: PowerReport['consoles'], node: string): Promise<void> {
     for (const { machine: name, line } of consoles) {
       const machine = this.book.machines.find((one) => one.name === name)
@@ -133,7 +133,7 @@ export class MachineController {
     }
   }
 
-  /** At each heartbeat: follows machines that go off, are off, or come back. */
+  /** Updates machine states, runs autoscaling and announces pending commands. Called once per heartbeat. */
   async beat(): Promise<void> {
     const book = this.#deps.machines
     if (book === undefined || book.machines.length === 0) return
@@ -160,13 +160,13 @@ export class MachineController {
     return this.book.find(machine).via ?? this.#deps.selfName()
   }
 
-  /** The node that carries a command out. Its boot loader is known to the machine alone. */
+  /** Returns the node that executes a command. `boot` runs on the machine itself, which alone knows its boot loader. */
   nodeFor({ action, machine }: StoredCommand): string {
     const own = action === 'boot' ? this.nodesHere()(this.book.find(machine)) : undefined
     return own?.record.name ?? this.nodeBeside(machine)
   }
 
-  /** Finds the nodes that run on machines, among those that are known here. */
+  /** Returns a function that finds a machine's node in the local scheduler. */
   nodesHere(): FindNode {
     return nodesOnMachines(
       this.#deps.driver.scheduler.nodes.values(),
@@ -174,7 +174,7 @@ export class MachineController {
     )
   }
 
-  /** Those that are to go off and have no work. The others take nothing new from now on. */
+  /** Drains the machines that are due to be powered off, and returns the names of the idle ones. */
   async free(): Promise<ReadonlySet<string>> {
     const free = new Set<string>()
     const leaving = this.book.machines.flatMap((machine) => {
@@ -196,7 +196,7 @@ export class MachineController {
         await this.book.change(machine.name, { drain: null })
         await this.book.drop(machine.name, 'somebody has ended its drain: it takes jobs again')
       }
-      // What somebody else has drained is theirs to give back.
+      // Leave an existing drain to the user who started it.
       else if (machine.drain === null && node.state !== 'draining')
         await this.#drain(machine.name, `peer=${node.peerId}`, by)
     }
@@ -209,7 +209,7 @@ export class MachineController {
     await this.#deps.driver.applyDurably({ type: 'lever', lever: { kind: 'drain', order }, by })
   }
 
-  /** Its node takes jobs again. */
+  /** Ends the drain that this controller put on the machine's node. */
   async giveBack(machine: string): Promise<void> {
     const { drain: selector, by } = this.book.find(machine)
     if (selector === null) return
@@ -235,12 +235,12 @@ export class MachineController {
         wakeMs: wakeMs === null ? null : Math.max(0, wakeMs),
       })
     } else if (!isThere && isLate && machine.once !== null) {
-      // The other system has not come up. The next time the machine starts its own.
+      // The one-time boot entry failed. Power-cycle the machine into its default system.
       await book.change(name, { wokenWallMs: null, once: null })
       await this.order({ machines: [name], action: 'cycle', force: true }, SCALER)
     } else if (!isThere && isLate) {
       const late = `its node did not come back within ${WAKE_MS / 60_000} min`
-      // Not every machine is a node.
+      // Not every machine runs a node.
       await book.change(name, {
         wokenWallMs: null,
         ...(node === undefined ? {} : { broken: late }),
@@ -248,7 +248,7 @@ export class MachineController {
     }
     if (isThere && machine.image !== null) this.#forgetEarlier(node)
     const now = book.find(name)
-    // Before it is there: else it would come back drained, and be so until the next heartbeat.
+    // End the drain before the node connects, or it would stay drained until the next heartbeat.
     if (!isEnding(next) && (now.isOn !== false || isStarting(now, next))) await this.giveBack(name)
     if (node === undefined || node.connected) return
     const { state, note } = stateOfAwayNode(now, next, wallMs)
@@ -256,7 +256,7 @@ export class MachineController {
     if (!isTold) this.#deps.driver.apply({ type: 'power', peerId: node.peerId, state, note })
   }
 
-  /** What the machine was before it started from the network has left nothing but its entry. */
+  /** Forgets the offline nodes with the same name, which are left over from the machine's earlier boots. */
   #forgetEarlier({ peerId, record }: NodeEntry): void {
     const { driver } = this.#deps
     const peerIds = [...driver.scheduler.nodes.values()].flatMap((other) =>
@@ -267,7 +267,7 @@ export class MachineController {
     if (peerIds.length > 0) driver.apply({ type: 'forget', peerIds })
   }
 
-  /** Switches what is wanted to be switched by itself. */
+  /** Applies autoscaling decisions to the machines that have autoscaling enabled. */
   async #scale(nodeOn: FindNode): Promise<void> {
     const scale = this.#autoscale
     for (const { machine: name, action } of scale.decide(this.book, nodeOn)) {
@@ -280,7 +280,7 @@ export class MachineController {
         await this.order({ machines: [name], action, force: false }, SCALER)
         await this.#follow(name, node)
       } catch (error) {
-        // Such as an image that was removed. It would fail again at each heartbeat.
+        // Mark the machine broken, or the error (such as a removed image) would recur at each heartbeat.
         await this.book.change(name, { broken: messageOf(error) })
       }
     }

@@ -44,9 +44,9 @@ import type { SecretStore } from '../../trust/secret-store.ts'
 import { stateOf } from '../../trust/token-state.ts'
 import type { Trust } from '../../trust/trust.ts'
 
-/** Of those that a token tells: it is copied by hand at times. */
+/** Maximum number of addresses in a join token, which is sometimes typed by hand. */
 const PLACES_MAX = 2
-/** A machine fetches its system and starts within this time. */
+/** Lifetime of a network-booted machine's join token: enough to download the image and boot. */
 const MACHINE_TOKEN_MS = 3600_000
 
 export interface MembersApiDeps {
@@ -54,15 +54,15 @@ export interface MembersApiDeps {
   readonly secrets?: Pick<SecretStore, 'disown'> | undefined
   readonly roots?: Pick<Roots, 'list'> | undefined
   readonly wallMs: () => number
-  /** Where this node is reached: multiaddrs, and its URL; empty where it does not listen. */
+  /** This node's multiaddrs and HTTP URL; empty if it is not listening. */
   readonly addresses: () => readonly string[]
   readonly http: () => string
-  /** All hosts at which that URL can be reached, the best one first. */
+  /** Returns all hosts at which the HTTP listener is reachable, best first. */
   readonly hosts?: () => readonly string[]
-  /** Whether this node was started to be reached from other machines, whatever addresses its own machine has now. */
+  /** Whether each listener was configured for remote access, regardless of the machine's current addresses. */
   readonly isForOthers?: { readonly nodes: boolean; readonly http: boolean } | undefined
   readonly self: { readonly name: string; readonly peerId: string }
-  /** The pin of the key that this node shows to curl: see TlsIdentity. */
+  /** Returns the pin of this node's TLS public key, for curl. See TlsIdentity. */
   readonly tlsPin: () => string
 }
 
@@ -80,7 +80,7 @@ export class MembersApi {
     return { user, root: self.name, mesh, ...rights }
   }
 
-  /** Throws MESH0603 for the certificate of another member, and the errors of `TrustBook.admit`. */
+  /** Renews the caller's certificate. Throws MESH0603 for another member's, and the errors of `TrustBook.admit`. */
   async renew(call: UserCall): Promise<{ joined: string }> {
     const { trust, self } = this.#deps
     const held = Buffer.from(parseWith(RenewalOrder, bodyOf(call), 'renewal').certificate, 'base64')
@@ -134,7 +134,7 @@ export class MembersApi {
     }
   }
 
-  /** The token by which one machine joins that starts from the network. */
+  /** Creates a single-use join token for a network-booted machine. */
   async machineToken(machine: string, by: string): Promise<string> {
     const order = {
       roles: ['worker'] as const,
@@ -157,7 +157,10 @@ export class MembersApi {
     return this.#desk.members.map((member) => this.#memberView(member))
   }
 
-  /** Resolves when it is durable, and what the member ran or made is on its way to be made elsewhere. Throws MESH0503 or MESH0505 for a revocation that holds but is not stored. */
+  /**
+   * Revokes a member. Resolves once that is durable and the member's work is being rescheduled. Throws MESH0503 or
+   * MESH0505 if the revocation is in effect but could not be stored.
+   */
   async revoke(
     name: string,
     call: UserCall,
@@ -173,7 +176,7 @@ export class MembersApi {
       )
     const { reason, sinceWallMs, rebuild } = order
     const revocation = await desk.revoke(member, { reason, sinceWallMs, by: byOf(call) })
-    // On a full disk the journal waits for room, and the user is told first.
+    // On a full disk the journal blocks, so report storage errors before awaiting it.
     const applied = driver.applyDurably({ ...revokedEvent(revocation), rebuild })
     await this.#deps.trust.checkStored(
       `${member.name} is revoked and the connected members are told`,
@@ -189,13 +192,13 @@ export class MembersApi {
     }
   }
 
-  /** Also those that are revoked, until they are forgotten. */
+  /** Returns whether the peer is a member, including revoked members not yet forgotten. */
   has(peerId: string): boolean {
     const { registrar } = this.#deps.trust
     return registrar?.members.some(({ holder }) => holder === peerId) === true
   }
 
-  /** Revoked and ephemeral members of these names; false where there are none. */
+  /** Removes the revoked and ephemeral members with these names. Returns false if there are none. */
   async forget(names: readonly string[]): Promise<boolean> {
     const { registrar, book } = this.#deps.trust
     for (const { holder, name } of registrar?.members ?? [])
@@ -212,10 +215,7 @@ export class MembersApi {
     })
   }
 
-  /**
-   * The addresses that the token order names, such as a DNS name, or an address that a router forwards. Throws
-   * MESH0002.
-   */
+  /** Parses the token request's addresses, such as a DNS name or forwarded port. Throws MESH0002 if one is invalid. */
   #named({ addresses = [], roles }: TokenOrder): RootAddress[] | undefined {
     if (addresses.length === 0) return undefined
     const own = this.#places()
@@ -248,7 +248,7 @@ export class MembersApi {
     return { install: { url: `https://${name}:${port}/install/`, pin: this.#deps.tlsPin() } }
   }
 
-  /** Addresses that other machines reach come first. */
+  /** Returns the root's addresses, the remotely reachable ones first. */
   #places(): RootAddress[] {
     const { addresses, http } = this.#deps
     const places = new Map<string, [nodes: number, https: number]>()
@@ -315,15 +315,15 @@ export class MembersApi {
 
 const isoOf = (wallMs: number): string => new Date(wallMs).toISOString()
 
-/** IPv4 before IPv6, this machine alone last. */
+/** Ranks IPv4 before IPv6, and loopback addresses last. */
 const rankOf = ([host]: RootAddress): number =>
   (isLoopback(host) ? 4 : 0) + (isIP(host) === 6 ? 1 : 0)
 
-/** People come in by HTTPS, machines by the port for nodes. */
+/** Returns whether the roles are those of a user, who joins over HTTPS rather than the node port. */
 const isForPeople = (roles: readonly Role[]): boolean =>
   roles.every((role) => role === 'client' || role === 'operator')
 
-/** Who names a loopback address has a port of this machine forwarded. */
+/** Warns if other machines could not use the token. An explicit loopback address is taken as a forwarded port. */
 function noticesOf(
   roles: readonly Role[],
   places: readonly RootAddress[],

@@ -33,13 +33,13 @@ import {
 import type { MembersApi } from './members-api.ts'
 import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
 
-/** What switches these machines can ask their system to shut down. */
+/** Power drivers that support a graceful OS shutdown. */
 const ASKS_SYSTEM = /^(?:ipmi|redfish|virsh):/
 
 export interface PowerApiDeps extends MachineControllerDeps {
   readonly secrets: SecretStore | undefined
   readonly members: Pick<MembersApi, 'machineToken'>
-  /** Throws MESH0601 where a node does not have these programs for machines. */
+  /** Throws MESH0601 if the node lacks one of these power control programs. */
   readonly checkPower: (node: string, programs: readonly string[]) => Promise<void>
 }
 
@@ -52,12 +52,11 @@ export class PowerApi {
     this.#keeper = new MachineController(deps)
   }
 
-  /** At each heartbeat. */
   beat(): Promise<void> {
     return this.#keeper.beat()
   }
 
-  /** Jobs have begun to wait. */
+  /** Called when jobs start waiting for a node. */
   jobsWait(): void {
     this.#keeper.jobsWait()
   }
@@ -124,7 +123,7 @@ export class PowerApi {
     return this.scale()
   }
 
-  /** From now on the machine starts from the network, out of an image, and joins as a node of its name. */
+  /** Makes the machine network-boot from an image from now on, and join as a node of the same name. */
   async provision(name: string, call: UserCall): Promise<PowerView[]> {
     const { image } = parseWith(ProvisionOrder, bodyOf(call), 'order for a machine')
     if (image !== null) this.#keeper.startOf(image)
@@ -135,7 +134,7 @@ export class PowerApi {
     })
   }
 
-  /** The machine starts another of its systems, once. */
+  /** Boots the machine once into another boot loader entry. */
   async boot(name: string, call: UserCall): Promise<PowerView[]> {
     const { entry } = parseWith(BootOrder, bodyOf(call), 'order for a machine')
     return await this.#keeper.alone(async () => {
@@ -149,7 +148,7 @@ export class PowerApi {
     })
   }
 
-  /** To the node that has signed the question: what it is to do with the machines beside it. */
+  /** Records the calling node's report, and returns the commands for the machines it controls. */
   work(call: UserCall): Promise<PowerWork> {
     const report = parseWith(PowerReport, bodyOf(call), 'report on machines')
     return this.#keeper.alone(() => this.#work(report, call.principal))
@@ -214,14 +213,14 @@ export class PowerApi {
     }
   }
 
-  /** What else will be done with a machine that somebody has switched off. */
+  /** Returns a note that autoscaling may power a manually stopped machine on again. */
   #nextOf({ machine, action, state, by }: StoredCommand): string {
     return state === 'done' && action === 'off' && by !== SCALER && this.#book.find(machine).wake
       ? `on again when it is needed, unless: mesh autoscale off ${machine}`
       : ''
   }
 
-  /** Why a command takes long, in its usual course. */
+  /** Explains an expected delay of the command; empty if there is none. */
   #delayOf({ id, machine, action, state, isForced }: StoredCommand): string {
     const { power, drain, isOn } = this.#book.find(machine)
     const next = this.#book.nextOf(machine)

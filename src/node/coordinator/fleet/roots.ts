@@ -17,7 +17,7 @@ const FLUSH_MS = 1_000
 export interface RootsHealth {
   readonly states: readonly RootsView['roots'][number]['state'][]
   readonly isLeader: boolean
-  /** Why this root cannot use etcd now. */
+  /** The error, if any, that currently prevents this root from using etcd. */
   readonly problem: string | undefined
   readonly repairCount: number
   readonly isCompactionRefused: boolean
@@ -25,16 +25,16 @@ export interface RootsHealth {
 
 /** Roots that share their state in etcd. */
 export interface Roots {
-  /** A new root gets this for its join token. */
+  /** The grant that a new root receives in exchange for its join token. */
   readonly standby: StandbyGrant
-  /** The same object until the list changes. */
+  /** Returns the current roots; the same object until the list changes. */
   list(): RootList
   /** Waits briefly until `list` has the roots that have started by now. */
   refresh(): Promise<void>
   view(): RootsView
   health(): RootsHealth
   settings(): readonly RootSettings[]
-  /** Lets that root lead. The answer still lists this one as the leader. */
+  /** Transfers leadership to the named root. The response still shows the old leader. */
   move(name: string): Promise<RootsView>
   remove(name: string): Promise<RootsView>
 }
@@ -43,7 +43,7 @@ type Engine = Pick<Roots, 'view' | 'move' | 'remove'>
 
 export interface RootsApi extends Engine {
   settings(): RootsView['settings']
-  /** Throws MESH0120 and MESH0604. */
+  /** Confirms a restore from backup. Throws MESH0120 on a non-root node, and MESH0604. */
   confirmRestore(): Promise<RootsView>
 }
 
@@ -106,11 +106,11 @@ export function singleRoot(self: () => PeerRecord, version: string): Engine {
   }
 }
 
-/** Tells the leader's children where the other roots are: when they connect, and when that changes. */
+/** Sends the list of roots to the leader's children when they connect and when it changes. */
 export class RootsTeller {
   readonly #clock: Clock
   readonly #roots: Pick<Roots, 'list'>
-  /** The list that each child was last told. */
+  /** The list last sent to each child. */
   readonly #told = new Map<PeerLink, RootList>()
 
   constructor(clock: Clock, roots: Pick<Roots, 'list'>) {
@@ -128,13 +128,13 @@ export class RootsTeller {
     for (const [link, told] of this.#told) if (told !== list) void this.#tell(link, list)
   }
 
-  /** To be called before the leader steps down: a child that has not heard of the next one would never find it. */
+  /** Sends the list to all children before the leader steps down, so that they can find the next leader. */
   async flush(): Promise<void> {
     const list = this.#roots.list()
     await Promise.all([...this.#told.keys()].map((link) => this.#tell(link, list, FLUSH_MS)))
   }
 
-  /** Nodes of version 0.1 answer with an error. A call that is lost ends with its link. */
+  /** Sends the list, ignoring errors: version 0.1 rejects the call, and a call is only lost along with its link. */
   async #tell(link: PeerLink, list: RootList, limitMs = TELL_MS): Promise<void> {
     this.#told.set(link, list)
     using limit = deadline(this.#clock, limitMs, () => new Error('the node does not answer'))

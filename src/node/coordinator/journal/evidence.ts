@@ -1,15 +1,15 @@
 /**
- * Keeps the files of a damaged journal as they were, so that a person can inspect them or recover data.
+ * Preserves the files of a damaged journal for inspection or recovery.
  *
- * LevelDB rewrites its files while it opens them, and drops data that it cannot read. So the files get second names
- * before that (hard links: no bytes are copied), which are removed if the journal turns out to be undamaged.
+ * LevelDB rewrites its files on open, and drops data that it cannot read. So the files are hard-linked first, and the
+ * links are removed if the journal is undamaged.
  */
 import { existsSync, readFileSync } from 'node:fs'
 import { copyFile, link, mkdir, readdir, rename, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { hasCode } from '../../../base/errors.ts'
 
-/** How many damaged journals are kept; beyond that the oldest is removed. */
+/** Maximum number of damaged journals kept; the oldest is removed. */
 const KEPT_MAX = 3
 const REPORT = 'report.txt'
 
@@ -18,17 +18,13 @@ export class Evidence {
   readonly #opening: string
   readonly #kept: string
 
-  /** `directory` is the directory of the database. */
   constructor(directory: string) {
     this.#directory = directory
     this.#opening = `${directory}.opening`
     this.#kept = `${directory}.damaged`
   }
 
-  /**
-   * Links the files; to be called before the database is opened. Links that a killed start has left are older, and
-   * stay.
-   */
+  /** Hard-links the files before the database is opened. Keeps any older links left by an interrupted startup. */
   async take(): Promise<void> {
     const names = await namesIn(this.#directory)
     if (names.length === 0 || existsSync(this.#opening)) return
@@ -63,10 +59,7 @@ export class Evidence {
     return place
   }
 
-  /**
-   * The reports of all damaged journals that are kept, oldest first. Each is shown until a person removes its
-   * directory.
-   */
+  /** Returns a function that lists the damage reports, oldest first, except those whose directory has been removed. */
   async reports(): Promise<() => string[]> {
     const files = (await this.#numbers()).map((number) => join(this.#kept, String(number), REPORT))
     const reports = files

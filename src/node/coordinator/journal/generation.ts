@@ -3,20 +3,20 @@ import type { Database } from '../../../store/open-level.ts'
 import { Tally } from './tally.ts'
 
 export const JOURNAL_FORMAT = 1
-/** It names the format and the generation. */
+/** Key of the entry that holds the format version and current generation. */
 export const META = Buffer.from('meta')
-/** The first byte of the key of each fact. */
+/** First byte of every journal record's key. */
 const FACT_KEY = 'g'.charCodeAt(0)
-/** A key after those of all generations. */
+/** Exclusive upper bound of the record keys of all generations. */
 export const FACTS_END = Buffer.from('h')
-/** Facts of one batch. */
+/** Number of records per write batch. */
 const WRITE_AT_ONCE = 1000
 
 export const encodeMeta = (generation: number): Uint8Array =>
   Buffer.from(`${JOURNAL_FORMAT} ${generation}`)
 
 export function keyOf(generation: number, sequence: number): Uint8Array {
-  // From the pool of small buffers: Level's native code has any other one moved out of the heap first.
+  // Use a pooled buffer: Level's native code would first have to move any other small buffer off the heap.
   const key = Buffer.allocUnsafe(13)
   key[0] = FACT_KEY
   key.writeUInt32BE(generation, 1)
@@ -43,7 +43,7 @@ export class NewGeneration {
     this.#batch.push({ type: 'put', key: keyOf(this.number, this.tally.last), value })
   }
 
-  /** Enough facts were added to be written. */
+  /** Whether the pending batch is large enough to write. */
   get isFull(): boolean {
     return this.#batch.length >= WRITE_AT_ONCE
   }
@@ -58,7 +58,7 @@ export class NewGeneration {
     await this.#db.batch(batch, { sync: true })
   }
 
-  /** Resolves when all facts are on disk, and then the name of the generation, by which it counts. */
+  /** Flushes all records to disk, then commits the generation by updating the meta key. */
   async end(): Promise<void> {
     if (this.#batch.length > 0) await this.write()
     await this.#db.put(META, encodeMeta(this.number), { sync: true })

@@ -32,16 +32,16 @@ import { MarkFile } from './mark.ts'
 import { Tally, type Loss } from './tally.ts'
 
 const READ_AT_ONCE = 1000
-/** What a compaction reads at a time: facts for some milliseconds of work. */
+/** Read size during compaction: a few milliseconds of work. */
 const COMPACT_READ_BYTES = 64 * 1024
-/** Facts that a compaction copies while nothing is appended. */
+/** Maximum number of records that a compaction copies while appends are blocked. */
 const LAST_COPIED_MAX = 1000
-/** How many reasons are logged for one damaged journal. */
+/** Maximum number of errors logged for one damaged journal. */
 const REASONS_MAX = 10
 
 /**
- * Opens or makes the journal in a directory. Throws MESH0105 when another process has it open, MESH0106 when a newer version wrote it, MESH0109 when nothing of
- * it can be read.
+ * Opens or creates the journal in a directory. Throws MESH0105 if another process has it open, MESH0106 if a newer
+ * version wrote it, and MESH0109 if it is entirely unreadable.
  */
 export async function openJournal(
   options: { readonly directory: string },
@@ -92,16 +92,16 @@ class LevelJournal implements Journal {
   #files: Files
   #healer: LevelHealer
   #generation = 1
-  /** The tally of all facts of the current generation. */
+  /** Count and checksum of the current generation's records. */
   #tally = new Tally()
-  /** Why LevelDB could not read some of its tables. */
+  /** Errors from LevelDB tables that could not be read. */
   readonly #failures: string[] = []
   problems: () => string[] = () => []
-  /** The last write that was asked for. */
+  /** The last queued write. */
   #turn: Promise<void> = Promise.resolve()
   readonly #lifetime = new AbortController()
   #compaction: Promise<void> | undefined
-  /** A compaction has not come to its end, so that facts of the next generation are there. */
+  /** Whether an unfinished compaction may have left records of the next generation. */
   #isHalfCompacted = false
 
   constructor(files: Files, evidence: Evidence, log: Logger | undefined) {
@@ -140,20 +140,19 @@ class LevelJournal implements Journal {
       const [key] = (await this.#tryTo(() => db.keys(range).all())) ?? []
       return key === undefined ? undefined : generationOf(key)
     }
-    // If the named generation has no facts and another generation has some, the name was lost with a damaged block.
+    // If the meta key's generation is empty and another is not, the key's update was lost in a damaged block.
     this.#generation =
       named > 0 && (await firstFrom(named)) === named
         ? named
         : ((await firstFrom(0)) ?? mark.found?.generation ?? (named || 1))
     if (this.#failures.length > 0) return
     if (this.#generation !== named) await db.put(META, encodeMeta(this.#generation), { sync: true })
-    // Removes the facts that a crash left of an unfinished compaction, or of a finished one whose old generation was
-    // not deleted.
+    // Remove the records of other generations, left by a crash during compaction.
     await db.clear({ gte: keyOf(0, 0), lt: keyOf(this.#generation, 0) })
     await db.clear({ gte: keyOf(this.#generation + 1, 0), lt: FACTS_END })
   }
 
-  /** Undefined for data that LevelDB cannot read. */
+  /** Runs a read. If the data is corrupt, records the error and returns undefined. */
   async #tryTo<T>(look: () => Promise<T>): Promise<T | undefined> {
     try {
       return await look()
@@ -224,10 +223,7 @@ class LevelJournal implements Journal {
     )
   }
 
-  /**
-   * Writes all readable facts into a new database. LevelDB would refuse all writes to the old one as soon as it finds a
-   * damaged table.
-   */
+  /** Copies all readable records to a new database, since LevelDB refuses writes once it finds a damaged table. */
   async #mend(): Promise<void> {
     const directory = this.#files.db.location
     const mended = mendedOf(directory)
@@ -258,14 +254,14 @@ class LevelJournal implements Journal {
     await this.#inTurn(() => this.#append(values))
   }
 
-  /** The encoded facts as they are now, whatever is appended or compacted while they are read. */
+  /** Returns a snapshot of the encoded records, unaffected by concurrent appends and compactions. */
   async snapshot(): Promise<AsyncIterable<Uint8Array>> {
     const { promise, resolve } = Promise.withResolvers<AsyncIterable<Uint8Array>>()
     await this.#inTurn(async () => resolve(this.#files.db.values(this.#range)))
     return promise
   }
 
-  /** Appends and the writes of a compaction take turns. */
+  /** Serializes appends and compaction writes. */
   #inTurn(write: () => Promise<void>): Promise<void> {
     const turn = this.#turn.then(write)
     this.#turn = turn.catch(() => undefined)
@@ -278,18 +274,16 @@ class LevelJournal implements Journal {
       // A chained batch takes a third of the time of a list of operations.
       const batch = this.#files.db.batch()
       values.forEach((value, at) => void batch.put(keyOf(this.#generation, first + at), value))
-      // The last write of a compaction may have failed after it had named the next generation.
+      // A failed compaction may already have pointed the meta key at the next generation.
       if (this.#isHalfCompacted) batch.put(META, encodeMeta(this.#generation))
       await batch.write({ sync: true })
     })
-    // The facts are counted only after a successful write: after a failed one, the next write uses the same numbers.
+    // Count records only after a successful write, so that a retry reuses their sequence numbers.
     values.forEach((value, at) => this.#tally.add(first + at, value))
     await this.#writeMark()
   }
 
-  /**
-   * Never fails: the facts are on disk already. An outdated mark covers fewer facts, but never reports a loss wrongly.
-   */
+  /** Updates the mark file. Never throws: a stale mark covers fewer records, but never reports a false loss. */
   async #writeMark(): Promise<void> {
     const { last, count, crc } = this.#tally
     try {
@@ -305,7 +299,7 @@ class LevelJournal implements Journal {
     return compaction
   }
 
-  /** `judged` is the number of the last fact that `isNeeded` is asked for. */
+  /** Writes the next generation. Only records up to sequence number `judged` are filtered by `isNeeded`. */
   async #compact(
     isNeeded: (fact: Fact) => boolean,
     more: Iterable<Fact>,
@@ -373,7 +367,7 @@ interface Range {
 
 interface Unreadable {
   readonly why: string
-  /** The fact has a type that this version does not know. */
+  /** Whether the record's type is unknown to this version. */
   readonly isNewer: boolean
 }
 
@@ -392,7 +386,7 @@ function decode(value: Uint8Array): Fact | Unreadable {
   }
 }
 
-/** The entries of a range as far as LevelDB can read them; tells why some cannot be read. */
+/** Yields the readable entries of a range, and reports corruption to `onFailure`. */
 async function* readable(
   db: Database,
   { gte, lt }: Range,
@@ -420,7 +414,7 @@ async function* readable(
   }
 }
 
-/** The messages in LevelDB's own log file about records that it dropped when it opened the database. */
+/** Returns the lines of LevelDB's LOG file about data that it dropped on open. */
 async function droppedByLevel(directory: string): Promise<string[]> {
   try {
     const text = await readFile(join(directory, 'LOG'), 'utf8')

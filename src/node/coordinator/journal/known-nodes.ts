@@ -13,11 +13,11 @@ import { NodeName, PeerId } from '../../../wire/core/names.ts'
 import { Role } from '../../../wire/trust/roles.ts'
 import type { Document } from '../../state/documents.ts'
 
-/** How many nodes are kept: those that were seen last. */
+/** Maximum number of nodes stored; the most recently seen are kept. */
 const NODES_MAX = 2_000
-/** When a connected node was seen is kept so precisely: the file is not written again for each message. */
+/** Precision of a connected node's last-seen time, so that not every message rewrites the file. */
 const SEEN_STEP_MS = 10 * 60_000
-/** Free space of disks changes all the time, and is kept to so many binary digits for the same reason. */
+/** Significant bits stored of free disk space, so that small changes do not rewrite the file. */
 const SPACE_DIGITS = 4
 
 const amount = z.number().min(0)
@@ -48,7 +48,7 @@ export class KnownNodes {
     this.#log = log
   }
 
-  /** The nodes that were seen lately (`AWAY_MS_MAX`); none if there is no readable file. */
+  /** Returns the nodes seen within `AWAY_MS_MAX`; empty if the file is missing or unreadable. */
   read(nowWallMs: number): Seen[] {
     const path = this.#document.where
     let bytes: Uint8Array | undefined
@@ -100,7 +100,7 @@ export class KnownNodes {
   }
 }
 
-/** Rounded up: a job that just fits waits for the machine. */
+/** Rounds up to `SPACE_DIGITS` significant bits, so that a job that barely fits still waits for the machine. */
 function roughly(bytes: number): number {
   if (bytes <= 0) return 0
   const step = 2 ** Math.max(0, Math.floor(Math.log2(bytes)) + 1 - SPACE_DIGITS)

@@ -1,8 +1,7 @@
 /**
- * Records up to which fact the journal is certainly written: one line in a small file beside the database, written
- * after each synced batch and not synced itself. The mark is never ahead of the journal. After the process was killed
- * the mark is exact; after a power failure it may be some seconds behind, and then a loss of later facts is not
- * detected, but no loss is reported wrongly.
+ * The journal's high-water mark: a one-line file beside the database, written without a sync after each synced batch.
+ * It is exact after a process crash. After a power failure it may be seconds behind, so that a loss of later records
+ * goes undetected, but it is never ahead and never reports a false loss.
  */
 import { constants, open, type FileHandle } from 'node:fs/promises'
 import { crc32 } from 'node:zlib'
@@ -12,14 +11,11 @@ const LINE_BYTES = 80
 
 export interface Mark {
   readonly generation: number
-  /** Number of the last fact. */
+  /** Sequence number of the last record. */
   readonly last: number
-  /**
-   * Count of the facts up to `last`. It is smaller than `last` where an older version skipped the numbers of failed
-   * writes.
-   */
+  /** Number of records up to `last`; less than `last` if an older version skipped the numbers of failed writes. */
   readonly count: number
-  /** CRC-32 of the values of all these facts, in order. */
+  /** CRC-32 of the values of all records up to `last`, in order. */
   readonly crc: number
 }
 

@@ -2,14 +2,14 @@
 import type { State } from '../../../scheduler/state/state.ts'
 import type { Fact } from '../../../wire/work/journal-records.ts'
 
-/** Of requests, jobs and attempts the ids at one moment: later facts tell what became of them. */
+/** The state with a snapshot of its request, job and attempt ids, which later journal records may refer to. */
 interface Known extends Pick<State, 'epoch' | 'comparisons' | 'nodeFacts' | 'images'> {
   readonly requests: ReadonlySet<string>
   readonly jobs: ReadonlySet<string>
   readonly attempts: ReadonlySet<string>
 }
 
-/** Judges the facts up to now, also when the state has changed since. */
+/** Returns a filter for the journal records written so far. It stays valid while the state changes. */
 export function neededNow(state: State): (fact: Fact) => boolean {
   const { epoch, comparisons, nodeFacts, images } = state
   const known: Known = {
@@ -21,7 +21,7 @@ export function neededNow(state: State): (fact: Fact) => boolean {
   return (fact) => isNeeded(fact, known)
 }
 
-/** Whether a fact is about something that the state still knows. */
+/** Returns whether a journal record refers to something that is still in the state. */
 function isNeeded(fact: Fact, state: Known): boolean {
   switch (fact.type) {
     case 'epoch':
@@ -41,7 +41,7 @@ function isNeeded(fact: Fact, state: Known): boolean {
     case 'adopted':
     case 'ended':
       return state.attempts.has(fact.attempt)
-    // It is written anew, from all that the journal told.
+    // Compaction writes a fresh snapshot record.
     case 'learnt':
       return false
     case 'drained':

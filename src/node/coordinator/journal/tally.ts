@@ -3,19 +3,16 @@ import { crc32 } from 'node:zlib'
 import type { Mark } from './mark.ts'
 
 export class Tally {
-  /** Number of the last fact, count of the facts, and CRC-32 of all their values. */
+  /** Last sequence number, record count, and CRC-32 of all record values. */
   last = 0
   count = 0
   crc = 0
-  /** The first missing number. */
+  /** The first missing sequence number. */
   #firstGap: number | undefined
   #isAltered = false
   readonly #mark: Mark | undefined
 
-  /**
-   * `mark` describes the facts that were certainly written; without a mark a loss is only detected if LevelDB reports
-   * it.
-   */
+  /** Without a high-water `mark`, a loss is only detected if LevelDB reports it. */
   constructor(mark?: Mark) {
     this.#mark = mark
   }
@@ -28,10 +25,10 @@ export class Tally {
     if (this.count === this.#mark?.count) this.#isAltered = this.crc !== this.#mark.crc
   }
 
-  /** The loss, to be asked for after the last fact; undefined for a complete journal. */
+  /** Returns the detected loss, or undefined if the journal is complete. Call after the last record. */
   judge({ isReported }: { readonly isReported: boolean }): Loss | undefined {
     const mark = this.#mark
-    // Without a mark, gaps in the numbers are no loss: an older version skipped the numbers of failed writes.
+    // Without a mark, gaps do not indicate a loss: an older version skipped the numbers of failed writes.
     if (mark === undefined && !isReported) return undefined
     const innocent = mark === undefined ? 0 : mark.last - mark.count
     const missing = Math.max(this.last, mark?.last ?? 0) - innocent - this.count
@@ -41,8 +38,8 @@ export class Tally {
 }
 
 export interface Loss {
-  /** Count of the missing facts; 0 if the count is unknown, or if some facts were altered. */
+  /** Number of missing records; 0 if unknown, or if records were altered instead. */
   readonly missing: number
-  /** Number of the first missing fact. */
+  /** Sequence number of the first missing record. */
   readonly from: number | undefined
 }

@@ -1,6 +1,6 @@
 /**
- * The coordinator's API for images of registries: see wire/images/image-pull.ts. It decides when a registry is asked, lets all
- * who want one image share one pull, and answers with the image that the mesh has while the registry fails.
+ * The coordinator's API for pulling registry images: see wire/images/image-pull.ts. Decides when to contact a registry,
+ * deduplicates concurrent pulls, and serves the cached image while the registry fails.
  */
 import type { Logger } from 'pino'
 import type { Clock } from '../../../base/clock.ts'
@@ -17,16 +17,16 @@ import type { PulledImage, PulledImages } from './pulled-images.ts'
 import type { Puller, WantedPull } from './puller.ts'
 import { accessTo, type Secrets } from './registry-access.ts'
 
-/** A call waits this long for a pull, and then answers with its progress. */
+/** Time that a call waits for a pull before responding with its progress. */
 const POLL_MS = 500
-/** A build whose image the mesh has waits this long to hear whether the tag has moved. */
+/** Time to wait for the registry to re-resolve a tag before using the cached image. */
 const RESOLVE_WAIT_MS = 5_000
-/** A failure is kept for those who wait for the pull, and spares the registry the retries of a build's actions. */
+/** Time for which a failure is cached, so that polling clients see it and retries do not reach the registry. */
 const FAILURE_MS = 5_000
 const PULLS_MAX = 64
 const PULLS_OF_MEMBER_MAX = 16
 const OUTCOMES_MAX = 1_000
-/** Builds whose images are remembered, and for how long: a client may use the name of a build again. */
+/** Size and TTL of the cache of images resolved per build. Entries expire because clients may reuse build names. */
 const BUILD_IMAGES_MAX = 10_000
 const BUILD_IMAGE_MS = 12 * 60 * 60_000
 
@@ -44,9 +44,9 @@ interface Pull {
   readonly member: string
   readonly beganAtMs: number
   readonly progress: PullProgress
-  /** Calls that wait for its end. */
+  /** Callbacks of the calls waiting for this pull. */
   readonly waiters: Set<() => void>
-  /** Never rejects. */
+  /** Resolves when the pull ends. Never rejects. */
   readonly ended: Promise<void>
 }
 
@@ -63,7 +63,7 @@ type Found =
 export class ImagePulls implements AsyncDisposable {
   readonly #deps: ImagePullsDeps
   readonly #lifetime = new AbortController()
-  /** The name of the image is the key of these two maps. */
+  /** Running pulls by image name. */
   readonly #running = new Map<string, Pull>()
   readonly #outcomes = new BoundedMap<string, Outcome>(OUTCOMES_MAX)
   readonly #ofBuilds = new BoundedMap<
@@ -75,7 +75,7 @@ export class ImagePulls implements AsyncDisposable {
     this.#deps = deps
   }
 
-  /** Throws MESH0604, MESH0605, and as `accessTo` and `Puller.pull` do. */
+  /** Returns the image or the pull's progress. Throws MESH0604, MESH0605, and like `accessTo` and `Puller.pull`. */
   async answer(text: string, call: UserCall): Promise<PullState> {
     const { clock, api, pulled, secrets, config } = this.#deps
     const { system, build, maxAgeMs } = parseWith(PullOrder, bodyOf(call), 'order to pull')
@@ -104,7 +104,7 @@ export class ImagePulls implements AsyncDisposable {
     const found =
       this.#ofBuild(key) ?? (await this.#find({ name, reference, system, access, by }, maxAgeMs))
     if ('progress' in found) return { progress: found.progress, warnings: [] }
-    // Another call of the build may have got its image meanwhile.
+    // A concurrent call from the same build may have resolved the image first.
     const settled = this.#ofBuild(key)
     const { image, warnings } = settled ?? found
     if (key !== undefined && settled === undefined)
@@ -204,7 +204,7 @@ export class ImagePulls implements AsyncDisposable {
     })
   }
 
-  /** Resolves when the pull has ended, or when it is time to tell its progress. */
+  /** Resolves when the pull ends, or after `POLL_MS`. */
   #awhile({ waiters }: Pull): Promise<void> {
     return new Promise((resolve) => {
       const wake = (): void => {
@@ -223,7 +223,7 @@ export class ImagePulls implements AsyncDisposable {
   }
 }
 
-/** Users share a pull without a login, and each has other reasons for having none. */
+/** Adds this user's hints to an authentication error, since several users may share one anonymous pull. */
 function withHints(error: unknown, { access }: WantedPull): unknown {
   return hasCode(error, 'MESH0609')
     ? new MeshError('MESH0609', messageOf(error), { hints: access.hints })

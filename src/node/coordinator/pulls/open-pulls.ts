@@ -1,4 +1,4 @@
-/** Puts together the parts by which a coordinator pulls images. */
+/** Wires up the coordinator's components for pulling images. */
 import { GuardedHttp } from '../../../store/registry/guarded-http.ts'
 import type { RegistryConfig } from '../../config/registry-settings.ts'
 import { ImagePulls, type ImagePullsDeps } from './image-pulls.ts'

@@ -1,7 +1,4 @@
-/**
- * The images that were pulled, among the named images of the journal. They are a cache: the least recently used one
- * loses its name when there are too many.
- */
+/** An LRU cache of pulled images, stored among the journal's named images. */
 import type { Clock } from '../../../base/clock.ts'
 import { hasCode, MeshError } from '../../../base/errors.ts'
 import type { ImageFact, Images } from '../../../scheduler/state/images.ts'
@@ -19,7 +16,7 @@ export interface PulledImagesDeps {
   readonly images: Images
   readonly store: FsBlobStore
   readonly keeper: Pick<ImageGoal, 'of'>
-  /** Resolves when the fact is on disk. */
+  /** Journals the change, and resolves once it is on disk. */
   readonly record: (fact: ImageFact) => Promise<void>
   readonly onChange: () => void
 }
@@ -31,9 +28,9 @@ const isPulled = (image: NamedImage | undefined): image is PulledImage =>
 
 export class PulledImages implements Disposable {
   readonly #deps: PulledImagesDeps
-  /** The last use since this node started. */
+  /** Time of each image's last use since startup. */
   readonly #usedAtWallMs = new WeakMap<NamedImage, number>()
-  /** Trees that no store node keeps: this node has the only copy. */
+  /** Local leases on the images that no store node has yet. */
   readonly #held = new Map<Digest, Disposable>()
 
   constructor(deps: PulledImagesDeps) {
@@ -45,7 +42,7 @@ export class PulledImages implements Disposable {
     return isPulled(image) ? image : undefined
   }
 
-  /** All versions, systems and logins. */
+  /** Returns the repository's pulled images, across all versions, systems and logins. */
   ofRepository(repository: string): PulledImage[] {
     return this.#all().filter(
       ({ reference = '' }) => parseReference(reference).repository === repository,
@@ -56,7 +53,7 @@ export class PulledImages implements Disposable {
     this.#usedAtWallMs.set(image, this.#deps.clock.wallMs())
   }
 
-  /** Whether a store node or this node still has all of its files. */
+  /** Returns whether a store node or this node still has all of the image's files. */
   async isComplete({ digest, size }: PulledImage): Promise<boolean> {
     const { keeper, store } = this.#deps
     if (keeper.of(digest).stores.length > 0) return true
@@ -69,7 +66,7 @@ export class PulledImages implements Disposable {
     }
   }
 
-  /** Resolves when the name is durable. Throws MESH0211 where images that were put have taken all names. */
+  /** Journals the image, evicting others if needed. Throws MESH0211 if uploaded images use up the limit. */
   async set(image: Omit<PulledImage, 'version' | 'atWall'>): Promise<void> {
     const { clock, images, record, onChange } = this.#deps
     const { name, by } = image
@@ -89,7 +86,7 @@ export class PulledImages implements Disposable {
     onChange()
   }
 
-  /** To be called from time to time. */
+  /** Protects the images that no store node has from local eviction. Call periodically. */
   holdOnlyCopies(): void {
     const { keeper } = this.#deps
     const alone = this.#all().filter(({ digest }) => keeper.of(digest).stores.length === 0)

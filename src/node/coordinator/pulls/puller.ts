@@ -12,9 +12,9 @@ import type { AuditLog } from '../../trust/audit-log.ts'
 import type { PulledImage, PulledImages } from './pulled-images.ts'
 import type { Access } from './registry-access.ts'
 
-/** Each download has the tree of its image in memory. Further ones wait, in the order in which they came. */
+/** Maximum number of concurrent downloads, each of which has its image's tree in memory. Others queue in order. */
 const DOWNLOADS_MAX = 2
-/** The time limit of a pull includes its wait for others. */
+/** Timeout of a pull, including its time in the queue. */
 const PULL_MS = 2 * 60 * 60_000
 
 export interface PullerDeps extends RepositoryDeps, StoreImageDeps {
@@ -29,7 +29,7 @@ export interface WantedPull {
   readonly reference: RegistryReference
   readonly system: string
   readonly access: Access
-  /** The user who asked first. */
+  /** The first user who requested the pull. */
   readonly by: string
 }
 
@@ -42,14 +42,14 @@ type Running = { readonly progress: PullProgress; readonly signal: AbortSignal }
 export class Puller {
   readonly #deps: PullerDeps
   #downloadCount = 0
-  /** The caller bounds the number of pulls, and with it this queue. */
+  /** Queued downloads, bounded by the caller's limit on pulls. */
   readonly #waiting: (() => void)[] = []
 
   constructor(deps: PullerDeps) {
     this.#deps = deps
   }
 
-  /** Resolves with warnings when the name is durable. Throws MESH0211, MESH0503, MESH0508, MESH0509, MESH0608 to MESH0610. */
+  /** Pulls and journals the image; returns warnings. Throws MESH0211, MESH0503, MESH0508-0509 and MESH0608-0610. */
   async pull(wanted: WantedPull, { progress, signal }: Running): Promise<readonly string[]> {
     const late = (): Error =>
       new MeshError('MESH0508', `the pull took longer than ${formatLimit(PULL_MS)}`)
@@ -75,12 +75,12 @@ export class Puller {
     const known = pulled.find(wanted.name)
 
     const digest = reference.digest ?? (known && (await repository.digestOf(reference.tag)))
-    // The registry was not asked whether this user may read a digest, so only images with the same login or none count.
+    // The registry has not authorized this user for the digest, so reuse only images with the same login or none.
     const same = await this.#complete(
       wanted,
       (image) =>
         image.pulled.digest === digest &&
-        // The name tells which platform was chosen from an index; `image.system` is detected from programs.
+        // Compare names, which encode the platform chosen from an index; `image.system` is detected from binaries.
         image.name === pulledNameOf(image.reference ?? '', system, image.pulled.secret) &&
         [undefined, access.secret].includes(image.pulled.secret),
     )
@@ -91,7 +91,7 @@ export class Puller {
 
     const image = await resolveImage(repository, { ...reference, system })
     const origin = { digest: image.digest, config: image.id }
-    // A config has the digests of all layers, and the registry has just let this login read the repository.
+    // Reuse is safe: the config covers all layer digests, and the registry has just authorized this login.
     const equal = await this.#complete(wanted, (one) => one.pulled.config === image.id)
     if (equal === undefined) return this.#download(wanted, image, running)
     if (equal !== known || known.pulled.digest !== image.digest)
@@ -127,7 +127,7 @@ export class Puller {
     return stored.warnings
   }
 
-  /** The wait needs no signal: running downloads end by the same signal or by their own deadline. */
+  /** Waits for a download slot. Needs no signal: running downloads end on the same abort or their own timeout. */
   async #turn(): Promise<Disposable> {
     if (this.#downloadCount < DOWNLOADS_MAX) this.#downloadCount += 1
     else await new Promise<void>((resolve) => this.#waiting.push(resolve))
@@ -167,7 +167,7 @@ export class Puller {
   }
 }
 
-/** Adds the reference. The readers of archives blame the user's file, where here the registry is at fault. */
+/** Adds the image reference to an error, and attributes archive format errors to the registry. */
 function aboutImage(error: unknown, reference: string): unknown {
   if (!(error instanceof MeshError)) return error
   const message = `${reference} cannot be pulled: ${error.message}`

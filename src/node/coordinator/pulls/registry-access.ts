@@ -1,4 +1,4 @@
-/** Applies `[registries]` and the rights of secrets to a reference: whether a user may pull it, and with which login. */
+/** Decides from `[registries]` and secret permissions whether a user may pull an image, and with which login. */
 import { MeshError } from '../../../base/errors.ts'
 import { listSome } from '../../../base/units.ts'
 import type { RepositoryPlace } from '../../../store/registry/repository.ts'
@@ -9,18 +9,18 @@ import type { SecretStore } from '../../trust/secret-store.ts'
 const DOCKER_HUB_API = 'registry-1.docker.io'
 const ALLOWED_SHOWN_MAX = 10
 
-/** Undefined at a node that is not the root. */
+/** The secret store; undefined except at the root. */
 export type Secrets = Pick<SecretStore, 'release'> | undefined
 
 export interface Access {
   readonly place: RepositoryPlace
   /** The name of the secret that holds the login; undefined for a pull without one. */
   readonly secret: string | undefined
-  /** The hints for this user if the registry refuses. */
+  /** Hints to show this user if the registry denies access. */
   readonly hints: readonly string[]
 }
 
-/** A user who may not use the registry's secret pulls without a login. Throws MESH0610, MESH0609 and MESH0210. */
+/** Chooses the endpoint and login; anonymous if the user may not use the secret. Throws MESH0609-0610, MESH0210. */
 export function accessTo(
   { config, secrets }: { readonly config: RegistryConfig; readonly secrets: Secrets },
   { host, name }: RegistryReference,
@@ -76,7 +76,7 @@ export function accessTo(
 export const mayUseSecret = (secrets: Secrets, secret: string, user: string): boolean =>
   !(loginFor(secrets, secret, user) instanceof MeshError)
 
-/** The value of the secret, or why the user does not get it. */
+/** Returns the secret's value, or the error that denies it to the user. */
 function loginFor(secrets: Secrets, secret: string, user: string): Uint8Array | MeshError {
   try {
     const [released] = secrets?.release([secret], { name: user, tags: 'all', users: [user] }) ?? []

@@ -18,7 +18,7 @@ import type { Entry } from '../../../wire/core/tree.ts'
 import { requirementOf } from '../../../scheduler/match/requirements.ts'
 import { graphOf } from '../../../scheduler/state/make-request.ts'
 
-/** A request needs a submitter, also one that is never accepted. */
+/** Placeholder fields for a dry run's request. */
 const NOBODY = {
   id: 'r-dryrun',
   user: '',
@@ -44,10 +44,10 @@ async function cachedOutputs(
   return undefined
 }
 
-/** Names of nodes that one derivation lists; the others are counted. */
+/** Maximum number of node names listed per derivation; the rest are only counted. */
 const NODES_NAMED_MAX = 20
 
-/** Programs that derivations of the graph look for on their nodes. */
+/** Returns the programs that the graph's derivations need on their nodes. */
 export function programsIn(graph: Graph): Extract<Event, { type: 'programs' }> {
   const request = makeRequest({ ...NOBODY, graph }, 0)
   return {
@@ -57,7 +57,7 @@ export function programsIn(graph: Graph): Extract<Event, { type: 'programs' }> {
   }
 }
 
-/** Whether a derivation that is not done matches no node. Quick beside `outlookOf`, which also looks for stored results. */
+/** Returns whether an unfinished derivation matches no node. Faster than `outlookOf`, which also checks the cache. */
 export const mayBeHopeless = ({ explainer }: Scheduler, { steps }: Request): boolean =>
   steps
     .values()
@@ -75,7 +75,7 @@ export const NO_OUTLOOK: DryRun = {
   estimateMs: null,
 }
 
-/** What is to come of a request: derivations that have their outputs are left out. */
+/** Performs a dry run of a request's unfinished derivations. */
 export function outlookOf(
   scheduler: Scheduler,
   request: Request,
@@ -88,8 +88,8 @@ export function outlookOf(
 }
 
 /**
- * Accepts nothing; O(graph + requirement classes × nodes). The graph was checked. Says nothing of the derivations in
- * `made`, which has their outputs.
+ * Predicts the execution of a validated graph, in O(graph + requirement classes × nodes). Skips the derivations whose
+ * outputs are in `made`.
  */
 export async function dryRun(
   scheduler: Scheduler,
@@ -140,13 +140,13 @@ export async function dryRun(
   }
 }
 
-/** What it took before, on a machine of speed 1; undefined while nothing was learnt. */
+/** Returns the step's estimated duration on a machine of speed 1; undefined without earlier runs. */
 function learntMs({ state }: Scheduler, step: Step): number | undefined {
   const { durationMs, sampleCount } = state.estimates.of(step.derivation)
   return sampleCount === 0 ? undefined : durationMs
 }
 
-/** Names on the chain of derivations that takes longest of those that are not cached, first to last. */
+/** Returns the longest-running chain of uncached derivations, in build order. */
 function criticalPath(
   scheduler: Scheduler,
   ordered: readonly Step[],
@@ -184,7 +184,7 @@ function criticalPath(
   }
 }
 
-/** Until all is built by the nodes that are there, if they had nothing else to do; null where a duration is not known. */
+/** Estimates the total build time on the connected nodes if they were idle; null if any duration is unknown. */
 function wholeMs(
   scheduler: Scheduler,
   steps: readonly Step[],

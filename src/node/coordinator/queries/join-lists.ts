@@ -4,10 +4,10 @@ import type { ApiAnswer } from '../../../wire/work/work-messages.ts'
 import { urlOfPath } from '../calls/api-path.ts'
 import { limitOf } from './lists.ts'
 
-/** Jobs have no time of their own. */
+/** List items. Only requests have a submission time. */
 const Items = z.array(z.looseObject({ submittedAt: z.string().optional() }))
 
-/** Two answers to a question for a list, as one: the newest first, and no more than the question asks for. */
+/** Merges two list responses, newest first, up to the query's limit. */
 export function joinLists(path: string, a: ApiAnswer, b: ApiAnswer): ApiAnswer {
   if (b.status !== 200) return a
   const items = [a, b].flatMap(({ body }) => Items.parse(JSON.parse(body)))

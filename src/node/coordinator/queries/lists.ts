@@ -16,7 +16,7 @@ import {
 import type { NameResolver } from './name-resolver.ts'
 import { readSteps } from '../../../scheduler/state/archive.ts'
 
-/** Names and patterns in a question. */
+/** Maximum length of a name or pattern in a query. */
 const PATTERN_CHARS_MAX = 256
 
 export interface Lists {
@@ -26,10 +26,7 @@ export interface Lists {
   readonly moment: Moment
 }
 
-/**
- * `request`, `state`, `user`, `node`, `name`, `after` and `limit` of the query; newest request first. Throws MESH0002,
- * MESH0601, MESH0602.
- */
+/** Lists the jobs that match the query, newest request first. Throws MESH0002, MESH0601 and MESH0602. */
 export function listJobs({ scheduler, find, moment }: Lists, query: URLSearchParams): JobView[] {
   const only = query.get('request')
   const states = statesOf(query, JobState.options)
@@ -53,7 +50,7 @@ export function listJobs({ scheduler, find, moment }: Lists, query: URLSearchPar
     const from = request === last?.request ? last.index + 1 : 0
     isPast ||= from > 0
     if (!isPast) continue
-    // Archived steps are done.
+    // Archived steps are all done, so skip the archive unless the query includes that state.
     const steps =
       states?.has('done') === false
         ? request.steps.loaded().filter(({ index }) => index >= from)
@@ -66,7 +63,7 @@ export function listJobs({ scheduler, find, moment }: Lists, query: URLSearchPar
   return views
 }
 
-/** `state`, `user` and `limit` of the query; newest first; `outputs=0` leaves out what they gave. Throws MESH0002. */
+/** Lists the requests that match the query, newest first. `outputs=0` omits their outputs. Throws MESH0002. */
 export function listRequests(
   { scheduler, find, ownerName, moment }: Lists,
   query: URLSearchParams,
@@ -88,7 +85,7 @@ export function listRequests(
   return views
 }
 
-/** Audits are listed to who names their user. */
+/** Includes audit rebuilds only if the query filters on the audit user. */
 const askedFor = (query: URLSearchParams): { readonly ofAudits: boolean } => ({
   ofAudits: query.get('user') === AUDIT_USER,
 })
@@ -122,7 +119,7 @@ function patternOf(query: URLSearchParams, key: string): (text: string) => boole
   return (text) => matchesGlob(pattern, text)
 }
 
-/** How many rows are asked for. Throws MESH0002. */
+/** Returns the query's row limit. Throws MESH0002 if it is invalid. */
 export function limitOf(query: URLSearchParams): number {
   const text = query.get('limit')
   if (text === null || text === '') return LIST_MAX

@@ -5,10 +5,7 @@ import { runnerOf, type Step } from '../../../scheduler/state/model.ts'
 import { decisiveAttempt } from '../../../wire/api/decisive-attempt.ts'
 import type { LogTarget } from '../../../wire/logs/log-messages.ts'
 
-/**
- * `which` is the id or the number of an attempt, or "0" for the last one. `mint` makes the ticket. Throws MESH0601 where
- * there is no such attempt yet.
- */
+/** Locates a log. `which` is an attempt's id or number, or "0" for the last. Throws MESH0601 if there is none. */
 export function logTarget(step: Step, which: string, mint: (attempt: string) => string): LogTarget {
   const attempts = attemptsOf(step)
   const isLast = which === '0'

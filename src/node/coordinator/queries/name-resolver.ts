@@ -4,28 +4,28 @@ import type { Request, Step } from '../../../scheduler/state/model.ts'
 import type { State } from '../../../scheduler/state/state.ts'
 import { isInvocationId } from '../../../wire/core/names.ts'
 
-/** Candidates that an ambiguous name lists. */
+/** Maximum number of candidates listed for an ambiguous name. */
 const CANDIDATES_MAX = 10
-/** Requests whose derivations are looked through for a name. */
+/** Maximum number of requests searched for a derivation name. */
 const REQUESTS_SEARCHED_MAX = 10_000
 
 export class NameResolver {
   readonly #state: State
   readonly #isCutOff: boolean
 
-  /** `isCutOff`: this node answers in place of its root, which may know more requests. */
+  /** `isCutOff` means that this node stands in for its root, which may know more requests. */
   constructor(state: State, { isCutOff }: { readonly isCutOff: boolean } = { isCutOff: false }) {
     this.#state = state
     this.#isCutOff = isCutOff
   }
 
-  /** Newest first. Those of audits only where they are asked for: nobody submitted them. */
+  /** Returns the requests, newest first. Internal audit requests are included only with `ofAudits`. */
   requests(options: { readonly ofAudits: boolean } = { ofAudits: false }): Request[] {
     const all = [...this.#state.requests.values()].toReversed()
     return options.ofAudits ? all : all.filter(({ wire }) => wire.audits === undefined)
   }
 
-  /** By id, unique prefix or the id of a part, or the newest of that name. Throws MESH0601, MESH0602. */
+  /** Finds a request by id, unique prefix, part id or name (the newest match). Throws MESH0601 and MESH0602. */
   request(id: string): Request {
     const { requests } = this.#state
     const exact = this.#state.requestOrPart(id)
@@ -41,8 +41,8 @@ export class NameResolver {
   }
 
   /**
-   * By id, unique prefix of one, the id of an attempt, the name of a derivation of the newest request, or a request: then
-   * what of it waits, runs or failed.
+   * Finds a step by id, unique prefix, attempt id or derivation name (the newest match). Given a request, returns its
+   * most relevant step.
    */
   step(id: string): Step {
     const { steps } = this.#state
@@ -84,7 +84,7 @@ export class NameResolver {
       : new MeshError('MESH0601', text, more)
   }
 
-  /** Of those that an attempt was made for, the newest. */
+  /** Returns the newest step that the attempt ran for. */
   #stepOfAttempt(id: string): Step | undefined {
     const attempt = this.#state.attempts.get(id)
     return attempt === undefined ? undefined : [...attempt.job.shownBy].at(-1)
@@ -95,7 +95,7 @@ function isPrefix(text: string, id: string, head: string): boolean {
   return text.length > 0 && (id.startsWith(text) || id.startsWith(`${head}${text}`))
 }
 
-/** The one that was found; throws if there are several. */
+/** Returns the only match, or throws MESH0602 if there are several. */
 function onlyOne<T>(id: string, found: readonly T[], name: (item: T) => string): T {
   const [first] = found
   if (first !== undefined && found.length === 1) return first
@@ -105,7 +105,7 @@ function onlyOne<T>(id: string, found: readonly T[], name: (item: T) => string):
   )
 }
 
-/** What people mean by a request when they ask about one job: what failed, then what waits, then what runs. */
+/** Returns the request's most relevant step: failed first, then waiting, then running. */
 function mostInteresting(request: Request): Step {
   const steps = [...request.steps.loaded()]
   const found =

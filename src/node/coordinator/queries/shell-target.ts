@@ -8,7 +8,7 @@ import { encodeAction, makeAction } from '../../../wire/jobs/action.ts'
 import type { ShellTarget } from '../../../wire/api/api.ts'
 import { EMPTY_DIGEST } from '../../../wire/core/digest.ts'
 
-/** Of the `n`-th attempt, of the last one for 0. Throws MESH0601, and MESH0604 while inputs are not built. */
+/** Describes the `n`-th attempt, or the last for 0. Throws MESH0601, or MESH0604 if the inputs are not built. */
 export function shellTarget(step: Step, n: number): ShellTarget {
   const { derivation } = step
   const resolved = resolveStep(step)
@@ -22,7 +22,7 @@ export function shellTarget(step: Step, n: number): ShellTarget {
   return {
     job: step.id,
     name: derivation.name,
-    // The fingerprint is no part of what is seen inside.
+    // The environment fingerprint does not affect the shell, so it is left empty.
     action: Buffer.from(encodeAction(makeAction(resolved, place, EMPTY_DIGEST))).toString('base64'),
     host: place.system,
     ran:

@@ -11,7 +11,7 @@ import { EMPTY_DIGEST } from '../../../wire/core/digest.ts'
 
 export interface ApiRulesDeps {
   readonly names: Pick<NameResolver, 'request' | 'step'>
-  /** Clients may read logs and outputs of each other. */
+  /** Returns whether clients may read each other's logs and outputs. */
   readonly openLogs: () => boolean
 }
 
@@ -22,7 +22,7 @@ export class ApiRules {
     this.#deps = deps
   }
 
-  /** Throws MESH0603. */
+  /** Throws MESH0603 unless the principal may call the route. */
   check(
     { name, needs: rule }: { readonly name: string; readonly needs: Permission },
     id: string,
@@ -35,7 +35,7 @@ export class ApiRules {
       return
     }
     const submitter = this.#submitterOf(name.includes(' /api/requests/') ? 'request' : 'job', id)
-    // The answer itself will say that there is no such request or job.
+    // The handler reports that the request or job does not exist.
     if (submitter === undefined) return
     if (rule === 'steer') checkSteer(principal, submitter)
     else if (!this.mayRead(principal, submitter))
@@ -46,20 +46,20 @@ export class ApiRules {
       )
   }
 
-  /** Of what has outlived its request, whose user nobody knows any more, as well. Throws MESH0603. */
+  /** Throws MESH0603 unless the principal may read the request. An evicted request counts as another user's. */
   checkRead(request: string, principal: Principal): void {
     const submitter = this.#submitterOf('request', request)
     if (!this.mayRead(principal, submitter ?? { user: '' }))
       throw denied(principal, 'readOthers', submitter?.user)
   }
 
-  /** Logs, outputs and what was asked for. */
+  /** Returns whether the principal may read the submitter's logs, outputs and derivations. */
   mayRead({ roles, ...principal }: Principal, submitter: Submitter): boolean {
     if (may(roles, 'readOthers')) return true
     return may(roles, 'own') && (isSubmitter(submitter, principal) || this.#deps.openLogs())
   }
 
-  /** What everybody may see of a request: how it goes, and not what it gave. */
+  /** Redacts a request's outputs and failure details unless the principal may read them. */
   seen(view: RequestView, principal: Principal): RequestView {
     if (this.mayRead(principal, this.#submitterOf('request', view.id) ?? view)) return view
     const failures = view.failures.map(({ job, name, code, node }) => ({
@@ -73,7 +73,7 @@ export class ApiRules {
     return { ...view, outputs: {}, failures }
   }
 
-  /** The same of a job: of a failure the code, and no digest of an action, by which /ac gives outputs and log. */
+  /** Redacts a job's error messages and action digests (which unlock outputs through /ac) for unauthorized readers. */
   seenJob(view: JobView, principal: Principal): JobView {
     if (this.mayRead(principal, this.#deps.names.request(view.request).wire)) return view
     const attempts = view.attempts.map((attempt) => ({
@@ -101,7 +101,7 @@ export class ApiRules {
   }
 }
 
-/** Checks access to a request of `submitter`. Throws MESH0603. */
+/** Throws MESH0603 unless the principal may control the submitter's requests. */
 export function checkSteer(principal: Principal, submitter: Submitter): void {
   const isOwn = isSubmitter(submitter, principal)
   if (may(principal.roles, 'steerOthers') || (isOwn && may(principal.roles, 'own'))) return

@@ -23,7 +23,7 @@ export class BuilderRules {
     return this.#deps.members.trust.book?.policy
   }
 
-  /** By its own certificate: a relay's word on who is below it is not enough where only some may build. */
+  /** Returns whether the policy lets the node build, based on its own certificate rather than a relay's report. */
   mayBuild(peerId: string): boolean {
     const { clock, members, selfId, recordOf } = this.#deps
     const { book } = members.trust
@@ -35,11 +35,11 @@ export class BuilderRules {
       const { tags } = book.admit(certificate, peerId, clock.wallMs())
       return countsUnder(this.policy, tags)
     } catch {
-      return false // revoked, or out of date: nothing of it is taken
+      return false // the certificate is revoked or expired
     }
   }
 
-  /** Of this node. The root vouches for itself, and has all secrets, and with them the tags that they ask for. */
+  /** This node's tags. The root holds all secrets, so it also has every tag that they require. */
   get ownTags(): readonly string[] {
     const { trust, secrets } = this.#deps.members
     const tags = tagsUnder(this.policy, trust.certificate?.tags ?? [])

@@ -48,7 +48,7 @@ export class CoordinatorApi {
     return this.#parts.top.view()
   }
 
-  /** Never throws: errors are answers. */
+  /** Handles an API call. Never throws: errors are returned as responses. */
   async answer(call: UserCall): Promise<ApiAnswer> {
     try {
       return { status: 200, body: JSON.stringify(await this.#answer(call)) }
@@ -68,7 +68,7 @@ export class CoordinatorApi {
     const handler = HANDLERS[name]
     if (route === undefined || handler === undefined)
       throw new MeshError('MESH0601', `the API has no ${name}`)
-    // The body of an order about nodes says which ones.
+    // Node commands name their targets in the body.
     const to = collection === 'nodes' ? '' : id
     const { nowMs } = this.#parts.driver.moment()
     return this.#orders.obey({ route, to, call, nowMs }, async () => {
@@ -77,12 +77,12 @@ export class CoordinatorApi {
     })
   }
 
-  /** Throws MESH0603. */
+  /** Throws MESH0603 unless the principal may watch the request's events. */
   checkEvents(id: string, principal: Principal): void {
     this.#parts.rules.check({ name: 'GET /api/requests/{id}/events', needs: 'read' }, id, principal)
   }
 
-  /** By id or unique prefix. Throws MESH0601, MESH0602. */
+  /** Finds a request by id or unique prefix. Throws MESH0601 and MESH0602. */
   findRequest(id: string): Request {
     return this.#parts.names.request(id)
   }

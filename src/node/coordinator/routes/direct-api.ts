@@ -1,4 +1,4 @@
-/** The root's calls for direct jobs: reports of workers, and the answer to a part with a session. */
+/** The root's API for direct jobs: worker reports, and the response to a part submitted by a session. */
 import { MeshError } from '../../../base/errors.ts'
 import { isAhead, runnerOf, type Request, type Step } from '../../../scheduler/state/model.ts'
 import { decodeObject, parseWith } from '../../../wire/codec/cbor.ts'
@@ -12,9 +12,9 @@ import type { Driver } from '../driver/driver.ts'
 /** Workers report each second; in a large mesh less often, so that the root gets at most 500 reports a second. */
 const REPORT_MS = 1_000
 const REPORT_MS_PER_NODE = 2
-/** How long the answer to a session's first part waits for the lookups of its jobs. */
+/** Maximum time that the response to a session's first part waits for its jobs' cache lookups. */
 const FIRST_PART_MS = 250
-/** How long the end of a request waits for the lookups of jobs that were reported early. */
+/** Maximum time that closing a request waits for the cache lookups of jobs already reported by workers. */
 const CLOSE_MS = 2_000
 
 /** Credits a child's rate limit with jobs that ran at or below it. */
@@ -29,7 +29,7 @@ export async function takeSlotReport(
   call: UserCall,
   { selfId, onWork }: { readonly selfId: string; readonly onWork?: OnWork | undefined },
 ): Promise<{ againMs: number; cancel: string[] }> {
-  // An answer renews the slots, so only their granter may give it.
+  // A response renews the slots, so it must come from the node that granted them.
   if (driver.hasParents) throw new MeshError('MESH0120', 'only the root takes reports of slots')
   const { state, nodes, slotReports } = driver.scheduler
   const { node, jobs: bytes } = parseWith(SlotReport, bodyOf(call), 'slot report')
@@ -38,7 +38,7 @@ export async function takeSlotReport(
   const known = jobs.filter(({ slot: id }) => {
     const slot = state.attempts.get(id) ?? state.stoppedSlots.get(id)
     if (slot?.job.slot === undefined) return false
-    // A relay speaks for its workers that have no certificate.
+    // A relay may report on behalf of workers that have no certificate.
     const isAllowed = sender === node || sender === slot.node.peerId
     if (isAllowed && runnerOf(slot).peerId === node && nodes.has(slot.node.peerId)) return true
     if (!state.attempts.has(id)) return false
@@ -57,7 +57,7 @@ export async function takeSlotReport(
   }
 }
 
-/** Only the first answer has the session's state: a later one could be overtaken by the event stream. */
+/** Returns the session update for a part. Only the first has state: later ones could race with the event stream. */
 export async function directAnswer(
   driver: Driver,
   request: Request,
@@ -73,7 +73,7 @@ export async function directAnswer(
   return updates.find((update) => update.session === session)
 }
 
-/** Closing the request sooner would cancel jobs that are built. */
+/** Waits for the cache lookups of already reported jobs, which closing the request would otherwise cancel. */
 export function earlyReportsTaken(driver: Driver, request: Request): Promise<void> {
   return driver.until(request, CLOSE_MS, () =>
     [...driver.scheduler.sessions.of(request)].every(({ early }) =>

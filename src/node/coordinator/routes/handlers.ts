@@ -63,7 +63,7 @@ export interface CoordinatorApiDeps extends Pick<
   readonly driver: Driver
   readonly actions: ActionCache
   readonly self: () => PeerRecord
-  /** For what only nodes further below can say. */
+  /** Queries relays for details of their subtrees. */
   readonly survey: Survey
   readonly images: ImageApi
   readonly copies: () => CopiesState
@@ -73,23 +73,23 @@ export interface CoordinatorApiDeps extends Pick<
   readonly objects: Pick<BuiltObjects, 'find'>
   readonly uploads: Pick<UploadedObjects, 'take'>
   readonly members: MembersApi
-  /** At the root alone. */
+  /** The secret store; undefined except at the root. */
   readonly secrets: SecretStore | undefined
   /** Called when a secret was set or removed. */
   readonly onTags: () => void
   readonly machines: MachineBook | undefined
-  /** Throws MESH0120 at a node that is not the root. */
+  /** Returns the API of named caches. Throws MESH0120 on a non-root node. */
   readonly caches: () => CachesApi
   readonly roots: RootsApi
   readonly clock: Clock
-  /** The client of a request will not take its outputs, and may be gone soon. */
+  /** Called when a request's client detaches: it will not download the outputs, and may go offline. */
   readonly onLeft: (request: Request) => void
   readonly onWork?: OnWork
   readonly audit: AuditLog
   readonly tickets: LogTickets
-  /** Clients may read logs and outputs of each other. */
+  /** Returns whether clients may read each other's logs and outputs. */
   readonly openLogs: () => boolean
-  /** Ends with the node. */
+  /** Aborted when the node stops. */
   readonly signal: AbortSignal
 }
 
@@ -252,7 +252,7 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
   ...Object.fromEntries(operatorHandlers),
   'GET /api/audits': ({ driver }) => auditsView(driver.scheduler, driver.moment()),
 
-  // Objects of Nix and Guix.
+  // Nix and Guix store objects.
   'GET /api/cache-stamp': ({ driver, actions, self, secrets }): CacheStamp => ({
     stamp: driver.scheduler.freshness.stamp,
     hosts: driver.scheduler.freshness.hosts,
@@ -270,7 +270,7 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
     return uploads.take(told, byOf(call))
   },
 
-  // Images. To change what a name means may need more: see ImageApi.
+  // Images. ImageApi checks further permissions before replacing an image.
   'GET /api/images': ({ images }, { call }) => images.list(call),
   'GET /api/images/{id}': ({ images }, { id, query, call: { principal } }) =>
     images.find(id, { principal, system: query.get('system') ?? undefined }),
@@ -294,7 +294,7 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
   'POST /api/secrets/{id}': ({ secretsApi }, { id, call }) => secretsApi.set(id, call),
   'POST /api/secrets/{id}/remove': ({ secretsApi }, { id }) => secretsApi.remove(id),
 
-  // Several roots.
+  // Root management.
   'GET /api/roots': ({ roots }, { call }) => ({
     ...roots.view(),
     ...(may(call.principal.roles, 'manageRoots') && { settings: roots.settings() }),
@@ -315,7 +315,7 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
   'POST /api/cache-tokens/{id}/revoke': ({ caches }, { id, call }) =>
     caches().tokens.revoke(id, call),
 
-  // Machines that can be switched.
+  // Power-managed machines.
   'GET /api/machines': ({ power }) => power.machines(),
   'POST /api/machines/{id}': ({ power }, { id, call }) => power.put(id, call),
   'GET /api/machines/{id}': ({ power }, { id }) => power.machine(id),
@@ -328,7 +328,7 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
   'GET /api/power': ({ power }) => power.commands(),
   'POST /api/power': ({ power }, { call }) => power.order(call),
 
-  // Orders of nodes.
+  // Internal calls from nodes.
   'POST /api/hand-over-plan': ({ departures }, { call }) => departures.plan(call),
   'POST /api/hand-over-offer': ({ departures }, { call }) => departures.offer(call),
   'POST /api/bucket-turn': ({ bucket }, { call }) =>
@@ -342,7 +342,7 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
   'POST /api/releases': ({ secretsApi }, { call }) => secretsApi.release(call),
   async 'POST /api/doubts'({ actions }, { call }): Promise<Doubted> {
     const doubt = parseWith(Doubt, bodyOf(call), 'doubt')
-    // A worker takes back only results that it built itself.
+    // A worker may only invalidate results that it built itself.
     return { forgotten: await actions.withdraw(call.principal.user, doubt) }
   },
 }

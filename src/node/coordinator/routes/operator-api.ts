@@ -23,7 +23,7 @@ import type { NameResolver } from '../queries/name-resolver.ts'
 import type { Driver } from '../driver/driver.ts'
 import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
 
-/** What a user may say of a request or a job. */
+/** Actions that a user can apply to a request or job. */
 export const OPERATOR_VERBS = ['boost', 'hold', 'release', 'retry', 'cancel'] as const
 export type OperatorVerb = (typeof OPERATOR_VERBS)[number]
 
@@ -128,7 +128,7 @@ export class OperatorApi {
     if (why !== undefined) throw new MeshError('MESH0303', why)
   }
 
-  /** Something that is to be tried again may have been forgotten, which is to be told. */
+  /** Runs `find`. For a retry, an unknown id gets an error explaining that the request may have been evicted. */
   #found<T>(find: () => T, id: string, verb: OperatorVerb): T {
     try {
       return find()
@@ -144,7 +144,7 @@ export class OperatorApi {
   }
 }
 
-/** Draining a node twice with other blanks is draining it once. Throws MESH0002. */
+/** Normalizes whitespace, so that equivalent selectors compare equal. Throws MESH0002 for an invalid selector. */
 export function normalSelector(text: string): string {
   parseSelector(text)
   return text
@@ -172,13 +172,13 @@ function leverOf(verb: OperatorVerb, target: Target, call: UserCall): Lever {
   }
 }
 
-/** Throws MESH0604 for a request that is over. */
+/** Throws MESH0604 if the request has ended. */
 function checkActive({ wire, state }: Request): void {
   if (state === 'active') return
   throw new MeshError('MESH0604', `request ${wire.id} is ${state}: nothing of it waits any more`)
 }
 
-/** Throws MESH0604 where the lever would do nothing, or not what it says. */
+/** Throws MESH0604 if the action does not apply to the step in its current state. */
 function checkStep(step: Step, verb: OperatorVerb): void {
   const { derivation, request, phase } = step
   const name = `${derivation.name} (${step.id})`
@@ -194,7 +194,7 @@ function checkStep(step: Step, verb: OperatorVerb): void {
     throw new MeshError('MESH0604', `${name} is ${phase} already`)
 }
 
-/** Throws MESH0604 for a request of which all is done. */
+/** Throws MESH0604 if the request has nothing to retry. */
 function checkRetryOfAll(request: Request, rebind: boolean): void {
   if (request.state === 'active' || stepsToTryAgain(request, undefined, rebind).length > 0) return
   throw new MeshError(
@@ -206,7 +206,7 @@ function checkRetryOfAll(request: Request, rebind: boolean): void {
   )
 }
 
-/** Throws MESH0604 for what has nothing that could be tried again. */
+/** Throws MESH0604 if the step has nothing to retry. */
 function checkRetry(step: Step, rebind: boolean): void {
   const { derivation, request, phase } = step
   if (stepsToTryAgain(request, derivation.name, rebind).length > 0) return

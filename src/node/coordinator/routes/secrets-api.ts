@@ -15,11 +15,11 @@ import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
 import type { SecretStore } from '../../trust/secret-store.ts'
 
 export interface SecretsApiDeps {
-  /** Undefined at a node that is not the root. */
+  /** The secret store; undefined except at the root. */
   readonly secrets: SecretStore | undefined
   readonly state: Pick<State, 'attempts'>
   readonly selfName: () => string
-  /** The root's own worker has the tags that secrets ask for: called when they may be others. */
+  /** Called when secrets change, since the root's worker has every tag that they require. */
   readonly onTags: () => void
 }
 
@@ -49,7 +49,7 @@ export class SecretsApi {
     return view
   }
 
-  /** To the worker that has signed the question, for what it is to build now. */
+  /** Returns a running attempt's secrets, encrypted for the calling worker. */
   release(call: UserCall): ReleaseAnswer {
     const { attempt, key } = parseWith(ReleaseOrder, bodyOf(call), 'question for secrets')
     const { state, selfName } = this.#deps
@@ -57,7 +57,7 @@ export class SecretsApi {
     if (found === undefined || !isLive(found))
       throw new MeshError('MESH0601', `no attempt ${attempt} runs that is given secrets`)
     const { user, tags } = call.principal
-    // The root has them all.
+    // The root has access to all secrets.
     const allowed = user === selfName() ? ('all' as const) : tags
     const users = [...found.job.waiters].map(({ request }) => request.wire.user)
     const to = { name: user, tags: allowed, users }
@@ -71,7 +71,7 @@ export class SecretsApi {
   }
 }
 
-/** Whoever passes on what sets a secret has it. */
+/** Returns the error for setting a secret through other nodes, which could read its value. */
 export const readOnTheWay = (root: string): MeshError =>
   new MeshError('MESH0604', 'nodes on the way could read the secret: set it at the root', {
     hints: [`on ${root} itself, or from here: mesh --node https://${root}:7420 secret set …`],

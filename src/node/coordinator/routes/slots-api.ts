@@ -26,7 +26,7 @@ export class SlotsApi {
     return slotsView(this.#driver.scheduler, this.#driver.moment(), selector)
   }
 
-  /** What holds for the selector afterwards. Throws MESH0002, MESH0211, MESH0604. */
+  /** Sets or clears the CPU override of the selected nodes. Throws MESH0002, MESH0211 and MESH0604. */
   async ofNodes(call: UserCall): Promise<SlotsView> {
     const order = parseWith(SlotsOrder, bodyOf(call), 'slots')
     const selector = normalSelector(order.selector)
@@ -65,7 +65,7 @@ export class SlotsApi {
     return jobView(this.#driver.scheduler, step, this.#driver.moment())
   }
 
-  /** Who lets go of what another selector holds is told so. */
+  /** Throws MESH0604 if the override to clear was set with a different selector. */
   #checkSet(selector: string): void {
     const { scheduler } = this.#driver
     if (scheduler.slots.active().some((order) => order.selector === selector)) return
