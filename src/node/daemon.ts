@@ -1,9 +1,8 @@
 /**
- * The daemon: opens the parts of a node, then the authority that answers for its requests, then its doors, and then
- * begins to take part in the mesh.
+ * Starts the daemon: opens the node's components, its coordinator and its listeners, then joins the mesh.
  *
- * A node without parents owns its requests; a node with parents hands them up and works for their owner. `Authority`
- * hides that difference from all other parts.
+ * A node without parents coordinates its own requests; a node with parents forwards them and works for their
+ * coordinator. `Coordinator` hides that difference from the other components.
  */
 import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -38,7 +37,7 @@ import { rootBackup } from './roots/root-backup.ts'
 import { rootMetrics } from './roots/root-metrics.ts'
 import { TakeBack } from './worker/take-back.ts'
 
-/** The spare room for the next start is reserved after this time, so that a short-lived node does not write it. */
+/** Delay before disk space is reserved for the next start, so that short-lived nodes skip the write. */
 const SPARE_AFTER_MS = 60_000
 
 /** Starts a node; resolves when it is ready. Throws the errors of configuration, store and listeners. */
@@ -164,7 +163,7 @@ function openHandOver(
   })
 }
 
-/** Answers users, and what other nodes ask of blobs and logs. */
+/** Starts serving the user API, and blob and log requests from other nodes. */
 async function openApi(
   { clock, random, log, config, state, roots }: Ground,
   parts: NodeParts & { readonly caches: LateCaches; readonly saver: BucketSaver | undefined },
@@ -258,13 +257,13 @@ async function openApi(
   )
 }
 
-/** Most nodes are never asked for metrics, and measuring the event loop wakes an idle one each second. */
+/** Starts metrics on the first scrape. Most nodes get none, and event loop monitoring wakes the node every second. */
 function onlyWhenAsked(source: MetricsSource): () => Promise<string> {
   const opening = onDemand(async () => (await import('./api/metrics.ts')).openMetrics(source))
   return async () => (await opening.get()).metrics()
 }
 
-/** What others know of this node's blobs and results follows its store from now on. */
+/** Keeps the blob index and the action cache in sync with this node's store. */
 function keepInStep(
   { clock, log, config, stack }: Ground,
   { port, signer, store, chunks, actions, catalog, blobs, worker }: NodeParts,
@@ -307,7 +306,7 @@ function keepInStep(
     announcer.add(digest, size, 'root')
 }
 
-/** Takes leases and children from now on. */
+/** Starts accepting leases and child nodes. */
 async function takePart(
   { clock, log, config, stack }: Ground,
   parts: NodeParts,
@@ -354,7 +353,7 @@ async function takePart(
   )
 }
 
-/** Writes node.json, which `mesh` finds the daemon by, and keeps it up to date. */
+/** Writes and updates node.json, which `mesh` reads to find the daemon. */
 async function publish(
   { clock, log, config, stack }: Ground,
   { directory, signer, host, doors, rootCopies }: NodeParts,

@@ -1,6 +1,6 @@
 /**
- * A root that shares its state with others in etcd. It waits as a standby, and starts the daemon when it wins the election.
- * When it loses its term, the process begins anew as a standby, so nothing of the old state stays in memory.
+ * A root that shares its state with others in etcd. It waits as a standby and starts the daemon when it wins the
+ * election. When it loses its term, the process restarts as a standby, so that no stale state stays in memory.
  */
 import { tmpdir } from 'node:os'
 import { sleep } from '../base/clock.ts'
@@ -21,11 +21,11 @@ import type { DurableState } from './state/durable-state.ts'
 import { makeAuthority, readAuthority } from './trust/authority-key.ts'
 import { nameIn } from './trust/register.ts'
 
-/** A root that wins within this time starts as the leader, and reports its errors as any start does. */
+/** How long startup waits for the election. A root that wins in time reports leader errors as startup errors. */
 const FIRST_ELECTION_MS = 1_000
-/** A former leader cannot write, so its daemon may never stop by itself. */
+/** Timeout for stopping the daemon of a deposed leader, which cannot write and so may hang. */
 const DEPOSED_STOP_MS = 1_000
-/** A leader that is stopped gives up its lease after this time at the latest. */
+/** Maximum time before a stopping leader gives up its etcd lease. */
 const RESIGN_MS = 5_000
 
 type Lead = (
@@ -33,7 +33,7 @@ type Lead = (
   shared: { readonly state: DurableState; readonly roots: Roots },
 ) => Promise<Daemon>
 
-/** Throws what `openCandidate` and `lead` throw. */
+/** Starts a root as leader or standby. Propagates errors from `openCandidate` and `lead`. */
 export async function startElectedRoot(
   deps: DaemonDeps,
   config: Config,
@@ -54,7 +54,7 @@ export async function startElectedRoot(
   const { election } = candidate
   let isStopping = false
   let leader: Promise<Daemon> | undefined
-  /** The settings that a standby was given last, which it applies when it leads. */
+  /** The most recently reloaded settings, which a standby applies when it becomes leader. */
   let reloaded: Config | undefined
   const takeOver = async (term: Term): Promise<Daemon> => {
     log.info({ term: term.number }, 'this root was elected')
@@ -131,7 +131,7 @@ export async function startElectedRoot(
     handBack: async () => running?.handBack(),
     async stop() {
       isStopping = true
-      // Without etcd the daemon cannot end its last writes.
+      // If etcd is unreachable, the daemon cannot finish its last writes, so do not wait for it.
       await Promise.race([
         stopLeader().then(async () => leader && (await election.won).check()),
         election.changed.until(() => election.problem !== undefined, RESIGN_MS),
@@ -163,7 +163,7 @@ async function leadWith(
   await storeIdentity(data, state.files)
   const roots = new Leadership(deps, candidate, { term, name: config.name })
   if (config.ha.compactsHistory) void roots.compactHistory()
-  // Rights go by names, so the root keeps its name on every machine.
+  // Permissions are tied to names, so the root uses the same name on every machine.
   const name = nameIn(state.members.rows, candidate.identity.peerId) ?? config.name
   const daemon = await lead({ ...config, name }, { state, roots })
   await storeIdentity(data, state.files)

@@ -23,10 +23,10 @@ export interface BlobIndex {
 
 export interface LocateQuery {
   readonly refs: readonly BlobRef[]
-  /** Trees that are wanted whole although the peers in `failed` could not be used. */
+  /** Trees to copy to a store node, because the peers in `failed` could not serve them. */
   readonly entries: readonly Entry[]
   readonly failed: readonly string[]
-  /** The tree that the refs are parts of: its small blobs are looked for where the tree is. */
+  /** The tree that contains `refs`. Small blobs are looked for on the nodes that have this tree. */
   readonly within?: BlobRef
 }
 
@@ -35,17 +35,17 @@ interface BlobIndexClientDeps {
   readonly random: Random
   readonly log: Logger
   readonly index: BlobIndex
-  /** Ways to read from a store node. */
+  /** Returns the sources for reading from the given store nodes. */
   readonly sourcesOf: (peers: readonly PeerRecord[]) => readonly BlobSource[]
 }
 
-/** Stands in a question that asks for store nodes only. */
+/** Placeholder blob for a query that only lists the store nodes. */
 const NOTHING = { digest: EMPTY_DIGEST, size: 0 }
 const STORES_MS = 10_000
 const NO_INDEX: BlobDirectory = { indexNodes: [], indexNodesOf: () => [] }
 
 export class BlobIndexClient implements Disposable {
-  /** To be told of every blob that this node gets or makes, and of those that it loses. */
+  /** Must be notified of every blob that this node stores or loses. */
   readonly announcer: Announcer
   readonly #finder: BlobLookups
   readonly #index: BlobIndex
@@ -76,7 +76,7 @@ export class BlobIndexClient implements Disposable {
     })
   }
 
-  /** To be called when the index can be reached, for the first time or again. */
+  /** Must be called each time the index becomes reachable. */
   reached(indexNode: string): void {
     if (this.#directory.indexNodes[0] !== indexNode) {
       this.#directory = singleIndex(indexNode)
@@ -86,30 +86,30 @@ export class BlobIndexClient implements Disposable {
     this.#finder.forgetNobody()
   }
 
-  /** The index says that blobs which were looked up in vain are there now. */
+  /** Handles the index's notification that blobs which were not found earlier now exist. */
   appeared(digests: Parameters<BlobLookups['appeared']>[0]): void {
     this.#finder.appeared(digests)
   }
 
-  /** The index says unasked who has what will be looked up next. */
+  /** Caches blob locations that the index pushed ahead of a lookup. */
   told(places: BlobLocations): void {
     this.#finder.told(places)
   }
 
-  /** Messages sent since the start, and digests that were looked up. */
+  /** Numbers of messages sent and digests looked up since startup. */
   get counts(): BlobLookups['counts'] & { readonly announcements: number } {
     return { ...this.#finder.counts, announcements: this.announcer.counts.messages }
   }
 
   locate(query: LocateQuery, signal: AbortSignal): Promise<BlobLocations> {
     const { refs, entries, failed, within } = query
-    // The index has `entries` brought to a store node, so an answer from memory would not do.
+    // A query with `entries` makes the index copy them to a store node, so it must bypass the lookup cache.
     return entries.length > 0
       ? this.#index.locate({ refs: [...refs], entries: [...entries], failed: [...failed] }, signal)
       : this.#finder.locate(refs, { within, signal })
   }
 
-  /** Store nodes other than this one, in the order of the index. */
+  /** Returns the other store nodes, in the order that the index lists them. */
   async stores(signal: AbortSignal): Promise<readonly PeerRecord[]> {
     const located = await this.#index.locate(
       { refs: [NOTHING], entries: [], failed: [], asksStores: true },
@@ -118,7 +118,7 @@ export class BlobIndexClient implements Disposable {
     return (located.stores ?? []).flatMap((at) => located.peers[at] ?? [])
   }
 
-  /** The connected ones among at most 256 peers. A root of version 0.1 names none. */
+  /** Returns the records of the connected peers among `peerIds` (at most 256). A version 0.1 root returns none. */
   async recordsOf(peerIds: readonly string[], signal: AbortSignal): Promise<readonly PeerRecord[]> {
     if (peerIds.length === 0) return []
     return (

@@ -1,6 +1,6 @@
 /**
- * The blobs of this node and of everybody else: finds out who has them, fetches what is missing, answers other nodes, and
- * moves trees to and from store nodes when two peers cannot reach each other.
+ * Blob transfers of a node: locates and fetches missing blobs, serves blobs to other nodes, and relays trees through
+ * store nodes when two peers cannot reach each other.
  */
 import type { Clock } from '../../base/clock.ts'
 import type { Random } from '../../base/random.ts'
@@ -58,7 +58,7 @@ const FAIL_WITHOUT_ROUTE: Relay = {
 type ToldSize = readonly [sizeBytes: number, source: BlobSource]
 
 interface SizeQuery {
-  /** Gets the answers of sources that know no size, by their names. */
+  /** Collects the responses of sources that report no size, keyed by source name. */
   readonly results?: Map<string, string> | undefined
   readonly signal: AbortSignal
 }
@@ -67,11 +67,10 @@ export interface BlobsDeps extends Omit<PeerSourcesDeps, 'wrap'> {
   readonly clock: Clock
   readonly random: Random
   readonly store: BlobStore
-  /** Knows which node has which blob. */
   readonly index: BlobIndex
-  /** With them big blobs are exchanged in parts; without, they are fetched whole. */
+  /** Enables chunked transfer of large blobs. If absent, blobs are fetched whole. */
   readonly parts?: BlobParts | undefined
-  /** On a store node with a bucket: the bucket as a source, and the store with the bucket behind it. */
+  /** Set on a store node with a bucket: the bucket as a source, and a store that falls back to the bucket. */
   readonly bucket?: { readonly source: BlobSource; readonly served: BlobStore } | undefined
 }
 
@@ -84,7 +83,7 @@ export interface BlobParts {
 }
 
 export class Blobs implements AsyncDisposable {
-  /** For answering other nodes: counts what it gives. */
+  /** The store as served to other nodes; counts the bytes sent. */
   readonly served: ReadMeter
   readonly listings: ListingSender
   readonly fetcher: Fetcher
@@ -93,9 +92,8 @@ export class Blobs implements AsyncDisposable {
   readonly #deps: BlobsDeps
   readonly #peers: PeerSources
   readonly mirrors: readonly HttpSource[]
-  /** The sources that are asked after all nodes: the bucket, and the mirrors. */
+  /** Fallback sources, tried after all nodes: the bucket and the mirrors. */
   readonly #outside: readonly BlobSource[]
-  /** What is known of all sources. */
   readonly health: SourceHealth
   readonly bulk: BulkPeers | undefined
   readonly #swarms: Swarms | undefined
@@ -165,7 +163,7 @@ export class Blobs implements AsyncDisposable {
     })
   }
 
-  /** Whoever has the blob or is fetching it; asking is joining. */
+  /** Returns the peers that have the blob or are fetching it. The query also adds this node to the swarm. */
   async #findSwarm(ref: BlobRef, signal: AbortSignal): Promise<SwarmPeer[]> {
     const located = await this.index.locate({ refs: [ref], entries: [], failed: [] }, signal)
     const peersAt = (named: BlobLocations['providers']): PeerRecord[] =>
@@ -182,8 +180,8 @@ export class Blobs implements AsyncDisposable {
   }
 
   /**
-   * Brings everything of the entries into the store: from the peers, whoever else has it, mirrors, or by way of a store
-   * node that both sides reach. Several entries travel together, and should all be at the peers. Throws MESH0501.
+   * Fetches the entries and their contents from `peers`, other holders or mirrors, or through a store node that both
+   * sides can reach. The entries are fetched as a batch, so `peers` should have them all. Throws MESH0501.
    */
   async obtain(
     entries: readonly Entry[],
@@ -230,7 +228,7 @@ export class Blobs implements AsyncDisposable {
   #openRelay(entries: readonly Entry[], signal: AbortSignal): StoreRelay {
     return new StoreRelay(
       { log: this.#deps.log, health: this.health, index: this.index, peers: this.#peers },
-      // A question to the index names at most so many; the fetcher asks for the others one by one.
+      // An index query has a size limit; the fetcher looks up the remaining entries one by one.
       { entries: entries.slice(0, LOCATE_ITEMS_MAX), signal },
     )
   }
@@ -244,12 +242,12 @@ export class Blobs implements AsyncDisposable {
     return fetched
   }
 
-  /** Other nodes look up roots; they find the blobs of a tree where its root is. */
+  /** Announces a tree's root. Other nodes locate the blobs of a tree by looking up its root. */
   #announceRoot({ digest, size }: BlobRef): void {
     this.index.announcer.add(digest, size, 'root')
   }
 
-  /** Brings many entries into the store, with few questions. Throws MESH0501. */
+  /** Fetches many entries into the store, batching the index queries. Throws MESH0501. */
   async obtainAll(entries: readonly Entry[], signal: AbortSignal): Promise<void> {
     const refs = entries.flatMap((entry) =>
       entry.kind === 'file' ? [{ digest: entry.digest, size: entry.size }] : [],
@@ -265,7 +263,7 @@ export class Blobs implements AsyncDisposable {
       this.#deps.log.debug({ err: error }, 'blobs are fetched one by one')
     }
     await mapLimited(rest, ENTRIES_AT_ONCE, async (entry) => {
-      // Where the way through a store node fails for all together, one that is lost may be the reason.
+      // If relaying the whole batch failed, a single lost entry may be the cause, so relay each separately.
       if (!relay.isUsed || relay.found.length > 0)
         try {
           return await this.#obtain([entry], { hints: [], relay, signal })
@@ -278,9 +276,9 @@ export class Blobs implements AsyncDisposable {
   }
 
   /**
-   * Like `obtain` for a single blob whose size may not be known, or with `isTree` for all that is in that
-   * tree. `within`: a tree that it is a part of. Undefined when nobody has it; throws MESH0501 when a node that may have
-   * it does not give it.
+   * Like `obtain`, for one blob of possibly unknown size, or for a whole tree if `isTree` is set. `within` is a tree
+   * that contains the blob. Returns undefined if no node has the blob; throws MESH0501 if a possible holder fails to
+   * serve it.
    */
   async obtainBlob(
     digest: Digest,
@@ -322,7 +320,7 @@ export class Blobs implements AsyncDisposable {
         wrong.set(told, source)
       }
     }
-    // A mirror that fails has nothing of the mesh's own: that is to be known without it.
+    // Ignore failed mirrors: whether the mesh itself has the blob does not depend on them.
     const mirrors = new Set(this.mirrors.map(({ name }) => name))
     const isDoubtful = [...results].some(
       ([name, result]) => result !== LACKS_IT && !mirrors.has(name),
@@ -346,7 +344,7 @@ export class Blobs implements AsyncDisposable {
     const entry: Entry = isTree
       ? { kind: 'dir', ...ref }
       : { kind: 'file', ...ref, executable: false }
-    // Nobody is known to have what is in a tree; those who have the tree have that too.
+    // The index does not list the blobs inside a tree, so try the nodes that have the tree.
     const { sources: hints } = await this.#holdersOf(within, signal)
     using relay = this.#openRelay([entry], signal)
     await this.#obtain([entry], { hints, relay, signal })
@@ -359,7 +357,6 @@ export class Blobs implements AsyncDisposable {
     return false
   }
 
-  /** Without a digest there are no holders. */
   async #holdersOf(
     digest: Digest | undefined,
     signal: AbortSignal,
@@ -378,8 +375,8 @@ export class Blobs implements AsyncDisposable {
   }
 
   /**
-   * The sizes that nodes and mirrors report for the blob, by any available route. Only the blob itself proves its size.
-   * `results` gets the answers of those that report none.
+   * Yields the sizes that nodes and mirrors report for the blob, over any route. A size is unverified until the blob is
+   * fetched. `results` collects the responses of sources that report no size.
    */
   async *#toldSizes(digest: Digest, { results, signal }: SizeQuery): AsyncGenerator<ToldSize> {
     const { peers, sources: near } = await this.#holdersOf(digest, signal)
@@ -421,7 +418,7 @@ export class Blobs implements AsyncDisposable {
     const query = { refs, entries: [], failed: [], ...(within === undefined ? {} : { within }) }
     const located = await this.index.locate(query, signal)
     const found = new Map<Digest, readonly BlobSource[]>()
-    // The blobs of a big tree are all in the same few places.
+    // The blobs of a large tree share a few sets of holders, so cache the sources per set.
     const places = new Map<string, readonly BlobSource[]>()
     for (const [digest, indexes] of located.providers) {
       const place = indexes.join()
@@ -435,12 +432,12 @@ export class Blobs implements AsyncDisposable {
     return found
   }
 
-  /** Ways to read from these nodes, the best first. */
+  /** Returns the sources for reading from these nodes, best first. */
   sourcesOf(peers: readonly PeerRecord[]): BlobSource[] {
     return this.#peers.of(peers)
   }
 
-  /** Answers a peer that opened a channel. */
+  /** Serves blob requests on a channel that a peer opened. */
   accept(channel: FrameChannel): void {
     this.#peers.accept(channel)
   }
@@ -456,7 +453,7 @@ export class Blobs implements AsyncDisposable {
         listings: this.listings,
         bulk: this.bulk,
         encodedListOf,
-        // Only a store node takes what others offer: no other role carries bytes that are not its own.
+        // Only store nodes accept uploads: no other role holds blobs on behalf of other nodes.
         ...(this.#isStore
           ? takeOffers({
               fetcher: this.fetcher,
@@ -471,7 +468,7 @@ export class Blobs implements AsyncDisposable {
     )
   }
 
-  /** Fetches those of the blobs that the bucket of this node has. Throws MESH0501. */
+  /** Fetches the blobs in `refs` that are in this node's bucket. Throws MESH0501. */
   async fromBucket(refs: readonly BlobRef[], signal: AbortSignal): Promise<void> {
     const { source } = this.#deps.bucket ?? {}
     if (source === undefined) return
@@ -479,7 +476,7 @@ export class Blobs implements AsyncDisposable {
     await this.fetcher.fetchAll(there, { hints: [source], signal })
   }
 
-  /** Fetches trees from the peers. Gives the bytes that moved. */
+  /** Fetches trees from the peers. Returns the number of bytes transferred. */
   async pull(
     entries: readonly Entry[],
     from: readonly PeerRecord[],
@@ -489,7 +486,7 @@ export class Blobs implements AsyncDisposable {
     const sized = await mapLimited(entries, ENTRIES_AT_ONCE, (entry) =>
       this.#withSize(entry, hints, signal),
     )
-    // A mirror or the bucket may be about to answer.
+    // Fail early on blocked routes only if no mirror or bucket could still serve the blobs.
     const relay = this.#outside.length === 0 ? { relay: FAIL_WITHOUT_ROUTE } : {}
     let bytes = 0
     await togetherOrAlone(sized, async (some) => {
@@ -518,17 +515,17 @@ export class Blobs implements AsyncDisposable {
     return undefined
   }
 
-  /** A channel to the node, on a connection that either side dials. Throws MESH0120 without a route. */
+  /** Opens a channel to the node, over a connection that either side dials. Throws MESH0120 if there is no route. */
   openChannel(to: PeerRecord, kind: ChannelKind): Promise<FrameChannel> {
     return this.#peers.openChannel(to, kind)
   }
 
-  /** Dials a node that wants blobs of this one and cannot dial it. */
+  /** Dials a peer that needs blobs from this node but cannot connect to it. */
   callBack(to: PeerRecord): Promise<void> {
     return this.#peers.callBack(to)
   }
 
-  /** Offers trees of this node to a store node, which takes what it lacks. */
+  /** Uploads trees to a store node, skipping the blobs that it already has. */
   async push(entries: readonly Entry[], to: PeerRecord, signal: AbortSignal): Promise<number> {
     const refs = await blobsBelow(this.#deps.store, entries)
     const link = await this.#peers.linkTo(to, signal)
@@ -544,7 +541,7 @@ export class Blobs implements AsyncDisposable {
   }
 }
 
-/** Stand for the nodes that have the blob and are away, so that whoever does not get it reads why. */
+/** Returns always-failing sources for the blob's offline holders, so that the fetch error names them. */
 function awayIn({ away }: BlobLocations, digest: Digest): BlobSource[] {
   const fail = (): Promise<never> =>
     Promise.reject(new SourceError('failed', 'has it, and is not connected'))

@@ -1,6 +1,6 @@
 /**
- * A self-signed X.509 certificate in DER (RFC 5280), as small as TLS takes it: version 1, one name, a P-256
- * key. Nobody checks what it says: it is known by its hash in the signed record of its node.
+ * A minimal self-signed X.509 certificate in DER (RFC 5280): version 1, one name, a P-256 key. Peers do not validate
+ * its contents; they compare its hash with the hash in the node's signed record.
  */
 import { sign, type KeyObject } from 'node:crypto'
 
@@ -20,7 +20,7 @@ const ECDSA_WITH_SHA256 = element(
   element(TAG.oid, Buffer.from('2a8648ce3d040302', 'hex')),
 )
 const COMMON_NAME = element(TAG.oid, Buffer.from('550403', 'hex'))
-/** RFC 5280 has two digits for a year until this one, and four from then on. */
+/** The first year that RFC 5280 encodes with four digits instead of two. */
 const FOUR_DIGIT_YEAR = 2050
 
 export function selfSigned(
@@ -40,7 +40,7 @@ export function selfSigned(
   )
   const body = element(
     TAG.sequence,
-    // A leading 1 makes it positive, and as short as its encoding must be.
+    // A leading 1 byte keeps the serial number positive and its encoding minimal.
     element(TAG.integer, Buffer.of(1), says.serial),
     ECDSA_WITH_SHA256,
     name,
@@ -52,13 +52,13 @@ export function selfSigned(
   return element(TAG.sequence, body, ECDSA_WITH_SHA256, bitString(signature))
 }
 
-/** All its bits are used. */
+/** Encodes a BIT STRING with no unused bits. */
 function bitString(bytes: Uint8Array): Buffer {
   return element(TAG.bitString, Buffer.of(0), bytes)
 }
 
 function time(wallMs: number): Buffer {
-  // 20261122181500Z
+  // Example: 20261122181500Z
   const text = `${new Date(wallMs).toISOString().slice(0, 19).replaceAll(/[-T:]/g, '')}Z`
   return Number(text.slice(0, 4)) < FOUR_DIGIT_YEAR
     ? element(TAG.utcTime, Buffer.from(text.slice(2)))

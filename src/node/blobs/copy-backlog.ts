@@ -1,4 +1,4 @@
-/** The goal for blobs that no table lists, such as the logs of failed jobs: each is uploaded to a store node once. */
+/** Replication goal for untracked blobs, such as the logs of failed jobs: uploads each to a store node once. */
 import { COPY_TRIES_MAX } from '../../base/copy-retry.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { hasBytes, type BlobEntry } from '../../store/whole-entries.ts'
@@ -8,7 +8,7 @@ import type { Entry } from '../../wire/core/tree.ts'
 import { GATHER_MS, type Goal, type Shortfall } from './copy-goal.ts'
 import { NO_STORE, NOT_HERE, type Route } from './copy-routes.ts'
 
-/** Beyond this number the oldest entries stay on this node alone. */
+/** Maximum number of entries awaiting upload; the oldest is dropped and never replicated. */
 export const COPY_BACKLOG_MAX = 4_096
 
 export class CopyBacklog implements Goal {

@@ -2,10 +2,10 @@
 import type { CopyReason } from '../../wire/blobs/copies.ts'
 import type { Missing } from './copy-routes.ts'
 
-/** Background copies wait this long for others, and then travel together. */
+/** How long background copies are delayed so that they can be batched. */
 export const GATHER_MS = 1_000
 
-/** The fields are those of `CopiesState`. */
+/** The copies that a goal still lacks. See `CopiesState` for the fields. */
 export interface Shortfall {
   readonly waiting: number
   readonly unavailable?: number
@@ -24,7 +24,7 @@ export interface Goal {
 }
 
 export interface Watched extends AsyncDisposable {
-  /** To be called when the wanted state has changed. */
+  /** Schedules a run of the goal. Call this when the desired state has changed. */
   wake(): void
 }
 

@@ -6,7 +6,7 @@ import { COPY_REASONS, type CopyReason } from '../../wire/blobs/copies.ts'
 
 export const COPIES_QUEUED_MAX = 4_096
 export const COPIES_RUNNING_MAX = 48
-/** No reason gets all slots, so transfers that hang cannot stop those of other reasons. */
+/** Concurrency limit per copy reason. Each is below the total, so hung transfers cannot starve other reasons. */
 const SLOTS: Readonly<Record<CopyReason, number>> = {
   'hand-over': 8,
   request: 32,
@@ -30,7 +30,7 @@ export class CopyQueue {
     waiting: new Set<Turn>(),
   }))
 
-  /** In a full queue, the oldest transfer of the lowest priority throws MESH0605. */
+  /** Queues a transfer. If the queue is full, the oldest transfer of the lowest priority fails with MESH0605. */
   async run<T>(reason: CopyReason, transfer: () => Promise<T>, signal: AbortSignal): Promise<T> {
     signal.throwIfAborted()
     const lane = this.#lanes[COPY_REASONS.indexOf(reason)]

@@ -1,4 +1,4 @@
-/** The ways in which a node copies blobs by itself: it uploads them to a store node, or downloads them. */
+/** The two ways in which a node replicates blobs: uploading to a store node, and downloading from peers. */
 import { hasCode, messageOf } from '../../base/errors.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
@@ -19,13 +19,13 @@ export interface Missing {
   readonly isNotGiven?: boolean
 }
 
-/** Tries once to copy the entries, and returns those that have not arrived. An error stands for all of them. */
+/** Tries once to copy the entries and returns the failed ones. A rejection means that all entries failed. */
 export type Route = (entries: readonly Entry[], signal: AbortSignal) => Promise<readonly Missing[]>
 
 export const allMissing = (entries: readonly Entry[], problem: string): Missing[] =>
   entries.map((entry) => ({ entry, problem }))
 
-/** Uploads to the first of the store nodes that accepts: one may be full, or have no address for this node. */
+/** Uploads to the first store node that accepts the entries; a store node may be full or unreachable. */
 export function pushRoute(
   {
     store,

@@ -1,6 +1,6 @@
 /**
- * What a node needs to read blobs from others over HTTP and to let others read: its certificate, its signed
- * record, its token, the records of others, and the gate before its own blobs.
+ * Authentication for blob transfers over HTTP: the node's certificate, signed record and token, the verified records of
+ * its peers, and access control for its own blobs.
  */
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
@@ -22,11 +22,11 @@ export interface DataPlane {
   readonly tls: TlsIdentity
   readonly tokens: Tokens
   readonly gate: Gate
-  /** What this node says of itself, signed. */
+  /** Returns this node's signed peer record. */
   sign(facts: Omit<PeerFacts, 'peerId' | 'tls' | 'loopback'>): PeerRecord
-  /** A peer as this node can reach it; undefined when nothing that it signed is known. */
+  /** Returns the peer's record with only the addresses usable from here, or undefined if no signed record is known. */
   find(record: PeerRecord): PeerRecord | undefined
-  /** The HTTP side, at `url`, of a peer that `find` gave. The caller disposes of it. */
+  /** Opens an HTTP source at `url` for a peer returned by `find`. The caller must dispose of the source. */
   openHttp(peer: PeerRecord, url: string): HttpSource
 }
 
@@ -36,7 +36,7 @@ export async function openDataPlane(
     readonly random: Random
     readonly log: Logger
     readonly signer: Signer
-    /** Asks the owner for a token. */
+    /** Requests an access token from the coordinator. */
     readonly ask: (self: TokenHolder, signal: AbortSignal) => Promise<string>
     readonly isRevoked: (peerId: string) => boolean
   },

@@ -1,4 +1,4 @@
-/** Keeps what is known of a node's blobs elsewhere in step with its store: chunk index, index node, results. */
+/** Propagates changes in the blob store to the chunk index, the blob index and the action cache. */
 import type { CompleteTrees } from '../../store/fetch/complete-trees.ts'
 import type { Logger } from 'pino'
 import { ANNOUNCE_BYTES_MIN, type Announcer } from '../../gossip/announcer.ts'
@@ -18,7 +18,7 @@ export interface FollowDeps {
   readonly takeBack: (doubt: Doubt) => Promise<void>
 }
 
-/** Until it is disposed of. What is in the store already is announced in the background. */
+/** Watches the store until disposed. Existing blobs are announced in the background. */
 export function followStore(deps: FollowDeps): Disposable {
   const { log, store, chunks, announcer, takeBack } = deps
   const stack = new DisposableStack()
@@ -43,7 +43,7 @@ export function followStore(deps: FollowDeps): Disposable {
   return stack
 }
 
-/** Pins, and of the blobs that are worth a record those that were used last. */
+/** Announces the pins, and the most recently used blobs that are large enough to index. */
 async function announceAll(
   { store, announcer }: Pick<FollowDeps, 'store' | 'announcer'>,
   signal: AbortSignal,
@@ -60,7 +60,7 @@ async function announceAll(
   for (const { digest, size } of store.pins.list()) announcer.add(digest, size, 'root')
 }
 
-/** The one that was used last is last. */
+/** Returns the `ANNOUNCED_MAX` most recently used blobs, oldest first. */
 function latest(blobs: readonly StoredBlob[]): StoredBlob[] {
   return blobs.toSorted((a, b) => a.usedAtWallMs - b.usedAtWallMs).slice(-ANNOUNCED_MAX)
 }

@@ -1,6 +1,6 @@
 /**
- * Who may read blobs over TCP: this machine without more, other nodes of the mesh over TLS with a token,
- * and everybody where the operator has opened the door.
+ * Access control for reading blobs over TCP. Local clients need no credentials, other nodes need TLS and a token, and
+ * `--http-open` allows anyone.
  */
 import type { IncomingMessage } from 'node:http'
 import type { Socket } from 'node:net'
@@ -16,9 +16,9 @@ import { may, OPERATIONS, type OperationName } from '../../wire/trust/roles.ts'
 import { isLoopback } from '../config/config-values.ts'
 import type { Tokens } from './tokens.ts'
 
-/** How long a node that has just started lets others wait until it knows whose tokens count. */
+/** How long requests wait after startup for this node to learn the token issuer. */
 const FIRST_MS = 5_000
-/** Tokens whose signatures were found right; beyond it the oldest is looked at again. */
+/** Maximum number of cached verified tokens; the oldest is evicted. */
 const TOKENS_MAX = 8_192
 
 interface Refusal {
@@ -29,7 +29,7 @@ interface Refusal {
 
 interface Connection {
   readonly certificate: Digest
-  /** Whose tokens were shown on it. */
+  /** Peer IDs from the tokens presented on this connection. */
   readonly holders: Set<string>
 }
 
@@ -37,9 +37,9 @@ export class Gate {
   readonly #clock: Clock
   readonly #tokens: Pick<Tokens, 'issuer' | 'first'>
   readonly #isRevoked: (peerId: string) => boolean
-  /** Everybody may read. */
+  /** Whether unauthenticated reads are allowed. */
   readonly isOpen: boolean
-  /** What all wait for together while no issuer is known. */
+  /** Promise shared by all requests that wait for the token issuer to be known. */
   #starting: Promise<void> | undefined
   readonly #signed = new BoundedMap<string, AccessToken>(TOKENS_MAX)
   readonly #connections = new Map<TLSSocket, Connection>()
@@ -47,7 +47,7 @@ export class Gate {
   constructor(
     deps: {
       readonly clock: Clock
-      /** Those of this node: their issuer's tokens are the ones that count. */
+      /** This node's own tokens. Only tokens from the same issuer are accepted. */
       readonly tokens: Pick<Tokens, 'issuer' | 'first'>
       readonly isRevoked: (peerId: string) => boolean
     },
@@ -59,7 +59,7 @@ export class Gate {
     this.isOpen = options.isOpen
   }
 
-  /** Why a request is not served; undefined when it is. */
+  /** Returns the reason to reject the request, or undefined if the request is allowed. */
   async refusal({ socket, headers, url = '' }: IncomingMessage): Promise<Refusal | undefined> {
     if (this.isOpen) return undefined
     if (socket instanceof TLSSocket) {
@@ -74,7 +74,7 @@ export class Gate {
     }
   }
 
-  /** Ends what is being sent to a node that was revoked, or that came by way of it. */
+  /** Closes the connections of a revoked node, and of nodes that got their token through it. */
   cut(peerId: string): void {
     for (const [socket, { holders }] of this.#connections) if (holders.has(peerId)) socket.destroy()
   }
@@ -98,7 +98,7 @@ export class Gate {
     }
   }
 
-  /** Throws MESH0603 when no owner has answered in time. */
+  /** Waits for this node's first token. Throws MESH0603 if no coordinator responds in time. */
   async #first(): Promise<void> {
     const reason = 'this node does not know the token issuer yet: no coordinator has answered'
     using limit = deadline(this.#clock, FIRST_MS, () => new MeshError('MESH0603', reason))
@@ -109,7 +109,7 @@ export class Gate {
     }
   }
 
-  /** Throws MESH0210 for a token of no use, MESH0603 for one that does not count here. */
+  /** Validates a token. Throws MESH0210 if it is malformed, MESH0603 if it is not accepted here. */
   #judge(token: string, socket: TLSSocket): AccessToken {
     const said = this.#open(token)
     const { holder, via, certificate, issuer, notAfterWallMs } = said
@@ -138,7 +138,7 @@ export class Gate {
     const known = this.#signed.get(token)
     if (known !== undefined) return known
     const said = openToken(token)
-    // What a stranger signs must not push out what counts.
+    // Do not cache tokens from other issuers: they could evict valid tokens.
     if (said.issuer !== this.#tokens.issuer) return said
     this.#signed.set(token, said)
     return said
@@ -156,11 +156,11 @@ export class Gate {
   }
 }
 
-/** Whether nobody on the way reads what is said. */
+/** Returns whether the connection is safe from eavesdropping: TLS or local. */
 export const isPrivate = (socket: Socket): boolean =>
   socket instanceof TLSSocket || isOfThisMachine(socket)
 
-/** From one own address to another nothing has left the machine. */
+/** Returns whether the connection comes from this machine. */
 export function isOfThisMachine({ remoteAddress, localAddress }: Socket): boolean {
   if (remoteAddress === undefined) return false
   return remoteAddress === localAddress || isLoopback(remoteAddress)

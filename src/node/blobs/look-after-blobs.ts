@@ -1,4 +1,4 @@
-/** Carries out what an owner asks about the blobs that a node has: to keep some, and to look whether some are whole. */
+/** Handles the coordinator's calls to retain blobs and to verify them. */
 import { MeshError } from '../../base/errors.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { Leases } from '../../store/retention/leases.ts'
@@ -7,13 +7,13 @@ import { Hasher, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import { blobOf, decodeTree, type Entry } from '../../wire/core/tree.ts'
 import type { Call, Checked, Done } from '../../wire/work/work-messages.ts'
 
-/** How long what an owner wants kept is kept when it is not heard of again. */
+/** How long blobs are retained if the coordinator does not renew its request. */
 const KEEP_MS = 2 * 3600_000
 
-/** The part of a store that looks after blobs. */
+/** The store methods needed to retain and verify blobs. */
 export type CaredStore = Pick<FsBlobStore, 'open' | 'read' | 'suspect' | 'leases' | 'pins'>
 
-/** Changes what is kept for `owner`, a peer id. */
+/** Updates the set of blobs retained for the coordinator whose peer ID is `owner`. */
 export function keepBlobs(
   leases: Pick<Leases, 'hold' | 'renew' | 'change'>,
   owner: string,
@@ -29,8 +29,8 @@ export function keepBlobs(
 }
 
 /**
- * Which of the entries are here, with all that is in them. Reads every byte of them: what the index believes
- * may be gone or damaged, which the store is then told.
+ * Returns the entries that are complete in the store. Reads every byte, since an indexed blob may be missing or
+ * corrupt, and reports such blobs to the store.
  */
 export async function checkBlobs(
   store: Pick<CaredStore, 'open' | 'read' | 'suspect'>,
@@ -46,7 +46,7 @@ export async function checkBlobs(
   return { held }
 }
 
-/** Looks at each blob once; `known` holds what was found. */
+/** Returns whether all blobs of the entry are intact. `known` caches the result for each blob. */
 async function isWhole(
   store: Pick<CaredStore, 'open' | 'read' | 'suspect'>,
   entry: Entry,

@@ -1,4 +1,4 @@
-/** The mirrors of a node: those that it uses, as people see them, and the one that it is (role `mirror`). */
+/** Status views of the mirrors that a node uses, and the pull-through cache of a node with the `mirror` role. */
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import type { BlobSource } from '../../store/blob-source.ts'
@@ -10,7 +10,7 @@ import type { MirrorView } from '../../wire/blobs/mirrors.ts'
 import type { BlobLocations } from '../../wire/work/work-messages.ts'
 import type { Blobs } from './blobs.ts'
 
-/** Peers that are not known by then are not asked. */
+/** Timeout for locating a blob on peers; after it, peers are skipped. */
 const LOCATE_MS = 2_000
 
 export function mirrorViews(
@@ -34,7 +34,7 @@ export function mirrorViews(
 const rounded = (value: number | undefined): number | null =>
   value === undefined ? null : Math.round(value)
 
-/** What a node with the role `mirror` answers with: its store, and behind it peers and its own mirrors. */
+/** Opens the pull-through cache of a `mirror` node, which tries the local store, then peers, then upstream mirrors. */
 export function openMirrorRole(
   deps: {
     readonly clock: Clock
@@ -42,7 +42,7 @@ export function openMirrorRole(
     readonly store: BlobStore
     readonly reserve: (sizeBytes: number) => Promise<Disposable>
     readonly blobs: Pick<Blobs, 'mirrors' | 'health' | 'sourcesOf' | 'obtain'>
-    /** Whoever may have one of them. */
+    /** Returns the peers that may have any of the blobs. */
     readonly locate: (refs: BlobRef[], signal: AbortSignal) => Promise<Pick<BlobLocations, 'peers'>>
   },
   options: { readonly directory: string },
@@ -56,7 +56,7 @@ export function openMirrorRole(
         LOCATE_MS,
         () => new Error(`no answer in ${LOCATE_MS} ms`),
       )
-      // Two mirrors that ask each other would both wait.
+      // Skip other mirror nodes: two mirrors that query each other would deadlock.
       return blobs.sourcesOf(peers.filter(({ roles }) => !roles.includes('mirror')))
     } catch (error) {
       signal.throwIfAborted()

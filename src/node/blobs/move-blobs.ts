@@ -1,9 +1,9 @@
-/** Carries out what an owner asks of the blobs of a node: to fetch some, or to offer some to a store node. */
+/** Handles the coordinator's calls to pull blobs from peers or push them to a store node. */
 import { messageOf } from '../../base/errors.ts'
 import type { Call, Done } from '../../wire/work/work-messages.ts'
 import type { Blobs } from './blobs.ts'
 
-/** A failure is an answer; only an abort throws. */
+/** Runs the transfer. Reports a failure in the response, and throws only when aborted. */
 export async function moveBlobs(
   blobs: Blobs,
   call: Extract<Call, { method: 'pull' | 'push' }>,

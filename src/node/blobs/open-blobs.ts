@@ -1,4 +1,4 @@
-/** A node's blobs: what it keeps, has in parts, fetches, and gives to others. */
+/** Sets up a node's blob services: chunk index, partial downloads, transfers and replication. */
 import { join } from 'node:path'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
@@ -36,11 +36,11 @@ export interface NodeBlobs {
   readonly chunks: ChunkIndex
   readonly blobs: Blobs
   readonly replicator: Replicator
-  /** For a node with the role `mirror`. */
+  /** The pull-through cache, if the node has the `mirror` role. */
   readonly mirror: ReturnType<typeof openMirrorRole> | undefined
 }
 
-/** The stack closes what this opens. */
+/** Opens the blob services and registers them on `stack` for disposal. */
 export async function openBlobs(
   deps: OpenBlobsDeps,
   config: Config,

@@ -1,6 +1,6 @@
 /**
- * Signs what this node says of itself. Of two records of one node the newer must win everywhere, also after
- * a start with a clock that has lost the time: the last number used is kept in `identity/record-seq`.
+ * Signs this node's peer record. A newer record must supersede an older one even if the clock was reset between
+ * restarts, so the last sequence number is stored in `identity/record-seq`.
  */
 import { join } from 'node:path'
 import * as z from 'zod'
@@ -10,13 +10,13 @@ import type { Signer } from '../../wire/core/signature.ts'
 import { readPrivate, writePrivate } from '../../io/fs/private-file.ts'
 
 const FILE = 'record-seq'
-/** Numbers that one life of the daemon may use; its addresses hardly ever change. */
+/** Sequence numbers reserved for each run of the daemon. Few are needed, since addresses rarely change. */
 const SEQS_PER_START = 10_000
 
-/** A file that a person has spoilt counts as none. */
+/** A corrupt file is treated as missing. */
 const LastSeq = z.coerce.number().pipe(z.int().min(0)).catch(0)
 
-/** `directory` is the node's private one. The same facts give the same record. */
+/** Returns a signer that reuses the last record if its input is unchanged. `directory` is the identity directory. */
 export async function openRecordSigner(
   deps: { readonly clock: Clock; readonly signer: Signer },
   options: { readonly directory: string },

@@ -1,7 +1,4 @@
-/**
- * The records of other nodes as they may be used here: only what a node itself has signed, the newest of
- * what it said, and without addresses that lead elsewhere from this machine.
- */
+/** Keeps the newest self-signed record of each peer, without the addresses that are unusable from this machine. */
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
@@ -9,17 +6,17 @@ import type { Digest } from '../../wire/core/digest.ts'
 import { isSignedByItself, type PeerRecord } from '../../wire/trust/peer-record.ts'
 import { isLoopback } from '../config/config-values.ts'
 
-/** Peers whose newest record is kept; beyond it the one that was looked at longest ago is forgotten. */
+/** Maximum number of peer records; the least recently used is evicted. */
 const PEERS_MAX = 10_000
-/** Peers that the log has told of; beyond it they may be told of again. */
+/** Maximum number of peers remembered to suppress repeated warnings. */
 const WARNED_MAX = 1_000
 
 interface Page {
   readonly signed: PeerRecord
   readonly usable: PeerRecord
   /**
-   * Its number was ahead of the time when it arrived. A node numbers a record by its clock or, if that is more, after
-   * the last number on its disk. After a restore from a backup it may therefore use a lower number than this one.
+   * Whether the sequence number was ahead of the clock on arrival. A node numbers its records from its clock or from
+   * the last number on its disk, whichever is higher, so after a restore from backup it may use a lower number.
    */
   readonly isAhead: boolean
 }
@@ -40,10 +37,10 @@ export class PeerBook {
     this.#loopback = own.loopback
   }
 
-  /** The peer as far as this node can reach it; undefined when nothing that it signed is known. */
+  /** Returns the peer's record with only the addresses usable from here, or undefined if no signed record is known. */
   find(record: PeerRecord): PeerRecord | undefined {
     const known = this.#pages.get(record.peerId)
-    // By its signature it is the one that is known, whatever else it says: that is not looked at.
+    // The signature matches the cached record, so return that record and ignore the other fields.
     if (known !== undefined && hasSameSignature(known.signed, record)) return this.#keep(known)
     if (!isSignedByItself(record)) {
       this.#warn(record)
@@ -75,7 +72,7 @@ function hasSameSignature(one: PeerRecord, other: PeerRecord): boolean {
   return a !== undefined && b !== undefined && Buffer.compare(a, b) === 0
 }
 
-/** A loopback address of another machine is an address of this one: whoever answers there is somebody else. */
+/** Removes a remote peer's loopback addresses, which would connect to this machine instead. */
 function usableOf(record: PeerRecord, loopback: string): PeerRecord {
   const isNear = record.loopback === loopback
   const { addresses, http } = record
@@ -88,7 +85,7 @@ function usableOf(record: PeerRecord, loopback: string): PeerRecord {
   }
 }
 
-/** Plain HTTP never leaves the machine, and TLS is of use only with a certificate to expect. */
+/** Allows plain HTTP only on this machine, and HTTPS only if the peer's certificate is known. */
 function isUsable(http: string, tls: Digest | undefined, isNear: boolean): boolean {
   if (!URL.canParse(http)) return false
   const { protocol, hostname } = new URL(http)

@@ -17,9 +17,9 @@ import type { Host } from '../links/libp2p-host.ts'
 import { isListening } from '../links/probe.ts'
 import type { BlobIndex } from './blob-index-client.ts'
 
-/** Peers whose routes are remembered; beyond it the oldest is probed again when it is needed. */
+/** Maximum number of peers with cached routes; the oldest is evicted. */
 const ROUTES_MAX = 4_096
-/** A peer with a blocked route is probed again after the first time, any other after the second. */
+/** How long the probe result of a blocked route is cached. `OPEN_MS` applies to other routes. */
 const BLOCKED_MS = 30_000
 const OPEN_MS = 600_000
 const CONTACT_MS = 5_000
@@ -64,7 +64,7 @@ export class PeerRoutes {
     this.#signal = signal
   }
 
-  /** The result of the last probe, however old. */
+  /** Returns the result of the last HTTP probe, however old. */
   wasHttpBlocked({ peerId, proof }: PeerRecord): boolean {
     const route = this.#routes.get(peerId)
     return route?.seq === proof?.seq && route?.http?.isBlocked === true
@@ -74,7 +74,7 @@ export class PeerRoutes {
     if (peer.http === null) return true
     const wasBlocked = this.wasHttpBlocked(peer)
     const route = this.#routeOf(peer)
-    // The last result orders the sources until the new one is there.
+    // Keep using the previous result to order sources until the new probe finishes.
     route.http ??= Object.assign(this.#probe(peer, [addressOf(peer.http)]), {
       isBlocked: wasBlocked,
     })
@@ -84,7 +84,7 @@ export class PeerRoutes {
 
   /** Whether neither node can dial the other. */
   async isLinkBlocked(peer: PeerRecord): Promise<boolean> {
-    // The link may be all that is used, and a port that was opened since should be noticed.
+    // Probe HTTP again even if only libp2p is in use, to notice a port that has been opened since.
     if (this.wasHttpBlocked(peer)) void this.isHttpBlocked(peer)
     if (!(await this.#isDialBlocked(peer))) return false
     await this.#callBack(peer).decided
@@ -173,7 +173,7 @@ export class PeerRoutes {
     return probe
   }
 
-  /** Undefined if the message did not get to the peer, as through a coordinator or relay of version 0.1. */
+  /** Contacts the peer through the coordinator. Returns undefined if undelivered, e.g. by a version 0.1 node. */
   async #contact(peer: PeerRecord, wish: 'echo' | 'dial'): Promise<boolean | undefined> {
     const { clock, index } = this.#deps
     using limit = deadline(clock, CONTACT_MS, () => noRoute(peer.name), this.#signal)

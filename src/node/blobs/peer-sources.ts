@@ -1,7 +1,4 @@
-/**
- * Ways to read from other nodes: their HTTP sides, and links on which both sides ask and answer. Each is opened when it is
- * first used, and kept for the next blob.
- */
+/** Blob sources for other nodes: HTTP endpoints and bidirectional CAS links. Each is opened lazily and reused. */
 import type { Logger } from 'pino'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import { orAborted } from '../../base/or-aborted.ts'
@@ -15,14 +12,14 @@ import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { DataPlane } from './data-plane.ts'
 import { noRoute, PeerRoutes, type ChannelKind, type PeerRoutesDeps } from './peer-routes.ts'
 
-/** HTTP sources and CAS links kept open; beyond it the one that was used longest ago is closed. */
+/** Maximum number of open HTTP sources, and of open CAS links; the oldest is closed. */
 const SOURCES_MAX = 256
 
 export interface PeerSourcesDeps extends PeerRoutesDeps {
   readonly log: Logger
-  /** The records of others as they may be used, and how their HTTP side is spoken to. */
+  /** Verifies peer records and opens HTTP sources. */
   readonly peers: Pick<DataPlane, 'find' | 'openHttp'>
-  /** Answers what the peer asks on the channel, and asks it. */
+  /** Wraps a channel in a bidirectional CAS link. */
   readonly wrap: (channel: FrameChannel) => CasLink
 }
 
@@ -56,7 +53,7 @@ export class PeerSources implements AsyncDisposable {
     this.#routes = new PeerRoutes(deps, this.#closing.signal)
   }
 
-  /** HTTP comes first, at a third of the cost, unless its port is blocked. */
+  /** Returns the peers' sources. HTTP costs a third as much as libp2p, so it comes first unless its port is blocked. */
   of(peers: readonly PeerRecord[]): BlobSource[] {
     const others = this.#others(peers)
     const all = [
@@ -67,22 +64,22 @@ export class PeerSources implements AsyncDisposable {
     return [...new Set(all)]
   }
 
-  /** The same peers for an exchange of parts. `hasAll`: they have the whole blob. */
+  /** Returns the peers as swarm members. `hasAll` means that they have the whole blob. */
   swarmPeers(peers: readonly PeerRecord[], hasAll: boolean): SwarmPeer[] {
     return this.#others(peers, hasAll)
   }
 
-  /** Whose source it is. */
+  /** Returns the peer that the source reads from. */
   ownerOf(source: BlobSource): SwarmPeer | undefined {
     return this.#swarmPeers.get(source)
   }
 
-  /** Makes the peer the owner of a source that was made elsewhere. */
+  /** Associates a source that was created elsewhere with the peer `to`. */
   attribute(source: BlobSource, to: PeerRecord): void {
     for (const peer of this.#others([to])) this.#swarmPeers.set(source, peer)
   }
 
-  /** The signed records of the owners, each once. */
+  /** Returns the signed records of the peers behind the sources, without duplicates. */
   recordsOf(sources: readonly BlobSource[]): PeerRecord[] {
     const owners = sources.flatMap((source) => this.#swarmPeers.get(source) ?? [])
     return [...new Map(owners.map(({ peerId, signed }) => [peerId, signed])).values()]
@@ -97,7 +94,7 @@ export class PeerSources implements AsyncDisposable {
     return link
   }
 
-  /** A channel of another protocol over the same routes. Throws MESH0210, and MESH0120 as soon as the route seems blocked. */
+  /** Opens a channel for another protocol. Throws MESH0210, or MESH0120 as soon as the route seems blocked. */
   async openChannel(to: PeerRecord, kind: ChannelKind): Promise<FrameChannel> {
     const peer = this.#verified(to)
     const opening = this.#routes.open(peer, kind)
@@ -121,7 +118,7 @@ export class PeerSources implements AsyncDisposable {
     throw new MeshError('MESH0210', `${record.name} did not sign its record: nothing is sent there`)
   }
 
-  /** Undefined for this node, and for a record that its node did not sign. */
+  /** Returns the verified record, or undefined if it is this node's own or is not signed by its peer. */
   #usable(record: PeerRecord): PeerRecord | undefined {
     return record.peerId === this.#selfId ? undefined : this.#deps.peers.find(record)
   }
@@ -154,7 +151,7 @@ export class PeerSources implements AsyncDisposable {
   }
 
   #httpSource(peer: PeerRecord, url: string): HttpSource {
-    // A peer that has another certificate is another place, whatever its address.
+    // A different certificate means a different peer, even at the same URL.
     const key = `${url} ${peer.tls ?? ''}`
     let source = this.#http.get(key)
     if (source === undefined) {
@@ -178,7 +175,7 @@ export class PeerSources implements AsyncDisposable {
     }
   }
 
-  /** A source that opens its link when it is first asked. */
+  /** Returns a source that opens its link on first use. */
   #peerSource(peer: PeerRecord): BlobSource {
     return lazySource(
       `${peer.name} (libp2p)`,
@@ -191,7 +188,7 @@ export class PeerSources implements AsyncDisposable {
     if (existing !== undefined) return existing
     let opening = this.#opening.get(peer.peerId)
     if (opening === undefined) {
-      // For all who want it: the first of them may leave before it is open.
+      // The dial is shared by all callers, so it must not use the first caller's abort signal.
       opening = this.#openLink(peer).finally(() => this.#opening.delete(peer.peerId))
       this.#opening.set(peer.peerId, opening)
     }
@@ -219,7 +216,7 @@ export class PeerSources implements AsyncDisposable {
     return link
   }
 
-  /** Answers a peer that opened a channel. */
+  /** Serves blob requests on a channel that a peer opened. */
   accept(channel: FrameChannel): void {
     const link = this.#deps.wrap(channel)
     this.#accepted.add(link)

@@ -1,6 +1,6 @@
 /**
- * The pins of a store node should be complete there, and their blobs should be on a second store node, from which damage
- * is repaired. The second copy is not pinned, but each walk counts as its use.
+ * Replication goal for a store node's pins: keeps them complete locally, and copies them to a second store node to
+ * repair damage from. The second copy is not pinned, but each walk marks it as recently used.
  */
 import type { Clock } from '../../base/clock.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'

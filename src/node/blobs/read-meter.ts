@@ -1,4 +1,4 @@
-/** A store that counts the bytes read through it: what is served to other nodes goes through one. */
+/** A store wrapper that counts bytes read, to measure the traffic served to other nodes. */
 import type {
   ReadOptions,
   BlobReader,
@@ -11,7 +11,6 @@ import type { Entry } from '../../wire/core/tree.ts'
 
 export class ReadMeter implements BlobStore {
   readonly #store: BlobStore
-  /** Since the start. */
   bytes = 0
 
   constructor(store: BlobStore) {

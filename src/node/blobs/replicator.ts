@@ -31,11 +31,11 @@ import { allMissing, NO_STORE, NOT_HERE, type Missing, type Route } from './copy
 import { transferMs } from './transfer-limit.ts'
 
 const COPY_BATCH_MAX = 1_000
-/** A transfer that takes longer fails. The next try keeps the blobs that have arrived. */
+/** Timeout of a transfer. A retry reuses the blobs that have arrived. */
 const COPY_MS = 600_000
-/** The size of a directory's contents is not known beforehand. */
+/** Longer timeout for directories, whose total size is not known in advance. */
 const COPY_TREE_MS = 1_800_000
-/** Nodes often connect by the hundred, and goals then run once for all of them. */
+/** Debounce delay for node changes, since hundreds of nodes often connect at once. */
 const NODES_MS = 200
 const ROUND_MS = 3600_000
 
@@ -73,7 +73,6 @@ export class Replicator implements Disposable {
   #changeTimer: Timer | undefined
   readonly #lifetime = new AbortController()
 
-  /** `name` is that of this node. */
   constructor(deps: ReplicatorDeps, name: string) {
     this.#deps = deps
     this.#name = name
@@ -169,7 +168,7 @@ export class Replicator implements Disposable {
           failureCount = 0
       }
     }
-    // The goal may be in its constructor.
+    // Defer the first run: `watch` may be called from the goal's constructor.
     const running = Promise.resolve().then(run)
     const watched: Watched = {
       wake() {
@@ -208,7 +207,7 @@ export class Replicator implements Disposable {
     })
   }
 
-  /** Grows with each change of nodes. */
+  /** A counter that increases when nodes connect or leave. */
   get changeCount(): number {
     return this.#changeCount
   }
@@ -217,7 +216,7 @@ export class Replicator implements Disposable {
     return this.#counts
   }
 
-  /** The state for these reasons. */
+  /** Returns the replication status, summed over the given copy reasons. */
   state(reasons: readonly CopyReason[] = COPY_REASONS): CopiesState {
     const ofGoals = this.#goals.keys().map((goal) => [goal.reason, goal.shortfall()] as const)
     const byReason = Map.groupBy([...ofGoals, ...this.#retrying], ([reason]) => reason)

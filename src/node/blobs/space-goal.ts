@@ -1,6 +1,6 @@
 /**
- * The goal of a full node without the store role: the blobs that it keeps only for requests should be on store nodes
- * instead. The least recently used ones are moved first, in small steps, until there is free space.
+ * Replication goal that frees disk space on a full node without the store role. Moves blobs that are retained only for
+ * requests to store nodes, least recently used first, in small batches.
  */
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
@@ -12,9 +12,9 @@ import type { Replicator } from './replicator.ts'
 
 /** How many entries are moved before the free space is checked again. */
 const ENTRIES_AT_ONCE = 32
-/** A full node takes no jobs, and is not told when a build releases blobs or a store node gets free space. */
+/** Poll interval while the store is full: no event signals that blobs were released or that a store node has space. */
 const FULL_ROUND_MS = 5_000
-/** After this time without progress a person has to help. */
+/** Time without progress after which the node is reported as stuck. */
 const STUCK_MS = 120_000
 
 interface SpaceGoalDeps {
@@ -68,7 +68,7 @@ export class SpaceGoal implements Goal, AsyncDisposable {
   async #moveSome(signal: AbortSignal): Promise<string | undefined> {
     const { log, store, replicator } = this.#deps
     const kept = await store.keptForOthers(ENTRIES_AT_ONCE)
-    // Each travels alone, since a store node may have space for only some.
+    // Copy each entry separately, since a store node may have space for only some.
     const results = await Promise.all(
       kept.map((entry) =>
         replicator.copy({ reason: this.reason, entries: [asEntry(entry)] }, signal),

@@ -16,7 +16,7 @@ import { blobOf, type Entry } from '../../wire/core/tree.ts'
 import type { BlobIndexClient } from './blob-index-client.ts'
 import { firstOpen, type PeerSources } from './peer-sources.ts'
 
-/** Store nodes that are asked one after the other until this node can read from one. */
+/** Maximum number of store nodes to try in turn. */
 const STORES_TRIED_MAX = 4
 
 interface StoreRelayDeps {
@@ -33,7 +33,7 @@ interface Copy {
   readonly done: Promise<readonly BlobSource[]>
 }
 
-/** Serves one fetch of these entries. No copy begins after its disposal. */
+/** Relays a single fetch of the given entries. Starts no copy after it is disposed. */
 export class StoreRelay implements Relay, Disposable {
   readonly #deps: StoreRelayDeps
   readonly #entries: readonly Entry[]
@@ -59,11 +59,11 @@ export class StoreRelay implements Relay, Disposable {
     const hopeful = others.filter((source) => !this.#deps.health.isDoubtful(source))
     if (others.length === 0 || (await firstOpen(hopeful)) !== undefined || this.#isOver) return []
     const { early, done } = await (this.#copy ??= this.#begin(others))
-    // The others may give it after all, also where the index cannot be asked.
+    // Ignore an unreachable index: the direct sources may still deliver.
     return early.length > 0 ? early : await done.catch(() => [])
   }
 
-  /** Waits until a store node has all entries, for a caller to whom the others gave nothing. */
+  /** Waits until a store node has all entries. Used after the direct sources in `others` have failed. */
   async use(others: readonly BlobSource[]): Promise<readonly BlobSource[]> {
     return (await (this.#copy ??= this.#begin(others))).done
   }
@@ -109,7 +109,7 @@ export class StoreRelay implements Relay, Disposable {
     return this.found
   }
 
-  /** A source whose requests wait until the store node can answer them. One of version 0.1 must complete the copy first. */
+  /** Returns a source whose reads wait until the store node has the data (on version 0.1, the complete copy). */
   #through(store: PeerRecord, from: readonly PeerRecord[], done: Copy['done']): BlobSource {
     const { peers } = this.#deps
     const name = `${from.map((holder) => holder.name).join(', ')} (through ${store.name})`

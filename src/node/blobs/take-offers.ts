@@ -1,4 +1,4 @@
-/** The store node's side of offers on one CAS link: blobs that the peer uploads, and blobs that it wants passed on. */
+/** Handles a peer's upload and forward requests on one CAS link of a store node. */
 import type { BlobSource } from '../../store/blob-source.ts'
 import type { CasLinkOptions } from '../../store/cas-link.ts'
 import type { Fetcher } from '../../store/fetcher.ts'
@@ -23,8 +23,8 @@ export function takeOffers(
   deps: Deps,
 ): Pick<CasLinkOptions, 'onOffer' | 'onForward' | 'encodedListOf'> {
   const { fetcher, swarms } = deps
-  // The lists of running downloads, which the fetcher bounds. They are unverified, so other peers do not get them: those
-  // would blame this node for a wrong one.
+  // Chunk lists of running downloads, bounded by the fetcher. They are unverified, so they are not served to other
+  // peers, which would blame this node for a wrong list.
   const lists = new Map<Digest, ChunkList>()
   return {
     async onOffer(refs, source, signal) {

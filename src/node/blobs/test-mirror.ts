@@ -1,6 +1,6 @@
 /**
- * Tries a mirror with real requests, as `mesh mirror test` asks: which layout it has, whether it gives parts,
- * how fast it is, and whether its bytes are right. What it finds is told, not used.
+ * Implements `mesh mirror test`: probes a mirror's layout, range support, speed and content with real requests. The
+ * findings are only reported; they do not affect how the node uses the mirror.
  */
 import { request, type Dispatcher } from 'undici'
 import { deadline, type Clock } from '../../base/clock.ts'
@@ -14,19 +14,19 @@ import { openOutward, withoutPassword } from '../../store/outward.ts'
 import { digestFromBytes, Hasher, type Digest } from '../../wire/core/digest.ts'
 import type { MirrorTest, MirrorTestQuery } from '../../wire/blobs/mirrors.ts'
 
-/** For all that is tried at one mirror. */
+/** Timeout for the whole test of one mirror. */
 const TEST_MS = 30_000
-/** Larger blobs are not compared. */
+/** Maximum size of a blob whose content is verified. */
 const TEST_BLOB_BYTES_MAX = 64 * 1024 * 1024
-/** So much of them is fetched, to measure the speed. */
+/** Bytes downloaded from a blob that is too large to verify, to measure the speed. */
 const SPEED_BYTES = 8 * 1024 * 1024
-/** Blobs of this node that a mirror may have or not: so many that show its speed, and then as many others. */
+/** Maximum number of local blobs to look for on a mirror, per group: those sized to measure speed, and the rest. */
 const SAMPLES_MAX = 8
 const SAMPLE_BYTES_MAX = 1024 * 1024
 const LOOKED_AT_MAX = 1_000
-/** Fewer bytes than this show no speed. */
+/** Minimum download size for a meaningful speed measurement. */
 const RATED_BYTES_MIN = 64 * 1024
-/** Both ends of the part that is asked for. */
+/** Inclusive byte range used to test Range requests. */
 const PART = { first: 1, last: 4 } as const
 
 interface Deps {
@@ -34,7 +34,7 @@ interface Deps {
   readonly random: Random
 }
 
-/** Tries one mirror, or all of this node's one after the other: together they would measure each other. */
+/** Tests one mirror, or all configured mirrors in sequence, since parallel tests would skew each other's speed. */
 export async function testMirrors(
   deps: Deps & { readonly store: Pick<BlobStore, 'list'>; readonly urls: readonly string[] },
   query: MirrorTestQuery,
@@ -63,13 +63,13 @@ async function samplesOf(store: Pick<BlobStore, 'list'>): Promise<Digest[]> {
 
 interface Query {
   readonly url: string
-  /** What it may have; the first that it has is fetched. */
+  /** Blobs to look for; the first one found on the mirror is fetched. */
   readonly samples: readonly Digest[]
-  /** It should have that one. */
+  /** Whether the user named the blob, so that its absence is a problem. */
   readonly isExpected: boolean
 }
 
-/** Never throws for what the mirror does. */
+/** Tests one mirror. Mirror failures are reported in the result, not thrown. */
 async function testMirror(deps: Deps, query: Query, signal: AbortSignal): Promise<MirrorTest> {
   using limit = deadline(
     deps.clock,
@@ -90,7 +90,7 @@ async function testMirror(deps: Deps, query: Query, signal: AbortSignal): Promis
   return { ...trial.outcome, ok: trial.outcome.problems.length === 0 }
 }
 
-/** Object stores say the same of what they do not have, to whoever may not list their files. */
+/** Hint for a 403, which object stores also return for a missing object if the caller may not list the bucket. */
 const FORBIDDEN = 'the mirror lacks it, or does not let everybody read'
 
 const LAYOUTS = {
@@ -155,7 +155,7 @@ class Trial {
       )
   }
 
-  /** Nobody has a blob with a random name; a page that says 200 to everything is no mirror. */
+  /** Requests a random digest, to detect servers that respond with 200 to every path. */
   async #tryAbsent(): Promise<void> {
     const digest = digestFromBytes(this.#deps.random.bytes(32))
     const startedAtMs = this.#deps.clock.nowMs()
@@ -182,7 +182,7 @@ class Trial {
     return { status, sizeBytes }
   }
 
-  /** The first bytes of the blob, unless something is wrong with it or there are fewer than the part needs. */
+  /** Downloads the blob and returns its first bytes, or undefined if it is bad or too short for the range test. */
   async #tryBytes(layout: Layout, digest: Digest, sizeBytes: number): Promise<Buffer | undefined> {
     const isTooBig = sizeBytes > TEST_BLOB_BYTES_MAX
     const { clock } = this.#deps

@@ -1,6 +1,6 @@
 /**
- * The key and certificate that a node shows in TLS, as a server and as a client: `identity/tls.pem`, made
- * at the first start. The node's record says the certificate's hash, so it may be replaced at any start.
+ * The node's TLS key and certificate, for both server and client use: `identity/tls.pem`, created on first start. The
+ * peer record carries the certificate's hash, so the certificate may be replaced at any start.
  */
 import { createPrivateKey, generateKeyPair, hash, X509Certificate } from 'node:crypto'
 import { join } from 'node:path'
@@ -14,22 +14,22 @@ import { selfSigned } from './certificate.ts'
 const FILE = 'tls.pem'
 const DAY_MS = 24 * 3600_000
 const VALID_MS = 3650 * DAY_MS
-/** Longer than a daemon runs without a restart. */
+/** Remaining validity below which the certificate is replaced at startup. Exceeds any expected uptime. */
 const RENEW_MS = 730 * DAY_MS
 const SERIAL_BYTES = 8
 
 export interface TlsIdentity {
-  /** PEM. */
+  /** Private key in PEM format. */
   readonly key: string
-  /** PEM. */
+  /** Certificate in PEM format. */
   readonly certificate: string
   /** sha256 of the certificate's DER. */
   readonly digest: Digest
-  /** sha256 of its public key in base64, as curl's --pinnedpubkey takes it. */
+  /** Base64 sha256 of the public key, for curl's --pinnedpubkey. */
   readonly pin: string
 }
 
-/** `directory` is the node's private one. Throws MESH0104 when others may read the key. */
+/** Loads or creates the TLS identity in `directory`. Throws MESH0104 if other users can read the key. */
 export async function openTlsIdentity(
   deps: { readonly clock: Clock; readonly random: Random },
   options: { readonly directory: string; readonly peerId: string },
@@ -54,8 +54,8 @@ export async function openTlsIdentity(
 }
 
 /**
- * Undefined if the file is damaged, or if its certificate is nearly out of date or was made while the clock was ahead.
- * A new identity serves as well, once the record of the node names it.
+ * Returns undefined if the file is corrupt, or if the certificate expires soon or is not yet valid. The caller then
+ * creates a new identity.
  */
 function parse(pem: string, wallMs: number): TlsIdentity | undefined {
   try {
@@ -67,7 +67,7 @@ function parse(pem: string, wallMs: number): TlsIdentity | undefined {
     if (!isCurrent || !certificate.checkPrivateKey(key)) return undefined
     return identityOf(key.export({ format: 'pem', type: 'pkcs8' }).toString(), certificate)
   } catch {
-    return undefined // whatever OpenSSL says of it, it is no key with its certificate
+    return undefined // any OpenSSL error means that the file is unusable
   }
 }
 

@@ -1,6 +1,6 @@
 /**
- * The token that this node shows to others: asked of the owner, renewed long before it ends, and kept when
- * the owner is away. Its issuer is also the one whose tokens this node accepts.
+ * The access token that this node presents to peers. It is issued by the coordinator, renewed early, and kept while the
+ * coordinator is offline. This node accepts only tokens from the same issuer.
  */
 import type { Logger } from 'pino'
 import { deadline, type Clock } from '../../base/clock.ts'
@@ -8,10 +8,10 @@ import { MeshError } from '../../base/errors.ts'
 import { orAborted } from '../../base/or-aborted.ts'
 import { openToken, TOKEN_MS, type TokenHolder } from '../../wire/trust/access-token.ts'
 
-/** Two thirds of its time are left for a parent that is away. */
+/** Token age at which renewal starts, leaving two thirds of the lifetime to survive a parent's outage. */
 const RENEW_MS = TOKEN_MS / 3
 const ASK_MS_MAX = 10_000
-/** A token that is refused when it is newer than this is not replaced: the next one would be refused too. */
+/** Minimum age at which a rejected token is replaced. If a fresh token is rejected, the next would be too. */
 const FRESH_MS = 10_000
 
 interface Held {
@@ -33,7 +33,7 @@ export class Tokens {
     deps: {
       readonly clock: Clock
       readonly log: Logger
-      /** Whoever mints: the owner, here or up the tree. */
+      /** Requests a token from the coordinator, which is this node or an ancestor. */
       readonly ask: (self: TokenHolder, signal: AbortSignal) => Promise<string>
     },
     self: TokenHolder,
@@ -44,7 +44,7 @@ export class Tokens {
     this.#self = self
   }
 
-  /** The owner that this node's own token is from; undefined before the first one. */
+  /** The coordinator that issued this node's token; undefined until the first token arrives. */
   get issuer(): string | undefined {
     return this.#held?.issuer
   }
@@ -54,21 +54,21 @@ export class Tokens {
     return this.#first.promise
   }
 
-  /** Asks for a new one in the background; what goes wrong is tried again at the next beat. */
+  /** Requests a new token in the background. A failure is retried at the next heartbeat. */
   renew(): void {
     this.#renewed().catch((error: unknown) =>
       this.#log.debug({ err: error }, 'token was not renewed'),
     )
   }
 
-  /** Renews what is due. */
+  /** Renews the token if it is missing or due for renewal. */
   beat(): void {
     if (this.#held === undefined || this.#ageMs(this.#held) >= RENEW_MS) this.renew()
   }
 
   /**
-   * The token to show; another one than `refused`, which somebody has just not accepted. Waits only for the
-   * first and for a replacement. Throws MESH0120, MESH0603, and what the owner says.
+   * Returns the current token. Waits for a new one only if there is none yet, or if it equals `refused`, a token that a
+   * peer has just rejected. Throws MESH0120, MESH0603 or the coordinator's error.
    */
   async current(options: {
     readonly refused?: string

@@ -1,4 +1,4 @@
-/** Waits while the store is full, so that the outputs of a build are not thrown away: room is being made meanwhile. */
+/** Waits for space to be freed in a full store, so that a build's outputs are not discarded. */
 import { sleep, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'

@@ -1,4 +1,4 @@
-/** The one task of a store node that lists, writes and collects its bucket. No build waits for it. */
+/** The background task of a store node that lists, writes and garbage-collects its bucket. Builds never wait for it. */
 import type { Logger } from 'pino'
 import { backoffMs } from '../../base/backoff.ts'
 import { sleep, type Clock } from '../../base/clock.ts'
@@ -24,14 +24,14 @@ import type { OpenBucket } from './open-bucket.ts'
 import { RootLink } from './root-link.ts'
 
 const ROUND_MS = 1_000
-/** The age at which a listing is repeated, for each request that it takes: before a write, and at any time. */
+/** Maximum age of the bucket listing before a write and when idle, multiplied by the requests that a listing takes. */
 const LISTING_MS = { writing: 2_000, idle: 30_000 }
 const LISTING_MS_MAX = 600_000
 const OBJECTS_PER_REQUEST = 1_000
 const RETRY = { firstMs: 1_000, maxMs: 30_000 }
-/** Failures count as a series until there was none for this long. */
+/** Time without failures after which the retry backoff is reset. */
 const CALM_MS = 120_000
-/** The pace of packs that are not full, of outputs and of cache entries each: a trickle must not make many objects. */
+/** Rate limit for partly filled packs, to avoid many small objects. Outputs and cache entries are limited separately. */
 const SMALL_PACKS = { perSecond: 1 / 20, burst: 8 }
 const BLOBS_PER_SAVE = 100_000
 
@@ -48,7 +48,7 @@ export interface BucketSaverDeps {
   readonly ask: (path: string, body: string) => Promise<unknown>
 }
 
-/** The contents of the bucket, by a listing that was made just now. */
+/** The contents of the bucket, according to a fresh listing. */
 export interface InBucket {
   /** The bucket has all entries of this node's caches, with their values. */
   readonly hasCaches: boolean
@@ -141,7 +141,7 @@ export class BucketSaver implements AsyncDisposable {
     })
   }
 
-  /** Like `state`, but it also counts the cache entries that were written since the last round. */
+  /** Like `state`, but also counts the cache entries written since the last round. */
   async currentState(): Promise<BucketState> {
     const replica = await (await this.#deps.caches.ifOpen())?.indexed()
     this.#areCachesBehind =
@@ -149,7 +149,10 @@ export class BucketSaver implements AsyncDisposable {
     return this.state()
   }
 
-  /** Lists the bucket. With `unsaved`, it also saves those outputs, all holds and all cache entries without delay. Throws MESH0510 to MESH0512. */
+  /**
+   * Lists the bucket. If `unsaved` is given, also saves its outputs, all holds and all cache entries immediately.
+   * Throws MESH0510 to MESH0512.
+   */
   settle(unsaved: Unsaved | undefined, limit: AbortSignal): Promise<InBucket> {
     const signal = AbortSignal.any([limit, this.#lifetime.signal])
     return orAborted(
@@ -189,7 +192,7 @@ export class BucketSaver implements AsyncDisposable {
     return outputs.filter(({ digest }) => this.#deps.store.isListed(digest))
   }
 
-  /** Unlike a cache hit, this renews no copy in an old pack, and it fetches nothing from other nodes. */
+  /** Saves the blobs that the bucket lacks. Neither refreshes copies in old packs nor fetches from other nodes. */
   async #saveAbsent(entries: readonly Saved[], signal: AbortSignal): Promise<void> {
     const { reader } = this.#deps.bucket
     let absent: BlobRef[] = []
@@ -206,14 +209,14 @@ export class BucketSaver implements AsyncDisposable {
     await this.#writer.save(absent, [], signal)
   }
 
-  /** The view and the writer allow one task at a time. */
+  /** Serializes tasks, since the bucket view and the writer do not support concurrent use. */
   #inTurn<T>(work: () => Promise<T>): Promise<T> {
     const done = this.#turn.then(work)
     this.#turn = done.catch(() => undefined)
     return done
   }
 
-  /** Has everything saved again if objects were deleted, or the endpoint leads to another server. */
+  /** Saves everything again if objects were deleted or the endpoint now points to another server. */
   async #noteLosses(replica: OpenReplica | undefined): Promise<void> {
     const {
       clock,
@@ -265,7 +268,7 @@ export class BucketSaver implements AsyncDisposable {
       }
   }
 
-  /** Returns true if more is due at once. */
+  /** Runs one round of bucket maintenance. Returns true if more work is ready. */
   async #round(signal: AbortSignal): Promise<boolean> {
     const { bucket, caches } = this.#deps
     const { view, reader } = bucket
@@ -305,7 +308,7 @@ export class BucketSaver implements AsyncDisposable {
     return this.#isWell && this.#pace.waitMs(what, this.#deps.clock.nowMs()) === 0
   }
 
-  /** `save` returns true if its batch was full. */
+  /** Runs `save` and charges a partly filled pack to the rate limit. `save` returns true if its batch was full. */
   async #paced(what: string, save: () => Promise<boolean>): Promise<boolean> {
     await this.#refreshAfter(LISTING_MS.writing)
     const { packCount } = this.#writer
@@ -315,7 +318,7 @@ export class BucketSaver implements AsyncDisposable {
     return wasFull
   }
 
-  /** Returns the entries that could not be had. */
+  /** Saves the outputs and returns the digests of those that were unavailable. */
   async #saveOutputs(entries: readonly Saved[], signal: AbortSignal): Promise<Digest[]> {
     const failed: Digest[] = []
     const group = new Map<Digest, BlobRef[]>()
@@ -357,7 +360,7 @@ export class BucketSaver implements AsyncDisposable {
     if (clock.nowMs() - refreshedAtMs >= ageMsMax) await this.#refresh()
   }
 
-  /** A bucket that cannot be listed is not read either. One that only refuses writes is. */
+  /** Lists the bucket. A failed listing also disables reads, whereas a failed write does not. */
   async #refresh(): Promise<void> {
     const { view, reader } = this.#deps.bucket
     try {

@@ -17,7 +17,7 @@ interface Facts {
   readonly holds: HoldKeeper
   readonly failure: unknown
   readonly tooLarge: BucketWriter['tooLarge']
-  /** Without pins and images. */
+  /** Number of items waiting to be saved, excluding pins and images. */
   readonly waiting: number
   readonly isRootOld: boolean
 }

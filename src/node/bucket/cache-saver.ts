@@ -9,23 +9,23 @@ import type { BlobRef } from '../../wire/core/digest.ts'
 import type { OpenReplica } from '../caches/open-replica.ts'
 import type { OpenBucket } from './open-bucket.ts'
 
-/** A use of an entry is saved if the saved one is older than this, or than this share of the cache's maximum age. */
+/** An entry's last-use time is saved again after this long, or after `USE_SHARE` of the cache's maximum age if sooner. */
 const USE_MS = 3600_000
 const USE_SHARE = 1 / 8
-/** In a larger index, only this many of the latest changes are searched for outputs. */
+/** Maximum number of recent index changes that are searched for outputs. */
 const SEARCHED_ENTRIES_MAX = 50_000
 const MERGED = 'bucket merged'
 
 interface CacheSaverDeps extends Pick<OpenBucket, 'index' | 'objects'> {
   readonly writer: BucketWriter
   readonly isAtHand: (ref: BlobRef) => boolean
-  /** Undefined for a cache that does not exist. */
+  /** Returns the cache's maximum entry age, or undefined if the cache does not exist. */
   readonly ageMsOf: (cache: string) => number | undefined
 }
 
 export class CacheSaver {
   readonly #deps: CacheSaverDeps
-  /** The name of the mark has the URL, since a node that is given another bucket has to save everything again. */
+  /** Name of the progress mark. It includes the URL, so that switching buckets saves everything again. */
   readonly #saved: string
 
   constructor(deps: CacheSaverDeps) {
@@ -42,7 +42,10 @@ export class CacheSaver {
     return table.setMark(this.#saved, 0)
   }
 
-  /** The outputs and logs of cached results, and the indexed Nix paths. The root may have forgotten their jobs, or be offline. */
+  /**
+   * Returns the outputs and logs of cached results, and the indexed Nix paths. Uses the local index, since the root may
+   * be offline or have forgotten the jobs.
+   */
   async outputsOf({ table }: OpenReplica, signal: AbortSignal): Promise<WantedBlob[]> {
     const count = (await table.caches()).reduce((sum, id) => sum + table.usageOf(id).entries, 0)
     const outputs: WantedBlob[] = []

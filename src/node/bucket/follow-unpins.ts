@@ -1,12 +1,12 @@
 /**
- * Removes local pins that were unpinned on another node. A missing hold does not prove that, since a bucket can lose
- * objects: the other node leaves a tombstone, which names one pinning and so needs no common clock.
+ * Removes local pins that were unpinned on another node. A missing hold is no proof, since a bucket can lose objects.
+ * The other node therefore leaves a tombstone, which identifies one pin operation and needs no shared clock.
  */
 import type { BucketView } from '../../store/bucket/bucket-view.ts'
 import type { Pin, Pins } from '../../store/retention/pins.ts'
 import { pinningOf } from '../../wire/caches/bucket-format.ts'
 
-/** `older` are the pins that existed before the view's listing began; a newer pin may have followed the unpin. */
+/** Applies tombstones to `older`, the pins that predate the listing. A newer pin may have been made after the unpin. */
 export function followUnpins(
   {
     view,

@@ -1,4 +1,4 @@
-/** Lists the blobs of outputs, pins and images, and has those copied here that neither this node nor the bucket has. */
+/** Lists the blobs of outputs, pins and images, and fetches any that neither this node nor the bucket has. */
 import { hasCode } from '../../base/errors.ts'
 import { nextTurn } from '../../io/async/map-limited.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
@@ -7,20 +7,20 @@ import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import { decodeTree } from '../../wire/core/tree.ts'
 
-/** The fetcher has the same limit. */
+/** Maximum number of blobs in a tree; equal to the fetcher's limit. */
 const TREE_BLOBS_MAX = 500_000
 const BLOBS_PER_TURN = 256
 
 export interface GathererDeps {
-  /** The store, with the bucket behind it. */
+  /** The local store, falling back to the bucket. */
   readonly served: Pick<BlobStore, 'read'>
-  /** Tells without reading it whether the store or the bucket has the blob. */
+  /** Returns whether the store or the bucket has the blob, without reading it. */
   readonly isAtHand: (ref: BlobRef) => boolean
-  /** Asks the root to copy these here. Never rejects. */
+  /** Asks the root to copy the entries to this node. Never rejects. */
   readonly bring: (entries: readonly Saved[]) => Promise<void>
 }
 
-/** Gives each entry with its blobs; with undefined if one of them cannot be had. */
+/** Yields each entry with its blobs, or with undefined if any blob is unavailable. */
 export async function* gather(
   deps: GathererDeps,
   entries: readonly Saved[],
@@ -35,10 +35,10 @@ export async function* gather(
   for (const entry of lacking) yield [entry, await blobsOf(deps, entry)]
 }
 
-/** The blobs come level by level, as the fetcher asks for them: a batch of a reader is then one range of a pack. */
+/** Lists a tree's blobs breadth-first, like the fetcher, so that each fetch batch is one contiguous range of a pack. */
 async function blobsOf(deps: GathererDeps, root: Saved): Promise<BlobRef[] | undefined> {
   const refs: BlobRef[] = []
-  // A file may have the bytes of a listing.
+  // Tracked per kind, since a file can have the same digest as a directory listing.
   const seen = { file: new Set<Digest>(), dir: new Set<Digest>() }
   for (let level = [root]; level.length > 0;) {
     const next: Saved[] = []

@@ -1,6 +1,6 @@
 /**
- * Gives each pin of this node and each named image a sound hold in the bucket, and repairs the holds of other nodes.
- * Pins belong to the bucket: they outlive their node, and any node with the bucket lists and removes them.
+ * Maintains a hold (an object that protects packs from collection) in the bucket for each local pin and named image,
+ * and repairs the holds of other nodes. Pins outlive their node: any node with the bucket can list and remove them.
  */
 import { backoffMs } from '../../base/backoff.ts'
 import type { Clock } from '../../base/clock.ts'
@@ -19,11 +19,11 @@ import { gather, type GathererDeps } from './gatherer.ts'
 import type { OpenBucket } from './open-bucket.ts'
 
 const RETRY = { firstMs: 10_000, maxMs: 600_000 }
-/** Results get their turn after this many holds. */
+/** Maximum number of holds saved per round, so that saving results is not starved. */
 const HOLDS_PER_ROUND = 16
-/** A node that is offline during more unpins than this may save a removed pin again. */
+/** Maximum number of tombstones kept. A node that misses more unpins while offline may restore a removed pin. */
 const TOMBSTONES_MAX = 1_000
-/** The label of a pin that a root has made for an image. The root's list of images decides about those. */
+/** Matches the labels of pins that a root created for images. These pins follow the root's image list. */
 const IMAGE_LABEL = /^image \S+ for 12D3KooW\w+$/
 
 export const isImagePin = ({ label }: Pin): boolean => IMAGE_LABEL.test(label)
@@ -35,7 +35,7 @@ interface HoldKeeperDeps extends Pick<OpenBucket, 'objects' | 'view'>, GathererD
   readonly random: Random
   readonly writer: BucketWriter
   readonly pins: Pick<Pins, 'list' | 'find' | 'add' | 'remove'>
-  /** Undefined unless the root has chosen this node to save them. */
+  /** Returns the named images, or undefined unless the root has chosen this node to save them. */
   readonly images: () => BucketWork['images']
   readonly lost: () => BucketWork['lost']
   readonly refresh: (signal: AbortSignal) => Promise<void>
@@ -52,7 +52,7 @@ const nameOf = ({ reason, digest }: Wanted): string => `${reason} ${digest}`
 export class HoldKeeper {
   readonly #deps: HoldKeeperDeps
   readonly #failures = new Map<string, Failure>()
-  /** The keys of holds that this node has deleted, for as long as the view has them. */
+  /** Keys of holds that this node has deleted but that are still in the cached listing. */
   readonly #deleted = new Set<string>()
   /** The pin that is being written, and whether it was removed meanwhile. */
   #writing: { readonly digest: Digest; isReleased: boolean } | undefined
@@ -85,7 +85,7 @@ export class HoldKeeper {
     return first && first.problem + (others.length > 0 ? `; and ${others.length} more` : '')
   }
 
-  /** The pins and images that have no sound hold. */
+  /** The pins and images that have no intact hold in the bucket. */
   get unsaved(): Wanted[] {
     const { clock, writer, images } = this.#deps
     const atWall = new Date(clock.wallMs()).toISOString()
@@ -102,7 +102,7 @@ export class HoldKeeper {
     return [...wanted.values()]
   }
 
-  /** Returns true if more is due at once. */
+  /** Saves missing holds and deletes obsolete ones. Returns true if more work is ready. */
   async round(signal: AbortSignal): Promise<boolean> {
     const { clock, view, refresh } = this.#deps
     for (const key of this.#deleted) if (!view.holds.has(key)) this.#deleted.delete(key)
@@ -156,7 +156,7 @@ export class HoldKeeper {
     if (writing.isReleased) await this.release(digest, signal)
   }
 
-  /** Holds of images that have no name any more, and unsound holds that were replaced. */
+  /** Returns obsolete holds: those of images that are no longer named, and broken holds that were replaced. */
   #needless(): ListedHold[] {
     const { view, writer, images } = this.#deps
     const named = images() && new Set(images()?.map(({ digest }) => digest))
@@ -176,7 +176,7 @@ export class HoldKeeper {
     ]
   }
 
-  /** The time of a hold is that of a store node's clock. */
+  /** Returns whether the hold dates from the period for which the root lost its state, allowing for clock skew. */
   #isOfLostTime({ atWall }: Hold): boolean {
     const lost = this.#deps.lost()
     const atWallMs = Date.parse(atWall)
@@ -209,7 +209,7 @@ export class HoldKeeper {
     await objects.put(tombstoneKey(id, pinningOf(hold)), [], signal)
   }
 
-  /** The view still shows holds that are gone. */
+  /** Whether the cached listing still contains holds that this node has deleted. */
   get hasDeleted(): boolean {
     return this.#deleted.values().some((key) => this.#deps.view.holds.has(key))
   }

@@ -1,9 +1,9 @@
-/** Reads the access key of a bucket from a file in the format of `~/.aws/credentials`, or with variables of a shell. */
+/** Reads a bucket's access key from a file in `~/.aws/credentials` format, or from a file of shell variables. */
 import { readFile } from 'node:fs/promises'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import type { S3Credentials } from '../../store/bucket/s3-store.ts'
 
-/** The first profile counts. Throws MESH0511. */
+/** Returns the credentials of the first profile in the file. Throws MESH0511. */
 export async function readKeyFile(path: string): Promise<S3Credentials> {
   const text = await readFile(path, 'utf8').catch((error: unknown) => {
     throw new MeshError('MESH0511', `--bucket-key-file cannot be read: ${messageOf(error)}`)

@@ -29,16 +29,16 @@ export interface OpenBucket {
   readonly view: BucketView
   readonly reader: BucketReader
   readonly source: BlobSource
-  /** The node's store, with the bucket behind it. */
+  /** The local store, falling back to the bucket. */
   readonly served: BlobStore
   readonly presigner: Presigner
   /** The endpoint is on loopback, so presigned URLs are of no use on other machines. */
   readonly isLocal: boolean
-  /** Wakes the task that writes. */
+  /** Wakes the `BucketSaver`. */
   readonly alarm: Alarm
 }
 
-/** The stack closes what this opens. Throws MESH0104 on a node without the role `store`. */
+/** Opens the bucket and registers it on `stack` for disposal. Throws MESH0104 if the node lacks the `store` role. */
 export async function openBucket(
   deps: { readonly clock: Clock; readonly log: Logger; readonly store: FsBlobStore },
   { bucket, data, roles }: Pick<Config, 'data' | 'roles'> & { readonly bucket: BucketConfig },

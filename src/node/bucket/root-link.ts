@@ -35,12 +35,12 @@ interface RootLinkDeps {
 
 export class RootLink {
   batch: BucketWork['batch']
-  /** Undefined while the root is away: another node may have been chosen. */
+  /** The images to save. Undefined while the root is unreachable, since it may have chosen another node. */
   images: BucketWork['images']
   lost: BucketWork['lost']
-  /** True while the root is away, since clients go on writing to caches. */
+  /** Whether this node saves cache entries. Always true while the root is unreachable, since clients keep writing. */
   savesCaches = false
-  /** The root is of a version without buckets. */
+  /** Whether the root is too old to support buckets. */
   isRootOld = false
   /** The `losses` of the last report that the root has answered. */
   reportedLosses = 0
@@ -53,14 +53,14 @@ export class RootLink {
     this.#alarm = new Alarm(deps.clock)
   }
 
-  /** Ends the batch. */
+  /** Marks the current batch as done, to be reported to the root. */
   finish(failed: readonly Digest[]): void {
     if (this.batch !== undefined) this.#done = { batch: this.batch.id, failed: [...failed] }
     this.batch = undefined
     this.changed()
   }
 
-  /** To be called when the report may have changed. */
+  /** Triggers a new report to the root. */
   changed(): void {
     this.#alarm.ring()
   }
@@ -82,7 +82,7 @@ export class RootLink {
       }
   }
 
-  /** Returns true if the root has waited for a batch. */
+  /** Sends one report and receives work. Returns true if the call was a long poll for a batch. */
   async #turn(): Promise<boolean> {
     const { selfId, report, onWork } = this.#deps
     const done = this.#done
@@ -110,7 +110,7 @@ export class RootLink {
     return turn.wantsBatch
   }
 
-  /** Never rejects: the caller sees what has not come. */
+  /** Asks the root to copy the entries to this node. Never rejects; the caller checks which entries arrived. */
   async bring(entries: readonly Saved[]): Promise<void> {
     const { log, selfId } = this.#deps
     const order: BringOrder = { node: selfId, entries: [...entries] }

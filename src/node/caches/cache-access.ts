@@ -1,4 +1,4 @@
-/** Tells who a client of the caches is and what it may do: by a cache token, an OIDC token, or its roles as a member. */
+/** Authenticates and authorizes cache clients, by cache token, OIDC token or member roles. */
 import { deadline, type Clock } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
@@ -14,11 +14,11 @@ import type { Principal, Principals } from '../trust/principals.ts'
 import type { Standing } from '../trust/standing.ts'
 import type { CatalogFollower } from './catalog-follower.ts'
 
-/** Grants and checked bearer tokens that are remembered. */
+/** Maximum number of cached grants, and of cached verified bearer tokens. */
 const KNOWN_MAX = 10_000
-/** The signature of a member's bearer token is checked again after this time, and with it the member's revocation. */
+/** How long a member's bearer token is cached before its signature and revocation are checked again. */
 const PASS_MS = 1_000
-/** A failure to get a grant is repeated to the token's holder for this time, without asking the root. */
+/** How long a failure to get a grant from the root is cached. */
 const FAILURE_MS = 2_000
 const GRANT_MS_MAX = 5_000
 
@@ -26,11 +26,11 @@ export interface CacheIdentity {
   readonly user: string
   mayRead(cache: string): boolean
   mayWrite(cache: string): boolean
-  /** A member's bearer token that stands for an OIDC token, where a rule lets it submit. */
+  /** The member bearer token issued in exchange for an OIDC token, if a rule allows that token to submit builds. */
   readonly pass?: string | undefined
 }
 
-/** Another node that asks for its client. */
+/** A node that forwards a request on behalf of its client. */
 export interface Forwarder {
   readonly peerId: string
   readonly name: string
@@ -61,7 +61,7 @@ export class CacheAccess {
     this.#deps = deps
   }
 
-  /** Throws MESH0607 for a credential that is not valid, and MESH0120 if only the root could tell. */
+  /** Authenticates a credential. Throws MESH0607 if it is invalid, or MESH0120 if the root is needed but unreachable. */
   async identify(credential: Credential, from?: Forwarder): Promise<CacheIdentity> {
     await this.#deps.catalog.confirmed()
     switch (credential.kind) {
@@ -76,7 +76,7 @@ export class CacheAccess {
     }
   }
 
-  /** Whether the credential can be checked without a question to the root. */
+  /** Returns whether the credential can be checked without contacting the root. */
   knows(credential: Credential): boolean {
     if (credential.kind !== 'token') return true
     const digest = sha256(credential.text)

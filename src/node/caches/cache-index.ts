@@ -30,7 +30,7 @@ interface CacheIndexDeps {
   readonly signer: Signer
   readonly book?: Revocations
   readonly catalog?: { readonly current: ScopeCatalog | undefined }
-  /** Only the root has this document. */
+  /** Durable record of invalidated results. Set only on the root. */
   readonly withdrawals?: Document | undefined
 }
 
@@ -48,7 +48,7 @@ export async function openCacheIndex(
     isRoot: withdrawals !== undefined,
   })
   const state = new ResultState(withdrawals)
-  // Another leader may have replaced any of these entries, so they count only when a keeper sends them again.
+  // Another leader may have replaced these entries, so they are invalid until a keeper sends them again.
   if (state.isOutdated(table.id, wasRestored))
     await table.invalidate(Object.values(scope.own).map(({ id }) => id))
   const replica = stack.use(new Replica({ clock, table, scope }))

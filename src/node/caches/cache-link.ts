@@ -1,4 +1,4 @@
-/** Calls over one stream of `/mesh/cache/1`. The node that opened the stream asks, and the other one answers. */
+/** RPC over one `/mesh/cache/1` stream. The node that opened the stream is the client. */
 import type * as z from 'zod'
 import { setLimit, type Clock } from '../../base/clock.ts'
 import { isErrorCode, MeshError, messageOf } from '../../base/errors.ts'
@@ -7,7 +7,7 @@ import { CacheCall, CacheFrame } from '../../wire/caches/cache-messages.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
 
-/** Calls under way on one stream; one more is refused. */
+/** Maximum number of concurrent calls on a stream; further calls are rejected. */
 const CALLS_MAX = 1_024
 const MESSAGE_CHARS_MAX = 1_000
 
@@ -29,7 +29,7 @@ export class CacheLink {
     this.closed = this.#listen()
   }
 
-  /** Throws the other node's error, or MESH0505. A node that does not answer within `limitMs` loses the link. */
+  /** Makes a call. Throws the peer's error or MESH0505, and closes the link if there is no response within `limitMs`. */
   async call<T>(call: CacheCall, schema: z.ZodType<T>, limitMs: number): Promise<T> {
     const id = this.#nextId++
     const answer = Promise.withResolvers<Uint8Array>()
@@ -95,13 +95,13 @@ export async function serveCalls(
       .then((reply) => channel.send(encodeObject(CacheFrame, reply)))
       .catch(() => channel.close())
       .finally(() => (callCount -= 1))
-    // A caller that reads no answers is not read either.
+    // Backpressure: stop reading calls from a peer that does not read its responses.
     if (callCount > CALLS_MAX) await replied
   }
   ended.abort(new MeshError('MESH0304', 'the caller left'))
 }
 
-/** Closes the channel at the end, and at a frame that is damaged. */
+/** Yields decoded frames. Closes the channel when the stream ends or a frame is malformed. */
 async function* framesOf(channel: FrameChannel): AsyncGenerator<CacheFrame> {
   try {
     for (let bytes = await channel.receive(); bytes !== undefined; bytes = await channel.receive())

@@ -30,7 +30,7 @@ type FetchFrom = (held: readonly BlobRef[], from: PeerRecord) => Promise<unknown
 interface Wanted {
   node: CatalogNode
   link: CacheLink | undefined
-  /** A dial has ended, with or without a link. */
+  /** Whether at least one dial has finished, successfully or not. */
   wasDialled: boolean
   readonly unwanted: AbortController
 }
@@ -82,12 +82,12 @@ export class CachePeers implements Disposable {
     this.redial()
   }
 
-  /** To be called when a node has connected to this one, which may have no other way to it. */
+  /** Retries failed dials now. Call this when a peer connects, since its connection may be the only route to it. */
   redial(): void {
     this.#redial.ring()
   }
 
-  /** The nodes that have a link now, in the order in which they were wanted. */
+  /** The connected nodes, in the order in which they were passed to `want`. */
   get connected(): Peer[] {
     return [...this.#wanted.values()].flatMap(({ node, link }) => (link ? [{ node, link }] : []))
   }
@@ -96,7 +96,7 @@ export class CachePeers implements Disposable {
     return [...this.#wanted.values()].flatMap(({ node, link }) => (link ? [] : [node]))
   }
 
-  /** Like `connected`, but a node that has just begun to dial waits for a link that `fits`. */
+  /** Returns the connected peers that match `fits`. If there are none, waits briefly for the initial dials. */
   async firstConnected(fits: (node: CatalogNode) => boolean): Promise<Peer[]> {
     const fitting = (): Peer[] => this.connected.filter(({ node }) => fits(node))
     const isKnown = (): boolean =>
@@ -134,8 +134,8 @@ export class CachePeers implements Disposable {
   }
 
   /**
-   * Fetches those of the blobs that a connected node has, and returns how many that were. Nodes are asked directly, since
-   * the root's index lacks small blobs and may be down. Throws what the store throws, and MESH0501.
+   * Fetches the blobs that connected nodes have, and returns their count. Queries the nodes directly, since the root's
+   * index omits small blobs and may be down. Throws store errors and MESH0501.
    */
   async gather(
     refs: readonly BlobRef[],
@@ -148,7 +148,7 @@ export class CachePeers implements Disposable {
     return count
   }
 
-  /** Blobs are fetched from the first node that says it has them, so a silent node delays only what no other one has. */
+  /** Fetches each blob from the first node that reports it, so an unresponsive node delays only blobs that others lack. */
   async #gatherFrom(
     peers: readonly Peer[],
     refs: readonly BlobRef[],

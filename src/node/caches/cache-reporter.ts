@@ -17,11 +17,11 @@ import {
 } from '../../wire/caches/caches.ts'
 
 const DELAY_MS = 200
-/** The time between two reports. There are few replicas, and there may be thousands of other nodes. */
+/** Minimum interval between a replica's reports. Shorter than `GAP_MS`, which applies to thousands of other nodes. */
 const REPLICA_GAP_MS = 1_000
 const GAP_MS = 5_000
 const RETRY_MS = 10_000
-/** Beyond it users are counted together, which leaves one row for each cache and tool. */
+/** Maximum number of per-user rows. Further users are merged into one row per cache and tool. */
 const USERS_MAX = COUNTS_REPORTED_MAX / 5
 
 interface ReporterDeps {
@@ -68,7 +68,7 @@ export class CacheReporter implements Disposable {
       this.#counts.set(key, { cache, tool, user, traffic: addTraffic(noTraffic(), traffic) })
   }
 
-  /** Reports soon. */
+  /** Schedules a report. */
   due(): void {
     this.#isDue = true
     if (this.#timer !== undefined || this.#isSending || this.#isClosed) return
@@ -100,7 +100,7 @@ export class CacheReporter implements Disposable {
     if (this.#isDue) this.due()
   }
 
-  /** The root has a new catalog, so it is there again. */
+  /** Cancels the retry delay and schedules a report. Called when a new catalog shows that the root is reachable. */
   rootAnswered(): void {
     this.#timer?.cancel()
     this.#timer = undefined

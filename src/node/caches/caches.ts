@@ -1,7 +1,4 @@
-/**
- * The named caches as this node serves them, to its own clients and to other nodes. It is opened when the node first has
- * something to do with a cache.
- */
+/** Serves the named caches to this node's clients and to other nodes. Opened lazily on first use. */
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
@@ -45,7 +42,7 @@ import { RemoteIndex } from './remote-index.ts'
 import type { EndpointLinks } from './endpoint-links.ts'
 import { EndpointAnswer } from '../../wire/caches/endpoint-messages.ts'
 
-/** A node that the catalog does not list connects to so many of those with an index, keepers first. */
+/** Maximum number of replicas that a node outside the catalog connects to; keepers are preferred. */
 const CONTACTS_MAX = 4
 
 export interface CachesDeps
@@ -98,12 +95,12 @@ export class Caches implements AsyncDisposable {
     return open
   }
 
-  /** The replica, if the root has given this node an index. */
+  /** Returns the replica, if the root has assigned this node a copy of the index. */
   async indexed(): Promise<OpenReplica | undefined> {
     return this.#deps.catalog.self?.hasIndex === true ? this.#replica.ifOpen() : undefined
   }
 
-  /** The connected replicas that may have entries of built-in caches which this node lacks. */
+  /** Returns the connected replicas that may have built-in cache entries which this node lacks. */
   async ahead(): Promise<Peer[]> {
     const { scope } = this.#deps.cacheIndex
     if (!scope.isReplica())
@@ -136,7 +133,7 @@ export class Caches implements AsyncDisposable {
     this.reporter.rootAnswered()
   }
 
-  /** Throws MESH0603 if the client may not read the cache, MESH0601 if there is none, and what `identify` throws. */
+  /** Opens a cache for a client. Throws MESH0603 (no read access), MESH0601 (no such cache) or an `identify` error. */
   async open(name: string, credential: Credential): Promise<OpenCache> {
     const { catalog } = this.#deps
     const identity = await this.access.identify(credential)
@@ -177,7 +174,7 @@ export class Caches implements AsyncDisposable {
     })
   }
 
-  /** An upload may outlast the revocation of its token and the `clear` after it, so the right is checked again. */
+  /** Stores values. Checks permission again: the token may have been revoked and the cache cleared during the upload. */
   async #put(
     name: string,
     values: readonly KeyedValue[],
@@ -195,7 +192,7 @@ export class Caches implements AsyncDisposable {
     await replication.untilReplicated()
   }
 
-  /** Answers a node that opened a stream. */
+  /** Serves cache calls on a stream that a peer opened. */
   serve(channel: FrameChannel): Promise<void> {
     this.peers.redial()
     return serveCalls(channel, (call, signal) => this.#answer(call, channel.remotePeer, signal))
@@ -259,7 +256,7 @@ export class Caches implements AsyncDisposable {
     return encodeObject(Stored, {})
   }
 
-  /** Entries beyond the size of one answer are misses. */
+  /** Looks up entries in a built-in cache. Entries that do not fit in one response count as misses. */
   async #builtIn(id: string, query: EntryQuery): Promise<CacheEntry[]> {
     const { scope, replica } = this.#deps.cacheIndex
     const cache = scope.shared(id)

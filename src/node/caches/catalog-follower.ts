@@ -1,6 +1,6 @@
 /**
- * This node's copy of the root's catalog of caches. The copy is kept on disk, so caches are served while the root is
- * down. Nodes that serve caches wait at the root for the next change; the root tells others to ask rarely.
+ * This node's copy of the root's cache catalog. It is stored on disk, so caches keep working while the root is down.
+ * Nodes that serve caches long-poll the root for changes; other nodes poll rarely.
  */
 import { mkdirSync, readFileSync } from 'node:fs'
 import { dirname } from 'node:path'
@@ -28,12 +28,12 @@ import { readCertificate } from '../../wire/trust/certificate.ts'
 import type { TrustBook } from '../../wire/trust/trust-book.ts'
 
 const RETRY_MS = 5_000
-/** A root of version 0.1 has no catalog. */
+/** Poll interval for a version 0.1 root, which has no catalog. */
 const OLD_ROOT_MS = 10 * 60_000
-/** A client waits at most this long for the root, and the root is asked at most this often for clients. */
+/** Timeout for a catalog refresh that a client triggers. Such refreshes are at least `REFRESH_GAP_MS` apart. */
 const REFRESH_MS_MAX = 2_000
 const REFRESH_GAP_MS = 200
-/** After a start, clients wait this long for the root before the copy from the disk counts. */
+/** How long clients wait for the root after startup before the catalog on disk is used. */
 const FIRST_SYNC_MS = 3_000
 
 /** A catalog, indexed for look-ups. */
@@ -52,7 +52,7 @@ export interface KnownCatalog {
 interface FollowerDeps {
   readonly clock: Clock
   readonly log: Logger
-  /** Undefined on a node that was admitted without a certificate, and believes its parent. */
+  /** The trust state. Undefined on a node that joined without a certificate and trusts its parent. */
   readonly book: TrustBook | undefined
   /** Sends a command to the root in this node's name. */
   readonly ask: (path: string, body: string) => Promise<unknown>
@@ -72,7 +72,7 @@ export class CatalogFollower implements AsyncDisposable {
   #endpoint: () => EndpointUrls | undefined = () => undefined
   #onChange: () => Promise<void> = async () => undefined
   #isFollowing = false
-  /** A call waits at the root, so the copy is current. */
+  /** Whether a long poll is pending at the root, which means that the local catalog is current. */
   #isWaiting = false
   #askedAtMs = -Infinity
   #refreshing: Promise<boolean> | undefined
@@ -101,7 +101,7 @@ export class CatalogFollower implements AsyncDisposable {
     return this.#current?.nodes.values().some((node) => node.hasIndex && node !== self) === true
   }
 
-  /** The root is told that a catalog is applied once `onChange` has resolved for it. */
+  /** Registers the callbacks. A catalog is acknowledged to the root once `onChange` has resolved. */
   connect(to: {
     readonly endpoint: () => EndpointUrls | undefined
     readonly onChange: () => Promise<void>
@@ -110,7 +110,7 @@ export class CatalogFollower implements AsyncDisposable {
     this.#onChange = to.onChange
   }
 
-  /** Keeps the copy current from now on. */
+  /** Starts polling the root for catalog changes. */
   follow(): void {
     if (this.#isFollowing) return
     this.#isFollowing = true
@@ -125,14 +125,14 @@ export class CatalogFollower implements AsyncDisposable {
     if (leftMs > 0) await this.#synced.wait(leftMs, this.#lifetime.signal)
   }
 
-  /** To be called with each new parent. */
+  /** Polls the root now. Call this when the node gets a new parent. */
   wake(): void {
     this.#alarm.ring()
   }
 
   /**
-   * For a client that names a cache or token that the copy lacks. False if the root cannot say whether it is new. With
-   * `ageMsMax` the root is not asked again so soon.
+   * Refreshes the catalog when a client names an unknown cache or token. Returns false if the root is unavailable, or
+   * was already queried within `ageMsMax`.
    */
   async refresh(ageMsMax = 0): Promise<boolean> {
     if (this.#isWaiting) return true
@@ -194,7 +194,7 @@ export class CatalogFollower implements AsyncDisposable {
     return againMs
   }
 
-  /** Applies a catalog that is newer than the copy, from whichever node. Throws for one that the root did not sign. */
+  /** Applies a catalog received from any node, if it is newer. Throws if the root did not sign it. */
   async take(signed: Uint8Array): Promise<void> {
     const catalog = indexed(signed, this.openSigned(CATALOG, signed))
     if (catalog.version <= (this.#current?.version ?? 0) || this.#lifetime.signal.aborted) return
@@ -213,7 +213,7 @@ export class CatalogFollower implements AsyncDisposable {
     await this.#applied
   }
 
-  /** Throws MESH0210, MESH0603 and the errors of `TrustBook.admit`. */
+  /** Verifies and decodes a statement signed by the root. Throws MESH0210, MESH0603 and `TrustBook.admit` errors. */
   openSigned<T extends SignedByRoot>(kind: StatementKind<T>, signed: Uint8Array): T {
     const { book, clock } = this.#deps
     const said = openObject(kind, signed)
@@ -229,7 +229,7 @@ export class CatalogFollower implements AsyncDisposable {
     await replaceFileLater(this.#file, signed, 0o600)
   }
 
-  /** The root's certificate in the file may have expired while this node was off. */
+  /** Reads the catalog from disk. Ignores certificate expiry, which may have happened while this node was down. */
   #read(): KnownCatalog | undefined {
     const { book, log } = this.#deps
     try {

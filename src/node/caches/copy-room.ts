@@ -12,7 +12,7 @@ const LEVELS = {
   evicted: { quota: 0.8, floor: 1.3 },
   audit: { quota: 0.7, floor: 1.5 },
 } as const
-/** A collection reads the store's whole index, so one that did not help is not repeated sooner. */
+/** Delay before retrying a garbage collection that freed too little, since each one reads the store's whole index. */
 const COLLECT_AGAIN_MS = 60_000
 
 type Store = Pick<FsBlobStore, 'space' | 'collect'>
@@ -28,7 +28,7 @@ export class CopyRoom {
     this.#store = store
   }
 
-  /** Negative above the level. */
+  /** Returns the bytes available before usage reaches `level`; negative if usage exceeds it. */
   bytesBelow(level: keyof typeof LEVELS): number {
     const {
       usedBytes,

@@ -1,4 +1,4 @@
-/** Calls the other endpoints over the links of the caches, and answers their calls. Other nodes do neither. */
+/** RPC between endpoint nodes, carried over the cache links. */
 import type { Clock } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { orLate } from '../../base/or-late.ts'
@@ -10,7 +10,7 @@ import type { Peer } from './cache-peers.ts'
 
 /** A caller waits this long for a silent endpoint. */
 const WAIT_MS = 2_000
-/** After this time the link is closed, and the next link begins with the whole state. */
+/** Call timeout. On timeout the link is closed, and the full state is sent again on the next link. */
 const ANSWER_MS = 10_000
 
 type Kind = EndpointCall['kind']
@@ -21,7 +21,7 @@ export class EndpointLinks {
   readonly #clock: Clock
   readonly #isEndpoint: boolean
   readonly #linked = new Set<Peer>()
-  /** Keepers that are no endpoints, and nodes of an older version. */
+  /** Peers that cannot handle endpoint calls: keepers that are not endpoints, and older nodes. */
   readonly #unable = new WeakSet<Peer>()
   readonly #handlers = new Map<Kind, Handler<EndpointCall>>()
   readonly #states: (() => Iterable<EndpointCall>)[] = []
@@ -41,7 +41,7 @@ export class EndpointLinks {
     this.#handlers.set(kind, (call) => (fits(call) ? handler(call) : undefined))
   }
 
-  /** Each new link gets these calls, so that an endpoint which was offline catches up. */
+  /** Registers calls to send on each new link, so that an endpoint that was offline catches up. */
   sendOnLink(state: () => Iterable<EndpointCall>): void {
     this.#states.push(state)
   }
@@ -57,7 +57,7 @@ export class EndpointLinks {
     for (const call of calls) if ((await this.#call(peer, call)) === undefined) return
   }
 
-  /** The values that connected endpoints answer in time. Never rejects. */
+  /** Calls all connected endpoints and returns the values that arrive in time. Never rejects. */
   async callAll(call: EndpointCall): Promise<number[]> {
     const answers = await Promise.all(
       [...this.#linked]
@@ -74,13 +74,13 @@ export class EndpointLinks {
       return await peer.link.call({ method: 'endpoint', call }, EndpointAnswer, ANSWER_MS)
     } catch (error) {
       if (hasCode(error, 'MESH0210', 'MESH0603', 'MESH0604')) this.#unable.add(peer)
-      // The call may have carried a logout, which the next link repeats.
+      // The failed call may have been a logout. Reconnecting sends it again.
       else peer.link.close()
       return undefined
     }
   }
 
-  /** Throws MESH0603 and MESH0604. */
+  /** Handles a call from another endpoint. Throws MESH0603 and MESH0604. */
   async answer(call: EndpointCall, { roles }: Standing): Promise<EndpointAnswer> {
     if (!this.#isEndpoint) throw new MeshError('MESH0604', 'this node is no endpoint')
     if (!may(roles, 'answer'))

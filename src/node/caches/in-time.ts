@@ -1,4 +1,4 @@
-/** How long a client of a cache waits for values from another node. The transfer goes on afterwards, for the next client. */
+/** Limits how long a cache client waits for values from another node. The transfer continues after the timeout. */
 import { deadline, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { orAborted } from '../../base/or-aborted.ts'

@@ -1,6 +1,6 @@
 /**
- * Finds cache hits without the root. Only results that depend on no worker's own files qualify, since only the root knows
- * whether a worker still has those.
+ * Finds cache hits without the root. Results that depend on a worker's userland are excluded, since only the root knows
+ * whether any worker still has that userland.
  */
 import { isPrivate } from '../../scheduler/state/credentials.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
@@ -70,7 +70,7 @@ async function fetchOutputs(
   return lackingOf(store, [...unconfirmed])
 }
 
-/** One hit or undefined for each derivation. The outputs may be on no node. */
+/** Returns a cache hit or undefined for each derivation, without checking that the outputs still exist. */
 async function hitsOf(
   { caches, book }: HitDeps,
   derivations: readonly Derivation[],

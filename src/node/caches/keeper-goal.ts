@@ -1,6 +1,7 @@
 /**
- * A keeper should have the blobs of every entry in its index. One goal follows the change log. A second one returns to
- * the gaps, the ranges of the log whose blobs did not arrive, and audits the whole log for blobs that were lost later.
+ * Ensures that a keeper (a node that stores the caches' values) has the blobs of every entry in its index. One goal
+ * follows the change log. A second retries the gaps, the log ranges whose blobs did not arrive, and audits the whole
+ * log for blobs that were lost later.
  */
 import type { Clock } from '../../base/clock.ts'
 import { copyRetryMs } from '../../base/copy-retry.ts'
@@ -12,15 +13,15 @@ import { sumOfShortfalls, type Shortfall, type Watched } from '../blobs/copy-goa
 import type { Replicator } from '../blobs/replicator.ts'
 
 const BATCH = 256
-/** Beyond this number the last gap grows instead. */
+/** Maximum number of gaps tracked; further failures extend the last gap. */
 const GAPS_MAX = 256
-/** Blobs without a source are looked for this long, and for as long as a node with caches is offline. */
+/** How long blobs without a source are retried. Retries continue while any cache node is offline. */
 const UNAVAILABLE_MS = 3600_000
 const FIRST_AUDIT_MS = 600_000
 const AUDIT_MS = 24 * 3600_000
 
 export interface Pass {
-  /** A change may be a use at another node, so only `new` counts as a use of the blobs in this store. */
+  /** Only a `new` pass marks local blobs as recently used, since a new change may record a use on another node. */
   readonly kind: 'new' | 'retry' | 'audit'
   /** The time since the first failure. */
   readonly failedForMs: number
@@ -28,7 +29,7 @@ export interface Pass {
 
 export interface KeptKind {
   readonly reason: CopyReason
-  /** The name of the stored position up to which no blob is awaited. */
+  /** Name of the persisted log position up to which no blobs are pending. */
   readonly mark: string
   readonly gatherMs: () => number | undefined
   /** Downloads the blobs of these entries that the store lacks. */
@@ -55,7 +56,7 @@ interface Gap {
   readonly sinceMs: number
   shortfall: Shortfall
   failureCount: number
-  /** Half of the retry's wait, so that the gap is due when the replicator runs the goal again. */
+  /** Earliest retry time. Uses half the backoff, so that the gap is due when the replicator next runs the goal. */
   dueAtMs: number
 }
 
@@ -65,7 +66,7 @@ export class KeeperGoal implements AsyncDisposable {
   readonly #following: Watched
   readonly #repairing: Watched
   readonly #advanced: Alarm
-  /** The entries up to here have had their first try. */
+  /** Log position up to which every entry has been tried at least once. */
   #position: number
   #gaps: Gap[] = []
   #auditAtMs: number
@@ -111,13 +112,13 @@ export class KeeperGoal implements AsyncDisposable {
     if (this.#deps.isKeeper()) this.#following.wake()
   }
 
-  /** To be called when the store has lost blobs by damage. */
+  /** Starts an audit immediately. Call this when the store has dropped corrupt blobs. */
   auditNow(): void {
     this.#auditAtMs = 0
     this.#repairing.wake()
   }
 
-  /** Waits for the first try of all present entries. */
+  /** Waits until every entry now in the log has been tried once. */
   async untilTried(limitMs: number): Promise<void> {
     const { table, isKeeper } = this.#deps
     const { head } = table
@@ -127,7 +128,7 @@ export class KeeperGoal implements AsyncDisposable {
   async #follow(signal: AbortSignal): Promise<boolean> {
     const { table, isKeeper } = this.#deps
     if (!isKeeper()) {
-      // The store may evict anything before this node is a keeper again.
+      // Start over, since the store may evict any blob before this node is a keeper again.
       this.#position = 0
       this.#gaps = []
       await this.#save()
@@ -147,7 +148,7 @@ export class KeeperGoal implements AsyncDisposable {
     const shortfall = await this.#kind.fetch(entries, { kind, failedForMs: 0 }, signal)
     signal.throwIfAborted()
     const { waiting, unavailable = 0 } = shortfall
-    // An audit also meets all blobs that every node has evicted, and leaves failures to the next audit.
+    // Audits create no gaps: they also see blobs that every node has evicted. The next audit retries failures.
     if (kind === 'audit' || waiting + unavailable === 0) return upTo
     const last = this.#gaps.length < GAPS_MAX ? undefined : this.#gaps.pop()
     this.#gaps.push({
@@ -166,7 +167,7 @@ export class KeeperGoal implements AsyncDisposable {
     const { clock, isKeeper, replicator } = this.#deps
     const haveNodesChanged = this.#changeCount !== replicator.changeCount
     this.#changeCount = replicator.changeCount
-    // A new gap wakes this goal, which must not end the waits of all older ones.
+    // A new gap wakes this goal, but must not cut short the backoff of older gaps.
     for (const gap of this.#gaps.toReversed())
       if (haveNodesChanged || clock.nowMs() >= gap.dueAtMs) await this.#retry(gap, signal)
     if (clock.nowMs() >= this.#auditAtMs) {

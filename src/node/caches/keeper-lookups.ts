@@ -1,6 +1,6 @@
 /**
- * Asks other replicas for entries of the built-in caches. A new leader or keeper does so until it has read their logs, so
- * its first hit does not wait for a million entries. A node without a replica always does.
+ * Queries other replicas for entries of the built-in caches. A new leader or keeper does this until it has read their
+ * logs, so that its first hit need not wait for a full sync. A node without a replica always does this.
  */
 import type { Logger } from 'pino'
 import { deadline, type Clock } from '../../base/clock.ts'
@@ -24,7 +24,7 @@ const FIRST_KEEPER_MS = 10_000
 /** A lookup waits this long for a keeper that is still reading its bucket. */
 export const LOADING_MS = 3_000
 const ANSWER_MS = LOADING_MS + 2_000
-/** A write looks up the entry that it replaces, and the journal waits for the write. */
+/** Short timeout for the lookup that precedes a write, since the journal waits for the write. */
 const BEFORE_WRITE_MS = 500
 
 /** The node's links to other replicas. */
@@ -45,12 +45,12 @@ interface LookupDeps {
 }
 
 export class KeeperLookups implements Keepers {
-  /** To be rung when `isAlone` may have changed. */
+  /** Must be signalled when `isAlone` may have changed. */
   readonly changed: Alarm
   /** Set once the node's network is up. */
   links: ReplicaLinks | undefined
   readonly #deps: LookupDeps
-  /** The root wrote or copied all entries before this start, so no keeper has more. */
+  /** Whether this is a root whose index was complete at startup, so that keepers need not be queried. */
   readonly #isComplete: boolean
   readonly #waitsUntilMs: number
 

@@ -19,11 +19,11 @@ import type { Pass } from './keeper-goal.ts'
 
 const NO_SOURCE = 'no connected node has it'
 const NO_ROOM = 'the store has no space for more copies; see mesh du there, and raise store.quota'
-/** The size of a directory's contents is not known beforehand, so the space is checked after this many. */
+/** Number of trees fetched between disk space checks, since a tree's total size is not known in advance. */
 const TREES_AT_ONCE = 16
 const HOLDERS_AT_ONCE = 4
 const ASK_MS = 5_000
-/** An output that its supposed holders have not given for this long counts as unavailable. */
+/** How long downloads from an output's listed holders may fail before the output counts as unavailable. */
 const NOT_GIVEN_MS = 60_000
 
 export interface WantedOutput {
@@ -52,7 +52,7 @@ export class KeptBlobs {
     this.#room = new CopyRoom(deps)
   }
 
-  /** Needs no root. The quotas of the caches bound the space that values take. */
+  /** Fetches cache values from peers, without the root. The cache quotas bound the disk space used. */
   async fetchValues(
     values: readonly BlobRef[],
     pass: Pass,
@@ -73,14 +73,14 @@ export class KeptBlobs {
     return tally(await replicator.copy({ reason: 'cache', entries, route }, signal), pass)
   }
 
-  /** Asks the other nodes with caches first, which needs no root; then the holders in the root's index, or the builder. */
+  /** Fetches outputs from other cache nodes (no root needed), then from holders in the blob index or from the builder. */
   async fetchOutputs(
     outputs: readonly WantedOutput[],
     pass: Pass,
     signal: AbortSignal,
   ): Promise<Shortfall> {
     if (this.#skips(pass)) return { waiting: 0 }
-    // A file may have the bytes of a listing.
+    // Key by kind too, since a file can have the same digest as a directory listing.
     const distinct = [
       ...new Map(outputs.map((one) => [one.entry.kind + one.entry.digest, one])).values(),
     ]
@@ -129,7 +129,7 @@ export class KeptBlobs {
     const refs = outputs.map(({ entry: { digest } }) => ({ digest, size: 0 }))
     const { peers, providers } = await blobs.index.locate({ refs, entries: [], failed: [] }, signal)
     const indexed = new Map(providers)
-    // A builder may have evicted its outputs long ago, and a try costs calls for each of them.
+    // Try the builder only for new or recent outputs: older ones may be evicted, and each attempt costs calls.
     const unknown = outputs.filter(
       (one) => !indexed.has(one.entry.digest) && (pass.kind === 'new' || this.#isRecent(one)),
     )
@@ -158,7 +158,7 @@ export class KeptBlobs {
     return [...groups.values()]
   }
 
-  /** Only outputs that are in use displace other blobs. */
+  /** Downloads the outputs that fit on disk. Only recently used outputs may evict other blobs. */
   async #pull(
     outputs: readonly WantedOutput[],
     from: readonly PeerRecord[],

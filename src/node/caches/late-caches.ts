@@ -1,4 +1,4 @@
-/** Opens a node's side of the replicated caches when it is first needed. Most nodes never serve one. */
+/** Lazily opens a node's cache service, which most nodes never need. */
 import { onDemand } from '../../base/on-demand.ts'
 import type { EndpointUrls } from '../../wire/caches/cache-catalog.ts'
 import { CACHE_FRAME_BYTES_MAX } from '../../wire/caches/cache-messages.ts'
@@ -7,18 +7,18 @@ import { CACHE_PROTOCOL } from '../../wire/work/work-messages.ts'
 import type { Host } from '../links/libp2p-host.ts'
 import type { Caches, CachesDeps } from './caches.ts'
 
-/** A node opens one stream to another, and a second one while the first is dying. */
+/** Maximum number of streams per peer. A peer uses one, but may open another before the old one has closed. */
 const STREAMS_MAX = 4
 
 export interface LateCaches extends AsyncDisposable {
   readonly catalog: CachesDeps['catalog']
   readonly index: CachesDeps['cacheIndex']
   readonly get: () => Promise<Caches>
-  /** Opens nothing. */
+  /** Returns the caches if they are already open. */
   readonly ifOpen: () => Promise<Caches | undefined>
 }
 
-/** The root is asked from now on if this node may be needed for caches. */
+/** Sets up lazy opening of the caches, and starts following the root's catalog if this node may need it. */
 export async function openLateCaches(
   deps: CachesDeps & { readonly host: Host; readonly endpoint: () => EndpointUrls | undefined },
   options: { readonly isStore: boolean; readonly hasBucket: boolean },

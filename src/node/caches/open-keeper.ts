@@ -1,4 +1,4 @@
-/** Gives the replicator the goals of a keeper. Values and outputs have one each, since a write waits for its value's copy. */
+/** Registers a keeper's replication goals. Values and outputs have separate goals, since writes wait for values. */
 import type { Alarm } from '../../io/async/alarm.ts'
 import { wantedBy } from '../../store/caches/built-in.ts'
 import type { EntryTable } from '../../store/caches/entry-table.ts'
@@ -24,7 +24,7 @@ interface KeeperDeps extends KeptBlobsDeps {
   readonly table: EntryTable
   readonly peers: CachePeers
   readonly catalog: Pick<CatalogFollower, 'self' | 'current'>
-  /** Rings when the change log has grown. */
+  /** Signalled when the change log grows. */
   readonly grown: Alarm
   readonly onChange: () => void
 }

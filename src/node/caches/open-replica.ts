@@ -1,4 +1,4 @@
-/** Opens the parts of a node that has a replica of the caches' index, or has one left to remove. */
+/** Starts replication, blob copying and sweeping on a node that has a cache index replica, or a stale one to remove. */
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { shortened } from '../../base/shortened.ts'
@@ -24,7 +24,7 @@ import { CacheSweeper } from './sweeper.ts'
 import { openKeeper } from './open-keeper.ts'
 import type { KeptBlobsDeps } from './kept-blobs.ts'
 
-/** Writers of one cache among which the largest are looked for. */
+/** Maximum number of a cache's writers that are scanned to find the largest. */
 const WRITERS_READ_MAX = 10_000
 const PROBLEM_CHARS_MAX = 1_000
 const STORE_FULL =
@@ -34,11 +34,11 @@ export interface OpenReplica extends AsyncDisposable {
   readonly table: EntryTable
   readonly replica: Replica
   readonly replication: Replication
-  /** Fetches those of the values that other nodes with caches have. Never rejects. */
+  /** Fetches the values that other cache nodes have. Never rejects. */
   readonly fromPeers: (refs: readonly BlobRef[]) => Promise<void>
   /**
-   * The entries whose values are in the store afterwards. It counts as their use. With `isRead` the caller reads the
-   * values next, which verifies them, so they are not verified here too.
+   * Returns the entries whose values are in the store or could be fetched, and marks them as used. `isRead` skips
+   * verifying the values, since the caller is about to read and thereby verify them.
    */
   find(
     cache: CatalogCache,

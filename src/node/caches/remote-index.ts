@@ -1,4 +1,4 @@
-/** The index of the caches as a node without a replica uses it: by calls to a node that has one. */
+/** Gives a node without a replica access to the cache index, through calls to a node that has one. */
 import type * as z from 'zod'
 import type { Clock } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
@@ -19,7 +19,7 @@ import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { CachePeers } from './cache-peers.ts'
 import { inTime, WAIT_MS_MAX } from './in-time.ts'
 
-/** The other node answers within its own limit for a transfer, unless it is stuck. */
+/** Call timeout, slightly longer than the remote node's own transfer timeout. */
 const ANSWER_MS = WAIT_MS_MAX + 5_000
 
 interface RemoteDeps {
@@ -65,7 +65,7 @@ export class RemoteIndex {
     return keys.map((key) => found.get(key))
   }
 
-  /** The unverified entries with the results of at most `CACHE_ITEMS_MAX` jobs. Throws MESH0505 without a keeper. */
+  /** Returns unverified action cache entries for up to `CACHE_ITEMS_MAX` jobs. Throws MESH0505 if no keeper responds. */
   async resultsOf(jobs: readonly ResolvedDerivation[]): Promise<CacheEntry[]> {
     if (jobs.length === 0) return []
     return (await this.#call({ method: 'results', jobs: jobs.map(encodeJob) }, Entries)).entries
@@ -78,7 +78,7 @@ export class RemoteIndex {
     }
   }
 
-  /** Tries the nodes in turn. One that is too slow loses its link, so that the next client does not wait for it. */
+  /** Tries the replicas in turn. Closes the link to a slow replica, so that later clients do not wait for it. */
   async #call<T>(call: CacheCall, schema: z.ZodType<T>): Promise<T> {
     const { clock, peers } = this.#deps
     let failure: unknown = new MeshError('MESH0505', 'no node with the caches is connected', {
@@ -94,7 +94,7 @@ export class RemoteIndex {
         if (hasCode(error, 'MESH0211', 'MESH0603', 'MESH0607')) throw error
         failure = error
         if (isAnswered) continue
-        // The transfer of a large value goes on, and the entry is stored at its end.
+        // Keep the link for a put: the transfer of a large value continues, and the entry is stored when it ends.
         if (call.method !== 'put') link.close()
         break
       }

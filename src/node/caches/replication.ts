@@ -20,22 +20,22 @@ import type { Peer } from './cache-peers.ts'
 import type { CatalogFollower } from './catalog-follower.ts'
 import type { Keeper } from './open-keeper.ts'
 
-/** A call for changes is answered after this time at the latest, which shows that the link is alive. */
+/** Maximum duration of a long poll for changes. The response doubles as a keep-alive. */
 const POLL_MS = 20_000
 const ANSWER_MS = POLL_MS + 10_000
 /** A write waits this long for the other replicas. A keeper waits as long for the values before it confirms. */
 const CONFIRM_MS = 500
 const RETRY_MS = 1_000
-/** Changes that no write waits for are gathered this long, so that a job costs no message of its own. */
+/** Batching delay for changes that no write is waiting on, to avoid one message per job. */
 const GATHER_MS = 200
 
 interface Follower {
   confirmed: number
-  /** Writes do not wait for it until it has caught up. */
+  /** Whether the follower is lagging. Writes do not wait for a lagging follower. */
   isBehind: boolean
-  /** The last position up to which it was sent the whole log. */
+  /** The log head when the follower was last sent all changes. */
   sentAll: number
-  /** False for version 0.1. */
+  /** Whether the follower replicates the built-in caches; false for version 0.1. */
   hasBuiltIn: boolean
 }
 
@@ -55,7 +55,7 @@ interface ReplicationDeps {
 
 export class Replication {
   readonly #deps: ReplicationDeps
-  /** By the signal of their stream. */
+  /** The replicas that read this node's log, keyed by the abort signal of their stream. */
   readonly #followers = new Map<AbortSignal, Follower>()
   readonly #confirmed: Alarm
   /** Nodes whose log was read to its end on the current link, with this node's own position at that time. */
@@ -68,7 +68,7 @@ export class Replication {
     this.#confirmed = new Alarm(deps.clock)
   }
 
-  /** Connected nodes whose entries and values this one has. */
+  /** The connected nodes whose entries and values this node has fully copied. */
   get copiedFrom(): string[] {
     const { position } = this.#deps.copier
     return [...this.#caughtUp].flatMap(([peerId, head]) => (position >= head ? [peerId] : []))
@@ -120,7 +120,7 @@ export class Replication {
       session: table.session,
     } as const
     const changes = await link.call(call, Changes, ANSWER_MS)
-    // The entries may be of a cache that only this catalog knows.
+    // Apply the peer's catalog first: the entries may belong to a cache that this node does not know yet.
     if (changes.catalog !== undefined) await catalog.take(changes.catalog)
     if (!scope.isReplica()) return
     await replica.merge(changes.entries)
@@ -140,7 +140,7 @@ export class Replication {
       await copier.untilCopied(CONFIRM_MS)
   }
 
-  /** Answers a replica that reads this node's log. `signal` is that of its stream. */
+  /** Returns changes to a replica that follows this node's log. `signal` identifies the replica's stream. */
   async changes(
     call: Extract<CacheCall, { method: 'changes' }>,
     signal: AbortSignal,
@@ -192,7 +192,7 @@ export class Replication {
     return follower
   }
 
-  /** Resolves when the connected replicas have all that this one has now, or after a short time. True if one has. */
+  /** Waits briefly for connected replicas to confirm the current log head. Returns true if at least one has. */
   async untilReplicated(): Promise<boolean> {
     const { head } = this.#deps.table
     this.#awaited = head

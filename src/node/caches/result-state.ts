@@ -8,14 +8,14 @@ import { encodeObject } from '../../wire/codec/cbor.ts'
 import { DigestBytes, isDigest, type Digest } from '../../wire/core/digest.ts'
 import type { Document } from '../state/documents.ts'
 
-/** Older replacements rely on the keeper that has confirmed them. */
+/** Maximum number of result replacements recorded here. Older ones survive on the keeper that confirmed them. */
 const REPLACED_MAX = 1_000
 
 const Stored = z.object({
   /** The id of the replica to which a leader wrote last; 0 if none has. */
   replica: z.int(),
   withdrawals: Withdrawals,
-  /** By action, the time up to which its results were replaced. */
+  /** For each action, the time up to which its results were replaced. */
   replaced: z
     .array(z.tuple([DigestBytes, z.int()]))
     .max(REPLACED_MAX)
@@ -28,7 +28,7 @@ export class ResultState {
   readonly replaced = new BoundedMap<Digest, number>(REPLACED_MAX)
   #claiming: Promise<void> | undefined
 
-  /** A node that is not the root has no document. Throws MESH0104 and MESH0109. */
+  /** Loads the state from `document`, which only the root has. Throws MESH0104 and MESH0109. */
   constructor(document: Document | undefined) {
     this.#document = document
     // An earlier format has only a digest of the withdrawals, whose results were deleted at once.
@@ -46,7 +46,7 @@ export class ResultState {
     return this.#stored.withdrawals
   }
 
-  /** The marks are in force even if they cannot be stored. */
+  /** Replaces the list of withdrawn results. The list takes effect even if persisting it fails. */
   setWithdrawals(withdrawals: Withdrawal[]): Promise<void> {
     this.#stored = { ...this.#stored, withdrawals }
     return this.#write()
@@ -62,7 +62,7 @@ export class ResultState {
     return (wasRestored || this.#stored.replica !== 0) && this.#stored.replica !== replica
   }
 
-  /** To be awaited before each write to the replica. Only the first call of a new leader writes the document. */
+  /** Records `replica` as the last one written. Await this before each write; only a leader's first call does I/O. */
   async claim(replica: number): Promise<void> {
     const before = this.#stored.replica
     if (before !== replica) {

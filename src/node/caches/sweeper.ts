@@ -1,6 +1,6 @@
 /**
- * Frees the space of entries that look-ups already ignore: expired and cleared ones, and those of removed caches. Then
- * it removes the values that no entry has any more from the store.
+ * Deletes expired and cleared cache entries and those of removed caches, which lookups already ignore. Then evicts
+ * unreferenced values from the store.
  */
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
@@ -14,7 +14,7 @@ import type { Digest } from '../../wire/core/digest.ts'
 import type { CatalogFollower } from './catalog-follower.ts'
 
 const SWEEP_MS = 60_000
-/** The store walks all of its pins and leases for each batch. */
+/** Number of values evicted per batch. Large, because the store walks all pins and leases for each batch. */
 const VALUES_BATCH = 10_000
 
 interface SweeperDeps {
@@ -39,7 +39,7 @@ export class CacheSweeper {
     this.#alarm = new Alarm(deps.clock)
   }
 
-  /** To be called when the catalog has changed. */
+  /** Triggers a sweep. Call this when the catalog has changed. */
   wake(): void {
     this.#isDue = true
     this.#alarm.ring()
@@ -50,7 +50,7 @@ export class CacheSweeper {
     const warn = (error: unknown): void => {
       if (!signal.aborted) this.#deps.log.warn({ err: error }, 'caches were not swept')
     }
-    // A busy cache evicts values faster than the store would let them go.
+    // Also sweep when disk space is short: a busy cache drops values faster than the store would evict them.
     using _ = this.#deps.store.onShortage(() =>
       this.#sweepValues(signal, { isUrgent: true }).catch(warn),
     )
@@ -67,7 +67,7 @@ export class CacheSweeper {
     }
   }
 
-  /** A clock that was ahead has expired entries too early, so the logs of the other nodes are read again. */
+  /** Rereads the other nodes' logs if the clock was set back, since entries will have expired too early. */
   async #followClock(): Promise<void> {
     const { log, table, catalog } = this.#deps
     if (table.wasClockAhead) {

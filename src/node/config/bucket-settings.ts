@@ -1,4 +1,4 @@
-/** The section `[bucket]` of the configuration: the S3 bucket in which a store node keeps blobs for good. */
+/** The `[bucket]` configuration section: the S3 bucket that a store node uses for durable storage. */
 import * as z from 'zod'
 import { formatSize, parseSize } from '../../base/units.ts'
 import type { S3Credentials, S3Place } from '../../store/bucket/s3-store.ts'
@@ -39,7 +39,7 @@ type BucketSettings = z.infer<typeof BucketSettings>
 
 export interface BucketConfig extends S3Place {
   readonly quotaBytes: number
-  /** The path of a file, or the values of the environment. */
+  /** Path of the key file, or credentials from the environment. */
   readonly key: string | S3Credentials
 }
 
@@ -52,7 +52,7 @@ function keyOf(settings: BucketSettings, env: Env): BucketConfig['key'] | undefi
   return { accessKeyId, secretAccessKey, ...(sessionToken ? { sessionToken } : {}) }
 }
 
-/** Undefined for a node without a bucket. */
+/** Returns the bucket configuration, or undefined if no bucket is configured. */
 export function bucketConfigOf(settings: BucketSettings, env: Env): BucketConfig | undefined {
   const [, name, path = ''] = BUCKET_URL.exec(settings.url ?? '') ?? []
   const key = keyOf(settings, env)
@@ -60,7 +60,7 @@ export function bucketConfigOf(settings: BucketSettings, env: Env): BucketConfig
   if (name === undefined || key === undefined || quotaBytes === undefined) return undefined
   const { endpoint, region } = settings
   const aws = `s3.${region}.amazonaws.com`
-  // The certificate of AWS does not cover a name with dots.
+  // Use a path-style URL for a bucket name with dots, which the AWS certificate does not cover.
   const atAws = name.includes('.') ? `https://${aws}/${name}/` : `https://${name}.${aws}/`
   return {
     url: `s3://${name}${path}`,
@@ -72,7 +72,7 @@ export function bucketConfigOf(settings: BucketSettings, env: Env): BucketConfig
   }
 }
 
-/** Why these settings, each of which is right, do not go together. */
+/** Returns an error message if the bucket settings are inconsistent with each other. */
 export function bucketProblemOf(settings: BucketSettings, env: Env): string | undefined {
   if (settings.url === undefined)
     return settings.endpoint === undefined && settings['key-file'] === undefined

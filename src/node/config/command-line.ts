@@ -7,21 +7,21 @@ import { parseTruth } from './config-values.ts'
 import { SETTINGS } from './setting-table.ts'
 import { configSchema } from './settings.ts'
 
-/** The settings that a command line gives, and its words that are no flags. */
+/** A parsed command line: positional arguments and setting flags. */
 export interface CommandLine {
   readonly words: readonly string[]
   readonly flags: ReadonlyMap<string, readonly string[]>
 }
 
-/** A flag that one command of `mesh-node` has beside the settings. */
+/** A flag specific to one `mesh-node` subcommand, as opposed to a setting. */
 export interface OwnFlag {
   readonly name: string
-  /** What its value is, as in `--root needs a directory`. A flag without one is a switch. */
+  /** Describes the value for error messages, as in `--root needs a directory`. Absent for a boolean flag. */
   readonly value?: string
 }
 
 export interface LineOfCommand extends CommandLine {
-  /** By name; the last value, or an empty text for a switch. */
+  /** The last value of each subcommand flag, by name; an empty string for a boolean flag. */
   readonly own: ReadonlyMap<string, string>
 }
 
@@ -36,7 +36,7 @@ const SETTING_FLAGS: readonly OptionForm[] = [
   { name: 'version', value: 'none' },
 ]
 
-/** Throws MESH0104 for what is wrong with a setting and for an unknown flag, MESH0002 for what is wrong with an `own` flag. */
+/** Parses the arguments. Throws MESH0104 for a bad setting or unknown flag, and MESH0002 for a bad `own` flag. */
 export function readCommandLine(
   argv: readonly string[],
   own: readonly OwnFlag[] = [],
@@ -77,7 +77,7 @@ export function readCommandLine(
   return line
 }
 
-/** Throws MESH0002 for words, and for settings that are not among those that `command` uses. */
+/** Throws MESH0002 if there are positional arguments, or settings that `command` does not use. */
 export function checkLine(
   command: string,
   { words, flags }: CommandLine,
@@ -103,7 +103,7 @@ export function checkLine(
   })
 }
 
-/** `--http-open false` as `--http-open=false`: a switch takes a value only so. */
+/** Rewrites `--http-open false` to `--http-open=false`, the only form in which a boolean flag takes a value. */
 function withJoinedTruths(argv: readonly string[]): string[] {
   const words: string[] = []
   for (const word of argv) {
@@ -144,7 +144,7 @@ export function flagHelp(): string[] {
   ]
 }
 
-/** A line of help: what is written, and what it means. */
+/** Formats a flag and its description as one line of help. */
 export const helpLine = (written: string, text: string): string =>
   `  ${written.padEnd(22)}  ${text}`
 

@@ -1,4 +1,4 @@
-/** A TOML configuration file that still knows where each of its values stands, so that an error can show the line. */
+/** A parsed TOML configuration file that keeps source positions, so that errors can quote the line. */
 import { MeshError, type ErrorCode } from '../../base/errors.ts'
 import { shortened } from '../../base/shortened.ts'
 import { DEPTH_MAX, Outline, type Path, type Position } from '../../formats/outline.ts'
@@ -32,13 +32,13 @@ export class ConfigFile {
     }
   }
 
-  /** `FILE:LINE:COLUMN` of a value that the file has. */
+  /** Returns the `FILE:LINE:COLUMN` of the value at `path`, if the file has one. */
   whereOf(path: Path): string | undefined {
     const position = this.#outline.findValue(path)
     return position === undefined ? undefined : this.#where(position)
   }
 
-  /** An error at the key or value of `path`, else at what encloses it. */
+  /** Returns an error located at the key or value of `path`, or else at the enclosing table. */
   errorAt(
     side: 'key' | 'value',
     path: Path,
@@ -66,7 +66,7 @@ export class ConfigFile {
     return `${this.path}:${line}:${column}`
   }
 
-  /** The line with a caret below. Tabs stay tabs, so that the caret stands below its character. */
+  /** Returns the source line with a caret under the column. Tabs are preserved to keep the caret aligned. */
   #excerpt({ line, column }: Position): string {
     const text = this.#lines[line - 1]
     if (text === undefined || column > EXCERPT_COLUMNS_MAX) return ''

@@ -1,7 +1,7 @@
 /**
- * The machine as a configuration sees it: the environment of the process, its user, small files.
+ * System access for loading the configuration: environment variables, the current user and small files.
  *
- * The only reader of the process's environment in the daemon; tests have a machine of their own.
+ * This is the daemon's only reader of the process environment; tests substitute a fake.
  */
 import { closeSync, openSync, readSync } from 'node:fs'
 import { homedir, hostname } from 'node:os'
@@ -10,7 +10,7 @@ import { textOf } from '../../base/text.ts'
 
 const FILE_BYTES_MAX = 1024 * 1024
 
-/** What the resolution of a configuration may ask of the machine. */
+/** The system information and file access needed to resolve the configuration. */
 export interface ConfigIo {
   readonly cwd: string
   readonly hostname: string
@@ -24,7 +24,7 @@ export interface ConfigIo {
 
 export type Env = Readonly<Record<string, string | undefined>>
 
-/** What only this process may see of its service manager; a build that had it could speak in our name. */
+/** Service manager variables that child processes must not inherit: a build could use them to impersonate the daemon. */
 const PRIVATE_VARIABLES = [
   'NOTIFY_SOCKET',
   'WATCHDOG_USEC',
@@ -37,8 +37,8 @@ const PRIVATE_VARIABLES = [
 const PROXY_VARIABLES = ['http_proxy', 'https_proxy', 'HTTP_PROXY', 'HTTPS_PROXY']
 
 /**
- * The environment of the process, from which the variables of the service manager are removed. A proxy written as
- * HOST:PORT becomes a URL: curl accepts the short form, the HTTP client here does not.
+ * Returns a copy of the environment, and removes the service manager's variables from `process.env`. Also rewrites
+ * HOST:PORT proxies there as URLs: curl accepts the short form, but our HTTP client does not.
  */
 export function takeEnvironment(): Env {
   const env = { ...process.env }
@@ -52,7 +52,7 @@ const FOR_BUILDS = ['http_proxy', 'https_proxy', 'ftp_proxy', 'all_proxy', 'no_p
   (name) => [name, name.toUpperCase()],
 )
 
-/** The variables by which programs find their proxies, as far as they are set. */
+/** Returns the proxy variables that are set in `env`. */
 export function proxiesIn(env: Env): Record<string, string> {
   const proxies: Record<string, string> = {}
   for (const name of FOR_BUILDS) {
@@ -67,7 +67,7 @@ export function systemConfigIo(env: Env, options: { readonly isTty: boolean }): 
     cwd: process.cwd(),
     hostname: hostname(),
     home: env['HOME'] || homedir(),
-    // Of a user without a name, as in a bare chroot, nothing else is known.
+    // Check the UID, since the user may have no name, as in a bare chroot.
     isRoot: process.getuid?.() === 0,
     isTty: options.isTty,
     readFile: readSmallFile,

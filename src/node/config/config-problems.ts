@@ -1,4 +1,4 @@
-/** What is wrong with a configuration, for the person who wrote it: where it stands, and what was meant perhaps. */
+/** Turns configuration errors into user-facing messages with a source location and a suggestion. */
 import type { z } from 'zod'
 import type { MeshError } from '../../base/errors.ts'
 import { nearest } from '../../base/nearest.ts'
@@ -10,7 +10,7 @@ import { SETTINGS } from './setting-table.ts'
 import { Settings } from './settings.ts'
 import { GROUP_KEYS, ShareSettings } from './share-settings.ts'
 
-/** Of what the schema found in the file, the lines that it stands in. */
+/** Converts a schema issue into errors that point at lines of the file. */
 export function fileProblems(file: ConfigFile, issue: z.core.$ZodIssue): MeshError[] {
   if (issue.code !== 'unrecognized_keys')
     return [file.errorAt('value', issue.path, `${issue.path.join('.')}: ${wordsOf(issue)}`)]
@@ -24,11 +24,11 @@ export function fileProblems(file: ConfigFile, issue: z.core.$ZodIssue): MeshErr
   )
 }
 
-/** Settings with a form of their own say it; the words of the schema library are for programmers. */
+/** Returns a user-facing message for an issue: a setting's custom message, or a rewording of Zod's default. */
 export const wordsOf = (issue: z.core.$ZodIssue): string =>
   /^(?:Invalid|Too) /.test(issue.message) ? expectationOf(issue) : issue.message
 
-/** The name of the table that the path leads to: indices of arrays are no part of it. */
+/** Returns the TOML table name for a path, omitting array indices. */
 const tableOf = (path: readonly PropertyKey[]): string =>
   path.filter((part) => typeof part === 'string').join('.')
 

@@ -1,4 +1,4 @@
-/** The texts that settings are written in: addresses, sizes, durations. Each parser gives undefined for any other text. */
+/** Parsers for setting values such as addresses and percentages. Each returns undefined for invalid input. */
 import { BlockList, isIP } from 'node:net'
 import { isAbsolute } from 'node:path'
 import { PeerId } from '../../wire/core/names.ts'
@@ -24,10 +24,7 @@ export function parseHostPort(written: string): HostPort | undefined {
     : undefined
 }
 
-/**
- * Completes a port without a host, such as `7420`: this machine alone is meant, as most programs read it. Any other
- * text stays as it is.
- */
+/** Expands a bare port such as `7420` to a loopback address. Returns other input unchanged. */
 export const withLoopback = (text: string): string =>
   /^\d{1,5}$/.test(text) ? `127.0.0.1:${text}` : text
 
@@ -40,7 +37,7 @@ function parsePlace(text: string): TcpAddress | undefined {
   return isHost && port <= 65_535 ? { host, port, peerId: undefined } : undefined
 }
 
-/** What looks like an IPv4 address and is none, such as 127.0.0.256, is no name either. */
+/** Validates a host name. Malformed IPv4 addresses such as 127.0.0.256 are rejected. */
 const isHostName = (host: string): boolean => HOST_NAME.test(host) && !/^[\d.]+$/.test(host)
 
 interface TcpAddress extends HostPort {
@@ -67,13 +64,13 @@ export function parseListenAddress(text: string): HostPort | undefined {
   return text.startsWith('/') && isIP(address?.host ?? '') === 0 ? undefined : address
 }
 
-/** An address of another node. */
+/** Parses the address of another node. Port 0 is rejected. */
 export function parseDialAddress(text: string): TcpAddress | undefined {
   const address = text.startsWith('/') ? parseMultiaddr(text) : parsePlace(text)
   return address !== undefined && address.port !== 0 ? address : undefined
 }
 
-/** The multiaddr of an address; a text that is a multiaddr already stays as it is. */
+/** Converts an address to a multiaddr, unless `text` already is one. */
 function multiaddrOf(text: string, { host, port }: HostPort): string {
   if (text.startsWith('/')) return text.replace(/\/$/, '')
   const kind = { 0: 'dns', 4: 'ip4', 6: 'ip6' }[isIP(host)] ?? 'dns'
@@ -103,46 +100,42 @@ const LOOPBACK = new BlockList()
 LOOPBACK.addSubnet('127.0.0.0', 8, 'ipv4')
 LOOPBACK.addAddress('::1', 'ipv6')
 
-/** Whether only this machine reaches what listens at `host`. */
 export function isLoopback(host: string): boolean {
   if (host === 'localhost') return true
   const family = isIP(host)
-  // Each message asks this, and the list is slow. It is needed for the spellings of IPv6, such as ::ffff:127.0.0.1.
+  // Fast path for IPv4, since this runs for every message. The slow list handles IPv6 forms like ::ffff:127.0.0.1.
   return family === 4 ? host.startsWith('127.') : family === 6 && LOOPBACK.check(host, 'ipv6')
 }
 
-/**
- * Whether an address leads nowhere without the name of an interface, which neither libp2p nor a URL can have: those of
- * IPv6 that are for one link.
- */
+/** Returns whether `host` is IPv6 link-local and so needs an interface name, which libp2p and URLs cannot carry. */
 export const needsInterface = (host: string): boolean => /^fe[89ab][\da-f]:/i.test(host)
 
 export function isHttpUrl(text: string): boolean {
   return URL.canParse(text) && /^https?:$/.test(new URL(text).protocol)
 }
 
-/** Whether it is a scheme, a host and perhaps a port, and nothing else but a slash at its end. */
+/** Returns whether `text` is an HTTP origin: scheme, host, optional port and optional trailing slash. */
 export function isOrigin(text: string): boolean {
   return isHttpUrl(text) && new URL(text).href === `${new URL(text).origin}/`
 }
 
-/** `true` and `false`, also as services and people write them. */
+/** Parses a boolean: true/false, yes/no, on/off or 1/0. */
 export function parseTruth(text: string): boolean | undefined {
   if (/^(?:true|yes|on|1)$/i.test(text)) return true
   return /^(?:false|no|off|0)$/i.test(text) ? false : undefined
 }
 
-/** `5%`, `0.5%`: as a part of one. */
+/** Parses a percentage such as `0.5%` into a fraction from 0 to 1. */
 export function parsePercent(text: string): number | undefined {
   const digits = /^(\d{1,3}(?:\.\d{1,4})?)\s?%$/.exec(text)?.[1]
   const percent = Number(digits ?? Number.NaN)
   return percent >= 0 && percent <= 100 ? percent / 100 : undefined
 }
 
-/** Of a variable of the XDG specification, which says that a relative path is to be ignored. */
+/** Returns the path only if it is absolute, since the XDG specification says to ignore relative paths. */
 export const parseAbsolutePath = (path: string | undefined): string | undefined =>
   path !== undefined && isAbsolute(path) ? path : undefined
 
-/** Only shells replace `~USER` and `$VARIABLE`; here they would become file names. */
+/** Rejects paths that start with `~USER` or `$VARIABLE`, which only a shell would expand. */
 export const isPath = (path: string): boolean => /^[^~$\0][^\0]*$/.test(path)
 export const PATH_FORM = 'a path, with neither ~USER nor $VARIABLE at its start'

@@ -1,4 +1,4 @@
-/** What a daemon is told at its start, as the rest of it reads it: parsed, with all defaults. */
+/** The daemon's configuration, parsed and with defaults applied. */
 import { parseDuration, parseSize } from '../../base/units.ts'
 import type { Role } from '../../wire/trust/roles.ts'
 import type { PolicySettings } from './policy.ts'
@@ -22,88 +22,87 @@ import type { Settings } from './settings.ts'
 import { shareConfigOf, type ShareConfig } from './share-settings.ts'
 import { trustConfigOf, type TrustConfig } from './trust-settings.ts'
 
-/** The resolved settings of one daemon. */
 export interface Config {
-  /** Absolute path of the directory of all that the node keeps. */
+  /** Absolute path of the node's data directory. */
   readonly data: string
   readonly name: string
   /** Multiaddrs; empty for a node that only dials out. */
   readonly listen: readonly string[]
   /** Absent for a node that serves no HTTP over TCP. */
   readonly http?: HostPort
-  /** Variables that name the proxies of this machine. */
+  /** This machine's proxy environment variables. */
   readonly proxies: Readonly<Record<string, string>>
-  /** Whoever reaches the HTTP port reads blobs, without TLS and without a token. */
+  /** Whether anyone may read blobs from the HTTP port, without TLS or a token. */
   readonly httpOpen: boolean
-  /** The origin at which browsers reach that port through a reverse proxy. */
+  /** The origin at which browsers reach the HTTP port through a reverse proxy. */
   readonly httpUrl: string | undefined
   /** Undefined for a node that serves caches and remote execution only to its own machine. */
   readonly endpoint: EndpointConfig | undefined
-  /** For roots that share their state in etcd. */
+  /** High-availability settings, for roots that share their state in etcd. */
   readonly ha: HaConfig
   /** Multiaddrs in the order of preference; empty for the root of a mesh. */
   readonly parents: readonly string[]
   readonly roles: readonly Role[]
-  /** For builds; absent for all that the process may use. */
+  /** Number of CPUs for builds. Defaults to all CPUs available to the process. */
   readonly cpus?: number
   readonly memoryBytes?: number
-  /** How much of that is for builds, and when. */
+  /** How much of the CPUs and memory builds may use, and when. */
   readonly policy: PolicySettings
-  /** Where the machine is looked at, absolute; `/` but in a container. */
+  /** Absolute path under which the host's state is read; `/` except in a container. */
   readonly machineRoot: string
-  /** Base URLs, each with a slash at its end. */
+  /** Base URLs of the mirrors, with trailing slashes. */
   readonly mirrors: readonly string[]
   readonly bucket: BucketConfig | undefined
-  /** Binary caches of Nix, each with a slash at its end, and the keys that they sign with. */
+  /** Upstream Nix binary caches: URLs with trailing slashes, and their public keys. */
   readonly upstreams: { readonly urls: readonly string[]; readonly keys: readonly string[] }
-  /** Signs what Nix is told, instead of the key of the node. */
+  /** Key file for signing responses to Nix, used instead of the node's key. */
   readonly nixSecretKeyFile: string | undefined
-  /** The most that the store may use; undefined: what the disk has. */
+  /** Maximum size of the store. If undefined, only the disk limits it. */
   readonly quotaBytes: number | undefined
-  /** What is left free on the disk of the store; undefined: a share of the disk. */
+  /** Space to keep free on the store's disk. Defaults to a fraction of the disk. */
   readonly floorBytes: number | undefined
-  /** The same as a part of the disk. */
+  /** Space to keep free, as a fraction of the disk. */
   readonly floorShare: number | undefined
-  /** How long logs of builds are kept, and how much of them; undefined: a share of the disk. */
+  /** Retention limits for build logs. The size limit defaults to a fraction of the disk. */
   readonly keepLogsMs: number
   readonly keepLogsBytes: number | undefined
-  /** Peers that are admitted without a certificate; `loopback` when none were named: this user's on this machine. */
+  /** Peers admitted without a certificate. The default, `loopback`, admits this user's nodes on this machine. */
   readonly allow: readonly string[] | 'any' | 'loopback'
-  /** Where there is a token to join by at the first start. */
+  /** File with the token for joining a mesh on first start. */
   readonly joinTokenFile: string | undefined
-  /** Absolute path of a second socket, for a group. */
+  /** Absolute path of a second API socket, accessible to a Unix group. */
   readonly sharedSocket: string | undefined
-  /** `host`: no walls around builds even where there could be some; they are then unsealed. `vm`: only virtual machines. */
+  /** `host` disables the sandbox even if it is available, so builds are not hermetic. `vm` allows only VMs. */
   readonly isolation: 'auto' | 'host' | 'vm'
   /** `kernelRoots` are the directories with the node's own kernels; empty for the machine itself. */
   readonly vm: { readonly isWanted: boolean; readonly kernelRoots: readonly string[] }
-  /** Absolute paths of programs that are asked before an attempt begins. */
+  /** Absolute paths of health check programs that run before an attempt starts. */
   readonly checks: readonly string[]
-  /** Programs that tell facts of the machine. */
+  /** Programs that report properties of the machine. */
   readonly facts: readonly string[]
   /** Files and trees of the host whose changes do not invalidate cached results. */
   readonly ignoreChanges: readonly string[]
-  /** Names of its own that derivations may require; with `-`: of the probes, not to be offered. */
+  /** Custom features that derivations may require. A `-` prefix disables a detected feature. */
   readonly features: readonly string[]
-  /** The only systems that builds may be for; undefined: all whose programs run here. */
+  /** The systems to build for. Defaults to all whose programs run on this machine. */
   readonly systems: readonly string[] | undefined
-  /** Directories of this machine that are images. */
+  /** Local directories that are offered as images. */
   readonly images: readonly DeclaredImage[]
   /** Where a root pulls images from. */
   readonly registries: RegistryConfig
-  /** Of the finished jobs of this owner those that are built again on idle nodes, from 0 to 1. */
+  /** Fraction (0 to 1) of this coordinator's finished jobs that are rebuilt on idle nodes as an audit. */
   readonly auditShare: number
-  /** Of an owner: where the traces of its requests go. */
+  /** OTLP endpoint to which a coordinator exports request traces. */
   readonly otlp: string | undefined
-  /** Of an owner: how its nodes are divided among users. */
+  /** How a coordinator divides its nodes among users. */
   readonly shares: ShareConfig
-  /** Of a root: what it says to its mesh. */
+  /** The trust policy that a root publishes to its mesh. */
   readonly trust: TrustConfig
   /** The mesh-wide settings that were given explicitly. A root applies `MeshSettings`, which decides what they change. */
   readonly meshWide: SettingValues
   readonly log: { readonly level: Settings['log']['level']; readonly format: 'json' | 'pretty' }
   readonly drainDeadlineMs: number
-  /** Where machines are answered that start from the network; undefined: none are. */
+  /** Settings of the network boot server; undefined if it is disabled. */
   readonly boot:
     | { readonly address: string; readonly port: number; readonly loaders: string }
     | undefined
@@ -115,7 +114,7 @@ function bootOf({ listen, loaders }: FilledSettings['boot']): Config['boot'] {
   return { address: host, port, loaders }
 }
 
-/** Where a port is not named. */
+/** Default port of the network boot server. */
 const BOOT_PORT = 7422
 
 const withSlash = (url: string): string => (url.endsWith('/') ? url : `${url}/`)
@@ -194,7 +193,7 @@ export function configOf(
   }
 }
 
-/** What the schema has checked already. */
+/** Unwraps a value that the schema has already validated. */
 function checked<T>(value: T | undefined): T {
   if (value === undefined) throw new Error('the schema let a wrong value pass')
   return value

@@ -13,13 +13,13 @@ export const EndpointSettings = z.strictObject({
 })
 
 export interface EndpointConfig {
-  /** Paths; undefined behind a reverse proxy. */
+  /** Paths of the certificate and key; undefined behind a reverse proxy. */
   readonly tls: { readonly certificate: string; readonly key: string } | undefined
-  /** Clients on other machines need no TLS, although their tokens can then be read on the way. */
+  /** Whether remote clients may use plain HTTP, which exposes their tokens to eavesdropping. */
   readonly allowsPlain: boolean
 }
 
-/** Undefined for a node that is no endpoint. */
+/** Returns the endpoint configuration, or undefined if the node is not an endpoint. */
 export function endpointConfigOf(
   settings: z.infer<typeof EndpointSettings>,
 ): EndpointConfig | undefined {
@@ -28,7 +28,7 @@ export function endpointConfigOf(
   return enabled || plain || tls !== undefined ? { tls, allowsPlain: plain } : undefined
 }
 
-/** Why these settings, each of which is right, do not go together. */
+/** Returns an error message if the endpoint settings are inconsistent with each other. */
 export function endpointProblemOf(
   settings: z.infer<typeof EndpointSettings>,
   { hasHttp }: { readonly hasHttp: boolean },

@@ -65,7 +65,7 @@ export const HaSettings = z.strictObject({
   'root-key-file': File.describe('secret from which new roots derive one key'),
 })
 
-/** Paths, and a user name. */
+/** Credentials for etcd. All fields except `user` are file paths. */
 export interface EtcdAccess {
   readonly ca?: string | undefined
   readonly cert?: string | undefined
@@ -75,7 +75,7 @@ export interface EtcdAccess {
 }
 
 export interface HaConfig {
-  /** Origins. Where these or the prefix are not set, those of the last start count. */
+  /** Origins of the etcd members. If these or the prefix are unset, the values from the previous start apply. */
   readonly urls: readonly string[]
   readonly prefix: string | undefined
   readonly access: EtcdAccess

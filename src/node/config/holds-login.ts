@@ -1,6 +1,6 @@
-/** Secrets among settings: the URL of a mirror, an upstream or a collector may hold what logs in there. */
+/** Detects credentials embedded in the URL of a mirror, upstream cache or trace collector. */
 
-/** A user name counts without a password too: some servers take a token in its place. */
+/** Also matches a user name without a password, since some servers take a token as the user name. */
 const URL_WITH_LOGIN = /\bhttps?:\/\/(?:[^/?#"\n\\]|\\")+@/i
 
 /** Whether a setting's value, a flag or a whole configuration has a URL such as `https://user:password@mirror.lan/`. */

@@ -1,4 +1,4 @@
-/** `[[worker.image]]`: root file systems of this machine that builds may have. */
+/** The `[[worker.image]]` tables: local root file systems that builds may use as images. */
 import { isAbsolute } from 'node:path'
 import * as z from 'zod'
 import { imageNameOf, ImageReference } from '../../wire/images/image-reference.ts'
@@ -31,5 +31,5 @@ export const DeclaredImages = z
   .default([])
   .describe('images that this node has locally')
 
-/** Keys of one, for hints. */
+/** Valid keys of a `[[worker.image]]` table, for error hints. */
 export const IMAGE_KEYS: readonly string[] = Object.keys(DeclaredImage.shape)

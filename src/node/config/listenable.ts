@@ -2,7 +2,7 @@
 import { lookup } from 'node:dns/promises'
 import { MeshError, messageOf } from '../../base/errors.ts'
 
-/** The multiaddrs with IP addresses only. Throws MESH0104 for a name that has no address. */
+/** Resolves the host names in multiaddrs. Throws MESH0104 if a name does not resolve. */
 export async function listenable(multiaddrs: readonly string[]): Promise<string[]> {
   return Promise.all(multiaddrs.map(withAddress))
 }

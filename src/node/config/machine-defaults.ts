@@ -1,4 +1,4 @@
-/** Settings whose defaults hang on the machine and on each other: the data directory, the name, the roles. */
+/** Defaults that depend on the machine or on other settings: the data directory, node name and roles. */
 import { join, resolve } from 'node:path'
 import { SOCKET_FILE } from '../../wire/machines/node-file.ts'
 import { ROLES, type Role } from '../../wire/trust/roles.ts'
@@ -6,7 +6,7 @@ import type { ConfigIo, Env } from './config-io.ts'
 import { parseAbsolutePath } from './config-values.ts'
 import type { Settings } from './settings.ts'
 
-/** With all of them filled in; `allow` may stay open. */
+/** Settings with the machine-dependent defaults applied. `allow` may still be unset. */
 export type FilledSettings = Settings & {
   readonly node: { readonly data: string; readonly name: string; readonly roles: readonly Role[] }
 }
@@ -34,7 +34,7 @@ export function fillIn(
 }
 
 function defaultData(env: Env, io: ConfigIo): string {
-  // systemd gives a list with colons when a unit has several.
+  // systemd sets a colon-separated list if the unit has several state directories.
   const ofService = parseAbsolutePath(env['STATE_DIRECTORY']?.split(':')[0])
   if (ofService !== undefined) return ofService
   const dataHome = parseAbsolutePath(env['XDG_DATA_HOME'])
@@ -42,7 +42,7 @@ function defaultData(env: Env, io: ConfigIo): string {
   return io.isRoot ? '/var/lib/mesh' : join(io.home, '.local/share/mesh')
 }
 
-/** systemd makes this directory for the service of the machine, and gives it to the group that may use the node. */
+/** Returns a socket path in the runtime directory, which systemd creates for the group that may use the node. */
 function sharedSocketOfService(env: Env): string | undefined {
   const directory = parseAbsolutePath(env['RUNTIME_DIRECTORY']?.split(':')[0])
   return directory === undefined ? undefined : join(directory, SOCKET_FILE)

@@ -8,7 +8,7 @@ import { trustConfigOf, type TrustConfig } from './trust-settings.ts'
 const SECTIONS = ['trust', 'registries', 'audit'] as const
 const MeshWide = Settings.pick({ trust: true, registries: true, audit: true })
 
-/** Values as in the file, by names such as `trust.agree`. */
+/** Raw setting values, keyed by names such as `trust.agree`. */
 export type SettingValues = Readonly<Record<string, unknown>>
 
 export interface MeshWideConfig {
@@ -31,7 +31,7 @@ export const meshWideValuesOf = (
 
 export const MESH_WIDE_DEFAULTS = meshWideValuesOf(MeshWide.parse({}, { jitless: true }))
 
-/** Undefined if a name or a value is not known to this version. */
+/** Parses mesh-wide settings. Returns undefined if this version does not recognize a name or value. */
 export function meshWideConfigOf(values: SettingValues): MeshWideConfig | undefined {
   const tables: Record<string, SettingValues> = {}
   for (const [name, value] of Object.entries(values)) {
@@ -48,7 +48,7 @@ export function meshWideConfigOf(values: SettingValues): MeshWideConfig | undefi
   )
 }
 
-/** Equal for equal values. Lists of strings are sets. */
+/** Returns a short hash of a setting's value. Lists of strings are treated as sets. */
 export function digestOfValue(value: unknown): string {
   const isSet = Array.isArray(value) && value.every((one) => typeof one === 'string')
   return sha256(JSON.stringify(isSet ? [...new Set(value)].toSorted() : (value ?? null))).slice(

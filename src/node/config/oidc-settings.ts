@@ -1,4 +1,4 @@
-/** The tables `[[trust.oidc]]` of the root's configuration: which tokens of CI systems count, and for what. */
+/** The root's `[[trust.oidc]]` tables: which OIDC tokens from CI systems are accepted, and with what permissions. */
 import * as z from 'zod'
 import { parseDuration } from '../../base/units.ts'
 import { CacheName, CACHES_MAX, WriterName } from '../../wire/caches/caches.ts'
@@ -9,7 +9,7 @@ const RULES_MAX = 256
 const PATTERNS_MAX = 64
 export const VALID_MS_MAX = 24 * 3600_000
 
-/** The server at the URL decides whose tokens count, so plain HTTP is taken only on this machine. */
+/** Requires HTTPS except on loopback, since the issuer's server determines which tokens are trusted. */
 export function isIssuerUrl(text: string): boolean {
   if (!isHttpUrl(text)) return false
   const { protocol, hostname } = new URL(text)
@@ -29,7 +29,7 @@ const Rule = z.strictObject({
   audience: z.string().min(1).max(512).describe('the claim aud'),
   claims: z
     .record(z.string().max(256), z.union([Pattern, z.array(Pattern).min(1).max(PATTERNS_MAX)]))
-    // All repositories of a CI service share one issuer, and a job chooses its audience.
+    // Require a specific claim: all repositories of a CI service share an issuer, and any job can pick its audience.
     .refine(
       (claims) =>
         Object.values(claims).some((patterns) =>
@@ -70,7 +70,7 @@ const patternsOf = (claims: z.infer<typeof Rule>['claims']): OidcRule['claims'] 
     Object.entries(claims).map(([claim, patterns]) => [claim, [patterns].flat().map(String)]),
   )
 
-/** A rule without rights may match everybody, since it can only confine them. */
+/** A rule that may not match every repository of a CI service, unless it grants no permissions. */
 const ClosedRule = Rule.superRefine(({ name, issuer, claims, read, write, submit }, context) => {
   const claim = missingClaimOf(issuer, patternsOf(claims))
   if (claim === undefined || (!submit && read.length + write.length === 0)) return

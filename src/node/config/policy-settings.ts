@@ -1,4 +1,4 @@
-/** How much of a machine is for builds, as `[worker]`, `[worker.owner]` and `[[worker.window]]` say it. */
+/** Settings that limit how much of a machine builds may use: `[worker]`, `[worker.owner]` and `[[worker.window]]`. */
 import * as z from 'zod'
 import { formatDuration, parseDuration, parseSize, writeSize } from '../../base/units.ts'
 import { POLICIES, type PolicySettings, type PolicyWindow } from './policy.ts'
@@ -18,7 +18,7 @@ const IDLE_MS_MAX = 24 * 3600 * 1000
 const written = (isRight: (value: string) => boolean, form: string) =>
   z.string().max(64).refine(isRight, `expected ${form}`)
 
-/** As a text, or as the time that TOML has itself: `from = 09:00:00`. */
+/** Schema for a time of day, as a string or a TOML local time (`from = 09:00:00`). */
 const time = (isRight: (value: string) => boolean) =>
   z.preprocess(
     (value) => (value instanceof Date ? value.toISOString() : value),
@@ -86,13 +86,13 @@ export const Windows = z
   .default([])
   .describe('time windows with their own limits; the first match applies')
 
-/** For hints, by the path of the table in `[worker]`. */
+/** Valid keys of each subtable of `[worker]`, for error hints. */
 export const POLICY_KEYS: Readonly<Record<string, readonly string[]>> = {
   owner: Object.keys(OwnerSettings.shape),
   window: Object.keys(WindowSettings.shape),
 }
 
-/** Of settings that the schema has checked. */
+/** Converts validated `[worker]` settings into `PolicySettings`. */
 export function policyConfigOf(worker: {
   readonly policy: PolicySettings['name']
   readonly owner: z.infer<typeof OwnerSettings>
@@ -117,7 +117,7 @@ export function policyConfigOf(worker: {
   }
 }
 
-/** The tables of `mesh-node config check`: TOML with the same meaning. */
+/** Formats the policy as TOML lines for `mesh-node config check`. */
 export function shownPolicy({ owner, windows }: PolicySettings): string[] {
   return [
     '',

@@ -1,10 +1,8 @@
 /**
- * How much of a machine is for builds now. Pure: what was seen, and the time, go in; processors, memory and
- * a reason come out.
+ * Decides how many CPUs and how much memory builds may use now. A pure function of measurements and time.
  *
- * Less is given at once, more only after a while (FASTBuild's worker modes: up in 5 s, down twice as fast):
- * somebody who sits down waits for nothing, and what comes and goes does not make builds grow and shrink.
- * Our own builds are never the reason: readings leave them out.
+ * Capacity drops quickly and rises slowly (as in FASTBuild's worker modes: up in 5 s, down twice as fast), so a
+ * returning user does not wait and short load spikes cause no flapping. The measurements exclude mesh's own builds.
  */
 import type { Reading } from './reading.ts'
 import { windowAt, type LocalTime, type TimeWindow } from '../../base/week-hours.ts'
@@ -12,36 +10,36 @@ import { windowAt, type LocalTime, type TimeWindow } from '../../base/week-hours
 export const POLICIES = ['dedicated', 'proportional', 'when-idle', 'disabled'] as const
 export type PolicyName = (typeof POLICIES)[number]
 
-/** Hours with a policy or a limit of their own. */
+/** A time window with its own policy or CPU limit. */
 export interface PolicyWindow extends TimeWindow {
-  /** The most that builds get. */
+  /** Maximum number of CPUs for builds. */
   readonly cpus: number | undefined
   readonly policy: PolicyName | undefined
 }
 
 export interface PolicySettings {
   readonly name: PolicyName
-  /** What is left to builds while the machine's owner is there, or while it is busy with other things. */
+  /** Limits for builds while the workstation's user is active or other processes keep the machine busy. */
   readonly owner: {
     readonly cpus: number
     readonly memoryBytes: number | undefined
-    /** Without a touch for so long they are away. */
+    /** Time without input after which the user counts as idle. */
     readonly idleAfterMs: number
-    /** Builds go on as ever when the machine runs on its battery. */
+    /** Whether builds run unrestricted on battery power. */
     readonly isBatteryFine: boolean
   }
-  /** The first that holds counts. */
+  /** Time windows; the first match applies. */
   readonly windows: readonly PolicyWindow[]
 }
 
-/** What a person set with `mesh slots`. */
+/** A manual CPU limit set with `mesh slots`. */
 export interface Override {
   readonly cpus: number
-  /** By the clock of the node; null for until it is taken back. */
+  /** Expiry time by the node's clock; null if the override lasts until it is cleared. */
   readonly untilMs: number | null
 }
 
-/** All of the machine that may ever be for builds. */
+/** The maximum resources that builds may ever use on this machine. */
 export interface Machine {
   readonly cpus: number
   readonly memoryBytes: number
@@ -61,23 +59,23 @@ type Cause =
 
 export interface Decision {
   readonly policy: PolicyName
-  /** 0 to the machine's. */
+  /** Number of CPUs for builds, from 0 to the machine's total. */
   readonly cpus: number
   readonly memoryBytes: number
   readonly cause: Cause
-  /** For people; it may say another number of seconds at each step. */
+  /** Human-readable explanation. May contain a duration that changes on every evaluation. */
   readonly reason: string
 }
 
-/** What one step remembers for the next. */
+/** State carried between policy evaluations. */
 export interface PolicyState {
-  /** Processors that others use, smoothed; undefined while it is not known. */
+  /** Smoothed number of CPUs used by other processes; undefined if unknown. */
   readonly foreignCpus: number | undefined
-  /** Processors that are left by others. */
+  /** Whole number of CPUs that other processes leave free. */
   readonly level: number | undefined
   readonly levelAtMs: number
   readonly steppedAtMs: number
-  /** Until then it counts as busy, or as short of memory. */
+  /** Time until which the machine counts as busy. `tightUntilMs` is the equivalent for memory pressure. */
   readonly busyUntilMs: number
   readonly tightUntilMs: number
   readonly memoryBytes: number | undefined
@@ -102,21 +100,21 @@ export const FIRST_STATE: PolicyState = {
   memoryBytes: undefined,
 }
 
-/** From one change of the level to the next that raises it, and that lowers it. */
+/** Minimum time after a change before the CPU level may rise. `DOWN_MS` applies to lowering it. */
 export const UP_MS = 5000
 export const DOWN_MS = 2500
-/** Shares of the machine that others use from which it is busy, and below which it is not. */
+/** CPU usage by other processes at which the machine becomes busy. It stays busy down to `QUIET_SHARE`. */
 const BUSY_SHARE = 0.2
 const QUIET_SHARE = 0.15
-/** How long it stays quiet before it counts as that; no longer than the owner's time of absence. */
+/** How long load must stay low before the machine stops counting as busy. Capped at `idleAfterMs`. */
 const QUIET_MS = 60_000
-/** Shares of the time in which everything waits for memory. */
+/** Fraction of time with all tasks stalled on memory at which memory pressure starts. It ends below `EASY_STALL`. */
 const TIGHT_STALL = 0.1
 const EASY_STALL = 0.05
 const EASY_MS = 30_000
-/** Of the machine's memory: what is told of it changes by no less. */
+/** Smallest reported change in available memory, as a fraction of the machine's memory. */
 const MEMORY_STEP = 1 / 16
-/** A fraction of a processor that others use, or leave, costs or gives builds no whole one. */
+/** Hysteresis thresholds in CPUs, so that a small change in load does not remove or add a whole CPU. */
 const LESS_BELOW = 0.5
 const MORE_FROM = 0.9
 
@@ -127,7 +125,7 @@ export function step(
   const state = observe(before, input)
   const decision = decide(state, input)
   const { settings, override } = input
-  // Whatever is not measured is as it was set.
+  // Only load-based policies adjust memory; the others use the configured amount.
   const isMeasured = decision.policy === 'when-idle' || decision.policy === 'proportional'
   if (override !== undefined || !isMeasured) return { state, decision }
   const memoryBytes = memoryOf(state, input, decision.cause, settings)
@@ -156,7 +154,7 @@ function observe(before: PolicyState, input: PolicyInput): PolicyState {
   }
 }
 
-/** What rises is believed twice as fast as what falls. */
+/** Smooths the load exponentially, following increases twice as fast as decreases. */
 function smoothed(
   { foreignCpus: before, steppedAtMs }: PolicyState,
   seen: Reading['foreignCpus'],
@@ -168,7 +166,7 @@ function smoothed(
   return before + (seen - before) * (1 - Math.exp(-Math.max(0, nowMs - steppedAtMs) / settleMs))
 }
 
-/** Whole processors for builds, of `left` that others leave of all. */
+/** Converts `left`, the CPUs unused by other processes, into a whole number of CPUs for builds, with hysteresis. */
 function levelled(
   { level: before, levelAtMs }: PolicyState,
   left: number | undefined,
@@ -222,7 +220,7 @@ function byPolicy(policy: PolicyName, state: PolicyState, input: PolicyInput): G
 const leastOf = ({ settings, machine }: PolicyInput): number =>
   Math.min(machine.cpus, settings.owner.cpus)
 
-/** What holds for both policies that look at the machine. */
+/** Returns the battery or memory pressure limit, which applies to both load-based policies. */
 function restrictionOf(state: PolicyState, input: PolicyInput): Given | undefined {
   const cpus = leastOf(input)
   if (input.reading.isOnBattery === true && !input.settings.owner.isBatteryFine)
@@ -284,7 +282,7 @@ function proportional({ level, foreignCpus }: PolicyState, input: PolicyInput): 
   return { cpus, cause: 'share', reason: `CPUs not used by other processes (${used(foreignCpus)})` }
 }
 
-/** Of the machine's memory that is free, or the owner's limit; it is told anew only when it is another one by much. */
+/** Returns the memory for builds: free memory, capped by `[worker.owner]` when restricted. Ignores small changes. */
 function memoryOf(
   { memoryBytes: before }: PolicyState,
   { machine, reading }: PolicyInput,

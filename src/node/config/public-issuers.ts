@@ -1,6 +1,6 @@
 /** Recognises OIDC rules that anybody can satisfy with a repository of their own at a public CI service. */
 
-/** Anybody gets tokens from these issuers, for any audience. Each has the claim that identifies a repository for ever. */
+/** Public issuers, which give anyone a token for any audience, mapped to the claim with the permanent repository ID. */
 const ID_CLAIMS: ReadonlyMap<string, string> = new Map([
   ['https://token.actions.githubusercontent.com', 'repository_id'],
   ['https://gitlab.com', 'project_id'],
@@ -13,7 +13,7 @@ const CHOSEN =
 const OWNED = /^(?:sub|repository|(?:job_)?workflow_ref|project_path|namespace_path)$/
 const ANY_OWNER = /^(?:repo:|project_path:)?\*(?:[/:*]|$)/
 
-/** The claim that the rule should name, if it matches the repositories of strangers. */
+/** Returns the claim that a rule must add if it would match other people's repositories, or else undefined. */
 export function missingClaimOf(
   issuer: string,
   claims: Readonly<Record<string, readonly string[]>>,

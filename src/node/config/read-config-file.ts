@@ -1,4 +1,4 @@
-/** Which file the configuration is read from: the one that was named, else the first of the usual places. */
+/** Locates and reads the configuration file. */
 import { join, resolve } from 'node:path'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { homePath } from '../../base/home-path.ts'
@@ -7,7 +7,7 @@ import { ConfigFile } from './config-file.ts'
 import type { ConfigIo, Env } from './config-io.ts'
 import { parseAbsolutePath } from './config-values.ts'
 
-/** Where a configuration is looked for: the file that was named, relative to the working directory, or each of the usual ones. */
+/** Returns the candidate paths: the one from `--config` or MESH_CONFIG, the user's default and the system default. */
 export function configPlaces(
   flags: CommandLine['flags'],
   env: Env,
@@ -21,7 +21,7 @@ export function configPlaces(
   }
 }
 
-/** Undefined when none was named and none is there. Throws MESH0104 and MESH0201. */
+/** Reads the configuration file, or returns undefined if none was specified or found. Throws MESH0104 and MESH0201. */
 export function readConfigFile(
   flags: CommandLine['flags'],
   env: Env,

@@ -1,34 +1,31 @@
-/** What is seen of a machine at one moment: the input of the policies. What cannot be seen is said, never guessed. */
+/** A snapshot of a machine's load and user activity, the input to the worker policies. Unknown values are explicit. */
 
-/** Who is, or was last, at the machine. */
+/** The user who is, or most recently was, active at the machine. */
 export type Presence =
-  /** Somebody, who touched it so long ago; undefined where that cannot be told: then they count as there. */
+  /** A logged-in user. If `idleMs` is unknown, the user counts as active. */
   | {
       readonly kind: 'somebody'
       readonly who: string
-      /** `tty2`, `pts/3`, `wayland on seat0`. */
+      /** The user's terminal or seat, e.g. `tty2`, `pts/3` or `wayland on seat0`. */
       readonly where: string
       readonly idleMs: number | undefined
     }
   | { readonly kind: 'nobody' }
-  /** There is nothing that could tell. */
+  /** No source of user activity is available. */
   | { readonly kind: 'unknown' }
 
 export interface Reading {
   readonly presence: Presence
-  /** Processors of the machine, whoever uses them; undefined where they cannot be counted. */
+  /** Total number of CPUs on the machine; undefined if unknown. */
   readonly cpus: number | undefined
-  /**
-   * Processors that are used by anything but this node and its builds, on average since the last reading;
-   * `soon` at the first one, undefined where it cannot be known.
-   */
+  /** Average CPUs used by processes outside mesh since the last reading. `soon` on the first; undefined if unknown. */
   readonly foreignCpus: number | 'soon' | undefined
-  /** Share of the last ten seconds in which everything waited for memory, 0 to 1. */
+  /** Fraction (0 to 1) of the last ten seconds in which all tasks were stalled on memory. */
   readonly memoryStall: number | undefined
-  /** What builds could have of memory in all, with what they have now; may be negative. */
+  /** Total memory available to builds, including their current usage. May be negative. */
   readonly memoryBytes: number | undefined
   readonly isOnBattery: boolean | undefined
-  /** What could not be read and why, one line each. */
+  /** One line for each value that could not be read, with the reason. */
   readonly missing: readonly string[]
 }
 

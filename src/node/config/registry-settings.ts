@@ -8,7 +8,7 @@ const REGISTRIES_MAX = 64
 const REFRESH_MS_MIN = 1_000
 const REFRESH_MS_MAX = 30 * 24 * 3600 * 1000
 
-/** A host as in a reference, and perhaps the first parts of a repository's name. */
+/** Matches a registry host, optionally followed by a repository path prefix. */
 const PREFIX =
   /^(?=[^/]*[.:]|localhost(?:\/|$))[a-z0-9][a-z0-9.-]*(?::\d{1,5})?(?:\/[a-z0-9][a-z0-9_.-]*)*$/
 
@@ -65,9 +65,9 @@ export const RegistrySettings = z.strictObject({
 export interface RegistryConfig {
   /** Prefixes of `HOST/REPOSITORY`. */
   readonly allow: readonly string[] | 'any'
-  /** Origins. */
+  /** Origins of the registries that may have private addresses. */
   readonly internal: readonly string[]
-  /** The longest prefix first. */
+  /** Names of the secrets with registry credentials, longest prefix first. */
   readonly logins: readonly { readonly prefix: string; readonly secret: string }[]
   readonly refreshMs: number
 }

@@ -1,8 +1,7 @@
 /**
- * What a daemon is told at its start, from flags, environment and a TOML file.
+ * Resolves the daemon's startup configuration from flags, environment and a TOML file.
  *
- * Precedence: flag > environment > file > default; each value remembers where it came from. What changes
- * while a daemon runs is not here.
+ * Precedence: flag > environment > file > default. The source of each value is recorded.
  */
 import { resolve } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
@@ -20,11 +19,11 @@ import { meshWideValuesOf } from './mesh-wide.ts'
 import { SETTINGS, type SettingSpec } from './setting-table.ts'
 import { Settings } from './settings.ts'
 
-/** A setting as resolved, for people. */
+/** A resolved setting, prepared for display. */
 interface ShownSetting extends SettingSpec {
-  /** As it is written in TOML; undefined where no value is meant. */
+  /** The value in TOML syntax; undefined if unset. */
   readonly toml: string | undefined
-  /** `--flag`, `VARIABLE`, `FILE:LINE:COLUMN`, or `default`. */
+  /** Where the value came from: `--flag`, `VARIABLE`, `FILE:LINE:COLUMN` or `default`. */
   readonly source: string
 }
 
@@ -37,14 +36,14 @@ export interface Resolution {
   readonly problems: readonly MeshError[]
 }
 
-/** Whether a flag, a variable or the file gives the setting, which is named as in `node.name`. */
+/** Returns whether a setting such as `node.name` was set by a flag, a variable or the file. */
 export const isSaid = ({ settings }: Pick<Resolution, 'settings'>, name: string): boolean =>
   settings.some(({ section, key, source }) => `${section}.${key}` === name && source !== 'default')
 
-/** zod would compile a parser for each table, which takes longer than all parsing. */
+/** Disables Zod's parser compilation, which takes longer than parsing the settings once. */
 const ONCE = { jitless: true }
 
-/** All settings with their sources, and all problems. Throws MESH0201, and MESH0104 when the file cannot be read. */
+/** Resolves all settings and collects all problems. Throws MESH0201, or MESH0104 if the file cannot be read. */
 export function resolveConfig({ flags }: CommandLine, env: Env, io: ConfigIo): Resolution {
   const file = readConfigFile(flags, env, io)
   const fromFile = Settings.safeParse(withLists(withHome(file?.value ?? {}, io.home)), ONCE)
@@ -62,7 +61,7 @@ export function resolveConfig({ flags }: CommandLine, env: Env, io: ConfigIo): R
         value: withHome(override.value, io.home),
       })
   }
-  // With a broken file the rest is checked on top of the defaults.
+  // If the file is invalid, still validate flags and variables on top of the defaults.
   const base = fromFile.success ? fromFile.data : Settings.parse({})
   const parsed = Settings.safeParse(merge(base, overrides), ONCE)
   for (const issue of parsed.error?.issues ?? []) {
@@ -87,7 +86,7 @@ export function resolveConfig({ flags }: CommandLine, env: Env, io: ConfigIo): R
     Object.hasOwn(Object(Reflect.get(Object(file?.value), section)), key)
   const isDataFromFile = !overrides.has('node.data') && file !== undefined
   const resolved = fillIn(parsed.data, env, io, {
-    // A path in a file is meant relative to the file.
+    // A path in the configuration file is relative to that file.
     dataBase: isDataFromFile ? resolve(io.cwd, file.path, '..') : io.cwd,
   })
   return {
@@ -104,7 +103,7 @@ export function resolveConfig({ flags }: CommandLine, env: Env, io: ConfigIo): R
   }
 }
 
-/** A single value where a list is expected means the list of that value. */
+/** Wraps a single string in a list wherever the setting expects a list. */
 function withLists(value: unknown): unknown {
   if (typeof value !== 'object' || value === null) return value
   return Object.fromEntries(
@@ -125,7 +124,7 @@ function withLists(value: unknown): unknown {
 const isListed = (section: string, key: string): boolean =>
   SETTINGS.some((spec) => spec.section === section && spec.key === key && spec.isList !== undefined)
 
-/** Replaces `~` by the home directory in all values that are paths: no other value of a setting begins with it. */
+/** Expands a leading `~` in all strings. This is safe because only paths can start with it. */
 function withHome(value: unknown, home: string): unknown {
   if (typeof value === 'string') return homePath(value, home)
   if (Array.isArray(value)) return value.map((item) => withHome(item, home))
@@ -148,8 +147,7 @@ function overrideOf(
   env: Env,
 ): Override | undefined {
   const given = flags.get(flag)
-  // Services also read variables from files, and a file with Windows line ends leaves a carriage return at the end of
-  // each value.
+  // Strip the carriage return left by an environment file with Windows line endings.
   const fromEnv = env[variable]?.replace(/\r$/, '')
   const texts = given ?? (fromEnv ? [fromEnv] : undefined)
   const last = texts?.at(-1)
@@ -164,7 +162,7 @@ function overrideOf(
   return { source, text: JSON.stringify(last), value: isNumber ? Number(last) : (truth ?? last) }
 }
 
-/** Of unknown shape again: the schema looks at it next. */
+/** Applies the overrides. The result must be validated again. */
 function merge(settings: Settings, overrides: ReadonlyMap<string, Override>): unknown {
   const merged: Record<string, Record<string, unknown>> = {}
   for (const [section, values] of Object.entries(settings)) merged[section] = { ...values }
@@ -175,7 +173,7 @@ function merge(settings: Settings, overrides: ReadonlyMap<string, Override>): un
   return merged
 }
 
-/** JSON strings, numbers and lists are TOML as well. */
+/** Formats a value as TOML, relying on JSON strings and numbers being valid TOML. */
 export function tomlOf(value: unknown): string | undefined {
   return value === undefined
     ? undefined

@@ -1,4 +1,4 @@
-/** The settings that have a name on the command line and in the environment, in the order of the help. */
+/** The flag and environment variable of each setting, in the order of `--help`. */
 import type { Settings } from './settings.ts'
 
 /** One setting, and its names on the command line and in the environment. */
@@ -7,11 +7,11 @@ export interface SettingSpec {
   readonly key: string
   readonly flag: string
   readonly env: string
-  /** Placeholder of its value. */
+  /** Placeholder for the value in the help text. */
   readonly value: string
-  /** Given several times, or as one text with commas. */
+  /** Whether the setting is a list, given as repeated flags or comma-separated. */
   readonly isList?: true
-  /** True or false; the flag alone means true. */
+  /** Whether the setting is a boolean; the bare flag means true. */
   readonly isSwitch?: true
 }
 

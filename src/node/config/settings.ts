@@ -1,7 +1,6 @@
 /**
- * The schema of the configuration file: sections, keys, what each may hold, its default, one line about it.
- *
- * Flags and environment variables set the same values: which, is in setting-table.ts.
+ * The schema of the configuration file, with defaults and descriptions. setting-table.ts maps flags and environment
+ * variables to these settings.
  */
 import { isIPv4 } from 'node:net'
 import { isAbsolute } from 'node:path'
@@ -49,7 +48,7 @@ const KEEP_MS_MAX = 365 * 24 * 3600 * 1000
 const written = (isRight: (value: string) => boolean, form: string) =>
   z.string(`expected ${form}`).max(4096).refine(isRight, `expected ${form}`)
 
-/** A port alone is kept as it is understood, so that it is also shown so. */
+/** Schema for an address. A bare port is expanded to loopback here, so that it is also displayed that way. */
 const address = (isRight: (value: string) => boolean, form: string) =>
   z.string(`expected ${form}`).max(4096).overwrite(withLoopback).refine(isRight, `expected ${form}`)
 
@@ -58,7 +57,7 @@ const isBootAddress = (text: string): boolean => {
   return isIPv4(host) && host !== '0.0.0.0' && !isLoopback(host)
 }
 
-/** `/build` is what a build sees there, which a check is not in. */
+/** Rejects paths under `/build`, where a build sees its own directory instead of the host's files. */
 const isCheckPath = (path: string): boolean =>
   isAbsolute(path) && !path.includes('\0') && !/^\/build(?:\/|$)/.test(path)
 

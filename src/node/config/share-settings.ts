@@ -1,4 +1,4 @@
-/** The section `[shares]` of the configuration: how an owner divides its nodes among users. */
+/** The `[shares]` configuration section: how a coordinator divides its nodes among users. */
 import * as z from 'zod'
 import { parseDuration } from '../../base/units.ts'
 
@@ -46,7 +46,7 @@ export const ShareSettings = z.strictObject({
 })
 export type ShareSettings = z.infer<typeof ShareSettings>
 
-/** Shares as the scheduler takes them. */
+/** Fair-share settings in the form that the scheduler uses. */
 export interface ShareConfig {
   readonly halfLifeMs: number
   readonly groups: readonly {
@@ -62,5 +62,5 @@ export function shareConfigOf({ 'half-life': halfLife, group }: ShareSettings): 
   return { halfLifeMs, groups: group }
 }
 
-/** Keys of a group, for hints. */
+/** Valid keys of a `[[shares.group]]` table, for error hints. */
 export const GROUP_KEYS: readonly string[] = Object.keys(ShareGroup.shape)

@@ -1,4 +1,4 @@
-/** The section `[trust]` of the configuration: what the root of a mesh says to all of its members. */
+/** The `[trust]` configuration section: the policy that the root publishes to all members. */
 import * as z from 'zod'
 import { parseDuration } from '../../base/units.ts'
 import { VERIFY_MAX } from '../../wire/jobs/derivation.ts'
@@ -65,7 +65,7 @@ export interface TrustConfig {
     readonly vm?: Pick<VmPolicy, 'members' | 'tags'>
   }
   readonly certificateMs: number
-  /** A store node needs one of these to hold caches; empty allows all. */
+  /** Tags of which a store node needs at least one to hold caches. Empty allows all store nodes. */
   readonly cacheTags: readonly string[]
   readonly oidc: readonly OidcRule[]
 }

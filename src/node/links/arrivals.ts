@@ -1,27 +1,27 @@
 /**
- * Connections that have come in and were not greeted yet: strangers, as far as is known.
+ * Admission control for inbound connections that have not completed the handshake. No I/O.
  *
- * A handshake costs this node milliseconds and the other end next to nothing, so those of one address are counted.
- * Whoever is welcome gets the price back: a whole site that comes back at once pays nothing in the end. Pure.
+ * A handshake costs this node milliseconds and the dialer almost nothing, so handshakes are rate-limited per address.
+ * Accepted peers are refunded, so a whole site can reconnect at once.
  */
 import { networkOf } from '../../base/network-of.ts'
 import { TokenBuckets } from '../../base/token-bucket.ts'
 
-/** Of one address: as many as come at once from behind one NAT, then a few a second for those who are refused. */
+/** Handshake rate limit per address. The burst allows for many nodes behind one NAT. */
 const HANDSHAKES = { perSecond: 10, burst: 200 }
-/** Of one peer: who comes back more often pays although it is welcome. */
+/** Refund rate limit per peer. A peer that reconnects more often is charged even if it is accepted. */
 const RETURNS = { perSecond: 0.2, burst: 16 }
 export const ARRIVALS_MAX = 200
-/** One that takes longer makes room where there is none. */
+/** Time after which an unfinished handshake may be dropped for a new connection, if `ARRIVALS_MAX` is reached. */
 const GREETED_WITHIN_MS = 2_000
 
 export class Arrivals<C extends object> {
   readonly #handshakes = new TokenBuckets(HANDSHAKES)
   readonly #returns = new TokenBuckets(RETURNS)
-  /** Oldest first. */
+  /** Connections with a pending handshake, oldest first. */
   readonly #open = new Map<C, { readonly network: string; readonly sinceMs: number }>()
 
-  /** Whether one more may try to be greeted; calls `drop` with one that has to go for it. */
+  /** Returns whether the connection may start a handshake. Calls `drop` with any connection evicted to admit it. */
   admit(connection: C, address: string, nowMs: number, drop: (oldest: C) => void): boolean {
     const network = networkOf(address)
     if (this.#handshakes.waitMs(network, nowMs) > 0) return false
@@ -37,7 +37,7 @@ export class Arrivals<C extends object> {
     return true
   }
 
-  /** The peer at its other end belongs here. */
+  /** Records that the peer was accepted, and refunds its handshake. */
   welcomed(connection: C, peerId: string, nowMs: number): void {
     const arrival = this.#open.get(connection)
     if (arrival !== undefined && this.#returns.take(peerId, nowMs) === 0)
@@ -45,7 +45,7 @@ export class Arrivals<C extends object> {
     this.#open.delete(connection)
   }
 
-  /** It has ended, or was sent away. */
+  /** Forgets a connection that was closed or rejected. */
   left(connection: C): void {
     this.#open.delete(connection)
   }

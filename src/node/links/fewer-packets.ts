@@ -4,30 +4,30 @@
  */
 import type { MessageStream, StreamMuxerFactory } from '@libp2p/interface'
 
-/** A larger message costs more to copy than its pieces cost to write. */
+/** Maximum size of a coalesced write. Above it, copying costs more than separate writes. */
 const JOINED_BYTES_MAX = 16 * 1024
 
 /** The header of a yamux frame: version, type, u16 flags, u32 stream, u32 length. */
 const HEADER_BYTES = 12
 const WINDOW_UPDATE = 1
-/** A stream's window is at least 256 KiB, so a sender never waits for an update that is held back. */
+/** Maximum deferred window update. Far below the minimum window of 256 KiB, so senders never stall. */
 const HELD_BYTES_MAX = 32 * 1024
-/** Streams with a held update. At this number all updates are sent, so those of closed streams do not pile up. */
+/** Number of streams with deferred updates at which all are flushed, so that closed streams do not accumulate. */
 const HELD_STREAMS_MAX = 64
 
-/** The connection with another `send`. All else is done by the connection itself. */
+/** Returns a proxy of the connection that overrides only `send`. */
 function withSend(connection: MessageStream, send: MessageStream['send']): MessageStream {
   return new Proxy(connection, {
     get(target, key) {
       if (key === 'send') return send
       const value: unknown = Reflect.get(target, key)
-      // An own function, such as `log`, is no method and has properties.
+      // Do not bind own function properties such as `log`: binding would drop their properties.
       return typeof value === 'function' && !Object.hasOwn(target, key) ? value.bind(target) : value
     },
   })
 }
 
-/** For the connection below the encryption: the pieces of a small message are written together. */
+/** Wraps the raw connection (below encryption) to write the pieces of a small message together. */
 export function withJoinedWrites(connection: MessageStream): MessageStream {
   return withSend(connection, (data) =>
     connection.send(data.byteLength > JOINED_BYTES_MAX ? data : data.subarray()),
@@ -39,7 +39,7 @@ export function withFewerWindowUpdates(muxer: StreamMuxerFactory): StreamMuxerFa
   return {
     protocol: muxer.protocol,
     createStreamMuxer(connection) {
-      /** Bytes by stream. */
+      /** Deferred window bytes, by stream ID. */
       const held = new Map<number, number>()
       const release = (stream: number, bytes: number): void => {
         const frame = Buffer.alloc(HEADER_BYTES)
@@ -53,7 +53,7 @@ export function withFewerWindowUpdates(muxer: StreamMuxerFactory): StreamMuxerFa
         if (!(data instanceof Uint8Array) || data.byteLength !== HEADER_BYTES)
           return connection.send(data)
         const header = new DataView(data.buffer, data.byteOffset, HEADER_BYTES)
-        // Flags open and close streams.
+        // Never defer frames with flags, which open and close streams.
         if (header.getUint8(1) !== WINDOW_UPDATE || header.getUint16(2) !== 0)
           return connection.send(data)
         const stream = header.getUint32(4)

@@ -13,19 +13,19 @@ import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
 
 const HEAD_BYTES = 4
 /**
- * The most that is handed to the stream at a time. Measured in 256 KiB frames over noise: 8.2 CPU s/GB,
- * against 9.7 with 64 KiB; the connection carries other streams, so not more.
+ * Maximum size of one write, kept small because other streams share the connection. Measured with 256 KiB frames over
+ * Noise: 8.2 CPU s/GB, against 9.7 with 64 KiB writes.
  */
 const SEND_BYTES_MAX = 256 * 1024
-/** Frames up to this size leave together, in one copy; larger ones as they are (a copy costs 1.5 s/GB). */
+/** Frames are copied into one buffer up to this size. Larger frames are not copied, which would cost 1.5 s/GB. */
 const COPY_BYTES_MAX = 64 * 1024
-/** Reading pauses when this much waits for the reader; the window of the stream (libp2p-host.ts) may still come. */
+/** Buffered bytes at which reading pauses. Up to one stream window (libp2p-host.ts) may still arrive. */
 const READ_HIGH_WATER_BYTES = 1024 * 1024
-/** A frame that waits counts as this much more than its body, so that empty ones are bounded as well. */
+/** Overhead counted for each buffered frame, so that empty frames are bounded too. */
 const FRAME_OVERHEAD_BYTES = 64
 /** The first allocation for a body, whatever length is announced. */
 const BODY_FIRST_BYTES = 256 * 1024
-/** Unsent frames of senders that do not wait: this many times the largest frame, then the channel is closed. */
+/** Send buffer limit, in multiples of the maximum frame size. Exceeding it closes the channel. */
 const UNSENT_FRAMES_MAX = 16
 
 interface UnsentFrame {
@@ -34,24 +34,24 @@ interface UnsentFrame {
   readonly reject: (error: Error) => void
 }
 
-/** What others have to do with the reading. */
+/** Hooks for pacing and accounting reads. */
 export interface FrameReading {
-  /** Calls back when the peer may be listened to again. Without it all that has come is read at once. */
+  /** Calls back when the next frame may be delivered. If absent, frames are delivered immediately. */
   readonly nextTurn?: (callback: () => void) => void
-  /** Told of each frame that was read. */
+  /** Called for each frame that is read. */
   readonly onRead?: (sizeBytes: number) => void
 }
 
 interface FrameStreamDeps extends FrameReading {
   readonly stream: Stream
   readonly log: Logger
-  /** Ends the connection of the stream. */
+  /** Closes the stream's underlying connection. */
   readonly hangUp?: () => void
 }
 
 /**
- * Owns the stream from now on. Frames that arrive wait, up to the limits above, until somebody reads.
- * A frame that is sent may be read later: its bytes must not change after that.
+ * Wraps the stream in a channel and takes ownership of it. Incoming frames are buffered until read. Callers must not
+ * modify a frame after sending it, since it may not have been copied.
  */
 export function frameStream(
   deps: FrameStreamDeps,
@@ -76,20 +76,20 @@ class FrameStream implements FrameChannel {
   #unsentBytes = 0
   #isSending = false
 
-  /** The head of the frame that is arriving, then its body. */
+  /** Length prefix of the frame being received. */
   readonly #head = Buffer.alloc(HEAD_BYTES)
   #headBytes = 0
   #body: Buffer | undefined
   #bodyBytes = 0
   #bodyLength = 0
 
-  /** Whole frames in order of arrival, then those before them in reverse: a long array is slow to shift(). */
+  /** Received frames. Forms a two-stack queue with `#framesReversed`, since shift() is slow on long arrays. */
   #frames: Uint8Array[] = []
   #framesReversed: Uint8Array[] = []
   #framesBytes = 0
   #reader: ((frame: Uint8Array | undefined) => void) | undefined
   #isResuming = false
-  /** A frame was read in this turn of the peer; the others wait for the next. */
+  /** Whether a frame was delivered in the peer's current turn, so that the next frame must wait. */
   #hasHadTurn = false
 
   constructor(
@@ -110,7 +110,7 @@ class FrameStream implements FrameChannel {
       protocol: stream.protocol,
     })
     stream.addEventListener('message', this.#onMessage)
-    // The end of the remote's writing, and the unconditional end. No half-open channel: either ends both ways.
+    // Channels are never half-open: either event closes both directions.
     stream.addEventListener('remoteCloseWrite', this.#onEnd)
     stream.addEventListener('close', this.#onEnd)
     if (stream.status !== 'open' || stream.remoteWriteStatus === 'closed') this.#onEnd()
@@ -133,7 +133,7 @@ class FrameStream implements FrameChannel {
         })
       } else if (!this.#isSending) {
         this.#isSending = true
-        // At the end of this tick, so that many small frames become one send.
+        // Defer sending, so that many small frames become one write.
         setImmediate(() => void this.#sendAll())
       }
     })
@@ -151,7 +151,7 @@ class FrameStream implements FrameChannel {
     this.#frames = []
     this.#framesReversed = []
     this.#framesBytes = 0
-    // What waits in a paused stream is not wanted any more.
+    // Discard data that is still buffered in a paused stream.
     this.#stream.removeEventListener('message', this.#onMessage)
     this.#end()
     this.#release()
@@ -169,7 +169,7 @@ class FrameStream implements FrameChannel {
     this.#deliver()
   }
 
-  /** False once the peer broke the protocol. */
+  /** Parses a chunk into frames. Returns false on a protocol violation. */
   #parse(chunk: Uint8Array): boolean {
     for (let at = 0; at < chunk.byteLength;) {
       if (this.#headBytes < HEAD_BYTES) {
@@ -197,7 +197,7 @@ class FrameStream implements FrameChannel {
     return true
   }
 
-  /** Grows with what came, not with what was announced. */
+  /** Appends to the frame body. The buffer grows with the bytes received, not with the announced length. */
   #append(part: Uint8Array): void {
     let body = this.#body
     assert(body !== undefined)
@@ -224,11 +224,11 @@ class FrameStream implements FrameChannel {
   #deliver(): void {
     const reader = this.#reader
     if (reader === undefined) return
-    // The end needs no turn, but it comes after all frames.
+    // Wait for the peer's next turn, unless only the end of the stream is left to deliver.
     if (this.#hasHadTurn && (this.#isOpen || this.#framesBytes > 0)) return
     if (this.#framesReversed.length === 0) {
       if (this.#frames.length === 0) this.#resume()
-      // What resume() brought may have been delivered by now.
+      // resume() may have delivered a frame synchronously.
       if (this.#reader === undefined) return
       this.#framesReversed = this.#frames.toReversed()
       this.#frames = []
@@ -259,14 +259,14 @@ class FrameStream implements FrameChannel {
     if (this.#stream.readStatus === 'readable') this.#stream.pause()
   }
 
-  /** Takes what waits in the stream, also after it was closed. */
+  /** Resumes the stream to drain its buffer, even if it is already closed. */
   #resume(): void {
     if (this.#stream.readStatus !== 'paused') return
     this.#isResuming = true
     try {
       this.#stream.resume()
     } catch (error) {
-      // It has given all that it had, and cannot ask for more: its connection has ended.
+      // The buffer is drained, but the stream cannot request more data because its connection has closed.
       this.#log.debug({ err: error }, 'reading ended')
       this.#onEnd()
     }
@@ -297,7 +297,7 @@ class FrameStream implements FrameChannel {
     }
   }
 
-  /** The next frame, and those after it that fit into the same send. */
+  /** Dequeues the next frame, plus following frames that fit into the same write. */
   #takeBatch(): UnsentFrame[] {
     let count = 0
     let bytes = 0
@@ -323,7 +323,7 @@ class FrameStream implements FrameChannel {
         if (isClosed) reject(this.#closedError())
         else resolve()
       }
-      // The stream sends what it holds in a microtask after `drain`, and may be full again then.
+      // The stream flushes its buffer in a microtask after `drain`, and may then be full again.
       const later = (): void => queueMicrotask(check)
       stream.addEventListener('drain', later)
       stream.addEventListener('close', check)
@@ -331,10 +331,10 @@ class FrameStream implements FrameChannel {
     })
   }
 
-  /** In a microtask: a last chunk may come in the same step as the end. */
+  /** Ends the channel in a microtask, since a last chunk may arrive in the same tick as the close event. */
   readonly #onEnd = (): void => queueMicrotask(() => this.#end())
 
-  /** What has arrived stays readable. */
+  /** Closes the channel. Frames already received remain readable. */
   #end(): void {
     if (!this.#isOpen) return
     this.#isOpen = false
@@ -349,10 +349,7 @@ class FrameStream implements FrameChannel {
     this.close()
   }
 
-  /**
-   * Resets the stream. Not its `close()`: a half-closed stream lives until the peer agrees. All that was
-   * sent is with the muxer by then.
-   */
+  /** Resets the stream; `close()` would leave it half-open until the peer closes too. The muxer has all sent data. */
   #release(): void {
     this.#stream.abort(new Error('the channel has ended'))
   }
@@ -363,7 +360,7 @@ class FrameStream implements FrameChannel {
   }
 }
 
-/** The frames with their heads, in pieces of at most SEND_BYTES_MAX. */
+/** Yields the length-prefixed frames in pieces of at most `SEND_BYTES_MAX`. */
 function* pieces(frames: readonly Uint8Array[]): Generator<Uint8Array> {
   const parts = frames.flatMap((frame) => [head(frame.byteLength), frame])
   const bytes = parts.reduce((sum, { byteLength }) => sum + byteLength, 0)

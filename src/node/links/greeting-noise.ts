@@ -1,6 +1,6 @@
 /**
- * Noise, and behind it the first words of both ends: a connection is there for the rest of libp2p only after
- * each has looked at what the other may do. A stranger gets a refusal, and no stream.
+ * Noise encryption followed by mesh's membership handshake. libp2p gets the connection only after each end has
+ * authorized the other, so a non-member can never open a stream.
  */
 import type {
   ConnectionEncrypter,
@@ -19,35 +19,35 @@ import {
 } from '../../wire/trust/greeting.ts'
 import { withJoinedWrites } from './fewer-packets.ts'
 
-/** The other end of a connection, which has proved its key. */
+/** The remote end of a connection, authenticated by Noise. */
 export interface OtherEnd {
   readonly peerId: string
-  /** Multiaddr as the connection shows it. */
+  /** The connection's remote multiaddr. */
   readonly address: string
 }
 
-/** Who decides about connections. */
+/** Creates and checks handshake messages, and so decides which connections are accepted. */
 export interface Greeter {
-  /** What this node says to whom it has dialled. Throws where it has nothing to say to that one. */
+  /** Returns the handshake to send to a dialled peer. Throws if this node must not talk to that peer. */
   greet(to: OtherEnd): Greeting
-  /** Judges what a dialled peer answers. Throws the error that ends the connection. */
+  /** Checks the dialled peer's response. Throws to close the connection. */
   heard(answer: GreetingAnswer, from: OtherEnd): void | Promise<void>
-  /** The answer to a peer that has dialled; only after a welcome the connection stays. Never throws. */
+  /** Responds to an inbound handshake. Any response but a welcome closes the connection. Never throws. */
   answer(greeting: Greeting, from: OtherEnd): Promise<GreetingAnswer>
 }
 
-/** A refusal is given so long to arrive before its connection is cut. */
+/** Time allowed for a refusal to reach the peer before the connection is closed. */
 const LAST_WORD_MS = 1_000
 
 export interface GreetingNoiseDeps {
   readonly noise: ConnectionEncrypter
   readonly lpStream: typeof lpStream
   readonly greeter: Greeter
-  /** Told of each connection, whoever dialled it, before anything is said on it. */
+  /** Called for each inbound and outbound connection before the handshake. */
   readonly onConnection?: (connection: MessageStream) => void
-  /** libp2p keeps only the message of an error: whoever dials finds the error itself by that. */
+  /** Receives handshake errors. libp2p keeps only the message, so the dialer uses it to look up the original error. */
   readonly onRefused: (error: MeshError) => void
-  /** Told of each peer that has dialled and is welcome: by which connection it came, and what its streams are on. */
+  /** Called for each accepted inbound peer, with its raw and its encrypted connection. */
   readonly onWelcome?: (
     peerId: string,
     by: { readonly arrived: MessageStream; readonly secured: MessageStream },
@@ -56,7 +56,7 @@ export interface GreetingNoiseDeps {
 }
 
 export class GreetingNoise implements ConnectionEncrypter {
-  /** Not `/noise`: whoever speaks only that would wait for a muxer. */
+  /** A custom protocol ID, since a plain `/noise` peer would expect a muxer instead of the handshake. */
   readonly protocol = '/mesh/noise/1'
   readonly #deps: GreetingNoiseDeps
 
@@ -106,7 +106,7 @@ export class GreetingNoise implements ConnectionEncrypter {
       })
       return greeted
     }
-    // The other end hangs up when it has read that.
+    // The peer closes the connection once it has read the refusal.
     await Promise.race([sleep(LAST_WORD_MS), words.read(options).catch(() => undefined)])
     throw new Error('the peer was sent away')
   }

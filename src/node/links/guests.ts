@@ -1,6 +1,6 @@
 /**
- * Those who dial this node. Each of them may be hostile, members too, so each has its bounds: connections, streams,
- * and how much of this thread's time is spent on what it sends. What it has over them is its own loss alone.
+ * Per-peer limits on inbound connections, streams and main thread time. Any peer may be hostile, even a member, and
+ * exceeding a limit affects only that peer.
  */
 import type {
   Connection,
@@ -18,17 +18,17 @@ import { Arrivals } from './arrivals.ts'
 import type { FrameReading } from './frame-stream.ts'
 import { PacedMuxer, type PacedMuxerDeps } from './paced-muxer.ts'
 
-/** One that is not admitted is held for so long, and then tried again: who dials in a loop goes no faster than that. */
+/** How long a rate-limited connection is held before a second admission check. This slows peers that dial in a loop. */
 const HELD_MS = 2_000
-/** Those beyond are sent away at once. */
+/** Maximum number of held connections; further ones are rejected immediately. */
 export const HELD_MAX = 1_000
-/** Of one peer; a further one ends its oldest, which it may have lost without a word. */
+/** Maximum number of inbound connections per peer. The oldest, which may be silently dead, is closed. */
 const CONNECTIONS_PER_PEER_MAX = 8
-/** Of this thread's time for one peer: a tenth, and a second at once after a rest. */
+/** Main thread time budget per peer, in milliseconds: 10% of the thread, with a burst of one second. */
 const PEER_SHARE = { perSecond: 100, burst: 1_000 }
-/** What it may use beyond that for each job that it has finished; it needs a third of that (bench/noop.bench.ts). */
+/** Extra time budget for each job that a peer finishes; three times the measured cost (bench/noop.bench.ts). */
 const MS_PER_JOB = 10
-/** What it takes to receive a byte, measured in frames of 256 KiB: 1.3 to 1.6 ms/MiB. */
+/** CPU cost of receiving a byte. Measured with 256 KiB frames: 1.3 to 1.6 ms/MiB. */
 const MS_PER_BYTE = 1.5 / 2 ** 20
 
 export class Guests {
@@ -50,7 +50,7 @@ export class Guests {
     this.#shares = new TimeShares({ clock, exactMs, threadMs }, PEER_SHARE, options.weightOf)
   }
 
-  /** Decides before the handshake. */
+  /** Admits or denies inbound connections before the handshake. */
   readonly gater: ConnectionGater = {
     denyInboundConnection: async (connection) => {
       if (this.#admit(connection)) return false
@@ -83,7 +83,7 @@ export class Guests {
     return this.#muxer
   }
 
-  /** A peer was greeted: it came by one stream of bytes, and its own streams will be on the other. */
+  /** Starts pacing an accepted peer. `arrived` is its raw connection and `secured` the encrypted one. */
   welcome(
     peerId: string,
     { arrived, secured }: { readonly arrived: MessageStream; readonly secured: MessageStream },
@@ -92,14 +92,14 @@ export class Guests {
     this.#muxer?.pace(secured, peerId)
   }
 
-  /** Of the connections of one peer, oldest first, ends what is over the limit. */
+  /** Closes a peer's oldest inbound connections above the limit. `connections` must be ordered oldest first. */
   limit(connections: readonly Connection[]): void {
     const dialled = connections.filter(({ direction }) => direction === 'inbound')
     for (const connection of dialled.slice(0, -CONNECTIONS_PER_PEER_MAX))
       connection.abort(new Error('this peer has dialled again and again'))
   }
 
-  /** False where the peer has so many streams of the protocol already. */
+  /** Registers a stream. Returns false if the peer already has `streamsMax` streams of this protocol. */
   takes(channel: FrameChannel, protocol: string, streamsMax: number): boolean {
     const key = `${protocol} ${channel.remotePeer}`
     const count = this.#streams.get(key) ?? 0
@@ -113,14 +113,14 @@ export class Guests {
     return true
   }
 
-  /** The peer has finished jobs for this node: what it says of them is not for its account. */
+  /** Credits the peer's time budget for jobs that it has finished. */
   worked(peerId: string, jobCount: number): void {
     this.#shares.forgive(peerId, jobCount * MS_PER_JOB)
   }
 
   /**
-   * How the frames of a stream are read: those that a guest sends of its own accord take turns, and what it was
-   * asked for is not for its account. Nothing of that for a peer that this node has dialled.
+   * Returns the read hooks for a stream. Streams that the peer opened are paced; data on streams that this node opened
+   * is not charged to the peer. Outbound connections are not limited.
    */
   readingOf({ direction, remotePeer }: Connection, stream: Stream): FrameReading {
     if (direction === 'outbound') return {}

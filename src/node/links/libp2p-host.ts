@@ -23,33 +23,33 @@ import { ARRIVALS_MAX } from './arrivals.ts'
 import { Guests, HELD_MAX } from './guests.ts'
 import { LostAddresses, ownAddresses } from './lost-addresses.ts'
 
-/** How long the addresses of this machine are taken for the same. */
+/** How long the listen addresses are cached. */
 const ADDRESSES_MS = 2_000
-/** One address gets this long: TCP, noise, muxer. */
+/** Timeout for dialling one address, including TCP, Noise and muxer setup. */
 const DIAL_MS_MAX = 5_000
-/** A stream on an existing connection that takes longer means that the connection is dead. */
+/** Timeout for opening a stream on an existing connection, after which the connection counts as dead. */
 const STREAM_MS_MAX = 5_000
 const HANG_UP_MS_MAX = 1_000
-/** Streams of one protocol that this end opens on one connection. libp2p resets those over a limit silently. */
+/** Maximum number of outbound streams per protocol and connection. libp2p silently resets any beyond it. */
 const OUTBOUND_STREAMS_MAX = 64
-/** libp2p takes 5 new connections a second from one host, which resets the nodes behind one NAT after a restart. */
+/** Raises libp2p's default of 5 connections per second and host, which rejects nodes behind one NAT after a restart. */
 const INBOUND_PER_HOST_PER_SECOND_MAX = 200
-/** Streams of all protocols that a peer may have on one connection, those that were not negotiated yet included. */
+/** Maximum number of inbound streams per connection, including streams whose protocol is not yet negotiated. */
 const INBOUND_STREAMS_MAX = 256
 /**
- * Windows grow up to this, from the 256 KiB that yamux fixes. It must stay below the read buffer, else a
- * paused stream is reset. A stream moves at most one window per round trip: 20 MB/s at 50 ms.
+ * Maximum stream window; yamux starts at 256 KiB. Must stay below the read buffer size, or a paused stream is reset. A
+ * stream moves at most one window per round trip: 20 MB/s at 50 ms.
  */
 const STREAM_WINDOW_BYTES_MAX = 1024 * 1024
 const READ_BUFFER_BYTES_MAX = 4 * 1024 * 1024
 
 export interface Host extends AsyncDisposable {
   readonly peerId: string
-  /** Multiaddrs with /p2p/<id> at the end; empty when it does not listen. */
+  /** Returns the listen multiaddrs, each ending in /p2p/<id>. */
   listenAddresses(): readonly string[]
   /**
-   * Every accepted stream of the protocol as a channel; `accept` owns it. One peer may have `streamsMax` of them. With
-   * `isOnlyOne` it begins a new one only after it has lost the one before.
+   * Passes each inbound stream of the protocol to `accept`, which takes ownership. A peer may have `streamsMax`
+   * streams. With `isOnlyOne`, a new stream means that the peer has lost its older connections, which are closed.
    */
   handle(
     protocol: string,
@@ -57,9 +57,8 @@ export interface Host extends AsyncDisposable {
     accept: (channel: FrameChannel) => void,
   ): Promise<void>
   /**
-   * Opens a channel to a peer: over an existing connection, whoever dialled it, else by dialling the
-   * addresses in turn. Throws what either end says when it does not admit the other (MESH0110 to MESH0123),
-   * else MESH0120 with each address and its own result.
+   * Opens a channel over any existing connection to the peer, or else dials the addresses in turn. Throws MESH0110 to
+   * MESH0123 if either end rejects the other, and otherwise MESH0120 with the error for each address.
    */
   open(
     target: { readonly peerId?: string; readonly addresses: readonly string[] },
@@ -67,13 +66,13 @@ export interface Host extends AsyncDisposable {
     options: { readonly frameBytesMax: number; readonly signal: AbortSignal },
   ): Promise<FrameChannel>
   isConnected(peerId: string): boolean
-  /** The peer has finished so many jobs for this node, and may use more of its time for that. */
+  /** Credits the peer's time budget for jobs that it has finished. */
   worked(peerId: string, jobCount: number): void
   /** Closes all connections with the peer. */
   hangUp(peerId: string): Promise<void>
-  /** The same without a word, for a peer that may not answer. */
+  /** Aborts all connections with the peer without a graceful close, for a peer that may be unresponsive. */
   cut(peerId: string): void
-  /** Once per heartbeat: hangs up on who is not welcome any more, and where this machine has lost its address. */
+  /** Closes connections whose peer is no longer admitted or whose local address is gone. Call on each heartbeat. */
   beat(): void
 }
 
@@ -82,23 +81,23 @@ export interface HostOptions {
   readonly privateKeySeed: Uint8Array
   /** Multiaddrs; empty for a node that only dials. */
   readonly listen: readonly string[]
-  /** Asked about each connection, dialled ones as well, before there can be a stream on it. */
+  /** Authorizes every inbound and outbound connection before any stream is opened. */
   readonly greeter: Greeter
   readonly connectionsMax: number
-  /** Whether a peer that was welcome still is; where it is left out all are. */
+  /** Returns whether a previously accepted peer is still admitted. Defaults to true. */
   readonly isWelcome?: (peerId: string) => boolean
-  /** Those with a weight of 2 may have twice as much of this node's time as others; 1 where it is left out. */
+  /** Returns the multiplier for a peer's share of this node's time. Defaults to 1. */
   readonly weightOf?: (peerId: string) => number
 }
 
 interface HostDeps {
   readonly log: Logger
   readonly clock: Clock
-  /** Default: those of the interfaces of this machine. */
+  /** Returns the local IP addresses. Defaults to reading the network interfaces. */
   readonly ownAddresses?: () => readonly string[]
 }
 
-/** The seed and the public key. libp2p would derive the second in JavaScript, which takes a tenth of a second. */
+/** Concatenates the seed and the public key, which libp2p would take 100 ms to derive in JavaScript. */
 const rawKeyOf = (seed: Uint8Array): Uint8Array =>
   new Uint8Array(Buffer.concat([seed, publicKeyBytes(signerOfSeed(seed).peerId)]))
 
@@ -164,11 +163,11 @@ export async function openHost(deps: HostDeps, options: HostOptions): Promise<Ho
         }),
     ],
     connectionGater: guests.gater,
-    // It costs a stream per connection every 10 s; the protocols have their own heartbeats.
+    // The monitor opens a stream per connection every 10 s, and our protocols have their own heartbeats.
     connectionMonitor: { enabled: false },
     connectionManager: {
       maxConnections: options.connectionsMax,
-      // Beyond those that the guests are counted by: libp2p would refuse the newest, and keep what says nothing.
+      // Set above the limits in `Guests`: libp2p would reject the newest connections and keep the stalled ones.
       maxIncomingPendingConnections: 2 * (ARRIVALS_MAX + HELD_MAX),
       inboundConnectionThreshold: INBOUND_PER_HOST_PER_SECOND_MAX,
     },
@@ -207,7 +206,7 @@ export async function openHost(deps: HostDeps, options: HostOptions): Promise<Ho
   return host
 }
 
-/** libp2p rejects with the event that ended a connection; what happened is in its `error`. */
+/** Returns an error's message. libp2p may reject with a close event, whose `error` field has the cause. */
 function reasonOf(error: unknown): string {
   if (!(error instanceof Event)) return messageOf(error)
   return 'error' in error && error.error instanceof Error
@@ -238,10 +237,10 @@ function parse(
   }
 }
 
-/** Of all dials at once. */
+/** Maximum number of handshake errors remembered across all dials. */
 const REFUSALS_MAX = 256
 
-/** What ended dialled connections. libp2p passes on the messages of errors alone, by which they are found again. */
+/** Handshake errors of outbound connections, keyed by message, since libp2p passes on only the message. */
 class Refusals {
   readonly #errors = new BoundedMap<string, MeshError>(REFUSALS_MAX)
 
@@ -293,7 +292,7 @@ class Libp2pHost implements Host {
     this.#isWelcome = deps.isWelcome
   }
 
-  /** Each message to another node has them, and the system is asked for each of its interfaces. */
+  /** Returns cached addresses: every message to a peer includes them, and listing the interfaces is slow. */
   listenAddresses(): readonly string[] {
     const nowMs = this.#clock.nowMs()
     if (this.#addresses === undefined || nowMs - this.#addresses.atMs > ADDRESSES_MS)
@@ -314,7 +313,7 @@ class Libp2pHost implements Host {
     await this.#node.handle(
       protocol,
       (stream, connection) => {
-        // It was let in before that ended, and has only now come to speak.
+        // The peer's membership may have ended since its handshake.
         if (!this.#isWelcome(connection.remotePeer.toString())) {
           connection.abort(new Error('the peer does not belong here any more'))
           return
@@ -408,8 +407,8 @@ class Libp2pHost implements Host {
   }
 
   /**
-   * A peer opens a stream on the first of its connections that works. So it has lost those that it dialled before this
-   * one, maybe without a word, and what is asked on them would wait in vain.
+   * Closes a peer's older inbound connections. A peer uses its first working connection, so a stream on a newer one
+   * means that the older ones are dead and requests on them would hang.
    */
   #endOlderThan({ remotePeer, direction, timeline }: Connection): void {
     if (direction === 'outbound') return
@@ -418,7 +417,7 @@ class Libp2pHost implements Host {
         older.abort(new Error('the peer has dialled again'))
   }
 
-  /** Undefined without a connection that works. One that does not is closed, for a dial would get it again. */
+  /** Opens a stream on a live connection, or returns undefined. Closes dead connections, which a dial would reuse. */
   async #openExisting(
     peerId: string,
     protocol: string,
@@ -548,7 +547,7 @@ interface OpenOptions {
   readonly signal: AbortSignal
 }
 
-/** What tells most: a node that answered and refused rather than one that did not answer. */
+/** Returns the most informative dial error, preferring a refusal to an unreachable address. */
 function bestOf(failures: readonly MeshError[], what: string): MeshError {
   const telling =
     failures.find(({ code }) => code !== 'MESH0120') ??
@@ -563,7 +562,7 @@ function bestOf(failures: readonly MeshError[], what: string): MeshError {
   )
 }
 
-/** libp2p tells why it cannot listen only in the text of its error. */
+/** Converts a libp2p listen error to a `MeshError`. The errno is available only in the message text. */
 function listenError(error: unknown, addresses: readonly string[]): unknown {
   const found = /listen (E[A-Z]+): .*/.exec(messageOf(error))
   if (found === null) return error
@@ -589,7 +588,7 @@ function listenError(error: unknown, addresses: readonly string[]): unknown {
   )
 }
 
-/** Undefined for one that is gone: a process closes descriptors while it is looked at. */
+/** Reads a symlink in /proc. Returns undefined if the descriptor was closed in the meantime. */
 function linkAt(path: string): string | undefined {
   try {
     return readlinkSync(path)
@@ -599,7 +598,7 @@ function linkAt(path: string): string | undefined {
   }
 }
 
-/** The process that listens on a TCP port, where /proc shows it to this user. Reads files of the kernel only. */
+/** Returns the PID of the process that listens on a TCP port, if /proc reveals it to this user. */
 export function findListener(port: number): number | undefined {
   const LISTEN = '0A'
   const inodes = new Set<string>()
@@ -620,7 +619,7 @@ export function findListener(port: number): number | undefined {
       if (readdirSync(directory).some((fd) => inodes.has(linkAt(`${directory}/${fd}`) ?? '')))
         return pid
     } catch (error) {
-      // Processes end, and those of other users do not show their descriptors.
+      // The process may have exited, or may belong to another user.
       if (!hasCode(error, 'ENOENT', 'EACCES', 'EPERM', 'ESRCH')) throw error
     }
   }

@@ -1,4 +1,4 @@
-/** The node's `/mesh/work/1` links: what it says first, how it dials a parent and takes a child in. */
+/** Sets up `/mesh/work/1` links: builds the hello message, dials parents and accepts children. */
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { TokenBuckets } from '../../base/token-bucket.ts'
@@ -33,7 +33,7 @@ export const PROTOCOLS = [WORK_PROTOCOL, CAS_PROTOCOL, LOG_PROTOCOL, CACHE_PROTO
 /** Streams that one peer may open of each protocol. */
 const WORK_STREAMS_MAX = 4
 const BULK_STREAMS_MAX = 64
-/** How often one child may begin anew: each time its node comes and goes in the mesh, and in the log. */
+/** Rate limit for a child's reconnects, since each one changes the mesh's node list and is logged. */
 const LINKS = { perSecond: 0.5, burst: 16 }
 
 export interface LinksDeps {
@@ -43,13 +43,13 @@ export interface LinksDeps {
   readonly rules: LinkRules
 }
 
-/** What a peer may be and say. */
+/** Authorization checks for peers and their messages. */
 export interface LinkRules {
   /** Throws MESH0123 for a node that may not be the parent of this one. */
   readonly checkParent: (remote: HelloMessage) => void
-  /** Throws for one that says that it is more than it may be. */
+  /** Throws if a child claims more than it is permitted. */
   readonly checkChild: (remote: HelloMessage) => void
-  /** Handlers that refuse what the peer may not say, and answer what is about trust. */
+  /** Wraps the handlers to reject unauthorized messages and to handle trust messages. */
   readonly guard: (handlers: LinkHandlers, link: PeerLink) => LinkHandlers
   readonly onLink: (link: PeerLink, options: { readonly isParent: boolean }) => void
 }
@@ -125,7 +125,7 @@ export class Links {
     return link
   }
 
-  /** Accepts children from now on; `attach` gives the handlers for the messages of one. */
+  /** Starts accepting children. `attach` returns the message handlers for a child's link. */
   async acceptChildren(
     attach: (link: PeerLink) => LinkHandlers,
     signal: AbortSignal,

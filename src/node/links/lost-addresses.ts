@@ -1,18 +1,18 @@
 /**
- * Ends connections whose own address this machine has lost, as a laptop does that changes networks or leaves a VPN.
- * No answer can come back on them, and TCP alone waits minutes before it says so.
+ * Closes connections whose local address has disappeared, as when a laptop changes networks or leaves a VPN. TCP alone
+ * would take minutes to notice that they are dead.
  */
 import { Socket } from 'node:net'
 import { networkInterfaces } from 'node:os'
 import type { MessageStream } from '@libp2p/interface'
 
-/** The addresses that this machine has now, as sockets name them. */
+/** Returns the current IP addresses of this machine's network interfaces. */
 export const ownAddresses = (): readonly string[] =>
   Object.values(networkInterfaces()).flatMap((some = []) => some.map(({ address }) => address))
 
 export class LostAddresses {
   readonly #ownAddresses: () => readonly string[]
-  /** Connections with their own addresses. */
+  /** The local address of each tracked connection. */
   readonly #connections = new Map<MessageStream, string>()
 
   constructor(deps: { readonly ownAddresses: () => readonly string[] }) {
@@ -21,13 +21,13 @@ export class LostAddresses {
 
   add(connection: MessageStream): void {
     const address = addressOf(connection)
-    // Routes may give a machine addresses that no interface has: nobody can tell when those are lost.
+    // Skip local addresses that come from a route rather than an interface, since their loss cannot be detected.
     if (address === undefined || !this.#ownAddresses().includes(address)) return
     this.#connections.set(connection, address)
     connection.addEventListener('close', () => this.#connections.delete(connection))
   }
 
-  /** To be called from time to time. */
+  /** Aborts connections whose local address is gone. Call this periodically. */
   look(): void {
     if (this.#connections.size === 0) return
     const own = new Set(this.#ownAddresses())

@@ -31,7 +31,7 @@ export interface Network {
   readonly defaults: readonly string[]
 }
 
-/** The usable addresses: IPv4 before IPv6, and in each family those of the default route first. Pure. */
+/** Returns the externally usable addresses: IPv4 before IPv6, and the default route's first within each family. */
 export function hostsOf({ interfaces, defaults }: Network): string[] {
   const rankOf = (name: string): number => defaults.indexOf(name) + 1 || defaults.length + 1
   const found = Object.entries(interfaces).flatMap(([name, addresses = []]) =>
@@ -46,7 +46,7 @@ export function hostsOf({ interfaces, defaults }: Network): string[] {
     .map(({ address }) => address)
 }
 
-/** Returns a function that gives `hostsOf` for the current network; its result is at most some seconds old. */
+/** Returns a function that evaluates `hostsOf` for the current network, cached for a few seconds. */
 export function openOwnHosts({ clock }: { readonly clock: Clock }): () => readonly string[] {
   let hosts: readonly string[] = []
   let lookedAtMs = Number.NEGATIVE_INFINITY
@@ -59,10 +59,7 @@ export function openOwnHosts({ clock }: { readonly clock: Clock }): () => readon
   }
 }
 
-/**
- * The addresses that other machines can use, in the order of `own`; all of `addresses` if there are none. For the
- * addresses at which one machine listens.
- */
+/** Returns the listen addresses that other machines can use, ordered as in `own`, or all if none qualifies. */
 export function forOthers<T>(
   addresses: readonly T[],
   hostOf: (address: T) => string,

@@ -1,7 +1,6 @@
 /**
- * A muxer that hears whoever has dialled this node as long as that peer has a share of this thread's time left.
- * What comes beyond that waits, all streams of the connection with it, and is then taken in little by little:
- * a few bytes may mean a lot of work.
+ * A muxer that reads from an inbound peer only while the peer has main thread time left in its budget. Beyond that, the
+ * whole connection is paused and then processed in small pieces, since a few bytes can cause a lot of work.
  */
 import type {
   MessageStream,
@@ -11,16 +10,16 @@ import type {
 } from '@libp2p/interface'
 import type { TimeShares } from './time-shares.ts'
 
-/** Of a peer that was in debt, in one turn of the event loop. */
+/** Bytes processed per event loop turn for a peer that has exceeded its budget. */
 const PIECE_BYTES = 4 * 1024
-/** A peer that goes on talking and has taken nothing in for so long is cut off: its answers wait in memory. */
+/** How long a peer may keep sending without reading before it is disconnected, since responses pile up in memory. */
 const DEAF_MS_MAX = 60_000
 
 export interface PacedMuxerDeps {
   readonly nowMs: () => number
   readonly muxer: StreamMuxerFactory
   readonly shares: TimeShares
-  /** The event of libp2p, which this file does not load. */
+  /** Creates a libp2p message event. Injected so that this file does not load libp2p. */
   readonly makeEvent: (data: StreamMessageEvent['data']) => StreamMessageEvent
 }
 
@@ -34,14 +33,14 @@ export class PacedMuxer implements StreamMuxerFactory {
     this.#deps = deps
   }
 
-  /** What comes on this connection is for the account of the peer; to be said before it has a muxer. */
+  /** Charges the connection's traffic to the peer. Must be called before the connection's muxer is created. */
   pace(connection: MessageStream, peerId: string): void {
     this.#peers.set(connection, peerId)
   }
 
   createStreamMuxer(connection: MessageStream): StreamMuxer {
     const peerId = this.#peers.get(connection)
-    // Its listener comes before that of the muxer.
+    // Start pacing first, so that its message listener runs before the muxer's.
     if (peerId !== undefined) new PacedConnection(this.#deps, connection, peerId).start()
     return this.#deps.muxer.createStreamMuxer(connection)
   }
@@ -93,7 +92,7 @@ class PacedConnection {
   }
 
   #passOn(): void {
-    // Its streams have ended with it.
+    // Drop the buffered data if the connection, and with it every stream, has closed.
     if (this.#connection.status !== 'open') return
     const [first = new Uint8Array(), ...rest] = this.#waiting
     const left = first.subarray(PIECE_BYTES)
@@ -105,7 +104,7 @@ class PacedConnection {
     else this.#whileOpen(() => this.#connection.resume())
   }
 
-  /** libp2p throws where a connection is about to end, and does not show that before. */
+  /** Pauses or resumes the connection, ignoring the error that libp2p throws without warning if it is closing. */
   #whileOpen(change: () => void): void {
     try {
       change()

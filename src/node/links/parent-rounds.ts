@@ -1,13 +1,13 @@
 /**
- * Which parent is tried next, and after what wait: a pure state machine, which the supervisor of links and
- * the simulator follow alike. Parents are tried in the order of preference, with a wait after each round.
+ * Chooses which parent to dial next and when. A pure state machine shared by the link supervisor and the simulator.
+ * Parents are tried in order of preference, with a backoff after each round.
  */
 import { backoffMs } from '../../base/backoff.ts'
 import type { Random } from '../../base/random.ts'
 
-/** Waits between rounds over all parents. */
+/** Backoff between rounds over all parents. */
 const BACKOFF = { firstMs: 250, maxMs: 15_000 } as const
-/** A link that lived this long is replaced at once; one that ended earlier counts as a failed try. */
+/** Minimum lifetime of a link for an immediate reconnect. A shorter-lived link counts as a failed attempt. */
 const STABLE_MS = 10_000
 
 export class ParentRounds {
@@ -20,13 +20,13 @@ export class ParentRounds {
     this.#count = count
   }
 
-  /** The parent to try, by its place in the order of preference, and how long to wait before. */
+  /** Returns the index of the next parent to try, and the delay before dialling it. */
   next(random: Random): { readonly at: number; readonly delayMs: number } {
     const isNewRound = this.#at === 0 && this.#rounds > 0
     return { at: this.#at, delayMs: isNewRound ? backoffMs(random, this.#rounds, BACKOFF) : 0 }
   }
 
-  /** It could not be reached. */
+  /** Records that the current parent was unreachable. */
   failed(): void {
     this.#at += 1
     if (this.#at < this.#count) return
@@ -34,7 +34,7 @@ export class ParentRounds {
     this.#rounds += 1
   }
 
-  /** The link to it has ended. One that ends at once, as that of a ring does, must not keep the next parent from its turn. */
+  /** Records the end of a link. A short-lived link, e.g. due to a cycle of parents, advances to the next parent. */
   ended(livedMs: number): void {
     if (livedMs < STABLE_MS) {
       this.failed()
