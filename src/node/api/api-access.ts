@@ -18,14 +18,14 @@ export function permissionOf(method: string, pattern: string): Permission {
   return route.needs
 }
 
-/** Throws MESH0603. */
+/** Throws MESH0603 unless the principal may call the route on this listener. */
 export function checkAccess(
   { route, needs: rule }: { readonly route: string; readonly needs: Permission },
   principal: Principal,
   node: {
     readonly name: string
     readonly door: 'shared' | 'tcp'
-    /** Takes blobs by this door. */
+    /** Whether this listener accepts blob uploads. */
     readonly isStore: boolean
   },
 ): void {
@@ -34,7 +34,7 @@ export function checkAccess(
       hints: [`use the socket of the daemon on ${node.name} itself`],
     })
   if (rule === 'nothing' || rule === 'public' || rule === 'machine') return
-  // Only the coordinator knows whose request it is.
+  // Only the coordinator knows who submitted a request, so it checks these permissions.
   if (rule === 'read' || rule === 'steer') return
   if (!may(principal.roles, rule)) throw denied(principal, rule)
   if (rule === 'writeBlobs' && !node.isStore)

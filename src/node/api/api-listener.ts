@@ -53,13 +53,12 @@ export interface ApiParts extends HitDeps {
   readonly random: Random
   readonly log: Logger
   readonly config: Config
-  /** Version of the program. */
   readonly version: string
   readonly self: () => PeerRecord
   readonly coordinator: Coordinator
   readonly local: LocalCoordinator
   readonly store: FsBlobStore
-  /** Where it is, for people. */
+  /** Path of the store, for display. */
   readonly storeDirectory: string
   readonly chunks: ChunkIndex
   readonly actions: ActionCache
@@ -71,17 +70,17 @@ export interface ApiParts extends HitDeps {
   readonly worker: NodeWorker | undefined
   readonly room: Pick<StoreRoom, 'now'>
   readonly principals: Principals
-  /** Renews this node's certificate if it would end within this time. */
+  /** Renews this node's certificate if it expires within `neededMs`. */
   readonly renew: (neededMs: number) => Promise<void>
   readonly web: WebAccess
   readonly sessions: Sessions
-  /** At a root. */
+  /** Streams a backup; undefined except at a root. */
   readonly backup: (() => AsyncIterable<Uint8Array>) | undefined
   /** The current URL of the HTTP server, empty if there is none. */
   readonly http: () => string
   /** Problems with the certificate of an endpoint. */
   readonly listenerProblems: () => readonly string[]
-  /** Ends with the node. */
+  /** Aborted when the node stops. */
   readonly signal: AbortSignal
 }
 
@@ -128,7 +127,7 @@ export function apiBackendOf(parts: ApiParts): ApiBackend {
     node: config.name,
     directory: parts.storeDirectory,
   }
-  /** What this node answers itself of what may be watched. */
+  /** Watchable routes that this node serves itself. */
   const own = new Map<string, (by: Caller) => unknown>([
     ['/api/status', status],
     ['/api/mirrors', mirrors],
@@ -219,7 +218,7 @@ export function apiBackendOf(parts: ApiParts): ApiBackend {
       await accept(id, body, from)
     },
     direct: (by) => ({
-      // A node that stops cancels no job: its client may wait for it at another endpoint.
+      // Node shutdown does not cancel the job: its client may wait for it at another endpoint.
       run: (job, signal) => parts.direct.run(job, principalOf(by).user, signal),
       release: (session) => parts.direct.release(session, principalOf(by).user),
     }),
@@ -234,7 +233,7 @@ export function apiBackendOf(parts: ApiParts): ApiBackend {
     },
     async pass(by, body) {
       const { ttlMs } = parseWith(PassOrder, body, 'bearer token')
-      // The token ends with the certificate in it. The client reports that if it is early.
+      // The token expires with its embedded certificate. The client warns if that is earlier than requested.
       await parts
         .renew(ttlMs)
         .catch((error: unknown) => log.debug({ err: error }, 'the certificate was not renewed'))
@@ -289,7 +288,7 @@ export function apiBackendOf(parts: ApiParts): ApiBackend {
   }
 }
 
-/** Where a question comes in, it is known who asks. */
+/** Returns the caller's principal, which is always set at the node that received the call. */
 function principalOf({ principal }: Caller): NonNullable<Caller['principal']> {
   if (principal === undefined) throw new MeshError('MESH0001', 'the caller is not authenticated')
   return principal

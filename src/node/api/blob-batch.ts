@@ -10,14 +10,14 @@ import type { BlobStore } from '../../store/blob-store.ts'
 import { BATCH_BYTES_MAX } from '../../wire/api/api.ts'
 import { BatchCutter, type BatchBlob } from '../../wire/blobs/blob-batch.ts'
 
-/** Older clients count the heads of a batch in another way. */
+/** Maximum body size, with slack for older clients, which count blob headers differently. */
 const BODY_BYTES_MAX = BATCH_BYTES_MAX + 1024 * 1024
-/** Blobs that are stored side by side: the index writes them together. About 5 ms of writing. */
+/** Number of blobs stored concurrently, so that they share an index write of about 5 ms. */
 const PUTS_AT_ONCE = 32
 
 /**
- * Stores the blobs of a batch, each checked against its digest, and gives their number. Throws MESH0210, MESH0211,
- * MESH0502 and what the store does; the rest of the body is then read and dropped, so that the client sees the answer.
+ * Verifies and stores a batch of blobs, and returns their count. Throws MESH0210, MESH0211, MESH0502 and store errors,
+ * and then drains the body so that the client sees the response.
  */
 export async function storeBatch(store: Pick<BlobStore, 'put'>, body: Readable): Promise<number> {
   let stored = 0
@@ -34,7 +34,7 @@ export async function storeBatch(store: Pick<BlobStore, 'put'>, body: Readable):
   }
 }
 
-/** Those that each piece of the body completes. Their bytes are valid until the next are asked for. */
+/** Yields the blobs completed by each chunk of the body. Their bytes are only valid until the next iteration. */
 async function* blobsOf(body: AsyncIterable<unknown>): AsyncGenerator<readonly BatchBlob[]> {
   const batch = new BatchCutter()
   let bodyBytes = 0

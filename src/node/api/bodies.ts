@@ -1,14 +1,14 @@
 /** Limits how many request bodies of one caller are buffered in memory at a time. Further ones wait unread. */
 import type { IncomingMessage } from 'node:http'
 
-/** As many as a client sends at once. */
+/** Maximum number of buffered bodies per caller, equal to the client's concurrency. */
 const BODIES_MAX = 8
 
 export class Bodies {
-  /** By asker: the ends of those that are under way. */
+  /** Completion promises of each caller's in-flight bodies. */
   readonly #underWay = new Map<string, Set<Promise<void>>>()
 
-  /** Resolves when this one may be read, or when its sender has left. */
+  /** Resolves when the request's body may be read, or its sender has disconnected. */
   async admit(asker: string, request: IncomingMessage): Promise<void> {
     if (!isGathered(request)) return
     const bodies = this.#underWay.get(asker) ?? new Set()
@@ -25,7 +25,7 @@ export class Bodies {
   }
 }
 
-/** Questions have no body, and blobs of their own go to the disk as they come: either may take hours. */
+/** Returns whether the body is buffered. Reads and streamed blob uploads are not, and may last for hours. */
 const isGathered = ({ method, headers }: IncomingMessage): boolean =>
   method !== 'GET' &&
   method !== 'HEAD' &&

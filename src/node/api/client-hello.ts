@@ -1,7 +1,7 @@
 /**
- * Tells members of the mesh from other TLS clients by their first message (RFC 8446, 4.1.2), since the two expect
- * different certificates on one port. Members of all versions name no server, and offer only TLS 1.3 and HTTP/1.1.
- * The name alone would not do: other clients name no server either when they connect to an IP address.
+ * Distinguishes mesh members from other TLS clients by their ClientHello (RFC 8446, 4.1.2), since they expect different
+ * certificates on one port. Members of all versions send no SNI, and offer only TLS 1.3 and HTTP/1.1. Missing SNI is
+ * not enough: other clients also omit it when connecting to an IP address.
  */
 
 const RECORD_HEAD_BYTES = 5
@@ -9,7 +9,7 @@ const EXTENSION = { serverName: 0, alpn: 16, versions: 43 } as const
 const ONLY_TLS_1_3 = '\x02\x03\x04'
 const ONLY_HTTP_1_1 = '\x00\x09\x08http/1.1'
 
-/** Whether these first bytes of a connection hold its whole first record, which has at most 64 KiB. */
+/** Returns whether the bytes include the connection's whole first TLS record (at most 64 KiB). */
 export const hasFirstRecord = (bytes: Buffer): boolean =>
   bytes.byteLength >= RECORD_HEAD_BYTES &&
   bytes.byteLength >= RECORD_HEAD_BYTES + bytes.readUInt16BE(3)
@@ -17,9 +17,9 @@ export const hasFirstRecord = (bytes: Buffer): boolean =>
 function extensionsOf(bytes: Buffer): Map<number, string> {
   const extensions = new Map<number, string>()
   try {
-    // The message's type and length, the legacy version and the random bytes come first.
+    // Skip the message type and length, the legacy version and the random bytes.
     let at = RECORD_HEAD_BYTES + 4 + 2 + 32
-    // Then come the session id, the cipher suites and the compression methods, each after its length.
+    // Skip the length-prefixed session id, cipher suites and compression methods.
     for (const lengthBytes of [1, 2, 1]) at += lengthBytes + bytes.readUIntBE(at, lengthBytes)
     const end = at + 2 + bytes.readUInt16BE(at)
     for (at += 2; at < end;) {
@@ -34,7 +34,7 @@ function extensionsOf(bytes: Buffer): Map<number, string> {
   return extensions
 }
 
-/** The name of the application protocol, for a client that offers only one. */
+/** Returns the ALPN protocol of a client that offers only one. */
 export const protocolOf = (bytes: Buffer): string =>
   extensionsOf(bytes).get(EXTENSION.alpn)?.slice(3) ?? ''
 

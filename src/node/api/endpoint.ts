@@ -1,6 +1,6 @@
 /**
- * Serves clients that are not mesh itself: named caches over HTTP on every node, and on an endpoint also the tokens of
- * clients on other machines. An endpoint takes no client for a local user, since a reverse proxy looks like one.
+ * Serves third-party clients: named caches over HTTP on every node and, on an endpoint, remote clients with tokens. An
+ * endpoint never treats a TCP client as a local user, since a reverse proxy looks the same.
  */
 import type { IncomingHttpHeaders, IncomingMessage, ServerResponse } from 'node:http'
 import type { Socket } from 'node:net'
@@ -27,14 +27,14 @@ import { pathOf } from './web/listener.ts'
 import { ExecutedResults } from '../../gateway/cache/executed-results.ts'
 import { followHosts } from './worker-hosts.ts'
 
-/** Requests of one user at one node; more are misses, or refused writes. */
+/** Rate limit per user and node. Over the limit, reads miss and writes are refused. */
 const REQUESTS = { perSecond: 50_000, burst: 200_000 }
-/** Tokens that are not valid, of one address; each may cost a question to the root. */
+/** Rate limit for invalid tokens per address, since each may cost a query to the root. */
 const FAILURES = { perSecond: 10, burst: 200 }
-/** Bazel's instance name is mostly no cache, so the root is asked about it at most this often. */
+/** Minimum interval between catalog refreshes for unknown Bazel instance names, most of which are not caches. */
 const INSTANCE_MS = 5_000
 
-/** How a request has arrived. `mayBeLocal`: nothing says that a proxy or a web page sent it. */
+/** The listener that received a request. `mayBeLocal` means that it shows no sign of a proxy or web page. */
 export type Arrival = 'own' | 'shared' | { readonly mayBeLocal: boolean }
 
 interface EndpointDeps {
@@ -45,7 +45,7 @@ interface EndpointDeps {
   /** Asks the root for its cache stamp. */
   readonly askStamp: () => Promise<unknown>
   readonly web: Pick<WebAccess, 'callerOf' | 'admit'>
-  /** Answers reads of the store and of the binary caches. */
+  /** Serves reads of the blob store and the binary caches. */
   readonly cas: (request: IncomingMessage, response: ServerResponse) => Promise<boolean>
 }
 
@@ -72,7 +72,7 @@ export class Endpoint {
     return this.#config !== undefined
   }
 
-  /** Answers a request for `/cache/`. Never rejects. */
+  /** Handles a request for `/cache/`. Never rejects. */
   serveCache(request: IncomingMessage, response: ServerResponse, arrival: Arrival): Promise<void> {
     return this.#http.serve(request, response, async (name) => {
       const credential = await this.#credentialOf(request, arrival)
@@ -114,7 +114,7 @@ export class Endpoint {
         })
   }
 
-  /** Undefined without the header. A browser's cookie never counts. Throws MESH0607. */
+  /** Parses the Authorization header, if any; cookies are ignored. Throws MESH0607 for an unrecognized token. */
   credentialIn({ authorization }: IncomingHttpHeaders): Credential | undefined {
     if (authorization === undefined) return undefined
     const text = bearerTokenIn(authorization) ?? ''
@@ -128,7 +128,7 @@ export class Endpoint {
     })
   }
 
-  /** Throws MESH0605, and what `Caches.open` throws. */
+  /** Opens a named cache for the credential. Throws MESH0605 when rate limited, and the errors of `Caches.open`. */
   async open(name: string, credential: Credential, socket: Socket): Promise<OpenCache> {
     const caches = await this.#deps.caches.get()
     const cache = await this.#guarded(credential, socket, () => caches.open(name, credential))
@@ -139,7 +139,7 @@ export class Endpoint {
     )
   }
 
-  /** The cache that a member's instance name stands for, if there is one. */
+  /** Opens the cache whose name is the Bazel instance name, if there is one. */
   async openInstance(
     instance: string,
     credential: Credential,
@@ -154,8 +154,8 @@ export class Endpoint {
   }
 
   /**
-   * The headers as the API understands them, with a member's bearer token for an OIDC token that may submit. Undefined
-   * for a token that is only for caches. Throws as `open` does.
+   * Replaces an OIDC token that may submit with a member's bearer token in the headers. Returns undefined for a
+   * cache-only token. Throws like `open`.
    */
   async asMember(
     headers: IncomingHttpHeaders,
@@ -168,7 +168,7 @@ export class Endpoint {
     return pass === undefined ? undefined : { ...headers, authorization: `Bearer ${pass}` }
   }
 
-  /** An address that has shown many wrong tokens is served only with those that this node already knows. */
+  /** Runs a credential check. After too many invalid tokens, an address may only use already known tokens. */
   async #guarded<T>(credential: Credential, socket: Socket, check: () => Promise<T>): Promise<T> {
     const { clock, caches } = this.#deps
     const network = networkOf(socket.remoteAddress ?? '')
@@ -188,7 +188,7 @@ export class Endpoint {
     }
   }
 
-  /** Answers a read of the binary caches for a member, or for a token that may submit or read them. */
+  /** Serves a binary cache read to a member, or to a token with submit or read permission. */
   async serveBinaryCache(request: IncomingMessage, response: ServerResponse): Promise<void> {
     try {
       await this.#admitToBinaryCache(request)
@@ -219,12 +219,12 @@ export class Endpoint {
       throw new MeshError('MESH0607', 'the binary cache needs a token as the password in netrc', {
         hints: [`make one that only reads: mesh token pass --cache ${BINARY_CACHE}`],
       })
-    // The address of an uploaded archive is a digest, which could be that of any blob. No narinfo names it.
+    // An uploaded archive's URL is a digest, which would allow reading any blob. No narinfo uses such a URL.
     if (archiveIn(pathOf(request).replace(/^\/\w+\//, '')) !== undefined)
       throw new MeshError('MESH0601', 'this token reads only the archives that a narinfo names')
   }
 
-  /** Fetches those of the blobs that other nodes with caches have. False if it got none. Opens nothing. */
+  /** Fetches blobs from other cache nodes if the caches are already open. Returns whether any were fetched. */
   async gather(refs: readonly BlobRef[]): Promise<boolean> {
     const caches = await this.#deps.caches.ifOpen()
     return caches !== undefined && (await caches.peers.gather(refs).catch(() => 0)) > 0

@@ -1,9 +1,9 @@
-/** Keeps the errors of one HTTP response from ending the process. */
+/** Keeps an error on one HTTP response from crashing the process. */
 import type { RequestListener } from 'node:http'
 
 const ignore = (): void => undefined
 
-/** Node emits `error` on a response that is written to after its end, as by a log that outlasts its request. */
+/** Ignores response errors. Node emits one on a write after end, as when a log stream outlasts its request. */
 export const guarded =
   (listener: RequestListener): RequestListener =>
   (request, response) =>

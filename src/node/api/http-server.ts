@@ -48,32 +48,32 @@ import type { LocalTakers } from '../worker/local-takers.ts'
 export interface ApiBackend {
   readonly store: BlobStore
   readonly log: Logger
-  /** Resolves when the body may be read. Throws for who may not come in here at all. */
+  /** Resolves when the request's body may be read. Throws for an unauthenticated caller. */
   admit(from: Arrived): Promise<void>
-  /** Who asks. `route` is the one of the router, such as `GET /api/pins`. Throws for a user who may not use it here. */
+  /** Returns the caller, or throws if the caller may not use `route`, a pattern such as `GET /api/pins`. */
   askerOf(
     from: Incoming,
     call: Asked & { readonly route: string; readonly needs: Permission },
   ): Caller
-  /** Whatever is not answered here: by this node, or by the owner. */
+  /** Forwards a call to the coordinator. */
   answer(call: { verb: 'GET' | 'POST'; path: string; body: string; by: Caller }): Promise<ApiAnswer>
   status(by: Caller): Promise<Status>
-  /** Its user signs the request itself. */
+  /** Submits a request. Authenticates the caller itself, since the signature covers the request. */
   submit(id: string, body: unknown, from: Incoming): Promise<ApiAnswer>
-  /** The same for who does not look at the request then. */
+  /** Like `submit`, but does not return the request's view. */
   accept(id: string, body: unknown, from: Incoming): Promise<void>
-  /** The cache hits whose outputs this node could fetch. Throws MESH0505 if no keeper is connected. */
+  /** Returns the cache hits whose outputs this node could fetch. Throws MESH0505 if no keeper is connected. */
   hits(query: HitQuery, by: Caller, signal: AbortSignal): Promise<Hits>
-  /** Sends this user's jobs to the slots that it has on workers. */
+  /** Returns a port that sends the user's direct jobs to the user's slots on workers. */
   direct(by: Caller): DirectPort
-  /** For a browser: a code that logs it in as this asker. */
+  /** Creates a code that logs a browser in as the caller. */
   invite(
     by: Caller,
     body: unknown,
   ): Promise<{ readonly code: string; readonly http: string; readonly isProxied: boolean }>
-  /** For scripts of this machine: a bearer token that asks as this asker. */
+  /** Creates a bearer token that lets scripts act as the caller. */
   pass(by: Caller, body: unknown): Promise<{ readonly pass: string }>
-  /** Lines of JSON, each an Event. `isBrief` leaves out the events of jobs. */
+  /** Streams the request's events as JSON lines. `isBrief` omits job events. */
   events(id: string, by: Caller, signal: AbortSignal, isBrief?: boolean): AsyncIterable<string>
   /** Server-sent events: see live/live.ts. */
   live(
@@ -82,59 +82,59 @@ export interface ApiBackend {
     last: string,
     signal: AbortSignal,
   ): AsyncIterable<Uint8Array>
-  /** One line of JSON, ShellReady; the shell's place is kept until the signal aborts. */
+  /** Prepares a shell and yields one ShellReady line. Its environment is kept until the signal aborts. */
   shell(job: string, query: unknown, by: Caller, signal: AbortSignal): AsyncIterable<string>
   readLog(job: string, options: LogOptions): AsyncIterable<Uint8Array>
-  /** Brings a blob, or a tree with all that is in it, into the store; undefined when nobody has it. Throws MESH0501. */
+  /** Fetches a blob or a whole tree into the store. Returns undefined if no node has it. Throws MESH0501. */
   obtain(
     digest: Digest,
     options: {
       readonly size: number | undefined
       readonly isTree: boolean
       readonly within?: Digest | undefined
-      /** Its announcement is expected, which a node below a relay would not hear of. */
+      /** Whether the blob is about to be announced. A node below a relay would get no notification of that. */
       readonly isDue?: boolean
     },
     signal: AbortSignal,
   ): Promise<unknown>
-  /** The same for many entries, with all that is below them. */
+  /** Fetches the entries into the store, including the contents of trees. */
   obtainAll(entries: readonly Entry[], signal: AbortSignal): Promise<void>
-  /** Has other nodes find blobs by their names, a tree with all that is in it. Gives those that are here. */
+  /** Announces blobs, including the contents of trees, to the mesh. Returns the digests that this node has. */
   announceBlobs(refs: readonly BlobRef[]): Promise<Digest[]>
-  /** Tells the owner of what a client has put into this store. */
+  /** Reports a client's uploaded store objects to the coordinator. */
   announce(uploads: UploadReport, by: Caller): Promise<ObjectsTaken>
   readonly storage: StorageDeps
   nix(): NixEndpoint
-  /** Where builds beside the mesh take processors; undefined on a node that runs no builds. */
+  /** Returns the registry of local builds that share this node's CPUs; undefined without a worker. */
   takers(): LocalTakers | undefined
-  /** Throws MESH0603 unless the node's own user asks, and MESH0604 at a node that is no root. */
+  /** Streams a backup. Throws MESH0603 unless the caller is the node's own user, and MESH0604 on a non-root node. */
   backup(from: Incoming): AsyncIterable<Uint8Array>
   mirrors(): MirrorView[]
   testMirrors(query: MirrorTestQuery, signal: AbortSignal): Promise<MirrorTest[]>
   readonly cas: (request: IncomingMessage, response: ServerResponse) => Promise<boolean>
 }
 
-/** `own`: the socket that this user alone can open; `shared`: the one for a group. */
+/** `own` is the unix socket of the node's user, and `shared` the unix socket for a group. */
 export type ListenerName = 'own' | 'shared' | 'tcp'
 export interface Incoming {
   readonly request: Pick<IncomingMessage, 'headers'>
   readonly by: ListenerName
 }
 
-/** With a body that is still to be read. */
+/** An incoming request whose body has not been read. */
 interface Arrived extends Incoming {
   readonly request: IncomingMessage
 }
 
-/** What is asked, as its asker has signed it. */
+/** The parts of a call that the caller's signature covers. */
 interface Asked {
   readonly verb: string
   readonly path: string
-  /** Empty for bytes that have a digest of their own. */
+  /** The JSON body; empty for blob uploads, which have their own digest. */
   readonly body: string
 }
 
-/** What clients of other protocols need of the mesh, in the name of who asks. */
+/** Returns the request API that the Nix and Bazel gateways use on behalf of a caller. */
 export const requestsOf = (backend: ApiBackend, from: Incoming, by: Caller): Requests => ({
   submit: (id, submission) => backend.accept(id, submission, from),
   submitPart: (id, submission) => backend.submit(id, submission, from),
@@ -153,14 +153,14 @@ function noCompiler(): never {
   throw new MeshError('MESH0001', 'a route has a JSON schema')
 }
 
-/** A request handler for each listener. Whoever opens a listener controls who may connect to it. */
+/** A request handler for each listener. The code that opens a listener must restrict access to it. */
 export type Api = AsyncDisposable & Readonly<Record<ListenerName, RequestListener>>
 
 export async function openApi(backend: ApiBackend): Promise<Api> {
   const app = fastify({
     bodyLimit: API_BODY_BYTES_MAX,
     exposeHeadRoutes: false,
-    // Bodies are parsed by the schemas of wire/: the compilers of others need not even be loaded.
+    // Bodies are validated by the schemas in wire/, so avoid loading Fastify's schema compilers.
     schemaController: {
       compilersFactory: { buildValidator: noCompiler, buildSerializer: noCompiler },
     },
@@ -194,7 +194,7 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
     const verb = method ?? 'GET'
     if (verb === 'PUT' && path.startsWith('/api/requests/')) return
     const { url = path } = request.routeOptions
-    // What does not exist is denied to strangers alone.
+    // Unknown routes need authentication, but no permission.
     const route = {
       route: `${verb} ${url}`,
       needs: request.is404 ? 'nothing' : permissionOf(verb, url),
@@ -419,10 +419,7 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
   }
 }
 
-/**
- * The part of a blob that a request contains, by its `content-range` header (RFC 9110). Without `startBytes` the client
- * asks where to resume. Throws MESH0210.
- */
+/** Parses an upload's Content-Range (RFC 9110). No `startBytes` means a query for the resume offset. Throws MESH0210. */
 function rangeOf(
   header: string | undefined,
   lengthBytes: number,
@@ -443,7 +440,7 @@ async function* lines(events: AsyncIterable<string>): AsyncIterable<Uint8Array> 
   for await (const event of events) yield Buffer.from(`${event}\n`)
 }
 
-/** Sends pieces as they come; an error before the first one is still a problem document. */
+/** Streams the chunks as the response. An error before the first chunk is sent as a problem document. */
 async function streamTo(
   reply: FastifyReply,
   contentType: string,
@@ -457,7 +454,7 @@ async function streamTo(
     reply.raw.writeHead(200, {
       'content-type': contentType,
       'cache-control': 'no-store',
-      // nginx would else keep the pieces back until there are many.
+      // Disable nginx's response buffering.
       'x-accel-buffering': 'no',
     })
     while (next.done !== true) {
@@ -468,7 +465,7 @@ async function streamTo(
     reply.raw.end()
   } catch (error) {
     if (reply.raw.headersSent) {
-      // Too late for a status: only an ended connection tells the reader that this is not all.
+      // The status is already sent, so only a broken connection can signal that the body is incomplete.
       log.debug({ err: error }, 'stream was cut off')
       reply.raw.destroy()
     } else sendProblem(reply, error, log)
@@ -477,7 +474,7 @@ async function streamTo(
   }
 }
 
-/** Refusals of the HTTP library are the client's mistakes and have a code of ours. */
+/** Converts Fastify's client errors to mesh error codes. */
 function withCode(error: unknown, request: IncomingMessage): unknown {
   if (error instanceof MeshError) return error
   if (request.errored === error)

@@ -10,7 +10,7 @@ export function lateApi(backend: ApiBackend): Api {
     (request, response) => {
       opening.get().then(
         (api) => {
-          // The body of a client that has left meanwhile would never end.
+          // Reading the body would hang if the client has already disconnected.
           if (!response.destroyed) api[name](request, response)
         },
         (error: unknown) => {

@@ -5,7 +5,7 @@ import { parseWith } from '../../wire/codec/cbor.ts'
 import { LOCAL_BUILDS_PATH, LocalBuild, type LocalShare } from '../../wire/machines/local-build.ts'
 import type { LocalTakers } from '../worker/local-takers.ts'
 
-/** `takers` is undefined on a node that runs no builds: nobody else wants its processors. */
+/** Registers the routes. Without a worker, `takers` returns undefined and builds get all the CPUs they request. */
 export function addLocalBuildRoutes(
   app: FastifyInstance,
   takers: () => LocalTakers | undefined,
@@ -21,12 +21,12 @@ export function addLocalBuildRoutes(
       'cache-control': 'no-store',
     })
     share.tell(taking?.cpus ?? cpus)
-    // One that left before it was answered.
+    // The client may have disconnected before the handler ran.
     if (reply.raw.destroyed) taking?.[Symbol.dispose]()
   })
 }
 
-/** One line waits at most for a reader that is slow; then comes the latest. */
+/** Streams CPU shares to a client. A slow reader skips to the latest value. */
 class ShareStream {
   readonly #response: ServerResponse
   #latest: number | undefined

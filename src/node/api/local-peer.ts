@@ -5,14 +5,14 @@ import type { Socket } from 'node:net'
 import { hasCode } from '../../base/errors.ts'
 import { isLoopback } from '../config/config-values.ts'
 
-/** Connections of this machine, each with the user of its own end. */
+/** The kernel's TCP socket tables, which include each socket's uid. */
 const TABLES = ['/proc/net/tcp', '/proc/net/tcp6']
 
 type Ends = Pick<Socket, 'remoteAddress' | 'remotePort' | 'localPort'>
 
 const known = new WeakMap<Ends, Promise<boolean>>()
 
-/** Whether the program is this user's or root's: it could open the socket that is this user's alone as well. */
+/** Returns whether the peer runs as this user or root, and so could also open the node's private socket. */
 export function isOwnPeer(connection: Ends): Promise<boolean> {
   const isOwn = known.get(connection) ?? lookUp(connection)
   known.set(connection, isOwn)
@@ -27,10 +27,10 @@ async function lookUp({ remoteAddress, remotePort, localPort }: Ends): Promise<b
   return users.length > 0 && users.every((uid) => uid === 0 || uid === process.getuid?.())
 }
 
-/** Headers that proxies add, whatever host the client asked for. */
+/** Headers that indicate a proxy, regardless of the requested host. */
 const FORWARDED = ['forwarded', 'via', 'x-forwarded-for', 'x-forwarded-host', 'x-real-ip'] as const
 
-/** Whether the program is a proxy, which asks for somebody else. */
+/** Returns whether the request came through a proxy. */
 export const isForwarded = ({ headers }: { readonly headers: IncomingHttpHeaders }): boolean =>
   FORWARDED.some((name) => headers[name] !== undefined)
 
@@ -44,7 +44,7 @@ async function readTable(path: string): Promise<string> {
   }
 }
 
-/** Users of the connections from one port to another. */
+/** Returns the uids of the sockets connected from `fromPort` to `toPort`. */
 function usersOf(table: string, fromPort: number, toPort: number): number[] {
   return table
     .split('\n')

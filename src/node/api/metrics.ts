@@ -1,4 +1,4 @@
-/** The metrics of a node for Prometheus. Base units, no label that grows with use. */
+/** A node's Prometheus metrics. They use base units and labels of bounded cardinality. */
 import { collectDefaultMetrics, Counter, Gauge, Registry } from 'prom-client'
 import type { Durations, JobTally } from '../coordinator/driver/job-tally.ts'
 import type { Top } from '../../wire/api/api.ts'
@@ -10,7 +10,7 @@ import type { PullStats } from '../../store/mirror/pull-through.ts'
 
 export interface MetricsSource {
   readonly version: string
-  /** Of the owner; undefined at a node that owns nothing. */
+  /** Returns the scheduler's totals; undefined if this node coordinates nothing. */
   totals():
     | {
         readonly nodes: Readonly<Record<string, number>>
@@ -19,42 +19,41 @@ export interface MetricsSource {
         readonly activeRequests: number
       }
     | undefined
-  /** Of the owner. */
   tally(): JobTally
-  /** Of the owner: why jobs wait. */
+  /** Returns the reasons why jobs are waiting. */
   waiting(): Top['waiting']
   store(): { readonly count: number; readonly bytes: number; readonly diskFreeBytes: number }
-  /** Bytes, and blobs that came with wrong ones. */
+  /** Returns the bytes transferred, and the number of corrupt blobs received. */
   transferred(): {
     readonly sent: number
     readonly peer: number
     readonly mirror: number
     readonly wrong: number
   }
-  /** Spans that a collector has taken, and those that it has not. */
+  /** Returns the numbers of exported and dropped trace spans. */
   traces(): { readonly sent: number; readonly dropped: number } | undefined
-  /** Messages sent to find blobs and to make them be found, and the blobs that were looked up. */
+  /** Returns the counts of blob lookup and announcement messages, and of digests looked up. */
   lookups(): {
     readonly questions: number
     readonly haves: number
     readonly announcements: number
     readonly digests: number
   }
-  /** Of the owner: what went between other nodes by way of a store node. */
+  /** Returns the bytes relayed between other nodes through a store node. */
   relayedBytes(): number
-  /** Of a node with the role `mirror`. */
+  /** Returns download statistics if this node has the role `mirror`. */
   mirror(): PullStats | undefined
-  /** At the root, the bucket as all store nodes see it; elsewhere the node's own view. */
+  /** Returns the bucket's state: merged from all store nodes at the root, and local elsewhere. */
   bucket(): BucketState | undefined
   copies(): CopiesState
   copyCounts(): ReadonlyMap<CopyReason, CopyCounts>
-  /** Only the root lists any. */
+  /** Returns the named caches; empty except at the root. */
   caches(): readonly CacheView[]
-  /** The traffic of this node's clients, by cache and tool. */
+  /** Returns the traffic of this node's clients, by cache and tool. */
   cacheTraffic(): Promise<ReadonlyMap<string, ReadonlyMap<Tool, Traffic>>>
 }
 
-/** Values are read when they are scraped. */
+/** Registers the metrics, whose values are read from `source` at each scrape. */
 export function openMetrics(source: MetricsSource): { metrics(): Promise<string> } {
   const registry = new Registry()
   // A sample each 10 ms, which is the default, would wake an idle node 87 times a second.
@@ -78,10 +77,7 @@ export function openMetrics(source: MetricsSource): { metrics(): Promise<string>
       }),
     )
   }
-  /**
-   * Registers a counter, which only grows. A name without `_total` is an older name of the same count, which is a gauge
-   * by the rules of Prometheus.
-   */
+  /** Registers a counter. A name without `_total` is a legacy alias, which Prometheus conventions make a gauge. */
   const counter = (
     names: readonly string[],
     help: string,
@@ -327,7 +323,7 @@ export function openMetrics(source: MetricsSource): { metrics(): Promise<string>
   }
 }
 
-/** Of what was counted before anybody asked, which the library cannot take over. */
+/** Formats a histogram by hand, since the library cannot import counts collected before it was loaded. */
 function histogram(
   name: string,
   help: string,
@@ -345,7 +341,7 @@ function histogram(
   return `${lines.join('\n')}\n`
 }
 
-/** The library counts processor time from now on; what this process took before belongs to it too. */
+/** Adds the CPU time used so far, since the library only counts from its own initialization. */
 function countSinceStart(registry: Registry): void {
   const { user, system } = process.cpuUsage()
   const before = { cpu_user: user, cpu_system: system, cpu: user + system }

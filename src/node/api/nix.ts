@@ -23,7 +23,7 @@ import { answered } from '../../wire/work/api-answer.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import { BUILD_LOGS } from './web/pages.ts'
 
-/** Kinds of what a client is sent: its standard output and its standard error. */
+/** Frame types for the client's standard output and standard error. */
 const FRAME = { output: 1, error: 2 } as const
 const LOG_UNTOLD_MS = 15_000
 
@@ -62,7 +62,7 @@ export function addNixRoutes(
       },
     })
   void app.register(async (uploads) => {
-    // Nix gives each kind of file its own type.
+    // Nix uses a different content type for each kind of file.
     uploads.removeAllContentTypeParsers()
     uploads.addContentTypeParser('*', (_request, payload, done) => done(null, payload))
     uploads.put<{ Params: { '*': string } }>('/nix/*', async (request, reply) => {
@@ -77,7 +77,7 @@ export function addNixRoutes(
           return await reply.send(`the mesh keeps the ${object.path} that it has\n`)
       } catch (error) {
         if (!hasCode(error, 'MESH0502')) throw error
-        // Here the wrong bytes are the client's. After a status of 500 Nix would send them again.
+        // The client sent corrupt data. Respond with 400, since Nix would retry after a 500.
         const problem = { ...problemOf(error), status: 400 }
         return reply.code(400).type('application/problem+json').send(JSON.stringify(problem))
       }
@@ -91,7 +91,7 @@ export function addNixRoutes(
     reply.hijack()
     const response = reply.raw
     const gone = whenClientLeaves(response)
-    // Its frames alone, until the connection ends.
+    // Send raw frames until the connection closes, without chunked encoding.
     response.removeHeader('transfer-encoding')
     response.writeHead(200, { connection: 'close', 'content-type': 'application/octet-stream' })
     response.flushHeaders()
@@ -125,7 +125,7 @@ export function addNixRoutes(
   })
 }
 
-/** The owner decides whether the user may read it. Throws MESH0601 and MESH0603. */
+/** Returns a derivation's build log. Throws MESH0601 if there is none, and MESH0603 if the user may not read it. */
 async function logOf(requests: Requests, derivation: string): Promise<BlobRef> {
   const hashes = parseStorePath(derivation) === undefined ? [] : [hashIn(derivation)]
   const answer = await requests.ask('/api/objects', JSON.stringify({ hashes }))
@@ -139,7 +139,7 @@ async function logOf(requests: Requests, derivation: string): Promise<BlobRef> {
   return log.closure
 }
 
-/** One request for each build. It is cancelled with its client; others that need the same job keep it. */
+/** Submits each build as a request, cancelled if its client disconnects. Jobs shared with other requests continue. */
 function buildBy(
   { clock, random }: Pick<NixEndpoint, 'clock' | 'random'>,
   requests: Requests,
@@ -159,11 +159,11 @@ function buildBy(
           onLog(Buffer.from(`mesh: ${event.job.name} waits: ${reason}: mesh why ${event.job.id}\n`))
         }
         const isWanted = event.type === 'job' && graph.wanted.includes(event.job.name)
-        // A stored result has the log of the build that made it.
+        // A cache hit has the log of the original build.
         if (isWanted && (event.job.attempts.length > 0 || event.job.cached))
           logging ??= passLog(requests.log(event.job.id, signal), onLog)
         if (event.type !== 'end') continue
-        // The root, which knows where the log is, may be lost just now.
+        // Reading the log may stall while the root, which locates it, is unreachable.
         const late = clock.setTimer(LOG_UNTOLD_MS, () =>
           onLog(
             Buffer.from(
@@ -191,7 +191,7 @@ async function passLog(
   try {
     for await (const bytes of printedIn(log)) onLog(bytes)
   } catch (error) {
-    // The build goes on without its log, and nobody may be waiting for this promise yet.
+    // Do not reject: the build continues without its log, and this promise may not be awaited yet.
     onLog(Buffer.from(`mesh: the rest of the log cannot be read: ${messageOf(error)}\n`))
   }
 }

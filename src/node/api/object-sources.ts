@@ -1,4 +1,4 @@
-/** Where the Nix binary cache gets blobs. An endpoint asks the other endpoints and the keepers first, which needs no root. */
+/** Blob sources of the Nix binary cache. An endpoint first tries other endpoints and keepers, without the root. */
 import type { StoreObjectsDeps } from '../../gateway/nix/store-objects.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'

@@ -40,9 +40,9 @@ export interface ListenersDeps extends Pick<PublicEndpoint, 'cas' | 'bulk'> {
   readonly signer: Signer
   readonly plane: DataPlane
   readonly members: Members
-  /** Addresses by which other machines reach this one. */
+  /** Returns the addresses at which other machines can reach this node. */
   readonly ownHosts: () => readonly string[]
-  /** mesh itself, for machines that have nothing of it. */
+  /** The mesh program files, served to machines that install it. */
   readonly programs: ProgramFiles
   readonly store: BlobStore
   readonly endpointLinks: EndpointLinks
@@ -58,31 +58,31 @@ interface ListenerParts extends Omit<
 }
 
 export interface Listeners extends AsyncDisposable {
-  /** To be awaited before the caches close. */
+  /** Waits for pending writes. Call before the caches close. */
   finishWrites(): Promise<void>
   /** The URL by which other machines reach the HTTP server now; empty without a TCP port. */
   readonly url: string
   /** All hosts by which other machines reach the HTTP server. */
   readonly hosts: readonly string[]
-  /** Where clients find this node; undefined if it is no endpoint. */
+  /** Client URLs of this node; undefined if it is not an endpoint. */
   readonly endpoint: EndpointUrls | undefined
-  /** The pin of the key that clients other than mesh are shown. */
+  /** Pin of the TLS public key presented to third-party clients. */
   readonly pin: string
   readonly endpointLinks: EndpointLinks
   open(parts: ListenerParts, socket: string): Promise<void>
 }
 
-/** Throws MESH0103, and MESH0104 for a certificate that cannot be used. */
+/** Opens the TCP port. Throws MESH0103 if it is in use, and MESH0104 for an unusable certificate. */
 export async function openListeners(deps: ListenersDeps, config: Config): Promise<Listeners> {
   const { clock, random, log, plane, members, endpointLinks } = deps
   await using stack = new AsyncDisposableStack()
   const uploads = stack.use(new Uploads(deps))
   const outputs = new OutputTrees(deps.clock, endpointLinks)
   let opened: ListenerParts | undefined
-  /** Loaded for the first client that speaks it. */
+  /** The Remote Execution API server, loaded on first use. */
   let reapi: (() => Promise<(socket: Socket) => void>) | undefined
   const ready = Promise.withResolvers<ListenerParts>()
-  /** Loaded for the first client of a cache or of the Remote Execution API, which waits until the node has started. */
+  /** Loaded on the first cache or Remote Execution API call, which waits until the node has started. */
   const { get: endpoint, ifOpen: openedEndpoint } = onDemand(async () => {
     const [{ Endpoint }, { caches, coordinator }] = await Promise.all([
       import('./endpoint.ts'),
@@ -239,9 +239,9 @@ function endpointUrlsOf(
   return { ...(url && { url }), ...(plainUrl && { plainUrl }) }
 }
 
-/** Why the node can do less than it should. */
+/** Returns the node's failing readiness checks. */
 function failingOf({ coordinator, room, etcdProblem }: ListenerParts): string[] {
-  // The details have addresses, and this answer is open to anybody.
+  // Omit the details: they contain addresses, and this response is public.
   const ofEtcd = etcdProblem() === undefined ? [] : ['etcd stores no changes: see mesh status']
   return [
     ...coordinator.problems(),

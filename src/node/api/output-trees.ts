@@ -1,6 +1,6 @@
 /**
- * Finds the output files that results have named to clients. Bazel 7 downloads few of them, and so cannot upload one that
- * this store lacks. The blob index lists only the tree of an output, so all endpoints remember the tree of each file.
+ * Maps output files to their trees. Bazel 7 downloads few outputs, so it cannot upload one that this store lacks. The
+ * blob index only lists an output's tree, so every endpoint remembers which tree contains each file.
  */
 import { sleep, type Clock } from '../../base/clock.ts'
 import { hasCode } from '../../base/errors.ts'
@@ -13,7 +13,7 @@ import type { EndpointLinks } from '../caches/endpoint-links.ts'
 
 const FILES_MAX = 200_000
 const TREES_AT_ONCE = 16
-/** The blob index learns of a direct job's output with the worker's next report, which may come after the client's next call. */
+/** Time to keep retrying a fetch: a direct job's outputs only reach the blob index with the worker's next report. */
 const UNREPORTED_MS = HEARTBEAT_MS + 1_000
 const RETRY_MS = 250
 
@@ -46,7 +46,7 @@ export class OutputTrees {
     }
   }
 
-  /** Fetches the trees of those blobs that are outputs. False if it got none. */
+  /** Fetches the output trees that contain the blobs. Returns whether any were fetched. */
   async fetch(
     refs: readonly BlobRef[],
     obtain: (tree: BlobRef) => Promise<unknown>,

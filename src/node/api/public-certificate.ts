@@ -1,4 +1,4 @@
-/** The certificate that an endpoint shows to clients that are no members. Its files are read again when they change. */
+/** The TLS certificate that an endpoint presents to non-members. It is reloaded when its files change. */
 import { createPrivateKey, X509Certificate } from 'node:crypto'
 import { readFileSync } from 'node:fs'
 import { createSecureContext } from 'node:tls'
@@ -7,18 +7,18 @@ import type { Clock } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import { pinOf } from '../blobs/tls-identity.ts'
 
-/** The files are read at a handshake, at most this often. */
+/** Minimum interval between reloads, which are triggered by TLS handshakes. */
 const READ_MS = 1_000
 const EXPIRY_WARNING_MS = 7 * 24 * 3600_000
 
 export interface ShownCertificate {
-  /** PEM. */
+  /** PEM-encoded private key. */
   readonly key: string
-  /** PEM, with the chain. */
+  /** PEM-encoded certificate chain. */
   readonly certificate: string
-  /** sha256 of its public key in base64, as curl's --pinnedpubkey takes it. */
+  /** Base64 SHA-256 of the public key, for curl's --pinnedpubkey. */
   readonly pin: string
-  /** The certificate's first name that is no wildcard. */
+  /** The certificate's first non-wildcard name. */
   readonly host: string | undefined
   readonly notAfterWallMs: number
 }
@@ -34,10 +34,10 @@ export class PublicCertificate {
   readonly #files: CertificateFiles
   #shown: ShownCertificate
   #readAtMs: number
-  /** Why the files as they are now are not used. */
+  /** Error of the last reload, if it failed. */
   #fault: string | undefined
 
-  /** Throws MESH0104. */
+  /** Loads the certificate. Throws MESH0104 if it is unusable. */
   constructor(
     { clock, log }: { readonly clock: Clock; readonly log: Logger },
     files: CertificateFiles,
@@ -49,7 +49,7 @@ export class PublicCertificate {
     this.#readAtMs = clock.nowMs()
   }
 
-  /** The same object until the files change. A renewal writes two files, so a pair that does not match is left for later. */
+  /** The current certificate; the same object until the files change. A mismatched pair, as in mid-renewal, is ignored. */
   get current(): ShownCertificate {
     if (this.#clock.nowMs() - this.#readAtMs < READ_MS) return this.#shown
     this.#readAtMs = this.#clock.nowMs()

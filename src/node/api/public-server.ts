@@ -18,7 +18,7 @@ import { isBuildLog } from './web/pages.ts'
 import { isForwarded, isOwnPeer } from './local-peer.ts'
 import type { ShownCertificate } from './public-certificate.ts'
 
-/** The lines of the metrics that have the name of a cache. */
+/** Pattern of the metric lines that contain a cache name. */
 const NAMED_SERIES = /^\w+\{(?:.*,)?cache=".*\n/gm
 
 export interface PublicEndpoint {
@@ -27,30 +27,30 @@ export interface PublicEndpoint {
   readonly gate: Gate
   readonly web: Pick<WebListener, 'isFor' | 'serve'>
   readonly cas: (request: IncomingMessage, response: ServerResponse) => Promise<boolean>
-  /** Answers a request for a named cache. `mayBeLocal`: nothing says that a proxy or a web page sent it. */
+  /** Serves a named cache. `mayBeLocal` means that the request shows no sign of a proxy or web page. */
   readonly cache?: (
     request: IncomingMessage,
     response: ServerResponse,
     how: { readonly mayBeLocal: boolean },
   ) => Promise<void>
-  /** On an endpoint: answers a read of the binary caches of Nix and Guix, for a client with a token. */
+  /** Serves the Nix and Guix binary caches to clients with a token. Set only on an endpoint. */
   readonly binaryCache?:
     | ((request: IncomingMessage, response: ServerResponse) => Promise<void>)
     | undefined
-  /** Takes connections that speak HTTP/2; left out where nobody does. */
+  /** Handles HTTP/2 connections. */
   readonly http2?: (socket: Socket) => void
   /** Returns whether it has taken the socket as a bulk connection. */
   readonly bulk?: ((socket: Socket, protocol: string) => boolean) | undefined
   readonly metrics: () => Promise<string>
   /** Whether the request has the valid token of a member. */
   readonly isMember?: (request: IncomingMessage) => boolean
-  /** Names of failing checks; ready when empty. */
+  /** Returns the failing readiness checks; empty when ready. */
   readonly failing: () => readonly string[]
-  /** Addresses by which other machines reach this one. */
+  /** Returns the addresses at which other machines can reach this node. */
   readonly ownHosts?: () => readonly string[]
   /** The origin at which browsers find this server behind a reverse proxy. */
   readonly proxied?: string | undefined
-  /** The reverse proxy may be on another machine, and speak plain HTTP. */
+  /** Whether to accept plain HTTP from a reverse proxy on another machine. */
   readonly allowsPlain?: boolean
 }
 
@@ -125,9 +125,9 @@ async function answer(
   const path = pathOf(request)
   const isOpen = request.method === 'GET' && request.headers.origin === undefined
   const isProxied = comesByProxy(request, endpoint.proxied)
-  // A proxy on this machine connects over loopback: what is open to this machine is not open to whoever reaches the proxy.
+  // A local proxy connects over loopback, but its clients must not get the access of local programs.
   const isPassedOn = isProxied || isForwarded(request)
-  // Load balancers and Prometheus have no token of a mesh, and any name for this machine.
+  // Load balancers and Prometheus send no token, and may use any host name.
   if (isOpen && path === '/metrics') {
     const text = await endpoint.metrics()
     const hasNames = !isPassedOn || endpoint.isMember?.(request) === true
@@ -168,7 +168,7 @@ async function answer(
     return
   }
   if (isForPeople) {
-    // The end of an answer of HTTP/1.0 is that of its connection: a log that breaks off would seem whole.
+    // An HTTP/1.0 response ends by closing the connection, so a truncated log would look complete.
     if (isProxied && request.httpVersion === '1.0') {
       plain(
         response,
@@ -200,7 +200,7 @@ async function answer(
   else plain(response, 404, 'not found\n')
 }
 
-/** The node's own user and root can read the store's files anyway, and other nodes of this machine mostly run as them. */
+/** Returns whether an endpoint must refuse a local peer. The node's user and root can read the store anyway. */
 async function isOtherUserOfEndpoint(
   { binaryCache, gate }: PublicEndpoint,
   request: IncomingMessage,
@@ -214,10 +214,7 @@ const isBinaryCacheRead = (request: IncomingMessage): boolean =>
   /^\/(?:nix|guix)\//.test(pathOf(request)) &&
   !isBuildLog(pathOf(request))
 
-/**
- * A page elsewhere cannot make a browser ask here under a name of its own (DNS rebinding): browsers have
- * no token, and what is open to all may have any name.
- */
+/** Checks the Host header to prevent DNS rebinding. TLS connections and public blob reads may use any name. */
 function isForUs(
   { headers, socket }: IncomingMessage,
   { gate, isForPeople }: { readonly gate: Gate; readonly isForPeople: boolean },
@@ -227,7 +224,7 @@ function isForUs(
   return isIP(name) !== 0 || name === 'localhost' || name === hostname().toLowerCase()
 }
 
-/** The host of a header, in lower case, without its port and the brackets of IPv6. */
+/** Returns a Host header's name in lower case, without port or IPv6 brackets. */
 const nameIn = (host = ''): string =>
   host
     .replace(/:\d+$/, '')
@@ -236,12 +233,12 @@ const nameIn = (host = ''): string =>
 
 const isTls = ({ socket }: Pick<IncomingMessage, 'socket'>): boolean => socket instanceof TLSSocket
 
-/** Whether a browser asked for the host of the reverse proxy. */
+/** Returns whether the request is addressed to the reverse proxy's host name. */
 function comesByProxy({ headers }: IncomingMessage, proxied: string | undefined): boolean {
   return proxied !== undefined && nameIn(headers.host) === nameIn(new URL(proxied).host)
 }
 
-/** Other sites have nothing to ask here, and pages of ours only what people ask. */
+/** Checks the Origin header: only this node's own pages are allowed, and only on user-facing routes. */
 function isFromHere(
   { headers, socket }: IncomingMessage,
   { isForPeople, proxied }: { readonly isForPeople: boolean; readonly proxied: string | undefined },
@@ -253,7 +250,7 @@ function isFromHere(
   )
 }
 
-/** Most who read this have just put a reverse proxy before the node. */
+/** Returns the error text for an unknown host or origin, which usually means a newly added reverse proxy. */
 function strangeName({ headers }: IncomingMessage, proxied: string | undefined): string {
   const { host = '', origin } = headers
   const asked =

@@ -25,7 +25,7 @@ import type { OutputTrees } from './output-trees.ts'
 
 const NO_CALL = { verb: 'POST', path: '/reapi', body: '' } as const
 
-/** A proxy opens and closes its connections regardless of its clients, so only silence ends an invocation. */
+/** Placeholder for proxied connections, which do not track a client; their invocations end by idle timeout. */
 const PROXY: Connection = { destroyed: false, once: () => undefined }
 
 interface ReapiParts extends Pick<ApiParts, 'self' | 'signal'> {
@@ -34,7 +34,7 @@ interface ReapiParts extends Pick<ApiParts, 'self' | 'signal'> {
   readonly endpointLinks: EndpointLinks
 }
 
-/** Changes whenever a result that this node remembers may be stale. */
+/** Returns a stamp that changes whenever this node's cached results may have become stale. */
 async function cacheStampOf(backend: ApiBackend): Promise<string> {
   const by = backend.askerOf(
     { request: { headers: {} }, by: 'own' },
@@ -44,7 +44,7 @@ async function cacheStampOf(backend: ApiBackend): Promise<string> {
     backend.answer({ verb: 'GET', path, body: '', by })
   const answer = await ask('/api/cache-stamp')
   if (answer.status !== 404) return parseWith(CacheStamp, answered(answer), 'cache stamp').stamp
-  // An older root has no stamp: the userlands of its nodes stand for it.
+  // An older root has no stamp, so derive one from its nodes' userlands.
   const nodes = parseWith(z.array(NodeView), answered(await ask('/api/nodes')), 'nodes')
   const bases = nodes.flatMap(({ environments }) => environments.map(({ base }) => base))
   return [...new Set(bases)].toSorted().join()
@@ -57,7 +57,7 @@ export function openReapi(
 ): (socket: Socket) => void {
   const { clock, random, store } = backend.nix()
   const own = new WeakMap<Http2Session, Promise<boolean>>()
-  /** Undefined for a token that is only for caches. */
+  /** Resolves the call's credentials. Returns undefined for a cache-only token. */
   const incoming = async ({ headers, session }: Call): Promise<Incoming | undefined> => {
     endpoint.checkReach(session.socket)
     if (headers.authorization !== undefined) {
@@ -85,7 +85,7 @@ export function openReapi(
     try {
       from = await incoming(call)
     } catch (error) {
-      // A token that cannot be verified now gets misses from a cache, and nothing else.
+      // A token that cannot be verified right now only gets cache misses.
       const isPassing = error instanceof MeshError && hasCode(error, 'MESH0120', 'MESH0605')
       if (credential.kind !== 'token' || !isPassing) throw error
       return { client: undefined, unverified: error, cacheNamed: () => Promise.reject(error) }
@@ -131,7 +131,7 @@ export function openReapi(
       async gather(refs) {
         const gotSome = endpoint.isEnabled && (await endpoint.gather(refs))
         const rest = gotSome ? await missingOf(store, refs) : refs
-        // A tree that is here already lacks the blob, which must not count as progress.
+        // Only newly fetched blobs count as progress: a tree may already be present without the blob.
         const gotOutputs =
           (await fetchOutputs(rest)) && (await missingOf(store, rest)).length < rest.length
         return gotSome || gotOutputs

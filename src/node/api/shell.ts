@@ -10,11 +10,11 @@ export interface ShellEndpointDeps {
   readonly shells: Shells | undefined
   readonly environments: () => HostEnvironment['environments']
   readonly node: string
-  /** Asks the owner: GET of a path. Throws what it answers. */
+  /** Sends a GET to the coordinator. Throws on an error response. */
   readonly ask: (path: string) => Promise<unknown>
 }
 
-/** One line when it can be started; it is cleared away when the client leaves. */
+/** Prepares a shell, yields one line when it is ready, and cleans up when the client disconnects. */
 export async function* openShell(
   { shells, environments, node, ask }: ShellEndpointDeps,
   job: string,
@@ -46,14 +46,14 @@ export async function* openShell(
     warning: differenceOf(target, environments()),
   }
   yield JSON.stringify(ready)
-  // Until the client has gone.
+  // Wait for the client to disconnect.
   if (!signal.aborted)
     await new Promise<void>((resolve) =>
       signal.addEventListener('abort', () => resolve(), { once: true }),
     )
 }
 
-/** Where the tools of the host take part, those of another host are not the same. */
+/** Returns a warning if the job used host tools that differ from this node's. */
 function differenceOf(
   { ran }: ShellTarget,
   environments: HostEnvironment['environments'],

@@ -1,4 +1,4 @@
-/** Adds the small output files of a direct job to the answer, which saves its client a call for each. */
+/** Inlines a direct job's small output files in the response, which saves the client a call for each. */
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import type { Digest } from '../../wire/core/digest.ts'

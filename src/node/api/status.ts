@@ -10,19 +10,19 @@ import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { Coordinator } from '../coordinator/calls/coordinator.ts'
 import type { Caller } from '../trust/principals.ts'
 
-/** How long the owner is waited for: whoever asks wants to know what is wrong, which may be the way to the owner. */
+/** Timeout of the coordinator queries. Status must still respond when the coordinator is unreachable. */
 const OWNER_MS = 5_000
 
-/** The owner's answer to `GET /api/totals`. */
+/** The coordinator's response to `GET /api/totals`. */
 export const Totals = z.object({
   nodes: Status.shape.nodes,
   cpus: Status.shape.cpus,
   jobs: Status.shape.jobs,
   activeRequests: z.int(),
   root: z.object({ name: z.string(), peerId: z.string() }),
-  /** The owner has just started, and its nodes are coming back; older ones do not tell. */
+  /** Whether the coordinator has just started and its nodes are reconnecting. Older versions omit this. */
   isRecovering: z.boolean().default(false),
-  /** Also those whose nodes run; older owners do not tell. */
+  /** Number of broken machines, including those whose nodes are running. Older versions omit this. */
   brokenMachines: z.int().optional(),
   /** Problems with etcd or with other roots. */
   problems: z.array(z.string()).optional(),
@@ -30,10 +30,9 @@ export const Totals = z.object({
   copies: Status.shape.copies,
 })
 
-/** Of its answer to `GET /api/top`. */
 const Waiting = Top.pick({ waiting: true })
 
-/** What is said while the owner cannot be asked. */
+/** Totals reported while the coordinator is unreachable. */
 const NOTHING: Omit<z.infer<typeof Totals>, 'root' | 'isRecovering'> = {
   nodes: { ready: 0, draining: 0, full: 0, lost: 0, sleeping: 0, waking: 0, broken: 0 },
   cpus: { total: 0, busy: 0 },
@@ -57,9 +56,9 @@ export async function statusOf(
     readonly bucket?: Status['bucket']
     readonly copies?: Status['copies']
     readonly draining: boolean
-    /** By an operator, here or above. */
+    /** An operator's drain of this node, set here or at an ancestor. */
     readonly drain: Status['drain']
-    /** What is wrong with the machine of this node, or with the settings for it. */
+    /** Problems with this node's machine or its settings. */
     readonly machineProblems: readonly string[]
   },
 ): Promise<Status> {

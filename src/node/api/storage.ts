@@ -24,9 +24,9 @@ export interface StorageDeps {
   readonly store: FsBlobStore
   readonly bucket?: Pick<BucketSaver, 'state' | 'pins' | 'unpin'> | undefined
   readonly node: string
-  /** Of the store, for people. */
+  /** Path of the store, for display. */
   readonly directory: string
-  /** Brings it into the store with all that is in it; undefined when nobody has it. Throws MESH0501. */
+  /** Fetches a blob or a whole tree into the store. Returns undefined if no node has it. Throws MESH0501. */
   obtain(
     digest: Digest,
     options: { readonly size: undefined; readonly isTree: boolean },
@@ -60,7 +60,7 @@ function withoutHold(stored: StoredPin): Pin {
   return shown
 }
 
-/** The pins of the node and of its bucket, the newest first, without those of private images. */
+/** Returns the pins of the node and its bucket, newest first, excluding private images. */
 export const pinsOf = ({ store, bucket }: Pick<StorageDeps, 'store' | 'bucket'>): Pin[] =>
   [
     ...store.pins
@@ -91,7 +91,7 @@ async function collect(
   { store, node }: StorageDeps,
   { dryRun, freeBytes }: GcRequest,
 ): Promise<GcReport> {
-  // What somebody asks for by hand is what may go at all, unless they say how much is enough.
+  // A manual collection evicts everything eligible, unless the user gives a target.
   const report = await store.collect({
     freeBytes: freeBytes ?? Infinity,
     takesRecent: false,
@@ -108,7 +108,7 @@ async function collect(
   }
 }
 
-/** Pinned before it is fetched: nothing of it can go while the rest comes. */
+/** Fetches and pins a blob or tree. A lease protects it from eviction during the fetch. */
 async function pin(
   deps: StorageDeps,
   { digest, kind, label }: PinRequest,

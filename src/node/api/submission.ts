@@ -6,7 +6,7 @@ import type { RequestWire } from '../../wire/work/journal-records.ts'
 import { RequestId } from '../../wire/core/names.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 
-/** Throws MESH0202-0211 for what cannot be accepted. */
+/** Builds the request. Throws MESH0202-0211 for an invalid submission. */
 export function requestFrom(
   id: string,
   body: unknown,

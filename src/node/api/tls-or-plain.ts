@@ -21,22 +21,22 @@ import { guarded } from './guarded.ts'
 
 /** Content type of the first record of TLS (RFC 8446, 5.1). */
 const TLS_HANDSHAKE = 22
-/** How a connection begins that speaks HTTP/2 without TLS (RFC 9113, 3.4). */
+/** Start of the connection preface of cleartext HTTP/2 (RFC 9113, 3.4). */
 const HTTP2 = 'PRI * HTTP/2'
 
 export interface ListenerLimits {
-  /** One more is refused, and the idle ones are closed. */
+  /** Maximum number of connections. At the limit, new connections are refused and idle ones closed. */
   readonly connectionsMax: number
-  /** Of one address, which may be that of an office; one more is refused. */
+  /** Maximum number of connections per address, which a whole office may share. */
   readonly perAddressMax: number
-  /** Connections without a first byte, or within their handshake; for one more the oldest has to go. */
+  /** Maximum number of connections awaiting their first byte or TLS handshake; the oldest is closed. */
   readonly halfOpenMax: number
-  /** From the connection to the end of the handshake, or to a first byte that is not of TLS. */
+  /** Timeout for completing the TLS handshake, or for sending the first plaintext byte. */
   readonly openMs: number
   readonly headersMs: number
-  /** What is left of a request after its answer. One that is wanted takes as long as it takes. */
+  /** Timeout for the unread rest of a request after its response. Bodies being read have no timeout. */
   readonly restMs: number
-  /** A connection that moves nothing in either direction, such as that of a reader who left without a word. */
+  /** Timeout of a connection with no traffic in either direction. */
   readonly idleMs: number
 }
 
@@ -60,22 +60,22 @@ export interface Listener extends AsyncDisposable {
   readonly port: number
 }
 
-/** Listens. Throws what listen(2) says. Requests over TLS have a `TLSSocket` as their socket. */
+/** Starts listening. Throws the errors of listen(2). Requests over TLS have a `TLSSocket` as their socket. */
 export async function openListener(
   deps: {
     readonly clock: Clock
     readonly log: Logger
     readonly listener: RequestListener
-    /** Takes connections that speak HTTP/2. */
+    /** Handles HTTP/2 connections. */
     readonly http2?: ((socket: Socket) => void) | undefined
-    /** May take a TLS connection before its handshake, by its application protocol. */
+    /** Returns true to take over a TLS connection before its handshake, based on its ALPN protocol. */
     readonly bulk?: ((socket: Socket, protocol: string) => boolean) | undefined
   },
   options: {
     readonly host: string
     readonly port: number
     readonly tls: Pem
-    /** The certificate for clients that are no members. The function returns the same object until that changes. */
+    /** Returns the certificate for non-members; the same object until it changes. */
     readonly publicTls?: (() => Pem) | undefined
     readonly limits: ListenerLimits
   },
@@ -109,7 +109,7 @@ export async function openListener(
     }
   }
   const sockets = new Set<Socket>()
-  /** Connections of each address. */
+  /** Connection count per remote address. */
   const counts = new Map<string, number>()
   const server = createServer({ noDelay: true }, (socket) => {
     const network = networkOf(socket.remoteAddress ?? '')
@@ -119,11 +119,11 @@ export async function openListener(
       return
     }
     counts.set(network, count + 1)
-    // The HTTP server never listens itself. Told that it does, it enforces its limits on heads, which wakes the process.
+    // `listening` starts the HTTP server's header timeout checks. They wake the process, so run them only when needed.
     if (sockets.size === 0) http.emit('listening')
     sockets.add(socket)
     halfOpen.add(socket)
-    // Those who break off are no news, and what they broke off ends with their connection.
+    // Client disconnects are routine, so they are not logged.
     socket.on('error', () => socket.destroy())
     socket.once('close', () => {
       sockets.delete(socket)
@@ -192,15 +192,15 @@ function openHttp(
 }
 
 const MEMBERS: TlsOptions = {
-  // Shown by other nodes; tokens are bound to it, so that who signed it does not matter.
+  // Other nodes present a client certificate. Tokens are bound to it, so its issuer does not matter.
   requestCert: true,
   rejectUnauthorized: false,
   minVersion: 'TLSv1.3',
   ALPNProtocols: ['http/1.1'],
 }
-/** HTTP/2 serves only gRPC, whose clients offer nothing else. */
+/** TLS options for non-members. HTTP/1.1 is preferred: HTTP/2 only serves gRPC, whose clients offer nothing else. */
 const OTHERS: TlsOptions = { minVersion: 'TLSv1.2', ALPNProtocols: ['http/1.1', 'h2'] }
-/** The cheapest first; those for TLS 1.2 come last. */
+/** Cipher suites, fastest first, followed by those for TLS 1.2. */
 const CIPHERS =
   'TLS_AES_128_GCM_SHA256:TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256:ECDHE+AESGCM:ECDHE+CHACHA20'
 
@@ -213,14 +213,14 @@ function openTls(
     ...options,
     key,
     cert: certificate,
-    // Node would load all authorities of the web.
+    // Keep Node from loading its bundled root CAs.
     ca: [],
     ciphers: CIPHERS,
     handshakeTimeout: limits.openMs,
   })
 }
 
-/** Known by the other end's address: the TLS server gives another object for the same connection. */
+/** A connection's identity: its remote address, since the TLS server wraps the socket in a new object. */
 type Ends = Pick<Socket, 'remoteAddress' | 'remotePort'>
 
 class HalfOpen {

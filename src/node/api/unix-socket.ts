@@ -1,4 +1,4 @@
-/** Serves HTTP on a unix socket. The mode of its file says who may connect. */
+/** Serves HTTP on a unix socket, with access controlled by the socket's file mode. */
 import { once } from 'node:events'
 import { chmod, chown, rm, stat } from 'node:fs/promises'
 import { createServer, type RequestListener } from 'node:http'
@@ -6,23 +6,22 @@ import { dirname } from 'node:path'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import { guarded } from './guarded.ts'
 
-/** Clients come back for their next question. */
 const KEEP_ALIVE_MS = 72_000
-/** To a socket that is shared with a group. */
+/** Maximum number of connections to a group-shared socket. */
 const CONNECTIONS_MAX = 1_024
 
-/** For this user alone, or also for the group that the directory of the socket belongs to. Throws MESH0104. */
+/** Listens on a socket private to this user or, with `isShared`, open to its directory's group. Throws MESH0104. */
 export async function listenOnSocket(
   listener: RequestListener,
   { path, isShared = false }: { readonly path: string; readonly isShared?: boolean },
 ): Promise<AsyncDisposable> {
-  // What is sent takes as long as it takes: builds have big inputs.
+  // No request timeout, since builds upload large inputs.
   const server = createServer(
     { keepAliveTimeout: KEEP_ALIVE_MS, requestTimeout: 0 },
     guarded(listener),
   )
   server.on('error', () => {
-    // One client was not accepted, and is told so by its own socket.
+    // A failed accept affects only one client, which sees the error on its own socket.
   })
   if (isShared) server.maxConnections = CONNECTIONS_MAX
   try {

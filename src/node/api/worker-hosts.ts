@@ -1,14 +1,14 @@
-/** The digests of the workers' files and kernels, by which a result that was built without an image is judged. */
+/** Tracks the digests of the workers' userlands and kernels, used to validate results built without an image. */
 import type { Clock } from '../../base/clock.ts'
 import { orLate } from '../../base/or-late.ts'
 import { CacheStamp } from '../../wire/api/api.ts'
 
-/** The root is asked again after this time. */
+/** Time for which the root's response is cached. */
 const FRESH_MS = 500
-/** Cache hits wait this long for a silent root, once for each call to it. */
+/** Maximum time that one query to an unresponsive root delays cache hits. */
 const WAIT_MS = 1_000
 
-/** The last answer counts while the root is offline, or knows of no worker. */
+/** Returns a getter for the digests. It keeps the last known value while the root is offline or has no workers. */
 export function followHosts(
   clock: Clock,
   askStamp: () => Promise<unknown>,
@@ -19,7 +19,7 @@ export function followHosts(
   const refresh = async (): Promise<void> => {
     dueMs = Number.POSITIVE_INFINITY
     const answer = CacheStamp.safeParse(await askStamp().catch(() => undefined)).data
-    // The stamp of an older root covers its workers. A node that stands in for the root knows only some of them.
+    // For an older root, use its stamp, which covers its workers. Ignore a stand-in root, which knows only some.
     if (answer !== undefined && answer.invalidations !== null)
       known = answer.hosts === undefined ? [answer.stamp] : (answer.hosts ?? known)
     dueMs = clock.nowMs() + FRESH_MS

@@ -68,9 +68,9 @@ import { Unshared } from './uplink/unshared.ts'
 import { unreachable, viewOfWaiting } from './uplink/waiting-requests.ts'
 import { Uplink } from './uplink/uplink.ts'
 
-/** How long the owner may take to answer a question. */
+/** Timeout of a call to the coordinator. */
 const ANSWER_MS = 15_000
-/** How long a job may be held up by asking above for a stored result. */
+/** Timeout of an action cache lookup at the parent, which delays the job. */
 const RESULTS_MS = 3_000
 const RETRY_MS = 500
 
@@ -80,7 +80,7 @@ export interface TreeDeps {
   readonly log: Logger
   readonly blobs: Blobs
   readonly store: CaredStore
-  /** Answers for what this node owns, and passes leases on. */
+  /** The local scheduler, which coordinates this node's own requests and relays leases. */
   readonly local: LocalCoordinator
   readonly self: () => PeerRecord
   /** Opens a link to a parent at one address. */
@@ -89,12 +89,12 @@ export interface TreeDeps {
     handlers: LinkHandlers,
     signal: AbortSignal,
   ) => Promise<PeerLink>
-  /** Called with each new parent: the owner may be another one. */
+  /** Called on connecting to a parent, since the coordinator may have changed. */
   readonly onParent: () => void
   readonly finder: Pick<RootFinder, 'start' | 'take'>
   readonly power: BesideNode
   readonly principals: Principals
-  /** What this node may do in its mesh. */
+  /** Returns whether this node's roles permit the operation. */
   readonly may: (operation: OperationName) => boolean
 }
 
@@ -202,7 +202,7 @@ class TreeCoordinator implements Coordinator {
     return this.#local.attach(link, answerChild(this))
   }
 
-  // ---- what the parent asks
+  // ---- calls from the parent
 
   async #serveParent(
     any: Call,
@@ -246,7 +246,7 @@ class TreeCoordinator implements Coordinator {
     }
   }
 
-  /** Throws MESH0120. */
+  /** Returns the link to the parent, or throws MESH0120. */
   #link(): PeerLink {
     const link = this.#uplink.link()
     if (link === undefined) throw unreachable(this.#uplink.status())
@@ -259,23 +259,25 @@ class TreeCoordinator implements Coordinator {
     return this.#outgoing.waiting
   }
 
-  /** Cut off from all parents, with somebody at or below it who builds. */
+  /** Whether this node is cut off from all parents and has a worker in its subtree. */
   get #isHead(): boolean {
     return this.#uplink.isCutOff && this.#local.hasWorkers
   }
 
-  /** Healing moves no request: what could not be built here would wait for ever. It is kept for the root. */
+  /**
+   * Returns whether to coordinate the request locally. Requests do not migrate after a partition heals, so a request
+   * that this subtree cannot build stays queued for the root.
+   */
   #answersFor(request: RequestWire): boolean {
     if (this.#local.ownsRequest(request.id)) return true
-    // The root alone has them.
+    // Only the root has secrets.
     if (usesSecrets(request)) return false
-    // Its client follows the open request here.
+    // Parts go to the coordinator of their open request.
     if (request.partOf !== undefined && this.#local.ownsRequest(request.partOf)) return true
     if (this.#uplink.link() !== undefined || !this.#isHead) return false
     if (this.#uplink.isTop) return true
     const { driver } = this.#local
-    // The node that hands the request over tries again, and by then the nodes here have reported which programs they
-    // have.
+    // Start looking for the required programs, so that the result is known when the sender retries.
     driver.apply(programsIn(request.graph))
     return driver.scheduler.couldBuild(request)
   }
@@ -286,12 +288,12 @@ class TreeCoordinator implements Coordinator {
     const { proof, partOf } = asked
     const request = { ...asked }
     if (proof !== undefined) request.proof = this.#deps.principals.passOn(proof, via)
-    // A request above with the id of one here could not be followed.
+    // Do not reuse a local request's id at the parent: clients could not follow that request.
     if (partOf !== undefined && this.#local.ownsRequest(partOf)) request.partOf = asked.id
     return this.#link().call({ method: 'submit', request, hops }, OwnerAnswer, { signal })
   }
 
-  /** Resolves when the request is journaled here, and the owner has it or could not be asked in time. */
+  /** Submits a request. Resolves when the coordinator has accepted it, or after a timeout with it queued on disk. */
   async submit(asked: RequestWire, by: Caller): Promise<string | undefined> {
     const subject = subjectOfRequest(asked)
     const proof = this.#deps.principals.prove(by, subject, REQUEST_MS)
@@ -299,7 +301,7 @@ class TreeCoordinator implements Coordinator {
     return this.#answersFor(request) ? this.#local.submit(request) : this.#outgoing.send(request)
   }
 
-  /** Those above hear what was built here while they were away, and the other way round. Never throws. */
+  /** Exchanges with the parent the results built while disconnected. Never throws. */
   async #reconcile(): Promise<void> {
     await this.#share()
     try {
@@ -309,7 +311,7 @@ class TreeCoordinator implements Coordinator {
     }
   }
 
-  /** Never throws. */
+  /** Offers unreported results to the parent. Never throws. */
   async #share(): Promise<void> {
     const link = this.#uplink.link()
     if (link?.remote.features.includes(FEATURE_TREE) !== true) return
@@ -350,11 +352,11 @@ class TreeCoordinator implements Coordinator {
     return this.#local.offer(results, child)
   }
 
-  // ---- questions
+  // ---- API calls
 
   async answer(call: ApiCall): Promise<ApiAnswer> {
     const id = idIn(call.path)
-    // In a ring the word that somebody else need not build it comes back to the one who said it.
+    // If the parents form a cycle, this node's own cancellation of a duplicate request comes back to it.
     if (
       id !== undefined &&
       call.verb === 'POST' &&
@@ -374,7 +376,7 @@ class TreeCoordinator implements Coordinator {
     return joinLists(call.path, above, await this.#local.answer(call))
   }
 
-  /** Of a request that waits here, or was cancelled while it did. Throws MESH0603. */
+  /** Shows or cancels a request that is, or was, queued in the outbox. Throws MESH0603 if not permitted. */
   async #viewOfKept(id: string, { path, by }: ApiCall): Promise<RequestView | undefined> {
     const waiting = this.waiting.get(id)
     const withdrawn = this.#outgoing.withdrawnView(id)
@@ -387,15 +389,15 @@ class TreeCoordinator implements Coordinator {
     return this.#outgoing.withdraw(waiting)
   }
 
-  /** Signed by this node, and come back to it. */
+  /** Returns whether this node signed the call itself. */
   #isOwnWord({ proof }: Caller): boolean {
     return proof !== undefined && openProof(proof).holder === this.#deps.self().peerId
   }
 
-  /** What can be said while nobody above is reached. */
+  /** Handles an API call while no parent is reachable. */
   async #answerAlone(call: ApiCall): Promise<ApiAnswer> {
     const isList = /^\/api\/requests(?:\?|$)/.test(call.path)
-    // Names of images are the root's: what this node knows of them would not be what they mean. Nor is it one of the roots.
+    // Only the root has authoritative image names and the list of roots.
     const isForRoot = /^\/api\/(?:images|roots)(?:[/?]|$)/.test(call.path) && !this.#uplink.isTop
     if (isForRoot) return problemAnswer(unreachable(this.#uplink.status()))
     if (!this.#uplink.isCutOff && !isList) return problemAnswer(unreachable(this.#uplink.status()))
@@ -453,7 +455,7 @@ class TreeCoordinator implements Coordinator {
       const link = this.#uplink.link()
       if (request !== undefined) {
         const view = this.#view(request)
-        // Some clients look at the notices of requests, some at events. Equal ones are shown once.
+        // Send the notice both in the request view and as an event. Clients read either, and show duplicates once.
         const notices = absence.tell(view.notices.join('; '))
         const at = new Date(clock.wallMs()).toISOString()
         if (notices.length > 0) yield linesOf([{ type: 'request', at, request: view }, ...notices])
@@ -477,7 +479,7 @@ class TreeCoordinator implements Coordinator {
             this.#deps.blobs.index.told(places)
             from.onPlaces?.(places)
           }
-          // Passed on as it came: whoever reads it parses it.
+          // Forward the lines unparsed; the client validates them.
           yield body
           if (holdsEnd(body)) return
         }
@@ -495,17 +497,17 @@ class TreeCoordinator implements Coordinator {
 
   // ---- blobs and results
 
-  /** The index is at the root; while that is not reached, what hangs below this node knows of itself. */
+  /** Queries the root's blob index, or this subtree's index while the parent is unreachable. */
   async locate(question: Question, asker: string, signal: AbortSignal): Promise<BlobLocations> {
     const link = this.#uplink.link()
     if (link === undefined) return this.#local.locate(question, asker, signal)
     if (asker === this.#deps.self().peerId)
       return link.call({ ...question, method: 'locate' }, BlobLocations, { signal })
-    // Whoever is not connected to the index is not told by it when something appears: it asks again.
+    // The index only notifies its direct children, so deeper nodes poll instead of watching.
     return link.call({ ...question, method: 'locate', watch: [], asker }, BlobLocations, { signal })
   }
 
-  /** Taken in here too, for the time when the root is not reached. */
+  /** Forwards an announcement to the parent, and indexes it locally in case the root becomes unreachable. */
   async announce(
     announcement: Announcement,
     from: string,
@@ -547,7 +549,7 @@ class TreeCoordinator implements Coordinator {
     return missed.length === 0 ? here : [...here, ...(await this.#resultsAbove(missed, signal))]
   }
 
-  /** Never throws: what cannot be asked is built. */
+  /** Looks up job keys at the parent. Never throws: an error counts as a cache miss. */
   async #resultsAbove(
     keys: readonly Digest[],
     signal?: AbortSignal,
@@ -577,7 +579,7 @@ class TreeCoordinator implements Coordinator {
   }
 }
 
-/** The request or job that a question is about, also where it is for the jobs of one request. */
+/** Returns the request or job id in an API path, including the `request` filter of a job list. */
 function idIn(path: string): string | undefined {
   const [, id] = /^\/api\/(?:requests|jobs)\/([^/?]+)/.exec(path) ?? []
   if (id !== undefined || !path.startsWith('/api/jobs?')) return id

@@ -1,4 +1,4 @@
-/** Hands over the data that only this node has, when the node stops or an operator asks, and answers the root's calls about it. */
+/** Hands over the data that only this node has, at shutdown or on request, and serves the root's hand-over calls. */
 import type { Logger } from 'pino'
 import { deadline, sleep } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
@@ -18,13 +18,13 @@ import { Pass, unsafe, type PassDeps } from './pass.ts'
 import type { PassOptions } from './successors.ts'
 
 const PLAN_MS = 10_000
-/** The pause before another pass. */
+/** Delay before retrying an incomplete pass. */
 const AGAIN_MS = 500
-/** A hand-over ends after this many passes that copied nothing and left data. */
+/** Maximum number of passes without progress before the hand-over gives up. */
 const FAILED_PASSES_MAX = 4
-/** Data may arrive during a pass, so another one follows. Under a steady load that needs a bound. */
+/** Maximum number of successful passes. Passes repeat because new data may arrive during each. */
 const SAFE_PASSES_MAX = 3
-/** A call for a check is answered after this time, and the check goes on. */
+/** Maximum time that a call waits for a check, which then continues in the background. */
 const ANSWER_MS = 8_000
 const NO_PLAN: HandOverPlan = { successors: [], outputs: [], sources: [], images: [], isCut: false }
 
@@ -36,14 +36,14 @@ export interface HandOverDeps extends PassDeps, OfferTakerDeps {
 interface Passed {
   readonly check: NodeCheck
   readonly copiedBlobs: number
-  /** Undefined if the root is offline. */
+  /** Number of available successors; undefined if the root is offline. */
   readonly successorCount: number | undefined
 }
 
 export class HandOver {
   readonly #deps: HandOverDeps
   readonly #taker: OfferTaker
-  /** The running checks, with and without a hand-over. */
+  /** Running checks, keyed by whether they also copy data. */
   readonly #checks = new Map<boolean, Promise<Passed>>()
   #isLeaving = false
   #last: Passed | undefined
@@ -83,7 +83,7 @@ export class HandOver {
     }
   }
 
-  /** Ends when all data is handed over, when no node takes the rest, or at the signal. */
+  /** Runs passes until all data is handed over, no node accepts the rest, or the signal aborts. */
   async leave({
     rootWaitMs,
     signal,
@@ -120,7 +120,7 @@ export class HandOver {
     const { check, successorCount } = this.#last
     const copiedBlobs = this.#copiedBlobs
     if (check.isSafe) return log.info({ copiedBlobs }, 'hand-over finished')
-    // A single node always keeps its data.
+    // No warning for a standalone node, which always keeps its data.
     log[isOnlyRoot && successorCount === 0 ? 'info' : 'warn'](
       { copiedBlobs, left: lossesOf(check), problems: check.problems },
       'data was not handed over; keep the data directory',
@@ -175,7 +175,7 @@ export class HandOver {
       return decodeObject(HandOverPlan, Buffer.from(packed, 'base64'), 'plan of a hand-over')
     } catch (error) {
       if (!hasCode(error, 'MESH0601')) throw error
-      // An older root only names the store nodes.
+      // An older root has no hand-over plans, so use its list of store nodes.
       const successors = (await blobs.index.stores(limit.signal)).map((record) => ({
         record,
         isKeeper: caches.catalog.current?.nodes.get(record.peerId)?.isKeeper === true,

@@ -18,7 +18,7 @@ import type { Replicator } from '../blobs/replicator.ts'
 import { isImagePin } from '../bucket/hold-keeper.ts'
 import type { LateCaches } from '../caches/late-caches.ts'
 
-/** An offer is answered after this time, and its download goes on. */
+/** Maximum time that an offer waits for its download, which then continues in the background. */
 const ANSWER_MS = 8_000
 
 export interface OfferTakerDeps {
@@ -96,7 +96,7 @@ export class OfferTaker {
   ): Promise<Pick<Lacking, 'entries' | 'position' | 'log'>> {
     const { clock, caches } = this.#deps
     const { catalog } = caches
-    // A node that was chosen as a keeper just now may ask the root only every few minutes.
+    // This node may not know yet that it became a keeper, since non-keepers poll the root only every few minutes.
     if (catalog.self?.isKeeper !== true) {
       await catalog.refresh()
       catalog.wake()

@@ -24,7 +24,7 @@ import type { LateCaches } from '../caches/late-caches.ts'
 import { Successors, type PassOptions, type SuccessorsDeps } from './successors.ts'
 
 const ENTRIES_PER_OFFER = 256
-/** Beyond this, a blob that several trees share may be counted twice. */
+/** Maximum number of digests tracked for deduplication; beyond it, shared blobs may be counted twice. */
 const SEEN_MAX = 500_000
 
 export interface PassDeps extends SuccessorsDeps {
@@ -43,7 +43,7 @@ export class Pass {
   readonly #problems: string[] = []
   readonly #lone = { blobs: 0, bytes: 0, images: new Array<string>(), pins: new Array<string>() }
   readonly #loneEntries = new Map<string, number>()
-  /** Undefined without a bucket that works. */
+  /** The bucket's contents; undefined without a working bucket. */
   #bucket: InBucket | undefined
   #isComplete = true
 
@@ -59,7 +59,7 @@ export class Pass {
     return this.#successors.copiedBlobs
   }
 
-  /** Data that cannot be rebuilt goes first. After an abort, the report has all that was not confirmed. */
+  /** Runs the pass, starting with data that cannot be rebuilt. After an abort, reports all unconfirmed data. */
   async run(): Promise<NodeCheck> {
     const { store, caches, self, recentOutputs } = this.#deps
     const { images, sources, isCut, successors } = this.#plan
@@ -102,13 +102,13 @@ export class Pass {
     }
   }
 
-  /** A single node stops without reading its whole index. */
+  /** Counts the whole store as unreplicated from its totals, so that a standalone node stops without a scan. */
   #countStore(): void {
     const { count, bytes } = this.#deps.store.stats()
     Object.assign(this.#lone, { blobs: bytes > 0 ? count : 0, bytes })
   }
 
-  /** One node must have the pin and all of its blobs. */
+  /** Hands over a pin. A single successor must have both the pin and all of its blobs. */
   async #pin({ digest, size, kind, label, atWall }: Pin): Promise<void> {
     if (this.#bucket?.hasPin(digest) === true) return
     const pin = { digest, size, kind, label, atWall }
@@ -140,7 +140,7 @@ export class Pass {
     for (const to of this.#keepers) {
       const answer = await this.#successors.offer(to, { takes: false, entries: [] })
       if (answer === undefined) continue
-      // The position may be one in a lost log, or in that of another root.
+      // Start from 0 if the position refers to a lost log or to another root's log.
       const position = answer.position > head || answer.log !== table.id ? 0 : answer.position
       if (position > (best?.position ?? -1)) best = { to, position }
     }
@@ -158,7 +158,7 @@ export class Pass {
     }
   }
 
-  /** A tree with a missing listing is not this node's to give. */
+  /** Returns the entry's local blobs; empty if one of its trees is missing or invalid. */
   async #blobsOf(root: Saved): Promise<BlobRef[]> {
     const { store } = this.#deps
     try {
@@ -204,7 +204,7 @@ export class Pass {
     return left
   }
 
-  /** To be called while data is left to look at. */
+  /** Returns whether to continue. Call only while work remains, since an abort marks the pass incomplete. */
   #goesOn(): boolean {
     this.#isComplete &&= !this.#options.signal.aborted
     return this.#isComplete

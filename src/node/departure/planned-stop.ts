@@ -1,13 +1,13 @@
-/** The order of a planned stop: the hand-over runs while builds end, and once more for their outputs. */
+/** Sequences a planned stop: one hand-over while running builds finish, and another for their outputs. */
 import { deadline, type Clock } from '../../base/clock.ts'
 import type { OwnNode } from '../worker/own-node.ts'
 import type { HandOver } from './hand-over.ts'
 
-/** A worker with unreported results waits this long for an offline root: it may occupy the capacity that the root needs to start. */
+/** Maximum wait for an offline root to accept results. The root may need this worker's capacity in order to start. */
 const ROOT_AWAY_MS_MAX = 300_000
-/** A hand-over waits only for a fail-over or a restart, since the whole mesh may be shutting down. */
+/** Time that a hand-over waits for a root to fail over or restart. Short, since the whole mesh may be stopping. */
 const FAIL_OVER_MS = 10_000
-/** The time for the last outputs, after the deadline or a second signal. */
+/** Time limit for handing over the last outputs, after the deadline or a second signal. */
 const LAST_PASS_MS = 2_000
 
 interface PlannedStopDeps {
@@ -15,9 +15,9 @@ interface PlannedStopDeps {
   readonly ownNode: OwnNode
   readonly handOver: Pick<HandOver, 'leave' | 'report'>
   readonly running: () => number
-  /** The node builds, and is no store node. */
+  /** Whether the node is a worker without the store role. */
   readonly isPlainWorker: boolean
-  /** Another root may take over, or the node will not come back. */
+  /** Returns whether to wait for an offline root: another root may take over, or this node will not return. */
   readonly awaitsRoot: () => boolean
 }
 

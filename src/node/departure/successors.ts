@@ -19,24 +19,24 @@ import type { OfferTakerDeps } from './offer-taker.ts'
 
 export interface SuccessorsDeps extends Pick<OfferTakerDeps, 'store' | 'blobs' | 'replicator'> {
   readonly self: () => PeerRecord
-  /** Sends a command to the root in this node's name. */
+  /** Sends a command to the root with this node's identity. */
   readonly ask: (path: string, body: string) => Promise<unknown>
 }
 
 export interface PassOptions {
-  /** False for a check, which changes nothing. */
+  /** Whether to copy data; false for a read-only check. */
   readonly copies: boolean
   readonly signal: AbortSignal
 }
 
 export class Successors {
-  /** The last failure of each node, by its name. */
+  /** The last error of each node, by node name. */
   readonly problems = new Map<string, string>()
   copiedBlobs = 0
   readonly #deps: SuccessorsDeps
   readonly #options: PassOptions
   readonly #failed = new Set<Successor>()
-  /** These nodes, or the nodes on the way to them, do not know offers. An upload that succeeds is the only proof. */
+  /** Successors that are too old for offers, or behind such a relay. Only a successful upload confirms their copies. */
   readonly #old = new Set<Successor>()
   readonly #takesNoUploads = new Set<Successor>()
 
@@ -45,7 +45,7 @@ export class Successors {
     this.#options = options
   }
 
-  /** Undefined if the node gives no answer. */
+  /** Sends an offer through the root. Returns the data that the node lacks, or undefined on failure. */
   async offer(to: Successor, offer: Offer): Promise<Lacking | undefined> {
     const { ask, self } = this.#deps
     const { signal } = this.#options
@@ -83,7 +83,7 @@ export class Successors {
       let blobs = refs.slice(at, at + OFFERED_BLOBS_MAX)
       for (const to of nodes) blobs = await this.#lacking(to, blobs, { takes: false, countsBucket })
       if (this.#options.copies) for (const to of nodes) blobs = await this.#copy(to, blobs)
-      // A blob that was evicted or found damaged meanwhile cannot be lost any more.
+      // Skip blobs that were evicted or found damaged in the meantime.
       left.push(...blobs.filter(({ digest }) => this.#deps.store.isListed(digest)))
     }
     return left

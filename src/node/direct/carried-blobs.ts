@@ -1,4 +1,4 @@
-/** Chooses the blobs that travel with a job or its answer. A wrong guess costs time only: the receiver fetches what it lacks. */
+/** Chooses the blobs sent inline with a job or its response. The receiver fetches any others that it needs. */
 import { isBelowUsr } from '../../build/inputs/host-copies.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
@@ -9,7 +9,7 @@ import { sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import { CARRIED_BLOBS_MAX } from '../../wire/work/job-messages.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 
-/** Bytes before compression. */
+/** Maximum sizes of inline blobs, before compression. */
 const INPUT_BYTES_MAX = 1024 * 1024
 const IMAGE_BYTES_MAX = 256 * 1024
 const OUTPUT_BYTES_MAX = 2 * 1024 * 1024
@@ -18,14 +18,14 @@ const PUTS_AT_ONCE = 32
 
 type Store = Pick<BlobStore, 'read' | 'put'>
 
-/** A small integer takes no memory of its own, and a collision is only a wrong guess. */
+/** Shortens a digest to an unboxed integer to save memory. A collision only costs an extra fetch. */
 const shortOf = (digest: Digest): number => Number.parseInt(digest.slice(0, 7), 16)
 
 /** The blobs that a worker probably has, because earlier jobs on this stream used them. */
 export class SeenBlobs {
   readonly #seen = new Set<number>()
 
-  /** False if the blob was seen before. */
+  /** Records the blob, and returns whether it is new. */
   add(digest: Digest): boolean {
     if (this.#seen.has(shortOf(digest))) return false
     if (this.#seen.size >= SEEN_MAX) this.#seen.clear()
@@ -51,7 +51,7 @@ export class Cargo {
   }
 
   async addInputs({ builder, args, inputs, image = [] }: ResolvedDerivation): Promise<void> {
-    // The first layer of a compile has the project, which may lie below /usr too.
+    // A compile job's first layer holds the project's files, which may also be under /usr.
     const ownLayers = isCompile({ argv: [builder, ...args], image }) ? 1 : 0
     await this.#add([...Object.values(inputs), ...image.slice(0, ownLayers)], INPUT_BYTES_MAX)
     await this.#add(image.slice(ownLayers), IMAGE_BYTES_MAX, isBelowUsr)
@@ -61,7 +61,7 @@ export class Cargo {
     return this.#add(outputs, OUTPUT_BYTES_MAX)
   }
 
-  /** Listings come before files: without one the receiver needs a further round trip. */
+  /** Adds unseen blobs up to `bytesMax`. Trees go before files, since a missing tree costs an extra round trip. */
   async #add(
     roots: readonly Entry[],
     bytesMax: number,
@@ -87,7 +87,7 @@ export class Cargo {
     budget: { bytes: number },
   ): Promise<Uint8Array | undefined> {
     const fits = size <= budget.bytes && this.blobs.length < CARRIED_BLOBS_MAX
-    // The receiver's fetch reports a blob that has another size or cannot be read.
+    // Skip unreadable or wrong-sized blobs; the receiver's fetch reports the error.
     const bytes = fits ? await this.#store.read(digest, size).catch(() => undefined) : undefined
     if (bytes !== undefined) {
       budget.bytes -= size
@@ -98,7 +98,7 @@ export class Cargo {
   }
 }
 
-/** Throws MESH0503 for a full disk. */
+/** Stores the inline blobs of a message. Throws MESH0503 if the disk is full. */
 export function storeCarried(store: Store, blobs: readonly Uint8Array[]): Promise<BlobRef[]> {
   return mapLimited(blobs, PUTS_AT_ONCE, (bytes) =>
     store.put(bytes, { digest: sha256(bytes), size: bytes.byteLength }),

@@ -1,4 +1,4 @@
-/** The direct path of a node: sends its clients' jobs to workers, serves those of other nodes, and passes streams on. */
+/** Direct jobs on a node: sends its clients' jobs to workers, runs other nodes' jobs, and forwards job streams. */
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { orAborted } from '../../base/or-aborted.ts'
 import { orLate } from '../../base/or-late.ts'
@@ -13,13 +13,13 @@ import { serveJobs, type JobServerDeps } from './job-server.ts'
 import { answerOf, outcomeOf } from './outcomes.ts'
 import { WorkerLink, type OutgoingJob } from './worker-link.ts'
 
-/** Workers with a stream; jobs for further ones count as lost. */
+/** Maximum number of workers with an open stream; jobs for further workers count as lost. */
 const WORKER_LINKS_MAX = 2_048
 const CONNECT_MS_MAX = 5_000
-/** A worker that was not reached is not dialled again for this long. */
+/** Delay before redialing an unreachable worker. */
 const REDIAL_MS = 2_000
 const RELEASE_MS_MAX = 1_000
-/** Storing this many carried blobs takes about as long as handling a job. */
+/** Number of inline blobs that take about as long to store as one job takes to handle. */
 const BLOBS_PER_JOB = 16
 
 export interface DirectJobs {
@@ -39,7 +39,7 @@ interface DirectDeps extends JobRoutesDeps, Pick<JobServerDeps, 'isRevoked'> {
   readonly slots: JobServerDeps['slots'] | undefined
 }
 
-/** The streams end with the host. */
+/** Registers the job stream protocols. The streams close when the libp2p host does. */
 export async function openDirectJobs(
   deps: DirectDeps,
   { isStore }: { readonly isStore: boolean },
@@ -59,7 +59,7 @@ export async function openDirectJobs(
 class Holder implements DirectJobs {
   readonly #deps: DirectDeps
   readonly #routes: JobRoutes
-  /** All three are by peer id. */
+  /** Open worker links by peer id. */
   readonly #links = new Map<string, WorkerLink>()
   readonly #opening = new Map<string, Promise<WorkerLink | undefined>>()
   readonly #redialAtMs = new BoundedMap<string, number>(WORKER_LINKS_MAX)

@@ -18,7 +18,7 @@ import { acceptTunnel, openTunnel } from './tunnel.ts'
 
 const HANDSHAKE_MS_MAX = 5_000
 const STORES_TRIED_MAX = 4
-/** From one peer. A holder needs one stream, and may have lost earlier ones. */
+/** Maximum number of job streams per peer. A peer needs only one, but its broken streams may linger. */
 const STREAMS_MAX = 4
 const TUNNELS_MAX = 64
 const FRAMES = { frameBytesMax: JOB_FRAME_BYTES_MAX }
@@ -40,7 +40,7 @@ export class JobRoutes {
     this.#deps = deps
   }
 
-  /** Throws if there is no route. */
+  /** Opens a channel to the worker, directly or through a store node. Throws if there is no route. */
   async open(worker: PeerRecord): Promise<FrameChannel> {
     const { blobs, signer, signal, log } = this.#deps
     const note = (err: unknown): void =>
@@ -69,7 +69,7 @@ export class JobRoutes {
     throw noRoute(worker.name)
   }
 
-  /** On a worker. `neighbour` is the node at the other end of the connection: the holder, or a store node. */
+  /** Accepts job streams on a worker. `neighbour` is the connected peer: the client's node, or a store node. */
   async accept(serve: (channel: FrameChannel, neighbour: string) => Promise<void>): Promise<void> {
     await this.#handle(JOB_PROTOCOL, STREAMS_MAX, (channel) => serve(channel, channel.remotePeer))
     await this.#handle(JOB_TUNNEL_PROTOCOL, TUNNELS_MAX, async (channel) =>
@@ -80,7 +80,7 @@ export class JobRoutes {
     )
   }
 
-  /** On a store node. */
+  /** Forwards tunneled job streams on a store node. */
   forward(): Promise<void> {
     return this.#handle(JOB_FORWARD_PROTOCOL, TUNNELS_MAX, async (holder) => {
       const worker = await this.#handshake(holder, async () => {

@@ -13,7 +13,7 @@ import { Cargo, storeCarried } from './carried-blobs.ts'
 import { MessageStream } from './message-stream.ts'
 import { answerOf } from './outcomes.ts'
 
-/** The messages of one stream's unanswered jobs; further jobs bounce. */
+/** Maximum total size of one stream's unanswered jobs; further jobs are bounced. */
 const HELD_BYTES_MAX = 64 * 1024 * 1024
 
 export interface JobServerDeps {
@@ -22,7 +22,7 @@ export interface JobServerDeps {
   readonly store: BlobStore
   readonly slots: Pick<LeasedSlots, 'poolFor' | 'release'>
   readonly isRevoked: (peerId: string) => boolean
-  /** Called for each job under a lease, whose handling must not count against the peer's share of this thread. */
+  /** Called for each leased job, so that its handling does not count against the peer's rate limit. */
   readonly onJob: (blobCount: number) => void
 }
 
@@ -44,7 +44,7 @@ class JobServer {
   readonly #calls = new Map<number, Call>()
   #peers: readonly PeerRecord[] = []
   #heldBytes = 0
-  /** A job leaves out the blobs that an earlier one carries, so it waits for those too. */
+  /** Pending blob writes. A job omits blobs sent with earlier jobs, so it must wait for their writes too. */
   #storing: Promise<unknown> = Promise.resolve()
 
   constructor(deps: JobServerDeps, channel: FrameChannel) {
@@ -67,7 +67,7 @@ class JobServer {
       return
     }
     if (this.#calls.has(id)) throw new MeshError('MESH0210', `call ${id} is open already`)
-    // The holder may have an answer before its call is removed here.
+    // Allow slack: the sender may receive a response before its call is removed here.
     if (this.#calls.size >= 2 * JOB_CALLS_MAX)
       throw new MeshError('MESH0211', `${this.#calls.size} calls are open`)
     void this.#answer(message, bytes.byteLength)
@@ -86,7 +86,7 @@ class JobServer {
       let answer: WorkerAnswer = { type: 'reported', id }
       if (message.type === 'job') answer = await this.#run(message, call)
       else await this.#deps.slots.release({ holder, session, user })
-      // A holder that reads no answers must not make them pile up.
+      // Bound memory use if the sender does not read its responses.
       if (this.#heldBytes > 2 * HELD_BYTES_MAX)
         throw new MeshError('MESH0211', `open calls hold ${this.#heldBytes} bytes`)
       await this.#stream.send(encodeObject(WorkerAnswer, answer))
@@ -116,7 +116,7 @@ class JobServer {
     return { ...answer, blobs: cargo.blobs, omitted: cargo.omitted }
   }
 
-  /** Nothing is stored for a sender without a lease. */
+  /** Returns the sender's slot pool and stores the inline blobs. Stores nothing if the sender has no lease. */
   async #admit({ session, user, derivation, blobs }: JobMessage): Promise<JobRunner | undefined> {
     const { slots, store, log, isRevoked, onJob } = this.#deps
     const holder = this.#channel.remotePeer

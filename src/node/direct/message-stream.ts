@@ -11,7 +11,7 @@ import { JOB_MESSAGE_BYTES_MAX } from '../../wire/work/job-messages.ts'
 
 const KIND = { more: 0, last: 1, lastCompressed: 2 }
 const PIECE_BYTES = 60 * 1024
-/** Silence is counted in heartbeats of this node, so that a process that stood still does not blame its peer. */
+/** Heartbeat interval. Timeouts count local heartbeats, so that a suspended process does not time out its peer. */
 const BEAT_MS = 1_000
 const SILENT_BEATS_MAX = 6
 
@@ -30,7 +30,7 @@ export class MessageStream {
   #timer: Timer | undefined
   #silentBeats = 0
   #isClosed = false
-  /** Resolves when all messages so far have left. */
+  /** Resolves when all queued messages have been sent. */
   sent: Promise<void> = Promise.resolve()
   unsentBytes = 0
 
@@ -38,7 +38,7 @@ export class MessageStream {
     this.#deps = deps
   }
 
-  /** Messages leave in order. Never rejects: a failure closes the channel. */
+  /** Sends a message, preserving order. Never rejects: a failure closes the channel. */
   send(message: Uint8Array): Promise<void> {
     const { channel } = this.#deps
     const packed = this.#packer.pack(message)
@@ -59,7 +59,7 @@ export class MessageStream {
     return this.sent
   }
 
-  /** Resolves when the stream has ended. An error of `take` ends it. */
+  /** Passes each message to `take` until the stream ends. Closes the stream if `take` throws. */
   async read(take: (message: Uint8Array) => void): Promise<void> {
     const { channel, log } = this.#deps
     try {

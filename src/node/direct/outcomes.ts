@@ -1,4 +1,4 @@
-/** From a slot's finished job to the worker's answer, and from that to the outcome that the client gets. Pure. */
+/** Converts a slot's finished job to the worker's response, and that response to the client's outcome. Pure. */
 import { MeshError } from '../../base/errors.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { DirectOutcome } from '../../wire/api/direct-jobs.ts'
@@ -6,7 +6,7 @@ import type { WorkerAnswer } from '../../wire/work/job-messages.ts'
 import { openResult } from '../../wire/jobs/result.ts'
 import type { SlotJob } from '../../wire/work/slot-leases.ts'
 
-/** `job` is undefined if it did not start. */
+/** Builds the worker's response. `job` is undefined if it never started. */
 export function answerOf(id: number, job: SlotJob | undefined): WorkerAnswer {
   if (job?.finished === undefined) return { type: 'bounced', id }
   const {
@@ -25,7 +25,7 @@ export function answerOf(id: number, job: SlotJob | undefined): WorkerAnswer {
   }
 }
 
-/** `worker` is the authenticated sender of the answer. Throws MESH0210 for the result of another job or node. */
+/** Verifies a response from the authenticated `worker`. Throws MESH0210 for another job's or node's result. */
 export function outcomeOf(
   answer: WorkerAnswer,
   { name, key, worker }: { readonly name: string; readonly key: Digest; readonly worker: string },

@@ -19,7 +19,7 @@ interface OtherEnd {
   readonly key: Uint8Array
 }
 
-/** The holder's end. Throws MESH0120 if the channel ends, and MESH0123 unless `worker` answers. */
+/** Opens a tunnel to a worker. Throws MESH0120 if the channel closes, and MESH0123 if another peer responds. */
 export async function openTunnel(
   channel: FrameChannel,
   signer: Signer,
@@ -33,7 +33,7 @@ export async function openTunnel(
   return encrypted(channel, keys, other)
 }
 
-/** The worker's end; `remotePeer` of the result is the holder. Throws like `openTunnel`. */
+/** Accepts a tunnel on a worker. The result's `remotePeer` is the initiating node. Throws like `openTunnel`. */
 export async function acceptTunnel(channel: FrameChannel, signer: Signer): Promise<FrameChannel> {
   const other = await readHello(channel, { peerId: signer.peerId, key: new Uint8Array() })
   const keys = makeBoxKeys()

@@ -1,4 +1,4 @@
-/** The holder's end of a job stream. */
+/** The sending end of a job stream, on the client's node. */
 import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
@@ -21,9 +21,9 @@ import { Cargo, SeenBlobs, storeCarried } from './carried-blobs.ts'
 import { MessageStream } from './message-stream.ts'
 import { outcomeOf } from './outcomes.ts'
 
-/** The stream is kept this long for the next build. */
+/** Time that an idle stream stays open for the next build. */
 const LINK_IDLE_MS = 3_600_000
-/** A forgotten session's slots end when they are idle. */
+/** Maximum number of tracked sessions. An evicted session's slots end by their idle timeout. */
 const SESSIONS_MAX = 1_024
 
 export interface WorkerLinkDeps {
@@ -31,7 +31,7 @@ export interface WorkerLinkDeps {
   readonly log: Logger
   readonly store: BlobStore
   readonly self: () => PeerRecord
-  /** Called with the blobs of each result, which the worker has. */
+  /** Called with the digests of each result's blobs, which can be fetched from the worker. */
   readonly onBuilt: (digests: readonly Digest[]) => void
 }
 
@@ -44,7 +44,7 @@ export interface OutgoingJob {
 
 interface Call {
   readonly id: number
-  /** Undefined if the stream ends first. */
+  /** The worker's response; undefined if the stream ends first. */
   readonly answer: Promise<WorkerAnswer | undefined>
 }
 
@@ -56,7 +56,7 @@ export class WorkerLink {
   readonly #seen = new SeenBlobs()
   readonly #calls = new Map<number, (answer: WorkerAnswer | undefined) => void>()
   readonly #sessions = new BoundedMap<string, true>(SESSIONS_MAX)
-  /** A job is packed when the one before has left, so that it follows the blobs that it leaves out. */
+  /** Serializes the packing and sending of jobs, since each omits the blobs sent with earlier jobs. */
   #turn: Promise<unknown> = Promise.resolve()
   #sentRecord: PeerRecord | undefined
   #idleTimer: Timer | undefined
@@ -71,7 +71,7 @@ export class WorkerLink {
     this.closed = this.#read()
   }
 
-  /** Throws only the reason of `signal`. */
+  /** Sends a job to the worker and returns its outcome. Throws only on abort. */
   async run(job: OutgoingJob, signal: AbortSignal): Promise<DirectOutcome> {
     const cargo = new Cargo(this.#deps.store, this.#seen)
     const sending = this.#turn.then(() => this.#send(job, cargo, signal))
@@ -127,7 +127,7 @@ export class WorkerLink {
     return call
   }
 
-  /** Undefined if the message cannot be sent. */
+  /** Sends a message and registers its call. Returns undefined if it cannot be sent. */
   #call(message: HolderMessage): Call | undefined {
     const bytes = encodeObject(HolderMessage, message)
     if (
@@ -158,7 +158,7 @@ export class WorkerLink {
       worker: this.#channel.remotePeer,
     })
     if (answer.type !== 'built' || outcome.kind !== 'built') return outcome
-    // With a full disk the job is built all the same, and the download of its outputs reports the error.
+    // A full disk does not fail the job here; downloading its outputs reports the error.
     const stored = await storeCarried(this.#deps.store, answer.blobs).catch(() => [])
     const roots = Object.values(outcome.result.outputs ?? {}).flatMap(
       (entry) => blobOf(entry) ?? [],

@@ -1,4 +1,4 @@
-/** The thread of line-search.ts: answers each list of lines with one byte per line, 1 where it matches. */
+/** Worker thread of line-search.ts. Responds to each list of lines with one byte per line: 1 for a match. */
 import { stripVTControlCharacters } from 'node:util'
 import { parentPort, workerData } from 'node:worker_threads'
 import * as z from 'zod'

@@ -1,22 +1,22 @@
 /**
- * Searches lines for a regular expression in a thread of its own, which is ended when it takes too long:
- * some expressions take for ever on some lines, and whoever gives one must not stop the node.
+ * Matches lines against a regular expression in a worker thread, which is terminated on timeout so that catastrophic
+ * backtracking cannot block the node.
  */
 import { extname, join } from 'node:path'
 import { Worker } from 'node:worker_threads'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 
-/** Threads at a time. */
+/** Maximum number of concurrent search threads. */
 const SEARCHES_MAX = 4
-/** Searches that wait for one, and those of one reader; over it a further one is refused. */
+/** Maximum numbers of queued searches, in total and per reader; more are refused. */
 const WAITING_MAX = 32
 const WAITING_PER_READER_MAX = 8
-/** For one batch of lines, about 64 KiB of the log. */
+/** Timeout for one batch of lines, about 64 KiB of the log. */
 const BATCH_MS = 1_000
 
 export interface LineSearch extends AsyncDisposable {
-  /** Which of the lines it is found in; undefined when that took too long. One call at a time. */
+  /** Returns whether each line matches, or undefined on timeout. Calls must not overlap. */
   match(lines: readonly Uint8Array[]): Promise<readonly boolean[] | undefined>
 }
 
@@ -27,16 +27,16 @@ interface Waiting {
 
 export class LineSearches {
   readonly #clock: Clock
-  /** The reader of each. */
+  /** The reader of each running search. */
   readonly #running: string[] = []
-  /** In the order in which they came. */
+  /** Queued searches, oldest first. */
   readonly #waiting: Waiting[] = []
 
   constructor({ clock }: { readonly clock: Clock }) {
     this.#clock = clock
   }
 
-  /** Waits for its turn: before those of readers who have more running. Throws MESH0211 when too many wait. */
+  /** Waits for a free thread; readers with fewer running searches go first. Throws MESH0211 if the queue is full. */
   async open(
     pattern: { readonly source: string; readonly flags: string },
     reader: string,
@@ -72,7 +72,7 @@ class SearchThread implements LineSearch {
   readonly #clock: Clock
   readonly #worker: Worker
   readonly #free: () => void
-  /** Never rejects: what goes wrong is told by the first match. */
+  /** Resolves when the thread has started, or with an error that the first `match` throws. */
   readonly #started: Promise<Error | undefined>
 
   constructor(clock: Clock, workerData: object, free: () => void) {

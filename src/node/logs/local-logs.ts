@@ -1,4 +1,4 @@
-/** The logs of attempts of this node: the spool of one that runs, the blob of one that has ended. */
+/** Reads the logs of local attempts: from the spool file while they run, and from a blob afterwards. */
 import { open, type FileHandle } from 'node:fs/promises'
 import { hasCode } from '../../base/errors.ts'
 import type { AttemptRecords } from '../../build/attempt/attempt-records.ts'
@@ -13,15 +13,15 @@ const READ_BYTES = 64 * 1024
 
 export interface ReadOptions {
   readonly offsetBytes: number
-  /** Go on until the attempt has ended. */
+  /** Whether to keep reading until the attempt ends. */
   readonly follow: boolean
   readonly view: LogView
-  /** Who reads. */
+  /** Name of the member reading the log. */
   readonly reader: string
   readonly signal: AbortSignal
 }
 
-/** Why a log is not here. */
+/** The reason why this node does not have a log. */
 export interface Absent {
   readonly absent: string
 }
@@ -43,7 +43,7 @@ export class LocalLogs {
     this.#deps = deps
   }
 
-  /** The part of the log that is wanted; the caller reads it to its end or leaves the loop. */
+  /** Returns the requested part of the log. The caller must exhaust or close the iterator. */
   async read(attempt: string, options: ReadOptions): Promise<AsyncIterable<Uint8Array> | Absent> {
     const { worker } = this.#deps
     const live = worker?.liveLog(attempt)
@@ -76,7 +76,7 @@ export class LocalLogs {
     }
   }
 
-  /** The same of a blob of this node's store; undefined where that is not here. */
+  /** Reads a log from a blob in the local store. Returns undefined if the blob is missing. */
   async stored(
     ref: BlobRef,
     options: Pick<ReadOptions, 'offsetBytes' | 'view' | 'reader'>,
@@ -107,10 +107,10 @@ export class LocalLogs {
 }
 
 async function* nothing(): AsyncIterable<Uint8Array> {
-  // A build that has not begun to print.
+  // The build has not printed anything yet.
 }
 
-/** Waits for the file where the reader follows. Undefined when there is none, or it has become a blob. */
+/** Opens the spool file, waiting for it with `follow`. Returns undefined if it is empty or already stored as a blob. */
 async function openSpool(
   log: LiveLog,
   { follow, signal }: Pick<ReadOptions, 'follow' | 'signal'>,
@@ -136,7 +136,7 @@ async function changed(log: LiveLog, signal: AbortSignal, condition: () => boole
     while (!condition() && log.isOpen() && !signal.aborted)
       await new Promise<void>((resolve) => {
         wake = resolve
-        // It may have grown or ended before anybody listened.
+        // The log may have grown or ended before `wake` was set.
         if (condition() || !log.isOpen() || signal.aborted) resolve()
       })
   } finally {
@@ -144,7 +144,7 @@ async function changed(log: LiveLog, signal: AbortSignal, condition: () => boole
   }
 }
 
-/** Reads the spool file as it grows; its handle stays good when the file is moved into the store. */
+/** Reads the spool file as it grows. The handle stays valid when the file is moved into the store. */
 async function* readLive(
   log: LiveLog,
   file: FileHandle,

@@ -1,14 +1,14 @@
-/** Lines out of the records of a log: each stream is cut into lines of its own, whatever pieces it came in. */
+/** Splits log records into lines, separately for each stream and regardless of record boundaries. */
 import type { LogRecord, LogStream } from '../../wire/logs/log-record.ts'
 
-/** A longer line is cut into pieces of this length, each of which counts as one. */
+/** Maximum line length; longer lines are split. */
 const LINE_BYTES_MAX = 32 * 1024
 
 export interface LogLine {
   readonly stream: LogStream
-  /** Of its first byte. */
+  /** Time of the line's first byte. */
   readonly atMs: number
-  /** With the line feed, where it has one. */
+  /** The line's content, including any trailing newline. */
   readonly bytes: Uint8Array
 }
 
@@ -21,9 +21,9 @@ interface Open {
 export class LineCutter {
   readonly #open = new Map<LogStream, Open>()
 
-  /** The lines that end in this record. */
+  /** Returns the lines that this record completes. */
   push({ stream, atMs, bytes }: LogRecord): LogLine[] {
-    // What mesh says stands behind all that was printed before.
+    // Flush incomplete lines first, so that mesh's own messages follow all earlier output.
     const lines: LogLine[] = stream === 'mesh' ? this.rest() : []
     for (let at = 0; at < bytes.byteLength;) {
       const open = this.#open.get(stream) ?? { atMs, pieces: [], sizeBytes: 0 }
@@ -41,14 +41,14 @@ export class LineCutter {
     return lines
   }
 
-  /** What has no end yet, oldest first; afterwards it is forgotten. */
+  /** Removes and returns the incomplete lines, oldest first. */
   rest(): LogLine[] {
     const open = [...this.#open].toSorted(([, a], [, b]) => a.atMs - b.atMs)
     this.#open.clear()
     return open.map(([stream, { atMs, pieces }]) => ({ stream, atMs, bytes: joined(pieces) }))
   }
 
-  /** Whether all that came has its end: nothing is lost when reading begins here. */
+  /** Whether no line is incomplete, so that a reader can resume here without loss. */
   get isClean(): boolean {
     return this.#open.size === 0
   }

@@ -1,10 +1,10 @@
 /**
- * Logs of builds, live or finished, from whichever node has them.
+ * Reads live or finished build logs from whichever node has them.
  *
- * A reader's node asks the owner where the log is, and holds on to that attempt. The bytes come from the
- * attempt's node over `/mesh/log/1`, by way of the owner when the two are not connected; when that node
- * is away, from whoever has the blob. The spool file is the buffer of every reader, and frames wait
- * for their reader at every hop: a slow one costs a window per hop, and misses nothing.
+ * The reader's node gets the log's location from the coordinator, and then stays with that attempt. Bytes come from the
+ * attempt's node over `/mesh/log/1`, through the coordinator if needed, or from any holder of the blob if that node is
+ * offline. The spool file buffers for all readers and every hop applies backpressure, so a slow reader costs one window
+ * per hop and misses nothing.
  */
 import type { Logger } from 'pino'
 import { sleep, type Clock } from '../../base/clock.ts'
@@ -29,23 +29,23 @@ import { LineSearches } from './line-search.ts'
 import { LocalLogs } from './local-logs.ts'
 import { queryCoordinator } from '../coordinator/calls/query-coordinator.ts'
 
-/** How often a log is asked for again that should be there. */
+/** Retry interval for a log that should exist. */
 const RETRY_MS = 150
-/** For so long, without a byte in between, while the owner says that the attempt runs. */
+/** Time to keep retrying without data while the coordinator reports the attempt as running. */
 const PATIENCE_MS = 90_000
-/** After its end, for its outcome and its log to have arrived where they are looked for. */
+/** Time to keep retrying after the attempt ends, while its outcome and log propagate. */
 const PATIENCE_ENDED_MS = 2_000
-/** A try that took longer had reached the log. */
+/** A read that lasted this long is assumed to have reached the log. */
 const FRESH_MS = 5_000
 const FRAME_BYTES = 128 * 1024
-/** What one node is sent, for all its readers: the log of a build at once, and then what a few people read. */
+/** Rate limit on log bytes sent to one node: a whole log as a burst, then enough for a few readers. */
 const SENT_BYTES = { perSecond: 8 * 1024 * 1024, burst: 32 * 1024 * 1024 }
 const REASON_CHARS_MAX = 1_024
 
-/** Frames of an answer: bytes of the log, one after the other, then one of the ends. */
+/** Frame types. A response is a sequence of data frames followed by one end frame. */
 const DATA = 0
 const END_COMPLETE = 1
-/** With the reason as text. */
+/** End frame of a missing log, with the reason as text. */
 const END_ABSENT = 2
 
 type Answer = { readonly bytes: Uint8Array } | { readonly end: 'complete' | 'absent'; why: string }
@@ -66,17 +66,16 @@ export interface LogOptions {
   /** Number or id of the attempt; "0" for the last one. */
   readonly attempt: string
   readonly offsetBytes: number
-  /** Go on until the attempt has ended, and wait for it to begin. */
+  /** Whether to wait for the attempt to start, and keep reading until it ends. */
   readonly follow: boolean
   readonly view?: LogView
-  /** Who reads. */
   readonly by: Caller
   readonly signal: AbortSignal
 }
 
 interface Reading extends LogOptions {
   readonly view: LogView
-  /** The member for whom it is read. */
+  /** Name of the member reading the log. */
   readonly reader: string
 }
 
@@ -96,7 +95,7 @@ export class Logs {
     })
   }
 
-  /** The bytes of the log from the offset on, or the records of the view. */
+  /** Yields the log's bytes from the offset, or the records that match the view. */
   async *read(job: string, options: LogOptions): AsyncIterable<Uint8Array> {
     const { clock } = this.#deps
     const { signal } = options
@@ -107,7 +106,7 @@ export class Logs {
     while (!signal.aborted) {
       const target = await this.#awaitTarget(job, reading)
       if (target === undefined) return
-      // From now on this attempt, whatever else is tried for the job.
+      // Stay with this attempt even if the job is retried.
       if (target.attempt !== '') reading = { ...reading, attempt: target.attempt }
       let why = 'it is not known which node ran it'
       const askedAtMs = clock.nowMs()
@@ -140,7 +139,7 @@ export class Logs {
     }
   }
 
-  /** Waits for the job to have an attempt where the reader follows; undefined when he has left. */
+  /** Locates the log, waiting for an attempt with `follow`. Returns undefined if the reader disconnects. */
   async #awaitTarget(job: string, reading: Reading): Promise<LogTarget | undefined> {
     for (;;) {
       try {
@@ -158,14 +157,14 @@ export class Logs {
     }
   }
 
-  /** Asks the owner. Throws MESH0601 while the job has no attempt. */
+  /** Gets the log's location from the coordinator. Throws MESH0601 while the job has no attempt. */
   async #locate(job: string, { attempt, by }: Reading): Promise<LogTarget> {
     const path = `/api/jobs/${encodeURIComponent(job)}/log-target?attempt=${attempt}`
     const { coordinator } = this.#deps
     return parseWith(LogTarget, await queryCoordinator({ coordinator, by }, path), 'place of a log')
   }
 
-  /** From this store, from its node, from whoever has the blob: the first that has it. */
+  /** Reads the log from the local store, else from the attempt's node, else from any holder of the blob. */
   async *#answers(target: LogTarget, reading: Reading): AsyncIterable<Answer> {
     const { blob, peerId } = target
     const stored = blob === undefined ? undefined : await this.#local.stored(blob, reading)
@@ -198,7 +197,7 @@ export class Logs {
       await this.#deps.blobs.obtainBlob(blob.digest, blob, reading.signal)
     } catch (error) {
       reading.signal.throwIfAborted()
-      // One line, as the end of a log.
+      // Collapse the error to one line, since it is appended to the log.
       const problem = messageOf(error).replaceAll(/\s*\n\s*/g, ', ')
       yield { end: 'absent', why: `${why}; ${problem}` }
       return
@@ -250,7 +249,7 @@ export class Logs {
     }
   }
 
-  /** A channel to the node, or to the next one on the way there, which passes it on. */
+  /** Opens a channel to the node, or to the next hop towards it. */
   async #open(peerId: string, signal: AbortSignal): Promise<FrameChannel> {
     const { host, coordinator } = this.#deps
     const hop = host.isConnected(peerId) ? peerId : coordinator.hopTo(peerId)
@@ -261,7 +260,7 @@ export class Logs {
     })
   }
 
-  /** Whether this node has it, or leads to who has it. Nothing goes back to where it came from. */
+  /** Returns whether the peer is this node, or reachable without routing back through `from`. */
   #hasWay(peerId: string, from: string): boolean {
     const { selfId, host, coordinator } = this.#deps
     if (peerId === selfId || host.isConnected(peerId)) return true
@@ -269,14 +268,14 @@ export class Logs {
     return hop !== undefined && hop !== from
   }
 
-  /** Who reads, as far as this node has to know. Throws where it gives nothing, and passes nothing on. */
+  /** Checks the route and, at the destination, the ticket. Returns the reader's name, or '' when only forwarding. */
   #admit({ peerId, ticket, attempt }: LogRequest, from: string): string {
     if (!this.#hasWay(peerId, from))
       throw new MeshError('MESH0505', 'the node that ran it is not connected')
     return peerId === this.#deps.selfId ? this.#deps.tickets.check(ticket, attempt, from) : ''
   }
 
-  /** Answers one channel: from what is here, or by passing it on. */
+  /** Serves a log request locally, or forwards it. */
   async serve(channel: FrameChannel, signal: AbortSignal): Promise<void> {
     const local = new AbortController()
     void channel.closed.then(() => local.abort(new Error('the reader left')))
@@ -343,12 +342,12 @@ function noteRecord(text: string): Uint8Array {
 }
 
 function patienceFor({ isLive, attempt }: LogTarget, { follow }: LogOptions): number {
-  // The log of a stored result arrived long ago, or is no more.
+  // A cache hit's log is not in transit, so waiting would not help.
   if (attempt === '') return 0
   return isLive && follow ? PATIENCE_MS : PATIENCE_ENDED_MS
 }
 
-/** What stands where a log should go on and does not. */
+/** Returns the note shown in place of the missing rest of a log. */
 function goneText({ ended, isLive }: LogTarget, why: string, offsetBytes: number): string {
   const end = isLive
     ? 'the attempt had not ended when its node was last heard of'

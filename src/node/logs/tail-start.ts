@@ -1,6 +1,6 @@
 /**
- * Finds the offset at which to begin reading a long log of which only the last lines are wanted. Log records can only
- * be followed forwards, so a piece from the end of the log is searched for an offset where a record certainly begins.
+ * Finds the offset from which to read the last lines of a long log. Records can only be parsed forwards, so a chunk at
+ * the end of the log is searched for an unambiguous record boundary.
  */
 import {
   LOG_RECORD_BYTES_MAX,
@@ -11,17 +11,15 @@ import {
 import { LineCutter } from './log-lines.ts'
 import type { LogView } from '../../wire/logs/log-view.ts'
 
-/** The length of the first piece, and the factor by which each further piece is longer. */
+/** Size of the first chunk searched, and its growth factor. */
 const PIECE_BYTES = 1024 * 1024
 const GROWTH = 4
-/**
- * If more than this is needed, the log is read from the beginning, piece by piece: it would not fit into memory twice.
- */
+/** Maximum chunk size, which bounds memory use. Beyond it the log is streamed from the beginning. */
 const PIECE_BYTES_MAX = 64 * 1024 * 1024
 
 /**
- * An offset from which a view shows the same last lines as from `offsetBytes`; `offsetBytes` itself if nothing can be
- * skipped. `readAt` returns fewer bytes than asked only at the end of the log.
+ * Returns an offset at or after `offsetBytes` that yields the same last lines. `readAt` may only return a short read at
+ * the end of the log.
  */
 export async function tailStart(
   readAt: (offsetBytes: number, lengthBytes: number) => Promise<Buffer>,
@@ -48,9 +46,8 @@ export async function tailStart(
 }
 
 /**
- * The output of a build may look like log records. So each offset is considered from which a chain of records leads
- * exactly to the end. One of the first of these offsets is the start of a real record, and where all their chains have
- * met, a record certainly begins.
+ * Returns the first unambiguous record boundary. Build output may resemble records, so this follows every chain of
+ * records that leads exactly to the end. One chain is real, so the point where all converge is a boundary.
  */
 export function firstCertainRecord(piece: Buffer): number | undefined {
   const end = piece.byteLength

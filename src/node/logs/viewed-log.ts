@@ -1,9 +1,9 @@
 /**
- * Makes a view of a log out of its bytes: streams, time, expression and last lines, in one pass that holds
- * no more than a batch of lines and those that may be the last.
+ * Filters a log by stream, time, regular expression and tail, in one pass that buffers only a batch of lines and the
+ * tail.
  *
- * What comes out are records again, and between them positions of the whole log: who lost the connection
- * begins anew at the last one, and leaves out as many records as came after it.
+ * The output is records interleaved with positions in the full log. A client that reconnects resumes at the last
+ * position, and skips the records that it had already received after it.
  */
 import { plural } from '../../base/units.ts'
 import {
@@ -17,12 +17,12 @@ import type { LogView } from '../../wire/logs/log-view.ts'
 import { LineCutter, type LogLine } from './log-lines.ts'
 import type { LineSearch, LineSearches } from './line-search.ts'
 
-/** Lines and bytes that one search gives; then it says where to go on. */
+/** Maximum lines and bytes returned by one search, which then reports the offset at which to continue. */
 const FOUND_LINES_MAX = 100_000
 const FOUND_BYTES_MAX = 16 * 1024 * 1024
-/** Of the last lines that are held. */
+/** Maximum size of the buffered tail. */
 const TAIL_BYTES_MAX = 16 * 1024 * 1024
-/** For all batches of one search together. */
+/** Time limit of a whole search. */
 const SEARCH_MS_MAX = 20_000
 const PIECE_BYTES_MAX = 128 * 1024
 
@@ -35,14 +35,11 @@ export interface ViewOptions {
   readonly view: LogView
   readonly offsetBytes: number
   readonly sizeBytes: number
-  /** Who looks: searches of different readers take turns. */
+  /** Name of the member reading the log, for fair queuing of searches. */
   readonly reader: string
 }
 
-/**
- * `source` are the bytes of the log from `offsetBytes` on; `sizeBytes` is where its last lines are counted
- * back from. Pieces are at most 128 KiB.
- */
+/** Yields the filtered log in chunks of up to 128 KiB. `source` starts at `offsetBytes`; the tail ends at `sizeBytes`. */
 export async function* viewedLog(
   { searches, nowMs }: ViewDeps,
   source: AsyncIterable<Uint8Array>,
@@ -56,7 +53,7 @@ export async function* viewedLog(
   const found = search === undefined ? undefined : new Found(search, nowMs)
   const decoder = new LogDecoder()
   const cutter = new LineCutter()
-  // Whoever wants lines gets whole ones; else records stay what they are.
+  // Tail and grep work on whole lines; otherwise records pass through unchanged.
   let last = tail === undefined || offsetBytes >= sizeBytes ? undefined : new LastLines(tail)
   let isCut = false
   let position = offsetBytes
@@ -75,7 +72,7 @@ export async function* viewedLog(
         if (found === undefined && last === undefined) lines.push(record)
         else lines.push(...cutter.push(record))
       }
-      // From here on all is shown that comes: also the rest of what has no end yet.
+      // The tail ends here. Flush it, including incomplete lines, and pass later records through.
       if (last !== undefined && !isCut && position >= sizeBytes) {
         isCut = true
         lines.push(...cutter.rest())
@@ -110,7 +107,7 @@ const noteLine = (text: string): LogLine => ({
   bytes: Buffer.from(`${text}\n`),
 })
 
-/** What a search gives, up to its limits. */
+/** Runs a search within the limits on results and time. */
 class Found {
   readonly #search: LineSearch
   readonly #nowMs: () => number
@@ -118,7 +115,7 @@ class Found {
   #bytes = 0
   #searchedMs = 0
   whyStopped = ''
-  /** The lines that it stopped at would stop it again. */
+  /** Whether the search timed out on the last batch, which a continued search must skip. */
   isStuck = false
 
   constructor(search: LineSearch, nowMs: () => number) {
@@ -126,7 +123,7 @@ class Found {
     this.#nowMs = nowMs
   }
 
-  /** Undefined when it is over. What is held for the last lines is bounded there, and does not count. */
+  /** Returns the matching lines, or undefined once stopped. Lines buffered for the tail do not count to the limits. */
   async of(
     lines: readonly LogLine[],
     { isHeld }: { readonly isHeld: boolean },
@@ -153,7 +150,7 @@ class Found {
   }
 }
 
-/** The last of the lines that come, at most so many and so many bytes of them. */
+/** A buffer of the most recent lines, bounded in count and bytes. */
 class LastLines {
   readonly #countMax: number
   #lines: LogLine[] = []
@@ -166,7 +163,7 @@ class LastLines {
 
   add(lines: readonly LogLine[]): void {
     for (const line of lines) {
-      // It must not keep the whole piece in memory that it was cut from.
+      // Copy the line, so that it does not retain the whole chunk that it was sliced from.
       this.#lines.push({ ...line, bytes: Buffer.from(line.bytes) })
       this.#bytes += line.bytes.byteLength
       while (

@@ -1,4 +1,4 @@
-/** The query of `GET /api/jobs/ID/log`, checked. */
+/** Parses the query of `GET /api/jobs/ID/log`. */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import {
@@ -12,11 +12,11 @@ import { AttemptId } from '../../wire/core/names.ts'
 const whole = z.string().regex(/^\d{1,15}$/, 'expected a whole number')
 
 export const LogQuery = z.object({
-  /** Number or id; the last one. */
+  /** Attempt number or id; "0" means the last attempt. */
   attempt: z.union([whole, AttemptId]).default('0'),
   offset: whole.default('0'),
   follow: z.string().optional(),
-  /** Several with commas. */
+  /** Comma-separated stream names. */
   stream: z.string().max(100).optional(),
   since: whole.optional(),
   tail: whole.optional(),
@@ -31,7 +31,7 @@ export interface LogQuestion {
   readonly view: LogView
 }
 
-/** Throws MESH0210 naming the parameter. */
+/** Parses the query. Throws MESH0210 with the name of an invalid parameter. */
 export function parseLogQuery(query: unknown): LogQuestion {
   const parsed = LogQuery.safeParse(query)
   if (!parsed.success) throw refused(parsed.error)

@@ -43,7 +43,7 @@ const post = (
   more: Partial<Route> = {},
 ): Route => ({ needs, summary, ...(body === undefined ? {} : { body }), response, ...more })
 
-/** Requests and jobs have the same operator actions. */
+/** Returns the operator action routes, which are the same for requests and jobs. */
 function actions(noun: 'request' | 'job', view: Content): Record<string, Route> {
   const action = (verb: string, summary: string, more: Partial<Route> = {}): [string, Route] => [
     `POST /api/${noun}s/{id}/${verb}`,
@@ -58,13 +58,13 @@ function actions(noun: 'request' | 'job', view: Content): Record<string, Route> 
   ])
 }
 
-/** A route that also answers HEAD. */
+/** Returns a GET route and its HEAD counterpart. */
 const withHead = (path: string, { response, ...doc }: Route): Record<string, Route> => ({
   [`GET ${path}`]: { ...doc, ...(response === undefined ? {} : { response }) },
   [`HEAD ${path}`]: { ...doc, summary: `${doc.summary} (headers only)` },
 })
 
-/** By tag, then by method and path. */
+/** The routes by OpenAPI tag, then by method and path. */
 export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Route>>>> = {
   Status: {
     'GET /api/status': get('look', 'Get the status of this node and the mesh', 'Status'),

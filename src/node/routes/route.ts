@@ -18,16 +18,16 @@ export interface Route {
   readonly needs: Permission
   /** The name of the command in the audit log; absent for routes that are not logged. */
   readonly audit?: string
-  /** The body must appear in no log. */
+  /** Set if the body must never be logged. */
   readonly isSecret?: true
   readonly query?: z.ZodObject
   readonly headers?: z.ZodObject
   readonly body?: Content
   readonly isBodyOptional?: true
-  /** Absent for a response without a body. */
+  /** The response's content; absent if it has no body. */
   readonly response?: Content
-  /** The status of success; 200 by default. */
+  /** HTTP status on success; 200 by default. */
   readonly status?: number
-  /** Further statuses that have no problem document, with their meaning. */
+  /** Descriptions of other statuses that have no problem document. */
   readonly others?: Readonly<Record<number, string>>
 }

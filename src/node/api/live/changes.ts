@@ -1,25 +1,25 @@
 /** A table of rows with change numbers, so that a client can ask for what changed after a given number. */
 
-/** Rows that went are remembered so that they can be told; past this, whoever is behind gets everything anew. */
+/** Maximum number of tombstones. Beyond it they are dropped, and lagging readers get a full snapshot. */
 const GONE_MAX = 10_000
 
 export interface News {
-  /** All that the reader had before counts no more. */
+  /** Whether this is a full snapshot that replaces the reader's rows. */
   readonly isWhole: boolean
-  /** JSON by key, in the order of the changes. */
+  /** The changed rows, oldest change first. */
   readonly rows: readonly (readonly [key: string, json: string, seq: number])[]
   readonly gone: readonly string[]
 }
 
 export class Changes {
-  /** Of the last change; 0 before the first one. */
+  /** Sequence number of the last change; initially 0. */
   seq = 0
-  /** Bytes of all rows, about. */
+  /** Approximate total size of the rows. */
   sizeBytes = 0
-  /** The one that changed last is the last one. */
+  /** Rows by key, most recently changed last. */
   readonly #rows = new Map<string, { readonly seq: number; readonly json: string }>()
   readonly #gone = new Map<string, number>()
-  /** Who knows less than this is told everything. */
+  /** Sequence number below which a reader needs a full snapshot. */
   #toldFrom = 0
 
   set(key: string, json: string): void {
@@ -42,7 +42,7 @@ export class Changes {
     this.#toldFrom = this.seq
   }
 
-  /** Drops the row that changed longest ago, without a word: readers drop it by themselves. */
+  /** Drops the least recently changed row without a tombstone; readers evict it themselves. */
   forgetOldest(): void {
     const [oldest] = this.#rows
     if (oldest === undefined) return
@@ -58,7 +58,7 @@ export class Changes {
     return this.#rows.keys()
   }
 
-  /** `seq` is 0 for who knows nothing. */
+  /** Returns the changes after `seq`, or a full snapshot for 0. */
   since(seq: number): News {
     const isWhole = seq < this.#toldFrom || seq === 0
     const from = isWhole ? 0 : seq

@@ -1,4 +1,4 @@
-/** One watched API query: it is repeated while it has watchers, who all share its results. */
+/** Polls one API query while it has watchers, who all share the results. */
 import * as z from 'zod'
 import { sleep, type Clock, type Timer } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
@@ -10,18 +10,18 @@ import { problemOf } from '../../process/problem.ts'
 import { Changes } from './changes.ts'
 
 const PERIOD_MS = 1_000
-/** For what the nodes below have to be asked for, or what changes slowly. */
+/** Polling interval of queries that fan out to other nodes or change slowly. */
 const SLOW_MS = 5_000
 const SLOW =
   /^\/api\/(?:nodes|history|storage|pins|mirrors|members|tokens|deeds|audits|jobs\/[^/]+\/why)\b/
 const EVENTS = /^\/api\/requests\/([\w-]{1,64})\/events$/
 const TIMELINE = '/api/timeline'
-/** As many as the owner remembers. */
+/** Maximum number of timeline bars, matching the coordinator's limit. */
 const BARS_MAX = 20_000
-/** The row of what is wrong; it goes when there is an answer again. */
+/** Key of the row that holds the last error, until the query succeeds again. */
 const PROBLEM_KEY = '!'
 
-/** Of an Event what is looked at here: the rest is passed on as it came. */
+/** The event fields that the feed reads; the rest pass through unvalidated. */
 const Told = z.discriminatedUnion('type', [
   z.object({ type: z.enum(['request', 'end']), request: z.unknown() }),
   z.object({ type: z.literal('job'), job: z.looseObject({ id: z.string() }) }),
@@ -30,9 +30,9 @@ const Told = z.discriminatedUnion('type', [
 
 export interface Questions {
   readonly clock: Clock
-  /** GET of a path. Throws what it is answered. */
+  /** Sends a GET and returns the JSON response. Throws on an error response. */
   readonly ask: (path: string) => Promise<unknown>
-  /** Lines of JSON, each an Event. */
+  /** Streams a request's events as JSON lines. */
   readonly events: (request: string, signal: AbortSignal) => AsyncIterable<string>
 }
 
@@ -40,19 +40,19 @@ export class Feed {
   readonly changes = new Changes()
   readonly #questions: Questions
   readonly #path: string
-  /** Properties of the answer that are meant; all where there are none. */
+  /** Response properties to include; empty means all. */
   readonly #parts: ReadonlySet<string>
-  /** Where the next question for the timeline goes on. */
+  /** Cursor for the next timeline query. */
   #next = ''
-  /** Of the last change that watchers were woken for. */
+  /** Sequence number of the last change that watchers were notified of. */
   #toldSeq = 0
   readonly #watchers = new Set<() => void>()
   #following: AbortController | undefined
   #lingering: Timer | undefined
-  /** Between two questions. */
+  /** Aborts the sleep between two polls. */
   #pause: AbortController | undefined
 
-  /** `watched` is a path, which may have `#part,part` at its end. */
+  /** `watched` is an API path, optionally followed by `#property,property`. */
   constructor(questions: Questions, watched: string) {
     this.#questions = questions
     const [path = '', parts = ''] = watched.split('#', 2)
@@ -64,7 +64,7 @@ export class Feed {
     return this.#watchers.size > 0
   }
 
-  /** Calls `wake` at each change. `onIdle` is called when nobody has watched for `lingerMs`. */
+  /** Calls `wake` on each change, and `onIdle` once the feed has had no watchers for `lingerMs`. */
   watch(
     wake: () => void,
     { lingerMs, onIdle }: { readonly lingerMs: number; readonly onIdle: () => void },
@@ -86,7 +86,7 @@ export class Feed {
     }
   }
 
-  /** Asks now, and not only when it is time to. */
+  /** Polls immediately. */
   lookAgain(): void {
     this.#pause?.abort()
   }
@@ -131,7 +131,7 @@ export class Feed {
     return this.#parts.size === 0 || this.#parts.has(key.split('/', 1)[0] ?? '')
   }
 
-  /** Returns when a request that had ended goes on, since somebody has it tried again. */
+  /** Follows a request's events. After the request ends, returns only once a retry reopens it. */
   async #takeEvents(request: string, signal: AbortSignal): Promise<void> {
     this.changes.set('jobs', '[]')
     this.changes.set('notices', '[]')
@@ -154,7 +154,7 @@ export class Feed {
     else if (event.type !== 'notice') this.changes.set('request', JSON.stringify(event.request))
     else if (event.root === undefined)
       this.changes.set(`notices/${event.text}`, JSON.stringify(event.text))
-    // A problem of the page, which goes away with the next event.
+    // Show a lost root as a page error, which the next event clears.
     else if (event.root === 'lost')
       this.changes.set(
         PROBLEM_KEY,

@@ -13,18 +13,18 @@ import { Feed, type Questions } from './feed.ts'
 
 const ROUND_MS = 1_000
 const BEAT_MS = 10_000
-/** What changes together is told together. */
+/** Delay that coalesces related changes into one update. */
 const GATHER_MS = 30
-/** Programs may give many orders. */
+/** Minimum interval between refreshes triggered by commands, which scripts may send rapidly. */
 const AGAIN_MS = 500
-/** For a browser that lost its connection, or whose window was not looked at. */
+/** Time that an unwatched feed is kept, for browsers that reconnect or were in the background. */
 const LINGER_MS = 60_000
 const WATCHED_MAX = 8
 const PATH_CHARS_MAX = 1_024
-/** Questions that are asked again each second; what all of them hold. */
+/** Maximum number of feeds, and their maximum total size. */
 const FEEDS_MAX = 500
 const FEEDS_BYTES_MAX = 256 * 1024 * 1024
-/** Of one event, so that a browser is never busy for long. */
+/** Maximum number of rows per event, which keeps browsers responsive. */
 const EVENT_ROWS_MAX = 500
 
 export interface LiveDeps {
@@ -34,11 +34,11 @@ export interface LiveDeps {
 
 interface Watched {
   readonly feed: Feed
-  /** Tells its changes from those of an earlier life. */
+  /** Unique id of this feed instance, used to detect cursors from an earlier instance. */
   readonly epoch: string
 }
 
-/** How far a browser has come with one of its questions. */
+/** A client's position in one feed. */
 interface Place {
   readonly watched: Watched
   seq: number
@@ -49,7 +49,7 @@ export class Live {
   readonly #watched = new Map<string, Watched>()
   #epoch: number
   #againMs = Number.NEGATIVE_INFINITY
-  /** Each ends the time that a browser is told nothing. */
+  /** Callbacks that end each client's pause between updates. */
   readonly #hurries = new Set<() => void>()
 
   constructor(deps: LiveDeps) {
@@ -57,7 +57,7 @@ export class Live {
     this.#epoch = deps.clock.wallMs()
   }
 
-  /** `last` is the id of the last event that came. Throws MESH0210, MESH0605. */
+  /** Streams changes to `paths`, resuming after event id `last`. Throws MESH0210 and MESH0605. */
   open(
     paths: readonly string[],
     by: Caller,
@@ -79,7 +79,7 @@ export class Live {
     return this.#tell(places, signal)
   }
 
-  /** Somebody has given an order: whoever watches sees soon what came of it. */
+  /** Refreshes all watched feeds after a command, so that its effect appears promptly. */
   lookAgain(): void {
     const nowMs = this.#deps.clock.nowMs()
     if (nowMs - this.#againMs < AGAIN_MS) return
@@ -88,7 +88,7 @@ export class Live {
     for (const hurry of this.#hurries) hurry()
   }
 
-  /** Watchers who may see the same share a feed. */
+  /** Returns the feed for this path and credential, creating it if needed. */
   #find(path: string, by: Caller): Watched {
     const who = by.proof === undefined ? JSON.stringify(by.principal) : sha256(by.proof)
     const key = `${who} ${path}`
@@ -138,7 +138,7 @@ export class Live {
     const onHurry = (): void => hurry()
     this.#hurries.add(onHurry)
     stack.defer(() => this.#hurries.delete(onHurry))
-    /** Until then, or until something changes where `isWoken`. */
+    /** Sleeps for `ms`; with `isWoken`, a change ends the sleep early. */
     const pause = (ms: number, isWoken: boolean): Promise<void> =>
       new Promise((resolve) => {
         if (signal.aborted) {
@@ -163,7 +163,7 @@ export class Live {
         hasTold = true
         yield Buffer.from(event)
       }
-      // The first answers of all questions come as soon as they are there.
+      // Do not throttle until every query has sent its first result.
       if (hasTold && !isBeginning) await pause(ROUND_MS, false)
       if (isChanged || signal.aborted) continue
       await pause(BEAT_MS, true)

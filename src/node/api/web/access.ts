@@ -21,14 +21,14 @@ import { writePrivate } from '../../../io/fs/private-file.ts'
 import type { Caller, Principals, Purpose } from '../../trust/principals.ts'
 import type { Sessions } from './sessions.ts'
 
-/** Beside node.json, made anew at each start. */
+/** Name of the token file beside node.json, regenerated at each startup. */
 const BEARER_FILE = 'bearer'
-/** In base 64, perhaps twice. */
+/** Maximum length of the Authorization header, whose proof may be base64-encoded twice. */
 const HEADER_CHARS_MAX = 2 * (PASS_PREFIX.length + Math.ceil((PROOF_BYTES_MAX * 4) / 3) + 16)
 
 export const Invitation = z.object({ pass: z.string().max(HEADER_CHARS_MAX) })
 
-/** What somebody shows is in the head of a request. */
+/** The part of a request that contains credentials. */
 type Shown = Pick<IncomingMessage, 'headers'>
 
 export interface WebAccessDeps {
@@ -37,7 +37,7 @@ export interface WebAccessDeps {
   readonly random: Random
 }
 
-/** Writes the file that lets this user's scripts in. */
+/** Generates the bearer token for this user's scripts, and writes it to its file. */
 export async function openWebAccess(
   deps: WebAccessDeps,
   options: { readonly directory: string },
@@ -49,7 +49,7 @@ export async function openWebAccess(
 
 export const bearerPath = (directory: string): string => join(directory, BEARER_FILE)
 
-/** A proof of its own, or as a bearer token. */
+/** Pattern of an Authorization header with a signed proof, in mesh's own scheme or as a bearer token. */
 const PROOF = new RegExp(`^(?:${PROOF_SCHEME} +|Bearer +${PASS_PREFIX})([\\w-]+)$`, 'i')
 
 export class WebAccess {
@@ -61,12 +61,12 @@ export class WebAccess {
     this.#bearer = sha256(bearer)
   }
 
-  /** Whether somebody asks who is no node that fetches blobs. */
+  /** Returns whether the request has user credentials, as opposed to a node's blob token. */
   isUser({ headers }: Shown): boolean {
     return this.#find(headers) !== undefined
   }
 
-  /** Before a body is read: who asks. Throws MESH0603 for who shows nothing that could count. */
+  /** Returns the caller's user name before the body is read. Throws MESH0603 without valid credentials. */
   admit({ headers }: Shown): string {
     const { proof, principal } = this.#shownIn(headers)
     if (proof === undefined) return principal?.user ?? ''
@@ -84,10 +84,10 @@ export class WebAccess {
     }
   }
 
-  /** Throws MESH0603 for who shows nothing that counts for `subject`, and what `Principals.judge` does. */
+  /** Authenticates the caller for `subject`. Throws MESH0603, and the errors of `Principals.judge`. */
   askerOf({ headers }: Shown, subject: Digest, purpose: Purpose): Caller {
     const shown = this.#shownIn(headers)
-    // Who was revoked since a login is logged out by that.
+    // Verify the proof on every call, so that revoking a member also ends their logins.
     return shown.proof === undefined
       ? shown
       : { ...shown, principal: this.#deps.principals.judge(shown, subject, purpose) }
@@ -97,7 +97,7 @@ export class WebAccess {
     return this.callerOf(authorization) ?? this.#deps.sessions.find(cookie)
   }
 
-  /** Whom the header `authorization` claims to be; a proof in it is not checked yet. */
+  /** Returns the caller that an Authorization header claims, without verifying its proof. */
   callerOf(header: string): Caller | undefined {
     const bearer = bearerTokenIn(header)
     const proof = PROOF.exec(bearer === undefined ? header : `Bearer ${bearer}`)?.[1]
@@ -129,10 +129,7 @@ export class WebAccess {
     })
   }
 
-  /**
-   * The same asker for further questions about the answer: a proof of one order is good for no question, so a
-   * client sends one for questions along.
-   */
+  /** Returns the caller for follow-up queries. A command's proof does not cover those, so clients send a second. */
   reading({ headers }: Shown, by: Caller): Caller {
     const text = headers[QUESTION_HEADER]
     if (by.proof === undefined || typeof text !== 'string') return by
@@ -149,7 +146,7 @@ export class WebAccess {
   }
 }
 
-/** Some programs know passwords alone, as Nix does by its netrc: theirs is the token, and the name is any. */
+/** Extracts a token from Bearer auth, or from the Basic auth password for clients such as Nix. */
 export function bearerTokenIn(authorization: string): string | undefined {
   const [, basic] = /^Basic +([\w+/]+=*)$/i.exec(authorization) ?? []
   if (basic === undefined) return /^Bearer +(\S+)$/i.exec(authorization)?.[1]

@@ -11,7 +11,7 @@ export interface Asset {
   readonly plain: Buffer
   readonly gzip: Buffer
   readonly brotli: Buffer
-  /** Changes with the bytes: a browser may keep what it has of that version. */
+  /** Content hash, used for browser caching. */
   readonly version: string
 }
 

@@ -34,20 +34,20 @@ import { INSTALL_PATH, type ProgramFiles } from './program-file.ts'
 import type { Sessions } from './sessions.ts'
 import { isForwarded, isOwnPeer } from '../local-peer.ts'
 
-/** Of one address, which may be that of an office. */
+/** Request rate limit per address, which a whole office may share. */
 const QUESTIONS: BucketOptions = { perSecond: 200, burst: 2_000 }
-/** Greetings and logins: each costs signatures, or is a guess. */
+/** Rate limit for handshakes and logins, which cost signatures and may be brute-force attempts. */
 const GREETINGS: BucketOptions = { perSecond: 10, burst: 200 }
 const CODE_BYTES_MAX = 256
 const BODY_MS = 10_000
 const DOWNLOADS_MAX = 16
-/** Nix shows its password also when it reads. */
+/** Path of the Nix binary cache. It is routed by method, since Nix also sends its password with reads. */
 const BINARY_CACHE = '/nix/'
 const HEADERS = {
   'content-security-policy':
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
   'x-content-type-options': 'nosniff',
-  // Without any, browsers hide the origin of a form, and this server would not know its own.
+  // With `no-referrer`, browsers hide a form's origin, and this server could not recognize its own pages.
   'referrer-policy': 'same-origin',
   'cross-origin-resource-policy': 'same-origin',
   'cross-origin-opener-policy': 'same-origin',
@@ -60,20 +60,20 @@ export interface WebListenerDeps {
   readonly sessions: Sessions
   readonly doorkeeper: Pick<Doorkeeper, 'answer'>
   readonly signer: Signer
-  /** sha256 of the certificate that this server shows. */
+  /** SHA-256 of this server's TLS certificate. */
   readonly server: Digest
   readonly programs: Pick<ProgramFiles, 'find'>
-  /** A reverse proxy looks like a program of this machine, so an endpoint lets none in without a token. */
+  /** Whether local programs also need a token, since an endpoint cannot distinguish them from a reverse proxy. */
   readonly isEndpoint?: boolean
 }
 
 export class WebListener {
-  /** Answers what is asked of the API; opened after the port, whose number it tells others. */
+  /** The API handlers. Set after the port is open, since the API needs its number. */
   api: Readonly<Record<'own' | 'tcp', RequestListener>> | undefined
   readonly #deps: WebListenerDeps
   readonly #questions = new TokenBuckets(QUESTIONS)
   readonly #greetings = new TokenBuckets(GREETINGS)
-  /** Made when somebody opens a page. */
+  /** Loads the dashboard's assets on first use. */
   readonly #loadAssets = onDemand(loadAssets).get
   #downloadCount = 0
 
@@ -81,7 +81,7 @@ export class WebListener {
     this.#deps = deps
   }
 
-  /** Whether this is for people; all else is for nodes, which read blobs, and for whoever reads binary caches. */
+  /** Returns whether this listener handles the request, as opposed to a node's blob read or a binary cache read. */
   isFor(request: IncomingMessage): boolean {
     const path = pathOf(request)
     if (isBuildLog(path)) return true
@@ -112,7 +112,7 @@ export class WebListener {
     }
   }
 
-  /** `nix log` of the node's own user needs no password, as that user's Bazel needs no token. */
+  /** Returns whether this is a `nix log` request from the node's own user, which needs no password. */
   async #isOwnNix(path: string, request: IncomingMessage): Promise<boolean> {
     if (this.#deps.isEndpoint === true) return false
     const isAnonymous = !this.#deps.access.isUser(request) && !isForwarded(request)
@@ -146,7 +146,7 @@ export class WebListener {
     send(response, 200, 'application/vnd.ipld.dag-cbor', bytes)
   }
 
-  /** Of a stranger: it is short, and comes at once. */
+  /** Reads an unauthenticated request's body, with a size limit and a timeout. */
   async #body(request: IncomingMessage, bytesMax: number): Promise<Uint8Array> {
     const timer = this.#deps.clock.setTimer(BODY_MS, () => request.destroy())
     try {
@@ -156,7 +156,7 @@ export class WebListener {
     }
   }
 
-  /** The program is no secret: a machine that has it can do nothing here without a token. */
+  /** Serves the mesh program. It needs no authentication, since joining still requires a token. */
   async #install(path: string, response: ServerResponse): Promise<void> {
     if (this.#downloadCount >= DOWNLOADS_MAX)
       throw new MeshError('MESH0605', `${DOWNLOADS_MAX} machines fetch the program now`, {
@@ -171,7 +171,7 @@ export class WebListener {
         'content-type': 'application/octet-stream',
         'content-length': sizeBytes,
       })
-      // Who goes away meanwhile may ask again.
+      // Ignore clients that disconnect during the download.
       await pipeline(createReadStream(file), response).catch((error: unknown) => {
         if (!hasCode(error, 'ERR_STREAM_PREMATURE_CLOSE', 'ECONNRESET', 'EPIPE')) throw error
       })
@@ -198,7 +198,7 @@ export class WebListener {
     response.end(body)
   }
 
-  /** A place of the dashboard for who has logged in; others are sent to the login, and from there back. */
+  /** Serves a dashboard page, or redirects to the login with a return address. */
   async #show(request: IncomingMessage, response: ServerResponse): Promise<void> {
     const { access, sessions } = this.#deps
     if (sessions.find(request.headers.cookie) === undefined) {
@@ -211,7 +211,7 @@ export class WebListener {
 
   async #page(path: string, request: IncomingMessage, response: ServerResponse): Promise<void> {
     const { sessions } = this.#deps
-    // Behind a reverse proxy only the browser knows whether it speaks TLS.
+    // Behind a reverse proxy, only the Origin header shows whether the browser uses TLS.
     const isSecure =
       request.socket instanceof TLSSocket || request.headers.origin?.startsWith('https:') === true
     switch (`${request.method} ${path}`) {
@@ -247,7 +247,7 @@ const versionsOf = (assets: Assets): { readonly script: string; readonly style: 
   style: assets['app.css'].version,
 })
 
-/** The smallest that the browser reads. */
+/** Returns the smallest encoding that the browser accepts. */
 function encodingFor(
   { headers }: IncomingMessage,
   { plain, gzip, brotli }: Asset,

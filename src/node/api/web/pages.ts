@@ -3,12 +3,12 @@
  * reads the code from the link's fragment, which no server or log sees.
  */
 
-/** Where the log of a job is, as text. */
+/** Path prefix of the plain-text job logs. */
 export const LOG_PAGES = '/logs/'
 
 /**
- * No module, which browsers ask for with the origin of the page: behind a reverse proxy that is set up wrongly it would
- * be refused, and could not tell why.
+ * The login page's script. Not a module: browsers fetch those with an Origin header, so behind a misconfigured reverse
+ * proxy the script would be refused and could not display the reason.
  */
 export const LOGIN_SCRIPT = `const say = (text) => { document.querySelector('#state').textContent = text }
 const to = new URLSearchParams(location.search).get('to') ?? '/'
@@ -37,7 +37,7 @@ if (code === '' || /^L\\d+$/.test(code)) {
 }
 `
 
-/** Of the current directory of a mesh: three machines that know each other. */
+/** The favicon: three connected nodes. */
 export const ICON = `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 32 32"><rect width="32" height="32" rx="7" fill="#2f6fde"/><path d="M16 9 8.5 22h15z" fill="none" stroke="#fff" stroke-width="2"/><g fill="#fff"><circle cx="16" cy="9" r="3.4"/><circle cx="8.5" cy="22" r="3.4"/><circle cx="23.5" cy="22" r="3.4"/></g></svg>
 `
 

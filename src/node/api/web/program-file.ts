@@ -13,14 +13,14 @@ import { NODE_PROGRAMS, type Arch } from '../../../install/installation.ts'
 import { singleFile } from '../../../install/single-file.ts'
 
 export const INSTALL_PATH = '/install/'
-/** This installation: as far from src/ as from dist/. */
+/** Root directory of this installation; the relative path is the same from src/ and dist/. */
 const ROOT = join(import.meta.dirname, '../../../..')
-/** A checkout makes the file with it. */
+/** Script that builds the single-file program in a source checkout. */
 const MAKER = join(ROOT, 'scripts/single-file.ts')
 const ARCHES: Readonly<Record<string, Arch>> = { x86_64: 'x64', aarch64: 'arm64' }
 
 export interface ProgramFileOptions {
-  /** Of the node. */
+  /** The node's data directory. */
   readonly data: string
   readonly version: string
 }
@@ -35,7 +35,7 @@ export class ProgramFiles {
     this.#version = version
   }
 
-  /** The file for that machine. Throws MESH0601 where there is none. */
+  /** Returns the program file for an architecture. Throws MESH0601 if there is none. */
   async find(machine: string): Promise<{ readonly path: string; readonly sizeBytes: number }> {
     const arch = ARCHES[machine]
     if (arch === undefined)
@@ -63,7 +63,7 @@ export class ProgramFiles {
     return making
   }
 
-  /** One for each start of the node: its installation may have changed since the last one. */
+  /** Builds the program file. This is repeated after each restart, since the installation may have changed. */
   async #make(arch: Arch): Promise<string> {
     const made = join(this.#directory, `own-${arch}`)
     const draft = `${made}.new`

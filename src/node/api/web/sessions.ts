@@ -16,7 +16,7 @@ import type { SharedLogins } from './shared-logins.ts'
 
 const CODE_MS = 5 * 60_000
 const SESSION_MS = 12 * 3600_000
-/** Codes and cookies that count at a time; the oldest goes. */
+/** Maximum numbers of valid login codes and sessions; the oldest is evicted. */
 const CODES_MAX = 1_000
 const SESSIONS_MAX = 10_000
 const FILE = 'browsers.json'
@@ -33,9 +33,9 @@ const Kept = z.object({
     z.object({
       cookie: DigestHex,
       untilWallMs: z.int(),
-      /** Who uses a socket of this node: what that one may do is looked up anew. */
+      /** Name of a unix socket user, whose permissions are looked up again on load. */
       user: z.string().optional(),
-      /** The signature of a member. */
+      /** A member's signed bearer token. */
       proof: z.base64().optional(),
     }),
   ),
@@ -46,21 +46,21 @@ export interface SessionsDeps {
   readonly random: Random
   readonly log: Logger
   readonly principals: Pick<Principals, 'local' | 'shared' | 'prove'>
-  /** At an endpoint: the logins that count at all endpoints. */
+  /** Logins accepted by all endpoints. Set only on an endpoint. */
   readonly shared?: SharedLogins | undefined
 }
 
 export class Sessions {
   readonly #deps: SessionsDeps
   readonly #directory: string
-  /** Of its own: a browser has one set of cookies for all ports of a host. */
+  /** Cookie name unique to this node, since browsers share cookies across all ports of a host. */
   #cookie: string
-  /** By the hash of what the other side has. */
+  /** Pending logins by the hash of their code. */
   readonly #codes = new BoundedMap<Digest, Held>(CODES_MAX)
   readonly #sessions = new BoundedMap<Digest, Held>(SESSIONS_MAX)
   #writing: Promise<void> = Promise.resolve()
 
-  /** With those of an earlier life. */
+  /** Loads the sessions stored before a restart. */
   static async open(deps: SessionsDeps, directory: string): Promise<Sessions> {
     const sessions = new Sessions(deps, directory)
     try {
@@ -78,7 +78,7 @@ export class Sessions {
     this.#cookie = `mesh_${Buffer.from(deps.random.bytes(4)).toString('hex')}`
   }
 
-  /** For a link: whoever opens it first is `asker` here. */
+  /** Returns a one-time code that logs a browser in as `asker`. */
   async invite(asker: Caller): Promise<string> {
     const { shared, principals } = this.#deps
     // Other endpoints cannot verify a user of a node without a certificate.
@@ -87,7 +87,7 @@ export class Sessions {
     return this.#keep(this.#codes, asker, CODE_MS)
   }
 
-  /** The cookie for a code, as `set-cookie` wants it. Throws MESH0111 for one that was used or is too old. */
+  /** Exchanges a login code for a Set-Cookie value. Throws MESH0111 if the code is used or expired. */
   async redeem(code: string, options: { readonly isSecure: boolean }): Promise<string> {
     const cookie = (await this.#redeemShared(code)) ?? this.#redeemOwn(code)
     const secure = options.isSecure ? '; Secure' : ''
@@ -116,7 +116,7 @@ export class Sessions {
     return `${this.#cookie}=${secret}`
   }
 
-  /** Resolves when `find` knows these cookies as the other endpoints do. */
+  /** Waits for the other endpoints' logins if the cookies include a shared session. */
   async ready(cookies: string | undefined): Promise<void> {
     if (this.#sharedSecretIn(cookies) !== undefined) await this.#deps.shared?.caughtUp()
   }
@@ -140,7 +140,7 @@ export class Sessions {
     if (sharedSecret !== undefined) await this.#deps.shared?.end(sharedSecret)
   }
 
-  /** Resolves when what was said so far is on disk. */
+  /** Resolves when all changes so far are on disk. */
   async written(): Promise<void> {
     await this.#writing
     await this.#deps.shared?.written()
@@ -178,7 +178,7 @@ export class Sessions {
     }
   }
 
-  /** One write after the other; a disk that fails costs a login after the next start. */
+  /** Queues a write of the sessions. A failure only means that browsers must log in again after a restart. */
   #write(): void {
     this.#writing = this.#writing.then(async () => {
       const sessions = [...this.#sessions].map(([cookie, { asker, untilWallMs }]) => ({

@@ -1,7 +1,7 @@
 /**
- * The login links and sessions that all endpoints accept. Each is a bearer token, encrypted with the secret that the browser
- * has, so an endpoint cannot use a login that no browser has shown to it. An ended login stays listed until it expires,
- * and wins over its copies.
+ * The login links and sessions that all endpoints accept. Each is a bearer token encrypted with the browser's secret,
+ * so an endpoint can only use logins that a browser presents to it. A logout is kept as a tombstone until the login
+ * expires, and overrides other copies.
  */
 import { createCipheriv, createDecipheriv, createHmac } from 'node:crypto'
 import { join } from 'node:path'
@@ -19,16 +19,16 @@ import {
 } from '../../../wire/caches/endpoint-messages.ts'
 import type { EndpointLinks } from '../../caches/endpoint-links.ts'
 
-/** Beyond this number, the logins that expire first are dropped. */
+/** Maximum number of logins; those that expire first are dropped. */
 const LOGINS_MAX = 10_000
-/** No login lasts this long, whatever another endpoint claims. */
+/** Maximum lifetime of a login; longer-lived logins from other endpoints are ignored. */
 const LIFE_MS_MAX = 13 * 3600_000
-/** After its start an endpoint waits this long for the logins and logouts that it has missed. */
+/** Maximum time that a restarted endpoint waits for missed logins and logouts. */
 const CATCH_UP_MS = 3_000
 const FILE = 'logins.json'
 const CIPHER = 'aes-256-gcm'
 const TAG_BYTES = 16
-/** Each key encrypts one message. */
+/** A fixed nonce is safe, since each key encrypts only one message. */
 const NONCE = Buffer.alloc(12)
 
 const Stored = z.object({ v: z.literal(1), logins: z.array(Login).max(LOGINS_MAX) })
@@ -81,7 +81,7 @@ export class SharedLogins {
     })
   }
 
-  /** Resolves when another endpoint has sent its logins, or none has in time. Only the first callers wait. */
+  /** Resolves when another endpoint has sent its logins, or after `CATCH_UP_MS`. The wait happens only once. */
   caughtUp(): Promise<unknown> {
     return (this.#caughtUp ??= this.#completed.until(() => this.#isComplete, CATCH_UP_MS))
   }
@@ -97,7 +97,7 @@ export class SharedLogins {
     return secret
   }
 
-  /** The bearer token of a login. The caller verifies it like any other. */
+  /** Decrypts a login's bearer token, which the caller must still verify. */
   find(use: Use, secret: string): Uint8Array<ArrayBuffer> | undefined {
     const { encrypted = null, untilWallMs = 0 } = this.#logins.get(sha256(secret)) ?? {}
     if (encrypted === null || untilWallMs < this.#deps.clock.wallMs()) return undefined
@@ -111,7 +111,7 @@ export class SharedLogins {
         Buffer.concat([cipher.update(bytes.subarray(0, -TAG_BYTES)), cipher.final()]),
       )
     } catch {
-      // The secret is for the other use, or the login was altered.
+      // A link's secret was used as a session or vice versa, or the login was tampered with.
       return undefined
     }
   }
@@ -132,7 +132,7 @@ export class SharedLogins {
     await this.#writing
   }
 
-  /** Returns whether anything was new. */
+  /** Merges logins and logouts. Returns whether anything changed. */
   #merge(logins: readonly Login[]): boolean {
     const nowWallMs = this.#deps.clock.wallMs()
     let isChanged = false
@@ -175,6 +175,6 @@ export class SharedLogins {
   }
 }
 
-/** The key covers the expiry, so no endpoint can prolong a login. */
+/** Derives a login's key. It depends on the expiry, so no endpoint can extend a login. */
 const keyOf = (secret: string, use: Use, untilWallMs: number): Buffer =>
   createHmac('sha256', secret).update(`${use} ${untilWallMs}`).digest()

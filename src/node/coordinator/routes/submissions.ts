@@ -34,7 +34,7 @@ interface SubmissionsDeps {
   readonly askers: Callers
   readonly self: () => PeerRecord
   readonly policy: () => Policy | undefined
-  /** `submitted` is the request itself, or the part that it took. */
+  /** Called after acceptance. `submitted` is the whole request, or the part added to an open request. */
   readonly onAccepted: (request: Request, submitted: RequestWire) => void
 }
 
@@ -52,7 +52,7 @@ export class Submissions {
     this.#deps = deps
   }
 
-  /** The caller knows that its user may. Returns the answer to a part, as JSON. */
+  /** Accepts a request that the caller has already authorized. For a part, returns the request's view as JSON. */
   async submit(wire: RequestWire): Promise<string | undefined> {
     const request = await this.#accept(wire)
     return request?.inParts === undefined
@@ -60,7 +60,7 @@ export class Submissions {
       : JSON.stringify(await this.#viewOf(request, wire))
   }
 
-  /** Throws MESH0603 for who may not submit. */
+  /** Accepts a forwarded request. Throws MESH0603 if its user may not submit. */
   async handOver(wire: RequestWire, { via }: Pick<Passed, 'via'>): Promise<OwnerAnswer> {
     const request = await this.#accept(via === undefined ? wire : await this.#judged(wire, via))
     const { name, peerId } = this.#deps.self()
@@ -94,7 +94,7 @@ export class Submissions {
     return request
   }
 
-  /** The root knows all members, and another coordinator only the signer. */
+  /** Returns the user's tags: from the member list at the root, and elsewhere only from the signer's certificate. */
   #tagsOf(user: string, proof: Uint8Array | undefined): readonly string[] | undefined {
     const { registrar } = this.#deps.members.trust
     const bytes = proof && openProof(proof).certificate
@@ -103,7 +103,7 @@ export class Submissions {
     return [...registrar.tagsOf(namesIn(user)), ...(certificate?.tags ?? [])]
   }
 
-  /** The answer to a part has no failures: they come with the results, and have long logs. */
+  /** Returns the request's view. For a part it omits failures, which have long logs and arrive with the results. */
   async #viewOf(request: Request, part: RequestWire): Promise<RequestView> {
     const { driver, self } = this.#deps
     const direct = await directAnswer(driver, request, part)
@@ -113,7 +113,7 @@ export class Submissions {
       : { ...view, failures: [], ...(direct && { direct }) }
   }
 
-  /** With the user who has signed it. */
+  /** Authenticates and authorizes a forwarded request, and returns it with the signer as its user. */
   async #judged({ holder: _claimed, ...request }: RequestWire, via: string): Promise<RequestWire> {
     const { members, askers } = this.#deps
     const { proof } = request

@@ -3,7 +3,7 @@ import { topView } from '../../../scheduler/explain/top.ts'
 import type { Top } from '../../../wire/api/api.ts'
 import type { Driver } from '../driver/driver.ts'
 
-/** How old an answer may be. */
+/** Maximum age of the cached response. */
 const FRESH_MS = 500
 
 export interface TopApiDeps {

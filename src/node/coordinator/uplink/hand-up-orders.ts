@@ -15,7 +15,7 @@ interface Word {
   readonly order: DrainOrder | UndrainOrder | SlotsOrder
 }
 
-/** What the parent refuses ends here too, for it decides. What it does not answer is kept for the next link. */
+/** Forwards the local commands. Drops those that the parent rejects, and keeps unanswered ones for the next link. */
 export async function handUpOrders({
   driver,
   log,
@@ -29,7 +29,7 @@ export async function handUpOrders({
   const { nowMs } = driver.moment()
   const yieldTo = (of: Word['of'], selector: string): Promise<void> =>
     driver.applyDurably({ type: 'lever', lever: { kind: 'yield', of, selector }, by: 'the parent' })
-  /** Undefined without an answer. */
+  /** Returns whether the parent accepted the command, or undefined after a transient error. */
   const isTaken = async ({ path, order }: Word): Promise<boolean | undefined> => {
     const { status, body } = await ask(path, JSON.stringify(order))
     if (status >= 500 || status === 429) return undefined
@@ -52,7 +52,7 @@ export async function handUpOrders({
       order: { selector, cpus: null, forMs: null, reason: '' },
     })),
   ]
-  // The parent soon names an order no more that it has ended.
+  // An accepted removal needs no local change: the command soon disappears from the parent's desired state.
   for (const word of ended)
     if ((await isTaken(word)) === false) await yieldTo(word.of, word.order.selector)
   const given: Word[] = [

@@ -7,7 +7,7 @@ import {
   type SyncMessage,
 } from '../../../wire/work/work-messages.ts'
 
-/** `features` are those of the parent's hello. */
+/** Downgrades a sync message to the `features` in the parent's handshake. */
 export function inKnownWords(whole: SyncMessage, features: readonly string[]): SyncMessage {
   const message = features.includes(FEATURE_VM) ? whole : withoutVirtualMachines(whole)
   if (features.includes(FEATURE_REFUSE) && features.includes(FEATURE_TREE)) return message
@@ -18,7 +18,7 @@ export function inKnownWords(whole: SyncMessage, features: readonly string[]): S
   return { ...message, finished }
 }
 
-/** An older parent would take them for ordinary environments. */
+/** Removes VM environments, which an older parent would mistake for ordinary environments. */
 function withoutVirtualMachines(message: SyncMessage): SyncMessage {
   const { environments: all, bundle, away } = message
   const isOrdinary = ({ vm }: SyncMessage['environments'][number]): boolean => vm === undefined
@@ -36,7 +36,7 @@ function withoutVirtualMachines(message: SyncMessage): SyncMessage {
   }
 }
 
-/** As a failure of the infrastructure: the job is tried elsewhere. */
+/** Maps outcomes that the parent does not support to infrastructure failures, so that the job is retried. */
 function knownOutcome(outcome: AttemptOutcome, features: readonly string[]): AttemptOutcome {
   switch (outcome.kind) {
     case 'refused':

@@ -8,15 +8,15 @@ import { openLevel, readAll } from '../../../store/open-level.ts'
 import { decodeObject, encodeObject } from '../../../wire/codec/cbor.ts'
 import { RequestWire, subjectOfRequest } from '../../../wire/work/journal-records.ts'
 
-/** Requests that wait to be forwarded; over it a submit answers "try later". */
+/** Maximum number of queued requests; further submissions fail with MESH0303. */
 export const OUTBOX_MAX = 1_000
 
 export interface Outbox extends AsyncDisposable {
-  /** Its id and its room are taken. Throws MESH0604 where another request has the id, MESH0303 where too many wait. */
+  /** Reserves the request's id and a queue slot. Throws MESH0604 if the id is in use, MESH0303 if the queue is full. */
   reserve(request: RequestWire): void
-  /** Resolves when it is on disk. Throws like `reserve`. */
+  /** Writes the request to disk. Throws like `reserve`. */
   put(request: RequestWire): Promise<void>
-  /** The owner has it. */
+  /** Removes a request that no longer needs forwarding. */
   remove(id: string): Promise<void>
   readonly waiting: ReadonlyMap<string, RequestWire>
 }
@@ -30,7 +30,7 @@ export async function openOutbox(options: { readonly directory: string }): Promi
   const db = await openLevel(place)
   const healer = new LevelHealer(db)
   let last: Promise<unknown> = Promise.resolve()
-  /** One write at a time. */
+  /** Serializes database writes. */
   const write = (change: () => Promise<void>): Promise<void> => {
     const done = last.then(() => healer.write(change))
     last = done.catch(() => undefined)
@@ -39,9 +39,9 @@ export async function openOutbox(options: { readonly directory: string }): Promi
   const waiting = new Map<string, RequestWire>()
   for await (const [key, value] of readAll(db, place))
     waiting.set(Buffer.from(key).toString(), decodeObject(RequestWire, value, 'forwarded request'))
-  /** Requests that are not on the disk, or not yet. */
+  /** Reserved requests that are not on disk. */
   const reserved = new Map<string, RequestWire>()
-  /** Ids that are on the disk, or about to be. */
+  /** Ids of the requests that are on disk or being written. */
   const written = new Set(waiting.keys())
   const reserve = (request: RequestWire): void => {
     const { id } = request
@@ -66,7 +66,7 @@ export async function openOutbox(options: { readonly directory: string }): Promi
         const value = encodeObject(RequestWire, request)
         written.add(id)
         await write(() => db.put(Buffer.from(id), value, { sync: true }))
-        // The owner may have taken it meanwhile.
+        // The coordinator may have accepted the request during the write.
         if (written.has(id)) waiting.set(id, request)
       } finally {
         reserved.delete(id)
@@ -84,6 +84,6 @@ export async function openOutbox(options: { readonly directory: string }): Promi
   }
 }
 
-/** A client that heard no answer sends its request again. */
+/** Returns whether one request is a client's retry of the other. */
 const isSame = (a: RequestWire, b: RequestWire): boolean =>
   a.user === b.user && subjectOfRequest(a) === subjectOfRequest(b)

@@ -14,15 +14,15 @@ import type { Passed } from '../calls/coordinator.ts'
 import type { Outbox } from './outbox.ts'
 import { viewOfWithdrawn } from './waiting-requests.ts'
 
-/** Most owners have journaled a request sooner: it need not be written here. */
+/** Time to wait for the coordinator's acknowledgement before writing the request to the local outbox. */
 const SOON_MS = 100
-/** How long a user waits for the owner before hearing that the request is kept here. */
+/** Time to wait for the coordinator before reporting to the user that the request is queued locally. */
 const FORWARD_MS = 5_000
-/** How long the owner may take to answer. */
+/** Timeout of a call to the coordinator. */
 const ANSWER_MS = 15_000
-/** The parent did not answer at all: it would not answer for the next request either. */
+/** Error codes of an unresponsive parent, after which forwarding further requests is pointless. */
 const UNANSWERED = ['MESH0120', 'MESH0505'] as const
-/** Refused and cancelled requests that are remembered for who follows them. */
+/** Maximum number of refused or cancelled requests remembered for clients that follow them. */
 const ENDED_MAX = 1_000
 
 interface OutgoingDeps {
@@ -34,26 +34,26 @@ interface OutgoingDeps {
     submit(request: RequestWire): Promise<unknown>
     ownsRequest(id: string): boolean
   }
-  /** Whether this node answers for the request now. */
+  /** Returns whether this node should coordinate the request itself. */
   readonly answersFor: (request: RequestWire) => boolean
   /** Whether there is a link to a parent. */
   readonly isReached: () => boolean
   readonly handOver: (request: RequestWire, from: Passed) => Promise<OwnerAnswer>
-  /** A POST to the owner, in the name of this node. */
+  /** Sends a POST to the coordinator with this node's identity. */
   readonly ask: (path: string) => Promise<ApiAnswer>
 }
 
 export class OutgoingRequests implements AsyncDisposable {
   readonly #deps: OutgoingDeps
-  /** Requests that are being handed over, by id. */
+  /** In-flight forwarding calls by request id. */
   readonly #underWay = new Map<string, Promise<string | undefined>>()
   #isForwarding = false
   #isAdopting = false
-  /** Requests that a parent may have taken over although its answer was not heard. */
+  /** Ids of requests that a parent may have accepted although no response arrived. */
   readonly #offered = new Set<string>()
-  /** Requests that their owner did not take, and why. */
+  /** Errors of the requests that the coordinator refused. */
   readonly #refused = new BoundedMap<string, MeshError>(ENDED_MAX)
-  /** Requests that were cancelled while they waited here. */
+  /** Final views of the requests that were cancelled while in the outbox. */
   readonly #withdrawn = new BoundedMap<string, RequestView>(ENDED_MAX)
 
   constructor(deps: OutgoingDeps) {
@@ -68,8 +68,8 @@ export class OutgoingRequests implements AsyncDisposable {
   }
 
   /**
-   * Resolves when the owner has the request, or could not be asked in time and it is on the disk. Gives the request as its
-   * owner shows it, where that says so.
+   * Forwards a request. Resolves with the coordinator's view of it, if any, or after a timeout with the request queued
+   * on disk.
    */
   async send(request: RequestWire): Promise<string | undefined> {
     const { clock, log, outbox } = this.#deps
@@ -97,17 +97,17 @@ export class OutgoingRequests implements AsyncDisposable {
     return shown
   }
 
-  /** Why its owner did not take a request that was sent lately. */
+  /** Returns the coordinator's error for a recently refused request. */
   refusalOf(id: string): MeshError | undefined {
     return this.#refused.get(id)
   }
 
-  /** How a request ended that was cancelled while it waited here. */
+  /** Returns the final view of a request that was cancelled while in the outbox. */
   withdrawnView(id: string): RequestView | undefined {
     return this.#withdrawn.get(id)
   }
 
-  /** Cancels a request that waits here. A parent that may have it nevertheless hears so once it is reached. */
+  /** Cancels a queued request. A parent that may already have it is notified after reconnecting. */
   async withdraw(request: RequestWire): Promise<RequestView> {
     const view = viewOfWithdrawn(request, this.#deps.clock.wallMs())
     this.#withdrawn.set(request.id, view)
@@ -115,7 +115,7 @@ export class OutgoingRequests implements AsyncDisposable {
     return view
   }
 
-  /** Sends all that waits; to be called at every new link. */
+  /** Starts forwarding all queued requests. Call on every new link. */
   forwardSoon(): void {
     if (this.#isForwarding) return
     this.#isForwarding = true
@@ -128,7 +128,7 @@ export class OutgoingRequests implements AsyncDisposable {
       })
   }
 
-  /** Nobody above can be reached: what waits to be handed over is answered for here. */
+  /** Moves queued requests to the local coordinator, when no parent is reachable. */
   adopt(): void {
     if (this.#isAdopting) return
     this.#isAdopting = true
@@ -141,7 +141,7 @@ export class OutgoingRequests implements AsyncDisposable {
       })
   }
 
-  /** A parent that may have taken over what this node answered for since, or what was cancelled here, need not build it. */
+  /** Cancels the parent's possible duplicates of requests that have since been adopted or cancelled locally. */
   async settleOffered(): Promise<void> {
     for (const id of [...this.#offered]) {
       if (!this.#deps.local.ownsRequest(id) && !this.#withdrawn.has(id)) continue
@@ -154,7 +154,7 @@ export class OutgoingRequests implements AsyncDisposable {
     await this.#deps.outbox[Symbol.asyncDispose]()
   }
 
-  /** False as soon as it fails. */
+  /** Returns whether `work` succeeds within `SOON_MS`. */
   #isDoneSoon(work: Promise<unknown>): Promise<boolean> {
     return new Promise((resolve) => {
       const timer = this.#deps.clock.setTimer(SOON_MS, () => resolve(false))
@@ -167,7 +167,7 @@ export class OutgoingRequests implements AsyncDisposable {
     })
   }
 
-  /** Each request by itself, so that none waits until its owner has answered for another. */
+  /** Forwards a request independently of all others, or joins the call already in flight for it. */
   #forward(request: RequestWire): Promise<string | undefined> {
     const { id } = request
     const known = this.#underWay.get(id)
@@ -177,7 +177,7 @@ export class OutgoingRequests implements AsyncDisposable {
     return forwarded
   }
 
-  /** One that its owner does not take now holds up no other. */
+  /** Forwards all queued requests. One request's error does not block the others. */
   async #forwardAll(): Promise<void> {
     let failure: Error | undefined
     for (const request of [...this.#deps.outbox.waiting.values()]) {
@@ -194,7 +194,7 @@ export class OutgoingRequests implements AsyncDisposable {
   async #forwardOne(request: RequestWire): Promise<string | undefined> {
     let shown: string | undefined
     const { clock, log, outbox, local, isReached, handOver } = this.#deps
-    // It was taken over just before this node ended.
+    // The request may have been adopted locally just before a restart.
     if (!local.ownsRequest(request.id)) {
       using limit = deadline(
         clock,
@@ -213,7 +213,7 @@ export class OutgoingRequests implements AsyncDisposable {
           return undefined
         }
       } catch (error) {
-        // The owner has looked at it and does not want it; asked again it would say the same.
+        // A refusal by the coordinator is permanent, so it is not retried.
         if (!isRefusal(error)) throw error
         log.warn({ err: error, request: request.id }, 'request was refused by its coordinator')
         this.#refused.set(request.id, error)
@@ -235,7 +235,7 @@ export class OutgoingRequests implements AsyncDisposable {
   }
 }
 
-/** An answer of the owner itself, which would be the same the next time. */
+/** Returns whether the error is a permanent rejection by the coordinator. */
 export function isRefusal(error: unknown): error is MeshError {
   return (
     error instanceof MeshError &&

@@ -3,12 +3,12 @@ import type { Clock, Timer } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import type { Event } from '../../../wire/api/api.ts'
 
-/** A link that breaks is often replaced sooner than this. */
+/** Delay before reporting an outage, since a broken link is often replaced quickly. */
 const UNTOLD_MS = 3_000
 const LOOK_MS = 2_000
 const SILENT_LOOKS_MAX = 3
 
-/** For one stream of events: one notice when the root is lost, and one when it is back. */
+/** Emits one notice per event stream when the root is lost, and one when it is back. */
 export class RootAbsence {
   readonly #clock: Clock
   #sinceMs: number | undefined
@@ -18,7 +18,7 @@ export class RootAbsence {
     this.#clock = clock
   }
 
-  /** To be called for as long as the root is away. */
+  /** Returns a notice once the outage has lasted `UNTOLD_MS`. Call repeatedly while the root is unreachable. */
   lasts(reason: string): Event[] {
     const nowMs = this.#clock.nowMs()
     this.#sinceMs ??= nowMs
@@ -26,7 +26,7 @@ export class RootAbsence {
     return this.tell(`${reason}; waiting until the root is back`)
   }
 
-  /** Without delay. Gives nothing if this absence was told already. */
+  /** Returns a notice immediately, unless this outage has already been reported. */
   tell(text: string): Event[] {
     if (this.#isTold) return []
     this.#isTold = true
@@ -56,7 +56,7 @@ export const silent = (link: Parent): MeshError =>
     `the root cannot be reached: ${link.remote.record.name} does not answer`,
   )
 
-/** Aborts also when the parent is silent, as a machine without power is: its link stays open for half a minute. */
+/** Returns a signal that also aborts if the parent goes silent, since a dead machine's link stays open for 30 s. */
 export function whileHeard(
   clock: Clock,
   link: Parent,

@@ -1,6 +1,6 @@
 /**
- * Finds the leader of a mesh with several roots. Only a leader listens for nodes, so a member tries the ports of the other
- * roots twice a second, which costs those nothing. It need not wait until the connection to a dead leader times out.
+ * Finds the leader of a mesh with several roots. Only the leader listens for nodes, so a member can cheaply probe the
+ * other roots' ports twice a second, instead of waiting for its connection to a dead leader to time out.
  */
 import { join } from 'node:path'
 import type { Logger } from 'pino'
@@ -17,14 +17,14 @@ import type { PeerLink } from '../../links/peer-link.ts'
 const FILE = 'roots'
 const CONNECTED_MS = 500
 const SEARCHING_MS = 100
-/** After so long without a root, it is looked for at the slower pace. */
+/** Time without a root after which probing slows down. */
 const EAGER_MS = 30_000
-/** The pause after a handshake with a root that listens but does not lead, such as one that is paused. */
+/** Delay after a handshake with a root that listens but is not the leader, such as a paused process. */
 const HANDSHAKE_GAP_MS = 2_000
 
 const Known = RootList.extend({
   peerId: PeerId,
-  /** The configured parent that has led to them. */
+  /** The configured parent address from which the list was learned. */
   parent: z.string(),
 })
 type Known = z.infer<typeof Known>
@@ -33,9 +33,9 @@ interface FinderDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly isListening: (address: string) => Promise<boolean>
-  /** The term of the root that answers at this address; undefined if none does. */
+  /** Returns the term of the root at this address; undefined if none responds. */
   readonly termAt: (address: string, peerId: string) => Promise<number | undefined>
-  /** Ends the connections to a peer without a word. */
+  /** Drops all connections to a peer without a graceful close. */
   readonly cut: (peerId: string) => void
 }
 
@@ -48,7 +48,7 @@ type Link = Pick<PeerLink, 'close'>
 
 interface Uplinked {
   link(): Link | undefined
-  /** Gives up the dial under way, and begins again without a pause. */
+  /** Aborts the current dial and redials immediately. */
   redial(): void
 }
 
@@ -58,14 +58,14 @@ export class RootFinder implements Disposable {
   #known: Known | undefined
   #uplink: Uplinked | undefined
   #watching = new AbortController()
-  /** The address to dial, and the term that the root there has answered with, or 0 if it was not asked. */
+  /** The presumed leader's address and its reported term, or 0 if not queried. */
   #found: { readonly address: string; readonly term: number } | undefined
   #dialled = ''
-  /** The link over which the list came. */
+  /** The link on which the list of roots arrived. */
   #teller: Link | undefined
   #linkedAtMs: number
 
-  /** `directory` is the node's private one. Throws MESH0104 and MESH0109. */
+  /** Loads the known roots from the node's private `directory`. Throws MESH0104 and MESH0109. */
   constructor(deps: FinderDeps, directory: string) {
     this.#deps = deps
     this.#directory = directory
@@ -85,7 +85,7 @@ export class RootFinder implements Disposable {
     this.#watchAll()
   }
 
-  /** The address to dial for a configured parent. */
+  /** Returns the address to dial for a configured parent. */
   addressFor(parent: string): string {
     this.#dialled = parent
     const known = this.#known
@@ -95,7 +95,7 @@ export class RootFinder implements Disposable {
       : parent
   }
 
-  /** Takes the list of the current parent. */
+  /** Stores the list of roots received from the current parent. */
   take(list: RootList, peerId: string): void {
     const known = { ...list, peerId, parent: this.#dialled }
     const essenceOf = (one: Known | undefined): string => JSON.stringify([one?.roots, one?.peerId])
@@ -116,7 +116,7 @@ export class RootFinder implements Disposable {
     if (known === undefined) return
     for (const { name, places } of known.roots)
       for (const address of places.flatMap(multiaddrOf))
-        // The loop ends by the abort.
+        // The loop ends by throwing when aborted.
         this.#watch(known, { name, address }, signal).catch(() => undefined)
   }
 
@@ -142,7 +142,7 @@ export class RootFinder implements Disposable {
     }
   }
 
-  /** Moves to this root if it answers with a later term. An open port proves nothing, since a paused root has one too. */
+  /** Switches to this root if it reports a later term. An open port is not enough: a paused root has one too. */
   async #challenge(known: Known, { name, address }: Place, signal: AbortSignal): Promise<void> {
     const { clock, log, termAt, cut } = this.#deps
     const link = this.#uplink?.link()

@@ -3,7 +3,7 @@ import { BoundedMap } from '../../../base/bounded-map.ts'
 import type { SignedResult } from '../../../wire/jobs/result.ts'
 import { OFFERED_RESULTS_MAX } from '../../../wire/work/work-messages.ts'
 
-/** Of more the oldest are not offered: whoever needs one above builds it again. */
+/** Maximum number of unreported results. The oldest is dropped, and rebuilt upstream if needed. */
 const UNSHARED_MAX = 10_000
 
 export class Unshared {
@@ -19,8 +19,8 @@ export class Unshared {
   }
 
   /**
-   * Hands over those whose builder and owner are known above, some at a time: of others the parent would not take them.
-   * What `tell` throws ends it, and leaves the rest for another time.
+   * Sends in batches the results whose builder and coordinator the parent knows; it would reject others. If `tell`
+   * throws, the remaining results stay queued.
    */
   async share(
     isKnown: (peerId: string) => boolean,

@@ -16,39 +16,39 @@ import {
   type SyncMessage,
 } from '../../../wire/work/work-messages.ts'
 
-/** A subtree says what it could take at most this often. */
+/** Minimum interval between a subtree's capacity reports. */
 export const BUNDLE_PACE_MS = 20
-/** A machine with leases that wait there says at most this often what has ended. */
+/** Minimum interval between outcome reports of a worker that has queued leases. */
 const AHEAD_PACE_MS = 100
-/** The same while so many leases wait for each of its processors, as only tiny jobs do. */
+/** Longer report interval for a worker with many queued leases per CPU, as happens with tiny jobs. */
 const FAR_AHEAD = { leasesEach: 8, paceMs: 200 }
-/** How long a machine may wait before it tells of a new lease, or of the next phase of an attempt. */
+/** Maximum delay before reporting a new lease or an attempt's next phase. */
 const PROGRESS_MS = 100
-/** The same while leases wait there: its jobs are short, and the next outcome takes the progress along. */
+/** Maximum delay of progress while leases are queued: jobs are then short, and the next outcome includes it. */
 const AHEAD_PROGRESS_MS = 1_000
-/** How long changes of the nodes below gather before the parent is told. */
+/** Time for which changes to the set of descendants are batched. */
 export const BELOW_PACE_MS = 250
-/** Without a parent for so long the node answers for what is submitted at and below it. */
+/** Time without a parent after which the node coordinates its subtree's requests itself. */
 export const CUT_OFF_MS = 15_000
-/** Syncs whose sending times are remembered; an answer to an older one counts as one to the oldest. */
+/** Number of sync messages whose send times are remembered. */
 const SENT_MAX = 256
 
-/** What a message of the parent means. */
+/** The result of processing a message from the parent. */
 export type Heard =
   | { readonly kind: 'orders'; readonly event: Event; readonly isOtherWay: boolean }
-  /** This node lets go. */
+  /** The parents form a cycle, which this node must break by disconnecting. */
   | { readonly kind: 'loop'; readonly reason: string }
 
 type Told = { readonly record: PeerRecord; readonly parent: string }
 
 const LOOP = 'a loop: '
 
-/** Whether the link was closed for being part of a ring. */
+/** Returns whether a link was closed to break a cycle of parents. */
 export function isLoop(reason: string | null): boolean {
   return reason?.startsWith(LOOP) === true
 }
 
-/** Why the node must not have this parent; undefined when it may. Of two that would be below each other the smaller id is above. */
+/** Returns a reason to reject a parent that would form a cycle. The node with the smaller id stays on top. */
 export function objection(
   scheduler: Scheduler,
   selfId: string,
@@ -65,7 +65,7 @@ export function objection(
 
 /** The contents of a sync message, mostly as strings, so that two messages can be compared. */
 interface Words {
-  /** The state of the node and its room, without what is told only now and then. */
+  /** The node's state and free capacity, excluding fields that are only sent occasionally. */
   readonly state: string
   readonly environments: SyncMessage['environments']
   readonly running: string
@@ -91,23 +91,23 @@ export class UplinkSession {
   readonly #scheduler: Scheduler
   readonly #selfId: string
   #seq = 0
-  /** When each sync was sent, by its number. */
+  /** Send time of each sync message, by sequence number. */
   readonly #sentAtMs = new BoundedMap<number, number>(SENT_MAX)
-  /** Nodes below that the parent was told of. */
+  /** The descendants already reported to the parent. */
   readonly #told = new Map<string, Told>()
   #hasToldWhole = false
   readonly #facts = new FactsTeller()
-  /** Those above, as last said. */
+  /** Peer ids of the ancestors, as last reported by the parent. */
   #way = ''
-  /** The last sync message to the parent; undefined when the next one is to be sent in any case. */
+  /** The last sync message sent; undefined forces the next to be sent. */
   #said: Words | undefined
   /** When `sync` was called last. */
   #askedAtMs = Number.NEGATIVE_INFINITY
-  /** Since when there is progress that the parent has not been told of. */
+  /** Time of the oldest unreported progress. */
   #progressAtMs: number | undefined
-  /** This node spoke for a subtree when it spoke last. */
+  /** Whether the last sync message described a subtree. */
   #isSubtree = false
-  /** The processors that it offered then. */
+  /** Number of CPUs offered in the last sync message. */
   #cpus = 0
 
   constructor(scheduler: Scheduler, selfId: string, parentId: string) {
@@ -117,9 +117,8 @@ export class UplinkSession {
   }
 
   /**
-   * How long the next call of `sync` should wait; Infinity while there is nothing to tell. A single machine tells its
-   * outcomes and its room at once, unless leases wait there, which keep it busy. What a subtree could take changes all
-   * the time.
+   * Returns the delay before the next `sync`; Infinity if nothing has changed. A single worker reports outcomes and
+   * free capacity at once, unless queued leases keep it busy. A subtree changes constantly, so it is rate-limited.
    */
   waitMs(nowMs: number): number {
     if (this.#isSubtree) return this.#askedAtMs + BUNDLE_PACE_MS - nowMs
@@ -147,12 +146,12 @@ export class UplinkSession {
     return 'urgent'
   }
 
-  /** The parent is to hear what is, whether it has changed or not. */
+  /** Forces the next sync message to be sent even if nothing has changed. */
   beat(): void {
     this.#said = undefined
   }
 
-  /** The next message to the parent, which is sent now; undefined when it would tell nothing new. */
+  /** Returns the next sync message and records it as sent; undefined if nothing has changed. */
   sync(nowMs: number): SyncMessage | undefined {
     this.#askedAtMs = nowMs
     this.#progressAtMs = undefined
@@ -184,7 +183,7 @@ export class UplinkSession {
     const way = ancestors.map(({ peerId }) => peerId).join()
     const isOtherWay = way !== this.#way
     this.#way = way
-    // Somebody else lets go of the ring that this node is in, who must hear of it: those above are passed on.
+    // Another node must break this cycle. Pass the ancestors on so that it notices, but accept no work.
     const orders =
       at === -1 ? message : { ...message, ancestors, grants: [], drains: [], slotOrders: [] }
     const sentAtMs = this.#sentAt(message.ackSeq, nowMs)
@@ -195,12 +194,12 @@ export class UplinkSession {
     }
   }
 
-  /** When the sync that the parent had taken in was sent; one that is not known any more is an old one. */
+  /** Returns the send time of an acknowledged sync message. A forgotten message counts as a whole lease period old. */
   #sentAt(seq: number, nowMs: number): number {
     return this.#sentAtMs.get(seq) ?? nowMs - LEASE_MS
   }
 
-  /** What the parent does not know yet of the nodes below; undefined when that is nothing. */
+  /** Returns the unreported changes to this node's descendants, if any. */
   below(): Below | undefined {
     const now = this.#below()
     const added = [...now].filter(([peerId, { record, parent }]) => {
@@ -215,7 +214,7 @@ export class UplinkSession {
       isWhole: !this.#hasToldWhole,
       added: added.slice(0, BELOW_ITEMS_MAX).map(([, node]) => node),
       gone,
-      // Nodes further below are listed by the node above them alone.
+      // Only direct children can be forgotten here; deeper nodes are listed by their own parents.
       forgotten: gone.filter(
         (peerId) =>
           this.#told.get(peerId)?.parent === this.#selfId && !this.#scheduler.nodes.has(peerId),
@@ -223,14 +222,14 @@ export class UplinkSession {
     }
   }
 
-  /** The parent has taken that in. */
+  /** Records that the parent has acknowledged these changes. */
   toldBelow({ added, gone }: Below): void {
     this.#hasToldWhole = true
     for (const node of added) this.#told.set(node.record.peerId, node)
     for (const peerId of gone) this.#told.delete(peerId)
   }
 
-  /** The parent knows that this node, or one below it, is there: before that it takes no result of it. */
+  /** Returns whether the parent knows this node or descendant, which it must before accepting its results. */
   isKnownAbove(peerId: string): boolean {
     return this.#hasToldWhole && (peerId === this.#selfId || this.#told.has(peerId))
   }

@@ -18,7 +18,7 @@ import { inKnownWords } from './known-words.ts'
 import { BELOW_PACE_MS, CUT_OFF_MS, isLoop, objection, UplinkSession } from './uplink-session.ts'
 
 const BELOW_ANSWER_MS = 30_000
-/** How long a node that stops waits for its parent to hear so. */
+/** Maximum time that a stopping node waits for its parent to acknowledge the shutdown. */
 const LEAVE_MS = 1_000
 
 export interface UplinkDeps {
@@ -28,7 +28,7 @@ export interface UplinkDeps {
   readonly self: () => PeerRecord
   readonly scheduler: Scheduler
   readonly apply: (event: Event) => void
-  /** Has the scheduler hear now what the worker of this node would tell it later. */
+  /** Flushes the local worker's pending updates to the scheduler. */
   readonly catchUp: () => void
   /** Opens a link to a parent at one address. */
   readonly connect: (
@@ -36,12 +36,12 @@ export interface UplinkDeps {
     handlers: LinkHandlers,
     signal: AbortSignal,
   ) => Promise<PeerLink>
-  /** Answers what the parent asks. */
+  /** Handles calls from the parent. */
   readonly serve: LinkHandlers['onCall']
-  /** The way to the root is another one, or is there again. */
+  /** Called when the path to the root changes or is restored. */
   readonly onWay: (parent: string) => void
   readonly onLink: (link: PeerLink) => void
-  /** The parent knows who is below this node: it takes their results. */
+  /** Called once the parent knows this node's descendants, and so accepts their results. */
   readonly onKnown: () => void
 }
 
@@ -59,9 +59,9 @@ export class Uplink implements AsyncDisposable {
   #paced: Timer | undefined
   #belowTimer: Timer | undefined
   #isStopped = false
-  /** Resolves when the parent has heard of nodes below, or is lost. */
+  /** Resolves when the parent acknowledges a report of descendants, or disconnects. */
   #told = Promise.withResolvers<void>()
-  /** The last message to the parent, once it is sent. */
+  /** Sequence number of the final message before shutdown, once sent. */
   #lastSeq: number | undefined
   readonly #left = Promise.withResolvers<void>()
 
@@ -100,7 +100,7 @@ export class Uplink implements AsyncDisposable {
     return this.#parents.status()
   }
 
-  /** Why this node gets no work from above, with what to do; undefined while it does. */
+  /** The reason, if any, why this node gets no work from its parent, with advice. */
   get problem(): string | undefined {
     if (this.#session === undefined) return 'the root is not reached'
     if (!this.#deps.scheduler.isParentRefused) return undefined
@@ -112,10 +112,7 @@ export class Uplink implements AsyncDisposable {
     return this.#session?.state.isKnownAbove(peerId) === true
   }
 
-  /**
-   * Resolves when the parent knows that the node is below this one, which it is told a moment after that has connected.
-   * Throws only the reason of `signal`.
-   */
+  /** Waits until a newly connected descendant has been reported to the parent. Throws only on abort. */
   async untilKnownAbove(peerId: string, signal: AbortSignal): Promise<void> {
     const isWorthIt = (): boolean =>
       this.link()?.remote.features.includes(FEATURE_TREE) === true && !this.isKnownAbove(peerId)
@@ -127,12 +124,12 @@ export class Uplink implements AsyncDisposable {
     this.#told = Promise.withResolvers()
   }
 
-  /** Nobody above has been reached for a while: this node is the head of what hangs below it. */
+  /** Whether no parent has been reachable for `CUT_OFF_MS`. */
   get isCutOff(): boolean {
     return this.#session === undefined && this.#deps.clock.nowMs() - this.#lostAtMs >= CUT_OFF_MS
   }
 
-  /** All of its parents are below it: this node is the root, whatever its settings say. */
+  /** Whether all configured parents are this node's descendants, which makes it the effective root. */
   get isTop(): boolean {
     return (
       this.#session === undefined &&
@@ -168,13 +165,13 @@ export class Uplink implements AsyncDisposable {
     this.#deps.onLink(link)
   }
 
-  /** A heartbeat is due: the parent hears what is, whether it has changed or not. */
+  /** Sends the current state to the parent as a heartbeat. */
   beat(): void {
     this.#session?.state.beat()
     this.request()
   }
 
-  /** What the parent should hear may have changed. */
+  /** Schedules a sync message if the state has changed. */
   request(): void {
     const session = this.#session
     if (session === undefined) return
@@ -221,7 +218,7 @@ export class Uplink implements AsyncDisposable {
     }
   }
 
-  /** Nodes below came, went or moved. */
+  /** Schedules a report after descendants have connected, disconnected or moved. */
   belowChanged(): void {
     if (this.#session === undefined || this.#belowTimer !== undefined) return
     this.#belowTimer = this.#deps.clock.setTimer(BELOW_PACE_MS, () => {
@@ -269,7 +266,7 @@ export class Uplink implements AsyncDisposable {
     await this.#parents.stop()
   }
 
-  /** A parent that knows that this node stops does not wait for it to come back. */
+  /** Announces the shutdown, so that the parent does not wait for this node to reconnect. */
   async #leave(session: Session): Promise<void> {
     session.state.beat()
     this.#sync(session)

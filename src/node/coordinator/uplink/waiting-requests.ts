@@ -5,7 +5,7 @@ import type { RequestView } from '../../../wire/api/api.ts'
 import type { RequestWire } from '../../../wire/work/journal-records.ts'
 import type { ParentStatus } from '../../links/parents.ts'
 
-/** Of what the parents advise. */
+/** Maximum number of hints taken from the parents' errors. */
 const HINTS_MAX = 4
 
 export function viewOfWaiting(
@@ -43,7 +43,7 @@ export function viewOfWaiting(
   }
 }
 
-/** One that was cancelled before an owner above had it. */
+/** Returns the view of a request that was cancelled before it reached its coordinator. */
 export function viewOfWithdrawn(request: RequestWire, nowWallMs: number): RequestView {
   const view = viewOfWaiting(request, { nowWallMs, notice: '' })
   const counts = { ...view.counts, waiting: 0, cancelled: view.counts.total }
@@ -51,7 +51,7 @@ export function viewOfWithdrawn(request: RequestWire, nowWallMs: number): Reques
   return { ...view, counts, endedAt, state: 'cancelled', exit: EXIT.cancelled, notices: [] }
 }
 
-/** MESH0120 with each address and its own result. */
+/** Returns a MESH0120 error that lists each parent's address and connection error. */
 export function unreachable(parents: readonly ParentStatus[]): MeshError {
   const tried = parents.map(
     ({ address, error }) =>
