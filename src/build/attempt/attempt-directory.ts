@@ -21,12 +21,12 @@ import { hasCode } from '../../base/errors.ts'
 import type { BuildSpec, StorePlace } from '../executor/executor-protocol.ts'
 import { CHANGES, OVERLAY_SCRATCH, WRITABLE } from '../sandbox/sandbox-layout.ts'
 
-/** Entries between two turns of the event loop. */
+/** Number of directory entries to process before yielding to the event loop. */
 const BATCH = 500
-/** Below this no tree can be stored (wire/core/tree.ts), so nobody reads it. */
+/** Maximum depth that `takeOwnership` visits. Deeper trees cannot be stored (wire/core/tree.ts). */
 const OWNED_DEPTH_MAX = 128
 
-/** Makes the writable directories that are not there yet. Synchronous: a few calls of microseconds. */
+/** Creates the missing writable directories. Synchronous, because the calls take only microseconds. */
 export function makeAttemptDirectory(
   spec: BuildSpec,
   owner: { uid: number; gid: number } | undefined,
@@ -41,14 +41,14 @@ export function makeAttemptDirectory(
   if (spec.store !== undefined) writeFiles(spec, spec.store, owner)
 }
 
-/** Makes a directory that belongs to `owner`, whom the build runs as. */
+/** Creates a directory owned by `owner`, the user that the build runs as. */
 export function makeWritable(path: string, owner: { uid: number; gid: number } | undefined): void {
   mkdirSync(path, { mode: 0o700 })
   if (owner !== undefined && owner.uid !== process.geteuid?.())
     chownSync(path, owner.uid, owner.gid)
 }
 
-/** Writes the files that a builder of Nix or Guix begins with, and lets all users write in its /tmp, as machines do. */
+/** Writes the initial files of a Nix or Guix builder, and makes its /tmp world-writable. */
 function writeFiles(
   { directory }: BuildSpec,
   { files }: StorePlace,
@@ -62,14 +62,14 @@ function writeFiles(
   }
 }
 
-/** A path that begins with `/build`, as it is for a plain process. */
+/** Maps a path under `/build` to its host path, for a build without a sandbox. */
 export function plainPath(spec: Pick<BuildSpec, 'directory'>, path: string): string {
   return path === '/build' || path.startsWith('/build/')
     ? `${spec.directory}${path.slice('/build'.length)}`
     : path
 }
 
-/** Copies inputs to where a plain process finds them: without walls nothing else protects the store. */
+/** Copies the inputs into the directory of an unsandboxed build, which could otherwise modify the store. */
 export async function copyInputs(spec: BuildSpec): Promise<void> {
   for (const { path, source } of spec.inputs) {
     const target = plainPath(spec, path)
@@ -81,7 +81,7 @@ export async function copyInputs(spec: BuildSpec): Promise<void> {
         verbatimSymlinks: true,
         errorOnExist: true,
         force: false,
-        // All files have the same time, as in the store, so that make takes no file for older than another.
+        // Keep the store's uniform mtime, so that make considers no input older than another.
         preserveTimestamps: true,
         mode: constants.COPYFILE_FICLONE,
       })
@@ -89,8 +89,8 @@ export async function copyInputs(spec: BuildSpec): Promise<void> {
 }
 
 /**
- * Makes everything below `path` ours and readable by us. Follows no link. `ownerRuns`: what its owner cannot execute is
- * no program, whoever else could; so it is for Nix and Guix.
+ * Makes everything under `path` owned and readable by this process, without following symlinks. `ownerRuns` clears all
+ * execute bits of files that their owner cannot execute, as Nix and Guix do.
  */
 export async function takeOwnership(
   path: string,
@@ -105,12 +105,12 @@ export async function takeOwnership(
     try {
       stat = lstatSync(next.path)
     } catch (error) {
-      if (hasCode(error, 'ENAMETOOLONG')) continue // no tree can hold it either
+      if (hasCode(error, 'ENAMETOOLONG')) continue // too long for a tree as well
       throw error
     }
     if (stat.uid !== uid) lchownSync(next.path, uid, gid)
     const needed = stat.isDirectory() ? 0o700 : 0o400
-    // Nor does what it left run as anybody, or belong to a group, when it is ours.
+    // Setuid and setgid bits are cleared too.
     const isNoProgram = ownerRuns && stat.isFile() && (stat.mode & 0o100) === 0
     const kept = isNoProgram ? stat.mode & ~0o111 : stat.mode
     const isOdd = (stat.mode & needed) !== needed || (stat.mode & 0o6000) !== 0
@@ -123,7 +123,7 @@ export async function takeOwnership(
   }
 }
 
-/** Names are bytes: a build may leave some that are not UTF-8. */
+/** Joins a path as bytes, because a build may create names that are not UTF-8. */
 function joinBytes(directory: Buffer, name: Buffer): Buffer {
   return Buffer.concat([directory, Buffer.from('/'), name])
 }

@@ -17,14 +17,14 @@ import { formatDuration, formatSize } from '../../base/units.ts'
 import { BlobRefJson, type Digest } from '../../wire/core/digest.ts'
 import { AttemptId, JobId } from '../../wire/core/names.ts'
 
-/** Records that are kept, whatever their size; about 500 bytes of memory each. */
+/** Maximum number of records. Each takes about 500 bytes of memory. */
 const RECORDS_MAX = 100_000
-/** Of those that went, how many are remembered with the reason. */
+/** Maximum number of removed records whose removal reason is remembered. */
 const GONE_MAX = 10_000
-/** Lines of the file per record that lives, beyond which it is written anew. */
+/** The file is compacted when it exceeds this many lines per live record. */
 const LINES_PER_RECORD = 2
 const LINES_SPARE = 1_000
-/** How long the store is asked to hold a blob: until it is told otherwise. */
+/** TTL of the blob pins: effectively infinite, because they are released explicitly. */
 const HOLD_MS = 100 * 365 * 24 * 3600 * 1000
 const KEEP_BYTES_MAX = 10 * 1024 ** 3
 const HOLDER = 'attempt records'
@@ -32,19 +32,19 @@ const HOLDER = 'attempt records'
 const AttemptRecord = z.object({
   v: z.literal(1),
   attempt: AttemptId,
-  /** Empty for one whose log was found after the node was killed. */
+  /** Empty if the log was recovered after a crash of the node. */
   job: z.union([JobId, z.literal('')]),
   /** Name of the derivation. */
   name: z.string(),
   system: z.string(),
   isolation: z.string(),
   endedAtWall: z.int(),
-  /** How it ended: the kind of its outcome. */
+  /** The `kind` of the attempt's outcome. */
   end: z.string(),
-  /** The last line of its log; null where it succeeded. */
+  /** The last line of the log; null if the attempt succeeded. */
   lastLine: z.string().nullable(),
   log: BlobRefJson,
-  /** The root of the tree, and the bytes of the files in it. */
+  /** The kept build directory: its root tree, and the total size of its files. */
   kept: BlobRefJson.extend({ treeBytes: z.int() }).nullable(),
 })
 export type AttemptRecord = z.infer<typeof AttemptRecord>
@@ -55,7 +55,7 @@ interface Held {
   readonly kind: 'file' | 'dir'
 }
 
-/** The store, as far as it is needed here. */
+/** Pins blobs in the store, so that they are not evicted. */
 export interface Holder {
   change(
     holder: string,
@@ -68,7 +68,7 @@ export interface RecordsDeps {
   readonly clock: Clock
   readonly log: Pick<Logger, 'warn'>
   readonly leases: Holder
-  /** Of an attempt that has just ended. */
+  /** Called with the record of each attempt that ends. */
   readonly onAdded?: (record: AttemptRecord) => void
 }
 
@@ -81,15 +81,15 @@ export interface RecordsOptions {
 export class AttemptRecords {
   readonly #deps: RecordsDeps
   readonly #options: RecordsOptions
-  /** By attempt, the oldest first. */
+  /** Records by attempt ID, oldest first. */
   readonly #records = new Map<string, AttemptRecord>()
-  /** Why those that went did. */
+  /** Removal reasons by attempt ID. */
   readonly #gone = new BoundedMap<string, string>(GONE_MAX)
-  /** How many records need a blob. */
+  /** Number of records that reference each blob. */
   readonly #users = new Map<Digest, number>()
   #bytes = 0
   #lines = 0
-  /** The file of the records, open for appending from the first one on. */
+  /** Descriptor of the records file, opened at the first append. */
   #file: number | undefined
   #writing: Promise<void> = Promise.resolve()
 
@@ -98,19 +98,18 @@ export class AttemptRecords {
     this.#options = options
   }
 
-  /** Reads what an earlier process kept. Lines that cannot be read are passed over. */
+  /** Loads the records file, skipping unreadable lines. */
   static async open(deps: RecordsDeps, options: RecordsOptions): Promise<AttemptRecords> {
     const records = new AttemptRecords(deps, options)
     await records.#read()
     return records
   }
 
-  /** The most that one kept directory may have: it must not push everything else out. */
+  /** Size limit of one kept directory, so that it cannot evict all other records. */
   get treeBytesMax(): number {
     return Math.floor(this.#options.keepBytes / 4)
   }
 
-  /** How long records live. */
   get keepMs(): number {
     return this.#options.keepMs
   }
@@ -124,12 +123,12 @@ export class AttemptRecords {
     return this.#records.get(attempt)
   }
 
-  /** Why the record of an attempt is not here any more; undefined where it never was, as far as is known. */
+  /** Returns why the attempt's record was removed, or undefined if no removal is known. */
   whyGone(attempt: string): string | undefined {
     return this.#gone.get(attempt)
   }
 
-  /** From now on the blobs of the record are held. */
+  /** Adds a record and pins its blobs. */
   add(record: AttemptRecord): void {
     this.#take(record)
     this.#deps.onAdded?.(record)
@@ -142,12 +141,12 @@ export class AttemptRecords {
     })
   }
 
-  /** Roots of the directories that are kept. */
+  /** Yields the root trees of the kept build directories. */
   *kept(): Generator<{ readonly digest: Digest; readonly size: number }> {
     for (const { kept } of this.#records.values()) if (kept !== null) yield kept
   }
 
-  /** Lets go of the older half, for a disk that is full. */
+  /** Evicts the older half of the records, by size. Called when the disk is full. */
   giveWay(): void {
     const leftBytes = this.#bytes / 2
     for (const record of this.#records.values()) {
@@ -156,7 +155,7 @@ export class AttemptRecords {
     }
   }
 
-  /** Lets go of what is too old or too much. */
+  /** Evicts records that exceed the age, size or count limit. */
   sweep(): void {
     const { keepMs, keepBytes } = this.#options
     const nowWall = this.#deps.clock.wallMs()
@@ -175,7 +174,7 @@ export class AttemptRecords {
     if (this.#lines > LINES_PER_RECORD * this.#records.size + LINES_SPARE) this.#rewrite()
   }
 
-  /** Resolves when all that was added is written, and the file is closed. */
+  /** Waits for pending writes and closes the file. */
   async flush(): Promise<void> {
     this.#write(() => this.#close())
     await this.#writing
@@ -203,7 +202,7 @@ export class AttemptRecords {
         'records of attempts could not be read',
       )
     this.sweep()
-    // What was torn at the end must not run into the next line.
+    // Rewrite the file, or the next record would be appended to a torn line.
     if (damaged > 0 || !text.endsWith('\n')) this.#rewrite()
   }
 
@@ -253,7 +252,7 @@ export class AttemptRecords {
     if (file !== undefined) closeSync(file)
   }
 
-  /** One after the other. What cannot be written is held all the same, until the process ends. */
+  /** Queues a write. If it fails, the record stays in memory until the process exits. */
   #write(work: () => Promise<void> | void): void {
     this.#writing = this.#writing.then(work).catch((error: unknown) => {
       this.#deps.log.warn({ err: error }, 'record of an attempt could not be written')
@@ -261,7 +260,7 @@ export class AttemptRecords {
   }
 }
 
-/** What logs may have where nothing else is said: little beside the disk, and beside the quota. */
+/** Returns the default size limit for logs: a small fraction of the disk and of the store's quota. */
 export async function defaultKeepBytes(
   directory: string,
   quotaBytes: number | undefined,

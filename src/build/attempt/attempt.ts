@@ -1,4 +1,4 @@
-/** One attempt as its worker holds it: the lease, the phase that it is in, and what is known of it so far. */
+/** The worker's state for one attempt: its lease, phase and measurements. */
 import { appendFileSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Clock } from '../../base/clock.ts'
@@ -14,7 +14,7 @@ export interface LiveLog {
   readonly path: string
   sizeBytes(): number
   isOpen(): boolean
-  /** Called when it grew or ended. */
+  /** Calls `listener` when the log grows or ends. */
   onChange(listener: () => void): Disposable
 }
 
@@ -30,7 +30,7 @@ export class Attempt {
   #phases: Phases = {}
   #phaseSinceMs: number
   #waitsFor: string | undefined
-  /** While it fetches its inputs. */
+  /** Download progress; set while the inputs are being fetched. */
   inputMeter: InputMeter | undefined
   #logBytes = 0
   #isOver = false
@@ -38,13 +38,12 @@ export class Attempt {
   /** The credentials that the build was given, which are removed from messages about it. */
   credentials: BuildSpec['credentials']
   limits: Limits
-  /** Processors that its granter allots. */
+  /** Number of CPUs that the scheduler has allotted. */
   cpus: number
   measured: Measured | undefined
-  /** When its build was started, which the times in its log count from. */
+  /** Start time of the build. Log timestamps are relative to it. */
   startedAtMs: number | undefined
 
-  /** `onPhase` hears of each change of phase. */
   constructor(
     { clock, onPhase }: { readonly clock: Clock; readonly onPhase: () => void },
     { lease, directory }: { readonly lease: Lease; readonly directory: string },
@@ -73,16 +72,16 @@ export class Attempt {
   get logPath(): string {
     return join(this.directory, 'log')
   }
-  /** When the phase before this one began: for what follows a build, its start. */
+  /** Start time of the build phase, when read in the phase that follows it. */
   get beganAtMs(): number {
     return this.#phaseSinceMs - (this.#phases.build ?? 0)
   }
-  /** Since its build was started; 0 before. */
+  /** Time since the build started; 0 if it has not started. */
   get builtForMs(): number {
     return this.startedAtMs === undefined ? 0 : this.#clock.nowMs() - this.startedAtMs
   }
 
-  /** As its granter is told of it. */
+  /** The status that is reported to the node that granted the lease. */
   get told(): RunningAttempt {
     const { attempt, memoryBytes, diskBytes } = this.lease
     const held = { cpus: this.cpus, memoryBytes, diskBytes }
@@ -92,13 +91,13 @@ export class Attempt {
     return { attempt, phase: this.#phase, phases: this.#phases, held, ...waits, ...inputs }
   }
 
-  /** People are told why it does not go on; undefined when it does. */
+  /** Sets the reason for waiting that is shown to users; undefined clears it. */
   waitFor(what: string | undefined): void {
     this.#waitsFor = what
     this.#onPhase()
   }
 
-  /** Ends the phase that it is in and begins another, or the same one again. */
+  /** Records the duration of the current phase and switches to `phase`. */
   enter(phase: RunningAttempt['phase']): void {
     const nowMs = this.#clock.nowMs()
     const tookMs = Math.max(0, Math.round(nowMs - this.#phaseSinceMs))
@@ -124,7 +123,7 @@ export class Attempt {
     for (const listener of this.#listeners) listener()
   }
 
-  /** Nothing is written to its log any more. */
+  /** Marks the log as complete and notifies its readers. */
   end(): void {
     this.#isOver = true
     for (const listener of this.#listeners) listener()

@@ -1,15 +1,18 @@
-/** The secrets that a lease names, from whoever has them to the build that is given them. */
+/** Fetches the credentials that a lease names, for use by its build. */
 import { MeshError } from '../../base/errors.ts'
 import type { Lease } from '../../wire/work/work-messages.ts'
 import type { BuildSpec } from '../executor/executor.ts'
 
-/** Gives the values of all that the lease names. The caller keeps none of them. */
+/** Returns the values of all credentials of the lease. The caller must not retain them. */
 export type GiveCredentials = (
   lease: Pick<Lease, 'attempt' | 'credentials'>,
   options: { readonly signal: AbortSignal },
 ) => Promise<readonly { readonly name: string; readonly value: Uint8Array }[]>
 
-/** Asks for them when the build is about to begin. Throws MESH0505 at once where nobody here can be asked. */
+/**
+ * Returns a function that fetches the credentials just before the build starts. Throws MESH0505 at once if this node
+ * has no source of credentials.
+ */
 export function credentialsFor(
   lease: Lease,
   { give, node }: { readonly give: GiveCredentials | undefined; readonly node: string },

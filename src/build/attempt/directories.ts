@@ -1,10 +1,9 @@
 /**
- * Makes the directories of attempts, and clears them away.
+ * Creates, reuses and removes attempt directories.
  *
- * Most builds leave some of their writable directories alone, and making and removing those is the largest single cost of
- * a small job. So the directory of a sealed attempt serves a later one, with the directories in it that no build has
- * changed. Their ctime tells that: the kernel sets it at every change of content, mode, times or flags, and no process
- * can set it back.
+ * Most builds leave some writable directories untouched, and creating and removing them is the largest cost of a small
+ * job. So the directory of a hermetic attempt is reused with its unchanged subdirectories. Changes are detected by
+ * ctime, which the kernel updates at every change of content, mode, times or flags, and no process can reset.
  */
 import { existsSync, lstatSync, mkdirSync, readdirSync, renameSync, unlinkSync } from 'node:fs'
 import { rmdir } from 'node:fs/promises'
@@ -16,16 +15,16 @@ import { makeWritable } from './attempt-directory.ts'
 import { outerIds, WRITABLE } from '../sandbox/sandbox-layout.ts'
 import { Spares } from '../executor/spares.ts'
 
-/** Small directories wait for so long at most, so that others are told of the result first. */
+/** Maximum delay before a small directory is cleaned up. The delay lets the result be reported first. */
 const LATER_MS = 100
-/** A directory with more than this is removed at once: the next build may need the room. */
+/** Larger directories are removed at once, because the next build may need the disk space. */
 const SMALL_BYTES_MAX = 1024 * 1024
-/** Times of files advance in ticks of up to 10 ms. A change within the tick in which a directory was made does not show. */
+/** Minimum age of a directory before reuse. ctime has ticks of up to 10 ms, and hides changes within a tick. */
 const SETTLED_MS = 25
-/** Every build changes `out`. */
+/** The subdirectories that can be reused. Every build changes `out`. */
 const PREPARED: readonly string[] = WRITABLE.filter((name) => name !== 'out')
 
-/** An empty writable directory as it was made. */
+/** An empty writable directory and its ctime at creation. */
 interface Prepared {
   readonly name: string
   readonly ctimeMs: number
@@ -34,13 +33,13 @@ interface Prepared {
 interface Spare {
   readonly path: string
   readonly prepared: readonly Prepared[]
-  /** From then on a change would show in all of them. */
+  /** Time from which any change to the prepared directories would alter their ctime. */
   readonly settledAtMs: number
 }
 
 export interface AttemptDirectoriesDeps {
   readonly clock: Clock
-  /** Without them large directories are removed on the main thread. */
+  /** Threads that remove large directories. Defaults to the main thread. */
   readonly workers?: FileWorkers | undefined
   readonly onError: (error: unknown) => void
 }
@@ -51,14 +50,14 @@ export class AttemptDirectories implements AsyncDisposable {
   readonly #directory: string
   readonly #owner = outerIds()
   readonly #spares: Spares<Spare>
-  /** The prepared directories that each sealed attempt began with, by the path of the attempt. */
+  /** The reused subdirectories of each running hermetic attempt, by attempt path. */
   readonly #inUse = new Map<string, readonly Prepared[]>()
   #keptCount = 0
-  /** The small directories that wait are cleared together. */
+  /** The pending batch cleanup of small directories. */
   #later: { readonly due: PromiseWithResolvers<void>; readonly timer: Timer } | undefined
   #clearedAtMs = Number.NEGATIVE_INFINITY
 
-  /** Spare directories wait in `directory`, beside those of the attempts. */
+  /** `directory` holds both the attempt directories and the spare ones. */
   constructor(deps: AttemptDirectoriesDeps, directory: string) {
     this.#clock = deps.clock
     this.#workers = deps.workers ?? inlineFileWorkers()
@@ -66,25 +65,25 @@ export class AttemptDirectories implements AsyncDisposable {
     this.#spares = new Spares(deps, ({ path }) => removeTree(path))
   }
 
-  /** The directory of a sealed attempt may have empty writable directories already; any other is empty. */
+  /** Creates an attempt directory. For a hermetic attempt it may already contain empty writable directories. */
   make(path: string, { isSealed }: { readonly isSealed: boolean }): void {
     const nowMs = this.#clock.nowMs()
     const spare = isSealed
       ? this.#spares.take(({ settledAtMs }) => settledAtMs <= nowMs)
       : undefined
-    // An operator may have removed it to make room.
+    // An operator may have deleted the spare to free disk space.
     const isMoved = spare !== undefined && existsSync(spare.path)
     if (isMoved) renameSync(spare.path, path)
     else mkdirSync(path, { mode: 0o711 })
     if (isSealed) this.#inUse.set(path, isMoved ? spare.prepared : [])
-    // The process is awake anyway, and has started this build by the next turn.
+    // Clean up while the process is awake anyway. This build will have started by the next event loop turn.
     if (this.#later !== undefined && nowMs - this.#clearedAtMs >= LATER_MS)
       setImmediate(() => this.#clearWaiting())
   }
 
   /**
-   * To be called when no process of the attempt is alive. Resolves when nothing is at `path` any more. `diskBytes` is what
-   * the directory takes, where that is known.
+   * Removes or recycles the directory at `path`, whose size is `diskBytes` if known. All processes of the attempt must
+   * have exited.
    */
   async clear(path: string, diskBytes = Number.POSITIVE_INFINITY): Promise<void> {
     const prepared = this.#inUse.get(path)
@@ -99,7 +98,7 @@ export class AttemptDirectories implements AsyncDisposable {
     try {
       this.#spares.keep(await this.#renew(path, prepared))
     } catch {
-      // As on a full disk.
+      // Recycling can fail, for example on a full disk.
       await removeTree(path)
     }
   }
@@ -134,8 +133,8 @@ export class AttemptDirectories implements AsyncDisposable {
 const removeUsed = (path: string): Promise<void> => removeSmall(path).catch(() => removeTree(path))
 
 /**
- * The removal of a directory frees a block, and some file systems wait for the disk to discard that. An overlay leaves a dozen
- * directories, so another thread waits. Throws for odd names and modes.
+ * Removes a small tree; throws on unusual names and modes. Only `rmdir` is asynchronous: some file systems wait for the
+ * disk to discard the freed block, and an overlay leaves a dozen directories.
  */
 async function removeSmall(path: string): Promise<void> {
   if (!lstatSync(path).isDirectory()) return unlinkSync(path)
@@ -145,7 +144,7 @@ async function removeSmall(path: string): Promise<void> {
   await rmdir(path)
 }
 
-/** Some file systems count whole seconds: there a time says nothing. */
+/** Compares ctimes. Returns false on file systems with one-second resolution, which could hide a change. */
 function isUnchanged(path: string, ctimeMs: number): boolean {
   return ctimeMs % 1000 !== 0 && lstatSync(path, { throwIfNoEntry: false })?.ctimeMs === ctimeMs
 }

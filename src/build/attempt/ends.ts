@@ -1,4 +1,4 @@
-/** From how a build or an attempt ended to the outcome that its granter is told. Pure. */
+/** Pure functions that convert the end of a build or attempt into the outcome reported to the scheduler. */
 import { constants } from 'node:os'
 import { isDiskFull, MeshError, messageOf } from '../../base/errors.ts'
 import { formatSize } from '../../base/units.ts'
@@ -11,13 +11,13 @@ import { describeLimit } from '../executor/limit-failure.ts'
 import { MissingInputs } from './inputs.ts'
 
 const MESSAGE_CHARS_MAX = 4096
-/** Exit code of what SIGKILL has ended. */
+/** Exit code of a process killed by SIGKILL. */
 const KILLED = 137
 const SIGNALS: Readonly<Record<string, number>> = constants.signals
 
 export type Failed = Extract<AttemptOutcome, { kind: 'failed' }>
 
-/** The build itself failed. Its log is put in later. */
+/** Returns the outcome for a failure of the build itself. The log is attached later. */
 export function failed(code: Failed['code'], message: string, exitCode: number): Failed {
   return {
     kind: 'failed',
@@ -29,7 +29,7 @@ export function failed(code: Failed['code'], message: string, exitCode: number):
   }
 }
 
-/** Why the action cannot be built anywhere; undefined where it can. */
+/** Returns a failure if no node could build the action, otherwise undefined. */
 export function refusalOf({ image = [], vm }: Action): Failed | undefined {
   if (vm?.kernel !== undefined && vm.kernel.kind !== 'dir')
     return failed('MESH0409', `its kernel is a ${vm.kernel.kind}, not a directory with /boot`, 1)
@@ -40,8 +40,8 @@ export function refusalOf({ image = [], vm }: Action): Failed | undefined {
 }
 
 /**
- * Undefined for a build that ended with 0, whose outputs are to be looked at. Throws MESH0505 and MESH0503
- * for what says nothing about the build.
+ * Converts the end of a build to an outcome; undefined after exit code 0, when the outputs must still be checked.
+ * Throws MESH0505 or MESH0503 for infrastructure failures.
  */
 export function outcomeOfEnd(
   { end, memory }: Pick<BuildOutcome, 'end' | 'memory'>,
@@ -88,7 +88,7 @@ function outOfMemory({ memoryLimitBytes }: Lease, { peakBytes }: MemoryUse): str
   return `a process of it was ended for want of memory: ${limit}`
 }
 
-/** Whoever was looked at too late is known by its largest process, which is told in any case. */
+/** Returns the build's resource use. If sampling missed the memory peak, uses the RSS of the largest process. */
 export function measuredOf(
   { memory, diskBytes = 0 }: Pick<BuildOutcome, 'memory' | 'diskBytes'>,
   usage: Usage,
@@ -118,13 +118,13 @@ function cancelled({ reason }: AbortSignal): AttemptOutcome {
 }
 
 /**
- * The builder ended with 0 although one of its own processes was killed, as in `producer | consumer` of a shell: its
- * outputs may lack what that process would have made, and would be stored for everybody.
+ * Detects an OOM kill that exit code 0 may hide, as in the shell's `producer | consumer`. The outputs may be
+ * incomplete, and must not be cached.
  */
 const hidesKill = (end: BuildEnd, { from }: MemoryUse): boolean =>
   end.kind === 'exited' && from === 'cgroup'
 
-/** Nothing that a full disk or want of memory could have caused. */
+/** Returns true if neither a full disk nor a lack of memory could have caused this end. */
 export function isWell(end: BuildEnd): boolean {
   return (
     end.kind === 'cancelled' || end.kind === 'limit' || (end.kind === 'exited' && end.code === 0)

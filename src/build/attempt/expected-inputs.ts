@@ -1,6 +1,6 @@
 /**
- * Brings what leases take that wait here for a processor, so that their builds begin at once when it is their turn. What
- * cannot be had is met by the attempt itself.
+ * Prefetches the inputs of leases that are queued for a CPU, so that their builds start without delay. Errors are left
+ * for the attempt to report.
  */
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { decodeAction, type Action } from '../../wire/jobs/action.ts'
@@ -12,7 +12,7 @@ import type { KnownClosures } from './known-closures.ts'
 import { layInputs, obtainInputs, type Obtain } from './inputs.ts'
 import { openStoreBuild, placedAction } from './store-build.ts'
 
-/** Leases that are remembered as looked after. */
+/** Maximum number of leases remembered as already prefetched. */
 const BROUGHT_MAX = 256
 
 export interface ExpectedInputsDeps {
@@ -34,7 +34,7 @@ export class ExpectedInputs {
     this.#deps = deps
   }
 
-  /** All leases that wait now, in the order of their turns; those of earlier calls are forgotten. */
+  /** Replaces the prefetch queue with `leases`, given in the order in which they will start. */
   expect(leases: readonly Lease[]): void {
     if (this.#ending.signal.aborted) return
     this.#waiting = leases.filter(({ attempt }) => !this.#seen.has(attempt))
@@ -44,7 +44,7 @@ export class ExpectedInputs {
       })
   }
 
-  /** The action of a lease is decoded once, while the lease waits or when its turn has come. Throws MESH0210. */
+  /** Decodes the lease's action, with memoization. Throws MESH0210. */
   actionOf({ action: bytes }: Lease): Action {
     const action = this.#actions.get(bytes) ?? decodeAction(bytes)
     this.#actions.set(bytes, action)
@@ -57,7 +57,7 @@ export class ExpectedInputs {
       try {
         await this.#bring(lease)
       } catch {
-        // The attempt tries again, and tells why not.
+        // The attempt fetches the inputs again and reports the error.
       }
     }
   }
@@ -69,7 +69,7 @@ export class ExpectedInputs {
     const { obtain, closures, trees, systems = [] } = this.#deps
     const { signal } = this.#ending
     await obtainInputs(obtain, action, { name: lease.name, hints: lease, signal })
-    // Trees that were laid out stay for a while.
+    // Materialized trees stay cached for a while after they are released.
     const placed = placedAction(action, await openStoreBuild(closures, action))
     const laid = await layInputs({ trees, systems }, placed, lease.host ?? action.system)
     laid[Symbol.dispose]()

@@ -1,4 +1,4 @@
-/** How much of the inputs of an attempt has come, for people who wait: told once that takes long. */
+/** Tracks the download progress of an attempt's inputs. Only slow downloads are reported. */
 import type { Clock } from '../../base/clock.ts'
 import type { FetchMeter } from '../../store/fetcher.ts'
 import type { Fetched } from '../../wire/work/work-messages.ts'

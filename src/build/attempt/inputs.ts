@@ -1,4 +1,4 @@
-/** What an action takes: brought into the store, and laid out on this host for as long as its build needs it. */
+/** Downloads an action's inputs into the store, and materializes them for the duration of the build. */
 import { basename } from 'node:path'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
@@ -19,10 +19,10 @@ import type { Runnable } from '../probe/systems.ts'
 import { ACTION_INPUTS, isRemoteAction } from '../../wire/jobs/remote-action.ts'
 import { BUILTIN_STORE } from '../../wire/jobs/derivation.ts'
 
-/** Sets of holders that one attempt fetches from at a time. */
+/** Maximum number of peer groups that one attempt downloads from concurrently. */
 const HOLDERS_AT_ONCE = 8
 
-/** Brings inputs into the store, from wherever they can be had. Throws MESH0501. */
+/** Downloads inputs into the store from any available source. Throws MESH0501. */
 export type Obtain = (
   entries: readonly Entry[],
   options: {
@@ -50,7 +50,7 @@ interface Holders {
   }[]
 }
 
-/** The inputs that have bytes, in groups that the same peers have. A directory without a known holder stands alone. */
+/** Groups the input blobs by the peers that have them. A directory with no known peer gets its own group. */
 function byHolders(action: Action, { hints, peers }: Pick<Lease, 'hints' | 'peers'>): Holders[] {
   const placesOf = new Map(hints)
   const inputs = entriesByName(action).flatMap(([path, entry]) => {
@@ -66,7 +66,7 @@ function byHolders(action: Action, { hints, peers }: Pick<Lease, 'hints' | 'peer
   }))
 }
 
-/** Throws MissingInputs with all that cannot be had; `name` is that of the job, for people. */
+/** Downloads the action's inputs. Throws MissingInputs listing all unavailable ones, with the job's `name`. */
 export async function obtainInputs(
   obtain: Obtain,
   action: Action,
@@ -98,16 +98,19 @@ export async function obtainInputs(
   if (missing.length > 0) throw new MissingInputs(missing, message)
 }
 
-/** Paths of this host, which may go away once it is disposed of. */
+/** Host paths of the materialized inputs, valid until this object is disposed. */
 export interface LaidInputs extends Disposable {
   readonly inputs: readonly BuildInput[]
-  /** Undefined for the host's own tools. */
+  /** Undefined if the build uses the host's userland. */
   readonly image: ImageRoot | undefined
   readonly overlay: string | undefined
   readonly guest: GuestSpec | undefined
 }
 
-/** All must be in the store. `host` is the system of the environment. Throws MESH0501 for what is not, MESH0505 where this machine cannot enter the image. */
+/**
+ * Materializes the action's inputs; `host` is the environment's system. Throws MESH0501 if an input is not in the
+ * store, and MESH0505 if this machine cannot run the image.
+ */
 export async function layInputs(
   { trees, systems }: { readonly trees: MaterializedTrees; readonly systems: readonly Runnable[] },
   action: Action,
@@ -144,7 +147,7 @@ export async function layInputs(
   }
   const layers = action.image && (await layersOf(action.image, pathOf))
   const guest = action.vm && (await guestOf(action.vm, host, pathOf))
-  // A guest runs the programs of its system itself.
+  // In a VM, the host need not be able to run the image's programs.
   const image = layers && (guest ? { layers } : imageRoot(layers, runnableOf(systems, host)))
   const kept = held.move()
   return { inputs, image, overlay, guest, [Symbol.dispose]: () => kept.dispose() }

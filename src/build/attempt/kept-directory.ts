@@ -17,28 +17,28 @@ import { takeOwnership } from './attempt-directory.ts'
 import { aroundBuildRoot } from './moved-paths.ts'
 import { WRITABLE } from '../sandbox/sandbox-layout.ts'
 
-/** Where the tree is made, in the directory of the attempt. */
+/** Subdirectory of the attempt directory in which the tree is assembled. */
 const KEPT = 'kept'
 const RERUN = 'mesh-rerun.sh'
 const LEFT_OUT = 'mesh-left-out.txt'
-/** Entries that are kept of one attempt; beyond it nothing is. */
+/** Maximum number of entries in a kept directory. A larger directory is not kept at all. */
 const ENTRIES_MAX = 200_000
 const LEFT_OUT_MAX = 1_000
-/** Between two turns of the event loop. */
+/** Number of entries to process before yielding to the event loop. */
 const BATCH = 500
 
 export interface KeptDirectory {
-  /** Ready for `putTree`. */
+  /** The directory to pass to `putTree`. */
   readonly path: string
   readonly sizeBytes: number
 }
 
-/** Why nothing is kept, for people. */
+/** Thrown if the directory cannot be kept. The message is shown to the user. */
 export class NotKept extends Error {}
 
 /**
- * Moves what the attempt left below `directory` to a place of its own. No process of the build is alive.
- * Throws NotKept where it is over a limit.
+ * Moves the attempt's writable directories into one tree. All processes of the build must have exited. Throws `NotKept`
+ * if a limit is exceeded.
  */
 export async function prepareKept(
   directory: string,
@@ -69,8 +69,8 @@ export async function prepareKept(
 }
 
 /**
- * The same for an action of the Remote Execution API, whose client is owed its output `out` whatever its size. One that was
- * killed has not moved its outputs there, so the directory where it worked is kept too, if that is within the limits.
+ * Like `prepareKept`, for a Remote Execution API action, whose client needs `out` whatever its size. A killed action
+ * has not moved its outputs there, so its working directory is kept too, within the limits.
  */
 export async function prepareKeptOutputs(
   directory: string,
@@ -96,7 +96,7 @@ export async function prepareKeptOutputs(
   }
 }
 
-/** Removes what no tree can hold. Throws NotKept for too many entries. */
+/** Removes the entries that a tree cannot represent. Throws `NotKept` if there are too many entries. */
 async function clean(
   root: string,
   entriesMax = ENTRIES_MAX,
@@ -126,7 +126,7 @@ async function clean(
   return { sizeBytes, leftOut }
 }
 
-/** What it is, or why no tree can hold it. */
+/** Returns the file's stats, or the reason why a tree cannot represent it. */
 function whyNot(path: Buffer, depth: number): Stats | string {
   if (!Buffer.from(path.toString()).equals(path)) return 'its name is no text'
   if (depth >= TREE_DEPTH_MAX) return `it lies deeper than ${TREE_DEPTH_MAX} directories`
@@ -141,13 +141,10 @@ function whyNot(path: Buffer, depth: number): Stats | string {
   }
 }
 
-/** A word of the build as it is where the tree was laid out. */
+/** Quotes a word for the shell, replacing `/build` with the script's directory. */
 const placed = (text: string): string => aroundBuildRoot(text).map(quote).join('"$here"')
 
-/**
- * Runs the command again, without walls, in the directory that the script lies in. The inputs are brought
- * from the mesh where they are not there yet.
- */
+/** Returns a script that downloads missing inputs and reruns the command in its own directory, unsandboxed. */
 function rerunScript(
   { id, job, name }: { readonly id: string; readonly job: string; readonly name: string },
   action: Action,

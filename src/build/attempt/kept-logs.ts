@@ -1,6 +1,6 @@
 /**
- * Keeps what an attempt leaves at its node: its log as a blob, closed by a line that says why the attempt ended, and the
- * directory of a failure where the user wants it. `AttemptRecords` remembers both until they may go.
+ * Stores the log of a finished attempt as a blob, with a last line that says why it ended, and on request the directory
+ * of a failed attempt. `AttemptRecords` retains both.
  */
 import { existsSync, statSync } from 'node:fs'
 import { join } from 'node:path'
@@ -38,19 +38,19 @@ export class KeptLogs {
     this.#deps = deps
   }
 
-  /** Keeps the log of an attempt that was cut short with its node; `directory` has those of attempts. */
+  /** Recovers the log of an attempt interrupted by a node crash. `directory` contains the attempt directories. */
   async salvage(directory: string, attempt: string): Promise<void> {
     const { records, store, log, clock } = this.#deps
     const path = join(directory, attempt, 'log')
     if (records === undefined || !AttemptId.safeParse(attempt).success) return
     try {
-      // A log is a file from its first record on, and `out` is there from the start of a build.
+      // The log file exists only after the first record, but `out` exists from the start of the build.
       const [out, file] = [join(directory, attempt, 'out'), path].map((each) =>
         statSync(each, { throwIfNoEntry: false }),
       )
       const begun = out ?? file
       if (begun === undefined || records.find(attempt) !== undefined) return
-      // The log has no other clock than that of these files.
+      // File times are the only remaining source for the timestamp.
       const atMs = (file?.mtimeMs ?? 0) - begun.birthtimeMs
       await closeLog(path, LOST, { atMs, isWhole: false })
       const ref = await store.putFile(path, { move: true })
@@ -63,14 +63,14 @@ export class KeptLogs {
     }
   }
 
-  /** The log of an attempt that gave a result. */
+  /** Stores the log of a successful attempt. */
   async keepBuilt(attempt: Attempt): Promise<BlobRef> {
     const log = await this.#keepLog(attempt)
     this.#note(attempt, { end: 'built', lastLine: null, log, kept: null })
     return log
   }
 
-  /** The outcome with what is kept of an attempt that gave none. Never throws. */
+  /** Stores the log and directory of an unsuccessful attempt, and adds them to its outcome. Never throws. */
   async conclude(attempt: Attempt, ended: AttemptOutcome): Promise<AttemptOutcome> {
     try {
       if (ended.kind === 'built') return ended
@@ -97,7 +97,7 @@ export class KeptLogs {
     }
   }
 
-  /** An empty blob where there is no log. */
+  /** Moves the log into the store. Returns the empty blob if there is no log. */
   async #keepLog({ logPath }: Attempt): Promise<BlobRef> {
     const { store } = this.#deps
     try {
@@ -115,7 +115,7 @@ export class KeptLogs {
     this.#deps.records?.add({ v: 1, attempt, job, name, system, isolation, endedAtWall, ...what })
   }
 
-  /** Null where it cannot be kept: the build has failed for its own reason, which is told all the same. */
+  /** Stores the build directory. Returns null on error, so that the build's own failure is still reported. */
   async #keepDirectory(
     { id, directory, lease, logPath }: Attempt,
     { code }: Failed,
@@ -133,7 +133,7 @@ export class KeptLogs {
         : await prepareKept(directory, { id, job, name }, action, { sizeBytesMax })
       const entry = await store.putTree(path)
       if (entry.kind !== 'dir') return null
-      // Large outputs of one action must not push all logs out.
+      // Cap the counted size, so that one action's large outputs do not evict all logs.
       return {
         digest: entry.digest,
         size: entry.size,

@@ -1,15 +1,15 @@
-/** Closures that builds took lately, read out of the store once: most builds of a graph share their inputs. */
+/** LRU cache of parsed Nix and Guix closures. Most builds of a graph share their inputs. */
 import { MeshError } from '../../base/errors.ts'
 import { readClosure, type Closure } from '../../nix/closure.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { cidOf, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 
-/** Objects in all that are remembered: about 500 bytes each. */
+/** Maximum number of store objects in all cached closures, at about 500 bytes each. */
 const OBJECTS_MAX = 50_000
 
 export class KnownClosures {
   readonly #blobs: BlobStore
-  /** The one that was used longest ago first. */
+  /** Cached closures, least recently used first. */
   readonly #closures = new Map<Digest, Closure>()
   #objectCount = 0
 
@@ -17,7 +17,7 @@ export class KnownClosures {
     this.#blobs = blobs
   }
 
-  /** Throws MESH0501 for what is not in the store, MESH0210 for what is no closure. */
+  /** Reads a closure. Throws MESH0501 if it is not in the store, and MESH0210 if it is malformed. */
   async read(ref: BlobRef): Promise<Closure> {
     const known = this.#closures.get(ref.digest)
     if (known !== undefined) {

@@ -1,4 +1,4 @@
-/** What an attempt made: its outputs in the store, and the signed claim that they are its. */
+/** Stores the outputs of an attempt and signs its result. */
 import { lstatSync, readdirSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Clock } from '../../base/clock.ts'
@@ -13,14 +13,14 @@ import type { Entry } from '../../wire/core/tree.ts'
 import type { Lease } from '../../wire/work/work-messages.ts'
 import { failed, type Failed } from './ends.ts'
 
-/** Names of what is there that a message lists. */
+/** Maximum number of file names listed in the error for a missing output. */
 const NAMES_TOLD_MAX = 20
-/** What is wrong with a file of the build's, not with the store. */
+/** Error codes that blame an output file and not the store. */
 const REFUSALS: readonly string[] = ['MESH0207', 'MESH0210', 'MESH0211']
 
 export type Outputs = Readonly<Record<string, Entry>>
 
-/** Takes the outputs in, or says why the build has failed after all. `directory` is that of the attempt. */
+/** Stores the outputs from the attempt's `directory`. Returns a failure if one is missing or invalid. */
 export async function storeOutputs(
   store: BlobStore,
   action: Action,
@@ -48,7 +48,7 @@ export async function storeOutputs(
   return { kind: 'stored', outputs }
 }
 
-/** Takes in what lies at `path` among the outputs, or says why no store can hold it. */
+/** Stores the output at `path`. Returns a failure if a tree cannot represent it. */
 export async function takeOutput(
   store: BlobStore,
   name: string,
@@ -92,7 +92,7 @@ export function signedResult(
       builder: {
         peerId: signer.peerId,
         name: node,
-        // Of the environment that it ran in, which for a cross build is not what its outputs are for.
+        // The system that ran the build. In a cross build it differs from the target system.
         system: lease.host ?? action.system,
         isolation: lease.isolation,
       },

@@ -1,4 +1,4 @@
-/** An attempt that builds nothing: it fetches a declared source, and tells its log where from. */
+/** Runs an attempt that only downloads a declared source, and logs where it came from. */
 import { join } from 'node:path'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'

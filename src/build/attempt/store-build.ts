@@ -1,8 +1,8 @@
 /**
- * Builds of Nix and Guix without either on this machine: what their daemons do, by the parts of the mesh.
+ * Builds Nix and Guix derivations as their daemons would, without either being installed.
  *
- * The action has the derivation as one file, and each input as a closure. The builder sees the objects of all
- * closures in the store directory, and makes its outputs beside them.
+ * The action has the derivation as one file, and each input as a closure. The builder sees the objects of all closures
+ * in the store directory, and creates its outputs beside them.
  */
 import { basename } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
@@ -24,14 +24,17 @@ export interface StoreBuild extends GraphSource {
   readonly store: StoreDirectory
 }
 
-/** Objects that exist, and need no build. */
+/** A job that fetches existing store objects instead of building them. */
 export interface StoreFetch {
   readonly kind: 'fetch'
   readonly infos: readonly NarInfo[]
   readonly inputs: Closure
 }
 
-/** Undefined for any other action. All inputs are in the store of this node. Throws MESH0210, and MESH0405 for inputs that contradict each other. */
+/**
+ * Parses a Nix or Guix action whose inputs are in the local store; returns undefined for other actions. Throws
+ * MESH0210, or MESH0405 for contradictory inputs.
+ */
 export async function openStoreBuild(
   closures: KnownClosures,
   { argv, inputs }: Action,
@@ -53,7 +56,7 @@ export async function openStoreBuild(
   const store = parseStorePath(derivation?.outputs[0]?.path ?? '')?.store
   if (derivation === undefined || store === undefined)
     throw new MeshError('MESH0210', `${BUILTIN_STORE} has no derivation in its input ${RECIPE}`)
-  // A client that names what its builder sees means nothing else.
+  // If the derivation lists input sources, the builder sees only their closure.
   const { inputSources: seen } = derivation
   const objects = seen.length === 0 ? known : closureOf(known, seen)
   return {
@@ -65,7 +68,7 @@ export async function openStoreBuild(
   }
 }
 
-/** The outputs of the derivations among the objects. Few builds have any. */
+/** Returns the output paths of each `.drv` file among `objects`. Few builds have any. */
 async function outputsIn(
   closures: KnownClosures,
   objects: Closure,
@@ -82,7 +85,7 @@ async function outputsIn(
   return outputs
 }
 
-/** The action as its builder sees it: with all objects at their paths, and nothing else below its root. */
+/** Returns the action as its builder sees it: all objects at their store paths, in an otherwise empty root. */
 export const placedAction = (action: Action, build: StoreBuild | StoreFetch | undefined): Action =>
   build === undefined
     ? action
@@ -95,7 +98,7 @@ export const placedAction = (action: Action, build: StoreBuild | StoreFetch | un
         image: [],
       }
 
-/** How the builder is started where it has so many processors. Throws MESH0203 for what it cannot be given. */
+/** Returns the builder's command for `cores` CPUs. Throws MESH0203 for values that cannot be passed to it. */
 export function storeCommand(
   { derivation, inputs, outputsOf, store }: StoreBuild,
   cores: number,

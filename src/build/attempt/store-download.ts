@@ -1,4 +1,4 @@
-/** Builds of Nix and Guix that only download something: the worker does it, as their daemons do. */
+/** Implements the built-in download builders of Nix and Guix in the worker. */
 import { createReadStream } from 'node:fs'
 import { chmod, lstat, mkdir } from 'node:fs/promises'
 import { basename, join } from 'node:path'
@@ -17,7 +17,7 @@ import { outcomeOf, type SourceEnd } from './source.ts'
 import type { StoreBuild } from './store-build.ts'
 import { storeObjects } from './store-objects.ts'
 
-/** The largest file in which Guix lists mirrors. */
+/** Maximum size of Guix's mirror list. */
 const MIRRORS_BYTES_MAX = 1024 * 1024
 
 export async function downloadObject(
@@ -60,7 +60,7 @@ export async function downloadObject(
   return { ...stored, usage }
 }
 
-/** The file that Guix names, which is among the inputs. */
+/** Reads Guix's mirror list from the input that the `mirrors` variable names. */
 async function mirrorsOf(store: BlobStore, { derivation, inputs }: StoreBuild): Promise<string> {
   const path = new Map(derivation.env).get('mirrors')
   const entry = inputs.get(path ?? '')?.entry

@@ -1,4 +1,4 @@
-/** Objects of Nix and Guix that exist already: out of the inputs of an action, or fetched from binary caches. */
+/** Obtains existing Nix and Guix store objects from an action's inputs or from binary caches. */
 import type { Clock } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import { closureOf, encodeClosure, type Closure } from '../../nix/closure.ts'
@@ -11,7 +11,7 @@ import type { Attempt } from './attempt.ts'
 import { failed } from './ends.ts'
 import type { SourceEnd } from './source.ts'
 
-/** The text has what caches tell of each object, with empty lines between. Throws MESH0210. */
+/** Parses narinfo records separated by blank lines. Throws MESH0210. */
 export function parseObjects(text: string): NarInfo[] {
   return text.split(/\n\n+/).flatMap((part) => {
     if (part.trim() === '') return []

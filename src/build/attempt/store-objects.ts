@@ -1,4 +1,4 @@
-/** The outputs of a build of Nix or Guix: looked at as their daemons do, and kept as closures. */
+/** Checks the outputs of a Nix or Guix build as their daemons do, and stores them as closures. */
 import { createHash } from 'node:crypto'
 import { readdir } from 'node:fs/promises'
 import { basename, join } from 'node:path'
@@ -18,7 +18,7 @@ import { failed, type Failed } from './ends.ts'
 import { takeOutput, type Outputs } from './results.ts'
 import type { StoreBuild } from './store-build.ts'
 
-/** Takes the outputs in, or says why the build has failed after all. `directory` is that of the attempt. */
+/** Stores the outputs from the attempt's `directory`. Returns a failure if one is missing or invalid. */
 export async function storeObjects(
   blobs: BlobStore,
   { derivation, inputs }: StoreBuild,
@@ -52,7 +52,7 @@ export async function storeObjects(
   const fixed = fixedOutput(derivation)
   const object = known.get(fixed?.path ?? '')
   if (fixed !== undefined && object !== undefined) {
-    // The hash of its bytes would not say so.
+    // A flat hash does not cover the executable bit.
     if (
       !fixed.algorithm.startsWith('r:') &&
       object.entry.kind === 'file' &&
@@ -78,7 +78,7 @@ export async function storeObjects(
   return { kind: 'stored', outputs }
 }
 
-/** As its place takes it in an expression: in base 32 for Guix, in base 64 for Nix. */
+/** Formats a hash as package definitions write it: base32 for Guix, base64 for Nix. */
 function writtenHash(
   { path, algorithm }: { readonly path: string; readonly algorithm: string },
   hex: string,
@@ -89,7 +89,7 @@ function writtenHash(
     : `${algorithm.replace(/^r:/, '')}-${bytes.toString('base64')}`
 }
 
-/** `algorithm` begins with `r:` where the archive is hashed; else the object has to be a file. */
+/** Hashes the object's NAR if `algorithm` starts with `r:`. Otherwise the object must be a file. */
 async function contentHash(
   { entry, nar }: StoreObject,
   algorithm: string,

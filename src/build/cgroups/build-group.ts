@@ -12,13 +12,13 @@ import { killProcess } from '../../proc/signal-processes.ts'
 import { numberIn, processesIn, type ControlFiles, type OpenCounters } from './control-files.ts'
 import { CONTROLS, type Control, type GroupPlace, type GroupPlaces } from './group-places.ts'
 
-/** One processor's share. The rest of the machine has 100 (version 2) and 1024 (version 1) for each group of its own. */
+/** CPU weight per allotted CPU, by cgroup version. Other cgroups default to 100 (v2) or 1024 (v1). */
 const WEIGHT_PER_CPU = { 2: 10, 1: 102 } as const
 const WEIGHT_RANGE = { 2: [1, 10_000], 1: [2, 262_144] } as const
 const QUOTA_PERIOD_US = 100_000
-/** Rounds of killing and of removing, 10 ms apart: a group is empty a moment after the end of its last process. */
+/** Maximum tries, 10 ms apart, to kill or remove a cgroup. It empties shortly after its last process exits. */
 const ROUNDS_MAX = 200
-/** A group that holds more memory without a process, such as files on a tmpfs, serves no other build. */
+/** An empty cgroup that holds more memory than this, for example in a tmpfs, is not reused. */
 const HELD_BYTES_MAX = 1024 * 1024
 
 interface GroupLimits {
@@ -26,35 +26,35 @@ interface GroupLimits {
   readonly processesMax: number
 }
 
-/** The groups of one build, by what they control. */
+/** The cgroups of one build, by controller. */
 export type GroupPaths = Readonly<Partial<Record<Control, GroupPlace>>>
 
 export class BuildGroup {
   readonly at: GroupPaths
   readonly #files: ControlFiles
-  /** Each of the build's groups once. */
+  /** The distinct paths of the build's cgroups. */
   readonly paths: readonly string[]
   #isFrozen = false
   #isRemoved = false
-  /** Something could not be taken in to where it could be killed. */
+  /** Whether a process failed to join the cgroup that is used to kill the build. */
   #isPartial = false
   #limits: GroupLimits | undefined
-  /** The processors that `setCpus` wrote last; equal ones are not written again. */
+  /** The last values that `setCpus` wrote, to skip redundant writes. */
   #cpus: { readonly count: number; readonly hard: boolean } | undefined
-  /** Reads the processor time of all builds that were in the group. Null where no control group counts it. */
+  /** Reads the total CPU time of all builds that used the cgroup. Null without CPU accounting. */
   #cpuCounter: (() => number | undefined) | null | undefined
   #earlierCpuMs = 0
-  /** The open files of numbers, by their paths. They are read after each build, and closed with the group. */
+  /** Open counter files by path. They are read after each build, and closed when the cgroup is removed. */
   readonly #counters = new Map<string, OpenCounters>()
 
-  /** Of groups that are there already, `open` makes them. */
+  /** Wraps existing cgroups. Use `open` to create them. */
   constructor(files: ControlFiles, at: GroupPaths) {
     this.#files = files
     this.at = at
     this.paths = [...new Set(CONTROLS.flatMap((control) => at[control]?.path ?? []))]
   }
 
-  /** What was there when the places were found may have been taken away since: then it is done without. */
+  /** Creates the cgroups of an attempt. Skips controllers that have become unavailable. */
   static open(
     files: ControlFiles,
     places: GroupPlaces,
@@ -83,26 +83,26 @@ export class BuildGroup {
     return this.at[control] !== undefined
   }
 
-  /** Takes in a process; those that it begins from now on are in as well. */
+  /** Adds a process, and with it the children that it starts from now on. */
   add(pid: number): void {
-    // That by which it is killed first: what it begins before it is in there may flee.
+    // Join the cgroup used for killing first: children forked before that could escape.
     for (const path of this.paths.toReversed()) {
       const isIn = tryTo(() => this.#files.write(join(path, 'cgroup.procs'), `${pid}`))
       if (!isIn && path === this.at.kill?.path) this.#isPartial = true
     }
   }
 
-  /** The first process could not enter this group of the build by itself. */
+  /** Records that the build's first process failed to join the cgroup at `path`. */
   missed(path: string): void {
     if (path === this.at.kill?.path) this.#isPartial = true
   }
 
-  /** Whether all that was taken in, and what that began, can be killed by it. */
+  /** Whether killing the cgroup reaches all added processes and their descendants. */
   get holdsAll(): boolean {
     return this.at.kill !== undefined && !this.#isPartial
   }
 
-  /** How many processors it has a share for; `hard`: and no more than that, though others are idle. */
+  /** Sets the weight for `cpus` CPUs. `hard` also sets a quota, which applies even if other CPUs are idle. */
   setCpus(cpus: number, { hard }: { readonly hard: boolean }): void {
     const { cpu } = this.at
     if (cpu === undefined || (this.#cpus?.count === cpus && this.#cpus.hard === hard)) return
@@ -120,7 +120,7 @@ export class BuildGroup {
     }
   }
 
-  /** Stops all of its processes where they are, or lets them go on. False where that cannot be done. */
+  /** Freezes or thaws all processes. Returns false if that is not possible. */
   freeze(isFrozen: boolean): boolean {
     const { freeze } = this.at
     if (freeze === undefined) return false
@@ -129,13 +129,13 @@ export class BuildGroup {
     return done
   }
 
-  /** Kills what is in it now. */
+  /** Kills the processes that are currently in the cgroup. */
   killOnce(): void {
     killGroup(this.#files, this.at)
     if (this.#isFrozen) this.freeze(false)
   }
 
-  /** Kills until nothing is left. Returns how many are left after all. */
+  /** Kills repeatedly until the cgroup is empty. Returns the number of surviving processes. */
   async kill(clock: Clock): Promise<number> {
     const { kill } = this.at
     if (kill === undefined) return 0
@@ -147,7 +147,7 @@ export class BuildGroup {
     }
   }
 
-  /** Processor time of all processes of the build, also of ended ones; undefined where no control group counts it. */
+  /** CPU time of the build, including exited processes. Undefined without CPU accounting. */
   get cpuMs(): number | undefined {
     if (this.#cpuCounter === undefined)
       this.#cpuCounter = cpuCounterOf((path, name) => this.#read(path, name), this.paths)
@@ -162,7 +162,7 @@ export class BuildGroup {
     return [...(text ?? '').matchAll(HELD)].reduce((sum, [, bytes]) => sum + Number(bytes), 0)
   }
 
-  /** Processes that were ended for want of memory. */
+  /** Number of processes killed by the OOM killer. */
   get oomKills(): number {
     const { memory } = this.at
     if (memory === undefined) return 0
@@ -170,7 +170,7 @@ export class BuildGroup {
     return numberIn(this.#read(memory.path, file), 'oom_kill')
   }
 
-  /** Processes that were not begun for there were too many. */
+  /** Number of forks that failed because of the process limit. */
   get refused(): number {
     const { processes } = this.at
     if (processes === undefined) return 0
@@ -182,8 +182,8 @@ export class BuildGroup {
   }
 
   /**
-   * Makes the group ready for another build, after one that reached no limit and of which no process is alive. False if
-   * the group is frozen, has missed a process, or still holds memory.
+   * Prepares the cgroup for reuse after a build that hit no limit and has fully exited. Returns false if the cgroup is
+   * frozen, has missed a process, or still holds memory.
    */
   renew(): boolean {
     if (this.#isFrozen || !this.holdsAll || this.memoryHeldBytes > HELD_BYTES_MAX) return false
@@ -191,7 +191,7 @@ export class BuildGroup {
     return true
   }
 
-  /** Once no process of it is alive. */
+  /** Removes the cgroups. All their processes must have exited. */
   async remove(clock: Clock): Promise<void> {
     this.#isRemoved = true
     for (const counters of this.#counters.values()) counters[Symbol.dispose]()
@@ -220,10 +220,10 @@ export class BuildGroup {
   }
 }
 
-/** What of `memory.stat` cannot be dropped, in versions 2 and 1. */
+/** Matches the unreclaimable memory in `memory.stat` of cgroup v2 and v1. */
 const HELD = /^(?:anon|shmem|total_rss|total_shmem) (\d+)$/gm
 
-/** Reads milliseconds of processor time from the first of these groups that counts them. */
+/** Returns a reader of CPU time in milliseconds, from the first cgroup in `paths` that accounts for it. */
 function cpuCounterOf(
   read: (group: string, name: string) => string | undefined,
   paths: readonly string[],
@@ -234,13 +234,13 @@ function cpuCounterOf(
   }
   const counters = paths.flatMap((path) => [
     counter(path, 'cpu.stat', /^usage_usec (\d+)$/m, 1000),
-    // Control groups version 1 count it where `cpuacct` is mounted together with `cpu`.
+    // cgroup v1 has this file if `cpuacct` is mounted together with `cpu`.
     counter(path, 'cpuacct.usage', /^(\d+)$/m, 1e6),
   ])
   return counters.find((count) => count() !== undefined) ?? null
 }
 
-/** Nor may it have more by way of the swap, where that is counted. */
+/** Sets a cgroup's memory limit, which includes swap if swap accounting is enabled. */
 export function limitMemory(
   files: ControlFiles,
   { version, path }: GroupPlace,
@@ -266,8 +266,8 @@ function setFrozen(files: ControlFiles, { version, path }: GroupPlace, isFrozen:
 }
 
 /**
- * Kills all processes in the control groups of one build. Version 1, and version 2 before Linux 5.14, can only list the
- * processes: there the group is frozen first, since a fork bomb starts processes faster than they can be killed.
+ * Kills all processes in a build's cgroups. Without `cgroup.kill` (v1, or Linux before 5.14) the cgroup is frozen
+ * first, because a fork bomb starts processes faster than they can be killed.
  */
 function killGroup(files: ControlFiles, { freeze, kill }: GroupPaths): void {
   if (kill === undefined) return
@@ -290,10 +290,10 @@ async function removeGroup(clock: Clock, files: ControlFiles, path: string): Pro
   }
 }
 
-/** Attempts are named by others: what is no part of a path stays out of it. */
+/** Returns the cgroup name of an attempt. Attempt IDs come from other nodes, so they are sanitized. */
 const nameOf = (attempt: string): string => `build-${attempt.replaceAll(/[^\w.-]/g, '_')}`
 
-/** Whether it was done. What the kernel refuses is done without: the build is run all the same. */
+/** Runs `act` and returns false on a system error. Cgroups are best effort: the build runs regardless. */
 function tryTo(act: () => void): boolean {
   try {
     act()

@@ -15,30 +15,30 @@ import {
 } from 'node:fs'
 import { hasCode } from '../../base/errors.ts'
 
-/** The longest file of numbers, `memory.stat`, has 2 KiB. */
+/** Size of the read buffer. The largest counter file, `memory.stat`, is 2 KiB. */
 const COUNTERS_BYTES_MAX = 16 * 1024
 
 export interface OpenCounters extends Disposable {
-  /** Returns the present text of the open file; undefined where the file cannot be read any more. */
+  /** Returns the file's current content, or undefined if it is no longer readable. */
   read(): string | undefined
 }
 
 export interface ControlFiles {
-  /** Undefined where it is not there or cannot be read. */
+  /** Returns undefined if the file is missing or unreadable. */
   read(path: string): string | undefined
-  /** Opens a file of numbers that is read again and again. Undefined where the file is not there or cannot be read. */
+  /** Opens a counter file for repeated reads. Returns undefined if it is missing or unreadable. */
   open(path: string): OpenCounters | undefined
   /** Throws the kernel's error. */
   write(path: string, text: string): void
-  /** Makes one group. Throws EEXIST where it is there already. */
+  /** Creates a cgroup. Throws EEXIST if it exists. */
   make(path: string): void
-  /** Throws EBUSY while the group has processes or groups in it. */
+  /** Removes a cgroup. Throws EBUSY while it has processes or child cgroups. */
   remove(path: string): void
-  /** Names of the groups in a group; none where it is not there. */
+  /** Lists the names of the child cgroups; empty if `path` does not exist. */
   groupsIn(path: string): string[]
 }
 
-/** Of the kernel itself. */
+/** The real cgroup file system. */
 export const kernelControlFiles: ControlFiles = {
   read: (path) => orUnknown(() => readFileSync(path, 'utf8')),
   open: openCounters,
@@ -59,7 +59,7 @@ export const kernelControlFiles: ControlFiles = {
 
 let shared: Buffer | undefined
 
-/** To open a file takes the kernel longer than to read it. */
+/** Keeps a counter file open, because opening it costs more than reading it. */
 function openCounters(path: string): OpenCounters | undefined {
   const file = orUnknown(() => openSync(path, 'r'))
   if (file === undefined) return undefined
@@ -71,7 +71,6 @@ function openCounters(path: string): OpenCounters | undefined {
   }
 }
 
-/** Whatever the reason for a failure is, what the file tells is not known here. */
 function orUnknown<T>(ask: () => T): T | undefined {
   try {
     return ask()
@@ -80,7 +79,7 @@ function orUnknown<T>(ask: () => T): T | undefined {
   }
 }
 
-/** The processes of one group, as this process sees them. */
+/** Returns the PIDs in a cgroup that are visible to this process. */
 export function processesIn(files: ControlFiles, path: string): number[] {
   return (files.read(`${path}/cgroup.procs`) ?? '')
     .split('\n')
@@ -88,7 +87,7 @@ export function processesIn(files: ControlFiles, path: string): number[] {
     .filter((pid) => pid > 0)
 }
 
-/** A line `NAME VALUE` of a file of such lines; 0 where there is none. */
+/** Returns the value of the line `NAME VALUE` in `text`, or 0 if there is none. */
 export function numberIn(text: string | undefined, name: string): number {
   for (const line of (text ?? '').split('\n'))
     if (line.startsWith(`${name} `)) return Number(line.slice(name.length + 1))

@@ -21,32 +21,32 @@ import {
   type GroupPlaces,
 } from './group-places.ts'
 
-/** Processes and threads of one build: so many for each processor, within these, and a quarter of what the kernel allows. */
+/** A build's limit of processes and threads, per CPU. Bounded by `PROCESSES_MAX` and 1/4 of the kernel's limit. */
 const PROCESSES_PER_CPU = 512
 const PROCESSES_MAX = { least: 2048, most: 8192 } as const
-/** What all builds together leave of the memory: a sixteenth, within these. */
+/** Bounds of the memory that is withheld from builds, which is 1/16 of the total. */
 const RESERVE_BYTES = { least: 256 * 2 ** 20, most: 2 * 2 ** 30 } as const
-/** The same where only this process holds them to it, which sees what they have a moment later. */
+/** The reserve when the memory limit is enforced only by polling, which reacts late. */
 const WATCHED_RESERVE_BYTES = 2 ** 30
 
 export interface ExecutorGroups {
   readonly places: GroupPlaces
-  /** The most processes of one build, where nothing else is said. */
+  /** Default process limit of a build. */
   readonly processesMax: number
-  /** For builds whose group has no limit of memory. */
+  /** Enforces memory limits for builds whose cgroup cannot. */
   readonly memoryWatch: MemoryWatch
   open(options: {
     readonly attempt: string
     readonly memoryBytes: number | undefined
     readonly processesMax: number | undefined
   }): BuildGroup
-  /** Ends what an earlier executor of this data directory left. Returns how many processes are left after all. */
+  /** Kills the processes left by an earlier executor of this data directory. Returns the number of survivors. */
   endLeft(clock: Clock): Promise<number>
-  /** Once no build is alive. */
+  /** Removes the executor's cgroups. All builds must have ended. */
   close(): void
 }
 
-/** `directory` is the data directory, in which one executor works at a time. */
+/** Creates the executor's cgroups. `directory` is the data directory, used by one executor at a time. */
 export function openGroups(
   directory: string,
   files: ControlFiles = kernelControlFiles,
@@ -103,15 +103,15 @@ export function openGroups(
   }
 }
 
-/** What groups of this directory are named after, and of no other on the machine, also where containers use the same paths. */
+/** Returns a cgroup name prefix unique to the directory, even if several containers use the same path. */
 function prefixOf(directory: string): string {
   const { dev, ino } = statSync(directory)
   return `mesh-${sha256(`${dev} ${ino} ${directory}`).slice(0, 16)}-`
 }
 
 /**
- * What earlier executors left beside the groups of this one: `mine` of the same directory, of which one is
- * alive at a time; `dead` of others that are gone, for whom nobody may ever come.
+ * Finds leftover sibling cgroups: `mine` belong to this data directory, and `dead` to exited executors of other
+ * directories, which may never restart to clean up.
  */
 function findLeft(
   files: ControlFiles,
@@ -128,7 +128,7 @@ function findLeft(
   }
 }
 
-/** The groups of that name beside those of this executor. */
+/** Returns the siblings of this executor's cgroups that are called `name`. */
 function pathsNamed(files: ControlFiles, places: GroupPlaces, name: string): GroupPaths {
   const at: Partial<Record<Control, GroupPlace>> = {}
   for (const control of CONTROLS) {
@@ -153,7 +153,7 @@ function limitProcesses(files: ControlFiles, { path }: GroupPlace, max: number):
   try {
     files.write(join(path, 'pids.max'), `${max}`)
   } catch {
-    // Each build has a limit of its own besides.
+    // Each build still has its own limit.
   }
 }
 

@@ -11,11 +11,11 @@ import { hasCode, messageOf } from '../../base/errors.ts'
 import { processesIn, type ControlFiles } from './control-files.ts'
 import { findHierarchies, type Hierarchy } from './hierarchies.ts'
 
-/** What can be done to all processes of a build together. */
+/** The limits and operations that a cgroup can apply to a whole build. */
 export const CONTROLS = ['memory', 'processes', 'cpu', 'freeze', 'kill'] as const
 export type Control = (typeof CONTROLS)[number]
 
-/** A group below which those of builds are made. */
+/** A cgroup under which the cgroups of builds are created. */
 export interface GroupPlace {
   readonly version: 1 | 2
   readonly path: string
@@ -23,11 +23,11 @@ export interface GroupPlace {
 
 export interface GroupPlaces {
   readonly of: Readonly<Partial<Record<Control, GroupPlace>>>
-  /** Why each of the others cannot be controlled, one line each. */
+  /** One line for each unavailable control, with the reason. */
   readonly reasons: readonly string[]
 }
 
-/** Name of the kernel's controller, and the file in a group that proves it to be there. */
+/** For each control, the kernel's controller and the cgroup file that proves it is enabled. */
 const PROOF: Readonly<
   Record<1 | 2, Readonly<Partial<Record<Control, readonly [controller: string, file: string]>>>>
 > = {
@@ -46,27 +46,27 @@ const PROOF: Readonly<
     kill: ['', 'cgroup.procs'],
   },
 }
-/** Where a daemon goes that makes room for groups below its own. */
+/** The leaf cgroup that the daemon moves into, so that its original cgroup can have children. */
 const LEAF = 'mesh-daemon'
 const MOVE_ROUNDS_MAX = 20
-/** Errors by which the kernel refuses to let this node divide a group. EOPNOTSUPP is ENOTSUP in Node. */
+/** Errors that mean this node may not subdivide a cgroup. EOPNOTSUPP is ENOTSUP in Node. */
 const REFUSED = ['EACCES', 'EPERM', 'EROFS', 'EBUSY', 'ENOENT', 'ENOTSUP'] as const
 
-/** Whose groups they are: `self` runs the builds, `daemon` started it, `name` is that of the data directory. */
+/** `self` is the executor's PID, `daemon` its parent's PID, and `name` the data directory's cgroup name. */
 interface GroupOwner {
   readonly self: number
   readonly daemon: number
   readonly name: string
-  /** Undefined for a process that is gone or hidden. */
+  /** Returns the parent PID, or undefined if the process has exited or is hidden. */
   readonly parentOf: (pid: number) => number | undefined
 }
 
-/** Makes the groups of this data directory, or finds them. Those that stay empty are removed by `removeUnused`. */
+/** Creates or finds the parent cgroups of this data directory. `removeUnused` removes empty ones. */
 export function findPlaces(files: ControlFiles, owner: GroupOwner): GroupPlaces {
   const of: Partial<Record<Control, GroupPlace>> = {}
   const reasons: string[] = []
   const hierarchies = findHierarchies(files)
-  // Version 2 first: it freezes and kills better, also where the limits are those of version 1.
+  // Try v2 first: it freezes and kills better, even if the limits come from v1.
   for (const hierarchy of hierarchies.toSorted((a, b) => b.version - a.version)) {
     const wanted = CONTROLS.filter((control) => {
       const [controller = '-'] = PROOF[hierarchy.version][control] ?? []
@@ -99,7 +99,7 @@ export function findPlaces(files: ControlFiles, owner: GroupOwner): GroupPlaces 
       )
     }
   }
-  // Version 1 has no file for it, but any of its groups names its processes.
+  // v1 has no `cgroup.kill`, but any v1 cgroup lists the processes to kill.
   const any = of.freeze ?? of.processes ?? of.memory ?? of.cpu
   if (of.kill === undefined && any !== undefined) of.kill = any
   const missing = CONTROLS.filter((control) => of[control] === undefined)
@@ -108,14 +108,14 @@ export function findPlaces(files: ControlFiles, owner: GroupOwner): GroupPlaces 
   const unmounted = missing.filter((control) => reasonOf(control) === undefined)
   return {
     of,
-    // One text for all controls that it is the reason for, so that it is told once.
+    // Controls with a common cause share one text, so that it can be deduplicated.
     reasons: missing.map(
       (control) => reasonOf(control) ?? `${unmounted.join(', ')}: no cgroups are mounted`,
     ),
   }
 }
 
-/** Removes the group of an executor with those of its builds, as far as no process is in them. */
+/** Removes an executor's cgroup and its children, except those that still have processes. */
 export function removeUnused(files: ControlFiles, path: string): void {
   for (const group of [...files.groupsIn(path).map((name) => join(path, name)), path]) {
     try {
@@ -126,12 +126,12 @@ export function removeUnused(files: ControlFiles, path: string): void {
   }
 }
 
-/** Each place once. */
+/** Returns the distinct paths of the parent cgroups. */
 export function pathsOf({ of }: GroupPlaces): string[] {
   return [...new Set(CONTROLS.flatMap((control) => of[control]?.path ?? []))]
 }
 
-/** Makes a group, or takes one that is there. */
+/** Creates a cgroup unless it exists. */
 function makeGroup(files: ControlFiles, path: string): string {
   try {
     files.make(path)
@@ -141,7 +141,7 @@ function makeGroup(files: ControlFiles, path: string): string {
   return path
 }
 
-/** The first place that limits what is in it; else the first at all, where builds can be frozen and killed. */
+/** Creates the v2 parent cgroup, preferably with the memory controller. Without it, freeze and kill still work. */
 function makeV2(files: ControlFiles, hierarchy: Hierarchy, owner: GroupOwner): string {
   let second: string | undefined
   let failure: unknown
@@ -164,13 +164,13 @@ function makeV2(files: ControlFiles, hierarchy: Hierarchy, owner: GroupOwner): s
   return second
 }
 
-/** Groups in which one of ours may be made, best first. */
+/** Yields the cgroups under which the parent cgroup could be created, best first. */
 function* basesOf(
   files: ControlFiles,
   { own, isTop }: Hierarchy,
   owner: GroupOwner,
 ): Generator<string> {
-  // An executor that was started again by a daemon that has moved already.
+  // The daemon has already moved into the leaf, and has restarted its executor.
   if (basename(own) === LEAF) {
     yield dirname(own)
     return
@@ -180,13 +180,13 @@ function* basesOf(
   if (!isTop) yield dirname(own)
 }
 
-/** The group holds only the daemon, what it and the executor started, and the init of a container that holds only us. */
+/** Returns true if the cgroup contains only the daemon, the executor, their descendants and a container's init. */
 function isAllOurs(files: ControlFiles, path: string, owner: GroupOwner): boolean {
   const pids = processesIn(files, path)
   if (!pids.includes(owner.self)) return false
   const strangers = pids.filter((pid) => !isOurs(pid, owner))
   if (strangers.length === 0) return true
-  // A process that has ended since then has no parent any more.
+  // A process that has just exited has no parent and looks foreign, so list the processes again.
   const now = processesIn(files, path)
   return strangers.every((pid) => !now.includes(pid))
 }
@@ -201,14 +201,14 @@ function isOurs(pid: number, { self, daemon, parentOf }: GroupOwner): boolean {
 function moveIntoLeaf(files: ControlFiles, own: string): void {
   try {
     const leaf = makeGroup(files, join(own, LEAF))
-    // A process that one of them starts before it is moved itself is found in the next round.
+    // Repeat, because a process may fork before it is moved.
     for (let round = 0; round < MOVE_ROUNDS_MAX; round += 1) {
       const pids = processesIn(files, own)
       if (pids.length === 0) return
       for (const pid of pids) moveTo(files, leaf, pid)
     }
   } catch (error) {
-    // Not given to us to divide: a group beside it may be.
+    // The cgroup is not delegated to us. Creating a sibling may still work.
     if (!hasCode(error, ...REFUSED)) throw error
   }
 }
@@ -222,13 +222,13 @@ function moveTo(files: ControlFiles, group: string, pid: number): void {
   }
 }
 
-/** What the groups in this one have. */
+/** Returns the controllers that are enabled for the cgroup's children. */
 const givenBy = (files: ControlFiles, path: string): string[] =>
   (files.read(join(path, 'cgroup.subtree_control')) ?? '').trim().split(' ')
 
-/** Each by itself: those that are there are given, whatever becomes of the others. */
+/** Enables controllers for the cgroup's children one at a time, so that one failure does not block the rest. */
 function giveControllers(files: ControlFiles, path: string): void {
-  // The kernel would give those of threads, and then let no process into the groups below.
+  // The kernel would enable the threaded controllers, and then let no process join the child cgroups.
   if (!isRoot(files, path) && processesIn(files, path).length > 0) return
   const present = (files.read(join(path, 'cgroup.controllers')) ?? '').trim().split(' ')
   const given = givenBy(files, path)
@@ -237,12 +237,12 @@ function giveControllers(files: ControlFiles, path: string): void {
     try {
       files.write(join(path, 'cgroup.subtree_control'), `+${name}`)
     } catch (error) {
-      // A group that is somebody else's: the trial tells what there is without it.
+      // The cgroup is not ours. The trial cgroup will show which controllers are available anyway.
       if (!hasCode(error, ...REFUSED)) throw error
     }
   }
 }
 
-/** The real root has no type, and may have processes beside its groups. */
+/** Detects the real root cgroup, which has no `cgroup.type` and may hold both processes and children. */
 const isRoot = (files: ControlFiles, path: string): boolean =>
   files.read(join(path, 'cgroup.type')) === undefined

@@ -4,15 +4,15 @@ import type { ControlFiles } from './control-files.ts'
 
 export interface Hierarchy {
   readonly version: 1 | 2
-  /** Of version 1, what this tree is for; empty for version 2, whose groups say so themselves. */
+  /** The controllers of a v1 hierarchy. Empty for v2, where each cgroup lists its own. */
   readonly controllers: readonly string[]
-  /** The group of this process. */
+  /** Path of this process's cgroup. */
   readonly own: string
-  /** `own` is as far up as can be seen from here. */
+  /** Whether `own` is the topmost visible cgroup. */
   readonly isTop: boolean
 }
 
-/** Those that are mounted, and in which this process's own group can be seen. */
+/** Returns the mounted hierarchies in which this process's cgroup is visible. */
 export function findHierarchies(files: ControlFiles): Hierarchy[] {
   const found: Hierarchy[] = []
   const groups = lines(files, '/proc/self/cgroup').map((line) => {
@@ -29,7 +29,7 @@ export function findHierarchies(files: ControlFiles): Hierarchy[] {
     const group = groups.find(({ id, controllers }) =>
       version === 2 ? id === '0' : id !== '0' && controllers.every((name) => words.includes(name)),
     )
-    // Mounts of other groups than our own, made by hand, are not ours to use.
+    // Skip mounts of subtrees that do not contain our cgroup.
     if (group === undefined || !isBelow(group.path, root)) continue
     const path = root === '/' ? group.path : group.path.slice(root.length)
     found.push({

@@ -20,20 +20,20 @@ export interface MemoryUse {
   readonly isOut: boolean
 }
 
-/** The time between two readings doubles from the first value, for short builds, to the second one. */
+/** First sampling interval, small enough for short builds. It doubles up to `SAMPLE_MS`. */
 const SAMPLE_FIRST_MS = 20
 const SAMPLE_MS = 500
-/** In a control group the kernel holds the limit, and the readings are only for estimates. */
+/** First sampling interval in a cgroup, where the kernel enforces the limit and samples only feed estimates. */
 const SAMPLE_FIRST_IN_GROUP_MS = 80
-/** The time between two readings of a build that may soon have too much, of which the kernel would not tell. */
+/** Sampling interval for a build that has no cgroup and is close to its memory limit. */
 const SAMPLE_NEAR_MS = 100
-/** Reading takes at most this part of the time, however many processes there are. */
+/** Maximum fraction of time spent on sampling, however many processes there are. */
 const SAMPLE_SHARE = 0.1
 
 export interface MemoryLimit {
   readonly watch: MemoryWatch
   readonly limitBytes: number | undefined
-  /** Ends the build. */
+  /** Called to kill the build when it exceeds the limit. */
   readonly onOver: () => void
 }
 
@@ -67,7 +67,7 @@ export class MemoryMeter {
     this.#arm()
   }
 
-  /** To be called when no process of the build is alive, and before its group is removed. */
+  /** Stops sampling. Call after all processes have exited, and before the cgroup is removed. */
   end(): MemoryUse {
     this.#isOver = true
     this.#timer?.cancel()

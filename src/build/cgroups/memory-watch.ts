@@ -4,9 +4,9 @@
  * kernel's OOM killer first.
  */
 interface Watched {
-  /** Infinite where nothing is declared. */
+  /** The build's memory limit; Infinity if none is declared. */
   readonly limitBytes: number
-  /** Ends the build, for want of memory. */
+  /** Kills the build as out of memory. */
   exceed(): void
 }
 
@@ -19,7 +19,7 @@ export class MemoryWatch {
     this.#maxBytes = maxBytes
   }
 
-  /** To be called with what the processes of a build have now. */
+  /** Records a build's current memory use, and enforces the limits. */
   saw(build: Watched, bytes: number): void {
     this.#held.set(build, bytes)
     if (bytes > build.limitBytes) {
@@ -32,12 +32,12 @@ export class MemoryWatch {
     largest?.[0].exceed()
   }
 
-  /** Whether a build with so much should be looked at more often. */
+  /** Returns true if the build is close enough to a limit to be sampled more often. */
   isNear(build: Watched, bytes: number): boolean {
     return bytes > Math.min(build.limitBytes, this.#maxBytes) / 2
   }
 
-  /** Its processes are gone. */
+  /** Stops tracking a build whose processes have exited. */
   forget(build: Watched): void {
     this.#held.delete(build)
   }

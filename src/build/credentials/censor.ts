@@ -1,10 +1,10 @@
-/** Takes the secrets out of one stream of a build's output, on its way to the log. */
+/** Redacts secrets from one output stream of a build before it is logged. */
 import type { Clock, Timer } from '../../base/clock.ts'
 import type { BuildSpec } from '../executor/executor-protocol.ts'
 import { SecretFilter } from './secret-filter.ts'
 import { SecretPatterns } from './secret-patterns.ts'
 
-/** What may be the beginning of a secret is held back for so long after the last output. */
+/** How long after the last output a possible prefix of a secret is held back. */
 const HOLD_MS = 500
 
 export class Censor {
@@ -13,7 +13,7 @@ export class Censor {
   readonly #onRelease: (bytes: Buffer) => void
   #timer: Timer | undefined
 
-  /** `onRelease` gets what was held back and turned out to be no secret within the time. */
+  /** `onRelease` receives the bytes that were held back, once `HOLD_MS` has passed. */
   constructor(
     { clock, patterns }: { readonly clock: Clock; readonly patterns: SecretPatterns },
     onRelease: (bytes: Buffer) => void,
@@ -23,7 +23,7 @@ export class Censor {
     this.#onRelease = onRelease
   }
 
-  /** Returns the output that no secret can be a part of: of these bytes, and of those held back before. */
+  /** Adds bytes and returns the redacted output that is safe to log so far. */
   push(bytes: Buffer): Buffer {
     this.#timer?.cancel()
     const certain = this.#filter.push(bytes)
@@ -39,7 +39,7 @@ export class Censor {
   }
 }
 
-/** A message about a build may quote the name of a file that the build has made. The result is no longer than `text`. */
+/** Redacts secrets from a message, which may quote file names chosen by the build. Never lengthens `text`. */
 export function withoutSecrets(text: string, credentials: BuildSpec['credentials'] = []): string {
   if (credentials.length === 0) return text
   const values = credentials.map(({ value }) => Buffer.from(value, 'base64'))

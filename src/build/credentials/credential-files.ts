@@ -1,6 +1,6 @@
 /**
- * Credentials of a build without walls: files of its directory that only its user can read. Nothing in memory
- * can be mounted for it, so they are overwritten when it has ended.
+ * Passes credentials to an unsandboxed build as files that only its user can read. No tmpfs can be mounted for such a
+ * build, so the files are overwritten when it ends.
  */
 import { chmod, mkdir, open, type FileHandle } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -9,12 +9,12 @@ import { plainPath } from '../attempt/attempt-directory.ts'
 import { CREDENTIALS_DIRECTORY, type BuildSpec } from '../executor/executor-protocol.ts'
 
 interface Written {
-  /** Kept open: by then its path may lead elsewhere. */
+  /** Kept open for overwriting, because the build may point the path at another file. */
   readonly file: FileHandle
   readonly sizeBytes: number
 }
 
-/** Writes them, until they are disposed of. */
+/** Writes the credential files. Disposing the result overwrites and removes them. */
 export async function writeCredentials(
   spec: Pick<BuildSpec, 'directory' | 'credentials'>,
 ): Promise<AsyncDisposable> {
@@ -34,7 +34,7 @@ export async function writeCredentials(
   return cleanup.move()
 }
 
-/** After the process that wrote them was killed. They cannot be overwritten then: their paths may lead elsewhere. */
+/** Removes credential files left by a killed executor. Overwriting is unsafe: their paths may lead elsewhere. */
 export async function removeCredentials(
   spec: Pick<BuildSpec, 'directory' | 'credentials'>,
 ): Promise<void> {

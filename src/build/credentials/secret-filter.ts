@@ -1,14 +1,13 @@
 /**
- * Replaces secrets in a stream that comes in pieces, wherever it is cut.
+ * Masks secrets in a stream, even across chunk boundaries.
  *
- * Held back is only what may be the beginning of a secret. Let go before that is known, it stays remembered:
- * when the rest comes after all, at least that is replaced.
+ * Only a possible prefix of a secret is held back. A prefix that is released early is remembered, so that the rest of
+ * the secret is still masked if it arrives later.
  */
 import type { SecretPatterns } from './secret-patterns.ts'
 
 const MASK = Buffer.from('***')
 
-/** From a byte on, up to another one. */
 interface Span {
   readonly start: number
   end: number
@@ -16,11 +15,11 @@ interface Span {
 
 export class SecretFilter {
   readonly #patterns: SecretPatterns
-  /** The end of what has come, from where a secret may have begun. Shorter than the longest pattern. */
+  /** The tail of the input that may be a prefix of a secret. Shorter than the longest pattern. */
   #text: Buffer = Buffer.alloc(0)
-  /** Bytes of it that were given out, as they are or replaced. */
+  /** Number of bytes of `#text` already emitted, masked or not. */
   #givenBytes = 0
-  /** The last of them was part of a secret. */
+  /** Whether the last emitted byte was masked. */
   #isReplaced = false
 
   constructor(patterns: SecretPatterns) {
@@ -31,13 +30,13 @@ export class SecretFilter {
     return this.#givenBytes < this.#text.byteLength
   }
 
-  /** What of it, and of what was held back, is certain now. */
+  /** Adds bytes and returns the masked output, holding back a possible prefix of a secret. */
   push(bytes: Buffer): Buffer {
     this.#text = this.#text.byteLength === 0 ? bytes : Buffer.concat([this.#text, bytes])
     return this.#give({ isAll: false })
   }
 
-  /** What is held back. */
+  /** Flushes the bytes that are held back. */
   release(): Buffer {
     return this.#give({ isAll: true })
   }
@@ -58,7 +57,7 @@ export class SecretFilter {
       if (end <= at) continue
       showUpTo(Math.min(start, certain))
       if (at < start) break
-      // One that goes on where another was replaced is part of the same.
+      // A match that continues an already masked secret gets no second mask.
       if (start === at || !this.#isReplaced) pieces.push(MASK)
       at = end
       this.#isReplaced = true
@@ -69,7 +68,7 @@ export class SecretFilter {
     return Buffer.concat(pieces)
   }
 
-  /** Secrets that are there whole, those that overlap as one; and where the first begins that may not be. */
+  /** Returns the complete matches, with overlaps merged, and the offset of the first incomplete match. */
   #search(text: Buffer): { readonly secrets: readonly Span[]; readonly openAt: number } {
     const secrets: Span[] = []
     let openAt = text.byteLength

@@ -9,7 +9,7 @@ const LINE_BYTES_MIN = 8
 const FULL_LINE = /.{76}(?=.)/g
 
 export class SecretPatterns {
-  /** By their first two bytes; a pattern of one byte is in all 256 lists. */
+  /** Patterns indexed by their first two bytes. A one-byte pattern is listed under all 256 second bytes. */
   readonly #byPair = new Map<number, Buffer[]>()
   readonly #byFirst = new Map<number, Buffer[]>()
 
@@ -44,7 +44,7 @@ function add(table: Map<number, Buffer[]>, key: number, trace: Buffer): void {
   else known.push(trace)
 }
 
-/** None is empty. */
+/** Returns the non-empty patterns that would reveal the secret. */
 function patternsOf(value: Buffer): Buffer[] {
   const text = value.toString('latin1')
   const whole = text.replace(/[\r\n]+$/, '')
@@ -62,7 +62,7 @@ function patternsOf(value: Buffer): Buffer[] {
     .map((trace) => Buffer.from(trace, 'latin1'))
 }
 
-/** The base64 of a secret's whole groups of three bytes, as it appears in that of a longer text such as `user:secret`. */
+/** Encodes the secret's whole 3-byte groups, as they appear in the base64 of a longer text like `user:secret`. */
 function innerBase64(text: string, skipped: number): string {
   const bytes = Buffer.from(text.slice(skipped), 'latin1')
   return bytes.subarray(0, bytes.byteLength - (bytes.byteLength % 3)).toString('base64')

@@ -24,14 +24,14 @@ interface GroundOptions {
   /** The data directory, in which one executor works at a time. */
   readonly directory: string
   readonly forbid: SandboxForbid
-  /** Gives the spawner that is running; absent where this process starts the builds itself. */
+  /** Returns the running spawner. Absent if this process starts builds itself. */
   readonly spawner?: (() => Spawner) | undefined
   readonly onError: (error: unknown) => void
 }
 
 export async function openGround(clock: Clock, options: GroundOptions): Promise<BuildGround> {
   const { directory: data, forbid, spawner, onError } = options
-  // Builds of an executor that was killed, be it together with its daemon.
+  // Kill the builds left behind by a killed executor or daemon.
   await endAllOrphans(clock, data)
   const groups = openGroups(data)
   await groups.endLeft(clock)

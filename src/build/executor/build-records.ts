@@ -13,9 +13,9 @@ import { bootId, liveStatOf } from '../../proc/process-stat.ts'
 const GroupPath = z.object({ version: z.union([z.literal(1), z.literal(2)]), path: z.string() })
 const BuildRecord = z.object({
   attempt: z.string(),
-  /** Of the attempt. */
+  /** The attempt directory. */
   directory: z.string(),
-  /** See bootId(): after a restart of the machine nothing of it is alive. */
+  /** The `bootId()` at the start. If it has changed, none of the build's processes is alive. */
   boot: z.string(),
   pid: z.int().min(1),
   startTicks: z.int().min(0),
@@ -27,7 +27,7 @@ const directoryOf = (dataDirectory: string): string => join(dataDirectory, 'sand
 const pathOf = (dataDirectory: string, attempt: string): string =>
   join(directoryOf(dataDirectory), encodeURIComponent(attempt))
 
-/** Synchronous, a few dozen microseconds: nothing of the build may come to be unknown meanwhile. */
+/** Writes the record synchronously (tens of microseconds), so that the build does not run untracked. */
 export function writeBuildRecord(
   dataDirectory: string,
   build: {
@@ -38,7 +38,7 @@ export function writeBuildRecord(
   },
 ): void {
   const process = liveStatOf(build.pid)
-  if (process === undefined) return // over already
+  if (process === undefined) return // already exited
   const record: BuildRecord = { ...build, boot: bootId(), startTicks: process.startTicks }
   mkdirSync(directoryOf(dataDirectory), { recursive: true, mode: 0o700 })
   writeFileSync(pathOf(dataDirectory, build.attempt), JSON.stringify(record), { mode: 0o600 })
@@ -52,7 +52,7 @@ export function removeBuildRecord(dataDirectory: string, attempt: string): void 
   }
 }
 
-/** Those of builds that were not seen to end. What was cut off by a crash while it was written is none. */
+/** Returns the records of builds whose end was not observed. Deletes records truncated by a crash. */
 export function readBuildRecords(dataDirectory: string): BuildRecord[] {
   let names: string[]
   try {
@@ -68,7 +68,7 @@ export function readBuildRecords(dataDirectory: string): BuildRecord[] {
       if (!parsed.success) unlinkSync(path)
       return parsed.data ?? []
     } catch (error) {
-      // An executor that outlives its daemon for a moment has just seen that build end.
+      // An executor that briefly outlives its daemon may have just removed the record.
       if (!hasCode(error, 'ENOENT')) throw error
       return []
     }

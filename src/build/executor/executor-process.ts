@@ -21,7 +21,7 @@ import {
 } from './executor-protocol.ts'
 import { RunningBuild, type BuildDeps } from '../running/running-build.ts'
 
-/** Growth of logs is told at most this often for one build. */
+/** Minimum interval between reports of one build's log growth. */
 const LOG_REPORT_MS = 20
 
 // Files made here are read by builds, which may run as another user; plain builds also inherit this umask.
@@ -38,12 +38,12 @@ const options = parseWith(ExecutorOptions, JSON.parse(process.argv[2] ?? ''), 'o
   await serve(ground.deps)
 }
 
-/** Until the daemon closes its end; then until all builds are dead. */
+/** Handles commands until the daemon closes stdin, then kills all builds and waits for them. */
 async function serve(deps: BuildDeps): Promise<void> {
   const builds = new Map<string, RunningBuild>()
   const lines = new LineDecoder()
   process.stdout.on('error', () => {
-    // Nobody reads any more: the end of stdin follows, and that is where the builds are killed.
+    // The daemon is gone. EOF on stdin follows, which kills the builds.
   })
   process.stdin.setEncoding('utf8')
   try {

@@ -16,33 +16,33 @@ import { isSegment } from '../../wire/core/tree.ts'
 import { CONTROLS, type Control } from '../cgroups/group-places.ts'
 import type { MemoryUse } from '../cgroups/memory-meter.ts'
 
-/** Builds that one executor process runs at once; more are refused as a failure of the infrastructure. */
+/** Maximum concurrent builds per executor. Further builds fail with an infrastructure error. */
 const BUILDS_MAX = 1024
-/** The longest line: a specification with the largest action and the paths of its inputs. */
+/** Maximum line length: enough for a `BuildSpec` with the largest action and its input paths. */
 const LINE_CHARS_MAX = 64 * 1024 * 1024
 
-/** How sealed builds are walled in, strongest first; `none` runs plain processes only. */
+/** Sandbox implementations, strongest first. `none` runs only unsandboxed processes. */
 export const SANDBOX_METHODS = ['helper', 'bwrap', 'unshare', 'none'] as const
 type SandboxMethod = (typeof SANDBOX_METHODS)[number]
 export type SandboxForbid = readonly Exclude<SandboxMethod, 'none'>[]
 
-/** The end of the reason for a method that the configuration forbids. */
+/** Suffix of the reason given for a sandbox method that the configuration forbids. */
 export const FORBIDDEN = 'not allowed here'
 
 export interface SandboxChoice {
   readonly method: SandboxMethod
-  /** Its builds cannot make the system calls that the filter refuses (sandbox/mesh-filter.c). */
+  /** Whether builds run under the seccomp filter (sandbox/mesh-filter.c). */
   readonly isFiltered?: boolean | undefined
   /** Why each stronger method was not taken, one line each with its exact error. */
   readonly reasons: readonly string[]
-  /** The program that makes the walls; empty for `none`. */
+  /** The program that creates the sandbox; empty for `none`. */
   readonly program: string
-  /** Why no build can have an image as its root; undefined where they can. */
+  /** Why builds cannot use an image as their root; undefined if they can. */
   readonly imageProblem?: string | undefined
 }
 
 export interface BuildInput {
-  /** Canonical: below `/build`, or an object of the store that the build has. */
+  /** Canonical path in the sandbox, under `/build` or the build's Nix or Guix store directory. */
   readonly path: string
   readonly source:
     | { readonly kind: 'file' | 'dir'; readonly hostPath: string }
@@ -53,20 +53,20 @@ export interface BuildLimits {
   readonly timeoutMs: number
   /** Longest time without output. */
   readonly maxSilentMs: number
-  /** Of the spool file, record heads included. */
+  /** Maximum size of the log file, including record headers. */
   readonly maxLogBytes: number
-  /** Of all that lies where outputs go, together. Absent: no limit. */
+  /** Maximum total size of the output directory. Absent: no limit. */
   readonly maxOutputBytes?: number | undefined
-  /** Texts: a build that prints a line with one of them is ended. */
+  /** The build is killed if it prints a line that contains one of these strings. */
   readonly fatal?: readonly string[] | undefined
 }
 
-/** What is done to all processes of a build together, and by which version of control groups. */
+/** The available cgroup controls, and the cgroup version that provides each. */
 export interface Controls {
   readonly of: Readonly<Partial<Record<Control, 1 | 2>>>
-  /** Why each of the others cannot be done, one line each. */
+  /** One line for each unavailable control, with the reason. */
   readonly reasons: readonly string[]
-  /** Sealed builds have a filter of system calls, an identity of their own, and limits of memory and processes. */
+  /** Whether hermetic builds get a seccomp filter, a separate user, and memory and process limits. */
   readonly isSecure: boolean
 }
 
@@ -76,13 +76,13 @@ export interface Emulator {
   readonly flags: string
 }
 
-/** A root file system for a build: copy-on-write, so that the build owns all of it and changes nothing. */
+/** A copy-on-write root file system: the build may write anywhere without changing the image. */
 export interface ImageRoot {
-  /** Directories of this host, the uppermost first. None: an empty root that cannot be written. */
+  /** Host directories, topmost first. An empty list gives an empty read-only root. */
   readonly layers: readonly string[]
-  /** The build is told of a kernel with 32 bits. */
+  /** Whether the kernel presents itself to the build as 32-bit. */
   readonly is32Bit?: boolean | undefined
-  /** Programs of `binary` (`offset:magic:mask`) are run by this static program, called as `flags` say; both as binfmt_misc takes them. */
+  /** A static emulator to register with binfmt_misc. `binary` (`offset:magic:mask`) and `flags` use its syntax. */
   readonly emulator?: Emulator | undefined
 }
 
@@ -96,13 +96,13 @@ export interface GuestSpec {
     | { readonly kind: 'own'; readonly digest: Digest | undefined }
   /** The memory that the scheduler has reserved for the build. */
   readonly reservedBytes?: number | undefined
-  /** A build that fails leaves its directories, as one outside of a virtual machine always does. */
+  /** Whether a failed build leaves its directories behind, as builds outside a VM always do. */
   readonly keepsFailed?: boolean | undefined
 }
 
 export interface StorePlace {
   readonly directory: StoreDirectory
-  /** Files that the builder finds where it begins, by their names. */
+  /** Initial files of the builder's working directory: content by name. */
   readonly files: Readonly<Record<string, string>>
 }
 
@@ -110,69 +110,69 @@ export interface BuildSpec {
   readonly attempt: string
   readonly isolation: Isolation
   /**
-   * Exists, owned by the caller, on the store's file system. The executor makes the log in it, and those of work, out, home
-   * and tmp that are not there; any that are there are empty, and belong to whom the build runs as.
+   * The attempt directory. It must exist on the store's file system and be owned by the caller. The executor creates
+   * the log in it, and work, out, home and tmp; any that already exist must be empty and owned by the build's user.
    */
   readonly directory: string
   /** `argv[0]` is absolute, relative to `cwd` with a slash, or a bare name looked up in the PATH of `env` inside the sandbox. */
   readonly argv: readonly string[]
   readonly env: Readonly<Record<string, string>>
-  /** `/build/work`, or a directory in it; with `store` the directory that is the builder's own. */
+  /** `/build/work` or a subdirectory. If `store` is set, the Nix or Guix builder's own directory. */
   readonly cwd: string
   /** Set for builds of Nix and Guix. They see nothing of this machine, and make their outputs in `directory`, beside their inputs. */
   readonly store?: StorePlace | undefined
   readonly inputs: readonly BuildInput[]
-  /** With isolation `image`, and only then. */
+  /** Set if and only if `isolation` is `image`. */
   readonly image?: ImageRoot | undefined
-  /** The build runs in a virtual machine, whose root is made as the other fields say. Only vm/vm-executor.ts takes it. */
+  /** Runs the build in a VM, whose root the other fields describe. Supported only by vm/vm-executor.ts. */
   readonly guest?: GuestSpec | undefined
-  /** The builder is QEMU's launcher. It gets no jobserver, and at a limit it finds STOP_FILE and has a moment to end. */
+  /** Whether the builder is QEMU's launcher. It gets no jobserver, and at a limit a STOP_FILE and a grace period. */
   readonly isLauncher?: boolean | undefined
   /** A directory of this host that /build/out starts with, copy-on-write. It needs a sandbox that has images. */
   readonly overlay?: string | undefined
-  /** With layers: all that the build writes outside /build/out is in a tmpfs, and counts as its memory. */
+  /** With image layers, sends all writes outside /build/out to a tmpfs, which counts as the build's memory. */
   readonly isInMemory?: boolean | undefined
-  /** Devices of this host that it may use, as absolute paths. */
+  /** Absolute paths of the host devices that the build may use. */
   readonly devices?: readonly string[] | undefined
   readonly network: boolean
   readonly limits: BuildLimits
-  /**
-   * Processors that it should use, kept in `control/jobs` of its directory, which it sees as JOBS_FILE.
-   * Absent for a build that is told of none.
-   */
+  /** Number of CPUs the build should use, if any. Written to `control/jobs`, which the build sees as JOBS_FILE. */
   readonly jobs?: number | undefined
   /** False saves the trial run that finds out which make the build has. */
   readonly mayRunMake?: boolean | undefined
-  /** The most that it can use: others' idle ones are lent to it up to this. Absent: none are. */
+  /** Upper bound on the build's CPUs when it borrows idle ones from other builds. Absent: no borrowing. */
   readonly jobsMost?: number | undefined
-  /** The most memory that all of its processes may have, where control groups can be made. Absent: no limit. */
+  /** Memory limit for all of the build's processes together. Absent: no limit. */
   readonly memoryLimitBytes?: number | undefined
-  /** The most that its directories may take on the disk. Absent: no limit. */
+  /** Disk space limit of the build's directories. Absent: no limit. */
   readonly diskLimitBytes?: number | undefined
-  /** The most processes and threads at once, where control groups can be made. Absent: what the machine allows one build. */
+  /** Limit of processes and threads, if cgroups are available. Absent: the machine's default. */
   readonly processesMax?: number | undefined
-  /** It may use no more processors than `jobs`, though others are idle. Absent: it has a share for so many. */
+  /** Makes `jobs` a CPU quota that applies even if other CPUs are idle. By default it is only a weight. */
   readonly isHard?: boolean | undefined
-  /** Secrets that it finds in CREDENTIALS_DIRECTORY, by name; in base64. What it prints of them is replaced. */
+  /** Base64-encoded secrets, provided as files in CREDENTIALS_DIRECTORY and masked in the log. */
   readonly credentials?: readonly { readonly name: string; readonly value: string }[] | undefined
 }
 
 /** Where a build reads how many processors it should use: a decimal number and a line feed, replaced as a whole. */
 export const JOBS_FILE = '/build/control/jobs'
-/** Where a build finds its credentials, which it knows from the variable that systemd uses as well. */
+/** Directory of a build's credential files. As in systemd, the variable of the same name points to it. */
 export const CREDENTIALS_DIRECTORY = '/build/credentials'
 
-/** In the directory of the attempt; see `BuildSpec.isLauncher`. */
+/** File that asks QEMU's launcher to stop, relative to the attempt directory. */
 export const STOP_FILE = 'home/.mesh-stop'
 
-/** What a build can have too much of; `processes` is of the machine, `disk` of the machine or its needs, the others of its run. */
+/**
+ * Limits that a build can exceed. The machine sets `processes`, the machine or `needs` sets `disk`, and the `run`
+ * settings set the rest.
+ */
 const LIMIT_NAMES = ['timeout', 'silent', 'log', 'output', 'disk', 'processes', 'fatal'] as const
 type LimitName = (typeof LIMIT_NAMES)[number]
 
 export type BuildEnd =
   | { readonly kind: 'exited'; readonly code: number }
   | { readonly kind: 'signalled'; readonly signal: string }
-  /** `value`: of those limits that the daemon did not set itself. */
+  /** `value` is set for limits that the daemon did not choose itself. */
   | {
       readonly kind: 'limit'
       readonly limit: LimitName
@@ -182,9 +182,9 @@ export type BuildEnd =
     }
   | { readonly kind: 'cancelled' }
   | { readonly kind: 'builder-not-found'; readonly message: string }
-  /** Its virtual machine crashed, hung or did not boot, which is the fault of the build or of its kernel. */
+  /** The VM crashed, hung or did not boot. This is blamed on the build or its kernel. */
   | { readonly kind: 'crashed'; readonly message: string }
-  /** The set-up failed, the executor process died, the disk is full: nothing is said about the build. */
+  /** Not the build's fault: setup failed, the executor process died, or the disk is full. */
   | { readonly kind: 'infrastructure'; readonly message: string }
 
 export interface BuildOutcome {
@@ -192,9 +192,9 @@ export interface BuildOutcome {
   readonly usage: Usage
   /** Size of the spool file. */
   readonly logBytes: number
-  /** Of all of its processes together; absent where it did not begin. */
+  /** Total memory use of the build's processes. Absent if the build did not start. */
   readonly memory?: MemoryUse | undefined
-  /** What its directories held at its end. */
+  /** Size of the build's directories when it ended. */
   readonly diskBytes?: number | undefined
 }
 
@@ -284,7 +284,7 @@ const Spec: z.ZodType<BuildSpec> = z
 /** Compiled at its first use: the plain schema takes 0.15 ms for each build. */
 let compiledSpec: typeof Spec | undefined
 
-/** What is wrong with a specification; checked before it is sent, so that a bad one costs nobody else's builds. */
+/** Validates a spec before it is sent, so that a bad one cannot take down other builds. Returns the error. */
 function findProblem(spec: BuildSpec): string | undefined {
   compiledSpec ??= z.compile(Spec, { strict: true })
   const issue = compiledSpec.safeParse(spec).error?.issues[0]
@@ -292,7 +292,7 @@ function findProblem(spec: BuildSpec): string | undefined {
   return [issue.path.map(String).join('.'), issue.message].filter(Boolean).join(': ')
 }
 
-/** Why an executor does not begin a build; `running` has the attempts that it runs. */
+/** Returns why the executor cannot start the build, if there is a reason. `running` is keyed by attempt ID. */
 export function whyRefused(
   spec: BuildSpec,
   { isClosing, running }: { isClosing: boolean; running: ReadonlyMap<string, unknown> },
@@ -303,7 +303,7 @@ export function whyRefused(
   return findProblem(spec)
 }
 
-/** Why the sandbox of this machine cannot hold the build. */
+/** Returns why this machine cannot provide the isolation that the build requires, or undefined if it can. */
 export function whyNotSealed(
   { isolation, guest }: BuildSpec,
   { method, reasons }: SandboxChoice,
@@ -316,7 +316,7 @@ export function whyNotSealed(
   return undefined
 }
 
-/** A mount inside of another could lead through a link in it. */
+/** Returns true if input paths repeat or nest. A nested mount could follow a symlink in the outer input. */
 function overlap(inputs: readonly BuildInput[]): boolean {
   const paths = new Set(inputs.map((input) => input.path))
   if (paths.size < inputs.length) return true
@@ -340,7 +340,7 @@ const End: z.ZodType<BuildEnd> = z.discriminatedUnion('kind', [
   z.object({ kind: z.literal('infrastructure'), message: z.string() }),
 ])
 
-/** From the daemon. */
+/** A message from the daemon to the executor process. */
 const Order = z.discriminatedUnion('type', [
   z.object({ type: z.literal('start'), spec: Spec }),
   z.object({ type: z.literal('cancel'), attempt: z.string() }),
@@ -362,7 +362,7 @@ const Choice: z.ZodType<SandboxChoice> = z.object({
   program: z.string(),
   imageProblem: z.string().optional(),
 })
-/** From the executor process. `ready` comes first and once. */
+/** A message from the executor process to the daemon. `ready` is sent first, and only once. */
 const Report = z.discriminatedUnion('type', [
   z.object({
     type: z.literal('ready'),
@@ -390,7 +390,7 @@ const Report = z.discriminatedUnion('type', [
 ])
 export type Report = z.infer<typeof Report>
 
-/** How the executor process is told, as its one argument, where it works. */
+/** Options of the executor process, passed as JSON in its only argument. */
 export const ExecutorOptions = z.object({
   directory: HostPath,
   forbid: z.array(z.enum(['helper', 'bwrap', 'unshare'])),
@@ -403,7 +403,7 @@ export const decodeOrder = (line: string): Order => parseWith(Order, JSON.parse(
 /** Throws MESH0210 or a SyntaxError. */
 export const decodeReport = (line: string): Report => parseWith(Report, JSON.parse(line), 'report')
 
-/** Cuts text that arrives in pieces into lines. Throws RangeError when one is over LINE_CHARS_MAX. */
+/** Splits a text stream into lines. Throws RangeError if a line exceeds LINE_CHARS_MAX. */
 export class LineDecoder {
   #pieces: string[] = []
   #length = 0

@@ -16,7 +16,7 @@ export type {
   SandboxChoice,
 } from './executor-protocol.ts'
 
-/** What the executor logs with: a child of the daemon's pino logger. */
+/** The subset of the daemon's pino logger that the executor uses. */
 export interface ExecutorLog {
   info(fields: object, message: string): void
   warn(fields: object, message: string): void
@@ -28,13 +28,13 @@ export interface ExecutorDeps {
 }
 
 export interface Build {
-  /** Never rejects. Then outputs are at `<directory>/out/NAME`, ours, and no process of the build is alive. */
+  /** Resolves once all processes have exited and the daemon owns `<directory>/out/NAME`. Never rejects. */
   readonly outcome: Promise<BuildOutcome>
   cancel(): void
   setLimits(limits: BuildLimits): void
-  /** Processors that it should use from now on. */
+  /** Changes the number of CPUs that the build should use. */
   setJobs(jobs: number, options?: { readonly isHard: boolean }): void
-  /** Stops it where it stands, or lets it go on; its limits of time stand still meanwhile. */
+  /** Pauses or resumes the build, together with its timeouts. */
   freeze(isFrozen: boolean): void
   /** Called when the spool file grew to `sizeBytes`. */
   onLog(listener: (sizeBytes: number) => void): void

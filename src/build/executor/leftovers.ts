@@ -5,14 +5,14 @@ import { sleep, type Clock } from '../../base/clock.ts'
 import { allPids, readProcess } from '../../proc/process-stat.ts'
 import { killProcess } from '../../proc/signal-processes.ts'
 
-/** Rounds of killing, 10 ms apart: processes that start others faster than that are reported as left. */
+/** Maximum rounds of killing, 10 ms apart. Processes that fork faster are reported as survivors. */
 const ROUNDS_MAX = 200
-/** In the environment of each plain build: the directory of its attempt. */
+/** Environment variable that holds the attempt directory in every unsandboxed build. */
 export const DIRECTORY_VARIABLE = 'MESH_DIRECTORY'
 
 /**
- * Kills every process of the attempt in `directory`, or of all attempts below it: plain ones are known by
- * a variable in their environment, sealed ones by what is mounted in their root. Returns how many are left.
+ * Kills the processes of the attempt in `directory`, or of all attempts under it, and returns the number of survivors.
+ * Unsandboxed processes are recognized by an environment variable, sandboxed ones by their mounts.
  */
 export async function killLeftovers(
   clock: Clock,

@@ -4,7 +4,7 @@ import type { AttemptOutcome, Limits } from '../../wire/work/work-messages.ts'
 import type { BuildEnd } from './executor-protocol.ts'
 
 type Failed = Extract<AttemptOutcome, { kind: 'failed' }>
-/** The limit in the outcome; `message` says it to people, after the name of the build. */
+/** The exceeded limit, with a `message` that is shown after the build's name. */
 interface LimitFailure extends Pick<Failed, 'limit' | 'exceeded'> {
   readonly message: string
 }
@@ -50,9 +50,8 @@ export function describeLimit(
 }
 
 /**
- * What a build may take of the disk: what it said that it needs; else what leaves free what the store wants
- * free, but at least half of what there is, so that a node that is nearly full still builds small things. `cost` is what
- * each of its bytes takes of the disk.
+ * Returns a build's disk limit: the declared size, or else the free space above the store's floor, but at least half of
+ * the free space, so that a nearly full node can still run small builds. `cost` is the disk space used per byte.
  */
 export function diskLimitOf(
   declaredBytes: number,

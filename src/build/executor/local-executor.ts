@@ -21,8 +21,8 @@ import { prepareDirectory } from '../sandbox/sandbox.ts'
 import { Spawner } from '../spawner/spawner.ts'
 
 /**
- * Undefined where the spawner does not run, and where its walls do not work: another method may wall builds in there, which
- * the spawner cannot start.
+ * Opens the in-process executor. Returns undefined if the spawner or its sandbox does not work here, since the spawner
+ * cannot start the other sandbox methods.
  */
 export async function openLocalExecutor(
   { clock, log }: ExecutorDeps,
@@ -38,7 +38,7 @@ export async function openLocalExecutor(
     program = await helperProgram(home)
     spawner = new Spawner(program, home)
     stack.defer(() => spawner[Symbol.asyncDispose]())
-    // An old kernel ends it before it answers.
+    // On an old kernel the spawner dies before it responds.
     await spawner.makeFifos([])
   } catch (error) {
     log.info({ reason: messageOf(error) }, 'there is no spawner: another process starts builds')
@@ -61,7 +61,7 @@ export async function openLocalExecutor(
 
 class LocalExecutor implements Executor {
   readonly #ground: BuildGround
-  /** Closes the ground, then the spawner. */
+  /** Closes `#ground`, then the spawner. */
   readonly #parts: AsyncDisposable
   readonly #builds = new Map<string, RunningBuild>()
   #isClosing = false

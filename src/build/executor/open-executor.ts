@@ -10,11 +10,11 @@ import { openProcessExecutor } from './process-executor.ts'
 interface ExecutorPlace {
   readonly directory: string
   readonly forbid?: SandboxForbid
-  /** Path of the program of the second process, which then is used in any case; tests have one that starts faster. */
+  /** Forces a separate executor process that runs this program. Tests use one that starts faster. */
   readonly program?: string
 }
 
-/** Resolves when the sandbox is found. Throws MESH0505. */
+/** Opens an executor and waits for its sandbox probe. Throws MESH0505. */
 export async function openExecutor(
   deps: ExecutorDeps,
   { directory, forbid = [], program }: ExecutorPlace,

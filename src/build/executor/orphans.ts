@@ -55,7 +55,7 @@ async function endRecorded(
 async function killTree(clock: Clock, record: BuildRecord): Promise<number> {
   const first = liveStatOf(record.pid)
   if (first === undefined || first.startTicks !== record.startTicks) return 0
-  // The first process is killed last, since the others are found by its number.
+  // Kill the first process last, because its PID is needed to find the others.
   for (let round = 0; ; round += 1) {
     const found = belonging(record.pid).filter((pid) => pid !== record.pid)
     if (found.length === 0 || round === ROUNDS_MAX) {
@@ -67,13 +67,13 @@ async function killTree(clock: Clock, record: BuildRecord): Promise<number> {
   }
 }
 
-/** The processes of the session, of the group and of the tree of `first`. */
+/** Returns the PIDs in the session, process group or process tree of `first`. */
 function belonging(first: number): number[] {
   const all = allProcesses().filter(({ pid, state }) => pid !== process.pid && state !== 'Z')
   const found = new Set<number>()
   for (const { pid, session, group } of all)
     if (session === first || group === first) found.add(pid)
-  // A child may have a lower number than its parent, and is then found in a later round.
+  // Repeat, because a child may have a lower PID than its parent.
   for (let before = -1; before !== found.size;) {
     before = found.size
     for (const { pid, parent } of all) if (parent === first || found.has(parent)) found.add(pid)

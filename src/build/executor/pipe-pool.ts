@@ -1,9 +1,8 @@
 /**
  * Pipes for the output of builds.
  *
- * Node's own pipes to children are sockets, which cannot be opened again as `/dev/stdout`; many builds do
- * that. So these are FIFOs, made a batch at a time since Node cannot make one itself, and gone from the
- * file system as soon as both ends are open.
+ * Node's pipes to children are sockets, which cannot be reopened as `/dev/stdout`, as many builds do. So the pool uses
+ * FIFOs, created in batches because Node cannot create them itself, and unlinked once both ends are open.
  */
 import { execFile } from 'node:child_process'
 import { constants, fchownSync, openSync, renameSync, unlinkSync } from 'node:fs'
@@ -24,7 +23,7 @@ export interface Pipe {
 
 export class PipePool implements AsyncDisposable {
   readonly #spawner: (() => Spawner) | undefined
-  /** A directory of this process alone. It is removed with all that is in it; after a kill the next executor does that. */
+  /** This process's private directory. Removed on disposal, or after a crash by the next executor. */
   readonly directory: string
   readonly #owner: { readonly uid: number; readonly gid: number }
   #ready: string[] = []
@@ -41,7 +40,7 @@ export class PipePool implements AsyncDisposable {
     this.#owner = owner
   }
 
-  /** `owner` is whom builds run as: they may open their output again by name. */
+  /** Creates a pool whose FIFOs belong to `owner`, the build user, so that builds can reopen their output. */
   static async open(
     directory: string,
     owner: { uid: number; gid: number },
@@ -53,7 +52,7 @@ export class PipePool implements AsyncDisposable {
   async take(): Promise<Pipe> {
     while (this.#ready.length === 0) await this.#fill()
     const path = this.#ready.pop() ?? ''
-    // Opened without waiting for the other end, which comes next.
+    // Non-blocking, because the write end is not open yet.
     const reader = openSync(path, constants.O_RDONLY | constants.O_NONBLOCK)
     const writer = openSync(path, constants.O_WRONLY)
     unlinkSync(path)
@@ -62,7 +61,7 @@ export class PipePool implements AsyncDisposable {
     return { reader: new Socket({ fd: reader, readable: true, writable: false }), writer }
   }
 
-  /** Makes a FIFO at `path`, on the same file system, that stays there. */
+  /** Creates a persistent FIFO at `path`, which must be on the pool's file system. */
   async name(path: string): Promise<void> {
     while (this.#ready.length === 0) await this.#fill()
     renameSync(this.#ready.pop() ?? '', path)

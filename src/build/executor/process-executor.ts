@@ -1,8 +1,7 @@
 /**
- * The executor that runs builds in a second process of Node, and the daemon's side of it.
+ * The daemon's side of the executor that runs builds in a second Node process.
  *
- * When that process dies its builds end as failures of the infrastructure, what they left running is
- * killed, and it is started again.
+ * If that process dies, its builds fail with an infrastructure error, their processes are killed, and it is restarted.
  */
 import { type ChildProcessByStdio } from 'node:child_process'
 import { getCompileCacheDir } from 'node:module'
@@ -32,7 +31,7 @@ import { SEARCH_PATH } from '../../io/fs/tool-path.ts'
 
 const RESTART_FIRST_MS = 100
 const RESTART_MAX_MS = 10_000
-/** How often the first start of the process is tried; the daemon waits for it. */
+/** Maximum tries for the initial start of the executor process, which the daemon waits for. */
 const FIRST_STARTS_MAX = 5
 /** How long the process may take to kill its builds after it was told to stop. */
 const STOP_MS = 10_000
@@ -45,10 +44,10 @@ interface ExecutorPlace {
   readonly program: string | undefined
 }
 
-/** The same name with the extension of this file: sources run as they are, packages from dist/. */
+/** The executor's entry point. It has this file's extension, to work both from source and from dist/. */
 const PROGRAM = join(import.meta.dirname, `executor-process${extname(import.meta.filename)}`)
 
-/** Starts the executor process and waits for it to have found its sandbox. Throws MESH0505. */
+/** Starts the executor process and waits for its sandbox probe. Throws MESH0505. */
 export async function openProcessExecutor(
   deps: ExecutorDeps,
   options: ExecutorPlace,
@@ -192,14 +191,14 @@ class ProcessExecutor implements Executor {
   }
 
   #spawn(): void {
-    // Ours, if there is one: it halves the start-up. Below it each version of Node has a directory.
+    // Sharing our compile cache halves the startup time. Node appends a subdirectory for its version.
     const compiled = getCompileCacheDir()
     const child = spawnPiped(process.execPath, [this.#program, this.#argument], {
       env: {
         PATH: SEARCH_PATH,
         ...(compiled === undefined ? {} : { NODE_COMPILE_CACHE: dirname(compiled) }),
       },
-      // A ^C at the daemon's terminal is the daemon's to handle.
+      // Only the daemon should receive a ^C from its terminal.
       detached: true,
     })
     this.#child = child
@@ -265,8 +264,7 @@ class ProcessExecutor implements Executor {
       )
       build.finish(ended(build, { kind: 'infrastructure', message }))
     }
-    // A process that was killed says nothing about the next start, so it is tried again; one that cannot start reports
-    // why.
+    // Retry the initial start only if the process was killed. Other failures are reported at once.
     if (this.#sandbox === undefined && (!isKilled || this.#failures + 1 >= FIRST_STARTS_MAX)) {
       this.#isClosing = true
       this.#firstReady.reject(new MeshError('MESH0505', message))

@@ -1,4 +1,4 @@
-/** A build that was not begun, for a reason of the machine. */
+/** A build that the executor refused to start. Its outcome is an infrastructure failure. */
 import type { BuildLimits, BuildOutcome } from './executor-protocol.ts'
 import type { Build } from './executor.ts'
 

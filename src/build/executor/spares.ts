@@ -1,9 +1,9 @@
 /** A pool that reuses resources of finished builds where that is cheaper than creating and removing them. */
 import type { Clock, Timer } from '../../base/clock.ts'
 
-/** The number of parts that are kept; a further part is discarded at once. */
+/** Maximum number of pooled resources; further ones are discarded. */
 const SPARES_MAX = 64
-/** A part that nobody took between two looks is discarded, so that an idle node has none. */
+/** Sweep interval. A resource that is unused between two sweeps is discarded, so an idle node keeps none. */
 const LOOK_MS = 5_000
 
 export class Spares<Part> implements AsyncDisposable {
@@ -24,7 +24,7 @@ export class Spares<Part> implements AsyncDisposable {
     this.#onError = onError
   }
 
-  /** The part that fits and was kept last. */
+  /** Takes the most recently pooled resource that satisfies `fits`. */
   take(fits: (part: Part) => boolean = () => true): Part | undefined {
     const at = this.#kept.findLastIndex(({ part }) => fits(part))
     return at === -1 ? undefined : this.#kept.splice(at, 1)[0]?.part
@@ -36,7 +36,7 @@ export class Spares<Part> implements AsyncDisposable {
     this.#timer ??= this.#clock.setTimer(LOOK_MS, () => this.#look())
   }
 
-  /** Once no build is alive. */
+  /** Discards all pooled resources. All builds must have ended. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#timer?.cancel()
     for (const { part } of this.#kept.splice(0)) this.#drop(part)

@@ -19,35 +19,35 @@ import {
 } from './operator-program.ts'
 import { SEARCH_PATH } from '../../io/fs/tool-path.ts'
 
-/** How long a refusal holds where the check does not say. */
+/** Duration of a refusal if the check prints no `retry-after`. */
 export const REFUSAL_MS_DEFAULT = 5 * 60_000
 const REASON_CHARS_MAX = 512
 
 export type Refused = Extract<AttemptOutcome, { kind: 'refused' }>
 
 export interface AcceptanceChecks {
-  /** Undefined when all of them accept. Throws the signal's reason, and MESH0505 when they cannot be asked. */
+  /** Runs the checks; returns undefined if all accept. Throws the abort reason, or MESH0505 if they cannot run. */
   ask(
     lease: Lease,
     action: Action,
-    /** The attempt's own directory; the checks work in directories of their own in it. */
+    /** `directory` is the attempt directory. Each check runs in its own subdirectory. */
     options: { readonly directory: string; readonly signal: AbortSignal },
   ): Promise<Refused | undefined>
 }
 
 export interface CheckDeps {
   readonly executor: Executor
-  /** Told what is wrong with the checks themselves; an empty text when nothing is. */
+  /** Receives the error of a check that is itself broken, or an empty string if the check worked. */
   readonly onNote: (note: string) => void
 }
 
-/** `paths` are asked in their order, until one refuses. */
+/** Returns checks that run the programs in `paths` in order, until one refuses. */
 export function acceptanceChecks(
   { executor, onNote }: CheckDeps,
   options: {
     readonly paths: readonly string[]
     readonly node: string
-    /** How long one may take. */
+    /** Timeout of each check. */
     readonly limitMs?: number
   },
 ): AcceptanceChecks {
@@ -96,7 +96,7 @@ function environmentOf(lease: Lease, action: Action, node: string): Record<strin
 
 interface Answer {
   readonly refused: Refused | undefined
-  /** What is wrong with the check. */
+  /** The error if the check itself is broken, otherwise empty. */
   readonly problem: string
 }
 
@@ -135,15 +135,13 @@ function answerOf(path: string, end: BuildEnd, output: Uint8Array, limitMs: numb
   }
 }
 
-/**
- * The output of a check as text. Output that is not valid text is decoded too, since the refusal counts all the same.
- */
+/** Decodes a check's output. Invalid text is tolerated, because the refusal still applies. */
 function wordsOf(output: Uint8Array): string {
   const read = readText(output)
   return 'text' in read ? read.text : Buffer.from(output).toString().replaceAll('\ufffd', '?')
 }
 
-/** The reason and how long it holds, from what the check printed. */
+/** Parses the reason and duration of a refusal from a check's output. */
 export function readAnswer(output: string): { readonly reason: string; readonly forMs: number } {
   const after = /(?:^|[\s;,]+)retry-after=(\d{1,9})\b/.exec(output)
   const first = output
@@ -152,7 +150,7 @@ export function readAnswer(output: string): { readonly reason: string; readonly 
     .find((line) => line.trim() !== '')
   const seconds = after?.[1] === undefined ? REFUSAL_MS_DEFAULT / 1000 : Number(after[1])
   return {
-    // What a terminal would take for an order is left out.
+    // Replace control characters, which a terminal would interpret.
     reason: (first ?? '')
       .replaceAll(/\p{Cc}/gu, ' ')
       .trim()

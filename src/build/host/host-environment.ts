@@ -15,38 +15,34 @@ import { systemOfKernel } from '../probe/systems.ts'
 import { readUserland } from '../probe/userland.ts'
 import { buildPath, findTool } from '../../io/fs/tool-path.ts'
 
-/** Where distributions keep the C library, the architecture's own directory first. */
 const LIBC_NAME = 'libc.so.6'
 
-/** What fingerprints call the systems that Node itself runs on. */
+/** Architecture names used in fingerprints, for the systems that Node runs on. */
 const ARCHES: Readonly<Record<string, string>> = { 'x86_64-linux': 'x64', 'aarch64-linux': 'arm64' }
-/** Debian's names for the directories of one system. */
+/** Debian's multiarch directory names, by system. */
 const MULTIARCH: Readonly<Record<string, string>> = {
   'i686-linux': 'i386-linux-gnu',
   'armv7l-linux': 'arm-linux-gnueabihf',
 }
 
 export interface HostEnvironment {
-  /** Without `tools` and `features`, which the node adds. Weakest isolation first. */
+  /** The host's environments, weakest isolation first. The node adds `tools` and `features`. */
   readonly environments: readonly Environment[]
-  /** sha256 of the program that a build finds under this name in `path`, or in its default PATH; null for none. */
+  /** Returns the sha256 of the program `name` in `path` (default: the build PATH), or null if not found. */
   probeTool(name: string, path?: string): Promise<Digest | null>
 }
 
-/** The same, which can be looked at again. */
+/** A `HostEnvironment` that can be rescanned. */
 export interface OwnUserland extends HostEnvironment {
-  /** Whether packages may have been changed since this was asked last. Takes a few µs. */
+  /** Returns true if installed packages may have changed since the last call. Takes a few µs. */
   hasNews(): boolean
-  /** After packages were changed; costs little where none were. */
+  /** Rescans the userland. Cheap if no package has changed. */
   look(): Promise<void>
 }
 
 type Walls = Pick<SandboxChoice, 'method'>
 
-/**
- * Reads the machine. `directory` is the data directory, for the digests of files that did not change. The programs are
- * hashed while `sandbox` is still being tried.
- */
+/** Fingerprints the host, concurrently with the `sandbox` probe. File hashes are cached in the data `directory`. */
 export async function openHostEnvironment(options: {
   readonly directory: string
   readonly sandbox: Walls | Promise<Walls>
@@ -88,14 +84,14 @@ export async function openHostEnvironment(options: {
 const toolPath = (name: string, path = buildPath()): string | undefined =>
   findTool(ToolName.parse(name), path)
 
-/** Where packages put programs and what those need. */
+/** Returns the directories in which packages install programs and libraries. */
 const placesOfPackages = (): string[] => [
   ...buildPath().split(':'),
   '/etc/alternatives',
   ...libraryDirectories(systemOfKernel()),
 ]
 
-/** Another text once a file of these directories was put, replaced or removed, or a path leads to another directory. */
+/** Returns a string that changes when one of the directories is replaced or its entries change. */
 export function timesOf(directories: readonly string[]): string {
   const times = directories.map((directory) => {
     const found = statSync(directory, { throwIfNoEntry: false })

@@ -7,21 +7,20 @@
 
 export interface ShareTaker {
   readonly attempt: string
-  /** Processors that its granter means it to have. */
+  /** Number of CPUs that the scheduler has allotted to the build. */
   readonly allotted: number
 }
 
 export interface Share {
   readonly attempt: string
-  /** At least one; what it has again when it goes on, where it is paused. */
+  /** Number of CPUs, at least 1. For a paused build it applies on resumption. */
   readonly jobs: number
   readonly isPaused: boolean
 }
 
 /**
- * `builds` are in the order in which they were started. Of those that are not paused the sum of `jobs` is at
- * most `slots`; where there are fewer slots than builds the last ones are paused. Nobody gets more than
- * allotted; what is lacking is taken from those with the most. Undefined slots are no limit.
+ * Divides `slots` CPUs (undefined: no limit) among `builds`, given in start order. No build exceeds its allotment, and
+ * a shortfall is taken from the largest shares. With fewer slots than builds, the newest builds are paused.
  */
 export function shareOut(slots: number | undefined, builds: readonly ShareTaker[]): Share[] {
   const allotted = builds.map((build) => Math.max(1, build.allotted))
@@ -46,7 +45,7 @@ export function shareOut(slots: number | undefined, builds: readonly ShareTaker[
   }))
 }
 
-/** Of the first so many, the one with the fewest that may have more; the one started first of several. */
+/** Returns the index of the running build with the fewest CPUs that is below its allotment. The oldest wins ties. */
 function lowestOf(
   jobs: readonly number[],
   allotted: readonly number[],

@@ -6,7 +6,7 @@ import { extname, join } from 'node:path'
 import { Worker } from 'node:worker_threads'
 import { onDemand } from '../../base/on-demand.ts'
 
-/** Pieces of work in one window at speed 1. Arbitrary, but speeds of nodes of all versions are compared: it stays. */
+/** Work units per window at speed 1. Arbitrary, but fixed: speeds are compared across node versions. */
 const REFERENCE_PIECES = 500
 
 /** Measures once in a process. Resolves to a positive number; rejects when the thread cannot be started. */

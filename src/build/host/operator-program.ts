@@ -7,11 +7,11 @@ import { join } from 'node:path'
 import { LogDecoder } from '../../wire/logs/log-record.ts'
 import type { BuildEnd, Executor } from '../executor/executor.ts'
 
-/** How long one may take. */
+/** Timeout of an operator's program. */
 export const OPERATOR_MS_MAX = 10_000
 export const OPERATOR_OUTPUT_BYTES_MAX = 4 * 1024
 
-/** Never rejects for what the program does; after `signal` it ends as `cancelled`. */
+/** Runs the program and returns its end and stdout, even if it fails. An abort ends it as `cancelled`. */
 export async function runOperatorProgram(
   executor: Executor,
   options: {
@@ -19,7 +19,7 @@ export async function runOperatorProgram(
     readonly attempt: string
     readonly path: string
     readonly env: Readonly<Record<string, string>>
-    /** Exists, is empty, and is its own. */
+    /** An existing empty directory for this run alone. */
     readonly directory: string
     readonly limitMs: number
     readonly signal: AbortSignal

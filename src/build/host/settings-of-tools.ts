@@ -5,14 +5,14 @@
 import { accessSync, constants } from 'node:fs'
 import { namesIn } from '../../io/fs/names-in.ts'
 
-/** Names in /etc: settings of several tools, of languages and formats, and of those that make packages. */
+/** Entries of /etc that configure common tools, languages, document formats and packaging tools. */
 const IN_ETC = [
   /^(?:fonts|mime\.types|papersize|sgml|xml|X11|crypto-policies)$/,
   /^(?:java.*|perl|mono|ocamlfind\.conf.*|octaverc|clang)$/,
   /^(?:asciidoc|ghostscript|groff|ImageMagick.*|texmf|chromium.*|firefox.*)$/,
   /^(?:ld\.so\.conf.*|dpkg|rpm|makepkg\.conf.*)$/,
 ]
-/** Names in directories whose other files may hold passwords: those of Maven's users, of sites with R, and more. */
+/** Safe entries of directories whose other files may hold passwords, such as Maven's or R's site settings. */
 const PARTS: Readonly<Record<string, RegExp>> = {
   '/etc/maven': /^(?:m2\.conf|logging)$/,
   '/etc/R': /^(?:Makeconf|Renviron|ldpaths|repositories)$/,

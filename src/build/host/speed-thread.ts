@@ -7,9 +7,9 @@ import { systemClock } from '../../base/clock.ts'
 
 const WINDOWS = 26
 const WINDOW_MS = 3
-/** Steps of one piece: a few µs, so that a window holds some hundreds. */
+/** Steps per work unit. A unit takes a few µs, so a window holds several hundred. */
 const STEPS = 2_048
-/** 256 KiB: more than the first cache, less than the second. */
+/** 256 KiB: larger than the L1 cache, smaller than L2. */
 const CELLS = 32 * 1024
 
 const clock = systemClock()
@@ -26,7 +26,7 @@ function piece(): void {
   }
 }
 
-/** The clock counts whole milliseconds: a window begins with a new one. */
+/** Counts the work units in one window. Starts on a tick, because the clock has millisecond resolution. */
 function countPieces(): number {
   const before = clock.nowMs()
   let startMs = before
@@ -41,5 +41,5 @@ function countPieces(): number {
 
 let best = 0
 for (let window = 0; window < WINDOWS; window += 1) best = Math.max(best, countPieces())
-// What was computed takes part, so that none of it is optimised away.
+// Use the computed values, so that the work is not optimized away.
 parentPort?.postMessage(cells.every(Number.isFinite) ? best : 0, [])

@@ -13,10 +13,10 @@ import { Hasher, type Digest } from '../../wire/core/digest.ts'
 /** The largest source that is fetched from a URL. */
 const SOURCE_BYTES_MAX = 64 * 1024 ** 3
 const CONNECT_MS = 10_000
-/** A server that is silent for so long waits until the others were asked; then it has this many times as long. */
+/** Initial idle timeout. A silent server is retried after the others, with the timeout multiplied by `LONGER`. */
 const SILENCE_MS = 10_000
 const LONGER = 4
-/** Some servers make an archive before they send it. */
+/** Maximum idle timeout. Some servers generate an archive before they send anything. */
 const SOURCE_SILENCE_MS_MAX = 300_000
 
 class Silence extends Error {}
@@ -28,15 +28,15 @@ export type FetchEnd =
   | { readonly kind: 'unreachable'; readonly message: string }
 
 /**
- * Writes the source to `path`, trying the URLs in turn, and silent servers again after the others. `mirror:///NAME`
- * stands for NAME at each mirror. `say` gets a line for people about each try.
+ * Downloads the source to `path`, trying the URLs in order and retrying silent servers last. `mirror:///NAME` stands
+ * for NAME at each mirror. `say` receives a log line for each try.
  */
 export async function fetchSource(
   { clock }: { readonly clock: Clock },
   options: {
     readonly urls: readonly string[]
     readonly mirrors: readonly string[]
-    /** Undefined where the caller checks what came. */
+    /** The expected digest. Undefined if the caller verifies the download. */
     readonly sha256: Digest | undefined
     readonly path: string
     readonly signal: AbortSignal
@@ -57,7 +57,7 @@ export async function fetchSource(
     const { url } = next
     // The log is shown to the submitter, who must not learn the password of the operator's mirror.
     const shown = URL.canParse(url) ? withoutPassword(url) : url
-    // The last URL has all the time: no other one could be asked meanwhile.
+    // The last URL gets the maximum timeout, because no alternative is waiting.
     const silenceMs = tries.length === 0 ? SOURCE_SILENCE_MS_MAX : next.silenceMs
     options.signal.throwIfAborted()
     say(`fetching ${shown}`)

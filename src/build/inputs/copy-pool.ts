@@ -8,7 +8,7 @@ import type { LaidOut } from '../../files/threads/lay-job.ts'
 
 const POOL_FILES_MAX = 500_000
 const POOL_BYTES_MAX = 16 * 1024 ** 3
-/** The copies are not hashed again, as the blobs of the store are each day. */
+/** Maximum age of a pool. Unlike the store's blobs, the copies are never re-hashed. */
 const POOL_MS_MAX = 24 * 60 * 60_000
 const BESIDE_CORE = 'beside-core'
 
@@ -30,8 +30,8 @@ export class CopyPool {
   }
 
   /**
-   * The directory for the next copies. Those beside a core that was taken from another tree (tree-cores.ts) are kept apart,
-   * so that none shares its inode with an equal file in the core.
+   * Returns the directory for new copies. Trees that reuse another tree's core (tree-cores.ts) get a separate one, so
+   * that no copy shares an inode with an identical file in the core.
    */
   open({ isBesideCore }: { readonly isBesideCore: boolean }): string {
     const nowMs = this.#deps.clock.nowMs()

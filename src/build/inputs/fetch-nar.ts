@@ -11,14 +11,14 @@ import { unpacked } from '../../store/unpacked.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 
 const CONNECT_MS = 10_000
-/** How long a cache may send nothing. */
+/** Idle timeout for a binary cache. */
 const SILENT_MS = 60_000
-/** Without a byte between them. */
+/** After this many tries, a try that receives no bytes fails the download. */
 const TRIES_MAX = 3
 
 /**
- * From its cache, or from another one that has the same. Throws what was wrong first: MESH0504 for a cache that does not
- * send it, MESH0502 for one that sends something else.
+ * Downloads a NAR from its cache, falling back to the other caches. Throws the first cache's error: MESH0504 if the NAR
+ * is unavailable, MESH0502 if its content is wrong.
  */
 export async function fetchNar(
   store: BlobStore,
@@ -35,7 +35,7 @@ export async function fetchNar(
       try {
         return await fetchFrom(store, other, signal)
       } catch {
-        signal.throwIfAborted() // the next one may do better
+        signal.throwIfAborted() // try the next cache
       }
     }
     throw error
@@ -90,7 +90,7 @@ async function fetchFrom(
   }
 }
 
-/** The body, which goes on where it was when the connection broke. */
+/** Streams the response body, and resumes it if the connection breaks. */
 async function* resumed(
   url: string,
   options: { readonly dispatcher: Dispatcher; readonly signal: AbortSignal },
@@ -105,7 +105,7 @@ async function* resumed(
         await body.dump()
         throw new MeshError('MESH0504', `${url}: HTTP status ${statusCode}`)
       }
-      // A server may not know ranges.
+      // The server may ignore the Range header.
       let skip = statusCode === 200 ? at : 0
       for await (const piece of body as AsyncIterable<Uint8Array>) {
         const rest = piece.subarray(skip)

@@ -32,7 +32,7 @@ interface Deps {
 const isPublicFile = (stat: Stats, { size }: BlobRef): boolean =>
   stat.isFile() && stat.size === size && (stat.mode & 0o444) === 0o444
 
-/** Undefined where builds do not see this machine's /usr, as on NixOS. */
+/** Returns the function that copies inputs from /usr, or undefined if builds do not see it, as on NixOS. */
 export function hostCopier(deps: Deps): CopyLocal | undefined {
   if (!hostMounts().some(({ kind, from }) => kind === 'dir' && from === '/usr')) return undefined
   const copies = new HostCopies(deps, '/usr')
@@ -42,7 +42,7 @@ export function hostCopier(deps: Deps): CopyLocal | undefined {
 export class HostCopies {
   readonly #deps: Deps
   readonly #usr: string
-  /** Jobs that start together need the same compiler. */
+  /** Copies in progress, shared because jobs that start together often need the same compiler. */
   readonly #running = new Map<Digest, Promise<void>>()
 
   /** `usr` is the real path of the directory that builds see as /usr. */
@@ -72,7 +72,7 @@ export class HostCopies {
     })
   }
 
-  /** The device of a directory that everybody can reach from /usr without crossing a link or entering another file system. */
+  /** Returns the directory's device if all users can reach it from /usr without crossing a symlink or a mount. */
   #publicDevice(
     path: string,
     known: Map<string, Promise<number | undefined>>,

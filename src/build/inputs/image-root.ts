@@ -9,7 +9,7 @@ import type { Emulator, ImageRoot } from '../executor/executor-protocol.ts'
 import { QEMU_FORMATS } from '../probe/emulators.ts'
 import type { Runnable } from '../probe/systems.ts'
 
-/** One environment for each system whose images can be entered. Nothing of a userland is in them. */
+/** Returns one image environment per runnable system. They do not depend on the host's userland. */
 export function imageEnvironments(runnable: readonly Runnable[]): Environment[] {
   const native = runnable.find(({ how }) => how === 'native')?.system
   return runnable.map(({ system, how }) => ({
@@ -23,7 +23,7 @@ export function imageEnvironments(runnable: readonly Runnable[]): Environment[] 
   }))
 }
 
-/** `layers`: directories of this host, the uppermost first. */
+/** Describes a build's root file system. `layers` are host directories, topmost first. */
 export function imageRoot(layers: readonly string[], runnable: Runnable): ImageRoot {
   const emulator = emulatorOf(runnable)
   return {
@@ -33,7 +33,7 @@ export function imageRoot(layers: readonly string[], runnable: Runnable): ImageR
   }
 }
 
-/** What the sandbox has to make known itself; undefined where nothing, or where the kernel knows it for all. */
+/** Returns the emulator that the sandbox must register; undefined if none is needed or it is registered globally. */
 function emulatorOf({ system, registration, interpreter }: Runnable): Emulator | undefined {
   const format = QEMU_FORMATS.get(system)
   if (registration === undefined || interpreter === undefined || format === undefined)

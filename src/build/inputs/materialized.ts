@@ -39,40 +39,40 @@ import {
 } from './tree-patch.ts'
 import { TreeTwins } from './tree-twins.ts'
 
-/** Names in all kept trees together, and bytes that their links hold on the disk. */
+/** Limits of the tree cache: total entries, and total bytes that their hard links keep on disk. */
 const KEPT_ENTRIES_MAX = 2_000_000
 const KEPT_BYTES_MAX = 64 * 1024 ** 3
 /** How long a tree is used for new builds. Its files were hashed when the tree was made, or up to a day before. */
 const TREE_BELIEVED_MS = 24 * 60 * 60_000
-/** Other work gets its turn after this many paths were looked up: about 1 ms. */
+/** Number of path lookups (about 1 ms) before yielding to the event loop. */
 const PATHS_PER_TURN = 256
-/** Directories that one job makes, and bytes of their listings. */
+/** Batch limits of one worker thread job: number of directories, and bytes of their listings. */
 const DIRECTORIES_PER_JOB = 32
 const LISTING_BYTES_PER_JOB = 128 * 1024
-/** Listings of about a hundred names: linking them on this thread costs less than the messages to another one. */
+/** Listings up to this size (about 100 names) are linked on the main thread, which is cheaper than messaging. */
 const LINKED_HERE_BYTES_MAX = 8 * 1024
-/** The same for a writable tree, whose files may have to be copied. */
+/** Maximum bytes of a writable tree's files to copy on the main thread. */
 const COPIED_HERE_BYTES_MAX = 256 * 1024
-/** A name has some 70 bytes of a listing, and takes as long to link as 8 KiB to hash. */
+/** Converts listing size to work: a name takes about 70 bytes, and linking it costs as much as hashing 8 KiB. */
 const BYTES_PER_LISTING_BYTE = 128
-/** Of one tree: while one asks for paths, each thread has another. */
+/** Concurrent thread jobs per tree: enough to keep each thread busy while one job waits for paths. */
 const JOBS_AT_ONCE = 4
-/** Unused trees whose cores are compared with a new tree, the newest ones. */
+/** Number of most recent unused trees that are considered for reuse by a new tree. */
 const DONORS_MAX = 8
-/** Layers and writable trees that may be patched, and the names in each. */
+/** Maximum number of patchable trees, and of entries in each. */
 const PATCHABLE_MAX = 256
 const PATCHABLE_ENTRIES_MAX = 5_000
-/** A patch blocks the main thread: some 10 ms at this size. */
+/** Maximum changes in a patch. At this size a patch blocks the main thread for about 10 ms. */
 const CHANGES_MAX = 512
-/** Like the store's files: a build must not see when its inputs came. */
+/** Fixed mtime, as in the store, so that a build cannot see when its inputs arrived. */
 const FILE_TIME_SECONDS = 1
 /** The time in writable trees, 1980-01-02: zip archives cannot hold an earlier one. */
 const WRITABLE_TIME_SECONDS = 315_619_200
 
-/** A new file, sharing its bytes where the file system can. */
+/** Flags to copy to a new file, with a reflink if the file system supports it. */
 const CLONE = constants.COPYFILE_EXCL | constants.COPYFILE_FICLONE
 
-/** A symbolic link has no bytes to mount: the executor makes it itself out of its target. */
+/** A file or directory. Symlinks cannot be mounted, so the executor creates them itself. */
 type MountableEntry = Exclude<Entry, { kind: 'symlink' }>
 
 type DirEntry = Extract<Entry, { kind: 'dir' }>
@@ -81,7 +81,7 @@ type DirEntry = Extract<Entry, { kind: 'dir' }>
  * may be patched into a similar one.
  */
 type Linked = 'link' | 'object' | 'layer'
-/** `writable` trees have links too, to copies, and may be patched as well. */
+/** How a tree is materialized. A `writable` tree has hard links to copies, and may be patched like a `layer`. */
 type How = Linked | 'writable' | 'copy'
 
 interface TreesOptions {
@@ -95,29 +95,26 @@ interface TreesOptions {
 interface Materialised {
   /** A read-only file, or a directory of hard links: only to be mounted read-only. */
   readonly path: string
-  /** The path may go away from now on. Idempotent. */
+  /** Allows the path to be removed. Idempotent. */
   release(): void
 }
 
 export interface MaterializedTrees extends AsyncDisposable {
-  /** Everything must be in the store. Throws MESH0501 for what is not, MESH0503 for a full disk. */
+  /** Materializes an entry. Throws MESH0501 if a blob is not in the store, and MESH0503 if the disk is full. */
   acquire(entry: MountableEntry, how?: Linked): Promise<Materialised>
   /** Whether `acquireWritable` may be called. */
   readonly hasWritable: boolean
   /** Like `acquire`, with files that belong to the build and have writable modes: only to be the lower layer of an overlay. */
   acquireWritable(entry: DirEntry): Promise<Materialised>
-  /** Removes all that nobody uses: their links keep evicted blobs on the disk. */
+  /** Removes all unused trees, whose hard links keep evicted blobs on disk. */
   trim(): Promise<void>
-  /**
-   * To be called when a blob of the store was damaged: existing trees may have a link to it and are not given to new
-   * builds.
-   */
+  /** Invalidates all cached trees. Call when the store finds a corrupt blob, which they may link to. */
   distrust(): void
-  /** Real copies at `path`, which must not exist; for builds without a sandbox. After a failure the caller removes what there is. */
+  /** Copies the entry to the new path `path`, for unsandboxed builds. On failure the caller cleans up. */
   copyOut(entry: Entry, path: string): Promise<void>
 }
 
-/** Takes `directory` for itself, and empties it. It is on the file system of the store, for hard links. */
+/** Opens the tree cache in `directory` and empties it. Hard links require it to be on the store's file system. */
 export async function openMaterialized(
   deps: TreesDeps,
   options: TreesOptions,
@@ -139,7 +136,7 @@ interface KeptTree {
   readonly madeAtMs: number
   readonly entryCount: number
   readonly bytes: number
-  /** Only writable trees have any. */
+  /** Large subdirectories that a new tree may take over (tree-cores.ts). Empty unless the tree is writable. */
   readonly cores: readonly Subtree[]
   useCount: number
 }
@@ -167,7 +164,7 @@ class Trees implements MaterializedTrees {
   readonly #bytesMax: number
   readonly #writableBy: TreesOptions['writableBy']
   readonly #pool: CopyPool
-  /** By `keyOf`; least recently used first. */
+  /** Cached trees by `keyOf`, least recently used first. */
   readonly #kept = new Map<string, KeptTree>()
   /** The trees that have a core, oldest first. */
   readonly #withCores = new Map<string, KeptTree>()
@@ -200,7 +197,7 @@ class Trees implements MaterializedTrees {
 
   async clear(): Promise<void> {
     await mkdir(this.#directory, { recursive: true, mode: 0o755 })
-    // What an earlier process left goes in the background: it may be a million links.
+    // Remove the previous process's trees in the background: they may have a million links.
     const stale = join(this.#directory, 'stale')
     if (!(await isGone(stale))) await runJob(this.#workers, 'remove-tree', stale)
     const left: string[] = []
@@ -238,7 +235,7 @@ class Trees implements MaterializedTrees {
     }
     // A layer that is needed twice, such as a toolchain, will be needed again.
     this.#patchable.delete(key)
-    // Again when it was evicted between its making and our turn.
+    // Loop, because the new tree may be evicted before this call resumes.
     while (tree === undefined || this.#kept.get(key) !== tree) tree = await this.#make(entry, how)
     tree.useCount++
     this.#kept.delete(key)
@@ -270,7 +267,7 @@ class Trees implements MaterializedTrees {
   async #makeTree(entry: DirEntry, how: How): Promise<KeptTree> {
     const key = keyOf(entry, how)
     const temporary = this.#newTemporary()
-    // The path is new each time: a tree that is no longer given out may still be in use.
+    // Use a unique path, because an invalidated tree with the same key may still be in use.
     const path = join(this.#directory, 'tree', `${key}.${this.#temporaries}`)
     const nowMs = this.#clock.nowMs()
     const distrustCount = this.#distrustCount
@@ -343,7 +340,7 @@ class Trees implements MaterializedTrees {
     return undefined
   }
 
-  /** The smallest patch first. */
+  /** Returns the patches that would turn unused trees into `entry`, smallest first. */
   async #patchesTo(
     entry: DirEntry,
     how: How,
@@ -389,7 +386,7 @@ class Trees implements MaterializedTrees {
     return undefined
   }
 
-  /** The directory and all that is in it, level by level. After a failure the caller removes what there is. */
+  /** Materializes a directory breadth-first. On failure the caller cleans up. */
   async #lay(ref: BlobRef, path: string, how: How, donor?: Donor): Promise<LaidTree> {
     mkdirSync(path, { mode: 0o700 })
     const sum = { entryCount: donor?.core.entryCount ?? 0, bytes: donor?.core.bytes ?? 0 }
@@ -462,7 +459,7 @@ class Trees implements MaterializedTrees {
       this.#pool.added(step.result.pooled)
       return step.result
     } catch (error) {
-      // One that is gone although it was there twice: somebody evicts as fast as we ask.
+      // ENOENT means that a blob was evicted twice between its lookup and its use.
       throw hasCode(error, 'ENOENT') ? new MeshError('MESH0501', messageOf(error)) : error
     } finally {
       await job.stop()
@@ -513,7 +510,7 @@ class Trees implements MaterializedTrees {
     return this.#removing
   }
 
-  /** Removes unused trees, least recently used first, while there are more. */
+  /** Evicts unused trees, least recently used first, until the cache is within `max`. */
   #evict(max = { entries: this.#entriesMax, bytes: this.#bytesMax }): void {
     for (const [key, tree] of this.#kept) {
       if (this.#entryCount <= max.entries && this.#bytes <= max.bytes) return
@@ -527,7 +524,7 @@ class Trees implements MaterializedTrees {
     for (const [key, tree] of this.#kept) this.#forget(key, tree)
   }
 
-  /** New builds do not get this tree any more; builds that use it keep it. */
+  /** Drops a tree from the cache. It stays on disk while builds use it. */
   #forget(key: string, tree: KeptTree): void {
     this.#unlist(key, tree)
     this.#removeUnused(tree)
@@ -551,7 +548,7 @@ class Trees implements MaterializedTrees {
     this.#remove(temporary)
   }
 
-  /** One after the other, so that removing never takes all threads. */
+  /** Queues a removal. Removals run one at a time, so that they never occupy all threads. */
   #remove(path: string): void {
     this.#removing = this.#removing
       .then(() => runJob(this.#workers, 'remove-tree', path))
@@ -587,7 +584,7 @@ const bytesOf = (files: readonly FileEntry[]): number =>
 const fileBytesOf = (directories: readonly LaidDirectory[]): number =>
   bytesOf(directories.flatMap(({ tree }) => filesOf(decodeTree(tree))))
 
-/** Removes an empty directory; false where there is one that is not empty. */
+/** Removes `path` if it is an empty directory. Returns false if it still exists. */
 async function isGone(path: string): Promise<boolean> {
   try {
     await rmdir(path)

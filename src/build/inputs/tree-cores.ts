@@ -5,11 +5,11 @@
 import { dirname } from 'node:path'
 import type { Digest } from '../../wire/core/digest.ts'
 
-/** Fewer names are linked in some milliseconds. */
+/** Minimum number of entries in a core. Fewer can be linked in milliseconds. */
 const CORE_ENTRIES_MIN = 1_000
 
 export interface Subtree {
-  /** Below the top of its tree, which is `.` itself. */
+  /** Path relative to the tree's root, which is `.`. */
   readonly path: string
   readonly digest: Digest
   entryCount: number
@@ -20,8 +20,8 @@ export const isCoreOf = (tree: { readonly entryCount: number }, { entryCount }: 
   entryCount >= CORE_ENTRIES_MIN && entryCount * 2 > tree.entryCount
 
 /**
- * The cores of a tree, outer ones first. `directories` has parents before their children, each with the counts of its own
- * names; those of its subdirectories are added here.
+ * Returns the cores of a tree, outermost first. `directories` lists parents before children, with counts of their
+ * direct entries; this function makes the counts cumulative.
  */
 export function coresOf(directories: readonly Subtree[]): Subtree[] {
   const [top, ...below] = directories

@@ -25,7 +25,7 @@ const LISTING_BYTES_MAX = 80 * 1024
 type Listing = ReadonlyMap<string, Entry>
 
 interface Change {
-  /** From the top of the tree, with a leading slash. */
+  /** Path from the tree's root, with a leading slash. */
   readonly path: string
   readonly entry: Entry
 }
@@ -56,7 +56,7 @@ export class TreeDiffs {
     this.#store = store
   }
 
-  /** Undefined if there are more than `changesMax` changes, or a listing is not available. */
+  /** Diffs two trees. Returns undefined if there are more than `changesMax` changes, or a listing is unavailable. */
   async between(old: BlobRef, wanted: BlobRef, changesMax: number): Promise<Patch | undefined> {
     const patch: Patch = { removed: [], added: [] }
     const pairs: Pair[] = [{ path: '', depth: 0, from: old, to: wanted }]
@@ -96,8 +96,8 @@ export class TreeDiffs {
 }
 
 /**
- * Removes the old names, and returns each changed directory with a listing of its new ones. Laying those out completes the
- * patch, and restores the times of the directories. A new directory comes after its parent.
+ * Deletes the removed entries, and returns each changed directory with a listing of its added entries, new directories
+ * after their parents. Materializing these completes the patch and restores the directories' mtimes.
  */
 export function beginPatch(top: string, { removed, added }: Patch): LaidDirectory[] {
   const changed = new Map<string, TreeEntry[]>()

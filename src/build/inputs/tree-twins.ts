@@ -1,9 +1,9 @@
-/** Tracks the equal files of one tree through its patches, so that no two of them come to share an inode. */
+/** Tracks identical files in a tree across patches, so that no two of them share an inode. */
 import { EqualFiles } from '../../files/equal-files.ts'
 import type { FileEntry } from '../../files/threads/lay-job.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 
-/** Together well below the limit at which `EqualFiles` stops asking for copies. */
+/** Limits on copies of duplicate files, well below those at which `EqualFiles` stops requiring copies. */
 const TWIN_COPIES_MAX = { count: 4_096, bytes: 16 * 1024 * 1024 }
 
 export class TreeTwins {
@@ -11,7 +11,7 @@ export class TreeTwins {
   readonly #digests = new Set<Digest>()
   readonly #copies = { count: 0, bytes: 0 }
 
-  /** To be asked for each file that is added to the tree. */
+  /** Registers a file that is added to the tree. Returns true if it must be copied instead of linked. */
   needsCopy(file: FileEntry): boolean {
     if (!this.#equal.needsCopy(file)) return false
     this.#digests.add(file.digest)
@@ -20,7 +20,7 @@ export class TreeTwins {
     return true
   }
 
-  /** Contents that had two names stay known, since the other name may be the link. */
+  /** Unregisters files. Duplicated contents stay registered, because the remaining file may be the hard link. */
   remove(files: readonly FileEntry[]): void {
     const single = files.filter(({ digest }) => !this.#digests.has(digest))
     this.#equal.remove(single)

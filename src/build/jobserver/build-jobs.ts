@@ -22,11 +22,11 @@ import { CpuUse } from './cpu-use.ts'
 import { MakeProbe, type RunTrial } from './make-probe.ts'
 import { Overuse } from './overuse.ts'
 
-/** Where a sealed build sees its control directory. */
+/** Path of the control directory inside the sandbox. */
 const CONTROL_AT = `/build/${CONTROL}`
 /**
- * Descriptors for make 4.2 and 4.3: far from those that scripts use themselves, but below the 1024 that it
- * can select. What shell scripts start can be given only such with one digit.
+ * Jobserver descriptors for make 4.2 and 4.3: above those that scripts use, and below select's limit of 1024. A
+ * launcher that is a shell script can pass only single-digit descriptors.
  */
 export const DESCRIPTORS = [198, 199] as const
 export const SCRIPT_DESCRIPTORS = [8, 9] as const
@@ -36,22 +36,22 @@ export interface BuildJobsDeps {
   readonly clock: Clock
   readonly random: Random
   readonly pipes: PipePool
-  /** Whom sealed builds run as. */
+  /** The user that hermetic builds run as. */
   readonly owner: { readonly uid: number; readonly gid: number }
   readonly runTrial: RunTrial
-  /** Has the control directories of sealed builds. */
+  /** Parent of the control directories of hermetic builds. */
   readonly directory: string
   readonly onError: (error: unknown) => void
 }
 
-/** A control directory between two builds. `jobs` is the number in its file. */
+/** An idle control directory and its jobserver. `jobs` is the current content of its jobs file. */
 interface Spare {
   readonly server: Jobserver
   readonly directory: string
   readonly jobs: number
 }
 
-/** The jobserver of a build that runs. `end` is given the number that the build was told last. */
+/** The jobserver of a running build. `end` takes the build's final job count. */
 interface Served {
   readonly server: Jobserver
   /** The control directory, on the host. */
@@ -66,7 +66,7 @@ export class BuildJobs implements AsyncDisposable {
   readonly #pool: TokenPool
   readonly #probe = new MakeProbe()
   readonly #spares: Spares<Spare>
-  /** Whom sealed builds run as, where that is not who we are. */
+  /** The user that hermetic builds run as; undefined if that is this process's user. */
   readonly #owner: BuildJobsDeps['owner'] | undefined
   #madeCount = 0
 
@@ -78,8 +78,8 @@ export class BuildJobs implements AsyncDisposable {
   }
 
   /**
-   * Makes the control directory of a build whose other directories are made. `descriptors` are those that it will
-   * inherit where it has to.
+   * Sets up a build's control directory and jobserver; its other directories must exist. `descriptors` are used if its
+   * make needs inherited descriptors.
    */
   async open(
     spec: BuildSpec,
@@ -108,8 +108,8 @@ export class BuildJobs implements AsyncDisposable {
   }
 
   /**
-   * A plain build sees its jobserver by a path of the host. That of its control directory may be too long for a socket,
-   * or hold what make takes for the end of a word.
+   * Opens the jobserver of an unsandboxed build. Uses a temporary directory if the control directory's path is too long
+   * for a socket, or has characters that make treats as separators.
    */
   async #plain(build: ServedBuild): Promise<Served> {
     writeJobsFile(build.directory, build.jobs)
@@ -168,11 +168,11 @@ async function discard({
 /** The parts of a `JobControl` that are needed to start the process of a build. */
 export type StartControl = Pick<JobControl, 'directory' | 'env' | 'inherited'>
 
-/** Of one build, from before its start until no process of it is alive. */
+/** The jobserver and CPU monitoring of one build, from before its start until all its processes have exited. */
 export class JobControl {
-  /** To be set where the derivation does not set it. */
+  /** Default environment variables, which the derivation's own override. */
   readonly env: Readonly<Record<string, string>>
-  /** The FIFO, as the build sees it, that has to be open in it at the descriptors given; undefined: none. */
+  /** The build's path of the FIFO that must be opened on the inherited descriptors, if it needs them. */
   readonly inherited: string | undefined
   readonly #clock: Clock
   readonly #served: Served
@@ -193,7 +193,7 @@ export class JobControl {
     this.#clock = clock
     this.#served = parts.served
     this.#jobs = parts.jobs
-    // Its name in nixpkgs and Guix: what their builders begin with. It does not change later.
+    // Builders of nixpkgs and Guix read their job count from NIX_BUILD_CORES. It cannot be updated later.
     this.env = { ...parts.env, NIX_BUILD_CORES: String(parts.jobs) }
     this.inherited = parts.inherited
   }
@@ -208,10 +208,7 @@ export class JobControl {
     this.#served.server.setJobs(jobs)
   }
 
-  /**
-   * To be called when the first process of the build runs. `note` writes a line into the log of the build, `cpuMs`
-   * gives the processor time that its control group has counted.
-   */
+  /** Starts monitoring the build's first process. `note` writes to the build log; `cpuMs` reads its cgroup's CPU time. */
   begun(
     pid: number,
     { note, cpuMs }: { note: (line: string) => void; cpuMs: () => number | undefined },
@@ -222,14 +219,14 @@ export class JobControl {
     const look = (): void => {
       const busy = this.busy()
       const much = busy === undefined ? undefined : this.#overuse.look(busy, this.#jobs)
-      // It is told once.
+      // Report overuse only once.
       if (much === undefined) this.#timer = this.#clock.setTimer(LOOK_MS, look)
       else note(overuseNote(much, this.#jobs))
     }
     this.#timer = this.#clock.setTimer(LOOK_MS, look)
   }
 
-  /** Processors that it keeps busy, or would if there were more. */
+  /** Returns the number of CPUs that the build uses, or would use if enough were free. */
   busy(): number | undefined {
     const seen = this.#use?.read()
     return seen === undefined ? undefined : Math.max(seen.cpus, seen.runnable)

@@ -6,16 +6,16 @@ import type { Clock } from '../../base/clock.ts'
 import { TICKS_PER_SECOND } from '../../proc/process-stat.ts'
 import { statsOfTree } from '../../proc/process-tree.ts'
 
-/** Processes of one build that are looked at; a build with more appears less busy than it is. */
+/** Maximum number of processes sampled per build. A build with more appears less busy than it is. */
 const PROCESSES_MAX = 512
 const TICK_MS = 1000 / TICKS_PER_SECOND
-/** Over a shorter time the count of ticks says nothing. */
+/** Minimum sampling interval. CPU ticks are too coarse for shorter ones. */
 const WINDOW_MS_MIN = 100
 
 export interface Busy {
-  /** Processor time per time, since the last look. */
+  /** Average number of CPUs used since the previous sample. */
   readonly cpus: number
-  /** Processes that run, or could. */
+  /** Number of running or runnable processes. */
   readonly runnable: number
 }
 
@@ -26,22 +26,19 @@ export class CpuUse {
   #last: { readonly atMs: number; readonly usedMs: number } | undefined
   #busy: Busy | undefined
 
-  /**
-   * Measures `pid` and all processes below it. `countedMs` gives the processor time of all of them where a control
-   * group counts it.
-   */
+  /** Measures `pid` and its descendants. `countedMs` returns their total CPU time if a cgroup accounts for it. */
   constructor(clock: Clock, pid: number, countedMs: () => number | undefined = () => undefined) {
     this.#clock = clock
     this.#pid = pid
     this.#countedMs = countedMs
   }
 
-  /** The build begins now, and has used nothing: the first look tells what it has used since. */
+  /** Sets a zero baseline for a build that is just starting, so that the first `read` has a result. */
   begin(): void {
     this.#last = { atMs: this.#clock.nowMs(), usedMs: 0 }
   }
 
-  /** Undefined at the first look of a build that runs already. Costs some 30 µs per process. */
+  /** Samples CPU use, at about 30 µs per process. The first call returns undefined unless `begin` was called. */
   read(): Busy | undefined {
     const atMs = this.#clock.nowMs()
     const last = this.#last

@@ -4,18 +4,17 @@ import type { BuildSpec } from '../executor/executor-protocol.ts'
 import { BUILD_PATH } from '../../wire/jobs/action.ts'
 import { makeStyleOf, type MakeStyle } from '../../jobserver/make-style.ts'
 
-/** Environments remembered; when full, it starts anew. */
+/** Maximum number of environments whose probe result is cached. */
 const KNOWN_MAX = 256
 const PROBE_MS = 10_000
 const PROBE_LOG_BYTES = 64 * 1024
 
-/** How a trial ended. */
 export type TrialEnd =
   | { readonly kind: 'exited'; readonly code: number; readonly stdout: string }
   | { readonly kind: 'absent' }
   | { readonly kind: 'failed' }
 
-/** Runs a specification that lacks only its names, in a directory of its own. */
+/** Runs a probe as a build, with a generated attempt ID and directory. */
 export type RunTrial = (spec: Omit<BuildSpec, 'attempt' | 'directory'>) => Promise<TrialEnd>
 
 export class MakeProbe {
@@ -40,13 +39,13 @@ export class MakeProbe {
     })
     if (end.kind === 'absent') return makeStyleOf(undefined)
     if (end.kind === 'exited') return makeStyleOf(end.code === 0 ? end.stdout : '')
-    // It could not be asked: the next build asks again, and this one is told of nothing.
+    // The probe failed. This build gets no jobserver flags for make, and the next build probes again.
     this.#known.delete(key)
     return 'none'
   }
 }
 
-/** What decides which make is found, and nothing else: what differs here is probed anew. */
+/** Returns the probe's spec. It is also the cache key, so it has only the fields that decide which make is found. */
 function trialOf(spec: BuildSpec): Omit<BuildSpec, 'attempt' | 'directory'> {
   const path = spec.env['PATH'] ?? BUILD_PATH
   const searched = path.split(':').filter((directory) => directory.startsWith('/build/'))
@@ -56,7 +55,7 @@ function trialOf(spec: BuildSpec): Omit<BuildSpec, 'attempt' | 'directory'> {
     argv: ['make', '--version'],
     env: { PATH: path, LC_ALL: 'C' },
     cwd: '/build/work',
-    // Tools that come as inputs; the others say nothing of make.
+    // Only inputs on the PATH can provide make.
     inputs: spec.inputs.filter(
       ({ path: input }) =>
         !input.startsWith('/build/work/') &&

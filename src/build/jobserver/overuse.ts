@@ -3,9 +3,9 @@
  * jobserver. Pure. The overuse has to last, since peaks are normal (a pipe of two programs counts as two).
  */
 
-/** Looks in a row that must all be over. */
+/** Number of consecutive samples that must exceed the limit. */
 const LOOKS = 3
-/** Allowed beside the number: a quarter of it, and at least this. */
+/** Minimum tolerated excess, in CPUs. The tolerance is a quarter of the job count if that is larger. */
 const SLACK = 1.25
 
 export class Overuse {
@@ -13,7 +13,7 @@ export class Overuse {
   #least = Number.POSITIVE_INFINITY
   #isTold = false
 
-  /** Processors that it kept busy at least, once that has been too much for long; then never again. */
+  /** Adds a sample. The first time overuse has lasted `LOOKS` samples, returns their minimum; otherwise undefined. */
   look(busy: number, jobs: number): number | undefined {
     if (busy <= jobs + Math.max(SLACK, jobs / 4)) {
       this.#looks = 0

@@ -7,7 +7,7 @@ import type { BuildOutcome } from '../executor/executor.ts'
 import { RunningBuild, type BuildDeps } from '../running/running-build.ts'
 import type { RunTrial, TrialEnd } from './make-probe.ts'
 
-/** In temporary directories below `directory`, which is that of the sandbox. */
+/** Returns a function that runs probes in temporary subdirectories of `directory`. */
 export function trialRunner(deps: BuildDeps, directory: string): RunTrial {
   return async (spec) => {
     const attempt = await mkdtemp(join(directory, 'trial-'))
@@ -24,7 +24,7 @@ export function trialRunner(deps: BuildDeps, directory: string): RunTrial {
   }
 }
 
-/** `directory` has the log of the trial. */
+/** Converts a probe's outcome, reading its stdout from the log in `directory`. */
 export async function trialEndOf(
   { end, logBytes }: BuildOutcome,
   directory: string,

@@ -16,8 +16,8 @@ import {
 const READ_BYTES = 256 * 1024
 
 /**
- * Appends `line` as a record of mesh, after the last whole record, and makes the file where there is none.
- * Resolves to its size. With `isWhole` the file is known to end with a record and is not read.
+ * Appends `line` to the log's `mesh` stream, creating the file if needed, and returns the new size. First truncates a
+ * torn last record, unless `isWhole` says that there is none.
  */
 export async function closeLog(
   path: string,
@@ -36,19 +36,19 @@ export async function closeLog(
   return (await file.stat()).size
 }
 
-/** Bytes of the whole records at the beginning; all that follows was torn. */
+/** Returns the length of the prefix that consists of complete records. */
 async function wholeBytes(file: FileHandle): Promise<number> {
   const buffer = Buffer.allocUnsafe(READ_BYTES)
   for (let whole = 0; ;) {
     const { bytesRead } = await file.read(buffer, 0, READ_BYTES, whole)
-    // A disk that was full may have left anything there.
+    // A full disk may have left garbage in the file.
     const bytes = wholeRecordBytes(buffer.subarray(0, bytesRead)) ?? 0
     if (bytes === 0) return whole
     whole += bytes
   }
 }
 
-/** What a failure tells of its log: the last bytes of stdout and stderr, without what cannot be text. */
+/** Returns the last `tailBytes` of stdout and stderr for a failure report, without NULs and invalid UTF-8. */
 export async function tailOf(path: string, tailBytes: number): Promise<string> {
   const kept: Uint8Array[] = []
   let file: FileHandle
@@ -69,8 +69,8 @@ export async function tailOf(path: string, tailBytes: number): Promise<string> {
 }
 
 /**
- * The records that hold the last `tailBytes` of what was printed. Records lead from one to the next, from
- * the front alone: their heads are looked at, and what is not wanted is passed over.
+ * Yields the records that hold the last `tailBytes` of output. Records can only be walked forwards, so the headers of
+ * all earlier ones are scanned.
  */
 async function* lastRecords(file: FileHandle, tailBytes: number) {
   const buffer = Buffer.allocUnsafe(READ_BYTES)
@@ -84,9 +84,9 @@ async function* lastRecords(file: FileHandle, tailBytes: number) {
   }
 }
 
-/** Where the record begins from which on at least `tailBytes` were printed; 0 where all is less. */
+/** Returns the offset of the record in which the last `tailBytes` of output begin, or 0 for a shorter log. */
 async function startOfTail(file: FileHandle, tailBytes: number, buffer: Buffer): Promise<number> {
-  /** The last records, from the one sought on, with what was printed before each. */
+  /** Sliding window of the latest records, each with the number of output bytes before it. */
   const last: { readonly position: number; readonly printedBytes: number }[] = []
   let printedBytes = 0
   for (let position = 0; ;) {
@@ -102,7 +102,7 @@ async function startOfTail(file: FileHandle, tailBytes: number, buffer: Buffer):
       at += LOG_RECORD_HEAD_BYTES + lengthBytes
     }
     if (at === 0) return last[0]?.position ?? 0
-    // The next one may begin far behind what was read.
+    // The next record may start far beyond the end of the buffer.
     position += at
   }
 }

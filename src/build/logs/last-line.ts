@@ -2,10 +2,10 @@
 import { cidOf } from '../../wire/core/digest.ts'
 import type { AttemptOutcome } from '../../wire/work/work-messages.ts'
 
-/** One line without its line feed; undefined for success. `reason` is why somebody gave the attempt up. */
+/** Returns the line without a newline, or undefined on success. `reason` is why the attempt was cancelled. */
 export function lastLine(outcome: AttemptOutcome, reason?: string): string | undefined {
   const text = textOf(outcome, reason)
-  // Messages quote what builds and disks say.
+  // Messages may quote multi-line text from builds and file system errors.
   return text?.replaceAll(/\s*[\r\n]+\s*/g, '; ').slice(0, LINE_CHARS_MAX)
 }
 

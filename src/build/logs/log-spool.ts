@@ -27,7 +27,7 @@ export class LogSpool {
     this.#onGrowth = onGrowth
   }
 
-  /** Makes the file, which must not exist. */
+  /** Creates the file, which must not exist. */
   static async open(
     path: string,
     options: { elapsedMs: () => number; onGrowth: (sizeBytes: number) => void },
@@ -35,15 +35,13 @@ export class LogSpool {
     return new LogSpool(await open(path, 'wx', 0o600), options.elapsedMs, options.onGrowth)
   }
 
-  /** Bytes in the file. */
   get sizeBytes(): number {
     return this.#written
   }
 
   /**
-   * Appends pieces of output, at most up to `sizeBytesMax` of the file; false when not all of them fitted.
-   * Resolves when they are written, so that a reader that waits is slowed to the disk. A failed write fails this
-   * call and all later ones with its error.
+   * Appends output until the file reaches `sizeBytesMax`; returns false if some did not fit. Resolves after the write,
+   * which provides backpressure. A write error fails this call and all later ones.
    */
   async append(
     pieces: readonly LogPiece[],
@@ -73,7 +71,7 @@ export class LogSpool {
 
   async #write(bytes: Uint8Array): Promise<void> {
     if (bytes.byteLength === 0) return
-    await this.#file.writeFile(bytes) // goes on after short writes, at the current position
+    await this.#file.writeFile(bytes) // writes at the current position, and retries short writes
     this.#written += bytes.byteLength
     this.#onGrowth(this.#written)
   }

@@ -1,8 +1,8 @@
 /**
- * Finds out whether an ordinary process may make namespaces, other roots and overlays on this machine.
+ * Probes whether this process can create namespaces, chroots and overlays.
  *
- * Each is tried, for itself: kernels, containers and security modules forbid things in too many ways to
- * conclude anything. What does not work is told with its exact error.
+ * Each is tried separately, because kernels, containers and security modules restrict them in too many ways to infer
+ * the result. Failures are reported with their exact error.
  */
 import { mkdir, mkdtemp, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
@@ -18,15 +18,14 @@ type Namespace = (typeof NAMESPACES)[number]
 
 export interface Abilities {
   readonly namespaces: Readonly<Record<Namespace, Ability>>
-  /** To enter another root directory. */
   readonly chroot: Ability
-  /** A writable layer over a directory that stays as it is: as root, and in a user namespace. */
+  /** Whether overlayfs can be mounted as root, and in a user namespace. */
   readonly overlay: { readonly asRoot: Ability; readonly inUserNamespace: Ability }
 }
 
 const isRoot = (): boolean => process.geteuid?.() === 0
 
-/** `directory` is where trials may make files; made and removed by the probe. */
+/** Runs all probes in a temporary subdirectory of `directory`. */
 export async function probeAbilities({ directory = tmpdir() } = {}): Promise<Abilities> {
   const own = await mkdtemp(join(directory, 'mesh-abilities-'))
   try {
@@ -63,7 +62,7 @@ function complete(found: Partial<Record<Namespace, Ability>>): Record<Namespace,
   }
 }
 
-/** As whoever this is: root has no need of a user namespace for the others. */
+/** Tries to create a namespace. Users other than root do so inside a new user namespace. */
 async function tryNamespace(name: Namespace): Promise<Ability> {
   const flags = [
     ...(name === 'user' || !isRoot() ? ['--user', '--map-root-user'] : []),
@@ -92,14 +91,14 @@ async function tryChroot(own: string): Promise<Ability> {
   return abilityOf(await tryProgram(program, args), TRIAL_EXIT, how)
 }
 
-/** A file is written above, and must be seen above and not below. */
+/** Script that writes a file in an overlay, and checks that the lower layer is unchanged. */
 const OVERLAY_TRIAL = `mount -t overlay -o "lowerdir=$1/low,upperdir=$1/up,workdir=$1/work$2" mesh "$1/all" || exit 2
 echo above > "$1/all/file" || exit 3
 [ "$(cat "$1/low/file")" = below ] && [ "$(cat "$1/all/file")" = above ] || { echo "what was written above is seen below" >&2; exit 4; }`
 
 async function tryOverlay(own: string, name: string, flags: readonly string[]): Promise<Ability> {
   const base = join(own, `overlay-${name}`)
-  // An overlay cannot lie on another one, as where this is a container's temporary directory.
+  // The mount fails if this directory is itself on an overlay, as in many containers.
   for (const part of ['low', 'up', 'work', 'all'])
     await mkdir(join(base, part), { recursive: true })
   await writeFile(join(base, 'low/file'), 'below\n')

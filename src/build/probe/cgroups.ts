@@ -1,8 +1,8 @@
 /**
- * Which limits control groups can really hold builds to: a group is made and removed, and each limit of it
- * written. Version 1 has a hierarchy for each controller, version 2 one for all; machines may have both.
+ * Probes which cgroup limits can be set, by creating a cgroup and writing each limit. v1 has one hierarchy per
+ * controller and v2 one for all; a machine may have both.
  *
- * Told to people, and told truly: what limits a build itself finds its groups on its own.
+ * The result is only for display. The executor finds its cgroups separately.
  */
 import { mkdir, readFile, rmdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -17,7 +17,7 @@ export interface Cgroups {
   readonly controllers: Readonly<Record<Controller, Ability>>
 }
 
-/** A limit that holds nobody back, in the words of each version. */
+/** For each cgroup version and controller, a limit file and its value for "unlimited". */
 const FREE: Readonly<Record<1 | 2, Readonly<Record<Controller, readonly [string, string]>>>> = {
   1: {
     cpu: ['cpu.cfs_quota_us', '-1'],
@@ -36,13 +36,13 @@ const FREE: Readonly<Record<1 | 2, Readonly<Record<Controller, readonly [string,
 interface Hierarchy {
   readonly version: 1 | 2
   readonly controllers: readonly string[]
-  /** Where this process's own group lies in the file system. */
+  /** Path of this process's cgroup. */
   readonly path: string
-  /** Whether that is the highest one that is seen here. */
+  /** Whether `path` is the topmost visible cgroup. */
   readonly isTop: boolean
 }
 
-/** `root` is another root directory, for tests. */
+/** Probes each controller. Tests override `root`. */
 export async function probeCgroups(root = '/'): Promise<Cgroups> {
   const all = await hierarchiesOf(root)
   const has = (version: 1 | 2): boolean => all.some((each) => each.version === version)
@@ -58,7 +58,7 @@ export async function probeCgroups(root = '/'): Promise<Cgroups> {
   }
 }
 
-/** Those that are mounted where this process sees them. */
+/** Returns the mounted cgroup hierarchies that this process belongs to. */
 async function hierarchiesOf(root: string): Promise<Hierarchy[]> {
   const groups = (await readText(join(root, 'proc/self/cgroup'))).split('\n').flatMap((line) => {
     const [, controllers, path] = /^\d+:([^:]*):(.*)$/.exec(line) ?? []
@@ -79,7 +79,7 @@ async function hierarchiesOf(root: string): Promise<Hierarchy[]> {
     )
     if (own === undefined) return []
     const isInside = own.path === top || own.path.startsWith(top === '/' ? '/' : `${top}/`)
-    // A container may see less than its own path: then the mount is the group.
+    // In a container, the cgroup's path may be outside the mount's root. The mount is then the cgroup itself.
     const below = isInside ? own.path.slice(top === '/' ? 0 : top.length) : ''
     return [
       {
@@ -97,7 +97,7 @@ async function tryController(controller: Controller, all: readonly Hierarchy[]):
   for (const { version, controllers, path, isTop } of all) {
     if (version === 1 && !controllers.includes(controller)) continue
     const [file, value] = FREE[version][controller]
-    // In version 2 a group with processes has no children with controllers: one beside it may.
+    // In v2, a cgroup with processes cannot have children with controllers, so also try a sibling.
     for (const parent of version === 1 || isTop ? [path] : [path, join(path, '..')]) {
       const tried = await tryLimit(join(parent, `mesh-probe-${process.pid}`), file, value)
       if (tried === '') return { ok: true, why: `${file} in ${parent}` }
@@ -108,7 +108,7 @@ async function tryController(controller: Controller, all: readonly Hierarchy[]):
   return { ok: false, why: first }
 }
 
-/** Empty when the limit could be set. */
+/** Sets a limit in a temporary cgroup. Returns the error, or an empty string on success. */
 async function tryLimit(group: string, file: string, value: string): Promise<string> {
   try {
     await mkdir(group)
@@ -116,7 +116,7 @@ async function tryLimit(group: string, file: string, value: string): Promise<str
     return messageOf(error)
   }
   try {
-    // `r+` and not `w`: a file that the kernel does not have must not be made.
+    // `r+` and not `w`, so that a missing file is not created.
     await writeFile(join(group, file), value, { flag: 'r+' })
     return ''
   } catch (error) {

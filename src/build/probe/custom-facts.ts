@@ -1,10 +1,9 @@
 /**
- * Facts that a node's operator lets programs of their own find out: which licence, which graphics card.
+ * Machine facts reported by the operator's own programs, such as a licence or a graphics card.
  *
- * A program prints lines: `NAME=VALUE` is a fact, `feature NAME` a feature that derivations may require; empty lines
- * and those that begin with # count for nothing. A fact is a feature as well, as `NAME-VALUE`, if that is a valid name;
- * quotes around a value are not part of it. A program that fails provides no facts, and the node no longer offers those
- * of its earlier runs.
+ * A program prints lines: `NAME=VALUE` is a fact, and `feature NAME` a feature that derivations may require. Blank
+ * lines and # comments are ignored, and values are unquoted. A fact is also the feature `NAME-VALUE`, if that is a
+ * valid name. If a program fails, the node withdraws the facts of its earlier runs.
  */
 import { mkdir, mkdtemp } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -20,10 +19,10 @@ import {
 import { SEARCH_PATH } from '../../io/fs/tool-path.ts'
 import { oneLine } from './known.ts'
 
-/** Of all programs together. */
+/** Maximum number of facts from all programs together. */
 export const CUSTOM_FACTS_MAX = 32
 const FACT_VALUE_CHARS_MAX = 256
-/** What only the probes may say. */
+/** Features that only the built-in probes may report. */
 export const PROBED_FEATURES = ['native', 'kvm', 'secure'] as const
 
 interface CustomFact {
@@ -37,13 +36,13 @@ export interface CustomFacts {
   readonly facts: readonly CustomFact[]
   /** Sorted, no duplicates. */
   readonly features: readonly string[]
-  /** What is wrong with the programs, one line each. */
+  /** Errors of the programs, one line each. */
   readonly problems: readonly string[]
 }
 
 export const NO_CUSTOM_FACTS: CustomFacts = { facts: [], features: [], problems: [] }
 
-/** What one program told. */
+/** Parses the output of one facts program. */
 export function parseFacts(path: string, output: string): CustomFacts {
   const facts = new Map<string, CustomFact>()
   const features = new Set<string>()
@@ -92,13 +91,12 @@ function unquoted(value: string): string {
 export const isProbed = (feature: string): boolean =>
   PROBED_FEATURES.some((reserved) => reserved === feature)
 
-/** Asks all programs at once: one that hangs makes nobody wait twice. Of facts of one name the first path's holds. */
+/** Runs all facts programs concurrently, so that timeouts do not add up. For duplicate names the first path wins. */
 export async function askFacts(
   executor: Executor,
   options: {
-    /** A few. */
     readonly paths: readonly string[]
-    /** For the programs' own directories, made when it is not there. */
+    /** Parent of the programs' working directories; created if missing. */
     readonly directory: string
     readonly signal: AbortSignal
     readonly limitMs?: number

@@ -1,10 +1,9 @@
 /**
- * Emulators of single programs (qemu-user) and how the kernel is told to use them: binfmt_misc.
+ * User-mode emulators (qemu-user) and their registration with binfmt_misc.
  *
- * The kernel has registrations of its own in each user namespace since 6.7: whoever may make one can mount
- * binfmt_misc in it and write `registrationOf(...)` to `register`; nothing of that is seen outside. A name
- * space with registrations of its own does not use those of the machine any more.
- * Source: Documentation/admin-guide/binfmt-misc.rst of Linux; qemu's scripts/qemu-binfmt-conf.sh.
+ * Since Linux 6.7, a user namespace can mount a private binfmt_misc and write `registrationOf(...)` to `register`. Its
+ * registrations are invisible outside, and replace the machine's inside. Sources: Linux's
+ * Documentation/admin-guide/binfmt-misc.rst, and qemu's scripts/qemu-binfmt-conf.sh.
  */
 import { readdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -12,16 +11,16 @@ import { ifThere } from '../../io/fs/if-there.ts'
 import { findTool } from '../../io/fs/tool-path.ts'
 import { ELF_KINDS, type ElfKind } from './trial-program.ts'
 
-/** How the kernel knows the programs of one system, and what can run them. */
+/** The binfmt_misc pattern for one system's executables, and the emulators that can run them. */
 export interface QemuFormat {
-  /** The first 20 bytes of a program, and which of their bits count, as `register` takes them: `\x7f\x45…`. */
+  /** The first 20 bytes of an executable and their bit mask, escaped for `register`: `\x7f\x45…`. */
   readonly magic: string
   readonly mask: string
-  /** Emulators by the names that distributions give them, the static one first: it needs nothing of the image. */
+  /** Names of the emulator programs. The static one is first, because it needs no libraries from the image. */
   readonly programs: readonly string[]
 }
 
-/** What qemu calls the systems. */
+/** QEMU's architecture name for each system. */
 const QEMU_NAMES: Readonly<Record<string, string>> = {
   'x86_64-linux': 'x86_64',
   'i686-linux': 'i386',
@@ -47,7 +46,7 @@ export const QEMU_FORMATS: ReadonlyMap<string, QemuFormat> = new Map(
   }),
 )
 
-/** Executables and position-independent ones, for any variant of the system's ABI. */
+/** Returns an ELF header pattern that matches fixed and position-independent executables of any OS ABI. */
 function headOf({ bits, isBigEndian, machine }: ElfKind): { magic: Buffer; mask: Buffer } {
   const magic = Buffer.alloc(20)
   magic.set([0x7f, 0x45, 0x4c, 0x46, bits === 64 ? 2 : 1, isBigEndian ? 2 : 1, 1])
@@ -65,14 +64,13 @@ function escaped(bytes: Buffer): string {
 }
 
 /**
- * How an emulator is called. `OPF`: with the program's own name as it was called (qemu 6 and newer know of
- * it by a flag of the kernel) and opened by the kernel; `F`: older ones, which see the program's path instead.
- * F opens the emulator when it is registered, so that it is found from inside of any root.
+ * binfmt_misc flags. With `OPF` the kernel opens the program and preserves its argv[0], which needs qemu 6 or newer;
+ * `F` alone is for older ones. F opens the emulator at registration, so that it works inside any root.
  */
 export const EMULATOR_FLAGS = ['OPF', 'F'] as const
 export type EmulatorFlags = (typeof EMULATOR_FLAGS)[number]
 
-/** The line for `register`. Throws where the system has no format or the path has what would end it. */
+/** Returns the line to write to `register`. Throws for an unknown system, or a path with a colon or newline. */
 export function registrationOf(
   system: string,
   emulator: { readonly path: string; readonly flags: EmulatorFlags },
@@ -92,7 +90,7 @@ export function findEmulator(system: string, searchPath?: string): string | unde
   return undefined
 }
 
-/** What the machine's kernel does with programs of some kind. */
+/** One binfmt_misc registration of the machine. */
 export interface Registered {
   readonly name: string
   readonly interpreter: string
@@ -101,10 +99,10 @@ export interface Registered {
   readonly mask: Buffer
 }
 
-/** Registrations that are looked at; a machine has a few dozens. */
+/** Maximum number of registrations to read. A machine typically has a few dozen. */
 const REGISTRATIONS_MAX = 512
 
-/** All that are switched on; undefined where binfmt_misc is not mounted. `root` is another root directory, for tests. */
+/** Returns the enabled registrations, or undefined if binfmt_misc is not mounted. Tests override `root`. */
 export function readRegistered(root = '/'): Registered[] | undefined {
   const directory = join(root, 'proc/sys/fs/binfmt_misc')
   const status = readText(join(directory, 'status'))
@@ -132,7 +130,7 @@ export function readRegistered(root = '/'): Registered[] | undefined {
   return found
 }
 
-/** The registration that takes this program. Of several the kernel takes the one that was made last, which is not told: the first by name here. */
+/** Returns the first registration that matches the program. The kernel uses the newest, but hides their order. */
 export function registeredFor(
   all: readonly Registered[],
   program: Uint8Array,

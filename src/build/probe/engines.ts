@@ -1,4 +1,4 @@
-/** Engines of containers that really answer. They are told to people; builds do not use them. */
+/** Detects working container engines, for display only. Builds do not use them. */
 import { homedir } from 'node:os'
 import { hasCode } from '../../base/errors.ts'
 import { findTool } from '../../io/fs/tool-path.ts'
@@ -7,15 +7,15 @@ import { tryProgram } from './try-program.ts'
 
 export interface Engine extends Ability {
   readonly name: string
-  /** As it tells it; empty where it does not answer. */
+  /** The version that the engine reports; empty if it does not respond. */
   readonly version: string
 }
 
-/** A daemon that hangs is as good as none. */
+/** Timeout after which an engine counts as not working. */
 const ANSWER_MS_MAX = 3_000
 const VERSION_CHARS_MAX = 64
 
-/** Those with a daemon are asked for what only that can answer. */
+/** The version command of each engine. If the engine has a daemon, the command needs a response from it. */
 const QUESTIONS: readonly (readonly [name: string, args: readonly string[]])[] = [
   ['docker', ['version', '--format', '{{.Server.Version}}']],
   ['podman', ['info', '--format', '{{.Version.Version}}']],
@@ -25,7 +25,7 @@ const QUESTIONS: readonly (readonly [name: string, args: readonly string[]])[] =
   ['apptainer', ['--version']],
 ]
 
-/** Those that are installed, in a fixed order. */
+/** Probes the installed engines, and returns them in a fixed order. */
 export async function probeEngines(searchPath?: string): Promise<readonly Engine[]> {
   const found = await Promise.all(
     QUESTIONS.map(async ([name, args]): Promise<Engine[]> => {
@@ -42,7 +42,7 @@ export async function probeEngines(searchPath?: string): Promise<readonly Engine
   return found.flat()
 }
 
-/** Their clients look there for which engine is meant. A user without a name has none. */
+/** Returns HOME, where the engines' clients find their configuration. A user without a passwd entry has none. */
 function homeOf(): Record<string, string> {
   try {
     return { HOME: homedir() }

@@ -1,4 +1,4 @@
-/** sha256 of programs of the host, remembered in a file by path, size, time and inode: hashing them all takes a second. */
+/** On-disk cache of the sha256 of host programs, by path, size, times and inode. Hashing them all takes a second. */
 import { readFileSync, realpathSync, renameSync, statSync, writeFileSync } from 'node:fs'
 import * as z from 'zod'
 import { BoundedMap } from '../../base/bounded-map.ts'
@@ -6,7 +6,6 @@ import { openFile, readAt } from '../../io/fs/file-io.ts'
 import { ifThere } from '../../io/fs/if-there.ts'
 import { DigestHex, Hasher, type Digest } from '../../wire/core/digest.ts'
 
-/** Files whose digests are kept; when full, it starts anew. */
 const CACHE_ENTRIES_MAX = 4096
 
 /** Several files are read at once, each through a buffer of this size. */
@@ -30,7 +29,7 @@ export class FileHashes {
       this.#entries.set(file, { stamp, digest })
   }
 
-  /** Null in the place of each file that is undefined. */
+  /** Returns the digest of each file, or null for an undefined path. */
   async digestsOf(files: readonly (string | undefined)[]): Promise<(Digest | null)[]> {
     const digests = await Promise.all(
       files.map(async (file) => (file === undefined ? null : this.#digestOf(file))),
@@ -69,7 +68,7 @@ async function hashFile(path: string): Promise<Digest> {
   return hasher.digest()
 }
 
-/** A file that a crash has cut short is as good as none. */
+/** Reads the cache file. A missing or corrupt file counts as empty. */
 function readEntries(path: string): z.infer<typeof CacheFile>['entries'] {
   const text = ifThere(() => readFileSync(path, 'utf8'))
   if (text === undefined) return []

@@ -1,4 +1,4 @@
-/** What the machine is made of, for people and for choosing among nodes: processor and disk. */
+/** Describes the machine's CPU and disk, for display and for choosing nodes. */
 import { readFileSync } from 'node:fs'
 import { cpus } from 'node:os'
 import { dirname, join } from 'node:path'
@@ -8,7 +8,7 @@ import { diskSpace, type DiskSpace } from '../../io/fs/disk-space.ts'
 import { oneLine, probed, type Known } from './known.ts'
 
 const MODEL_CHARS_MAX = 128
-/** A processor of today tells about 150. */
+/** Maximum number of CPU flags. A current CPU has about 150. */
 const FLAGS_MAX = 512
 
 export interface Processor {
@@ -16,7 +16,7 @@ export interface Processor {
   readonly flags: Known<readonly string[]>
 }
 
-/** `root` is another root directory, for tests. */
+/** Reads the CPU's model and flags. Tests override `root`. */
 export function readProcessor(root = '/'): Processor {
   const text = ifThere(() => readFileSync(join(root, 'proc/cpuinfo'), 'utf8'))
   const wordsOf = (key: string): string | undefined =>
@@ -35,7 +35,7 @@ export function readProcessor(root = '/'): Processor {
   }
 }
 
-/** Of the file system of a directory, which need not be there yet. */
+/** Returns the disk space of the file system of `directory`, which need not exist yet. */
 export async function readDisk(directory: string): Promise<Known<DiskSpace>> {
   for (let path = directory; ; path = dirname(path)) {
     try {

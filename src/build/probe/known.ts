@@ -1,25 +1,24 @@
-/** What is known of a machine, with where each piece of knowledge comes from. */
+/** Types for machine properties, each with the source of its value. */
 
 type Source = 'probed' | 'declared' | 'default'
 
-/** One thing that is known of a machine. */
 export interface Known<T> {
   readonly value: T
   readonly source: Source
-  /** One line: where it comes from, such as a file of the kernel, or why it is so. */
+  /** One line that names the value's origin, such as a /proc file, or the reason for it. */
   readonly how: string
 }
 
-/** Whether something works here, which was tried. */
+/** The result of probing whether a feature works on this machine. */
 export interface Ability {
   readonly ok: boolean
-  /** What showed it; of what does not work the exact error. */
+  /** How the feature was verified, or the exact error if it failed. */
   readonly why: string
 }
 
 export const probed = <T>(value: T, how: string): Known<T> => ({ value, source: 'probed', how })
 
-/** Text that others wrote, made fit for one line of a terminal. */
+/** Sanitizes and truncates untrusted text for one terminal line. */
 export function oneLine(text: string, charsMax: number): string {
   return text
     .trim()

@@ -1,7 +1,4 @@
-/**
- * Whether virtual machines can be made here, by making one. The flags of the processor do not tell: machines that are
- * virtual themselves may have one without the other.
- */
+/** Probes KVM by creating a VM. CPU flags are unreliable on machines that are themselves virtual. */
 import { access } from 'node:fs/promises'
 import { hasCode } from '../../base/errors.ts'
 import { findTool } from '../../io/fs/tool-path.ts'
@@ -15,7 +12,7 @@ export interface Kvm {
   readonly sandbox: Ability
 }
 
-/** `uid` is the user of builds where that is another one, which this process must be root for. */
+/** Probes KVM as this user and as the build user `uid`, if that differs. Setting `uid` requires root. */
 export async function probeKvm(
   options: { readonly device?: string; readonly uid?: number | undefined } = {},
 ): Promise<Kvm> {
@@ -47,13 +44,13 @@ const refused = (why: string): Kvm => ({ host: { ok: false, why }, sandbox: { ok
 
 type Outcome = Pick<Tried, 'code' | 'why'>
 
-/** $0 is a user, $1 the option for its groups, and a command follows. The script prints how it ends for this user, and then runs it as the other one. */
+/** Script that runs a command as the current user, prints the result, and reruns it as user $0 with groups option $1. */
 const AS_BOTH = `groups=$1; shift
 said=$("$@" 2>&1)
 echo "$? $said"
 exec setpriv --reuid="$0" --regid="$0" "$groups" -- "$@"`
 
-/** Both trials run below one child process, since each child delays the start of a daemon by a fiftieth. */
+/** Runs both probes from one child process, because each child adds about 2% to the daemon's startup time. */
 async function tryAsBoth(
   program: string,
   args: readonly string[],
@@ -75,7 +72,7 @@ async function tryAsBoth(
   return [code === undefined ? other : { code: Number(code), why }, other]
 }
 
-/** The trial itself says that it does not work, in words. */
+/** Exit code with which a probe script reports that KVM does not work. */
 const KVM_REFUSED = 9
 /**
  * Node has no ioctl. _IO(KVMIO, 0x00) is KVM_GET_API_VERSION, which is 12 for ever, and _IO(KVMIO, 0x01)

@@ -1,11 +1,11 @@
-/** How many processors and how much memory this process may use: the machine's, or less under its control groups. */
+/** The CPUs and memory available to this process: the machine's, or less if its cgroups have limits. */
 import { readFileSync } from 'node:fs'
 import { availableParallelism, totalmem } from 'node:os'
 import { join } from 'node:path'
 import { ifThere } from '../../io/fs/if-there.ts'
 import { probed, type Known } from './known.ts'
 
-/** The affinity mask, and the quotas of the control group and of those above it, rounded up. `root` is another root directory, for tests. */
+/** Returns the CPU count allowed by the affinity mask and all cgroup quotas, rounded up. Tests override `root`. */
 export function cpusOf(root = '/'): Known<number> {
   let cpus = probed(availableParallelism(), 'CPUs that this process may run on')
   for (const directory of groupDirectories(root, 'cpu')) {
@@ -38,7 +38,6 @@ export function memoryBytesOf(root = '/'): Known<number> {
   return bytes
 }
 
-/** Memory that may be moved to a disk. */
 export function swapBytesOf(root = '/'): Known<number> {
   const text = ifThere(() => readFileSync(join(root, 'proc/meminfo'), 'utf8'))
   const kib = /^SwapTotal: +(\d+) kB$/m.exec(text ?? '')?.[1]
@@ -48,13 +47,13 @@ export function swapBytesOf(root = '/'): Known<number> {
   )
 }
 
-/** As it is called inside of `root`. */
+/** Returns the file's path as seen from inside `root`. */
 function shown(root: string, directory: string, file: string): string {
   const path = join(directory, file)
   return root === '/' ? path : path.slice(join(root, '.').length)
 }
 
-/** This process's control group and all above it, in the hierarchy of one controller; v2 and v1. */
+/** Returns this process's cgroup and its ancestors for one controller, in both v1 and v2. */
 function groupDirectories(root: string, controller: string): string[] {
   const directories: string[] = []
   const text = ifThere(() => readFileSync(join(root, 'proc/self/cgroup'), 'utf8'))
@@ -62,7 +61,7 @@ function groupDirectories(root: string, controller: string): string[] {
     const [, id, controllers = '', path = ''] = /^(\d+):([^:]*):(.*)$/.exec(line) ?? []
     if (id === undefined || (controllers !== '' && !controllers.split(',').includes(controller)))
       continue
-    // A container may see its own group as the root of the mount, so the mount itself is always looked at.
+    // Always include the mount's root, which in a container may be this process's own cgroup.
     const mounts =
       controllers === ''
         ? ['sys/fs/cgroup', 'sys/fs/cgroup/unified']
@@ -76,7 +75,7 @@ function groupDirectories(root: string, controller: string): string[] {
   return directories
 }
 
-/** Numbers of a limit file; undefined when there is none. `max` and values over 2^53 are no limit. */
+/** Parses a limit file, if it exists. `max` and values over 2^53 mean no limit, and become undefined. */
 function readLimit(directory: string, file: string): (number | undefined)[] | undefined {
   const text = ifThere(() => readFileSync(join(directory, file), 'utf8'))
   return text

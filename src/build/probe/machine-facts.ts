@@ -1,9 +1,8 @@
 /**
- * All that is known of this machine, found out in one place: what the daemon offers to builds comes from here,
- * and so do `mesh-node guess-env`, `calibrate` and `init`. Two answers to one question cannot differ.
+ * The single source of machine facts for the daemon and for `mesh-node guess-env`, `calibrate` and `init`.
  *
- * `probeOffer` is what a node must know before it offers anything; `probeMachine` has what people want to know
- * besides. Either runs programs for some 100 ms and leaves nothing behind.
+ * `probeOffer` finds what a node needs to know to accept builds; `probeMachine` adds details for display. Each runs
+ * programs for a few hundred milliseconds and leaves no files behind.
  */
 import { machine, release } from 'node:os'
 import type { DiskSpace } from '../../io/fs/disk-space.ts'
@@ -21,20 +20,20 @@ import { otherNodes } from './other-nodes.ts'
 import { probeAllSystems, systemOfKernel, type NotRunnable, type Runnable } from './systems.ts'
 import { readUserland, type Platform } from './userland.ts'
 
-/** What decides about builds. */
+/** The machine facts that determine which builds a node can run. */
 export interface OfferFacts {
   readonly kernel: { readonly system: string; readonly release: string }
-  /** What `cc` makes programs for; the kernel's system where nothing says so. */
+  /** The system that `cc` compiles for. Defaults to the kernel's if it cannot be detected. */
   readonly userland: { readonly system: string; readonly platform: Platform; readonly how: string }
   readonly cpus: Known<number>
   readonly memoryBytes: Known<number>
-  /** Of the data directory. */
+  /** Disk space of the data directory's file system. */
   readonly disk: Known<DiskSpace>
   /** Whether programs can be executed in the data directory, as builds do. */
   readonly buildPlace: Ability
   /** Data directories of other nodes that run builds on this machine. */
   readonly otherNodes: readonly string[]
-  /** Whose programs ran here, native ones first; and whose did not. */
+  /** The systems whose test program ran here, native ones first. `otherSystems` lists the rest. */
   readonly systems: readonly Runnable[]
   readonly otherSystems: readonly NotRunnable[]
   readonly kvm: Kvm
@@ -46,21 +45,21 @@ export interface MachineFacts extends OfferFacts, Abilities {
   readonly cpuModel: Known<string>
   readonly cpuFlags: Known<readonly string[]>
   readonly cgroups: Cgroups
-  /** How sealed builds are walled in, and why not more strongly. */
+  /** The sandbox method in use, and why stronger ones are unavailable. */
   readonly sandbox: {
     readonly method: SandboxChoice['method']
     readonly reasons: readonly string[]
   }
-  /** That are installed, whether or not they answer. */
+  /** Installed container engines, working or not. */
   readonly engines: readonly Engine[]
 }
 
 export interface ProbeOptions {
   /** The data directory, which need not be there yet. */
   readonly data: string
-  /** Where trials may make files, and start them; the system's temporary directory where it is left out. */
+  /** Directory in which probes may create and run files. Defaults to the system's temporary directory. */
   readonly directory?: string
-  /** The systems that the configuration names, where it does: programs of others are not tried. */
+  /** If set, only these systems are probed. */
   readonly systems?: readonly string[] | undefined
 }
 
@@ -79,7 +78,7 @@ export async function probeOffer({ data, directory, systems }: ProbeOptions): Pr
   return {
     kernel,
     userland: { ...userland, system: userland.system ?? kernel.system },
-    // This look at the machine has an executor of its own, which works in `directory`.
+    // Exclude the probe's own executor, which runs in `directory`.
     otherNodes: otherNodes(data).filter((other) => other !== directory),
     cpus: cpusOf(),
     memoryBytes: memoryBytesOf(),

@@ -1,15 +1,15 @@
-/** Why builds have no walls on a machine, and what its owner can do about it. */
+/** Explains why a machine has no sandbox, and how its operator can fix that. */
 import { readFileSync } from 'node:fs'
 import { FORBIDDEN, type SandboxChoice } from '../executor/executor-protocol.ts'
 
-/** Settings by which a system lets nobody but root make namespaces, as Ubuntu does since 24.04, with that value. */
+/** Sysctls that restrict namespaces to root, as on Ubuntu 24.04 and later: name, blocking value, working value. */
 const SETTINGS = [
   ['kernel.apparmor_restrict_unprivileged_userns', '1', '0'],
   ['kernel.unprivileged_userns_clone', '0', '1'],
   ['user.max_user_namespaces', '0', '10000'],
 ] as const
 
-/** A notice of one line; undefined where builds have walls, or are to have none. */
+/** Returns a one-line notice, or undefined if a sandbox works or is disabled on purpose. */
 export function noWallsNotice(
   { method, reasons }: Pick<SandboxChoice, 'method' | 'reasons'>,
   { isRoot = process.geteuid?.() === 0, read = readSetting } = {},
@@ -28,6 +28,6 @@ function readSetting(name: string): string | undefined {
   try {
     return readFileSync(`/proc/sys/${name.replaceAll('.', '/')}`, 'utf8').trim()
   } catch {
-    return undefined // another kernel
+    return undefined // this kernel has no such sysctl
   }
 }

@@ -1,8 +1,8 @@
 /**
- * What a node offers: what was probed, less what its configuration holds back. Pure.
+ * Computes the resources that a node advertises, from its probes and its configuration. Pure.
  *
- * The configuration may restrict, and add names of its own; it can claim nothing that a probe has disproved.
- * Where it tries to, a notice says so.
+ * The configuration may restrict them and add custom features. A claim that a probe contradicts is dropped, with a
+ * notice.
  */
 import type { Environment } from '../../wire/jobs/environment.ts'
 import { formatSize } from '../../base/units.ts'
@@ -12,15 +12,15 @@ import type { OfferFacts } from './machine-facts.ts'
 import type { Runnable } from './systems.ts'
 import { vmEnvironments, type VmOffer } from './vm-offer.ts'
 
-/** Of the configuration, [worker]. */
+/** The relevant settings of the configuration's [worker] section. */
 export interface Declared {
   readonly cpus?: number | undefined
   readonly memoryBytes?: number | undefined
-  /** Names of its own, and `-NAME` for what is not to be offered though it is there. */
+  /** Custom feature names, and `-NAME` to hide a detected feature. */
   readonly features: readonly string[]
-  /** The only ones to be offered; undefined: all that run. */
+  /** The systems to offer. Defaults to all that can run here. */
   readonly systems?: readonly string[] | undefined
-  /** No job is taken outside of a virtual machine. */
+  /** Whether the node runs jobs only in virtual machines. */
   readonly isVmOnly?: boolean | undefined
 }
 
@@ -28,27 +28,27 @@ export interface Offered {
   readonly cpus: Known<number>
   readonly memoryBytes: Known<number>
   readonly diskBytes: number
-  /** Whose programs builds may be. */
+  /** The systems for which builds are accepted. */
   readonly systems: readonly Runnable[]
   readonly environments: readonly Environment[]
   /** Why this node can run no builds at all, in one line. */
   readonly obstacle: string | undefined
-  /** What was declared and cannot be, or what is wrong with programs that tell facts: one line each. */
+  /** One line for each setting that cannot be honored, and for each error of a facts program. */
   readonly notices: readonly string[]
 }
 
-/** As the wire has it. */
+/** Maximum features per environment, as in the wire schema. */
 const FEATURES_MAX = 64
 
 export function offeredOf(options: {
   readonly facts: OfferFacts
   readonly declared: Declared
   readonly custom: CustomFacts
-  /** Of the host itself and of images, without features but `native`. */
+  /** The host and image environments, with no probed feature other than `native` yet. */
   readonly environments: readonly Environment[]
-  /** Whether sealed builds have all walls that there are. */
+  /** Whether hermetic builds get full isolation. */
   readonly isSecure: boolean
-  /** Why builds have none, where they could have some. */
+  /** The notice that explains a missing sandbox. */
   readonly noWalls?: string | undefined
   /** The guests of the machine's own system come first. */
   readonly vms?: readonly VmOffer[] | undefined
@@ -118,7 +118,7 @@ export function offeredOf(options: {
   }
 }
 
-/** What is declared, but no more than there is. */
+/** Returns the configured value, capped at the probed one. */
 function capped(
   key: string,
   declared: number | undefined,
@@ -155,7 +155,7 @@ function probedFeatures(
   ]
 }
 
-/** Undefined where it works somewhere. */
+/** Returns why a probed feature is unavailable, or undefined if some environment has it. */
 function whyNot(
   name: string,
   { facts, isSecure }: { readonly facts: OfferFacts; readonly isSecure: boolean },

@@ -1,6 +1,6 @@
 /**
- * Other nodes that run builds on this machine, by the process that each of them has for that from its start on: a
- * spawner, which works in the data directory, or an executor, whose command line names it.
+ * Finds other nodes that run builds on this machine. Each has either a spawner, whose working directory is in its data
+ * directory, or an executor process, whose command line names that directory.
  */
 import { existsSync, readFileSync, readlinkSync, realpathSync } from 'node:fs'
 import { basename, dirname, join } from 'node:path'
@@ -9,15 +9,12 @@ import { allPids, readProcess, statOf, type ProcessStat } from '../../proc/proce
 import { LOCK_FILE } from '../../wire/machines/node-file.ts'
 
 const SPAWNER = 'mesh-sandbox'
-/** Where it works, in the data directory. */
+/** The spawner's working directory, relative to the data directory. */
 const SPAWNER_HOME = 'sandbox'
 const EXECUTOR = /\/executor-process\.[jt]s$/
 const Options = z.object({ directory: z.string() })
 
-/**
- * Data directories of the nodes that this process can see, without `data`, which is our own. Of another user's node only
- * the process may be known: `process 71`.
- */
+/** Returns the data directories of visible nodes other than `data`. Another user's node may show as `process 71`. */
 export function otherNodes(data: string, proc = '/proc'): string[] {
   const lines = new Map(
     allPids(proc).map((pid) => {
@@ -38,7 +35,7 @@ export function otherNodes(data: string, proc = '/proc'): string[] {
   )
 }
 
-/** Undefined for a spawner of this process, and for one that measures a machine for a moment. */
+/** Returns a spawner's data directory; undefined for this process's spawner, or one that only probes the machine. */
 function homeOf({ pid, parent }: ProcessStat, proc: string): string | undefined {
   if (parent === process.pid) return undefined
   const home = readProcess(() => readlinkSync(`${proc}/${pid}/cwd`))

@@ -1,7 +1,4 @@
-/**
- * What another root file system is: a chroot, or an image that was unpacked. It is looked at, and then entered
- * to see whether its programs run here. Nothing in it is changed.
- */
+/** Inspects a chroot or unpacked image, and enters it to test whether its programs run here. Changes nothing in it. */
 import { mkdtemp } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -13,20 +10,20 @@ import { readUserland, resolveIn, type Platform } from './userland.ts'
 export interface RootFacts {
   readonly v: 1
   readonly root: string
-  /** Null where nothing in it says so. */
+  /** Null if the system cannot be detected. */
   readonly system: string | null
   readonly platform: Platform
-  /** What told both. */
+  /** The files from which `system` and `platform` were detected. */
   readonly how: string
-  /** How its programs would run here. */
+  /** How this machine would run the root's programs. */
   readonly runs: Runnable['how'] | 'no'
-  /** Whether its shell really ran, in it. */
+  /** Whether the root's shell ran under chroot. */
   readonly entered: Ability
-  /** Programs of WANTED_TOOLS that its shell finds; empty where it was not entered. */
+  /** The WANTED_TOOLS that the root's shell finds; empty if the shell did not run. */
   readonly tools: readonly string[]
 }
 
-/** What builds ask for first. */
+/** Common build tools to search for. */
 const WANTED_TOOLS = 'cc gcc clang c++ ld as ar make cmake ninja python3 perl node go rustc java'
 const SCRIPT = `PATH=/usr/local/bin:/usr/bin:/bin
 for tool in ${WANTED_TOOLS}; do command -v "$tool" >/dev/null && echo "$tool"; done

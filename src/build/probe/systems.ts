@@ -1,9 +1,8 @@
 /**
- * Whose programs this machine runs. Nothing is concluded from what is installed or registered: a program of
- * each system is made and started, and counts when it ends as it should.
+ * Detects which systems this machine can execute, by running a generated test program for each. Nothing is inferred
+ * from what is installed or registered.
  *
- * Foreign programs are started in a root of their own, which has nothing but them, as an image has nothing
- * of this machine: an emulator that is only found on the machine is no help there.
+ * Foreign programs run in an otherwise empty root, because an emulator that needs host files is useless in an image.
  */
 import { mkdirSync, mkdtempSync, writeFileSync } from 'node:fs'
 import { machine as kernelMachine, tmpdir } from 'node:os'
@@ -23,16 +22,15 @@ import { tryProgram, type Tried } from './try-program.ts'
 /** A system whose programs this machine really ran. */
 export interface Runnable {
   readonly system: string
-  /** `native`: the machine's own; `compat`: 32-bit programs under a kernel of 64; `emulated`: by qemu-user. */
+  /** `native`: the machine's own; `compat`: 32-bit programs under a 64-bit kernel; `emulated`: by qemu-user. */
   readonly how: 'native' | 'compat' | 'emulated'
   /**
-   * Of `emulated`: the line that a sandbox writes to `register` of a binfmt_misc of its own before it enters
-   * the image, and the emulator that it names. Absent where the kernel has it registered for all, so that
-   * the image can be entered as it is.
+   * The binfmt_misc line, and its emulator, that a sandbox must register before it enters an `emulated` image. Absent
+   * if the emulator is registered globally.
    */
   readonly registration?: string
   readonly interpreter?: string
-  /** What showed it. */
+  /** How this was verified. */
   readonly why: string
 }
 
@@ -48,21 +46,21 @@ export interface SystemsProbe {
 }
 
 export interface ProbeSystemsOptions {
-  /** Where trial programs may be written and started; made and removed by the probe. */
+  /** Parent of the temporary directory for the test programs. */
   readonly directory?: string
-  /** Where registrations are read, and emulators looked for. */
+  /** Root directory from which binfmt_misc registrations are read. `searchPath` is searched for emulators. */
   readonly root?: string
   readonly searchPath?: string
-  /** Only these are tried, and the machine's own. Each emulator takes some ten processes. */
+  /** Probes only these systems and the machine's own. Each emulator costs about ten processes. */
   readonly systems?: readonly string[] | undefined
 }
 
-/** 64 and 32 bits of one family: the kernel of the first may run programs of the second. */
+/** The 32-bit system whose programs each 64-bit kernel may run. */
 const COMPAT: Readonly<Record<string, string>> = {
   'x86_64-linux': 'i686-linux',
   'aarch64-linux': 'armv7l-linux',
 }
-/** Names that kernels give themselves, beside those that systems have here. */
+/** Maps the kernel's machine names to mesh's architecture names, where they differ. */
 const KERNEL_NAMES: Readonly<Record<string, string>> = {
   i386: 'i686',
   i486: 'i686',
@@ -72,12 +70,12 @@ const KERNEL_NAMES: Readonly<Record<string, string>> = {
   ppc64le: 'powerpc64le',
 }
 
-/** The system that the kernel says it is for; a personality (setarch) may make it say the smaller one. */
+/** Returns the system that the kernel reports. Under a personality (setarch) this may be the 32-bit one. */
 export function systemOfKernel(machine = kernelMachine()): string {
   return `${(KERNEL_NAMES[machine] ?? machine).replaceAll(/[^a-z0-9_]/g, '_')}-linux`
 }
 
-/** The same, without what does not run. Some 100 ms where many emulators are installed. */
+/** Returns the systems that can run here. Takes a few hundred milliseconds if many emulators are installed. */
 export async function probeSystems(
   options: ProbeSystemsOptions = {},
 ): Promise<readonly Runnable[]> {
@@ -93,7 +91,7 @@ export async function probeAllSystems(options: ProbeSystemsOptions = {}): Promis
     const trials = new Trials(directory, registered, options.searchPath)
     const { systems } = options
     const kinds = [...ELF_KINDS].filter(([system]) => {
-      // Whether a small system is native or compatible depends on the wide one, and images on what the machine is.
+      // Always probe the kernel's system, and a 32-bit system's 64-bit sibling, which decides native or compat.
       const names = [system, COMPAT[system] ?? system]
       return (
         systems === undefined ||
@@ -105,8 +103,8 @@ export async function probeAllSystems(options: ProbeSystemsOptions = {}): Promis
     const answers: (Runnable | NotRunnable)[] = await trials.attemptAtOnce(wanted)
     const left = (): Trial[] =>
       wanted.filter(({ system }) => !answers.some((answer) => answer.system === system))
-    // A system that did not run is tried again by itself: to learn why, or since there are no user namespaces. Those of
-    // this machine are tried one after the other, wide ones first.
+    // Retry failed systems individually, to learn the reason or to work without user namespaces. The CPU's own systems
+    // run sequentially, 64-bit first.
     for (const trial of left()) if (trials.isOwn(trial)) answers.push(await trials.attempt(trial))
     answers.push(...(await Promise.all(left().map((trial) => trials.attempt(trial)))))
     const order = ['native', 'compat', 'emulated']
@@ -127,21 +125,21 @@ interface Trial {
   readonly system: string
   /** A root directory with nothing but a program of the system. */
   readonly root: string
-  /** How the kernel has the program registered. */
+  /** The binfmt_misc registration that matches the test program. */
   readonly entry: Registered | undefined
 }
 
 /** One round of trials in one directory. */
 class Trials {
   readonly #directory: string
-  /** Undefined where the kernel does not tell. */
+  /** Undefined if binfmt_misc is not mounted. */
   readonly #registered: readonly Registered[] | undefined
   readonly #searchPath: string | undefined
   readonly #binfmt: string
-  /** Those that the processor may run of itself. */
+  /** The systems that the CPU may be able to run without emulation. */
   readonly #own: ReadonlySet<string>
   readonly #native = new Set<string>()
-  /** Systems whose programs did not run in a root of their own with what the kernel has. */
+  /** Systems whose test program did not run in an empty root with the kernel's existing registrations. */
   readonly #unregistered = new Set<string>()
 
   constructor(
@@ -166,12 +164,12 @@ class Trials {
     return { system, root, entry: registeredFor(this.#registered ?? [], program) }
   }
 
-  /** Whether the processor may run it of itself. A registration comes before that, also for the machine's own programs. */
+  /** Returns true if the CPU would run the program directly. A binfmt_misc registration always takes precedence. */
   isOwn({ system, entry }: Trial): boolean {
     return this.#own.has(system) && entry === undefined
   }
 
-  /** Tries systems with what the kernel has and by their emulators, all below one child process. Answers for those that ran. */
+  /** Tries all systems, with and without emulators, from one child process. Returns the systems that ran. */
   async attemptAtOnce(all: readonly Trial[]): Promise<Runnable[]> {
     const [flags] = EMULATOR_FLAGS
     const trials = all
@@ -183,7 +181,7 @@ class Trials {
       })
       .filter(({ isOwn, path }) => isOwn || path !== undefined || this.#registered === undefined)
     if (trials.length === 0) return []
-    // An emulator that hangs ends with the namespace of its process.
+    // The PID namespace ensures that a hung emulator is killed.
     const unshare = ['--user', '--map-root-user', '--mount', '--pid', '--kill-child']
     const { stdout } = await tryProgram('unshare', [
       ...[...unshare, '--', '/bin/sh', '-c', WITH_EMULATORS, 'sh'],
@@ -206,7 +204,7 @@ class Trials {
       if (isRight(tried)) return this.#ran(system)
       const emulated = await this.#emulated(system, root)
       if ('how' in emulated) return emulated
-      // A shell reads a program that the kernel cannot run as a script without a first line.
+      // If the kernel rejects a program, a shell runs it as a script, which exits with some other code.
       const isRefused = tried.code !== undefined && tried.code !== TRIAL_EXIT + 1
       return {
         system,
@@ -214,7 +212,7 @@ class Trials {
       }
     }
     const isKernelAsked = this.#registered !== undefined || this.#unregistered.has(system)
-    // The kernel has nothing that would run it.
+    // No registration of the kernel matches the program.
     if (isKernelAsked && entry === undefined) return this.#emulated(system, root)
     const tried = await this.#inOwnRoot(root)
     if (isRight(tried)) return registeredForAll(system, entry)
@@ -224,7 +222,7 @@ class Trials {
     return { system, why: `${name}: ${problemOf(tried)}; ${emulated.why}` }
   }
 
-  /** 32-bit programs are the machine's own where those of 64 do not run. The wide systems are tried first. */
+  /** Classifies a system that ran directly. A 32-bit system is native only if its 64-bit sibling did not run. */
   #ran(system: string): Runnable {
     const wide = Object.entries(COMPAT).find(([, narrow]) => narrow === system)?.[0]
     if (wide !== undefined && this.#native.has(wide))
@@ -233,7 +231,7 @@ class Trials {
     return { system, how: 'native', why: 'a program of it ran' }
   }
 
-  /** As an image would be entered: with nothing of this machine in it. */
+  /** Runs the test program in a root without any host files, like an image. */
   async #inOwnRoot(root: string): Promise<Tried> {
     return tryInRoot(root, ['/trial'], { binfmt: this.#binfmt })
   }
@@ -265,8 +263,8 @@ function registeredHere(system: string, interpreter: string, registration: strin
 }
 
 /**
- * $1 directory to mount binfmt_misc at, then pairs of a root and a line for it, which is empty where there is no
- * emulator. Tells how the trials of all roots end with what the kernel has, then how they end with the lines.
+ * Script that prints each root's exit code, first with the kernel's registrations and then with the given ones. $1 is
+ * the binfmt_misc mount point; pairs of a root and its registration (empty if none) follow.
  */
 const WITH_EMULATORS = `binfmt=$1
 shift
@@ -284,15 +282,12 @@ each trial "$@"
 case $* in *:mesh-*) ;; *) exit ;; esac
 mount -t binfmt_misc binfmt_misc "$binfmt" && each register "$@" && each trial "$@"`
 
-/** $1 directory to mount binfmt_misc at, $2 line for it, $3 root to enter, then what to run there. */
+/** Script that mounts binfmt_misc at $1, registers $2, and runs the remaining arguments in the root $3. */
 const WITH_EMULATOR = `mount -t binfmt_misc binfmt_misc "$1" && printf %s "$2" > "$1/register" || exit 125
 shift 2
 exec chroot "$@"`
 
-/**
- * Runs a program of another root directory in it, by an emulator that is registered for nothing else where
- * `registration` says so. Its files are as they are: it may write where this user may.
- */
+/** Runs `argv` chrooted to `root`, with a private emulator `registration` if given. The root is not write-protected. */
 export async function tryInRoot(
   root: string,
   argv: readonly string[],
@@ -305,7 +300,7 @@ export async function tryInRoot(
       ...[binfmt, registration, root, ...argv],
     ])
   const tried = await tryProgram('unshare', [...unshare, '--', 'chroot', root, ...argv])
-  // Root may change its root where user namespaces are forbidden.
+  // Root can chroot even if user namespaces are forbidden.
   return isRefused(tried) && process.geteuid?.() === 0
     ? await tryProgram('chroot', [root, ...argv])
     : tried

@@ -1,24 +1,22 @@
 /**
- * The smallest programs of each system, made byte by byte: static ELF files that end with 41 plus their
- * number of arguments, so 42 where they are started alone. Whatever ends with 42 has really run the
- * instructions of that system, and has been handed its own name and no more.
+ * Generates a minimal static ELF program for each system. It exits with 41 + argc, so exit code 42 proves that its
+ * instructions ran and that it received no extra arguments.
  *
- * Sources: elf(5); the psABI supplement of each system for the entry (the number of arguments lies where
- * the stack pointer points to) and syscall(2) for the numbers of exit.
+ * Sources: elf(5); each system's psABI (at entry, the stack pointer points to argc); syscall(2) for exit's number.
  */
 
-/** How the programs of a system look from outside. */
+/** The ELF header fields and machine code of one system's test program. */
 export interface ElfKind {
   readonly bits: 32 | 64
   readonly isBigEndian: boolean
   /** `e_machine`. */
   readonly machine: number
   readonly flags: number
-  /** The instructions, in the byte order in which they lie in memory. */
+  /** The machine code in hex, in memory order. */
   readonly code: string
 }
 
-/** The exit code of a trial program that was started well. */
+/** The exit code of a test program that ran correctly. */
 export const TRIAL_EXIT = 42
 
 /** Systems that can be tried. The names are those of `src/formats/elf.ts`. */
@@ -48,14 +46,14 @@ function kind(
   return { bits, machine, code, flags, isBigEndian }
 }
 
-/** Where the file lies in memory: above what kernels keep free at the bottom. */
+/** Load address, above the low memory that kernels keep unmapped. */
 const ADDRESS = 0x10000
 const PAGE_BYTES = 0x10000
 const TYPE_EXECUTABLE = 2
 const TYPE_LOAD = 1
 const READ_AND_EXECUTE = 5
 
-/** The whole file. */
+/** Returns the bytes of the ELF file. */
 export function makeTrialProgram({ bits, isBigEndian, machine, flags, code }: ElfKind): Buffer {
   const text = Buffer.from(code.replaceAll(' ', ''), 'hex')
   const is64 = bits === 64

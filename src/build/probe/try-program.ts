@@ -5,7 +5,7 @@ import { hasCode, messageOf } from '../../base/errors.ts'
 import { oneLine } from './known.ts'
 import { SEARCH_PATH } from '../../io/fs/tool-path.ts'
 
-/** How long one trial may take, on a machine that is busy with other things. */
+/** Default timeout of a probe, generous enough for a busy machine. */
 const TRIAL_MS_MAX = 10_000
 const OUTPUT_BYTES_MAX = 64 * 1024
 const WHY_CHARS_MAX = 300
@@ -13,10 +13,10 @@ const BUSY_TRIES_MAX = 50
 const BUSY_MS = 20
 
 export interface Tried {
-  /** Its exit code; undefined where it could not be started, was ended by a signal, or took too long. */
+  /** The exit code; undefined if the program did not start, was killed by a signal, or timed out. */
   readonly code: number | undefined
   readonly stdout: string
-  /** What it complained of, or what became of it, in one line: its exact words. */
+  /** The program's stderr, or a description of how it ended, on one line. */
   readonly why: string
 }
 

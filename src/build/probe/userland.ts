@@ -1,9 +1,9 @@
 /**
- * What a root file system is for: its system, by the headers of its programs, and its platform, by
- * os-release. Read, never run, so that it works on a directory of foreign programs as well.
+ * Detects a root file system's system (from ELF headers) and distribution (from os-release). Nothing is executed, so
+ * this works for foreign roots too.
  *
- * The userland decides what a machine builds of itself, not the kernel and not this Node: in a 32-bit
- * userland under a 64-bit kernel `cc` makes 32-bit programs.
+ * A machine's native system is that of its userland, not of the kernel or Node: in a 32-bit userland under a 64-bit
+ * kernel, `cc` makes 32-bit programs.
  */
 import { lstatSync, readdirSync, readFileSync, readlinkSync } from 'node:fs'
 import { join, posix } from 'node:path'
@@ -11,24 +11,24 @@ import { readElf } from '../../formats/elf.ts'
 import { ifThere } from '../../io/fs/if-there.ts'
 
 export interface Platform {
-  /** `debian`, and `12`; a rolling distribution has no version. */
+  /** The distribution, such as `debian` with version `12`. A rolling distribution has no version. */
   readonly id: string
   readonly version: string
-  /** Both in one word, for people: no decision hangs on it. */
+  /** `id` and `version` in one word, for display only. */
   readonly label: string
 }
 
 export interface Userland {
-  /** Undefined where nothing in it says so. */
+  /** Undefined if the system cannot be detected. */
   readonly system: string | undefined
   readonly platform: Platform
-  /** What told the system, and the platform. */
+  /** The files from which `system` and `platform` were detected. */
   readonly how: string
 }
 
 const LABEL_CHARS_MAX = 64
 const RELEASE_FILES = ['/etc/os-release', '/usr/lib/os-release']
-/** Programs that every userland has one of; the first that is there tells. */
+/** Common programs. The ELF header of the first that exists determines the system. */
 const WITNESSES = ['/bin/sh', '/usr/bin/sh', '/bin/busybox', '/usr/bin/env', '/sbin/init']
 const LIBRARY_DIRECTORIES = ['/lib', '/usr/lib', '/lib64', '/usr/lib64', '/lib32']
 const LIBC_NAME = /^(?:libc\.so\.6|ld-musl-[a-z0-9_]+\.so\.1|libc\.musl-[a-z0-9_]+\.so\.1)$/
@@ -36,7 +36,7 @@ const DIRECTORIES_MAX = 256
 const LINKS_MAX = 40
 const RELEASE_BYTES_MAX = 64 * 1024
 
-/** `root` is the directory to look into; links in it are followed as if it were the root. */
+/** Inspects the userland under `root`, resolving symlinks as if chrooted there. */
 export function readUserland(root = '/'): Userland {
   const release = findRelease(root)
   const found = witnessOf(root) ?? libcOf(root)
@@ -97,7 +97,7 @@ function witnessOf(root: string): Witness | undefined {
 /** Images without a shell still have a C library, if their programs are not static. */
 function libcOf(root: string): Witness | undefined {
   const directories = [...LIBRARY_DIRECTORIES]
-  // Debian has one directory for each system below these.
+  // Add Debian's multiarch subdirectories.
   for (const directory of LIBRARY_DIRECTORIES)
     for (const name of namesIn(root, directory))
       if (/^[a-z0-9_]+-linux-[a-z0-9]+$/.test(name)) directories.push(`${directory}/${name}`)
@@ -110,7 +110,7 @@ function libcOf(root: string): Witness | undefined {
       if (system !== undefined && !systems.has(system)) systems.set(system, path)
     }
   const [only] = systems
-  // Two C libraries tell nothing of which one the programs are for.
+  // With C libraries of several systems, the result is ambiguous.
   return only === undefined || systems.size > 1 ? undefined : { system: only[0], path: only[1] }
 }
 
@@ -125,7 +125,7 @@ function namesIn(root: string, path: string): string[] {
   return (ifThere(() => readdirSync(join(root, place))) ?? []).toSorted()
 }
 
-/** Where `path` leads to inside of `root`, without links; undefined where it leads nowhere. Never outside. */
+/** Resolves symlinks in `path` without ever leaving `root`. Returns undefined if the target does not exist. */
 export function resolveIn(root: string, path: string): string | undefined {
   let open = posix.normalize(`/${path}`).split('/').filter(Boolean)
   let done = '/'

@@ -1,20 +1,20 @@
-/** The virtual machines that a worker offers, as environments and as facts for people. Pure. */
+/** Converts a worker's VM support to environments and display text. Pure. */
 import { STORE_FEATURE } from '../../wire/jobs/derivation.ts'
 import { EMPTY_DIGEST } from '../../wire/core/digest.ts'
 import type { Environment } from '../../wire/jobs/environment.ts'
 
-/** The guests of one system. */
+/** A worker's VM support for one guest system. */
 export interface VmOffer {
   readonly system: string
-  /** Left out where none run. */
+  /** Absent if no VM of this system can run. */
   readonly vm?: Environment['vm']
   /** The reason for the offer: the trial that was made, or the part that is missing. */
   readonly why: string
-  /** A trial has failed, though a slower way may have worked. */
+  /** Whether a test boot failed, even if a slower fallback worked. */
   readonly hasFailed?: boolean
 }
 
-/** A guest has an image as its root, or the tools of the host if it is of the same system. `own` are the host's environments. */
+/** Returns the VM environments: an image for each system, and the host's userland (`own`) if its system matches. */
 export function vmEnvironments(
   offers: readonly VmOffer[],
   own: readonly Environment[],

@@ -17,7 +17,7 @@ export interface VmParts {
   readonly qemu: string | undefined
   readonly mke2fs: string | undefined
   readonly kernel: OwnKernel | undefined
-  /** Why no guest of this system can run; undefined where a trial may tell. */
+  /** Describes the missing prerequisites; undefined if all are installed. */
   readonly lack: string | undefined
   /** Changes when a package replaces one of the parts. */
   readonly stamp: string
@@ -39,7 +39,7 @@ export async function findVmParts(kernelRoots: readonly string[]): Promise<VmPar
     const missing = [
       ...(qemu === undefined ? [[`${guest.qemu} is missing`, guest.packages.qemu]] : []),
       ...(mke2fs === undefined ? [['mke2fs is missing', 'e2fsprogs']] : []),
-      // Guests of another architecture may bring their kernels.
+      // A host kernel is optional for other architectures, whose builds may supply their own.
       ...(kernel === undefined && isOwn(guest) === 1
         ? [[problems[0] ?? `there is no kernel for ${guest.system}`, guest.packages.kernel]]
         : []),

@@ -1,6 +1,6 @@
 /**
- * Measures and limits a build from before its start until no process of it is alive: has its control groups, reads its
- * memory and its disk use, and writes the record by which its processes are found if this process is killed.
+ * Measures and limits a build for its whole lifetime: manages its cgroups, samples its memory and disk use, and writes
+ * the record by which its processes are found after a crash.
  */
 import { writeFileSync } from 'node:fs'
 import type { Clock } from '../../base/clock.ts'
@@ -22,9 +22,9 @@ import { descendantsOf } from '../../proc/process-tree.ts'
 interface BuildMeterDeps {
   readonly clock: Clock
   readonly groups: ExecutorGroups
-  /** Absent where each build gets new groups. */
+  /** Pool of reusable cgroups. If absent, each build gets new ones. */
   readonly spareGroups?: Spares<BuildGroup> | undefined
-  /** For the records of builds; absent where no later process ends leftovers. */
+  /** Directory for build records. Absent if no later process will clean up after a crash. */
   readonly dataDirectory?: string | undefined
 }
 
@@ -34,17 +34,17 @@ type Measured = Pick<BuildOutcome, 'memory' | 'diskBytes'> & {
 }
 
 export class BuildMeter {
-  /** Has the controls that this machine offers, which may be none. */
+  /** The build's cgroups, which may have no controllers on this machine. */
   readonly group: BuildGroup
   readonly #deps: BuildMeterDeps
   readonly #spec: BuildSpec
   readonly #meter: MemoryMeter
   readonly #watch: BuildWatch
   #measured: Measured | undefined
-  /** All processes of the build were in its groups from their start, and end with its first one. */
+  /** Whether all processes of the build start in its cgroups and die with its first process. */
   #isContained = false
 
-  /** Gets the control groups. `limits` is called at each reading; `onEnd` with the first limit that is exceeded. */
+  /** Acquires the cgroups. `limits` is called for each sample, and `onEnd` with the first exceeded limit. */
   constructor(
     deps: BuildMeterDeps,
     spec: BuildSpec,
@@ -75,12 +75,12 @@ export class BuildMeter {
     )
   }
 
-  /** Starts to measure. Adds the first process and those that it started to the control groups, unless they are there. */
+  /** Starts measuring. Unless `isGrouped`, first adds `pid` and its descendants to the cgroups. */
   begin(pid: number, { isGrouped }: { readonly isGrouped: boolean }): void {
     const { attempt, directory, isolation } = this.#spec
     if (!isGrouped) this.#add(pid)
     const { dataDirectory } = this.#deps
-    // A sealed build that the spawner has started dies with the spawner.
+    // A sandboxed build that the spawner started dies with the spawner.
     this.#isContained = isGrouped && isolation !== 'host'
     if (dataDirectory !== undefined && !this.#isContained)
       writeBuildRecord(dataDirectory, { attempt, directory, pid, groups: this.group.at })
@@ -90,8 +90,7 @@ export class BuildMeter {
 
   #add(pid: number): void {
     preferToEnd(pid)
-    // Processes that were started before their parent was in the group are added until there are no new ones; later
-    // ones are in it from their start.
+    // Repeat until no new descendants appear. Processes forked later inherit the cgroup.
     const known = new Set<number>()
     for (let found = [pid]; found.length > 0;) {
       for (const each of found) this.group.add(each)
@@ -101,8 +100,8 @@ export class BuildMeter {
   }
 
   /**
-   * To be called when no process of the build is alive; `hasEndedItself` is false for a build that was killed or did not
-   * start. Idempotent. Never throws: a build is not lost for its figures.
+   * Returns the final measurements; all processes must have exited. `hasEndedItself` is false if the build was killed
+   * or never started. Idempotent, and never throws: a measurement error must not fail the build.
    */
   async end({ hasEndedItself }: { readonly hasEndedItself: boolean }): Promise<Measured> {
     if (this.#measured !== undefined) return this.#measured
@@ -112,7 +111,7 @@ export class BuildMeter {
       const { use, end } = await this.#watch.finish()
       this.#measured = { memory, diskBytes: use.bytes, reached: end }
       const { spareGroups } = this.#deps
-      // The kernel never resets its counts of killed and refused processes.
+      // Reuse only cgroups that hit no limit: the kernel never resets its OOM kill and failed fork counters.
       const isUnmarked = hasEndedItself && this.#isContained && end === undefined && !memory.isOut
       if (spareGroups !== undefined && isUnmarked && this.group.renew())
         spareGroups.keep(this.group)

@@ -1,7 +1,7 @@
 /**
- * What a build writes: two pipes, read into the spool of its log up to a limit, with lines of our own between.
+ * Reads a build's stdout and stderr pipes into its log, up to a size limit, together with mesh's own notes.
  *
- * Both pipes are read to the end also when nothing more is kept, so that no process hangs on a full pipe.
+ * The pipes are drained even past the limit, so that no process blocks on a full pipe.
  */
 import { closeSync } from 'node:fs'
 import type { Socket } from 'node:net'
@@ -15,12 +15,12 @@ import type { Pipe, PipePool } from '../executor/pipe-pool.ts'
 import { OutputOrder, type OutputPiece, type OutputStream } from './output-order.ts'
 import { watchWrites } from './write-watch.ts'
 
-/** How long pipes are read after the build's end: a process that fled from a plain one may hold them open. */
+/** How long to keep reading after the build ends. A process that escaped from it may hold the pipes open. */
 const DRAIN_MS = 1000
 const TAIL_CHARS = 500
-/** Output is put in order when a turn of the event loop brings no more of it, or at the latest after these turns. */
+/** Maximum number of event loop turns to wait for a pause in the output before ordering it. */
 const GATHER_TURNS_MAX = 1_000
-/** With so many bytes unwritten the pipes are not read further. */
+/** Backpressure threshold: reading pauses while this many bytes are unwritten. */
 const UNWRITTEN_BYTES_MAX = 256 * 1024
 
 const STREAMS = ['stdout', 'stderr'] as const
@@ -28,16 +28,16 @@ const STREAMS = ['stdout', 'stderr'] as const
 interface OutputDeps {
   readonly clock: Clock
   readonly pipes: PipePool
-  /** Of the secrets that the build is given: they are replaced. Left out where it has none. */
+  /** Patterns of the build's secrets to mask. Absent if it has none. */
   readonly patterns?: SecretPatterns | undefined
 }
 
 export interface OutputListener {
-  /** The build wrote something. */
+  /** Called whenever the build writes output. */
   readonly onOutput: () => void
-  /** Bytes in the spool. */
+  /** Called with the log's new size. */
   readonly onGrowth: (sizeBytes: number) => void
-  /** The build has to end: its log is full, or cannot be written. */
+  /** Called if the build must be killed because its log is full or cannot be written. */
   readonly onEnd: (end: BuildEnd) => void
 }
 
@@ -48,10 +48,10 @@ export class BuildOutput implements AsyncDisposable {
   readonly #order = new OutputOrder()
   readonly #censors: Readonly<Record<OutputStream, Censor>> | undefined
   #pipes: readonly Pipe[] = []
-  /** Undefined where writes cannot be watched: then the order is that of reading. */
+  /** Watches writes to the pipes. If that is unsupported, output is logged in the order it is read. */
   #writes: Disposable | undefined
   #reading: Promise<unknown> = Promise.resolve()
-  /** Counts what was read and what was reported as written. */
+  /** Counts reads and write notifications, to detect new activity. */
   #newsCount = 0
   #isWriting = false
   #writing: Promise<void> = Promise.resolve()
@@ -92,7 +92,7 @@ export class BuildOutput implements AsyncDisposable {
     return new BuildOutput(deps, spool, sizeBytesMax, listener)
   }
 
-  /** Of the spool. */
+  /** Size of the log file. */
   get sizeBytes(): number {
     return this.#spool.sizeBytes
   }
@@ -106,12 +106,12 @@ export class BuildOutput implements AsyncDisposable {
     this.#sizeBytesMax = sizeBytesMax
   }
 
-  /** A line of our own; on a full disk it is lost, and the next output of the build reports the disk. */
+  /** Logs a line from mesh itself. Write errors are ignored; the build's next output reports them. */
   note(line: string): void {
     this.#spool.append([{ stream: 'mesh', bytes: Buffer.from(line) }]).catch(() => {})
   }
 
-  /** Descriptors for its stdout and stderr, open until `read`. */
+  /** Returns the descriptors for the build's stdout and stderr. `read` closes them. */
   async connect(): Promise<readonly [number, number]> {
     const { pipes } = this.#deps
     const [out, err] = [await pipes.take(), await pipes.take()]
@@ -123,7 +123,7 @@ export class BuildOutput implements AsyncDisposable {
     return [out.writer, err.writer]
   }
 
-  /** The build has its descriptors, or will never have any: closes ours and begins to read. */
+  /** Closes our write ends and starts reading. Call after the build has started or failed to start. */
   read(): void {
     for (const { writer } of this.#pipes) closeSync(writer)
     this.#reading = Promise.all(
@@ -131,7 +131,7 @@ export class BuildOutput implements AsyncDisposable {
     )
   }
 
-  /** After its end: until all is read, or no process of it should be there any more that writes. */
+  /** Logs the remaining output of a finished build, reading for at most `DRAIN_MS`. */
   async drain(): Promise<void> {
     const timer = this.#deps.clock.setTimer(DRAIN_MS, () => this.#stopReading())
     await this.#reading
@@ -146,7 +146,7 @@ export class BuildOutput implements AsyncDisposable {
     await this.#spool.close()
   }
 
-  /** Until the stream ends, or is given up after the end of the build. */
+  /** Reads a pipe until EOF, or until `drain` times out. */
   async #readFrom(stream: OutputStream, reader: Socket): Promise<void> {
     try {
       for await (const bytes of reader) {
@@ -168,7 +168,7 @@ export class BuildOutput implements AsyncDisposable {
     this.#writing = this.#writeAll()
   }
 
-  /** Writes what was read, and what is read meanwhile. */
+  /** Writes buffered output to the log until no more arrives. */
   async #writeAll(): Promise<void> {
     this.#unfinished?.cancel()
     for (let written = -1; written !== this.#newsCount;) {
@@ -183,7 +183,7 @@ export class BuildOutput implements AsyncDisposable {
     this.#unfinished = clock.setTimer(nextDeadlineMs - clock.nowMs(), () => this.#startWriting())
   }
 
-  /** Until a turn of the event loop brings nothing: then all writes of what was read are reported. */
+  /** Waits for an idle event loop turn, by which time all write notifications for the read bytes have arrived. */
   async #gather(): Promise<void> {
     // This only ends the current turn, which reads no further events.
     await nextTurn()

@@ -1,7 +1,4 @@
-/**
- * What a build's first process is to those who wait for it, whether there are walls around it
- * (sealed-process.ts) or not (plain-process.ts).
- */
+/** The interface of a build's first process, sandboxed (sealed-process.ts) or not (plain-process.ts). */
 import type { ChildProcess } from 'node:child_process'
 import { hasCode, messageOf } from '../../base/errors.ts'
 import type { Usage } from '../../wire/jobs/result.ts'
@@ -9,7 +6,7 @@ import type { BuildEnd, BuildSpec } from '../executor/executor-protocol.ts'
 import type { BuildGroup } from '../cgroups/build-group.ts'
 import type { StartControl } from '../jobserver/build-jobs.ts'
 
-/** How a build went, and what it used of what its own process can tell. */
+/** How a build ended, and the resource usage that its process reported. */
 export interface BuildRun {
   readonly end: BuildEnd
   readonly usage: Pick<Usage, 'cpuMs' | 'maxRssBytes'>
@@ -20,22 +17,22 @@ export const NO_USAGE: BuildRun['usage'] = { cpuMs: 0, maxRssBytes: 0 }
 export interface ProcessEnd {
   readonly code: number | null
   readonly signal: string | null
-  /** It could not be started. */
+  /** Set if the process could not be started. */
   readonly error?: unknown
 }
 
 export interface BuildProcess {
-  /** Undefined where it could not be started: `ended` tells why. */
+  /** Undefined if the process could not be started; `ended` then has the error. */
   readonly pid: number | undefined
-  /** Its pipes are closed then, too. Never rejects. */
+  /** Resolves when the process has exited and its pipes are closed. Never rejects. */
   readonly ended: Promise<ProcessEnd>
-  /** Lets it become the build, once its processes are limited and counted. */
+  /** Lets the waiting process execute the builder. Call once limits and accounting are in place. */
   readonly release: () => void
-  /** The process was in the control groups of the build before its first step. */
+  /** Whether the process was already in the build's cgroups when it started. */
   readonly isGrouped?: boolean
-  /** The process is the first of the pid namespace of the build. Otherwise that is its child, if there is one. */
+  /** Whether the process is PID 1 of the build's namespace. Otherwise PID 1, if any, is its child. */
   readonly isInit?: boolean
-  /** How the build ended where nobody ended it; `stderrTail` is the last that it wrote there. */
+  /** Interprets the exit of a build that mesh did not kill. */
   judge(ended: ProcessEnd, stderrTail: string): BuildRun
 }
 
@@ -44,7 +41,7 @@ export interface StartOptions {
   readonly group: BuildGroup | undefined
 }
 
-/** Starts the process of one build, and keeps in the log what it writes. */
+/** Starts the process of one build and logs its output. */
 export interface BuildLaunch extends AsyncDisposable {
   /** Size of the log. */
   readonly sizeBytes: number
@@ -52,9 +49,9 @@ export interface BuildLaunch extends AsyncDisposable {
   limit(sizeBytesMax: number): void
   /** Writes a line of mesh itself into the log. */
   note(line: string): void
-  /** To be called once, or not at all. Throws what `startFailure` explains. */
+  /** Starts the process; call at most once. Pass its errors to `startFailure`. */
   start(options: StartOptions): Promise<BuildProcess>
-  /** After the end of the build: until all that it wrote is in the log. */
+  /** Waits until all output of the finished build is in the log. */
   drain(): Promise<void>
 }
 
@@ -67,7 +64,7 @@ export function endOf(child: ChildProcess): Promise<ProcessEnd> {
   })
 }
 
-/** What is said of a build whose process could not be started. Of a sealed one its sandbox finds the builder. */
+/** Converts a spawn error to a `BuildEnd`. For sandboxed builds, the sandbox reports a missing builder itself. */
 export function startFailure({ isolation, argv }: BuildSpec, error: unknown): BuildEnd {
   const isPlain = isolation === 'host'
   if (isPlain && hasCode(error, 'ENOENT', 'EACCES', 'ENOEXEC', 'ENOTDIR', 'E2BIG', 'ELOOP'))

@@ -1,9 +1,8 @@
 /**
- * Reaches all processes of one build, from its start until none is left: stops them where they stand, lets
- * them go on, and kills them. By its control groups where it has some; else by the process group of a plain
- * build, and by the pid namespace of a sealed one.
+ * Pauses, resumes and kills all processes of one build: through its cgroups if it has any, otherwise through its
+ * process group (unsandboxed) or PID namespace (sandboxed).
  *
- * Always SIGKILL: a build has nothing to tidy up, its directory goes.
+ * It always uses SIGKILL. A build needs no cleanup, because its directory is deleted.
  */
 import type { Clock, Timer } from '../../base/clock.ts'
 import type { BuildSpec } from '../executor/executor-protocol.ts'
@@ -13,7 +12,7 @@ import { killLeftovers } from '../executor/leftovers.ts'
 import { killProcess } from '../../proc/signal-processes.ts'
 import { signalTree } from '../../proc/signal-processes.ts'
 
-/** Between two tries to kill what did not end yet. */
+/** Interval at which a kill is repeated until the build has exited. */
 const KILL_AGAIN_MS = 100
 
 export class BuildSignals {
@@ -26,7 +25,7 @@ export class BuildSignals {
   #isOver = false
   #again: Timer | undefined
 
-  /** `pid` is its first process; without a group there is no control group to reach it by. */
+  /** `first` describes the build's first process, and its cgroups if it has any. */
   constructor(
     clock: Clock,
     spec: Pick<BuildSpec, 'isolation' | 'directory'>,
@@ -46,7 +45,7 @@ export class BuildSignals {
   stop(): void {
     this.#isStopped = true
     if (this.#group?.freeze(true) === true) return
-    // What waits for it outside of its walls goes on.
+    // The monitor process outside the sandbox keeps running.
     const isRootIncluded = this.#spec.isolation === 'host'
     signalTree(this.#pid, 'SIGSTOP', { isRootIncluded })
   }
@@ -57,7 +56,7 @@ export class BuildSignals {
     signalTree(this.#pid, 'SIGCONT', { isRootIncluded: true })
   }
 
-  /** Begins to kill, again and again until `killLeft`. */
+  /** Kills the build, and repeats that until `killLeft` is called. */
   kill(): void {
     if (this.#isOver) return
     this.#again?.cancel()
@@ -67,17 +66,17 @@ export class BuildSignals {
       this.#group?.killOnce()
       return
     }
-    // What stands still may not die before it goes on.
+    // A frozen process may not die until it is thawed.
     if (this.#isStopped) this.#group?.freeze(false)
-    // With the first process of the pid namespace all others die, and only then does its monitor end. Before a
-    // monitor has that child, it is all there is.
+    // Kill PID 1 of the namespace, so that the monitor exits only after all other processes. If the monitor has no
+    // child yet, kill the monitor.
     const children = this.#isInit ? [] : childrenOf(this.#pid)
     for (const target of children.length > 0 ? children : [this.#pid]) killProcess(target)
   }
 
   /**
-   * Its first process has ended: kills whoever is left of it, and returns how many are left after all. `isReaped` is false
-   * where the kernel has not reported that end, as when the spawner is lost.
+   * Kills the processes that outlived the first one, and returns the number of survivors. `isReaped` is false if the
+   * kernel has not reported the first one's exit, as when the spawner died.
    */
   async killLeft({ isReaped }: { readonly isReaped: boolean }): Promise<number> {
     this.#isOver = true
@@ -87,7 +86,7 @@ export class BuildSignals {
     const isPlain = this.#spec.isolation === 'host'
     if (isPlain) killProcess(-this.#pid)
     const inGroup = (await this.#group?.kill(this.#clock)) ?? 0
-    // It was in its group before its first step: nothing of it is anywhere else.
+    // If the build was in its cgroup from the start, no process can have escaped.
     if (!isPlain || this.#group?.holdsAll === true) return inGroup
     return inGroup + (await killLeftovers(this.#clock, this.#spec.directory, 'attempt'))
   }

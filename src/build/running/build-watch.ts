@@ -9,7 +9,7 @@ import type { BuildEnd } from '../executor/executor-protocol.ts'
 import type { BuildGroup } from '../cgroups/build-group.ts'
 
 const LOOK_MS = 1000
-/** Reading the directories takes at most this part of the time, however many files there are. */
+/** Maximum fraction of time spent on scanning directories, however many files there are. */
 const LOOK_SHARE = 0.1
 
 interface WatchedLimits {
@@ -29,7 +29,7 @@ export class BuildWatch {
   #diskDueMs = 0
   #isOver = false
 
-  /** `limits` is asked at each look; `onEnd` is called with the limit that was reached. */
+  /** `limits` is called at each poll, and `onEnd` with the limit that was reached. */
   constructor(
     deps: { readonly clock: Clock; readonly group: Pick<BuildGroup, 'refused'> },
     directory: string,
@@ -48,7 +48,7 @@ export class BuildWatch {
     this.#timer = this.#clock.setTimer(LOOK_MS, () => this.#look())
   }
 
-  /** The last look, once no process of the build is alive: what it took, and the limit that it reached unseen. */
+  /** Returns the final disk use, and any limit reached since the last poll. All processes must have exited. */
   async finish(): Promise<{ readonly use: DiskUse; readonly end: BuildEnd | undefined }> {
     this.#stop()
     const use = await this.#readDisk()
@@ -66,7 +66,7 @@ export class BuildWatch {
     this.#onEnd(end)
   }
 
-  /** A fork bomb is found at the next look, however long the directories take. */
+  /** Polls once. The disk scan runs in the background, so that it cannot delay detecting a fork bomb. */
   #look(): void {
     this.start()
     this.#end(this.#judgeProcesses())
@@ -88,7 +88,7 @@ export class BuildWatch {
     return readDiskUse(this.#directory, { beganAtMs: this.#beganAtMs, isOver })
   }
 
-  /** A refused process counts also where the build got by without it: it would not everywhere. */
+  /** Fails the build after any refused fork, even if it coped: it might not cope on another machine. */
   #judgeProcesses(): BuildEnd | undefined {
     if (this.#group.refused === 0) return undefined
     return { kind: 'limit', limit: 'processes', value: this.#limits().processesMax }

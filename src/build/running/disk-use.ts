@@ -5,39 +5,36 @@ import { setImmediate } from 'node:timers/promises'
 import { ifThere } from '../../io/fs/if-there.ts'
 import { CHANGES, WRITABLE } from '../sandbox/sandbox-layout.ts'
 
-/** Entries between two turns of the event loop. */
+/** Number of entries to scan before yielding to the event loop. */
 const BATCH = 500
-/** Entries that are looked at; of more than that the rest is not counted. */
+/** Maximum number of entries to scan; the rest is not counted. */
 const ENTRIES_MAX = 2_000_000
-/** Files with several names, to count them once; of more than that some count twice. */
+/** Maximum number of hard-linked inodes to remember. Further ones may be counted twice. */
 const LINKED_MAX = 100_000
-/** What an entry takes besides its bytes: a million empty files are not nothing. */
+/** Overhead charged per entry, so that a million empty files count too. */
 const ENTRY_BYTES = 256
 
 export interface DiskUse {
-  /** Of all of its directories. */
+  /** Disk space used by all of the build's directories. */
   readonly bytes: number
-  /**
-   * Of what lies where outputs go: lengths of files, for holes in them take no disk here, and are bytes like
-   * others wherever the output goes.
-   */
+  /** Apparent size of the outputs. Holes in sparse files count, because they are stored and sent as bytes. */
   readonly outputBytes: number
 }
 
 /**
- * The time by the clock of files at which the attempt in `directory` began, to be asked before its build starts. `out` is
- * made for each attempt, before anything is put into its other directories.
+ * Returns the attempt's start time by the file system's clock. Call before the build starts. `out` is created for each
+ * attempt before its other directories are filled.
  */
 export const beginOf = (directory: string): number =>
   lstatSync(join(directory, 'out'), { throwIfNoEntry: false })?.ctimeMs ?? 0
 
-/** Of the attempt in `directory`; what comes and goes meanwhile is counted or not. `isOver` ends it early. */
+/** Measures the attempt in `directory`. Concurrent changes may be missed. Stops early once `isOver` is true. */
 export async function readDiskUse(
   directory: string,
   { beganAtMs, isOver }: { readonly beganAtMs: number; readonly isOver: () => boolean },
 ): Promise<DiskUse> {
   let bytes = 0
-  // The directory that the outputs are in is none of them.
+  // The output directory itself does not count.
   let outputBytes = -ENTRY_BYTES
   let count = 0
   const linked = new Set<number>()
@@ -57,7 +54,7 @@ export async function readDiskUse(
       if (isOutput) outputBytes += stat.isFile() ? stat.size : ENTRY_BYTES
       if (stat.nlink > 1 && linked.size < LINKED_MAX) linked.add(stat.ino)
     }
-    // A directory that an earlier attempt left is empty until its time changes.
+    // Skip a reused directory whose ctime has not changed: it is still empty.
     if (stat.isDirectory() && !(isTop && stat.ctimeMs < beganAtMs))
       for (const name of namesIn(path))
         pending.push({
@@ -74,12 +71,12 @@ export async function readDiskUse(
   return { bytes, outputBytes: Math.max(0, outputBytes) }
 }
 
-/** What is gone by now, or closed to us by its mode, is not counted. */
+/** Returns the file's stats, or undefined if it has vanished or is inaccessible. */
 function look(path: Buffer): Stats | undefined {
   return ifThere(() => lstatSync(path, { throwIfNoEntry: false }), 'ENAMETOOLONG')
 }
 
-/** Names are bytes: a build may leave some that are not UTF-8. */
+/** Lists names as bytes, because a build may create names that are not UTF-8. */
 function namesIn(path: Buffer): Buffer[] {
   return ifThere(() => readdirSync(path, { encoding: 'buffer' }), 'ENAMETOOLONG') ?? []
 }

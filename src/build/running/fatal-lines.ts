@@ -1,11 +1,11 @@
-/** Reads along in the log of a build, and tells of the first line that says that it cannot come to a good end. */
+/** Follows a build's log, and reports the first line that contains one of the `run.fatal` strings. */
 import { open } from 'node:fs/promises'
 import { LogDecoder, type LogStream } from '../../wire/logs/log-record.ts'
 
 const READ_BYTES = 256 * 1024
-/** So much is kept of a line that is not complete yet. */
+/** Maximum buffered length of an incomplete line. */
 const LINE_BYTES_MAX = 4_096
-/** So much is told of the line that was found. */
+/** Maximum reported length of the matching line. */
 const LINE_CHARS_MAX = 300
 
 export class FatalLines {
@@ -13,21 +13,21 @@ export class FatalLines {
   readonly #texts: () => readonly string[]
   readonly #onFound: (line: string) => void
   readonly #decoder = new LogDecoder()
-  /** The last line of each stream, as far as it is printed. */
+  /** The incomplete last line of each stream. */
   readonly #begun = new Map<LogStream, string>()
   #position = 0
   #reading: Promise<void> | undefined
   #isGrown = false
   #isFound = false
 
-  /** `texts` is asked at each look; a line is fatal that has one of them. */
+  /** `texts` returns the current fatal strings. */
   constructor(path: string, texts: () => readonly string[], onFound: (line: string) => void) {
     this.#path = path
     this.#texts = texts
     this.#onFound = onFound
   }
 
-  /** There is more to read. */
+  /** Starts scanning the newly appended part of the log. */
   grown(): void {
     this.#isGrown = true
     if (this.#reading !== undefined || this.#isFound || this.#texts().length === 0) return
@@ -40,7 +40,7 @@ export class FatalLines {
       })
   }
 
-  /** Resolves when all of the log was looked at: the last words of a build count too. */
+  /** Waits until the whole log has been scanned, including the build's last output. */
   async end(): Promise<void> {
     this.grown()
     while (this.#reading !== undefined) await this.#reading

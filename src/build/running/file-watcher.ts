@@ -10,11 +10,11 @@ import { prepareDirectory } from '../sandbox/sandbox.ts'
 import { spawnPiped } from '../../io/process/spawn-piped.ts'
 
 export interface Scan {
-  /** Of the name, type, mode, size and times of every file. */
+  /** Hash of the name, type, mode, size and times of every file. */
   readonly digest: Digest
   /** The latest change of any file or directory. */
   readonly newestWallMs: number
-  /** Directories whose changes only the next scan finds. */
+  /** Number of unwatched directories, whose changes only the next scan finds. */
   readonly unwatchedCount: number
 }
 
@@ -22,7 +22,7 @@ export interface WatcherListener {
   /** Called at most once between two scans. A scan that is under way may have missed the change. */
   changed(path: string): void
   scanned(scan: Scan): void
-  /** The program has ended by itself. */
+  /** Called if the watcher process exits unexpectedly. */
   ended(reason: string): void
 }
 
@@ -30,14 +30,14 @@ export interface FileWatcher extends Disposable {
   scan(): void
 }
 
-/** `data` is the data directory. Rejects where the helper program cannot be had. */
+/** Starts the watcher process. `data` is the data directory. Rejects if the helper program is unavailable. */
 export async function startFileWatcher(
   { data, ignored }: { readonly data: string; readonly ignored: readonly string[] },
   listener: WatcherListener,
 ): Promise<FileWatcher> {
   const program = await helperProgram(await prepareDirectory(data))
   const mounts = hostMounts()
-  // An object in a store of Nix or Guix never changes: its path, which is in the table of mounts, stands for it.
+  // Nix and Guix store objects are immutable, so their paths in the mount table identify them.
   const roots = mounts
     .filter(({ kind, from }) => kind !== 'link' && !STORES.some((store) => from.startsWith(store)))
     .map(({ from }) => from)

@@ -1,6 +1,6 @@
 /**
- * Who starts the process of a build, and who writes its log: the spawner does both, where there is one. Without it this
- * process does both. What a build with secrets prints passes through this process in any case, which replaces them.
+ * Chooses whether the spawner or this process starts a build and writes its log. The spawner does both if there is one,
+ * except that the output of a build with secrets passes through this process to be masked.
  */
 import { join } from 'node:path'
 import type { Clock } from '../../base/clock.ts'
@@ -23,7 +23,7 @@ interface LaunchDeps {
   readonly spawner?: (() => Spawner) | undefined
 }
 
-/** Makes the log of the build, whose directory is there. */
+/** Opens the build's log and returns its launcher. The attempt directory must exist. */
 export async function openLaunch(
   deps: LaunchDeps,
   spec: BuildSpec,
@@ -43,7 +43,7 @@ export async function openLaunch(
 
 type ReadDeps = Pick<LaunchDeps, 'sandbox' | 'layout'> & { readonly spawner: Spawner | undefined }
 
-/** This process reads what the build writes. */
+/** A launcher for which this process reads and logs the build's output. */
 class ReadLaunch implements BuildLaunch {
   readonly #deps: ReadDeps
   readonly #spec: BuildSpec

@@ -6,11 +6,11 @@
  * when the writes have the same number of lines. Lines are never cut, unless their end does not come.
  */
 
-/** An unfinished line, such as a prompt or a progress bar, is given out after this time. */
+/** An unfinished line, such as a prompt or a progress bar, is emitted after this time. */
 const UNFINISHED_MS = 200
-/** An unfinished line of this length is given out at once. */
+/** An unfinished line of this length is emitted at once. */
 const UNFINISHED_BYTES_MAX = 32 * 1024
-/** Further writes are not remembered: their lines come after the others. */
+/** Maximum number of pending write notifications. Lines of further writes are ordered last. */
 const WRITES_MAX = 128 * 1024
 const LINE_FEED = 10
 
@@ -31,14 +31,14 @@ export class OutputOrder {
     return this.#pending.stdout.sizeBytes + this.#pending.stderr.sizeBytes
   }
 
-  /** When `take` gives out an unfinished line; undefined when there is none. */
+  /** The time at which `take` will emit an unfinished line; undefined if there is none. */
   get nextDeadlineMs(): number | undefined {
     const { stdout, stderr } = this.#pending
     const sinceMs = Math.min(stdout.unfinishedSinceMs, stderr.unfinishedSinceMs)
     return sinceMs === Infinity ? undefined : sinceMs + UNFINISHED_MS
   }
 
-  /** The build wrote to `stream`. Its bytes are pushed before or after this call. */
+  /** Records a write notification for `stream`. The bytes may be pushed before or after this call. */
   wrote(stream: OutputStream): void {
     if (this.#writes.length < WRITES_MAX) this.#writes.push(stream)
   }
@@ -47,7 +47,7 @@ export class OutputOrder {
     this.#pending[stream].push(bytes)
   }
 
-  /** The lines that are complete, in order; with `isLast` all that is left. */
+  /** Returns the complete lines in order. With `isLast`, also returns unfinished ones. */
   take(nowMs: number, { isLast = false } = {}): OutputPiece[] {
     const writes = this.#writes
     const shares = { stdout: new Shares(), stderr: new Shares() }
@@ -64,7 +64,7 @@ export class OutputOrder {
   }
 }
 
-/** The output of one stream that was read and not given out. */
+/** Buffered output of one stream. */
 class Pending {
   #pieces: Buffer[] = []
   sizeBytes = 0
@@ -116,14 +116,14 @@ function interleave(
   }))
 }
 
-/** Spreads the lines of a text over the writes that they came by. */
+/** Distributes the lines of a text evenly over the writes that produced it. */
 class Shares {
   text: Buffer = Buffer.alloc(0)
   writeCount = 0
   #lineCount = 0
   #linesGiven = 0
   #writesSeen = 0
-  /** Where the share of the last write ends. */
+  /** End offset of the lines assigned to writes so far. */
   endBytes = 0
 
   /** `isCut` says that an unfinished line follows the text. Returns how many of the writes belong to that line. */
@@ -137,7 +137,7 @@ class Shares {
     return unfinishedWrites
   }
 
-  /** Where the share of the next write ends. */
+  /** Assigns lines to the next write, and returns their end offset. */
   next(): number {
     this.#writesSeen += 1
     const due = Math.floor((this.#writesSeen * this.#lineCount) / Math.max(this.writeCount, 1))

@@ -26,7 +26,7 @@ export interface PlainBuild {
   readonly cwd: string
 }
 
-/** The paths of its directory stand in the place of those below `/build`. `jobEnv` is set where the derivation sets nothing. */
+/** Translates the spec's `/build` paths to the attempt directory. `jobEnv` provides default variables. */
 export function plainBuildOf(spec: BuildSpec, jobEnv: PlainBuild['env'] = {}): PlainBuild {
   const [builder = '', ...args] = spec.argv
   const env: Record<string, string> = { [DIRECTORY_VARIABLE]: spec.directory, ...jobEnv }
@@ -36,17 +36,17 @@ export function plainBuildOf(spec: BuildSpec, jobEnv: PlainBuild['env'] = {}): P
   return { builder: plainPath(spec, builder), args, env, cwd: plainPath(spec, spec.cwd) }
 }
 
-/** The path of its builder. Throws ENOENT or EACCES for one that cannot be started. */
+/** Resolves the builder's path. Throws ENOENT or EACCES if it is not executable. */
 export const programOf = ({ builder, env, cwd }: PlainBuild): string =>
   findProgram(builder, { path: env['PATH'] ?? buildPath(), cwd })
 
-/** Undefined where it can only be started at once. Throws ENOENT or EACCES for a builder that cannot be. */
+/** Wraps the builder in the `GATE` script; undefined if impossible. Throws ENOENT or EACCES for a bad builder. */
 export function gatedCommand(
   build: PlainBuild,
 ): { readonly command: string; readonly args: readonly string[] } | undefined {
   if (!existsSync(ENV) || !existsSync(SHELL)) return undefined
   const program = programOf(build)
-  // It would be taken for a variable.
+  // `env` would parse such a path as a variable assignment.
   if (program.includes('=')) return undefined
   const variables = Object.entries(build.env).map(([name, value]) => `${name}=${value}`)
   return { command: SHELL, args: ['-c', GATE, 'sh', ...variables, program, ...build.args] }

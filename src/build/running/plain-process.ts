@@ -1,6 +1,6 @@
 /**
- * Starts a build without walls: a process of this host, with the paths of its directory in the place of those
- * below `/build`, held back by a gate (plain-command.ts) until it is in its control groups, where it has any.
+ * Starts an unsandboxed build as a host process, with `/build` paths mapped to its directory. A gate script
+ * (plain-command.ts) holds it until it has joined its cgroups.
  */
 import { spawn } from 'node:child_process'
 import { closeSync, constants, openSync } from 'node:fs'
@@ -9,7 +9,7 @@ import { DESCRIPTORS, type StartControl } from '../jobserver/build-jobs.ts'
 import { gatedCommand, plainBuildOf } from './plain-command.ts'
 import { endOf, NO_USAGE, type BuildProcess } from './build-process.ts'
 
-/** Throws what the system says of a builder that cannot be started, or `ended` tells it. */
+/** Spawns the build. A spawn error is either thrown or reported through `ended`. */
 export function startPlain(
   spec: BuildSpec,
   options: {
@@ -33,14 +33,14 @@ export function startPlain(
     cwd: plain.cwd,
     detached: true,
   })
-  // Before `stdio` is used: a child for which there were no descriptors has none, and its error must be heard.
+  // Listen for errors before using `child.stdio`, which is missing if descriptors ran out.
   const ended = endOf(child)
   for (const fd of stdio.slice(DESCRIPTORS[0])) if (typeof fd === 'number') closeSync(fd)
   const gate = gated === undefined ? undefined : child.stdio[3]
   const isHeld = gate !== null && gate !== undefined && 'write' in gate
   if (isHeld)
     gate.on('error', () => {
-      // It was killed before it read: its end tells.
+      // The shell was killed before it read the pipe; `ended` reports that.
     })
   return {
     pid: child.pid,

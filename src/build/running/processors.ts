@@ -1,7 +1,4 @@
-/**
- * How many processors a build has, told to everybody who asks: its control group, the file that it reads, and
- * the jobserver of its tools.
- */
+/** Keeps a build's CPU count in sync across its cgroup, its jobs file and its jobserver. */
 import { join } from 'node:path'
 import { messageOf } from '../../base/errors.ts'
 import { writeJobsFile } from '../../jobserver/jobs-file.ts'
@@ -20,7 +17,7 @@ export class Processors {
   readonly #directory: string
   #jobs: number
   #isHard: boolean
-  /** What it was told last. */
+  /** The count last written to the jobs file. */
   #told: number | undefined
   #group: BuildGroup | undefined
   #control: JobControl | undefined
@@ -31,12 +28,12 @@ export class Processors {
     this.#isHard = isHard
   }
 
-  /** What its tools are told of the jobserver; undefined where it has none. */
+  /** The jobserver settings for starting the build; undefined if it has no jobserver. */
   get control(): StartControl | undefined {
     return this.#control
   }
 
-  /** Makes the control directory of a build whose other directories are made. Returns why the build has no jobserver, if it has none. */
+  /** Creates the build's control directory. Returns a warning if its jobserver could not be opened. */
   async open(
     control: BuildJobs | undefined,
     spec: BuildSpec,
@@ -54,18 +51,18 @@ export class Processors {
     }
   }
 
-  /** Its group has a share for so many from now on. */
+  /** Applies the CPU count to `group`, now and at each later change. */
   limit(group: BuildGroup): void {
     this.#group = group
     group.setCpus(this.#jobs, { hard: this.#isHard })
   }
 
-  /** Its first process runs; `note` writes a line into its log. */
+  /** Starts monitoring the build's first process. `note` writes a line to the build log. */
   begin(pid: number, note: (line: string) => void): void {
     this.#control?.begun(pid, { note, cpuMs: () => this.#group?.cpuMs })
   }
 
-  /** Of its group at once, of itself with `tell`. */
+  /** Changes the CPU count. The cgroup is updated at once, and the build by `tell`. */
   set(jobs: number, isHard = this.#isHard): void {
     if (jobs === this.#jobs && isHard === this.#isHard) return
     this.#jobs = jobs
@@ -73,7 +70,7 @@ export class Processors {
     this.#group?.setCpus(jobs, { hard: isHard })
   }
 
-  /** Tells it the number that it does not know yet. Throws what the disk says. */
+  /** Writes a changed CPU count to the jobs file and the jobserver. Throws file system errors. */
   tell(): void {
     if (this.#told === this.#jobs) return
     writeJobsFile(this.#control?.directory ?? join(this.#directory, CONTROL), this.#jobs)
@@ -81,7 +78,7 @@ export class Processors {
     this.#told = this.#jobs
   }
 
-  /** Its jobserver goes, once no process of it is alive. */
+  /** Releases the jobserver. All of the build's processes must have exited. */
   async end(): Promise<void> {
     await this.#control?.end()
   }

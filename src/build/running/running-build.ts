@@ -45,14 +45,14 @@ export interface BuildDeps {
   readonly pipes: PipePool
   readonly sandbox: SandboxChoice
   readonly layout: HostLayout
-  /** Gives the spawner that is running; left out where this process starts the builds itself. */
+  /** Returns the running spawner. Absent if this process starts builds itself. */
   readonly spawner?: (() => Spawner) | undefined
-  /** Left out where builds are told of no number. */
+  /** Absent if builds get no jobserver. */
   readonly jobs?: BuildJobs
-  /** Left out where nothing need be measured or limited. */
+  /** Absent if builds need no measuring or limits. */
   readonly groups?: ExecutorGroups
   readonly spareGroups?: Spares<BuildGroup>
-  /** Where it is written down what runs, for whoever comes after us; left out where nobody does. */
+  /** Directory for the records of running builds. Absent if no later process will clean up after a crash. */
   readonly dataDirectory?: string
 }
 
@@ -63,15 +63,15 @@ export class RunningBuild {
   readonly #spec: BuildSpec
   readonly #onLog: (sizeBytes: number) => void
   readonly #time: TimeLimits
-  /** Undefined for a build that is told of no number. */
+  /** Undefined if the spec has no CPU count. */
   readonly #processors: Processors | undefined
   #limits: BuildLimits
   #output: BuildLaunch | undefined
   readonly #fatalLines: FatalLines
   #meter: BuildMeter | undefined
-  /** From its first process to the end of that. */
+  /** Set while the build's first process runs. */
   #signals: BuildSignals | undefined
-  /** What was asked for last, also before there was anything to stop. */
+  /** The last requested state, which may be set before the process starts. */
   #isFrozen = false
   #killedBy: BuildEnd | undefined
   #stopping: Timer | undefined
@@ -105,11 +105,11 @@ export class RunningBuild {
 
   setJobs(jobs: number, isHard?: boolean): void {
     this.#processors?.set(jobs, isHard)
-    // Before there is a process there may be no directory yet; it is told the last number then.
+    // Before the process starts, its directory may not exist. `#begin` then writes the latest count.
     if (this.#signals !== undefined) this.#tellJobs()
   }
 
-  /** Stops all of it where it stands, or lets it go on. Its limits of time stand still meanwhile. */
+  /** Pauses or resumes the build, together with its timeouts. */
   freeze(isFrozen: boolean): void {
     this.#isFrozen = isFrozen
     if (this.#signals === undefined || this.#killedBy !== undefined) return
@@ -144,7 +144,7 @@ export class RunningBuild {
     }
   }
 
-  /** With its log closed and its jobserver gone at the end, however that comes. */
+  /** Runs the build, and always closes its log and jobserver afterwards. */
   async #runLogged(): Promise<BuildRun> {
     const { credentials, isolation } = this.#spec
     await using output = await openLaunch(this.#deps, this.#spec, {
@@ -224,7 +224,7 @@ export class RunningBuild {
     return meter
   }
 
-  /** What cannot be limited, or found again after us, does not become the build. */
+  /** Lets the process execute the builder, unless limiting or recording it fails. */
   #release({ pid, release, isGrouped = false }: BuildProcess): void {
     try {
       if (pid !== undefined) this.#meter?.begin(pid, { isGrouped })
@@ -237,7 +237,7 @@ export class RunningBuild {
     }
   }
 
-  /** It has a process: what was asked for meanwhile is done now. */
+  /** Starts supervising the process, and applies changes that were requested before it existed. */
   #begin(pid: number, { isInit = false }: BuildProcess, output: BuildLaunch): void {
     const { clock } = this.#deps
     this.#signals = new BuildSignals(clock, this.#spec, { pid, isInit, group: this.#meter?.group })
@@ -248,7 +248,7 @@ export class RunningBuild {
     if (this.#killedBy !== undefined) this.#signals.kill()
   }
 
-  /** Its first process is gone: so is the build. */
+  /** Kills the rest of the build after its first process has exited. */
   async #clear(end: { readonly isReaped: boolean }): Promise<void> {
     this.#isOver = true
     this.#time.end()
@@ -283,7 +283,7 @@ export class RunningBuild {
     if (end.kind !== 'limit' || !this.#askToStop()) this.#signals?.kill()
   }
 
-  /** A guest can then still send the directories of its build, or its launcher print the console of one that hangs. */
+  /** Asks QEMU's launcher to stop, so that it can still fetch the guest's directories or print a hung guest's console. */
   #askToStop(): boolean {
     if (this.#spec.isLauncher !== true || this.#signals === undefined || this.#isFrozen)
       return false
