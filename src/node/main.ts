@@ -1,4 +1,4 @@
-/** `mesh-node`: the process. Builds the real clock, random numbers, streams and signals; the rest is run-node.ts. */
+/** Entry point of `mesh-node`. Supplies the real clock, randomness, streams and signals to run-node.ts. */
 import { systemClock } from '../base/clock.ts'
 import { EXIT, hasCode } from '../base/errors.ts'
 import { systemRandom } from '../base/random.ts'
@@ -12,17 +12,17 @@ import { runNode } from './program/run-node.ts'
 import { openTerminal } from './program/setup/terminal.ts'
 
 process.stdout.on('error', (error) => {
-  // Nobody reads any more; a daemon goes on without.
+  // The daemon keeps running if the reader of its stdout goes away.
   if (!hasCode(error, 'EPIPE', 'ECONNRESET')) throw error
 })
-// Perhaps a file on a full disk. There is nowhere to say so.
+// Ignore stderr write errors, e.g. from a full disk: there is nowhere to report them.
 process.stderr.on('error', () => undefined)
 
 const clock = systemClock()
 trimHeapWhenIdle(clock)
 const env = takeEnvironment()
 const hadTerminal = process.stderr.isTTY && hasTerminal()
-// Should the event loop run empty before the end, then something was forgotten.
+// If the event loop drains before `runNode` settles, exit with an internal error.
 process.exitCode = EXIT.internal
 const ended = runNode(process.argv.slice(2), {
   env,
@@ -42,7 +42,7 @@ const ended = runNode(process.argv.slice(2), {
   },
   onReload(listener) {
     process.on('SIGHUP', () => {
-      // A terminal that is closed ends what runs in it, as ever.
+      // SIGHUP from a closed terminal stops the daemon; any other SIGHUP reloads the configuration.
       if (hadTerminal && !hasTerminal()) process.kill(process.pid, 'SIGTERM')
       else listener()
     })
@@ -58,5 +58,5 @@ const ended = runNode(process.argv.slice(2), {
   },
   exit: (status) => process.exit(status),
 })
-// Connections that close slowly do not hold the process. In a bundle this is a script, which has no `await` here.
+// Exit without waiting for connections to close. The bundle is a script, so top-level `await` is unavailable.
 void ended.then((code) => process.exit(code))

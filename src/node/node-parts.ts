@@ -1,6 +1,6 @@
 /**
- * The parts of a node, in the order in which they are opened: who it is, what everything stands on, its blobs, its
- * builds, and the ports by which others reach it. Each stage is given the parts of the earlier ones.
+ * Opens a node's components in stages: identity, storage and network, blobs, worker, and listeners. Each stage receives
+ * the components of the earlier stages.
  */
 import { hostname, tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -57,36 +57,36 @@ import { StoreRoom } from './worker/store-room.ts'
 import { EndpointLinks } from './caches/endpoint-links.ts'
 import { objectSources } from './api/object-sources.ts'
 
-/** Where programs that switch machines are looked for. */
+/** Search path for power control programs. */
 const PROGRAMS = '/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin'
-/** As many addresses as a node record holds. */
+/** Maximum number of addresses in a peer record. */
 const ADDRESSES_TOLD_MAX = 16
-/** A worker does not upload larger logs. */
+/** Maximum size of a build log that a worker uploads to a store node. */
 const COPIED_LOG_BYTES_MAX = 64 * 1024 * 1024
 const CONNECTIONS_MAX = 4_000
-/** A relay or a node that serves caches speaks for others, and may use as much of this node's time as so many other nodes. */
+/** Time budget multiplier for relays and cache nodes, which carry traffic on behalf of others. */
 const RELAY_WEIGHT = 8
-/** A mirror may be filled within minutes, and then has to remove blobs that came minutes ago. */
+/** How long a mirror protects new blobs from eviction. Short, since a mirror can fill up within minutes. */
 const MIRROR_RECENT_MS = 60_000
 
-/** What every stage is given. */
+/** Dependencies shared by all startup stages. */
 export interface Ground {
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
   readonly config: Config
   readonly state: DurableState
-  /** At the leader of several roots. */
+  /** The root cluster; set only on the leader of several roots. */
   readonly roots: Roots | undefined
-  /** Closes all parts, the last one first. */
+  /** Closes all components in reverse order. */
   readonly stack: AsyncDisposableStack
 }
 
 export interface NodeParts extends Self, Base, NodeBlobs, Work {
-  /** Of Nix and Guix stores. */
+  /** Nix and Guix store objects. */
   readonly storeObjects: StoreObjects
   readonly doors: Listeners
-  /** What this node says of itself to others now, signed. */
+  /** Returns this node's current signed peer record. */
   readonly record: () => PeerRecord
 }
 
@@ -100,7 +100,7 @@ export async function openParts(ground: Ground): Promise<NodeParts> {
     }),
   )
   const opening = config.roles.includes('worker') ? beginMachine(ground) : undefined
-  // Each waits for a dozen synced writes in a new directory.
+  // Open both in parallel: in a new data directory, each waits for a dozen fsyncs.
   const [self, stores] = await allEnded([openSelf(ground, directory), openStores(ground)])
   const base = await openBase(ground, self, stores)
   const { plane: peers, port: index } = self
@@ -134,7 +134,7 @@ export async function openParts(ground: Ground): Promise<NodeParts> {
   )
   const record: () => PeerRecord = openRecord(ground, self, base, doors)
   self.power.useProvisioner(async () => {
-    // Few nodes ever have a machine that starts from the network.
+    // Loaded lazily, since few nodes serve network boot.
     const { Provisioner } = await import('./power/boot/provisioner.ts')
     return new Provisioner(
       {
@@ -158,23 +158,23 @@ export async function openParts(ground: Ground): Promise<NodeParts> {
   }
 }
 
-// ---- who this node is
+// ---- identity
 
 interface Self {
   readonly version: string
-  /** Another one at each start. */
+  /** Random ID of this process run. */
   readonly boot: string
-  /** Held by this process alone. */
+  /** The data directory, locked exclusively by this process. */
   readonly directory: NodeDirectory
-  /** Of the private key. */
+  /** Seed of the node's private key. */
   readonly seed: Uint8Array
   readonly signer: Signer
   readonly members: Members
-  /** At the root alone. */
+  /** Detects running copies of this root. Set only on a single root. */
   readonly rootCopies: RootCopies | undefined
-  /** Leads to the authority, which is opened last. */
+  /** Late-bound handle to the coordinator, which is opened last. */
   readonly port: CoordinatorPort
-  /** Switches the machines beside this node. */
+  /** Controls the power of the machines assigned to this node. */
   readonly power: PowerController
   readonly plane: DataPlane
   readonly catalog: CatalogFollower
@@ -199,7 +199,7 @@ async function openSelf(
       },
     ),
   )
-  // An election keeps several roots apart.
+  // With several roots, the election already ensures that only one is active.
   const rootCopies =
     members.trust.registrar === undefined || roots !== undefined
       ? undefined
@@ -252,7 +252,7 @@ async function openSelf(
   }
 }
 
-// ---- what everything else stands on
+// ---- storage and network
 
 interface Stores {
   readonly workers: FileWorkers
@@ -282,7 +282,7 @@ interface Base extends Stores, Pick<CacheIndex, 'actions' | 'objects'> {
   readonly host: Host
   readonly cacheIndex: CacheIndex
   readonly bucket: OpenBucket | undefined
-  /** Ends when the node stops, before any part closes that is opened later. */
+  /** Aborts when the node stops. */
   readonly signal: AbortSignal
 }
 
@@ -354,13 +354,13 @@ async function allEnded<T extends readonly unknown[] | []>(
 
 // ---- builds
 
-/** The parts of a worker that are still opening while the other stages of its start run. */
+/** Worker components that open concurrently with the other startup stages. */
 interface OpeningMachine {
   readonly executor: Promise<Executor>
   readonly firstLook: FirstLook
 }
 
-/** Runs beside the other stages: it waits mostly for other processes, which are made cheaply while this one is small. */
+/** Starts probing the machine early: it mostly waits for subprocesses, which fork cheaply while the heap is small. */
 function beginMachine({ clock, log, config, stack }: Ground): OpeningMachine {
   const executor = openExecutor(
     { clock, log: log.child({ component: 'executor' }) },
@@ -370,7 +370,7 @@ function beginMachine({ clock, log, config, stack }: Ground): OpeningMachine {
     },
   )
   const firstLook = beginLook(config, executor)
-  // A start that fails earlier leaves no trial behind.
+  // Clean up the probes even if startup fails before the worker is opened.
   stack.defer(async () => {
     const [opened] = await Promise.allSettled([executor, firstLook.facts, firstLook.userland])
     if (opened.status === 'fulfilled') await opened.value[Symbol.asyncDispose]()
@@ -418,7 +418,7 @@ async function openWork(
   return { worker, ownNode: new OwnNode({ clock, log, worker, room }), room }
 }
 
-// ---- how others reach this node
+// ---- listeners
 
 async function openPorts(
   { clock, random, log, config }: Ground,
@@ -473,7 +473,7 @@ async function openPorts(
   )
 }
 
-/** Several times for each job it is asked who this node is. The record is made again when something of it has changed. */
+/** Returns a memoized getter for this node's signed record, which is needed several times per job. */
 function openRecord(
   { config, roots }: Ground,
   { plane, members }: Self,

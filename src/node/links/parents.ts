@@ -1,8 +1,6 @@
 /**
- * Keeps one link to the first reachable of a node's parents, for ever.
- *
- * libp2p's own reconnecting gives up after half a minute; this one never does. The daemon hands in how to
- * connect, and is told of each new link.
+ * Maintains one link to the first reachable parent, retrying forever. libp2p's own reconnect logic is not used, since
+ * it gives up after half a minute.
  */
 import type { Logger } from 'pino'
 import { deadline, sleep, type Clock } from '../../base/clock.ts'
@@ -11,7 +9,7 @@ import type { Random } from '../../base/random.ts'
 import { ParentRounds } from './parent-rounds.ts'
 import type { PeerLink } from './peer-link.ts'
 
-/** Dialling and the first messages at one address. */
+/** Timeout for dialling one address and exchanging hellos. */
 const CONNECT_MS_MAX = 15_000
 
 export interface ParentStatus {
@@ -19,21 +17,21 @@ export interface ParentStatus {
   readonly connected: boolean
   /** Why the last try failed or the last link ended; null while connected, and before the first try. */
   readonly error: string | null
-  /** Of that error, where it has one. */
+  /** The error's code, if any. */
   readonly code: ErrorCode | null
-  /** What to do about it. */
+  /** Suggested fixes for the error. */
   readonly hints: readonly string[]
 }
 
 export interface Parents extends AsyncDisposable {
-  /** Undefined between links. */
+  /** Returns the current link, or undefined while disconnected. */
   link(): PeerLink | undefined
-  /** In the order of preference. */
+  /** Returns the status of each parent, in order of preference. */
   status(): ParentStatus[]
   start(): void
-  /** Gives up the dial or the pause under way, and begins a new round. A link stays. */
+  /** Cancels the current dial or backoff and starts a new round. An established link is kept. */
   redial(): void
-  /** Closes the link and ends all tries. Idempotent; not to be started again. */
+  /** Closes the link and stops dialling permanently. Idempotent. */
   stop(): Promise<void>
 }
 
@@ -49,7 +47,7 @@ interface ParentsDeps {
 }
 
 interface ParentsOptions {
-  /** Preferred first. A link is not given up when a preferred parent comes back. */
+  /** Parent addresses in order of preference. An existing link is kept when a preferred parent returns. */
   readonly addresses: readonly string[]
   readonly onLink: (link: PeerLink) => void
 }
@@ -133,7 +131,7 @@ class ParentSupervisor implements Parents {
     }
   }
 
-  /** How long the link lived that was made; undefined without one. */
+  /** Connects and waits for the link to close. Returns the link's lifetime, or undefined if the dial failed. */
   async #try(address: string, turn: AbortSignal): Promise<number | undefined> {
     const { clock } = this.#deps
     const { signal } = this.#stopping
@@ -164,11 +162,11 @@ class ParentSupervisor implements Parents {
       return await this.#deps.connect(address, { signal: limit.signal })
     } catch (error) {
       if (!turn.aborted) {
-        // Once per reason: a parent that is away for a day is no reason for thousands of lines.
+        // Log only when the error changes, so that a long outage does not flood the log.
         const message = messageOf(error)
         if (this.#errors.get(address)?.error !== message)
           this.#log.warn(
-            // The stack of an expected error only hides the reason.
+            // Omit the stack trace for expected errors.
             { address, ...(error instanceof MeshError ? { reason: message } : { err: error }) },
             'parent not reached',
           )

@@ -1,9 +1,8 @@
 /**
- * `/mesh/work/1`: both ends of one frame channel between a node and its parent.
+ * Implements both ends of `/mesh/work/1`, the link between a node and its parent.
  *
- * Owns the channel, the first messages, the calls under way in both directions, and the rule that a peer
- * silent for 30 s is gone. What the messages mean is the daemon's. The `sync` and `desired` that the daemon
- * asks for every HEARTBEAT_MS are the heartbeat: a link sends nothing by itself.
+ * Handles the hello exchange, calls in both directions and the 30 s idle timeout; the daemon interprets the messages.
+ * The link has no keep-alive of its own: the daemon sends `sync` and `desired` every `HEARTBEAT_MS`.
  */
 import type { Logger } from 'pino'
 import type { z } from 'zod'
@@ -22,54 +21,54 @@ import {
 
 /** How long the peer may take to say hello. */
 const HELLO_MS_MAX = 10_000
-/** Silence is counted in steps of the own clock, so that a process that stood still does not blame its peer. */
+/** Idle time is counted in timer ticks of this length, so that a suspended process does not time out its peer. */
 const SILENCE_STEP_MS = 5_000
 const SILENCE_STEPS_MAX = 6
-/** A peer that is there says something at each heartbeat. */
+/** Maximum number of idle ticks for `isHeard`. A live peer sends a message on every heartbeat. */
 const HEARD_STEPS_MAX = 1
-/** Own calls that wait for answers; one more is refused as busy. */
+/** Maximum number of pending outgoing calls; further calls fail as busy. */
 const CALLS_MAX = 1024
-/** Calls of the peer that are answered at once; one more is refused as busy. */
+/** Maximum number of concurrent incoming calls; further calls fail as busy. */
 const SERVED_MAX = 256
-/** Answers of one call that its caller has not taken yet; one more ends the call. */
+/** Maximum number of buffered responses per call; exceeding it fails the call. */
 const UNREAD_ANSWERS_MAX = 4096
 const UNREAD_ANSWER_BYTES_MAX = 16 * 1024 * 1024
-/** Bounds of the schema of an answer's error. */
+/** Size limits that the wire schema imposes on an error response. */
 const ERROR_TEXT_MAX = 16 * 1024
 const ERROR_HINTS_MAX = 16
 const ERROR_HINT_TEXT_MAX = 1024
 
 export interface PeerLink {
   readonly peerId: string
-  /** What the peer said first. */
+  /** The peer's hello message. */
   readonly remote: HelloMessage
   /**
-   * Asks for a sync to be sent: `make` is called once when the channel is ready for it, at the earliest at
-   * the end of this tick; a later request before that replaces it. Undefined from `make` sends nothing.
+   * Schedules a `sync` message. `make` is called once the channel is ready, no earlier than the end of this tick, and
+   * may return undefined to send nothing. A newer request replaces a pending one.
    */
   requestSync(make: () => SyncMessage | undefined): void
-  /** The same for `desired`. */
+  /** Like `requestSync`, for a `desired` message. */
   requestDesired(make: () => DesiredMessage | undefined): void
-  /** One call, one answer. Throws the peer's own MeshError, MESH0505 when the link closes, MESH0303 when busy. */
+  /** Makes a unary call. Throws the peer's `MeshError`, MESH0505 if the link closes, or MESH0303 if busy. */
   call<T>(call: Call, answer: z.ZodType<T>, options: { readonly signal: AbortSignal }): Promise<T>
-  /** One call, many answers; throws like `call`. Leaving the loop or aborting tells the peer to stop. */
+  /** Makes a streaming call; throws like `call`. Breaking out of the loop or aborting cancels the call at the peer. */
   stream<T>(
     call: Call,
     answer: z.ZodType<T>,
     options: { readonly signal: AbortSignal },
   ): AsyncIterable<T>
-  /** The peer has said something in the last seconds: it is there, not only not noticed to be gone. */
+  /** Whether a message arrived in the last few seconds, which is stronger evidence of liveness than an open link. */
   readonly isHeard: boolean
   /** Ends the link at once. Idempotent: the first reason counts. */
   close(reason: string): void
-  /** The reason; never rejects. */
+  /** Resolves with the reason when the link closes. Never rejects. */
   readonly closed: Promise<string>
 }
 
 export interface LinkHandlers {
   readonly onSync?: (message: SyncMessage) => void
   readonly onDesired?: (message: DesiredMessage) => void
-  /** Answers in dag-cbor of the schema that the method promises; `signal` aborts when nobody waits any more. */
+  /** Handles a call, returning dag-cbor in the method's response schema. `signal` aborts if the caller cancels. */
   readonly onCall: (
     call: Call,
     options: { readonly signal: AbortSignal; readonly peerId: string },
@@ -83,17 +82,16 @@ interface LinkDeps {
 }
 
 /**
- * Exchanges the first messages; owns the channel from now on, also when it throws.
- * Throws MESH0120 for a peer that hangs up before its hello or says nothing, MESH0123 for one that is not who it
- * says, MESH0210 for nonsense, and what `judge` throws.
+ * Exchanges hellos and takes ownership of the channel, even on failure. Throws MESH0120 if the peer disconnects or
+ * times out, MESH0123 for a false identity, MESH0210 for a malformed hello, or the error of `judge`.
  */
 export async function openPeerLink(
   deps: LinkDeps,
   options: {
     readonly hello: HelloMessage
-    /** Throws for a peer that this node does not want for a parent or child. */
+    /** Throws to reject the peer as a parent or child. */
     readonly judge?: (remote: HelloMessage) => void
-    /** Called before any message but the hello is taken in, and before openPeerLink resolves. */
+    /** Creates the handlers. Called after the hello, before other messages are read and before `openPeerLink` resolves. */
     readonly handlers: (link: PeerLink) => LinkHandlers
     readonly signal: AbortSignal
   },
@@ -113,7 +111,7 @@ export async function openPeerLink(
   limit.signal.addEventListener('abort', onAbort, { once: true })
   try {
     limit.signal.throwIfAborted()
-    // Sent before the peer's is judged: it then finds out by itself what is wrong.
+    // Send our hello before checking the peer's, so that the peer can diagnose a mismatch itself.
     const [received, sent] = await Promise.allSettled([
       channel.receive(),
       channel.send(encodeObject(WorkMessage, options.hello)),
@@ -170,9 +168,9 @@ class Link implements PeerLink {
   #isStating = false
 
   #nextCall = 1
-  /** Own calls. */
+  /** Pending outgoing calls, by ID. */
   readonly #asked = new Map<number, Answers>()
-  /** Calls of the peer. */
+  /** Running incoming calls, by ID. */
   readonly #served = new Map<number, AbortController>()
 
   constructor({ channel, clock, log }: LinkDeps, remote: HelloMessage) {
@@ -296,7 +294,7 @@ class Link implements PeerLink {
         void this.#serve(message.id, message.call, handlers)
         return
       case 'answer':
-        // Unknown ids are those that this side gave up.
+        // An unknown ID belongs to a call that this side has cancelled.
         this.#asked.get(message.id)?.push(message)
         return
       case 'abort':
@@ -340,14 +338,14 @@ class Link implements PeerLink {
     }
   }
 
-  /** At the end of this tick, however often it is asked for in it. */
+  /** Schedules one state send at the end of this tick, coalescing repeated requests. */
   #state(): void {
     if (this.#isStating || this.#reason !== undefined) return
     this.#isStating = true
     setImmediate(() => void this.#sendState())
   }
 
-  /** One message under way at a time; what is asked for meanwhile is made when that has left. */
+  /** Sends state messages one at a time, building each only after the previous one was sent. */
   async #sendState(): Promise<void> {
     try {
       while (this.#reason === undefined) {
@@ -359,7 +357,7 @@ class Link implements PeerLink {
         if (message !== undefined) await this.#send(message)
       }
     } catch (error) {
-      // A peer that hangs up is no fault of this node.
+      // A disconnected peer is not an error worth logging.
       if (this.#reason === undefined && !hasCode(error, 'MESH0505'))
         this.#log.error({ err: error }, 'state not sent')
       this.close(`state not sent: ${messageOf(error)}`)
@@ -378,7 +376,7 @@ class Link implements PeerLink {
     return this.#channel.send(frame)
   }
 
-  /** Sends without waiting for room. A channel that has closed is noticed by its reader. */
+  /** Sends without waiting for backpressure. The receive loop detects a closed channel. */
   #post(message: WorkMessage): void {
     this.#send(message).catch((error: unknown) =>
       this.#log.debug({ err: error }, 'message not sent'),
@@ -406,9 +404,9 @@ class Link implements PeerLink {
 
 type AnswerMessage = Extract<WorkMessage, { type: 'answer' }>
 
-/** The answers to one call between their arrival and their reader. */
+/** Buffers the responses to one call until the caller reads them. */
 class Answers {
-  /** No more comes from the peer. */
+  /** Whether the final response has arrived. */
   isDone = false
   readonly #peerName: string
   #bodies: Uint8Array[] = []
@@ -443,7 +441,7 @@ class Answers {
     this.#wake?.()
   }
 
-  /** Undefined after the last one. What came before a failure is read first. */
+  /** Returns the next response, or undefined at the end. Buffered responses are returned before any error is thrown. */
   async next(): Promise<Uint8Array | undefined> {
     for (;;) {
       const body = this.#bodies.shift()
@@ -462,7 +460,7 @@ class Answers {
 
 type WireError = NonNullable<AnswerMessage['error']>
 
-/** In the form that the schema of an error allows. */
+/** Sanitizes and truncates text to fit the wire schema for errors. */
 function cut(text: string, lengthMax: number): string {
   return text.replaceAll('\0', '\u{fffd}').slice(0, lengthMax).toWellFormed()
 }
@@ -477,7 +475,7 @@ function wireError(error: unknown): WireError {
   }
 }
 
-/** The peer's error as one of ours; codes of newer peers are shown as they came. */
+/** Converts a peer's error to a `MeshError`. An unknown code from a newer peer goes into the message. */
 function meshError({ code, message, hints }: WireError): MeshError {
   return isErrorCode(code)
     ? new MeshError(code, message, { hints })

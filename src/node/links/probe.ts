@@ -1,4 +1,4 @@
-/** Looks at an address without taking part in the mesh there. */
+/** Probes a node's address without joining its mesh. */
 import { connect } from 'node:net'
 import type { Logger } from 'pino'
 import { deadline, type Clock } from '../../base/clock.ts'
@@ -7,7 +7,7 @@ import type { Greeting, GreetingAnswer } from '../../wire/trust/greeting.ts'
 import { WORK_PROTOCOL } from '../../wire/work/work-messages.ts'
 import { openHost } from './libp2p-host.ts'
 
-/** A machine that was switched off for good does not answer at all. */
+/** TCP connect timeout, needed because a powered-off machine never responds. */
 const CONNECT_MS = 1_000
 
 /** Whether the multiaddr accepts a TCP connection. */
@@ -25,8 +25,8 @@ export function isListening(address: string): Promise<boolean> {
 }
 
 /**
- * Shakes hands on a connection of its own, and hangs up. Returns the key that the node there proves, and its answer if
- * `greet` gives a greeting for that key.
+ * Performs a handshake on a temporary connection. Returns the remote peer ID, and its response if `greet` returns a
+ * handshake for that ID.
  */
 export async function probe(
   { clock, log }: { readonly clock: Clock; readonly log: Logger },

@@ -1,17 +1,17 @@
-/** Reads along what a machine prints while it starts, and tells of the line after which it will not come up. */
+/** Watches the console of a booting machine for fatal errors. */
 import type { Clock } from '../../base/clock.ts'
 import type { PowerTarget } from './driver.ts'
 import { parsePower } from './power-address.ts'
 import { scriptLine } from './program-drivers.ts'
 import { runProgram, type ProgramLine } from './run-program.ts'
 
-/** A machine that starts prints more often than that. */
+/** Time without console output after which the boot counts as hung. */
 const SILENT_MS = 5 * 60_000
-/** By then the machine is back, or given up for other reasons. */
+/** Maximum time to watch a console. By then the machine is up, or another timeout has expired. */
 const READ_MS_MAX = 15 * 60_000
 const LINE_CHARS_MAX = 300
 
-/** What firmware, boot loaders and Linux print last. */
+/** Fatal messages of firmware, boot loaders and Linux. */
 const FATAL: readonly RegExp[] = [
   /kernel panic/i,
   /\bnot syncing\b/,
@@ -24,13 +24,13 @@ const FATAL: readonly RegExp[] = [
   /gave up waiting for (?:root|suspend)/i,
 ]
 
-/** The fatal line among these; `rest` is what the last one has so far. */
+/** Returns the first fatal line in `text`, if any, and the unterminated last line as `rest`. */
 export function fatalIn(text: string): {
   readonly line: string | undefined
   readonly rest: string
 } {
   const lines = text.split(/[\r\n]+/)
-  // Control sequences are for terminals.
+  // Strip terminal escape sequences.
   const line = lines
     .map((one) => one.replaceAll(/\p{Cc}\[[\d;?]*[A-Za-z]|\p{Cc}/gu, '').trim())
     .find((one) => FATAL.some((pattern) => pattern.test(one)))
@@ -39,7 +39,7 @@ export function fatalIn(text: string): {
 
 type WatchDeps = { readonly clock: Clock; readonly signal: AbortSignal; readonly path: string }
 
-/** `program` is given what scripts are given that switch a machine, with the mode "console". */
+/** Watches a machine's console through `program`, which is invoked like a power script with the mode "console". */
 export function openConsole(
   program: string,
   power: string,
@@ -51,7 +51,7 @@ export function openConsole(
   return watchConsole(scriptLine(program, 'console', { address, target }), deps)
 }
 
-/** Undefined when nothing was found, or `program` ended. It prints the console, and is ended afterwards. */
+/** Runs `program`, which prints the console. Returns the boot failure, or undefined if it exits or none is seen. */
 async function watchConsole(program: ProgramLine, deps: WatchDeps): Promise<string | undefined> {
   const { clock } = deps
   const stopping = new AbortController()

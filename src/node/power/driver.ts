@@ -1,11 +1,8 @@
-/** What all ways to switch a machine have in common. */
+/** The interface of power drivers such as IPMI and Redfish. */
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 
-/**
- * `shutdown` asks the system that runs there, `off` cuts the power. `network` has the machine start from the network the
- * next time.
- */
+/** A power operation. `shutdown` is graceful, `off` cuts the power, and `network` selects PXE for the next boot. */
 export type PowerVerb = 'on' | 'off' | 'shutdown' | 'interrupt' | 'network'
 
 export interface PowerTarget {
@@ -17,23 +14,23 @@ export interface PowerTarget {
 export interface DriverDeps {
   readonly clock: Clock
   readonly signal: AbortSignal
-  /** Where programs are looked for. */
+  /** Search path for programs. */
   readonly path: string
   /** The directory of the operator's own scripts. */
   readonly scripts: string
 }
 
-/** Opened for one command. */
+/** Controls one machine's power. A new driver is opened for each command. */
 export interface PowerDriver {
   readonly verbs: readonly PowerVerb[]
-  /** Whether `isOn` ever answers. */
+  /** Whether the driver can report the power state. */
   readonly hasStatus: boolean
-  /** Undefined while it cannot tell. */
+  /** Returns the power state, or undefined if it is unknown. */
   isOn(): Promise<boolean | undefined>
   send(verb: PowerVerb): Promise<void>
 }
 
-/** A controller cannot do it now, and has said when to ask again. */
+/** Thrown when a power controller is busy and has given a retry delay. */
 export class BusyError extends MeshError {
   readonly afterMs: number
 

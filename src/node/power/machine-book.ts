@@ -1,6 +1,6 @@
 /**
- * The root's book of machines and of the commands for them. Nodes beside the machines fetch the commands, one for each
- * machine and for each place that switches machines; what a node does not fetch waits here. Kept in one file.
+ * The root's registry of power-managed machines and their command queue, stored in one file. The node that controls a
+ * machine polls for its commands. At most one command runs per machine and per power controller.
  */
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
@@ -25,11 +25,11 @@ import { parsePower, placeOf } from './power-address.ts'
 import { changedScale } from './scale-policy.ts'
 import type { Document } from '../state/documents.ts'
 
-/** Finished commands that stay listed. */
+/** Maximum number of finished commands kept. */
 const ENDED_MAX = 1_000
-/** A machine is left alone for this long after each command. */
+/** Minimum pause between two commands for one machine. */
 const QUIET_MS = 5_000
-/** Nobody wants a machine switched a day later. */
+/** Age at which an unfinished command is dropped as stale. */
 const COMMAND_MS = 24 * 3600_000
 
 export interface MachineBookDeps {
@@ -37,15 +37,15 @@ export interface MachineBookDeps {
   readonly random: Random
 }
 
-/** Given to the node beside the machine. */
+/** A command that is ready to be sent to the node that controls the machine. */
 export interface Due {
   readonly command: StoredCommand
   readonly machine: StoredMachine
-  /** Nobody knows how far an earlier try went. */
+  /** Whether this repeats an interrupted attempt whose outcome is unknown. */
   readonly isAgain: boolean
 }
 
-/** What is to be done with one machine. */
+/** The action requested for one machine. */
 export interface Wanted extends Partial<Pick<StoredCommand, 'start' | 'entry'>> {
   readonly action: PowerAction
 }
@@ -54,9 +54,9 @@ export class MachineBook {
   readonly #deps: MachineBookDeps
   readonly #document: Document
   readonly #machines: Map<string, StoredMachine>
-  /** The oldest first. */
+  /** Commands by ID, oldest first. */
   readonly #commands: Map<string, StoredCommand>
-  /** When each machine had its last command; those from before the start count as just now. */
+  /** When each machine's last command ended, by machine name. */
   readonly #endedAtMs = new Map<string, number>()
   readonly #openedAtMs: number
   #scale: ScalePolicy
@@ -72,7 +72,7 @@ export class MachineBook {
     this.#openedAtMs = deps.clock.nowMs()
     this.#scale = scale
     this.#machines = new Map(machines.map((machine) => [machine.name, machine]))
-    // Earlier programs kept the commands of machines that were removed.
+    // Older versions kept the commands of removed machines.
     this.#commands = new Map(
       commands.flatMap((one) => (this.#machines.has(one.machine) ? [[one.id, one]] : [])),
     )
@@ -81,17 +81,17 @@ export class MachineBook {
   get machines(): readonly StoredMachine[] {
     return [...this.#machines.values()].toSorted((a, b) => (a.name < b.name ? -1 : 1))
   }
-  /** The newest first. */
+  /** All commands, newest first. */
   get commands(): readonly StoredCommand[] {
     return [...this.#commands.values()].toReversed()
   }
 
-  /** When machines are switched by themselves. */
+  /** The autoscaling policy. */
   get scale(): ScalePolicy {
     return this.#scale
   }
 
-  /** Of all machines where none are named. Throws MESH0601. */
+  /** Updates the autoscaling policy, and turns it on or off for `machines` (default: all). Throws MESH0601. */
   async setScale({ machines, isOn, ...policy }: ScaleOrder): Promise<void> {
     const meant = machines?.map((name) => this.find(name)) ?? this.machines
     this.#scale = changedScale(this.#scale, policy)
@@ -101,7 +101,7 @@ export class MachineBook {
     await this.#write()
   }
 
-  /** Throws MESH0601. */
+  /** Returns the machine with this name. Throws MESH0601 if there is none. */
   find(name: string): StoredMachine {
     const machine = this.#machines.get(name)
     if (machine !== undefined) return machine
@@ -110,19 +110,19 @@ export class MachineBook {
     })
   }
 
-  /** The command that the machine has next, or has now. */
+  /** Returns the machine's running or next command. */
   nextOf(name: string): StoredCommand | undefined {
     for (const command of this.#commands.values())
       if (command.machine === name && isOpen(command)) return command
     return undefined
   }
 
-  /** When it had its last command; one from before the start counts as just then. */
+  /** Returns when the machine's last command ended, or the startup time if none has ended since. */
   endedAtMs(name: string): number {
     return this.#endedAtMs.get(name) ?? this.#openedAtMs
   }
 
-  /** The command could not even be given. */
+  /** Marks a command as failed because it could not be dispatched. */
   async fail(command: StoredCommand, note: string): Promise<void> {
     this.#end(command, 'failed', note)
     await this.#write()
@@ -138,7 +138,7 @@ export class MachineBook {
     const { image = null, once = null } = before ?? {}
     const machine: StoredMachine = {
       ...{ ...order, isOn, wokenWallMs, drain, wakeMs, image, once },
-      // Whoever corrects an address does not mean to change who switches the machine.
+      // Re-adding a machine, e.g. to correct its address, must not turn autoscaling off.
       ...{
         wake: order.wake || before?.wake === true,
         sleep: order.sleep || before?.sleep === true,
@@ -150,7 +150,7 @@ export class MachineBook {
     return machine
   }
 
-  /** What its node runs for it now is not stopped by that. */
+  /** Removes a machine and its commands. A command that is already running is not interrupted. */
   async remove(name: string): Promise<StoredMachine> {
     const machine = this.find(name)
     for (const { id, machine: of } of [...this.#commands.values()])
@@ -160,7 +160,7 @@ export class MachineBook {
     return machine
   }
 
-  /** What waits for the machine is not done any more. */
+  /** Drops the machine's waiting commands and saves the registry. */
   async drop(name: string, why: string): Promise<void> {
     for (const command of [...this.#commands.values()])
       if (command.machine === name && command.state === 'waiting')
@@ -181,7 +181,7 @@ export class MachineBook {
     return machine
   }
 
-  /** The commands that carry the order out; one that waits already is not given twice. */
+  /** Queues the commands for a power request and returns them. Identical waiting commands are reused. */
   async order(
     { machines, force }: Pick<PowerOrder, 'machines' | 'force'>,
     by: string,
@@ -223,7 +223,7 @@ export class MachineBook {
       (verb, at) => waiting[at]?.action === verb && waiting[at].isForced === how.isForced,
     )
     if (isSaid && waiting.length === switches.length) return waiting
-    // The last word counts.
+    // A new power command supersedes the waiting ones.
     if (action !== 'status' && action !== 'interrupt')
       for (const one of waiting)
         if (one.action !== 'status') this.#end(one, 'dropped', `${how.by} wants it ${action}`)
@@ -242,8 +242,8 @@ export class MachineBook {
   }
 
   /**
-   * Takes in what the node tells, and gives what it is to run now. `isMine` tells which commands are for it, `isReady`
-   * whether a machine may be switched off. `againMs`: something will be due then.
+   * Applies a node's report and returns the commands that it should start. `isMine` selects the node's commands, and
+   * `isReady` says whether a machine may be switched off. `againMs` is the delay until another command is due.
    */
   async take(
     { boot, running, ended }: Pick<PowerReport, 'boot' | 'running' | 'ended'>,
@@ -270,7 +270,7 @@ export class MachineBook {
       const machine = mine(command)
       if (machine === undefined || !isOpen(command) || isHeld(command)) continue
       if (busy.has(machine.name) || this.#isOver(command)) continue
-      // Even if it is not due yet: commands keep their order.
+      // Block later commands even if this one is not due yet, to preserve their order.
       busy.add(machine.name)
       const quietMs = this.#quietMs(command)
       if (quietMs > 0) againMs = Math.min(againMs, quietMs)
@@ -279,7 +279,7 @@ export class MachineBook {
       busy.add(place)
       const begun: StoredCommand = { ...command, state: 'running', boot }
       this.#commands.set(command.id, begun)
-      // The same process has not begun what it does not run: the answer was lost.
+      // If the same process does not report the command as running, our response was lost and it never started.
       const isAgain = command.state === 'running' && command.boot !== boot
       due.push({ command: begun, machine, isAgain })
     }
@@ -292,12 +292,12 @@ export class MachineBook {
     return power === undefined ? '' : placeOf(parsePower(power))
   }
 
-  /** Ends a command that came too late, or whose first half was not done. */
+  /** Drops a command that has expired or whose preceding power-off failed. Returns whether it was dropped. */
   #isOver(command: StoredCommand): boolean {
     const before = this.#commands.get(command.after ?? '')
     const isLate = command.atWallMs + COMMAND_MS < this.#deps.clock.wallMs()
     if (command.state !== 'waiting') {
-      // This book may be from a backup, and the command done long ago.
+      // The registry may have been restored from a backup, long after the command finished.
       if (isLate) this.#end(command, 'dropped', 'its node has not reported its end within a day')
       return isLate
     }
@@ -308,7 +308,7 @@ export class MachineBook {
     return true
   }
 
-  /** Controllers lose commands that come too fast. */
+  /** Returns the remaining pause before the command may run. Controllers lose commands that come too fast. */
   #quietMs({ machine, action }: StoredCommand): number {
     if (action === 'status') return 0
     return this.endedAtMs(machine) + QUIET_MS - this.#deps.clock.nowMs()
@@ -325,7 +325,7 @@ export class MachineBook {
     }
     if (!isDone && !isBroken) return
     if (action === 'boot') {
-      // Only its boot loader was changed.
+      // A `boot` command changes only the boot loader, not the power state.
       if (isDone) this.#machines.set(machine.name, { ...machine, once: entry })
       return
     }
@@ -341,7 +341,7 @@ export class MachineBook {
     if (!isDone) this.#drop(machine.name, `${machine.name} is broken`)
   }
 
-  /** What waits for the machine will not be done. */
+  /** Drops the machine's waiting commands. */
   #drop(machine: string, why: string): void {
     for (const command of [...this.#commands.values()])
       if (command.machine === machine && command.state === 'waiting')

@@ -1,10 +1,10 @@
-/** What is to be said of a machine, and of the node that runs on it while it is away. Pure. */
+/** Derives the displayed state of a power-managed machine and of its offline node. */
 import type { MachineView, StoredCommand, StoredMachine } from '../../wire/machines/machines.ts'
 import type { AwayState } from '../../scheduler/state/events.ts'
 import { about } from '../../scheduler/explain/words.ts'
 import type { Fact } from '../../wire/machines/machine-fact.ts'
 
-/** The name of the fact with the addresses of a machine's network cards, apart by blanks. */
+/** Name of the machine fact that lists MAC addresses, separated by spaces. */
 export const MACS_FACT = 'mac'
 
 interface Named {
@@ -13,7 +13,7 @@ interface Named {
   readonly facts?: readonly Fact[] | undefined
 }
 
-/** Finds the node that runs on a machine: by its name, else by a network card; one that is there before others. */
+/** Returns a lookup from a machine to its node, by name or else by MAC address. Online nodes are preferred. */
 export function nodesOnMachines<Node>(
   nodes: Iterable<Node>,
   named: (node: Node) => Named,
@@ -22,7 +22,7 @@ export function nodesOnMachines<Node>(
   for (const node of nodes) {
     const { name, facts, isThere } = named(node)
     const cards = facts?.find((fact) => fact.name === MACS_FACT)?.value.split(' ') ?? []
-    // A machine that was set up anew is another node than before.
+    // A reinstalled machine is a new node, so several nodes can share a key.
     for (const key of [name, ...cards]) if (isThere || !known.has(key)) known.set(key, node)
   }
   return ({ name, macs }) => {
@@ -42,13 +42,13 @@ export function stateOfMachine(
   return isOn ? 'on' : 'off'
 }
 
-/** Whether the machine starts, or is about to. One that is being provisioned is off first, and then starts as well. */
+/** Returns whether the machine is booting, or has a pending command to power on or provision it. */
 export const isStarting = (
   { wokenWallMs }: Pick<StoredMachine, 'wokenWallMs'>,
   next: StoredCommand | undefined,
 ): boolean => wokenWallMs !== null || next?.action === 'on' || next?.action === 'provision'
 
-/** `lost` where the machine explains nothing. */
+/** Returns why a machine's node is offline, or `lost` if the machine's power state does not explain it. */
 export function stateOfAwayNode(
   machine: StoredMachine,
   next: StoredCommand | undefined,

@@ -1,6 +1,6 @@
 /**
- * Has this machine start another system the next time, and no later time: by systemd-boot, GRUB or the firmware, whichever
- * knows the entry. Refuses where the machine would stay in the other system.
+ * Selects a boot entry for the next boot only, using systemd-boot, GRUB or the firmware, whichever has the entry.
+ * Refuses if the selection would become permanent.
  */
 import { readFile } from 'node:fs/promises'
 import { hasCode, MeshError } from '../../base/errors.ts'
@@ -20,10 +20,10 @@ interface Loader {
   choose(id: string): Promise<void>
 }
 
-/** Entries that are named when there is none of the name that was asked for. */
+/** Maximum number of boot entries listed in a "not found" error. */
 const TITLES_MAX = 20
 const GRUB_DIRECTORIES = ['/boot/grub', '/boot/grub2']
-/** GRUB reads these, and cannot write to them. */
+/** File systems that GRUB can read but not write. */
 const READ_ONLY = new Set(['btrfs', 'zfs', 'xfs', 'squash4', 'iso9660'])
 
 export interface NextBootOptions {
@@ -31,7 +31,7 @@ export interface NextBootOptions {
   readonly grub?: readonly string[]
 }
 
-/** Gives the loader and what it will start. `wanted` is an id or a title. Throws MESH0601, MESH0604, MESH0606. */
+/** Selects the entry with the ID or title `wanted`; returns its title and loader. Throws MESH0601, MESH0604, MESH0606. */
 export async function setNextBoot(
   wanted: string,
   deps: ProgramDeps,
@@ -56,7 +56,7 @@ export async function setNextBoot(
   )
 }
 
-/** Undefined where there is no such program. */
+/** Runs a program, or returns undefined if it is not installed. */
 async function tried(line: ProgramLine, deps: ProgramDeps): Promise<ProgramEnd | undefined> {
   try {
     return await runProgram(line, deps)
@@ -116,7 +116,7 @@ async function grubIn(
   return undefined
 }
 
-/** Entries of submenus go by the ids of both, joined. */
+/** Parses the menu entries of a grub.cfg. An entry in a submenu has the ID `SUBMENU>ENTRY`. */
 export function entriesOfGrub(config: string): Entry[] {
   const entries: Entry[] = []
   const menus: string[] = []
@@ -141,7 +141,7 @@ export function entriesOfGrub(config: string): Entry[] {
   return entries
 }
 
-/** GRUB itself has to take the choice back, or the machine starts the other system for ever. */
+/** Throws unless GRUB can clear `next_entry` at boot; otherwise the machine would always boot the other system. */
 async function checkGrub(
   directory: string,
   config: string,

@@ -1,4 +1,4 @@
-/** Carries a command out on one machine: looks first, tries again, and believes only what it sees afterwards. */
+/** Executes a power command on one machine: checks the current state, retries, and verifies the result. */
 import { sleep, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { randomFraction, type Random } from '../../base/random.ts'
@@ -6,11 +6,11 @@ import type { PowerTask } from '../../wire/machines/machines.ts'
 import { BusyError, type PowerDriver } from './driver.ts'
 
 const TRIES_MAX = 5
-/** All tries have to fit into the time of a command. */
+/** Cap on the retry delay that a controller requests, so that all attempts fit into the command's timeout. */
 const RETRY_AFTER_MS_MAX = 60_000
 /** How long a machine may take to show its new state. */
 const SWITCH_MS = 30_000
-/** What a system has to shut down in, before its machine is switched off all the same. */
+/** Time allowed for a graceful shutdown before the power is cut. */
 export const SHUTDOWN_MS = 90_000
 const LOOK_MS = 1_000
 
@@ -21,7 +21,7 @@ export interface ObeyDeps {
 }
 
 export interface Obeyed {
-  /** Null where nobody can tell. */
+  /** The resulting power state; null if unknown. */
   readonly isOn: boolean | null
   readonly note: string
 }
@@ -30,10 +30,10 @@ interface Order extends Pick<PowerTask, 'isForced' | 'isAgain'> {
   readonly action: Exclude<PowerTask['action'], 'provision' | 'boot'>
 }
 
-/** Throws the error of the last try. */
+/** Executes the command with retries. Throws the error of the last attempt. */
 export async function obey(driver: PowerDriver, order: Order, deps: ObeyDeps): Promise<Obeyed> {
   const { action, isAgain } = order
-  // To wake a machine twice does no harm; what else was begun is not done again unseen.
+  // Powering on twice is harmless, but do not repeat other interrupted commands whose effect cannot be checked.
   if (isAgain && (action === 'interrupt' || (action === 'off' && !driver.hasStatus)))
     throw new MeshError(
       'MESH0606',
@@ -48,7 +48,7 @@ async function retried<T>(work: () => Promise<T>, { clock, random, signal }: Obe
       return await work()
     } catch (error) {
       if (tries === TRIES_MAX || signal.aborted || isFinal(error)) throw error
-      // Controllers of a whole rack may be tried at once.
+      // Add jitter, since the controllers of a whole rack may be retried at once.
       const pauseS = tries + randomFraction(random) * (2 ** tries - tries)
       const askedMs = error instanceof BusyError ? Math.min(error.afterMs, RETRY_AFTER_MS_MAX) : 0
       await sleep(clock, Math.max(1000 * pauseS, askedMs), signal)
@@ -86,11 +86,11 @@ async function tryOnce(
   throw new MeshError('MESH0606', `it is not ${action} ${SWITCH_MS / 1000} s after the command`)
 }
 
-/** Whatever runs there ends. */
+/** Power-cycles the machine into a network boot, without a graceful shutdown. */
 export async function startFromNetwork(driver: PowerDriver, deps: ObeyDeps): Promise<void> {
   if (driver.verbs.includes('network')) await retried(() => driver.send('network'), deps)
   const how = { isForced: true, isAgain: false }
-  // What can only be woken is off, or was restarted by hand.
+  // If the driver cannot power off, assume that the machine is off or was restarted manually.
   if (driver.verbs.includes('off')) await obey(driver, { action: 'off', ...how }, deps)
   await obey(driver, { action: 'on', ...how }, deps)
 }
@@ -118,5 +118,5 @@ async function isSeen(
   }
 }
 
-/** Another try would not change it. */
+/** Returns whether the error is permanent, so that a retry would not help. */
 const isFinal = (error: unknown): boolean => error instanceof MeshError && error.code !== 'MESH0606'

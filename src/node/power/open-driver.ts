@@ -1,11 +1,11 @@
-/** The ways to switch a machine, by its address. */
+/** Selects the power driver for a machine's power address. */
 import type { DriverDeps, PowerDriver, PowerTarget } from './driver.ts'
 import { parsePower } from './power-address.ts'
 import { fence, ipmi, script, virsh } from './program-drivers.ts'
 import { redfish } from './redfish.ts'
 import { wakeOnLan } from './wake-on-lan.ts'
 
-/** Throws MESH0002. */
+/** Opens the driver for `power`. Throws MESH0002 for an invalid address. */
 export function openDriver(power: string, target: PowerTarget, deps: DriverDeps): PowerDriver {
   const address = parsePower(power)
   switch (address.kind) {

@@ -1,11 +1,11 @@
-/** How a machine is switched: the text after `--power`, such as `ipmi:10.0.0.7`. */
+/** Parses the value of `--power`, such as `ipmi:10.0.0.7`, which says how a machine's power is controlled. */
 import { MeshError } from '../../base/errors.ts'
 import { isDigest, type Digest } from '../../wire/core/digest.ts'
 import { macOf } from '../../wire/machines/machines.ts'
 
 export type PowerAddress =
   | { readonly kind: 'ipmi'; readonly host: string; readonly port: number }
-  /** `pin`: sha256 of the only certificate that counts; without it the authorities of the machine decide. */
+  /** `pin` is the sha256 of the only accepted certificate. Without it, the system's CAs are used. */
   | { readonly kind: 'redfish'; readonly url: string; readonly pin: Digest | undefined }
   | { readonly kind: 'wol'; readonly mac: string; readonly host: string; readonly port: number }
   | { readonly kind: 'virsh'; readonly uri: string; readonly domain: string }
@@ -17,13 +17,13 @@ export type PowerAddress =
       /** Further parameters of the agent. */
       readonly options: Readonly<Record<string, string>>
     }
-  /** Only whoever runs the node says which programs there are: `name` is one in a directory of it. */
+  /** `name` must be in the node's script directory, so only the node's operator decides which programs can run. */
   | { readonly kind: 'script'; readonly name: string; readonly address: string }
 
 const HOST = String.raw`[A-Za-z0-9](?:[A-Za-z0-9.-]*[A-Za-z0-9])?|\[[0-9a-fA-F:.]+\]`
 const LOOPBACK = /^(?:localhost|127(?:\.\d+){3}|\[::1\])$/
 const IPMI_PORT = 623
-/** "Discard": a sleeping machine looks at all that comes. */
+/** The discard port. A sleeping network card inspects packets to any port. */
 const WOL_PORT = 9
 
 type Read = (text: string) => PowerAddress | undefined
@@ -51,7 +51,7 @@ const KINDS: Readonly<
   virsh: {
     form: 'virsh:[URI#]DOMAIN',
     read(text) {
-      // Parameters of a URI can name commands.
+      // Reject URI query parameters, which can specify commands to run.
       const [, uri = 'qemu:///system', domain] =
         /^(?:([a-z]+(?:\+(?:ssh|tls|tcp|unix))?:\/\/[\w@.:/-]*)#)?(\w[\w.+-]*)$/.exec(text) ?? []
       return domain === undefined ? undefined : { kind: 'virsh', uri, domain }
@@ -69,7 +69,7 @@ const KINDS: Readonly<
   },
 }
 
-/** Throws MESH0002. */
+/** Parses a power address. Throws MESH0002 if it is invalid. */
 export function parsePower(text: string): PowerAddress {
   const [kind = ''] = text.split(':', 1)
   const known = Object.entries(KINDS).find(([name]) => name === kind)?.[1]
@@ -79,7 +79,7 @@ export function parsePower(text: string): PowerAddress {
   throw new MeshError('MESH0002', `power ${JSON.stringify(text)}: expected ${forms.join(', or ')}`)
 }
 
-/** Two commands never go to the same place at once: many machines may hang on one power strip. */
+/** Returns a key for the power controller, used to serialize its commands: many machines may share one power strip. */
 export function placeOf(address: PowerAddress): string {
   switch (address.kind) {
     case 'ipmi':
@@ -97,9 +97,9 @@ export function placeOf(address: PowerAddress): string {
   }
 }
 
-/** Parameters of fence agents that name programs, files or words for a shell: only whoever runs the node says those. */
+/** Fence agent parameters that are forbidden because they name programs, files or shell input on the node. */
 const OF_THE_NODE = /path|script|file|option|command|cmd|prompt|sudo/
-/** They have a place of their own in the order. */
+/** Fence agent parameters that are forbidden because mesh sets them from the machine's other fields. */
 const OF_THE_MACHINE =
   /^(?:action|method|ip|ipaddr|ipport|user|username|login|password|passwd|port|plug)$/
 
@@ -122,7 +122,7 @@ function readFence(text: string): PowerAddress | undefined {
   }
 }
 
-/** The password would be read on the way without TLS. */
+/** Parses a Redfish address. Requires TLS except on loopback, to protect the password. */
 function readRedfish(text: string): PowerAddress | undefined {
   const [place = '', pinned = ''] = text.split('#', 2)
   const url = URL.parse(/^https?:/.test(place) ? place : `https://${place}`)

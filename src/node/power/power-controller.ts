@@ -1,6 +1,6 @@
 /**
- * Switches the machines beside this node, as the root wants it. The node fetches the commands itself, when the root says
- * that there are some: no port is open for it. What was done is told until the root has heard it.
+ * Runs the root's power commands for the machines that this node controls. The node fetches commands when the root
+ * notifies it, so it needs no open port. Results are resent until the root acknowledges them.
  */
 import { stat } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -22,15 +22,15 @@ import type { Provisioner } from './boot/provisioner.ts'
 import type { PowerTarget } from './driver.ts'
 import { obey, startFromNetwork, type Obeyed } from './obey.ts'
 
-/** All tries of one command together. */
+/** Timeout for a command, including all retries. */
 const COMMAND_MS = 300_000
-/** The same for a machine that fetches its system, which may have to be packed before. */
+/** Timeout for provisioning, which includes packing and downloading the image. */
 const PROVISION_MS = 1_200_000
-/** Until the root is told again what it has not heard. */
+/** Delay before a failed report to the root is retried. */
 const RETRY_MS = 5_000
 const NOTE_CHARS_MAX = 512
 
-/** What the owner of requests has of it. */
+/** The `PowerController` methods that the coordinator uses. */
 export type BesideNode = Pick<PowerController, 'look' | 'checkPrograms'>
 
 export interface PowerControllerDeps {
@@ -39,9 +39,9 @@ export interface PowerControllerDeps {
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
-  /** Sends an order of this node to the root. Throws what that refuses with. */
+  /** Sends an API request to the root as this node. Throws the root's error. */
   readonly ask: (path: string, body: string) => Promise<unknown>
-  /** Where programs are looked for. */
+  /** Search path for programs. */
   readonly path: string
   /** The directory of the operator's own scripts. */
   readonly scripts: string
@@ -49,7 +49,7 @@ export interface PowerControllerDeps {
 
 interface Secrets {
   readonly password?: string | undefined
-  /** For a machine that is to join. */
+  /** Join token for a machine that is being provisioned. */
   readonly token?: string | undefined
 }
 
@@ -60,9 +60,9 @@ export class PowerController implements AsyncDisposable {
   readonly #boot: string
   readonly #running = new Map<string, Promise<void>>()
   readonly #ended = new Map<string, Ended>()
-  /** By machine: the fatal line of its console. */
+  /** Fatal console lines, by machine name. */
   readonly #consoles = new Map<string, string>()
-  /** What reads consoles, by machine. */
+  /** Running console watchers, by machine name. */
   readonly #watches = new Map<string, ConsoleWatch>()
   readonly #lifetime = new AbortController()
   #asking: Promise<void> | undefined
@@ -76,12 +76,12 @@ export class PowerController implements AsyncDisposable {
     this.#boot = randomId(deps.random, 'b', 16)
   }
 
-  /** Opens what machines start from that start from the network, when the first one does. */
+  /** Registers the factory for the provisioner, which is opened on the first network boot. */
   useProvisioner(open: () => Promise<Provisioner>): void {
     this.#provisioner = onDemand(open)
   }
 
-  /** The root may have something to do, or may not know yet what was done. */
+  /** Polls the root: reports results and fetches new commands. */
   look(): void {
     this.#isAskedAgain = true
     this.#asking ??= this.#ask().finally(() => {
@@ -89,7 +89,7 @@ export class PowerController implements AsyncDisposable {
     })
   }
 
-  /** Programs that switch machines, or print their consoles. Throws MESH0601 for one that cannot be started here. */
+  /** Checks that the named power or console scripts exist and are executable. Throws MESH0601 otherwise. */
   async checkPrograms(names: readonly string[]): Promise<void> {
     const { node, scripts } = this.#deps
     for (const name of names) {
@@ -113,14 +113,14 @@ export class PowerController implements AsyncDisposable {
     }
   }
 
-  /** Takes nothing new; resolves when what runs has ended, and the root has heard of it. */
+  /** Stops accepting commands, and waits until the running ones have finished and been reported. */
   async finish(): Promise<void> {
     this.#isFinishing = true
     await Promise.all(this.#running.values())
     await this.#asking
   }
 
-  /** Programs that still run are ended: the next start of the node looks at what they did. */
+  /** Kills running programs. Their effect is checked after the node's next start. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#isFinishing = true
     this.#again?.cancel()
@@ -170,7 +170,7 @@ export class PowerController implements AsyncDisposable {
     const running = this.#run(task, secrets).then(
       (obeyed) => this.#end({ id, isDone: true, isBroken: false, ...obeyed }),
       (error: unknown) => {
-        // A killed program may have done its work: whoever runs next has to look.
+        // Report no failure at shutdown: the killed program may have succeeded, and the next attempt checks that.
         if (this.#lifetime.signal.aborted) return
         const note = withoutPassword(messageOf(error), secrets.password)
         log.warn(
@@ -206,7 +206,7 @@ export class PowerController implements AsyncDisposable {
       const { setNextBoot } = await import('./next-boot.ts')
       return { isOn: true, note: await setNextBoot(entry, { clock, signal, path }) }
     }
-    // Most nodes never switch a machine.
+    // Loaded lazily, since most nodes never control power.
     const { openDriver } = await import('./open-driver.ts')
     const driver = openDriver(task.machine.power, target, { clock, signal, path, scripts })
     const fatal = this.#watch(task, target)
@@ -225,7 +225,7 @@ export class PowerController implements AsyncDisposable {
     return { isOn: true, note: 'it has its system, and joins' }
   }
 
-  /** Aborts when the console of a machine that starts tells that it will not come up. The root hears of it too. */
+  /** Returns a signal that aborts if the machine's console shows a boot failure, which is also reported to the root. */
   #watch({ action, machine }: PowerTask, target: PowerTarget): AbortSignal {
     const fatal = new AbortController()
     const { name, power, console: program } = machine
@@ -268,10 +268,10 @@ function secretsIn({ sealed }: PowerTask, keys: ReturnType<typeof makeBoxKeys>):
   return { password: find(false), token: find(true) }
 }
 
-/** It cannot be done that way, or something for it is missing: the machine was not asked. */
+/** Returns whether the error is a configuration problem, rather than a sign that the machine is broken. */
 const isMisuse = (error: unknown): boolean =>
   error instanceof MeshError && /^MESH0(?:002|60[134])$/.test(error.code)
 
-/** Programs like to repeat what they were given. */
+/** Redacts the password, which programs may echo in their errors. */
 const withoutPassword = (text: string, password = ''): string =>
   password === '' ? text : text.replaceAll(password, '***')

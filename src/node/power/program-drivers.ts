@@ -1,4 +1,4 @@
-/** Machines that are switched by programs: ipmitool, virsh, fence agents, and scripts as Beaker has them. */
+/** Power drivers that run external programs: ipmitool, virsh, fence agents and Beaker-style scripts. */
 import { join } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import type { DriverDeps, PowerDriver, PowerTarget, PowerVerb } from './driver.ts'
@@ -12,7 +12,7 @@ type Opened<Kind extends PowerAddress['kind']> = (
   deps: DriverDeps,
 ) => PowerDriver
 
-/** Throws MESH0606 with what the program says. */
+/** Runs a program and returns its output. On failure, throws MESH0606 with the last line of output. */
 async function mustRun(line: ProgramLine, deps: DriverDeps): Promise<string> {
   const { code, output } = await runProgram(line, deps)
   if (code !== 0) throw failure(line, { code, output })
@@ -61,7 +61,7 @@ export const virsh: Opened<'virsh'> = ({ uri, domain }, _target, deps) => {
     off: 'destroy',
     shutdown: 'shutdown',
     interrupt: 'inject-nmi',
-    // As its domain says.
+    // A no-op: the domain's definition sets the boot order.
     network: 'domstate',
   } as const
   return {
@@ -75,7 +75,7 @@ export const virsh: Opened<'virsh'> = ({ uri, domain }, _target, deps) => {
   }
 }
 
-/** Their status is the exit code: 0 for on, 2 for off. */
+/** Driver for fence agents, which report status by exit code: 0 for on, 2 for off. */
 export const fence: Opened<'fence'> = (address, { user, password, outlet }, deps) => {
   const { agent, host, port, options } = address
   const place = { ip: host.replaceAll(/[[\]]/g, ''), ipport: port }
@@ -102,7 +102,7 @@ export const fence: Opened<'fence'> = (address, { user, password, outlet }, deps
   }
 }
 
-/** With the variables that Beaker gives its scripts. */
+/** Returns a script invocation with the environment variables that Beaker passes to its power scripts. */
 export const scriptLine = (
   program: string,
   mode: string,
@@ -119,7 +119,7 @@ export const scriptLine = (
   },
 })
 
-/** Those of Beaker know no status: what happens when they are asked for it nobody knows. */
+/** Driver for Beaker-style scripts. They define no status mode, so status is never queried. */
 export const script: Opened<'script'> = ({ name, address }, target, deps) => ({
   verbs: ['on', 'off', 'interrupt'],
   hasStatus: false,

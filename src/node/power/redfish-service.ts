@@ -1,4 +1,4 @@
-/** HTTPS to a Redfish service (DSP0266): certificates, redirects, and what its refusals mean. */
+/** HTTPS client for a Redfish service (DSP0266): certificate checks, redirects and error mapping. */
 import { STATUS_CODES } from 'node:http'
 import { connect } from 'node:tls'
 import { Agent, buildConnector, request, type Dispatcher } from 'undici'
@@ -28,12 +28,12 @@ const Told = z.object({
 interface Answer {
   readonly status: number
   readonly text: string
-  /** The values of these headers; empty where there is none. */
+  /** The Location and Retry-After headers; empty if absent. */
   readonly location: string
   readonly retryAfter: string
 }
 
-/** A GET, or with `order` a POST of it, unless `method` says otherwise. */
+/** Sends a request with `order` as its body. The method defaults to POST with a body, and GET without. */
 type Ask = <T>(schema: z.ZodType<T>, path: string, order?: object, method?: string) => Promise<T>
 
 export function redfishService(
@@ -85,7 +85,7 @@ export function redfishService(
           `${origin}${path} redirects more than ${REDIRECTS_MAX} times`,
         )
       place = new URL(answer.location, place)
-      // After "See Other" the order has been carried out, and must not be sent again.
+      // After 303 See Other the action has been performed, and must not be sent again.
       isDone ||= answer.status === 303
       answer = await (isDone ? exchange(place, 'GET') : exchange(place, method, order))
     }
@@ -104,11 +104,11 @@ const outward = (origin: string): Dispatcher =>
     connections: 1,
   })
 
-/** Trusts one certificate, whoever has signed it. */
+/** Returns a dispatcher that trusts only the pinned certificate, regardless of its issuer. */
 function pinned(pin: Digest): Dispatcher {
   const open = buildConnector({
     ...{ rejectUnauthorized: false, timeout: CONNECT_MS },
-    // A resumed session shows no certificate.
+    // Disable session resumption, since a resumed session presents no certificate.
     maxCachedSessions: 0,
   })
   return new Agent({
@@ -138,7 +138,7 @@ const isUnknownAuthority = (error: unknown): boolean =>
     'CERT_HAS_EXPIRED',
   )
 
-/** sha256 of the certificate that a server shows now; nothing is sent to it. */
+/** Returns the sha256 of the server's certificate, without sending a request. */
 function shownBy(host: string, port: number): Promise<string> {
   return new Promise((resolve, reject) => {
     const socket = connect({ host, port, rejectUnauthorized: false, timeout: CONNECT_MS }, () => {
@@ -163,7 +163,7 @@ function refusal(
   const [info] = data?.error['@Message.ExtendedInfo'] ?? []
   const said = info?.Message ?? data?.error.message ?? ''
   const message = `${place} answers ${status}: ${said || (STATUS_CODES[status] ?? 'no reason given')}`
-  // Seconds or a date (RFC 9110, 10.2.3).
+  // Retry-After is a number of seconds or a date (RFC 9110, 10.2.3).
   const afterMs = /^\d+$/.test(retryAfter)
     ? Number(retryAfter) * 1000
     : Date.parse(retryAfter) - nowWallMs

@@ -1,4 +1,4 @@
-/** Machines with a Redfish service (DSP0266): their systems, and the actions that switch them. */
+/** Power driver for Redfish (DSP0266): finds the machine's system resource and invokes its reset action. */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { onDemand } from '../../base/on-demand.ts'
@@ -25,7 +25,7 @@ const System = z.object({
 const FROM_NETWORK = {
   Boot: { BootSourceOverrideEnabled: 'Once', BootSourceOverrideTarget: 'Pxe' },
 }
-/** The first one that the machine knows. */
+/** Redfish reset types for each operation. The first type that the machine supports is used. */
 const RESETS: Readonly<Record<Exclude<PowerVerb, 'network'>, readonly string[]>> = {
   on: ['On', 'ForceOn'],
   off: ['ForceOff'],

@@ -1,31 +1,31 @@
-/** Runs a program that switches a machine: it has little time, and leaves no process behind. */
+/** Runs a power control program, and kills its whole process tree when aborted. */
 import type { Clock } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { spawnPiped } from '../../io/process/spawn-piped.ts'
 import { signalTree } from '../../proc/signal-processes.ts'
 
-/** Of what it prints; the rest is read and dropped. */
+/** Maximum length of captured output; the rest is discarded. */
 const OUTPUT_CHARS_MAX = 64 * 1024
-/** Between SIGTERM and SIGKILL. */
+/** Delay between SIGTERM and SIGKILL. */
 const GRACE_MS = 1_000
 
 export interface ProgramLine {
   readonly program: string
   readonly args: readonly string[]
   readonly env?: Readonly<Record<string, string>>
-  /** Of its standard input. */
+  /** Text written to standard input. */
   readonly input?: string
-  /** Told of all that it prints, as it comes. */
+  /** Called with each chunk of stdout and stderr. */
   readonly onOutput?: (text: string) => void
 }
 
 export interface ProgramEnd {
-  /** 128 where a signal ended it. */
+  /** The exit code, or 128 if the program was killed by a signal. */
   readonly code: number
   readonly output: string
 }
 
-/** Rejects with the signal's reason once the program and all that it started are gone. Throws MESH0601 without the program. */
+/** Runs a program. On abort, kills its process tree and then rejects. Throws MESH0601 if the program is missing. */
 export function runProgram(
   { program, args, env = {}, input = '', onOutput }: ProgramLine,
   {
@@ -37,7 +37,7 @@ export function runProgram(
   return new Promise((resolve, reject) => {
     signal.throwIfAborted()
     const child = spawnPiped(program, args, {
-      // Nothing of the node's own environment is for it.
+      // Do not pass on the node's own environment.
       env: { PATH: path, LC_ALL: 'C', ...env },
       detached: true,
     })

@@ -1,4 +1,4 @@
-/** What holds for machines that are switched by themselves, at which hours. Pure. */
+/** Evaluates and updates the autoscaling policy, whose rules can vary by time of day. */
 import { MeshError } from '../../base/errors.ts'
 import {
   hoursText,
@@ -14,7 +14,7 @@ import {
   type ScaleRule,
 } from '../../wire/machines/machines.ts'
 
-/** The rule of now, and the hours that it is of. */
+/** Returns the rule in effect at `time`, and as `holds` the time window that it comes from, if any. */
 export function scaleRuleAt(
   { hours, ...always }: ScalePolicy,
   time: LocalTime,
@@ -34,7 +34,7 @@ export function scaleRuleAt(
   }
 }
 
-/** Throws MESH0604 when there are too many hours. */
+/** Returns the policy with a change applied. Throws MESH0604 if there would be too many time windows. */
 export function changedScale(
   scale: ScalePolicy,
   { hours, idleMs, waitMs, awake }: Omit<ScaleOrder, 'machines' | 'isOn'>,

@@ -1,6 +1,6 @@
 /**
- * Which machines should be on: those that let waiting jobs start sooner than they would without them, and no machine
- * that has had nothing to do for long. Pure but for its memory of when each machine became idle.
+ * Autoscaling decisions: powers on machines that let waiting jobs start sooner, and powers off long-idle machines. No
+ * I/O; the only state is how long each machine has been idle or wanted.
  */
 import { formatLimit, plural } from '../../base/units.ts'
 import type { Coming, Pressure } from '../../scheduler/explain/pressures.ts'
@@ -8,24 +8,24 @@ import { about } from '../../scheduler/explain/words.ts'
 import type { NodeEntry } from '../../scheduler/state/node-entry.ts'
 import type { MachineView, ScaleRule } from '../../wire/machines/machines.ts'
 
-/** What jobs wait for must hold for so long before a machine is switched on, unless nobody else could do them. */
+/** How long demand must persist before a machine is powered on, unless no other machine can run the jobs. */
 const SURE_MS = 8_000
-/** Machines that are switched on at once. */
+/** Maximum number of machines powered on at once. */
 const WOKEN_MAX = 16
-/** A machine that takes long to start stays on for as many times that, or for the idle time where that is longer. */
+/** Minimum idle time before power-off, as a multiple of the machine's boot time. */
 const IDLE_PER_WAKE = 3
 
-/** A machine that can be switched, with the node that runs on it. */
+/** A power-managed machine and the node that runs on it. */
 export interface Scaled {
   readonly name: string
   readonly node: NodeEntry
   readonly state: MachineView['state']
-  /** From the order to switch it on until it takes jobs. */
+  /** Time from the power-on command until the machine accepts jobs. */
   readonly wakeMs: number
   readonly watts: number
-  /** When it is expected back, for one that is waking. */
+  /** Expected time until a waking machine is online. */
   readonly comesInMs: number
-  /** Why it is to be left as it is. */
+  /** The reason why the autoscaler must not change this machine, if any. */
   readonly held: string | undefined
 }
 
@@ -39,7 +39,7 @@ export class Scaler {
   readonly #idleSinceMs = new Map<string, number>()
   readonly #wantedSinceMs = new Map<string, number>()
 
-  /** One decision for each machine. */
+  /** Returns a decision for each machine. */
   look(
     machines: readonly Scaled[],
     pressures: readonly Pressure[],
@@ -51,7 +51,7 @@ export class Scaler {
     keepOnly(this.#idleSinceMs, new Set(machines.map(({ name }) => name)))
     const awake = new Map<string, number>()
     const decisions: Decision[] = []
-    // The best ones are kept.
+    // Visit the most efficient machines first, so that they are the ones kept awake.
     for (const machine of machines.toSorted(byWorth)) {
       const decided = this.#judge(machine, wanted.get(machine.name), { rule, awake, nowMs })
       if (machine.state === 'on' && decided.action !== 'off') {
@@ -122,11 +122,11 @@ export class Scaler {
 
 interface Want {
   readonly why: string
-  /** It does not hang on an estimate that may be another one soon. */
+  /** Whether the need is certain, rather than based on an estimate that may soon change. */
   readonly isSure: boolean
 }
 
-/** Machines that are worth being switched on, the best of them first. */
+/** Returns the machines that should be powered on, most efficient first. */
 function wantedOf(
   machines: readonly Scaled[],
   pressures: readonly Pressure[],
@@ -150,7 +150,7 @@ function wantedOf(
       const others = coming.filter(({ node }) => able.has(node))
       const isOnly = !pressure.hasPresent && others.length === 0
       const startMs = isOnly ? Number.POSITIVE_INFINITY : pressure.startMs(others)
-      // Where nobody knows how long jobs take, one machine more is tried at a time.
+      // If job durations are unknown, wake one more machine at a time.
       const guessMs = startMs ?? (others.length > 0 ? 0 : pressure.waitedMs)
       if (guessMs <= sleeper.wakeMs + waitMs) break
       const which =
@@ -171,7 +171,7 @@ function wantedOf(
   return wanted
 }
 
-/** Those that are on whatever there is to do: `awake` of each kind, where there are so many. */
+/** Returns the machines to wake so that at least `awake` of each kind are on, regardless of demand. */
 function neverFewer(
   machines: readonly Scaled[],
   sleepers: readonly Scaled[],
@@ -187,7 +187,7 @@ function neverFewer(
     const present = count.get(kind) ?? 0
     if (present >= awake || wanted.size >= WOKEN_MAX) continue
     count.set(kind, present + 1)
-    // A node may have lost its connection for a moment.
+    // Not certain, since a node may only be briefly disconnected.
     wanted.set(sleeper.name, { isSure: false, why: staysOn(awake, kind) })
   }
   return wanted
@@ -196,13 +196,13 @@ function neverFewer(
 const staysOn = (awake: number, kind: string): string =>
   `${plural(awake, 'machine')} for ${kind} ${awake === 1 ? 'stays' : 'stay'} on`
 
-/** Those that do the most for their power first. */
+/** Sorts machines by performance per watt, best first. */
 const byWorth = (a: Scaled, b: Scaled): number =>
   worthOf(b) - worthOf(a) || (a.name < b.name ? -1 : 1)
 
 const worthOf = ({ node, watts }: Scaled): number => (node.capacity.cpus * node.speed) / watts
 
-/** Machines of one kind stand in for each other. */
+/** Returns the machine's system type. Machines of one type are interchangeable. */
 const kindOf = ({ node }: Scaled): string => node.environments[0]?.system ?? 'other systems'
 
 function keepOnly(map: Map<string, unknown>, names: { has(name: string): boolean }): void {

@@ -3,8 +3,8 @@ import { createSocket, type Socket } from 'node:dgram'
 import { once } from 'node:events'
 
 /**
- * Throws what bind(2) says. Later errors, such as "port unreachable" from a peer that is gone, concern one datagram and
- * leave the socket usable: they are dropped unless the caller listens for them too.
+ * Binds a UDP socket, or throws the bind(2) error. Later errors such as "port unreachable" affect only one datagram,
+ * and are ignored unless the caller adds a listener.
  */
 export async function bindUdp(options: {
   readonly address?: string

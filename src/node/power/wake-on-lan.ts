@@ -1,4 +1,4 @@
-/** Wakes a machine by its network card: the packet has the address of the card sixteen times. */
+/** Wake-on-LAN driver. The magic packet repeats the MAC address 16 times. */
 import { networkInterfaces } from 'node:os'
 import { MeshError } from '../../base/errors.ts'
 import type { PowerDriver } from './driver.ts'
@@ -40,7 +40,7 @@ export function wakeOnLan({
   }
 }
 
-/** One for each network of this machine: a packet to everybody leaves by one of them alone. */
+/** Returns the broadcast address of each local network, since 255.255.255.255 uses only one interface. */
 function broadcastAddresses(): string[] {
   const own = Object.values(networkInterfaces()).flatMap((addresses = []) =>
     addresses.flatMap(({ family, internal, address, netmask }) => {

@@ -1,11 +1,11 @@
-/* An addon of Node with two calls of the C library that Node does not have. addon.ts says what they do. */
+/* Node addon that exposes malloc_trim(3) and flock(2). See addon.ts. */
 #include <errno.h>
 #include <stddef.h>
 #include <sys/file.h>
 
-/* Only glibc has it. */
+/* Weak, since only glibc has malloc_trim. */
 __attribute__((weak)) int malloc_trim(size_t pad);
-/* Of Node-API, whose handles are all pointers. Each returns 0 on success. */
+/* Node-API declarations. All handles are pointers, and each function returns 0 on success. */
 typedef void *callback(void *env, void *call);
 int napi_create_function(void *env, const char *name, size_t length, callback *, void *data, void **made);
 int napi_set_named_property(void *env, void *object, const char *name, void *value);

@@ -1,8 +1,8 @@
-/** Loads addon.c, which a package has compiled and a checkout has not. Its callers work without it. */
+/** Loads the optional native addon (addon.c), which is compiled in packages but not in a source checkout. */
 import { join } from 'node:path'
 
 export interface Addon {
-  /** Gives the free pages of the C heap back. The C library gives back by itself only what is at the end of a heap. */
+  /** Returns free C heap pages to the kernel. By itself, libc releases only pages at the end of a heap. */
   readonly trim?: () => void
   /** Takes flock(2) on an open file. Returns whether the lock was free; undefined where the file cannot be locked. */
   readonly lock?: (file: number) => boolean | undefined

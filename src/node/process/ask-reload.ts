@@ -1,4 +1,4 @@
-/** `mesh-node reload`: sends SIGHUP to the daemon that has a data directory, and to no other process. */
+/** `mesh-node reload`: sends SIGHUP to the daemon that holds a data directory. */
 import { readFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { sleep, type Clock } from '../../base/clock.ts'
@@ -8,15 +8,18 @@ import { NODE_FILE, NodeFile } from '../../wire/machines/node-file.ts'
 import { findHolder } from './node-directory.ts'
 import { readReloadOutcome } from './reload-outcome.ts'
 
-/** How long the outcome is waited for, and how often it is looked for. */
+/** Timeout for the daemon to report the outcome of the reload. */
 const OUTCOME_MS = 30_000
 const LOOK_MS = 20
 
-/** What was done, for people. Throws MESH0101 where no daemon runs, MESH0102 where it is another user's, MESH0104 where it refuses its configuration. */
+/**
+ * Triggers a reload and returns a message for the user. Throws MESH0101 if no daemon is running, MESH0102 if it belongs
+ * to another user, and MESH0104 if it rejects the configuration.
+ */
 export async function askReload(clock: Clock, data: string): Promise<string> {
   const holder = await findHolder(data)
   const file = await readNodeFile(data)
-  // Both: the lock names a process and not only its number, the file is there once the daemon is ready.
+  // Check both: the lock file guards against PID reuse, and node.json exists only once the daemon is ready.
   if (holder === undefined || file === undefined || file.pid !== holder)
     throw new MeshError('MESH0101', `no daemon runs with the data directory ${data}`, {
       hints: ['name another one: --data DIR'],

@@ -1,8 +1,8 @@
-/** Says while a node drains for what it waits, and for how long at most: at once, and whenever that has changed. */
+/** Reports the number of running builds and the time left while a node drains. */
 import type { Clock, Timer } from '../../base/clock.ts'
 
 const LOOK_MS = 1_000
-/** Told anew after this, though nothing has changed. */
+/** Interval at which an unchanged notice is repeated. */
 const AGAIN_MS = 5_000
 
 export interface Draining {
@@ -10,7 +10,7 @@ export interface Draining {
   readonly leftMs: number
 }
 
-/** Until it is disposed of, or nothing is left to wait for. */
+/** Reports drain progress until disposed, or until no builds remain. */
 export function noticeDrain(
   {
     clock,
@@ -18,7 +18,7 @@ export function noticeDrain(
     tell,
   }: {
     readonly clock: Clock
-    /** Builds that are not over yet. */
+    /** Returns the number of unfinished builds. */
     readonly running: () => number
     readonly tell: (text: string, draining: Draining) => void
   },

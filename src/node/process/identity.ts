@@ -1,8 +1,8 @@
 /**
- * Who this node is: an Ed25519 key in `DIR/identity/key`, made at the first start.
+ * The node's identity: an Ed25519 key in `DIR/identity/key`, created on first start.
  *
- * The file holds the 32 bytes of the seed and nothing else. Whoever has it is this node, so only its
- * owner may read it. libp2p derives the same peer id from the same seed.
+ * The file holds only the 32-byte seed. Anyone who has it can impersonate the node, so only the file's owner may read
+ * it. libp2p derives the same peer ID from the seed.
  */
 import { copyFile, rename, rm } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -12,7 +12,7 @@ import { SEED_BYTES, signerOfSeed, type Signer } from '../../wire/core/signature
 import { openPrivateDirectory, readPrivate, writePrivate } from '../../io/fs/private-file.ts'
 
 const KEY_FILE = 'key'
-/** A key that is to take the place of the other one. */
+/** File with the replacement key during a key change. */
 const NEXT_FILE = 'key.next'
 
 export interface Identity {
@@ -22,7 +22,7 @@ export interface Identity {
   readonly peerId: string
 }
 
-/** Where a node keeps what it proves itself with, and nothing else. */
+/** Returns the directory that holds the node's keys and certificates. */
 export const identityDirectory = (dataDirectory: string): string => join(dataDirectory, 'identity')
 
 /**
@@ -36,13 +36,13 @@ export async function openIdentity(
   return await openKey(deps, options, KEY_FILE)
 }
 
-/** The identity that `useNextIdentity` gives the node: the same one until then, or until it is dropped. */
+/** Loads or creates the replacement identity, which `useNextIdentity` activates. */
 export const openNextIdentity = (
   deps: { readonly random: Random },
   options: { readonly directory: string },
 ): Promise<Identity> => openKey(deps, options, NEXT_FILE)
 
-/** The old key is kept beside the new one. A crash leaves the node with one of the two. */
+/** Atomically activates the replacement key, keeping a backup of the old key. */
 export async function useNextIdentity(directory: string, wallMs: number): Promise<void> {
   const path = join(identityDirectory(directory), KEY_FILE)
   await copyFile(path, `${path}.until-${wallMs}`)
@@ -74,7 +74,7 @@ export function identityOf(seed: Uint8Array): Identity {
   return { seed, signer, peerId: signer.peerId }
 }
 
-/** Undefined when there is none yet. */
+/** Reads a key's seed, or returns undefined if the file does not exist. */
 async function readSeed(path: string): Promise<Uint8Array | undefined> {
   const seed = readPrivate(path)
   if (seed !== undefined && seed.byteLength !== SEED_BYTES)
@@ -92,7 +92,7 @@ async function readSeed(path: string): Promise<Uint8Array | undefined> {
   return seed === undefined ? undefined : new Uint8Array(seed)
 }
 
-/** Of the key in `identity`, the private directory of a node; undefined when there is none yet. */
+/** Returns the peer ID of the key in the directory `identity`, or undefined if there is no key. */
 export async function readPeerId(identity: string): Promise<string | undefined> {
   const seed = await readSeed(join(identity, KEY_FILE))
   return seed === undefined ? undefined : identityOf(seed).peerId

@@ -1,4 +1,4 @@
-/** The root of all logs: JSON lines on stderr, or lines for a person where that is a terminal. */
+/** Creates the root logger: JSON lines on stderr, or human-readable lines on a terminal. */
 import { fstatSync } from 'node:fs'
 import { Writable } from 'node:stream'
 import { pino, type DestinationStream, type Logger } from 'pino'
@@ -6,9 +6,9 @@ import type { Config } from '../config/config.ts'
 import type { Env } from '../config/config-io.ts'
 
 const STDERR = 2
-/** Of lines that stderr does not take now, as a file on a full disk; later ones are dropped. */
+/** Maximum buffered output while stderr is not writable, e.g. on a full disk. Later lines are dropped. */
 const WAITING_CHARACTERS_MAX = 64 * 1024
-/** Priorities of syslog, which `journalctl -p` chooses by. */
+/** Syslog priority of each log level, for `journalctl -p`. */
 const PRIORITIES = new Map([
   ['trace', 7],
   ['debug', 7],
@@ -18,7 +18,7 @@ const PRIORITIES = new Map([
   ['fatal', 2],
 ])
 
-/** Lines are written at once, so that none is lost when the process ends. */
+/** Creates a logger that writes synchronously, so that no lines are lost at exit. */
 export async function createLogger(
   { level, format }: Config['log'],
   {
@@ -26,7 +26,7 @@ export async function createLogger(
     destination,
   }: {
     readonly env: Env
-    /** Stderr where absent. */
+    /** Defaults to stderr. */
     readonly destination?: DestinationStream
   },
 ): Promise<Logger> {
@@ -37,7 +37,7 @@ export async function createLogger(
     formatters: { level: (label: string) => ({ level: label }) },
   }
   if (format === 'json') return pino(options, destination ?? openStderr(env))
-  // Loaded only where a person looks: it takes as long as all the rest of the logger.
+  // Loaded lazily, since pino-pretty doubles the logger's load time.
   const { default: pretty } = await import('pino-pretty')
   const stream = pretty({
     colorize: destination === undefined && process.stderr.isTTY && process.stderr.hasColors(),
@@ -49,20 +49,20 @@ export async function createLogger(
   return pino(options, stream)
 }
 
-/** A daemon goes on where its log cannot be written. */
+/** Opens stderr for logging. Write errors are ignored, so that the daemon keeps running. */
 function openStderr(env: Env): DestinationStream {
   const stderr = pino.destination({ dest: STDERR, sync: true, maxLength: WAITING_CHARACTERS_MAX })
   stderr.on('error', () => undefined)
   return isJournal(env) ? { write: (record) => stderr.write(withPriority(record)) } : stderr
 }
 
-/** Systemd names the device and inode of the stream that leads to its journal. */
+/** Returns whether stderr is the systemd journal, whose device and inode are in JOURNAL_STREAM. */
 function isJournal(env: Env): boolean {
   const { dev, ino } = fstatSync(STDERR)
   return env['JOURNAL_STREAM'] === `${dev}:${ino}`
 }
 
-/** The journal takes a number before a line as its priority: sd-daemon(3). Records of both formats name their level first. */
+/** Prefixes each line with its sd-daemon(3) priority. In both log formats the level precedes the message. */
 function withPriority(record: string): string {
   const [level = 'info'] = /\b(?:trace|debug|info|warn|error|fatal)\b/i.exec(record) ?? []
   return record.replaceAll(/^(?=.)/gm, `<${PRIORITIES.get(level.toLowerCase())}>`)

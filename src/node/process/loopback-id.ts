@@ -1,6 +1,6 @@
 /**
- * Which loopback interface this is: equal for two processes that reach each other at 127.0.0.1, and for no
- * others. On Linux that is one boot of one kernel, and one network namespace.
+ * Identifies the loopback interface: two processes have the same ID exactly if they can reach each other at 127.0.0.1.
+ * On Linux that means the same kernel boot and network namespace.
  */
 import { readFile, readlink } from 'node:fs/promises'
 import { hostname } from 'node:os'
@@ -8,7 +8,7 @@ import { sha256 } from '../../wire/core/digest.ts'
 
 const HEX_DIGITS = 32
 
-/** A hash: what it is made of is nobody's business. Where there is no /proc it hangs on the host's name. */
+/** Returns the loopback ID, hashed to hide its inputs. Falls back to the host name if there is no /proc. */
 export async function loopbackId(): Promise<string> {
   const [boot, network] = await Promise.all([
     readFile('/proc/sys/kernel/random/boot_id', 'utf8').catch(() => hostname()),

@@ -1,10 +1,9 @@
 /**
- * The data directory of one daemon: made, held exclusively, and described to others by node.json.
+ * Creates and locks a daemon's data directory, and publishes node.json in it.
  *
- * What excludes a second daemon is flock(2) on the file `lock`, which the kernel releases however its
- * holder dies. Node cannot call it. The addon can, and so can flock(1), on an open file that it shares with this process.
- * Where both are missing, the pid and start time in the file decide; the store's own lock is a
- * second line behind both.
+ * A second daemon is excluded by flock(2) on the file `lock`, which the kernel releases however its holder dies. Node
+ * has no flock, so the addon or flock(1) on an inherited descriptor takes the lock. If both are missing, the PID and
+ * start time in the file decide. The store's own lock is a further safeguard.
  */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -38,30 +37,29 @@ const Holder = z.object({ pid: z.int().min(1), startTicks: z.string() })
 type Holder = z.infer<typeof Holder>
 
 export interface NodeDirectory extends AsyncDisposable {
-  /** Absolute, mode 0700. */
+  /** Absolute path of the directory, which has mode 0700. */
   readonly path: string
-  /** Where the API listens; nothing is there yet. */
+  /** Path for the API socket, which does not exist yet. */
   readonly socketPath: string
-  /** Tells the world: writes node.json, whole or not at all. */
+  /** Writes node.json atomically. */
   publish(file: NodeFile): Promise<void>
-  /** Removes node.json and the socket, and lets go of the directory. Idempotent. */
+  /** Removes node.json and the socket, and releases the lock. Idempotent. */
   [Symbol.asyncDispose](): Promise<void>
 }
 
 /**
- * Makes and takes a data directory, and clears what a killed daemon left in it.
- *
- * Throws MESH0105 when another daemon has it, MESH0104 when it cannot be used.
+ * Creates and locks a data directory, and removes stale files left by a killed daemon. Throws MESH0105 if another
+ * daemon holds the directory, and MESH0104 if it is unusable.
  */
 export async function openNodeDirectory(options: {
-  /** Absolute. */
+  /** Absolute path of the data directory. */
   readonly path: string
-  /** For the socket, when the path in the data directory is too long for one. */
+  /** Fallback directory for the socket, if a path in the data directory would be too long. */
   readonly temporary: string
   readonly addon?: Addon
-  /** The program to lock with where the addon cannot; another name in tests. */
+  /** The flock(1) program, used if the addon is unavailable. Tests override it. */
   readonly flock?: string
-  /** What to do when another daemon has it; by default that is to take another directory. */
+  /** Error hint for when another daemon holds the directory; replaces the default hints. */
   readonly adviceWhenTaken?: string
   /** Called when this process has the lock of the directory, before it writes anything there. */
   readonly onTaken?: () => Promise<void>
@@ -101,7 +99,7 @@ export async function openNodeDirectory(options: {
 async function makePrivate(path: string): Promise<void> {
   try {
     await makeDirectories(path, 0o700)
-    // It may have been there, and wider: so does systemd make them.
+    // An existing directory may have looser permissions, e.g. if systemd created it.
     chmodSync(path, 0o700)
   } catch (error) {
     if (isDiskFull(error))
@@ -109,7 +107,7 @@ async function makePrivate(path: string): Promise<void> {
     throw new MeshError('MESH0104', `the data directory cannot be used: ${messageOf(error)}`, {
       where: path,
       hints: [
-        // So it is with volumes that Kubernetes gives to a group.
+        // EPERM occurs on Kubernetes volumes that are shared through a group.
         hasCode(error, 'EPERM')
           ? `it belongs to another user: name a directory in it, which the node makes: --data ${quoted(join(path, 'node'))}`
           : 'choose another one: --data DIR',
@@ -119,7 +117,7 @@ async function makePrivate(path: string): Promise<void> {
   }
 }
 
-/** The open file is the lock: it is held until the file is closed. */
+/** Locks the directory and returns the lock file's descriptor. Closing it releases the lock. */
 async function takeLock(
   directory: string,
   {
@@ -132,7 +130,7 @@ async function takeLock(
   const file = openSync(join(directory, LOCK_FILE), 'a+', 0o600)
   try {
     const wasFree = addon.lock?.(file) ?? (await tryFlock(file, flock))
-    // Read after that: what a killed daemon wrote is replaced once the lock is held.
+    // Read the holder only after trying the lock, since a new holder overwrites a killed daemon's entry.
     const holder = parseHolder(readFileSync(file, 'utf8'))
     if (wasFree === false || (wasFree === undefined && isRunning(holder)))
       throw heldBy(holder, directory, adviceWhenTaken)
@@ -147,7 +145,7 @@ async function takeLock(
   }
 }
 
-/** Whether the lock was free; undefined where there is no way to lock. */
+/** Tries to lock with flock(1). Returns whether it succeeded, or undefined if locking is unavailable. */
 async function tryFlock(file: number, flock: string): Promise<boolean | undefined> {
   const child = spawn(flock, ['--exclusive', '--nonblock', '3'], {
     stdio: ['ignore', 'ignore', 'ignore', file],
@@ -165,11 +163,11 @@ function parseHolder(text: string): Holder | undefined {
   try {
     return Holder.safeParse(JSON.parse(text)).data
   } catch {
-    return undefined // empty, or cut off by a crash: its writer is gone or has not finished
+    return undefined // empty or truncated: the writer crashed or has not finished
   }
 }
 
-/** The process that has the data directory now, if any. */
+/** Returns the PID of the process that holds the data directory, if any. */
 export async function findHolder(directory: string): Promise<number | undefined> {
   let text: string
   try {
@@ -187,10 +185,10 @@ function isRunning(holder: Holder | undefined): boolean {
   return startTicks(holder.pid) === holder.startTicks
 }
 
-/** Undefined for a process that is gone. */
+/** Returns a process's start time, or undefined if it has exited. */
 const startTicks = (pid: number): string | undefined => statOf(pid)?.startTicks.toString()
 
-/** To somebody who starts a daemon, perhaps with other flags than that of a package has. */
+/** Hints for a user who starts a second daemon, perhaps to change the flags of the packaged service. */
 const ADVICE = [
   'where systemd has started it, give it your flags there: mesh-node install-service FLAGS',
   'or give this daemon a directory of its own: --data DIR',
@@ -224,7 +222,7 @@ async function placeSocket(directory: string, temporary: string): Promise<string
 
 const fits = (path: string): boolean => Buffer.byteLength(path) <= SOCKET_PATH_BYTES_MAX
 
-/** The same directory at each start, so that killed daemons leave one at most. */
+/** Creates a short directory for the socket. Its name is stable, so killed daemons leave at most one behind. */
 async function makeShortDirectory(directory: string, temporary: string): Promise<string> {
   const path = join(temporary, `mesh-${sha256(directory).slice(0, 16)}`)
   try {
@@ -235,7 +233,7 @@ async function makeShortDirectory(directory: string, temporary: string): Promise
   }
   const { uid, mode, isDirectory } = await describe(path)
   if (isDirectory && uid === process.getuid?.() && (mode & 0o077) === 0) return path
-  // Another user made it first, in a directory that all users may write to: it is left alone.
+  // Another user took that name in the shared temporary directory, so use a random name.
   return mkdtemp(join(temporary, 'mesh-'))
 }
 

@@ -1,4 +1,4 @@
-/** Errors as the API tells them: RFC 9457 problem documents with a MESH code. */
+/** Converts errors to API responses: RFC 9457 problem documents with a MESH code. */
 import { ERRORS, EXIT, MeshError, messageOf, type ErrorCode } from '../../base/errors.ts'
 import type { Problem } from '../../wire/api/api.ts'
 import type { ApiAnswer } from '../../wire/work/work-messages.ts'
@@ -28,7 +28,7 @@ export function problemAnswer(error: unknown): ApiAnswer {
   return { status: problem.status, body: JSON.stringify(problem) }
 }
 
-/** HTTP statuses of codes whose exit does not tell. */
+/** HTTP statuses for error codes whose status does not follow from their exit code. */
 const STATUS: Partial<Record<ErrorCode, number>> = {
   MESH0108: 503,
   MESH0116: 503,

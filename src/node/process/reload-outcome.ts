@@ -1,4 +1,4 @@
-/** `DIR/reloaded.json`: how the last reload of the daemon has ended, for `mesh-node reload`. A signal has no answer. */
+/** `DIR/reloaded.json`: passes the outcome of a reload back to `mesh-node reload`, since a signal has no response. */
 import { readFileSync, renameSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import * as z from 'zod'
@@ -7,11 +7,11 @@ const FILE = 'reloaded.json'
 
 const ReloadOutcome = z.object({
   pid: z.int(),
-  /** Reloads of that process so far. */
+  /** Number of reloads by this process. */
   count: z.int(),
-  /** Why nothing was changed. */
+  /** Configuration errors that prevented the reload. */
   problems: z.array(z.string()),
-  /** Settings that wait for the next start. */
+  /** Changed settings that need a restart. */
   later: z.array(z.string()),
 })
 export type ReloadOutcome = z.infer<typeof ReloadOutcome>
@@ -22,7 +22,7 @@ export function writeReloadOutcome(data: string, outcome: ReloadOutcome): void {
   renameSync(`${path}.new`, path)
 }
 
-/** Undefined where that process has written none: it is of an older version, or its disk is full. */
+/** Returns the last outcome that `pid` wrote, or undefined if it wrote none (older version or full disk). */
 export function readReloadOutcome(data: string, pid: number): ReloadOutcome | undefined {
   try {
     const outcome = ReloadOutcome.parse(JSON.parse(readFileSync(join(data, FILE), 'utf8')))

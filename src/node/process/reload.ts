@@ -1,8 +1,6 @@
 /**
- * SIGHUP to a running daemon: its configuration is read again, its machine looked at again.
- *
- * What can change while it runs is changed; of other settings it is said that they wait for the next start.
- * A configuration that is wrong changes nothing.
+ * Handles SIGHUP: rereads the configuration and probes the machine again. Live settings are applied, and others are
+ * reported as needing a restart. An invalid configuration changes nothing.
  */
 import { closeSync, openSync } from 'node:fs'
 import { isDeepStrictEqual } from 'node:util'
@@ -12,7 +10,7 @@ import type { Config } from '../config/config.ts'
 import type { Resolution } from '../config/resolve-config.ts'
 import type { ReloadOutcome } from './reload-outcome.ts'
 
-/** Settings that a running node takes up, by section. */
+/** Settings that take effect without a restart, by section. */
 const LIVE: Readonly<Record<string, readonly string[]>> = {
   worker: ['cpus', 'memory', 'facts', 'features', 'systems', 'policy'],
   registries: ['allow', 'internal', 'secrets', 'refresh'],
@@ -29,7 +27,7 @@ type Ending = Pick<ReloadOutcome, 'problems' | 'later'>
 interface ReloadDeps {
   readonly log: Logger
   readonly read: () => Resolution
-  /** Told when the daemon is ready, and after each reload. */
+  /** Called when the daemon is ready, and after each reload. */
   readonly tell: (outcome: Omit<ReloadOutcome, 'pid'>) => void
 }
 
@@ -43,7 +41,7 @@ export class Reloads {
   #isAsked = false
   #isBusy = false
 
-  /** `before` is what the daemon was started with. */
+  /** `before` is the configuration that the daemon started with. */
   constructor({ log, read, tell }: ReloadDeps, before: Resolution) {
     this.#log = log
     this.#read = read
@@ -51,14 +49,14 @@ export class Reloads {
     this.#before = before
   }
 
-  /** The daemon is ready; what was asked for before is done now. */
+  /** Enables reloads once the daemon is ready, and runs any that was requested earlier. */
   start(apply: (config: Config) => Promise<void>): void {
     this.#apply = apply
     this.#ended({ problems: [], later: [] })
     void this.#run()
   }
 
-  /** Asked twice while one is under way, it is done once more. */
+  /** Requests a reload. Requests during a running reload are coalesced into one more. */
   ask(): void {
     this.#isAsked = true
     void this.#run()
@@ -102,13 +100,13 @@ export class Reloads {
     if (later.length > 0)
       this.#log.warn({ settings: later }, 'settings were changed that wait for the next start')
     await apply(next.config)
-    // The others are told again until then.
+    // `#before` is not updated, so settings that need a restart are reported on every reload.
     this.#log.info({ file: next.file }, 'the configuration was read again')
     return { problems: [], later }
   }
 }
 
-/** Settings that are not LIVE and differ. */
+/** Returns the changed settings that need a restart. */
 function changedKeys(before: Resolution, after: Resolution): string[] {
   const keys = after.settings
     .filter(({ section, key, toml }) => {
@@ -117,7 +115,7 @@ function changedKeys(before: Resolution, after: Resolution): string[] {
       return was?.toml !== toml
     })
     .map(({ section, key }) => `${section}.${key}`)
-  // Lists of tables are no settings of one line.
+  // Arrays of tables are not listed in `settings`, so compare them separately.
   const tables = Object.entries(TABLES).filter(
     ([, of]) =>
       !isDeepStrictEqual(before.config && of(before.config), after.config && of(after.config)),
@@ -125,7 +123,7 @@ function changedKeys(before: Resolution, after: Resolution): string[] {
   return [...keys, ...tables.map(([name]) => name)]
 }
 
-/** Whether this process can still open the terminal that it was started from: SIGHUP also says that it is gone. */
+/** Returns whether the controlling terminal is still open, to distinguish a reload SIGHUP from a hangup. */
 export function hasTerminal(): boolean {
   try {
     closeSync(openSync('/dev/tty', 'r'))

@@ -1,8 +1,8 @@
 /**
- * Tells systemd how the daemon is: ready, its status, stopping, alive. See sd_notify(3).
+ * Sends readiness, status and watchdog notifications to systemd; see sd_notify(3).
  *
- * Node cannot send datagrams to a unix socket, so systemd-notify(1) does it. Without NOTIFY_SOCKET
- * nothing is sent. A message that fails is logged once and is no reason to stop.
+ * Uses systemd-notify(1), since Node cannot send datagrams to a Unix socket. Does nothing without NOTIFY_SOCKET.
+ * Failures are logged once and otherwise ignored.
  */
 import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
@@ -13,18 +13,18 @@ import type { Env } from '../config/config-io.ts'
 const NOTIFY_MS_MAX = 10_000
 /** Delay of the next message to the watchdog after one that failed. */
 const PING_AGAIN_MS = 1000
-/** While it starts, the daemon says so this often, and asks for so much time from then on. */
+/** Interval at which a starting daemon extends systemd's start timeout by `START_MORE_MS`. */
 const START_SIGN_MS = 10_000
 const START_MORE_MS = 120_000
 
 export interface ServiceManager {
-  /** From now on until `ready` asks for more time, which a start with much data on a slow disk may need. */
+  /** Keeps extending the start timeout until `ready` is called, since a large store on a slow disk opens slowly. */
   starting(): void
   ready(status: string): Promise<void>
   status(text: string): Promise<void>
-  /** `msMax` is how long it may take, whatever the unit says. */
+  /** Reports that the daemon is stopping, and extends the unit's stop timeout to `msMax`. */
   stopping(msMax: number): Promise<void>
-  /** From now on says "alive" in time, as long as `isAlive` says so. Nothing without a watchdog. */
+  /** Pings the watchdog, if there is one, for as long as `isAlive` returns true. */
   startWatchdog(isAlive: () => Promise<boolean>): void
   /** Ends the watchdog's timer. */
   stop(): void
@@ -57,14 +57,14 @@ export function createServiceManager(
       return false
     }
   }
-  /** One after the other, so that a later state is never overtaken by an earlier one. */
+  /** Sends notifications one at a time, so that they arrive in order. */
   const notify = (...assignments: readonly string[]): Promise<boolean> => {
     if (!socket) return Promise.resolve(true)
     last = last.then(() => send(assignments))
     return last
   }
 
-  /** Whether the next message to the watchdog may wait for the usual time. */
+  /** Pings the watchdog if the daemon is alive. Returns false if the ping failed and should be retried early. */
   const ping = async (isAlive: () => Promise<boolean>): Promise<boolean> => {
     try {
       return !(await isAlive()) || (await notify('WATCHDOG=1'))

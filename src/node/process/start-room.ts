@@ -1,7 +1,6 @@
 /**
- * Lets a daemon start on a full disk, so that it can remove data that nobody needs: the node reserves space with a
- * spare file, and deletes that file if its databases would find no free space. If that is not enough, the error says
- * what is wrong.
+ * Lets a daemon start on a full disk, so that it can collect garbage. The node reserves space in a spare file, and
+ * deletes the file if its databases would find no free space. If that is not enough, the error explains why.
  */
 import { open, rename, rm, stat } from 'node:fs/promises'
 import { join } from 'node:path'

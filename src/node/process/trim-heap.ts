@@ -16,7 +16,7 @@ const GROWTH_BYTES_MIN = 32 * 1024 * 1024
 const COLLECTED_BYTES_MAX = 256 * 1024 * 1024
 
 export interface Heap {
-  /** The utilization of the event loop since the last call, from 0 to 1. */
+  /** Returns the event loop utilization since the last call, from 0 to 1. */
   readonly busyShare: () => number
   readonly trim: () => void
 }
@@ -55,7 +55,7 @@ export function ownHeap(): Heap {
 
 const heapBytes = (): number => getHeapStatistics().total_physical_size
 
-/** Only contexts that are made while the flag is set have `gc`. This kind of collection also gives the free pages back. */
+/** Forces a major GC that also releases free pages. `gc` exists only in contexts created while the flag is set. */
 function collectGarbage(): void {
   setFlagsFromString('--expose-gc')
   runInNewContext("gc({ type: 'major', execution: 'sync', flavor: 'last-resort' })")

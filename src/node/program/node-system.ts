@@ -1,4 +1,4 @@
-/** What the commands of `mesh-node` ask of their process and its machine. main.ts has the real one, tests a small one. */
+/** The process and OS interface of the `mesh-node` commands. main.ts implements it; tests use a fake. */
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import type { Random } from '../../base/random.ts'
@@ -11,28 +11,28 @@ export interface DaemonDeps {
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
-  /** Replaces the process by a new start with the same settings. */
+  /** Re-executes the process with the same settings. */
   readonly restart?: (() => void) | undefined
 }
 
 export interface Daemon {
   /** The content of node.json. */
   readonly ready: NodeFile
-  /** How builds run here, for people. */
+  /** Human-readable description of how this node runs builds. */
   readonly summary: readonly string[]
   /** The daemon started as a root that waits for the leader to fail. */
   readonly isStandby?: boolean
   /** Resolves with the reason if the daemon cannot go on. */
   readonly failed?: Promise<unknown>
-  /** Applies the settings of `config` that may change while the node runs, and looks at the machine again. */
+  /** Applies the settings that can change at run time, and probes the machine again. */
   reload(config: Config): Promise<void>
-  /** Lets running builds end, and takes nothing new. Waits for nothing any more when `signal` ends. */
+  /** Stops accepting work and waits for running builds, or until `signal` aborts. */
   drain(signal: AbortSignal): Promise<void>
-  /** The number of attempts that have not ended here. */
+  /** Returns the number of attempts running on this node. */
   running(): number
-  /** Ends running builds and tells their owner, which has them run elsewhere at once. */
+  /** Stops running builds and notifies their coordinator, which reschedules them immediately. */
   handBack(): Promise<void>
-  /** Ends everything. Idempotent. */
+  /** Shuts the daemon down. Idempotent. */
   stop(): Promise<void>
 }
 
@@ -40,7 +40,6 @@ export type StartDaemon = (deps: DaemonDeps, config: Config) => Promise<Daemon>
 
 export type Signal = 'SIGTERM' | 'SIGINT'
 
-/** The process and its machine. */
 export interface NodeSystem {
   readonly env: Env
   readonly io: ConfigIo
@@ -48,7 +47,7 @@ export interface NodeSystem {
   readonly random: Random
   readonly pid: number
   readonly out: (text: string) => void
-  /** Of the terminal that `out` writes to; undefined where that is none. */
+  /** Terminal width of stdout; undefined if stdout is not a terminal. */
   readonly columns?: number | undefined
   readonly err: (text: string) => void
   /**
@@ -57,17 +56,16 @@ export interface NodeSystem {
    */
   readonly readInput: (bytesMax: number) => Promise<string>
   readonly createLogger: (options: Config['log']) => Promise<Logger>
-  /** Loads libp2p and all the rest; nothing else here does. */
+  /** Imports the daemon and libp2p, which are slow to load. */
   readonly loadDaemon: () => Promise<{ readonly startDaemon: StartDaemon }>
   readonly onSignal: (listener: (signal: Signal) => void) => void
-  /** SIGHUP. */
+  /** Registers a SIGHUP handler. */
   readonly onReload?: (listener: () => void) => void
-  /** Undefined when nobody can be asked. */
+  /** Opens the terminal for prompts, or returns undefined if there is none. */
   readonly openTerminal?: () => Terminal | undefined
-  /** What nobody caught. */
+  /** Registers a handler for uncaught exceptions and unhandled rejections. */
   readonly onCrash: (listener: (error: unknown) => void) => void
-  /** Replaces the program of this process by mesh-node with these arguments. */
+  /** Re-executes mesh-node in this process with the given arguments. */
   readonly replace?: (argv: readonly string[]) => void
-  /** Ends the process at once. */
   readonly exit: (code: number) => void
 }

@@ -1,7 +1,4 @@
-/**
- * Runs one command line of `mesh-node`, and reports its error with an exit code. main.ts passes the real machine, tests a
- * small one.
- */
+/** Runs a `mesh-node` command line, and turns errors into messages and exit codes. */
 import {
   errorJson,
   errorLines,
@@ -20,7 +17,7 @@ import { resolveConfig, type Resolution } from '../config/resolve-config.ts'
 import type { NodeSystem } from './node-system.ts'
 import { packageVersion } from '../process/version.ts'
 
-/** Addresses and paths come from the configuration. */
+/** System errors that are reported as configuration errors, since addresses and paths come from the configuration. */
 const SYSTEM_ERRORS: SystemErrors = {
   EADDRINUSE: 'MESH0103',
   EADDRNOTAVAIL: 'MESH0104',
@@ -78,7 +75,7 @@ async function runLine(line: CommandLine, system: NodeSystem): Promise<number> {
   }
 }
 
-/** Throws MESH0002. */
+/** Looks up a subcommand. Throws MESH0002 if it is unknown. */
 function commandOf(name: string): NodeCommand {
   const command = COMMANDS.find((each) => each.name === name)
   if (command !== undefined) return command

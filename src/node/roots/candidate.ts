@@ -53,17 +53,20 @@ export interface Candidate extends AsyncDisposable {
   readonly place: EtcdPlace
   readonly space: EtcdSpace
   readonly election: Election
-  /** To be called with a term that was won. Afterwards the state is in etcd, and only there. */
+  /** Finishes migrating local state to etcd. Call this after winning a term. */
   settle(term: Term): Promise<void>
   /** Records a restore if this root has won on an older state than it had seen. */
   noteLoss(documents: Documents): Promise<void>
-  /** Makes the data directory that of a root without etcd. */
+  /** Detaches the data directory from etcd. */
   leave(): Promise<void>
-  /** To be called before the process replaces itself. Never rejects. */
+  /** Saves the election state before the process re-executes itself. Never rejects. */
   prepareRestart(): Promise<void>
 }
 
-/** The caller holds the data directory. Throws MESH0104, MESH0112, MESH0117, MESH0211 and MESH0604. */
+/**
+ * Enters the election. The caller must hold the data directory's lock. Throws MESH0104, MESH0112, MESH0117, MESH0211
+ * and MESH0604.
+ */
 export async function openCandidate(deps: CandidateDeps, config: Config): Promise<Candidate> {
   const { clock, random, log } = deps
   const { data, ha } = config
@@ -231,7 +234,7 @@ async function firstRead(
   }
 }
 
-/** Roots that are started alike, as in a StatefulSet, derive their key from one file. */
+/** Returns the root's identity. Identically started roots, as in a StatefulSet, derive it from a shared key file. */
 async function identityFor(random: Random, { data, ha: { keyFile } }: Config): Promise<Identity> {
   if (keyFile === undefined) return openIdentity({ random }, { directory: data })
   const text = textOf(readSetting(keyFile), keyFile).trim()

@@ -30,17 +30,17 @@ import {
 import { Term } from './term.ts'
 import * as proto from './etcd-fields.ts'
 
-/** A standby looks more often, since a planned move waits for it. */
+/** Poll interval of a standby. Shorter than the leader's, since a planned handover waits for it. */
 const TICK_MS = 200
 const LEADER_TICK_MS = 400
 const HAND_OVER_MS = 5_000
-/** So long the other roots leave the election to the one that was named. */
+/** How long the election is reserved for the designated successor. */
 const NEXT_SECONDS = 3
 /** A root that has handed over counts as restarting for this long. On a busy machine that outlasts its own lease. */
 const RESTART_SECONDS = 20
-/** Shorter failures are the normal course of an election in etcd. */
+/** How long etcd must fail before it is reported, since brief failures are normal during etcd's own elections. */
 const UNTOLD_MS = 2_000
-/** A root that is started on an older state leaves a running leader this many leases to write the current one back. */
+/** Lease periods that a root which finds rolled-back state waits for a running leader to repair it. */
 export const REPAIR_LEASES = 2
 
 interface ElectionDeps {
@@ -53,24 +53,24 @@ interface ElectionDeps {
 interface ElectionOptions {
   readonly self: KnownRoot
   readonly leaseSeconds: number
-  /** This root may win although etcd has no state, which it then brings in. */
+  /** Whether this root may win while etcd is empty, and then seed it with its local state. */
   readonly mayFound: boolean
   /** The latest position that an earlier process of this root has seen. */
   readonly seen?: Position | undefined
-  /** A person or a service manager has started this process, which accepts an older state that it finds at first. */
+  /** Whether to accept rolled-back state found at startup. Set if a user or service manager started the process. */
   readonly mayGoBack?: boolean
 }
 
 export class Election implements AsyncDisposable {
-  /** As last read. */
+  /** The election state as last read from etcd. */
   state: RootsState
-  /** Rings after each read. */
+  /** Signalled after each read. */
   readonly changed: Alarm
   /** Resolves with the one term that this process can win. */
   readonly won: Promise<Term>
   /** Resolves with the reason why this root cannot go on. */
   readonly failed: Promise<unknown>
-  /** The older state on which this root has won, if it has. */
+  /** The position of the rolled-back state on which this root won, if any. */
   wentBackTo: Position | undefined
   readonly #deps: ElectionDeps
   #options: ElectionOptions
@@ -79,7 +79,7 @@ export class Election implements AsyncDisposable {
   readonly #running: Promise<unknown>
   #term: Term | undefined
   #seen: Position
-  /** The roots at that position. */
+  /** The list of roots at position `#seen`. */
   #known: readonly KnownRoot[] = []
   #mayGoBack: boolean
   #behindSinceMs: number | undefined
@@ -167,7 +167,7 @@ export class Election implements AsyncDisposable {
     const { space } = this.#deps
     const { self } = this.#options
     await this.#renew()
-    // A write that ends during the read must not make the answer look old.
+    // Take the position before reading, so that a concurrent write does not make the response look stale.
     const before = this.#term?.position ?? this.#seen
     const state = await readRoots(space)
     this.#observe(state, before)
@@ -186,7 +186,7 @@ export class Election implements AsyncDisposable {
       if (term.isActive && (this.isBehind || term.holdsKeyIn(state))) await this.#register()
       return
     }
-    // This process holds the data directory, so an earlier one of this root has ended.
+    // A leader key with our name is stale: this process holds the data directory, so the earlier one has exited.
     if (leader?.name === self.name)
       await space.write([[LEADER, 'createdAt', leader.createdAt]], [{ delete: LEADER }], CALL_MS)
     if (await this.#stand(await this.#register())) await this.#tick()
@@ -221,7 +221,7 @@ export class Election implements AsyncDisposable {
     return hasState && this.#mayGoBack && waitedMs >= REPAIR_LEASES * leaseSeconds * 1000
   }
 
-  /** Returns true if this root has created the leader's key. */
+  /** Stands for election. Returns true if this root created the leader key. */
   async #stand(lease: number): Promise<boolean> {
     const { name } = this.#options.self
     const { leader, next = name, nextAt, positionAt } = this.state
@@ -271,7 +271,7 @@ export class Election implements AsyncDisposable {
     return lease
   }
 
-  /** etcd's own ids would not fit into a number. */
+  /** Grants a lease with an ID chosen here, since etcd's 64-bit IDs do not fit into a number. */
   async #grant(ttlSeconds: number): Promise<number> {
     const { random, space } = this.#deps
     const id = Buffer.from(random.bytes(6)).readUIntBE(0, 6) + 1
@@ -283,7 +283,7 @@ export class Election implements AsyncDisposable {
     return id
   }
 
-  /** A lease that cannot be revoked expires. */
+  /** Revokes a lease. Errors are ignored, since the lease expires anyway. */
   async #revoke(lease: number): Promise<void> {
     await this.#deps.space.client
       .call('Lease/LeaseRevoke', encode(set(proto.LEASE_REVOKE_REQUEST.id, lease)), CALL_MS)
@@ -307,7 +307,7 @@ export class Election implements AsyncDisposable {
     this.#winning.resolve(this.#term)
   }
 
-  /** Ends the term, and lets only that root win the next one. Throws MESH0117, and MESH0116 if it has ended already. */
+  /** Ends the term and reserves the next one for the root `name`. Throws MESH0117, or MESH0116 if already deposed. */
   async handOver(name: string): Promise<void> {
     const changes = async (): Promise<Change[]> => [
       {

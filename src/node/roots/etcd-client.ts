@@ -12,9 +12,9 @@ import * as proto from './etcd-fields.ts'
 
 const FRAME_HEAD_BYTES = 5
 const WINDOW_BYTES = 8 * 1024 ** 2
-/** etcd hashes a password with bcrypt. */
+/** Login timeout, which allows for etcd's slow bcrypt password check. */
 const LOGIN_MS = 3_000
-/** Statuses of gRPC after which another member may do better: unknown, deadline exceeded, and unavailable. */
+/** gRPC statuses after which the next etcd member is tried: UNKNOWN, DEADLINE_EXCEEDED and UNAVAILABLE. */
 const OF_THE_MEMBER = new Set([2, 4, 14])
 const ADVICE: readonly (readonly [RegExp, string])[] = [
   [/space exceeded/, 'etcd is at its quota: run etcdctl compact, defrag and alarm disarm'],
@@ -36,7 +36,7 @@ export class EtcdClient implements Disposable {
   #session: ClientHttp2Session | undefined
   #token: Promise<string> | undefined
 
-  /** Throws MESH0104 for files that cannot be read. They are read again for each connection. */
+  /** Throws MESH0104 if a credential file is unreadable. The files are reread for each connection. */
   constructor(clock: Clock, urls: readonly string[], access: EtcdAccess) {
     this.#clock = clock
     this.urls = urls
@@ -45,13 +45,13 @@ export class EtcdClient implements Disposable {
     this.#password()
   }
 
-  /** Makes one try. Throws MESH0117; a write may take effect all the same. */
+  /** Makes one call without retries. Throws MESH0117, in which case a write may still have taken effect. */
   async call(method: Method, request: Uint8Array, limitMs: number): Promise<Message> {
     const login = this.access.user === undefined ? undefined : (this.#token ??= this.#logIn())
     try {
       return await this.#call(method, request, limitMs, await login)
     } catch (error) {
-      // Tokens expire, and end with a restart of their member.
+      // Log in again next time: tokens expire, and do not survive a restart of the etcd member.
       if (this.#token === login) this.#token = undefined
       throw error
     }
@@ -111,7 +111,7 @@ export class EtcdClient implements Disposable {
       maxSessionMemory: 64,
       settings: { initialWindowSize: WINDOW_BYTES },
     })
-    // Each stream gets the error too.
+    // Ignore session errors, since each stream also receives them.
     session.on('error', () => undefined)
     session.once('connect', () => session.setLocalWindowSize(WINDOW_BYTES))
     return (this.#session = session)
@@ -142,7 +142,7 @@ export class EtcdClient implements Disposable {
   }
 }
 
-/** Protobuf that is cut between two fields is still valid, so only the frame's length shows that rows are missing. */
+/** Unwraps a gRPC frame and checks its length, since protobuf truncated between two fields would still parse. */
 function messageIn(frame: Buffer): Message {
   const bytes = frame.subarray(FRAME_HEAD_BYTES)
   if (
@@ -176,7 +176,7 @@ function exchange(
       ':path': `/etcdserverpb.${method}`,
       'content-type': 'application/grpc',
       te: 'trailers',
-      // A member without a quorum then refuses at once.
+      // Makes an etcd member without a quorum fail immediately.
       hasleader: 'true',
       ...(token !== undefined && { token }),
     })

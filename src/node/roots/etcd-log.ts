@@ -14,7 +14,7 @@ import { nextTurn } from '../../io/async/map-limited.ts'
 import { endOf, type Change } from './etcd-space.ts'
 import type { StateRows, Term } from './term.ts'
 
-/** etcd refuses a request of 1.5 MiB. */
+/** Maximum size of one part, below etcd's request limit of 1.5 MiB. */
 const PART_BYTES = 1024 * 1024
 const LENGTH_BYTES = 4
 const JUDGED_PER_TURN = 500
@@ -35,13 +35,13 @@ function generationIn(state: StateRows, name: string): string {
   return heads.toArray().toSorted().at(-1)?.slice(start.length) ?? '0'
 }
 
-/** The first number stays as it is: older roots put their term there, which has to be higher. */
+/** Returns the next generation name. Keeps the first number: older roots write their term there, which must be higher. */
 function successorOf(generation: string): string {
   const [first = 0, second = 0] = generation.split('-').map((part) => Number.parseInt(part, 16))
   return `${hex(first)}-${hex(second + 1)}`
 }
 
-/** The values share the memory of their parts, except in a batch of several parts. */
+/** Splits a batch into its values, without copying if the batch has a single part. */
 function valuesIn(parts: readonly Uint8Array[]): Uint8Array[] {
   const pieces = parts.map(({ buffer, byteOffset, byteLength }) =>
     Buffer.from(buffer, byteOffset + 1, byteLength - 1),
@@ -56,7 +56,7 @@ function valuesIn(parts: readonly Uint8Array[]): Uint8Array[] {
   return values
 }
 
-/** Throws MESH0109 if parts are missing. */
+/** Reads the log `name` from the state rows. Throws MESH0109 if parts are missing. */
 export function logIn(state: StateRows, name: string): LogContent {
   const generation = generationIn(state, name)
   const start = `${name}/part/${generation}/`
@@ -102,7 +102,7 @@ export class EtcdLog {
     return logIn(this.#term.rows, this.#name).values.slice(0, this.length)
   }
 
-  /** All of the values become durable, or none. Throws MESH0116. */
+  /** Appends the values atomically. Throws MESH0116. */
   append(values: readonly Uint8Array[]): Promise<void> {
     return this.#inTurn(async () => {
       this.#partCount = await this.#writeBatch(this.#generation, this.#partCount, values)
@@ -111,7 +111,7 @@ export class EtcdLog {
     })
   }
 
-  /** Replaces the values up to now by those that are kept and `more`. Appends go on meanwhile. One call runs at a time. */
+  /** Compacts the log to the values that pass `isKept`, plus `more`. May overlap with appends, but not with itself. */
   async rewrite(
     isKept: (value: Uint8Array) => boolean,
     more: readonly Uint8Array[],

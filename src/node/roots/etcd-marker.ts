@@ -1,4 +1,7 @@
-/** `identity/etcd` says that the state of this root is in etcd, and where. The root then never runs on an older local state. */
+/**
+ * The marker file `identity/etcd`, which records that this root's state is in etcd, and where. It keeps the root from
+ * running on stale local state.
+ */
 import { existsSync } from 'node:fs'
 import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -17,7 +20,7 @@ const FILE = 'etcd'
 const Marker = EtcdPlace.extend({
   v: z.literal(1),
   instance: z.string(),
-  /** This root has not seen its state in etcd yet, and may bring it in. */
+  /** Whether this root has never seen its state in etcd, and so may seed it. */
   mayFound: z.boolean(),
   /** The root has joined by a token with these roles, which replace the default ones. */
   roles: z.array(Role).max(ROLES.length).optional(),
@@ -25,9 +28,9 @@ const Marker = EtcdPlace.extend({
   name: NodeName.optional(),
   /** The latest position of the state that this root has seen, up to a few seconds ago. */
   seen: Position.optional(),
-  /** The process has replaced itself after its term, so nobody has chosen the state that it finds. */
+  /** Whether the process re-executed itself after its term, so that no operator has approved the state it finds. */
   isRestarting: z.boolean().optional(),
-  /** The root has learnt of its removal, which an older state does not undo. */
+  /** Whether this root was removed. Stored locally, so that a rollback of etcd does not undo the removal. */
   isRemoved: z.boolean().optional(),
 })
 export type EtcdMarker = z.infer<typeof Marker>
@@ -40,7 +43,7 @@ export const readMarker = (data: string): EtcdMarker | undefined =>
     without: 'then start the root with --etcd',
   })
 
-/** Writes take effect in the order of their calls. */
+/** Returns a writer for the marker file. Writes are applied in call order. */
 export function markerFile(data: string): { write(marker: EtcdMarker): Promise<void> } {
   const document = fileDocument(identityDirectory(data), FILE)
   return { write: (marker) => document.write(() => encodeObject(Marker, marker)) }

@@ -44,7 +44,7 @@ export const deleteOf = (key: string, end: string): Uint8Array =>
     ),
   )
 
-/** The header is read by hand, since its ids of cluster and member do not fit into a number. */
+/** Returns a response's revision. Parses the header by hand, since its 64-bit IDs do not fit into a number. */
 export function revisionOf(answer: Message): number {
   const reader = new BinaryReader(answer.get(HEADER))
   try {

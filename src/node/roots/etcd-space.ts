@@ -28,7 +28,7 @@ export type Change =
   | { readonly put: string; readonly value: Uint8Array; readonly lease?: number }
   | { readonly delete: string; readonly end?: string }
 
-/** This sorts after every key that begins with `prefix`. */
+/** Returns a key that sorts after every key with the given prefix. */
 export const endOf = (prefix: string): string => `${prefix}\x7f`
 
 export class EtcdSpace {
@@ -47,7 +47,7 @@ export class EtcdSpace {
     this.#key = new Uint8Array(hkdfSync('sha256', seed, '', 'mesh state in etcd v1', 32))
   }
 
-  /** All keys that begin with `start`, at one revision. Throws MESH0117, MESH0112 for those of another mesh, and MESH0106. */
+  /** Reads all keys with the prefix `start` at one revision. Throws MESH0117, MESH0106, or MESH0112 (another mesh). */
   async read(
     start: string,
     how: { readonly limitMs: number; readonly revision?: number },

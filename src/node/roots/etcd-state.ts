@@ -11,9 +11,9 @@ import { changeOf, EtcdTable, rowsOf } from './etcd-table.ts'
 import { readRoots, REMOVED, removedValue } from './roots-state.ts'
 import { LOGS, readState, type StateRows, type Term } from './term.ts'
 
-/** The journal is compacted when it has this size, and three times that after its last compaction. */
+/** Minimum journal size for compaction. The journal must also have tripled since its last compaction. */
 const JOURNAL_BYTES_MIN = 16 * 1024 ** 2
-/** The lease of the leader is renewed in between. */
+/** Records replayed per event loop turn, so that the leader's lease can be renewed in between. */
 const REPLAYED_PER_TURN = 500
 const READ_MS = 5_000
 const REMOVED_FILE = 'removed-roots'
@@ -23,7 +23,7 @@ export interface EtcdState extends DurableState {
   readonly files: Table
 }
 
-/** The term has begun. `removed` lists the instances of removed roots. Throws MESH0109. */
+/** Opens the state for a term that has begun. `removed` lists the instances of removed roots. Throws MESH0109. */
 export function openEtcdState(
   {
     clock,
@@ -53,7 +53,7 @@ export function openEtcdState(
   }
 }
 
-/** The state at one revision, without the key that it is encrypted with. Any root can read it. */
+/** Reads a consistent snapshot, which excludes the encryption key. Works on any root. */
 export async function snapshotOf(space: EtcdSpace): Promise<Snapshot> {
   const { revision, removed } = await readRoots(space, READ_MS)
   return snapshotIn(await readState(space, revision), removed)
@@ -69,7 +69,7 @@ export function snapshotIn(state: StateRows, removed: readonly string[]): Snapsh
   }
 }
 
-/** Replaces the state. */
+/** Replaces the state in etcd with the snapshot. */
 export async function writeSnapshot(
   term: Term,
   { files, members, facts }: Snapshot,
@@ -94,7 +94,7 @@ class EtcdJournal implements Journal {
 
   constructor(log: EtcdLog) {
     this.#log = log
-    // A compaction would only delay the take-over.
+    // Start with a threshold above the current size, so that a compaction does not delay failover.
     this.#largeBytes = Math.max(JOURNAL_BYTES_MIN, 1.5 * log.sizeBytes)
   }
 

@@ -5,7 +5,7 @@ import { orAborted } from '../../base/or-aborted.ts'
 import { applyChanges, type RowChanges, type Table } from '../state/durable-state.ts'
 import type { EtcdLog } from './etcd-log.ts'
 
-/** A caller waits this long. Its changes are still stored when etcd is back. */
+/** How long a caller waits for a write. After a timeout, the changes are still stored once etcd is back. */
 const TABLE_WRITE_MS = 5_000
 const REWRITE_BYTES_MIN = 1024 * 1024
 const HEAD_BYTES = 3
@@ -32,7 +32,7 @@ export class EtcdTable implements Table {
   readonly rows: Map<string, Uint8Array>
   readonly #clock: Clock
   readonly #log: EtcdLog
-  /** Changes that wait share one write, and a later one of a row replaces the earlier one. */
+  /** Pending changes for the next batched write. The latest change to a row wins. */
   #waiting: Map<string, Uint8Array | null> | undefined
   #last: Promise<void> = Promise.resolve()
   #rewriteAtBytes = REWRITE_BYTES_MIN

@@ -1,4 +1,4 @@
-/** The roots of a mesh as their leader manages them. */
+/** The leader's management of the roots: listing, handover, removal and etcd compaction. */
 import { isDeepStrictEqual } from 'node:util'
 import type { Logger } from 'pino'
 import { deadline, type Clock } from '../../base/clock.ts'
@@ -19,10 +19,10 @@ import {
 import type { Term } from './term.ts'
 import * as proto from './etcd-fields.ts'
 
-/** etcd keeps every old value until its history is compacted. The leader does so up to the revision of this time ago. */
+/** Age of the etcd history that the leader compacts. etcd keeps every old value until then. */
 const HISTORY_MS = 60_000
 const CALL_MS = 5_000
-/** A move waits this long for a former leader to come back as a standby. */
+/** How long `mesh root move` waits for a former leader to return as a standby. */
 const RESTART_MS = 10_000
 
 const READ_MS = 1_000
@@ -151,7 +151,7 @@ export class Leadership implements Roots {
       CALL_MS,
       () => new MeshError('MESH0117', 'etcd has not stored the removal yet'),
     )
-    // Older roots read the flag. The list outlives the name, which a new root may take.
+    // Write both `isRemoved`, which older roots read, and the removal list, which survives reuse of the name.
     const removal = {
       put: REMOVED,
       value: removedValue([...election.state.removed, root.instance]),
@@ -173,7 +173,7 @@ export class Leadership implements Roots {
     })
   }
 
-  /** Runs until the term is lost. Never rejects. */
+  /** Compacts etcd's history periodically until the term is lost. Never rejects. */
   async compactHistory(): Promise<void> {
     const { election } = this.#candidate
     const { lost } = this.#term

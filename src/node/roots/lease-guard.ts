@@ -11,9 +11,9 @@ import type { EtcdClient } from './etcd-client.ts'
 const LEADER_STALL_MS_MAX = 60_000
 
 export interface GuardData extends Pick<EtcdClient, 'urls' | 'access'> {
-  /** The id of the lease is in its first element. */
+  /** Shared memory that holds the lease ID. */
   readonly lease: BigInt64Array
-  /** The main thread counts up in its first element. */
+  /** Shared heartbeat counter, incremented by the main thread. */
   readonly beats: Int32Array
   readonly stallMsMax: number
 }
@@ -39,12 +39,12 @@ export class LeaseGuard implements AsyncDisposable {
       .unref()
   }
 
-  /** A leader gets a new lease if etcd has lost the old one. */
+  /** Switches to another lease, which a leader gets if etcd has lost the old one. */
   follow(lease: number): void {
     Atomics.store(this.#lease, 0, BigInt(lease))
   }
 
-  /** To be called by the main thread whenever it could renew the lease itself. */
+  /** Signals that the main thread is responsive and can renew the lease itself. */
   beat(): void {
     Atomics.add(this.#beats, 0, 1)
   }

@@ -1,4 +1,4 @@
-/** The thread of lease-guard.ts. */
+/** Worker thread of lease-guard.ts: renews the lease while the main thread is blocked. */
 import { workerData } from 'node:worker_threads'
 import { sleep, systemClock } from '../../base/clock.ts'
 import { keepAlive } from '../../base/keep-alive.ts'
@@ -18,7 +18,7 @@ for (let seen = 0, seenAtMs = clock.nowMs(); ; await sleep(clock, LOOK_MS)) {
   const count = Atomics.load(beats, 0)
   if (count !== seen) [seen, seenAtMs] = [count, clock.nowMs()]
   else if (clock.nowMs() - seenAtMs < stallMsMax)
-    // The main thread learns the outcome by its own next call.
+    // Ignore the result: the main thread detects a lost lease on its next call.
     await client
       .call(
         'Lease/LeaseKeepAlive',

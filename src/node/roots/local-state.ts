@@ -15,7 +15,7 @@ import type { DurableState, Snapshot, Table } from '../state/durable-state.ts'
 import { MEMBERS_DIRECTORY, openLevelMembers } from '../state/level-members.ts'
 
 const JOURNAL_DIRECTORY = 'journal'
-/** The files of `identity/` that make a process this root. The key comes last, since it marks a directory as used. */
+/** The files in `identity/` that make up a root's identity. The key is last, since it marks a directory as in use. */
 const IDENTITY_FILES = ['authority', 'tls.pem', 'record-seq', 'addresses', 'key'] as const
 const APPENDED_AT_ONCE = 1_000
 
@@ -30,7 +30,7 @@ export function localState(data: string, log?: Logger): DurableState {
       (journal = await openJournal({ directory: join(data, JOURNAL_DIRECTORY) }, log && { log })),
     async snapshot() {
       assert(members !== undefined && journal !== undefined)
-      // The journal comes first: a fact may depend on a member or a secret, but not the other way round.
+      // Snapshot the journal first: a record may depend on a member or a secret, but not the reverse.
       const facts = await journal.snapshot()
       const files = identityFilesIn(data)
       for (const name of DOCUMENTS) {
@@ -51,10 +51,10 @@ export function identityFilesIn(data: string): Map<string, Uint8Array> {
   )
 }
 
-/** Whether a root has run on this directory with its state in it. */
+/** Returns whether the data directory contains a root's local state. */
 export const hasLocalState = (data: string): boolean => existsSync(join(data, MEMBERS_DIRECTORY))
 
-/** The state of a root that does not run. */
+/** Calls `use` with a snapshot of a stopped root's state. */
 export async function withLocalSnapshot(
   data: string,
   use: (snapshot: Snapshot) => Promise<void>,
@@ -82,7 +82,7 @@ export async function moveLocalState(from: string, to: string): Promise<void> {
     for (const path of [directory, identityDirectory(directory)]) syncDirectory(path)
 }
 
-/** Makes the snapshot the state of a data directory, which the caller holds. A snapshot that is not whole changes nothing. */
+/** Restores a snapshot into a data directory that the caller has locked. An incomplete snapshot changes nothing. */
 export async function writeLocalState(
   data: string,
   { files, members, facts }: Snapshot,

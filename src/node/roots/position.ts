@@ -1,16 +1,19 @@
-/** How far the state of a mesh has come. etcd's revisions cannot say that: a restore or a copy sets them back, or ahead. */
+/**
+ * A logical position in the history of a mesh's state. etcd revisions are unsuitable, since a restore or copy can move
+ * them in either direction.
+ */
 import * as z from 'zod'
 
 export const Position = z.object({
   /** The instance that brought the state into etcd; empty before that. Positions of two founders are unrelated. */
   founder: z.string(),
-  /** Terms are counted one by one, so a root that wins on an older state does not overtake the leader. */
+  /** Term counter. It increases by one, so a root that wins on rolled-back state does not overtake the leader. */
   term: z.int().min(0),
   /** The number by which members know this term. */
   announced: z.int().min(0),
   /** The number of writes in this term. */
   count: z.int().min(0),
-  /** The time of the last write. It orders nothing. */
+  /** Time of the last write. Informational only; not used for ordering. */
   atWallMs: z.int().min(0),
 })
 export type Position = z.infer<typeof Position>

@@ -1,4 +1,4 @@
-/** A backup of a running root, on either engine. */
+/** Streams a backup of a running root, whether its state is local or in etcd. */
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import type { Identity } from '../process/identity.ts'

@@ -1,7 +1,7 @@
 /** The metrics of a root on etcd, in Prometheus' text format. A standby serves only these. */
 import type { RootsHealth } from '../coordinator/fleet/roots.ts'
 
-/** `samples` has the values by their labels. */
+/** Formats one metric. `samples` maps label strings to values. */
 function metric(
   name: string,
   help: string,

@@ -23,14 +23,14 @@ export const NEXT = `${ROOTS}/next`
 export const POSITION = `${ROOTS}/position`
 export const REMOVED = `${ROOTS}/removed`
 export const RESTARTING = 'restarting'
-/** A member of etcd that is slower is given up, so that the next one can renew the lease in time. */
+/** Timeout for an etcd call, short enough to renew the lease at another etcd member in time. */
 export const CALL_MS = 1_000
-/** Beyond this number, the oldest removal is forgotten. */
+/** Maximum number of removed roots remembered; the oldest is dropped. */
 const REMOVED_ROOTS_MAX = 256
 
 const Known = RootInfo.extend({
   version: z.string(),
-  /** This id tells two data directories with one name apart. */
+  /** Distinguishes two data directories that use the same root name. */
   instance: z.string(),
   /** Digests of the mesh-wide settings that the root asks for. Older roots have none. */
   settings: z.record(z.string(), z.string()).optional(),
@@ -73,7 +73,7 @@ export const UNREAD_ROOTS: RootsState = {
   restarting: new Set(),
 }
 
-/** Throws what `EtcdSpace.read` throws. */
+/** Reads the election keys from etcd. Throws the errors of `EtcdSpace.read`. */
 export async function readRoots(space: EtcdSpace, limitMs = CALL_MS): Promise<RootsState> {
   const { rows, revision } = await space.read(`${ROOTS}/`, { limitMs })
   const at = (key: string): Row | undefined => rows.find((row) => row.key === key)
@@ -88,7 +88,7 @@ export async function readRoots(space: EtcdSpace, limitMs = CALL_MS): Promise<Ro
     ...rows.flatMap((row) => (row.key === REMOVED ? parsed(Instances, row) : [])),
     ...known.flatMap(({ instance, isRemoved }) => (isRemoved === true ? instance : [])),
   ])
-  // A copy of etcd has these keys without their leases, so they would never expire.
+  // Ignore keys without a lease: they come from a copy of etcd and would never expire.
   const live = below('live').filter(({ lease }) => lease !== 0)
   return {
     revision,

@@ -1,4 +1,4 @@
-/** All roots of a mesh are one node to its members. The files that make them so, except the key itself, are kept in etcd too. */
+/** All roots of a mesh appear to members as one node. Their shared identity files, except the key, are kept in etcd. */
 import { writePrivate } from '../../io/fs/private-file.ts'
 import { identityDirectory } from '../process/identity.ts'
 import type { Table } from '../state/durable-state.ts'
@@ -7,11 +7,11 @@ import { identityFilesIn } from './local-state.ts'
 
 const SHARED = ['authority', 'tls.pem', 'record-seq'] as const
 
-/** These files without those that belong to one machine, or that etcd must not have. */
+/** Filters out the private key and machine-specific files, which must not be stored in etcd. */
 export const sharedFiles = (files: Table['rows']): Table['rows'] =>
   new Map([...files].filter(([name]) => name !== 'key' && name !== 'addresses'))
 
-/** Brings the files into the data directory. A CA key that was rotated here is kept, and is stored before it signs. */
+/** Copies the identity files from etcd to disk. A locally rotated CA key is uploaded instead, before it is used. */
 export async function takeIdentity(
   data: string,
   files: Table,
@@ -27,7 +27,7 @@ export async function takeIdentity(
   }
 }
 
-/** Stores the files that a start has made or changed. */
+/** Uploads the identity files that startup has created or changed. */
 export async function storeIdentity(data: string, files: Table): Promise<void> {
   const changed = [...identityFilesIn(data)].filter(
     ([name, own]) =>

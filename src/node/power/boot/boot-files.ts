@@ -1,4 +1,4 @@
-/** Makes of an image what a machine starts from: the kernel of the image, a first system, and the rest of its files. */
+/** Builds network boot files from an image: its kernel, an initramfs and an archive of its root file system. */
 import { createReadStream, createWriteStream } from 'node:fs'
 import { mkdir, readdir, rename, rm, stat } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -14,7 +14,7 @@ import { OBJECT_BYTES_MAX } from '../../../wire/codec/cbor.ts'
 import { cpioOf, fileEntry, MODE, type CpioEntry } from '../../../formats/cpio.ts'
 import { INIT } from './machine-scripts.ts'
 
-/** Of images that machines started from lately. */
+/** Maximum number of packed root archives kept on disk. */
 const KEPT_MAX = 4
 const BUSYBOX_BYTES_MAX = 16 * 1024 * 1024
 const LINKS_MAX = 8
@@ -30,9 +30,9 @@ export interface StoredFile {
 
 export interface BootFiles {
   readonly kernel: string
-  /** Begins what the kernel unpacks. */
+  /** The first part of the initramfs, with busybox and `/init`. */
   readonly init: Uint8Array
-  /** All files of the image but the kernels, packed. */
+  /** Compressed cpio archive of the image, without its kernels. */
   readonly root: StoredFile
 }
 
@@ -45,7 +45,7 @@ export class BootImages {
     this.#directory = directory
   }
 
-  /** All of the image is in the store. Throws MESH0604 for one that no machine can start from. */
+  /** Builds the boot files. The image must be complete in the store. Throws MESH0604 if it is not bootable. */
   async make(image: Entry): Promise<BootFiles> {
     const kernel = await this.#kernelOf(image)
     const busybox = await this.#busyboxOf(image)
@@ -58,7 +58,7 @@ export class BootImages {
     const parts: Uint8Array[] = []
     for await (const part of cpioOf(first)) parts.push(part)
     const packed = gzipSync(Buffer.concat(parts))
-    // The kernel looks for the next archive at a multiple of four.
+    // The kernel expects concatenated archives to be 4-byte aligned.
     const padding = new Uint8Array((4 - (packed.byteLength % 4)) % 4)
     const init = Buffer.concat([packed, padding])
     return { kernel, init, root: await this.#rootOf(image) }
@@ -91,7 +91,7 @@ export class BootImages {
     })
   }
 
-  /** Packed once for each image. */
+  /** Returns the image's root archive, packing it on first use. */
   async #rootOf(image: Entry): Promise<StoredFile> {
     const name = image.kind === 'symlink' ? 'none' : image.digest
     await mkdir(this.#directory, { recursive: true })
@@ -137,7 +137,7 @@ export class BootImages {
       if (entry.kind === 'symlink') yield fileEntry(at, Buffer.from(entry.target), MODE.link)
       else if (entry.kind === 'dir') {
         yield { path: at, mode: MODE.directory, sizeBytes: 0, content: [] }
-        // Kernels are of no use any more.
+        // Skip the contents of /boot: a running machine does not need the kernels.
         if (at !== 'boot') yield* this.#files(entry, at)
       } else {
         const content = await this.#open(entry)
@@ -197,7 +197,7 @@ export const storedEntry = (
   mode: number,
 ): CpioEntry => ({
   ...{ path, mode, sizeBytes },
-  // Opened when it is its turn.
+  // Open the file lazily, when the archive reaches this entry.
   content: (async function* () {
     yield* createReadStream(from)
   })(),

@@ -1,7 +1,4 @@
-/**
- * Gives machines that start from the network their first files. It answers only those that somebody has ordered to be
- * provisioned, and listens only while there are some.
- */
+/** PXE boot server. It responds only to machines that are being provisioned, and listens only while there are any. */
 import type { Socket } from 'node:dgram'
 import { once } from 'node:events'
 import { createReadStream } from 'node:fs'
@@ -21,9 +18,9 @@ import { LEASE, machineScript, PAYLOAD } from './machine-scripts.ts'
 import { TftpServer } from './tftp.ts'
 
 const PORT = { dhcp: 67, client: 68, tftp: 69, proxy: 4011 } as const
-/** Limited broadcasts come to a socket at this address, whatever the network. */
+/** A socket bound to this address receives limited broadcasts from every network. */
 const EVERYBODY = '255.255.255.255'
-/** iPXE for network cards that have none, by RFC 4578; in the package `ipxe` of Debian. */
+/** iPXE binaries from Debian's `ipxe` package, by RFC 4578 architecture, for network cards without built-in iPXE. */
 const LOADERS: Readonly<Record<number, string>> = {
   0: 'undionly.kpxe',
   7: 'snponly.efi',
@@ -32,7 +29,7 @@ const LOADERS: Readonly<Record<number, string>> = {
 }
 
 export interface BootServerOptions {
-  /** An IPv4 address of this node; its network is the one whose machines are answered. */
+  /** This node's IPv4 address on the network to serve. */
   readonly address: string
   readonly port: number
   /** The directory with iPXE. */
@@ -43,14 +40,14 @@ export interface BootMachine {
   readonly name: string
   readonly macs: readonly string[]
   readonly files: BootFiles
-  /** mesh as one file. */
+  /** The single-file mesh executable. */
   readonly program: StoredFile
   readonly token: string
 }
 
 interface Waiting {
   readonly machine: BootMachine
-  /** The machine has all that it needs. */
+  /** Called when the machine has downloaded all its boot files. */
   readonly done: () => void
 }
 
@@ -96,7 +93,7 @@ export class BootServer implements AsyncDisposable {
     const { address, port } = this.#options
     const stack = new AsyncDisposableStack()
     try {
-      // Answers leave by the network of this address, also those to everybody.
+      // Binding to this address makes replies, including broadcasts, leave through its interface.
       this.#answers = await this.#bind(stack, address, PORT.dhcp)
       this.#answers.setBroadcast(true)
       const asked = await this.#bind(stack, EVERYBODY, PORT.dhcp)
@@ -106,7 +103,7 @@ export class BootServer implements AsyncDisposable {
           try {
             this.#hear(socket, message, from.port, from.address)
           } catch (error) {
-            // Nothing can be sent to port 0, or by a socket that is being closed.
+            // Sending throws if the target port is 0 or the socket is closing.
             this.#deps.log.info({ err: error, from }, 'a machine was not answered')
           }
         })
@@ -157,7 +154,7 @@ export class BootServer implements AsyncDisposable {
     }
     log.info({ mac: question.mac, file }, 'a machine is told what to start from')
     const answer = answerTo(question, this.#options.address, file)
-    // Who searches has no address yet.
+    // Broadcast the reply to a DHCPDISCOVER, since the client has no address yet.
     if (question.isSearch) this.#answers?.send(answer, PORT.client, EVERYBODY)
     else if (address !== '0.0.0.0') socket.send(answer, port, address)
   }
@@ -204,7 +201,7 @@ export class BootServer implements AsyncDisposable {
   }
 }
 
-/** Heads, names and padding, without what is in the files. */
+/** Strips the file contents, to measure the size of the archive's headers, names and padding. */
 function emptied(entries: readonly CpioEntry[]): CpioEntry[] {
   return entries.map((entry) => ({ ...entry, content: [] }))
 }

@@ -1,6 +1,6 @@
 /**
- * What a machine that starts from the network asks, and what a proxy answers: the name of a file alone. Addresses come
- * from the DHCP server of the network (RFC 2131; PXE 2.1, section 2.2).
+ * ProxyDHCP messages for PXE clients. Replies only name the boot file; addresses come from the network's own DHCP
+ * server (RFC 2131; PXE 2.1, section 2.2).
  */
 import { macOf } from '../../../wire/machines/machines.ts'
 
@@ -25,22 +25,22 @@ const OPTION = {
   end: 255,
 } as const
 const MESSAGE = { discover: 1, offer: 2, request: 3, ack: 5 } as const
-/** Of the vendor's options: take the file that is named, and look for no other server. */
+/** PXE vendor option that makes the client download the named file and skip boot server discovery. */
 const TAKE_THE_FILE = Buffer.from([6, 1, 8, 255])
 
 export interface BootQuestion {
   readonly mac: string
-  /** It looks for a server, or asks one that it has found. */
+  /** True for DHCPDISCOVER, false for DHCPREQUEST. */
   readonly isSearch: boolean
-  /** It is iPXE, which fetches over HTTP. */
+  /** Whether the client is iPXE, which can download over HTTP. */
   readonly isIpxe: boolean
-  /** As RFC 4578 numbers them: 0 for a BIOS, 7 and 9 for UEFI on x64, 11 on arm64. */
+  /** RFC 4578 client architecture: 0 for BIOS, 7 and 9 for UEFI on x64, 11 for UEFI on arm64. */
   readonly architecture: number
   readonly packet: Buffer
   readonly options: ReadonlyMap<number, Buffer>
 }
 
-/** Undefined for what is not a question of a machine that starts from the network. */
+/** Parses a PXE client's DHCP request. Returns undefined for any other packet. */
 export function readQuestion(bytes: Uint8Array): BootQuestion | undefined {
   const packet = Buffer.from(bytes)
   if (packet.byteLength < HEAD_BYTES + MAGIC.byteLength) return undefined
@@ -78,10 +78,10 @@ function readOptions(bytes: Buffer): Map<number, Buffer> {
   return options
 }
 
-/** `server` is an IPv4 address of this node; `file` a path there for TFTP, or a URL for iPXE. */
+/** Encodes a ProxyDHCP reply. `server` is this node's IPv4 address; `file` is a TFTP path, or a URL for iPXE. */
 export function answerTo(question: BootQuestion, server: string, file: string): Buffer {
   const head = Buffer.alloc(HEAD_BYTES)
-  // Kind of network, transaction, and network card are those of the question.
+  // Copy the hardware type, transaction ID and MAC address from the request.
   question.packet.copy(head, 1, 1, 8)
   question.packet.copy(head, 28, 28, 44)
   head[0] = REPLY

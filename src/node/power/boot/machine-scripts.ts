@@ -1,9 +1,9 @@
-/** What runs on a machine that starts from the network: busybox is its only program until its own root file system is there. */
+/** Shell scripts for a network-booted machine. Only busybox is available until the root file system is unpacked. */
 
-/** The directory with what came over the network. */
+/** The initramfs directory that holds the downloaded files. */
 export const PAYLOAD = 'mesh'
 
-/** `/init`: checks what came, unpacks it into memory, and hands over to MACHINE there. */
+/** `/init`: verifies the downloaded files, unpacks them into a tmpfs, and switches root to run `/sbin/machine`. */
 export const INIT = `#!/bin/busybox sh
 bb=/bin/busybox
 fail() {
@@ -78,7 +78,7 @@ END
 exec busybox init
 `
 
-/** `/sbin/lease`: takes what DHCP gives. */
+/** `/sbin/lease`: the udhcpc hook that applies a DHCP lease. */
 export const LEASE = `#!/bin/busybox sh
 [ "$1" = bound ] || [ "$1" = renew ] || exit 0
 busybox ip address replace "$ip/$mask" dev "$interface"

@@ -1,4 +1,4 @@
-/** Makes a machine a worker of the mesh, whatever is installed on it: it starts from the network, out of an image. */
+/** Turns a machine into a worker by network-booting it from an image, regardless of what is installed on it. */
 import { realpath } from 'node:fs/promises'
 import { join } from 'node:path'
 import type { Logger } from 'pino'
@@ -14,9 +14,9 @@ export interface ProvisionerDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly store: Pick<BlobStore, 'read' | 'open' | 'pathOf'>
-  /** Brings all of an entry into the store. */
+  /** Fetches an entry and its contents into the store. */
   readonly obtain: (entry: Entry, signal: AbortSignal) => Promise<unknown>
-  /** The path of mesh as one file for machines that `uname -m` calls so. */
+  /** Returns the path of the single-file mesh executable for a `uname -m` architecture. */
   readonly program: (machine: string) => Promise<string>
 }
 
@@ -24,7 +24,7 @@ export interface Provision {
   readonly name: string
   readonly macs: readonly string[]
   readonly image: Entry
-  /** As `uname -m` has it. */
+  /** The machine's architecture, as printed by `uname -m`. */
   readonly kind: string
   readonly token: string
 }
@@ -34,7 +34,7 @@ export class Provisioner implements AsyncDisposable {
   readonly #images: BootImages
   readonly #server: BootServer | undefined
 
-  /** Without `serve` no machine is answered. */
+  /** Network boot is disabled if `serve` is undefined. */
   constructor(
     deps: ProvisionerDeps,
     options: { readonly directory: string; readonly serve: BootServerOptions | undefined },
@@ -44,7 +44,7 @@ export class Provisioner implements AsyncDisposable {
     this.#server = options.serve && new BootServer(deps, options.serve)
   }
 
-  /** `start` has the machine start from the network; resolves when it has fetched all that it needs. */
+  /** Calls `start` to network-boot the machine, and resolves when the machine has downloaded its boot files. */
   async provision(
     { image, kind, ...machine }: Provision,
     start: () => Promise<void>,

@@ -1,4 +1,4 @@
-/** Gives small files to network cards, which fetch iPXE by TFTP (RFC 1350, 2347 to 2349). Reads only, and only what it is told. */
+/** A read-only TFTP server (RFC 1350, 2347 to 2349) from which network cards download iPXE. */
 import type { RemoteInfo, Socket } from 'node:dgram'
 import { once } from 'node:events'
 import type { Clock } from '../../../base/clock.ts'
@@ -13,7 +13,7 @@ const TRANSFERS_MAX = 64
 
 export interface TftpDeps {
   readonly clock: Clock
-  /** The file that is meant by a path; undefined for what is not for everybody. */
+  /** Returns the contents of a file, or undefined if the path is not served. */
   readonly read: (path: string) => Promise<Buffer | undefined>
 }
 
@@ -22,7 +22,7 @@ export class TftpServer implements Disposable {
   readonly #socket: Socket
   readonly #address: string
   readonly #transfers = new Set<Socket>()
-  /** With those whose sockets are still being bound. */
+  /** Number of transfers, including those whose sockets are still being bound. */
   #transferCount = 0
   #isClosed = false
 
@@ -31,7 +31,7 @@ export class TftpServer implements Disposable {
     this.#socket = socket
     this.#address = address
     socket.on('message', (message, from) => {
-      // Whoever sends nonsense hears nothing.
+      // Ignore malformed requests.
       this.#take(message, from).catch(() => undefined)
     })
   }
@@ -85,7 +85,7 @@ export class TftpServer implements Disposable {
     }
   }
 
-  /** Sends until it is acknowledged. */
+  /** Sends a packet, retrying on timeout. Returns whether it was acknowledged. */
   async #deliver(socket: Socket, message: Buffer, block: number): Promise<boolean> {
     for (let tries = 0; tries < TRIES_MAX; tries += 1) {
       socket.send(message)
@@ -95,7 +95,7 @@ export class TftpServer implements Disposable {
     return false
   }
 
-  /** False where the other side gives up or is gone, undefined where it is silent. */
+  /** Waits for an acknowledgement. Returns false if the client aborts or is gone, and undefined on timeout. */
   #answer(socket: Socket, block: number): Promise<boolean | undefined> {
     return new Promise((resolve) => {
       const end = (answer: boolean | undefined): void => {

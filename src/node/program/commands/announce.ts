@@ -1,4 +1,4 @@
-/** What is told of a node that has become ready: to a terminal a banner, else one line of the log. */
+/** Announces that the node is ready: a banner on a terminal, otherwise one log line. */
 import type { Logger } from 'pino'
 import { fold } from '../../../base/fold.ts'
 import type { Config } from '../../config/config.ts'
@@ -17,7 +17,7 @@ export function announce(
   }: {
     readonly log: Logger
     readonly err: (text: string) => void
-    /** Of the terminal; undefined where it is not known. */
+    /** Terminal width, if known. */
     readonly columns?: number | undefined
   },
 ): void {
@@ -53,12 +53,12 @@ export function announce(
         ],
         columns,
       ),
-      // Addresses are there to be copied: each has a line, which the terminal may wrap.
+      // Print each address unfolded on its own line, so that it can be copied.
       `  peer id   ${ready.peerId}`,
       ...column('listening', ready.listen.length > 0 ? ready.listen : ['not for other nodes']),
       `  http      ${ready.http === '' ? 'none' : `${ready.http}/`}`,
       `  socket    ${ready.socket}`,
-      // What a member's certificate is for is often not to submit.
+      // Suggest a build only on the root, since a member often lacks permission to submit.
       `  ready     try:  ${client} ${isRoot ? 'run -- gcc --version' : 'nodes'}`,
       ...(isRoot ? [`            add a machine:  ${client} token create`] : []),
       '',
@@ -66,6 +66,6 @@ export function announce(
   )
 }
 
-/** Values below each other, the first one beside their name. */
+/** Formats one value per line, with `name` as a label on the first. */
 const column = (name: string, values: readonly string[]): string[] =>
   values.map((value, at) => `  ${(at === 0 ? name : '').padEnd(10)}${value}`)

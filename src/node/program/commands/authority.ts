@@ -1,4 +1,4 @@
-/** `mesh-node authority …`: the key that signs for the mesh, on its way to a safe place and back, and its successor. */
+/** `mesh-node authority …`: exports, imports and rotates the mesh's CA key. */
 import { readFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -18,7 +18,7 @@ import { checkNewest } from '../../trust/trust.ts'
 import type { Configured, ConfiguredCommand } from './node-command.ts'
 
 const EXPORT_BYTES_MAX = 256 * 1024
-/** For who may have the old key. Those who are away for longer have to join again. */
+/** How long a possibly compromised CA key stays valid. Members that are offline for longer must join again. */
 const REPLACED_OVERLAP_MS = 3600_000
 
 export const AUTHORITY_COMMANDS: readonly ConfiguredCommand[] = [
@@ -52,7 +52,7 @@ export const AUTHORITY_COMMANDS: readonly ConfiguredCommand[] = [
   },
 ]
 
-/** A root that serves nobody yet leaves its own mesh for that of the key. */
+/** Imports a CA key. A root that has no members yet abandons its own mesh for the key's mesh. */
 async function takeKey(
   { config: { data } }: Configured,
   { clock, random, readInput, err }: Parameters<ConfiguredCommand['run']>[1],
@@ -101,7 +101,7 @@ async function rotate(
   return EXIT.ok
 }
 
-/** The key on the disk of a standby may be outdated, and its successor would then be dropped. */
+/** Throws if this is an etcd root but not the running leader. A standby's key may be stale, which voids a rotation. */
 async function checkLeading(data: string): Promise<void> {
   if (!hasMarker(data)) return
   const isRunning = (await findHolder(data)) !== undefined
@@ -115,7 +115,7 @@ async function checkLeading(data: string): Promise<void> {
   })
 }
 
-/** A node that runs takes it up at once, any other at its next start. */
+/** Makes a running daemon reload the key. Returns the message for the user. */
 async function told(clock: Clock, data: string): Promise<string> {
   return (await findHolder(data)) === undefined ? '' : askReload(clock, data)
 }

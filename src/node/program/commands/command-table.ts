@@ -1,4 +1,4 @@
-/** The commands of `mesh-node`, in the order of its help. What only one of them needs is loaded when it runs. */
+/** The `mesh-node` subcommands, in help order. Code that only one subcommand needs is loaded lazily. */
 import { EXIT } from '../../../base/errors.ts'
 import type { Random } from '../../../base/random.ts'
 import { makeDirectories } from '../../../io/fs/make-directories.ts'
@@ -114,7 +114,7 @@ function setup(name: SetupCommand, help: string): OwnLineCommand {
   }
 }
 
-/** The key is made if there is none yet. */
+/** Returns the node's peer ID, creating its key if necessary. */
 async function peerIdOf(data: string, random: Random): Promise<string> {
   await makeDirectories(data, 0o700)
   return (await openIdentity({ random }, { directory: data })).peerId

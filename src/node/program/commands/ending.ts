@@ -1,4 +1,4 @@
-/** The end of a daemon, step by step: each has a limit, and none can keep the process from ending. */
+/** The steps of daemon shutdown. Each has a timeout, so none can keep the process from exiting. */
 import type { Logger } from 'pino'
 import { sleep, type Clock } from '../../../base/clock.ts'
 import type { Config } from '../../config/config.ts'
@@ -7,10 +7,10 @@ import { noticeDrain, type Draining } from '../../process/drain-notice.ts'
 
 /** How long `stop` may take before the process ends without it. */
 const STOP_MS_MAX = 10_000
-/** How long it may take to end builds, to tell their owner, and to hand over their last outputs. */
+/** Timeout for stopping builds, notifying their coordinator and handing over their last outputs. */
 const HAND_BACK_MS_MAX = 8_000
 
-/** What the process has around these steps, on a machine that is full of builds. */
+/** Margin for overhead outside the shutdown steps on a heavily loaded machine. */
 const AROUND_MS_MAX = 30_000
 
 interface Ending {
@@ -18,11 +18,11 @@ interface Ending {
   readonly log: Logger
 }
 
-/** From the first signal to the end of the process. */
+/** Returns the maximum time from the first signal to process exit. */
 export const endingMsMax = ({ drainDeadlineMs }: Pick<Config, 'drainDeadlineMs'>): number =>
   drainDeadlineMs + HAND_BACK_MS_MAX + STOP_MS_MAX + AROUND_MS_MAX
 
-/** No new builds; waits for those that run, and tells what it waits for. */
+/** Stops accepting builds and waits for the running ones, reporting progress. */
 export async function drain(
   daemon: Daemon,
   ending: Ending,
@@ -41,7 +41,7 @@ export async function drain(
   })
 }
 
-/** What did not end in time, or was not waited for, is run elsewhere. */
+/** Returns unfinished builds to the coordinator, to be run elsewhere. */
 export async function handBack(daemon: Daemon, ending: Ending): Promise<void> {
   const late = 'running builds were not handed back in time'
   await within(HAND_BACK_MS_MAX, () => daemon.handBack(), ending, {
@@ -55,10 +55,7 @@ export async function stop(daemon: Daemon, ending: Ending): Promise<void> {
   await within(STOP_MS_MAX, () => daemon.stop(), ending, { late, failed: 'stopping failed' })
 }
 
-/**
- * Waits for `work`, but no longer than `limitMs`; then its signal ends. What goes wrong is logged: the end comes in any
- * case.
- */
+/** Waits up to `limitMs` for `work`, then aborts it. Errors are only logged, so that shutdown continues. */
 async function within(
   limitMs: number,
   work: (signal: AbortSignal) => Promise<void>,

@@ -1,33 +1,33 @@
-/** What a command of `mesh-node` is. command-table.ts has them all, run-node.ts runs one. */
+/** Types of `mesh-node` subcommands. command-table.ts lists them, and run-node.ts dispatches to them. */
 import type { CommandLine } from '../../config/command-line.ts'
 import type { Config } from '../../config/config.ts'
 import type { Resolution } from '../../config/resolve-config.ts'
 import type { NodeSystem } from '../node-system.ts'
 
 interface Described {
-  /** One word or two, as on the command line. */
+  /** The subcommand as typed: one or two words. */
   readonly name: string
-  /** Its line in `mesh-node --help`. */
+  /** Description for `mesh-node --help`. */
   readonly help: string
 }
 
-/** A configuration without problems. */
+/** A validated configuration and its sources. */
 export interface Configured {
   readonly line: CommandLine
   readonly resolution: Resolution
   readonly config: Config
-  /** The same flags and environment, with the file as it is then. */
+  /** Resolves the configuration again, rereading the file. */
   readonly read: () => Resolution
 }
 
-/** Has flags and a help of its own, and therefore stands before all flags. */
+/** A subcommand that parses its own flags and has its own help, so its name must precede all flags. */
 export interface OwnLineCommand extends Described {
   readonly reads: 'its own line'
   /** `argv` begins with the command. */
   readonly run: (argv: readonly string[], system: NodeSystem) => Promise<number>
 }
 
-/** Has the flags of the daemon; what is wrong with the configuration is told before it runs. */
+/** A subcommand that takes the daemon's flags. Configuration errors are reported before it runs. */
 export interface ConfiguredCommand extends Described {
   readonly reads: 'the configuration'
   readonly run: (configured: Configured, system: NodeSystem) => Promise<number>
@@ -38,5 +38,5 @@ interface SimpleCommand extends Described {
   readonly run: (system: NodeSystem) => number
 }
 
-/** Each resolves to the exit code of the process, and throws what is to be told as an error. */
+/** A subcommand. Its `run` returns the process exit code, or throws an error to report to the user. */
 export type NodeCommand = OwnLineCommand | ConfiguredCommand | SimpleCommand

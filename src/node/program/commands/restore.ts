@@ -1,4 +1,4 @@
-/** `mesh-node restore`: makes an empty data directory that of the root of which `mesh backup` made a file. */
+/** `mesh-node restore`: restores a root from a `mesh backup` file into an empty data directory. */
 import { createReadStream } from 'node:fs'
 import { open, readFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'

@@ -1,4 +1,4 @@
-/** `mesh-node run`: the life of the process around the daemon: start, ready, signals, drain, stop, and the exit code. */
+/** `mesh-node run`: the daemon's process lifecycle, from start through signals and drain to the exit code. */
 import { get } from 'node:http'
 import { constants } from 'node:os'
 import { EXIT } from '../../../base/errors.ts'
@@ -33,7 +33,7 @@ export async function runDaemon(
     ...(isSaid(resolution, 'node.name') ? {} : { name: joined?.name ?? written.name }),
   })
   const { clock, random } = system
-  // It may take a while until there is more to tell, on a slow disk above all.
+  // Print a line right away, since startup can take a while on a slow disk.
   if (config.log.format === 'pretty')
     system.err(`mesh-node ${packageVersion()} starts with the data in ${config.data}\n`)
   const log = await system.createLogger(config.log)
@@ -105,7 +105,7 @@ async function startDaemon(system: NodeSystem, deps: DaemonDeps, config: Config)
     const { startDaemon: start } = await system.loadDaemon()
     return await start(deps, config)
   } catch (error) {
-    // A terminal gets the error once, from runNode.
+    // On a terminal `runNode` prints the error, so do not log it too.
     if (config.log.format === 'json')
       deps.log.fatal({ err: error }, 'the daemon could not be started')
     throw error
@@ -128,7 +128,7 @@ function signalsOf(system: NodeSystem): [first: Promise<Signal>, second: Promise
 
 const exitOf = (signal: Signal): number => 128 + constants.signals[signal]
 
-/** Whether the daemon answers at its own socket. Waits as long as it takes: then the watchdog bites. */
+/** Returns whether the daemon responds on its own socket. Has no timeout: a hang triggers the watchdog. */
 function answers(socketPath: string): Promise<boolean> {
   return new Promise((resolve, reject) => {
     get({ socketPath, path: '/healthz', agent: false }, (response) => {

@@ -1,19 +1,19 @@
-/** `mesh-node config check` of a configuration without problems. */
+/** The output of `mesh-node config check` for a valid configuration. */
 import type { Config } from '../../config/config.ts'
 import { shownPolicy } from '../../config/policy-settings.ts'
 import { tomlOf, type Resolution } from '../../config/resolve-config.ts'
 
-/** Settings that the membership of a node answers where its configuration does not. */
+/** Settings that default to values from the node's membership. */
 const OF_MEMBERSHIP: ReadonlySet<string> = new Set(['name', 'roles', 'parents'])
 
-/** A configuration file with the same meaning, and where each value came from. `config` is that of a member. */
+/** Formats the effective configuration as TOML, with each value's source. `config` includes membership values. */
 export function shownConfig({ settings, file }: Resolution, config: Config): string {
   const lines = [`# file: ${file ?? 'none'}`]
   let section = ''
   for (const setting of settings) {
     if (setting.section !== section) lines.push('', `[${setting.section}]`)
     section = setting.section
-    // The name of a member is that of its certificate, whatever is set.
+    // A member always uses the name in its certificate, even if another is configured.
     const isOpen =
       setting.section === 'node' && (setting.source === 'default' || setting.key === 'name')
     const isJoined = isOpen && OF_MEMBERSHIP.has(setting.key)

@@ -1,6 +1,6 @@
 /**
- * `mesh-node guess-env`: tells what this machine, or another root directory, is and what a node on it would
- * offer. Nothing is changed, and no daemon is needed; it works inside of a chroot or container as well.
+ * `mesh-node guess-env`: probes this machine or a root directory, and shows what a node there would offer. It is
+ * read-only, needs no daemon, and also works in a chroot or container.
  */
 import { mkdtemp, realpath, stat } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
@@ -82,7 +82,7 @@ async function rootAt(path: string): Promise<string> {
   throw wrong('not a directory')
 }
 
-/** The sandbox is tried in a directory of its own: a daemon may be at work in that of the configuration. */
+/** Probes the machine. Uses a temporary `directory`, since a daemon may be using the configured one. */
 async function guess(config: Config, directory: string, system: GuessSystem): Promise<Guess> {
   let executor: Executor | undefined
   let problem = ''
@@ -134,5 +134,5 @@ async function guess(config: Config, directory: string, system: GuessSystem): Pr
   }
 }
 
-/** What its parts have to say is in the facts. */
+/** A no-op logger: problems are reported in the probe results. */
 const SILENT = { info: () => undefined, warn: () => undefined }

@@ -1,4 +1,4 @@
-/** The command line of `guess-env`: flags of its own, and those of the daemon that say what is offered. */
+/** Parses the `guess-env` command line: its own flags, and the daemon flags that affect what a worker offers. */
 import { MeshError } from '../../../base/errors.ts'
 import {
   checkLine,
@@ -8,7 +8,7 @@ import {
 } from '../../config/command-line.ts'
 
 export interface GuessLine {
-  /** Another root directory than this machine's. */
+  /** A root directory to probe instead of this machine. */
   readonly root: string | undefined
   readonly form: 'text' | 'json' | 'toml'
   /** The flags of the daemon. */

@@ -1,14 +1,14 @@
-/** What was found, as a part of a configuration file that holds exactly that. Pure. */
+/** Formats probe results as a TOML configuration fragment. */
 import type { RootFacts } from '../../../build/probe/root-facts.ts'
 import { vmText } from '../../../build/probe/vm-offer.ts'
 import type { Guess } from './guess.ts'
 import { noticesOf } from './guess-view.ts'
 
 const MIB = 1024 * 1024
-/** Where comments begin. */
+/** Column at which trailing comments start. */
 const VALUE_COLUMNS = 32
 
-/** `[worker]`, with the reason for each value. */
+/** Returns a `[worker]` section with a comment that explains each value. */
 export function machineToml({ facts, declared, custom, offered, vms }: Guess): string {
   const { kernel, userland, sandbox } = facts
   const guests = vms.filter(({ vm }) => vm !== undefined)
@@ -18,7 +18,7 @@ export function machineToml({ facts, declared, custom, offered, vms }: Guess): s
     `# found by mesh-node guess-env: ${userland.system} ${userland.platform.label}, kernel ${comment(kernel.release)}`,
     '[worker]',
     line(`cpus = ${offered.cpus.value}`, `${offered.cpus.source}: ${offered.cpus.how}`),
-    // Rounded down: no node may claim more than there is.
+    // Round down, so that the node never claims more memory than it has.
     line(
       `memory = "${Math.floor(offered.memoryBytes.value / MIB)} MiB"`,
       `${offered.memoryBytes.source}: ${offered.memoryBytes.how}`,
@@ -57,7 +57,7 @@ export function machineToml({ facts, declared, custom, offered, vms }: Guess): s
   ].join('\n')}\n`
 }
 
-/** A root directory is no worker: what is known of it, as comments and one table of its own. */
+/** Formats the probe results for a root directory as top-level TOML keys. */
 export function rootToml({ root, system, platform, how, runs, entered, tools }: RootFacts): string {
   return `${[
     comment(`# found by mesh-node guess-env --root ${root}`),
@@ -74,5 +74,5 @@ const listOf = (words: readonly string[]): string =>
 const line = (text: string, why: string): string =>
   `${text.padEnd(VALUE_COLUMNS)}  # ${comment(why)}`
 
-/** A comment ends with its line. */
+/** Replaces control characters, since a newline would end a TOML comment. */
 const comment = (text: string): string => text.replaceAll(/\p{Cc}/gu, ' ')

@@ -1,4 +1,4 @@
-/** What `mesh-node guess-env` prints for people: what is known, and how. Pure. */
+/** Human-readable output of `mesh-node guess-env`: each value and its source. */
 import { formatSize, plural } from '../../../base/units.ts'
 import type { Ability } from '../../../build/probe/known.ts'
 import type { RootFacts } from '../../../build/probe/root-facts.ts'
@@ -7,7 +7,6 @@ import type { Guess } from './guess.ts'
 
 const COLUMNS_MAX = 34
 
-/** Name, value, source or reason. */
 type Row = readonly [name: string, value: string, why: string]
 
 export function machineText({ facts, custom, offered, vms }: Guess): string {
@@ -81,7 +80,7 @@ export function machineText({ facts, custom, offered, vms }: Guess): string {
   return textOf(sections)
 }
 
-/** The notices, after the reason why the node runs no builds at all, if there is one. */
+/** Returns the notices, preceded by the reason why the node cannot run builds, if any. */
 export const noticesOf = ({ obstacle, notices }: Guess['offered']): readonly string[] =>
   obstacle === undefined ? notices : [obstacle, ...notices]
 
@@ -109,7 +108,7 @@ const able = (name: string, { ok, why }: Ability, value = 'yes'): Row => [
 
 function textOf(sections: readonly (readonly [string, readonly Row[]])[]): string {
   const rows = sections.flatMap(([, of]) => of)
-  // One that is longer than a column moves only its own line.
+  // Ignore overlong cells when sizing columns, so that they misalign only their own row.
   const width = (at: 0 | 1): number =>
     Math.max(0, ...rows.map((row) => row[at].length).filter((length) => length <= COLUMNS_MAX))
   const [names, values] = [width(0), width(1)]

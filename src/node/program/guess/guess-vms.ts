@@ -1,4 +1,4 @@
-/** The virtual machines that `mesh-node guess-env` tells of. A boot takes seconds, so it is tried only where they are wanted. */
+/** Probes VM support for `mesh-node guess-env`. A test boot takes seconds, so it runs only with `--vm`. */
 import type { Executor } from '../../../build/executor/executor.ts'
 import type { OfferFacts } from '../../../build/probe/machine-facts.ts'
 import type { VmOffer } from '../../../build/probe/vm-offer.ts'
@@ -8,7 +8,7 @@ import type { Config } from '../../config/config.ts'
 
 interface Place {
   readonly executor: Executor | undefined
-  /** That of the executor. */
+  /** The executor's working directory. */
   readonly directory: string
   readonly facts: OfferFacts
   readonly onTrial: (system: string) => void

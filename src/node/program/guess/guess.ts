@@ -1,13 +1,12 @@
-/** What `mesh-node guess-env` has found out, before it is told. */
+/** The results of `mesh-node guess-env`, before formatting. */
 import type { CustomFacts } from '../../../build/probe/custom-facts.ts'
 import type { MachineFacts } from '../../../build/probe/machine-facts.ts'
 import type { Declared, Offered } from '../../../build/probe/offered.ts'
 import type { VmOffer } from '../../../build/probe/vm-offer.ts'
 
-/** All that is told of one machine. */
 export interface Guess {
   readonly facts: MachineFacts
-  /** Of the configuration: what it adds and holds back, and programs that tell facts. */
+  /** Configured features, fact programs and kernel directories. */
   readonly declared: Pick<Declared, 'features'> & {
     readonly factPaths: readonly string[]
     readonly kernelRoots: readonly string[]

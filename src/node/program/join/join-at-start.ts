@@ -15,8 +15,8 @@ import { joinedText, joinNode } from './join-node.ts'
 const AGAIN = { firstMs: 1_000, maxMs: 10_000 }
 
 /**
- * Does nothing for a node that has joined. While no root answers, it tries again, for machines that start together do so
- * in any order. Throws MESH0104 and MESH0110 for the file, and what `joinNode` does.
+ * Joins the mesh unless the node already has. Retries while the root is unreachable, since machines may boot in any
+ * order. Throws MESH0104 or MESH0110 for a bad token file, and the errors of `joinNode`.
  */
 export async function joinAtStart(config: Config, system: NodeSystem): Promise<void> {
   const { joinTokenFile } = config
@@ -25,7 +25,7 @@ export async function joinAtStart(config: Config, system: NodeSystem): Promise<v
   let told = ''
   for (let attempt = 1; ; attempt++) {
     try {
-      // Read each time: another token may have been put there.
+      // Reread the file on each attempt, since the token may have been replaced.
       const text = await readToken(joinTokenFile)
       const joined = await joinNode(text, config, system, { hasNewKey: false, isForced: false })
       if (config.log.format === 'pretty') system.err(joinedText(joined, config, { runs: true }))
@@ -44,7 +44,7 @@ export async function joinAtStart(config: Config, system: NodeSystem): Promise<v
   }
 }
 
-/** systemd shows a start that failed, and makes the next one itself. A token without an address has no cause. */
+/** Returns whether to retry: only after a failed dial, and not under systemd, which reports and retries failed starts. */
 const isWorthWaiting = (error: unknown, { env }: NodeSystem): error is MeshError =>
   error instanceof MeshError &&
   error.code === 'MESH0120' &&

@@ -24,7 +24,7 @@ export async function joinCommand(argv: readonly string[], system: NodeSystem): 
   const { config, problems } = resolution
   if (config === undefined) throw problems[0] ?? new Error('the configuration was not resolved')
   const text = asked.token === '-' ? await askToken(system) : asked.token
-  // Before a node is stopped for it.
+  // Validate the token before stopping a running node.
   decodeJoinToken(text)
   const join = (): Promise<JoinResult> =>
     joinNode(text, config, system, {
@@ -32,7 +32,7 @@ export async function joinCommand(argv: readonly string[], system: NodeSystem): 
       isForced: switches.has('force'),
     })
   const service = switches.has('service') ? await import('../setup/install-service.ts') : undefined
-  // Before the token is used up: a unit does not take every flag.
+  // Validate the flags for the systemd unit before the token is used up.
   const unit = service?.unitOptionsOf(line, system.io)
   const joined = service === undefined ? await join() : await service.whileStopped(system, join)
   const runs = switches.has('run') || service !== undefined
@@ -45,7 +45,7 @@ export async function joinCommand(argv: readonly string[], system: NodeSystem): 
   return runDaemon({ line, resolution, config, read }, system)
 }
 
-/** From stdin, or from the person at the terminal. */
+/** Reads the token from stdin, prompting for it on a terminal. */
 async function askToken({ openTerminal, readInput }: NodeSystem): Promise<string> {
   using terminal = openTerminal?.()
   if (terminal === undefined) return await readInput(TOKEN_BYTES_MAX)

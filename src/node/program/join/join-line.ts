@@ -1,4 +1,4 @@
-/** The command line of `mesh-node join`: a token, flags of its own, and those of the daemon. */
+/** Parses the `mesh-node join` command line: a token, join flags and daemon flags. */
 import { MeshError } from '../../../base/errors.ts'
 import { helpLine, readCommandLine, type CommandLine } from '../../config/command-line.ts'
 
@@ -12,14 +12,14 @@ const OWN = [
 type Switch = (typeof OWN)[number]['name']
 
 export interface JoinLine {
-  /** `-`: on stdin. */
+  /** The join token, or `-` to read it from stdin. */
   readonly token: string
   readonly switches: ReadonlySet<Switch>
   /** The flags of the daemon. */
   readonly line: CommandLine
 }
 
-/** `argv` begins with the command. Undefined for a line with `--help`. Throws MESH0002 and MESH0104. */
+/** Parses `argv`, which starts with the subcommand. Returns undefined for `--help`. Throws MESH0002 and MESH0104. */
 export function readJoinLine(argv: readonly string[]): JoinLine | undefined {
   const line = readCommandLine(argv.slice(1), OWN)
   if (line.flags.has('help')) return undefined

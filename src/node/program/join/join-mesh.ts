@@ -1,7 +1,4 @@
-/**
- * Joins a mesh: dials the root that a token pins, has it prove its key, and only then gives it the secret for a
- * certificate.
- */
+/** Joins a mesh: dials the root pinned in the token, verifies its key, then exchanges the secret for a certificate. */
 import type { Logger } from 'pino'
 import type { Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
@@ -26,16 +23,16 @@ import type { Membership } from '../../trust/membership-file.ts'
 export interface JoinResult {
   readonly membership: Membership
   readonly certificate: Certificate
-  /** The name of the root, and where it answered. */
+  /** The root's name. */
   readonly root: string
   readonly address: string
-  /** Present if the token was for another root. */
+  /** Set if the token admits this node as a standby root. */
   readonly standby?: StandbyGrant | undefined
 }
 
 /**
- * Throws MESH0111, MESH0113 and MESH0122 as the root tells them, MESH0112 where another node answers than the one
- * that the token pins, MESH0120 where nobody does.
+ * Requests a certificate from the root. Throws MESH0111, MESH0113 or MESH0122 if the root refuses, MESH0112 if the
+ * responding node is not the pinned root, and MESH0120 if no node responds.
  */
 export async function joinMesh(
   deps: { readonly clock: Clock; readonly log: Logger },
@@ -63,7 +60,7 @@ export async function joinMesh(
   try {
     await host.open({ addresses }, WORK_PROTOCOL, { frameBytesMax: 1024, signal })
   } catch (error) {
-    // Each connection ends when the node has what it wants.
+    // The dial also fails on success, since the joiner disconnects once it has the certificate.
     if (joiner.joined === undefined) throw withAdvice(error, token)
   }
   if (joiner.joined === undefined) throw new MeshError('MESH0120', 'the root gave no certificate')
@@ -71,7 +68,7 @@ export async function joinMesh(
   return resultOf(joined, address, { token, peerId: identity.peerId, wallMs: deps.clock.wallMs() })
 }
 
-/** Where nobody answers, the token tells whether this machine can reach the root at all. */
+/** Adds a hint to an "unreachable" error, depending on whether the token has only loopback addresses. */
 function withAdvice(error: unknown, { places }: JoinToken): unknown {
   if (!(error instanceof MeshError) || error.code !== 'MESH0120') return error
   const { code, message, where, hints } = error
@@ -85,7 +82,7 @@ function withAdvice(error: unknown, { places }: JoinToken): unknown {
   })
 }
 
-/** Says who it is to nobody but the root of the token. */
+/** Handshake handler that sends the join request only to the root pinned in the token. */
 class Joiner implements Greeter {
   joined: { readonly joined: Joined; readonly address: string } | undefined
   readonly #clock: Clock

@@ -28,7 +28,7 @@ import {
 import { checkAlone } from '../../trust/own-mesh.ts'
 import { joinMesh, type JoinResult } from './join-mesh.ts'
 
-/** With the key and in the directory of the node, where no daemon runs meanwhile. Throws MESH0604, and what `joinMesh` does. */
+/** Joins with the node's key and stores the membership. No daemon may be running. Throws MESH0604, `joinMesh` errors. */
 export async function joinNode(
   text: string,
   config: Config,
@@ -36,7 +36,7 @@ export async function joinNode(
   { hasNewKey, isForced }: { readonly hasNewKey: boolean; readonly isForced: boolean },
 ): Promise<JoinResult> {
   const token = decodeJoinToken(text)
-  // Held, so that no daemon reads what is being written.
+  // Lock the directory, so that no daemon reads half-written files.
   await using directory = await openNodeDirectory({
     path: config.data,
     temporary: tmpdir(),
@@ -62,7 +62,7 @@ export async function joinNode(
       signal: new AbortController().signal,
     },
   ).catch(async (error: unknown) => {
-    // Any other key is good for another try, and for the same token if the answer to it was lost.
+    // Drop the new key only if it is revoked. A retry after a lost response needs the same key to reuse the token.
     if (hasCode(error, 'MESH0113')) await dropNextIdentity(config.data)
     throw error
   })
@@ -85,18 +85,18 @@ export async function joinNode(
   } else if (hasNewKey) {
     await writeNextMembership(identity, joined.membership)
     await useNextIdentity(config.data, system.clock.wallMs())
-    // Puts it in the place of the old one.
+    // Reading the membership moves the new file into place.
     await readMembership(identity)
   } else await writeMembership(identity, joined.membership)
   return joined
 }
 
-/** A node leaves no mesh without being told so. Throws MESH0604. */
+/** Throws MESH0604 if joining would make the node leave another mesh. */
 async function checkFree(data: string, own: Identity, { root }: JoinToken): Promise<void> {
   const identity = identityDirectory(data)
   const before = await readMembership(identity)
   if (before !== undefined) {
-    // The same root once more: for other roles, or a certificate that has ended.
+    // Rejoining the same root is allowed, e.g. to change roles or replace an expired certificate.
     if (before.parents.some((parent) => parent.endsWith(root))) return
     throw new MeshError('MESH0604', `this node belongs to the mesh ${shortId(before.mesh)}`, {
       hints: ['leave that one: --force', 'or belong to both: --data DIR'],
@@ -109,7 +109,7 @@ async function checkFree(data: string, own: Identity, { root }: JoinToken): Prom
   ])
 }
 
-/** What a person is told. */
+/** Formats the result of joining for the user. */
 export function joinedText(
   { certificate, root, address, standby }: JoinResult,
   { data, name: wanted }: Config,

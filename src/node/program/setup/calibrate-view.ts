@@ -1,4 +1,4 @@
-/** What `mesh-node calibrate` found and proposes, as text of 80 columns. */
+/** Formats the measurements and proposals of `mesh-node calibrate` for an 80-column terminal. */
 import { formatSize } from '../../../base/units.ts'
 import { JOB_KINDS, type JobKindName } from './job-kinds.ts'
 import type { Machine, Measured } from './machine.ts'

@@ -1,4 +1,4 @@
-/** `mesh-node install-service`: has systemd start this node now and at each boot; with `--print` only the unit is told. */
+/** `mesh-node install-service`: installs, enables and starts a systemd unit. `--print` only prints the unit. */
 import { execFile } from 'node:child_process'
 import { chmod, copyFile, mkdir, readFile, rename, rm, symlink, writeFile } from 'node:fs/promises'
 import { dirname, join, resolve } from 'node:path'
@@ -14,28 +14,28 @@ import { serviceUnit, type ServiceUnit } from './service-unit.ts'
 import type { SetupLine } from './setup-flags.ts'
 import type { SetupSystem } from './setup-system.ts'
 
-/** `bin/mesh-node` of this package: as far from src/ as from dist/. */
+/** Path of this package's `bin/mesh-node`; the relative path works from both src/ and dist/. */
 const PROGRAM = join(import.meta.dirname, '../../../../bin/mesh-node')
 const NAMES = ['mesh', 'mesh-node', 'mesh-serve'] as const
 const JOURNAL_MS = 10_000
-/** What a command of a unit says to people. */
+/** Matches the trailing comment on one of a unit's setup commands. */
 const REMARK = / #.*/
 
-/** What is asked of the system whose systemd starts a node. */
+/** The system access needed to install the service. */
 interface ServiceSystem extends Pick<SetupSystem, 'env' | 'err' | 'clock'> {
   readonly io: Pick<SetupSystem['io'], 'isRoot' | 'home'>
 }
 
 interface UnitOptions {
   readonly config: string | undefined
-  /** Flags of the node that are in no configuration. */
+  /** Extra flags for the unit's command line. */
   readonly flags?: readonly string[]
 }
 
 /** Placeholders of settings whose values are paths. */
 const PATHS = ['DIR', 'FILE', 'PATH']
 
-/** For a node with these flags: it starts in another directory than this process. Throws MESH0604 for a password. */
+/** Converts flags to unit options, making paths absolute. Throws MESH0604 if a flag contains a password. */
 export function unitOptionsOf(
   { flags }: CommandLine,
   { cwd, home }: Pick<SetupSystem['io'], 'cwd' | 'home'>,
@@ -53,7 +53,7 @@ export function unitOptionsOf(
   }
 }
 
-/** No mode of the unit's file would help: systemd and the list of processes show the command line to every user. */
+/** Rejects flags with credentials, since systemd and the process list show the command line to every user. */
 function refuseLogins(flags: CommandLine['flags']): void {
   const setting = SETTINGS.find(({ flag }) => flags.get(flag)?.some(holdsLogin))
   if (setting === undefined) return
@@ -85,7 +85,7 @@ export async function installService(
 ): Promise<number> {
   const { io } = system
   const flags = new Map([...line.flags].filter(([name]) => name !== 'config'))
-  // Not what the file says: it may be written later.
+  // Validate only the flags, since the configuration file may be written later.
   const { problems } = resolveConfig({ words: [], flags }, {}, { ...io, readFile: () => undefined })
   if (problems[0] !== undefined) throw problems[0]
   const options = unitOptionsOf(line, io)
@@ -101,20 +101,17 @@ export async function installService(
   return EXIT.ok
 }
 
-/** What a unit starts: the program, and what that is told. */
+/** Matches a unit's ExecStart line, capturing the command and its flags. */
 const START = /^(ExecStart=(?:"(?:[^"\\]|\\.)*"|\S+) run)(.*)$/m
 
-/** The text of the unit, for the node that the unit at its place starts; without one as it is. */
+/** Returns the unit's text, keeping the flags of the installed unit if there is one. */
 async function textAsBefore({ path, text }: ServiceUnit): Promise<string> {
   const before = await readFile(path, 'utf8').catch(() => '')
   const [, , told] = START.exec(before) ?? []
   return told === undefined ? text : text.replace(START, (_, start: string) => start + told)
 }
 
-/**
- * `isAsBefore` is for a later version of the same node. Throws MESH0604 where systemd does not run, or does not start
- * the node.
- */
+/** Installs and starts the unit; `isAsBefore` keeps its flags on upgrade. Throws MESH0604 if systemd cannot start it. */
 export async function startService(
   system: ServiceSystem,
   options: UnitOptions,
@@ -125,7 +122,7 @@ export async function startService(
   const unit = unitFor(system, options)
   const run = (line: string): Promise<void> => runLine(line, env)
   const [reload = '', ...others] = unit.commands
-  // Before anything is written: it fails where systemd does not run.
+  // Check that systemd is running before writing anything.
   await run(reload).catch((error: unknown) => {
     throw new MeshError('MESH0604', `systemd does not start anything here: ${messageOf(error)}`, {
       hints: [
@@ -137,9 +134,9 @@ export async function startService(
   })
   if (file !== undefined) await placeFile(file, binOf(io))
   await writeUnit(unit, isAsBefore ? await textAsBefore(unit) : unit.text)
-  // Its members use the node by its socket; a system without the command has its groups elsewhere.
+  // Members of this group may use the node's socket. Systems without groupadd manage groups elsewhere.
   if (io.isRoot) await run('groupadd --system --force mesh').catch(() => undefined)
-  // A node that runs already is one of an earlier version.
+  // Use restart instead of `--now`, since an older version may already be running.
   const now = others.flatMap((command) =>
     command.includes(' --now ')
       ? [command.replace(' --now ', ' '), command.replace('enable --now', 'restart')]
@@ -167,7 +164,7 @@ export async function startService(
   return EXIT.ok
 }
 
-/** Throws MESH0604 where the system does not have its units changed, as NixOS. */
+/** Writes the unit file. Throws MESH0604 if units are read-only, as on NixOS. */
 async function writeUnit({ path }: ServiceUnit, text: string): Promise<void> {
   try {
     await mkdir(dirname(path), { recursive: true })
@@ -183,10 +180,7 @@ async function writeUnit({ path }: ServiceUnit, text: string): Promise<void> {
   }
 }
 
-/**
- * For work in the data directory of a node that may run as a service already, as a package starts it: the service is
- * stopped meanwhile. Where the work fails it is started again, else that is left to the caller.
- */
+/** Stops the service, if it is running, and runs `work`. Restarts the service only if `work` fails. */
 export async function whileStopped<T>(
   { env, io }: Pick<ServiceSystem, 'env' | 'io'>,
   work: () => Promise<T>,
@@ -207,14 +201,14 @@ export async function whileStopped<T>(
   }
 }
 
-/** Whether services of this user run without a session already: an administrator may have seen to it. */
+/** Returns whether lingering is already enabled for this user, e.g. by an administrator. */
 async function lingers(env: ServiceSystem['env']): Promise<boolean> {
   const user = String(process.getuid?.())
   const asked = promisify(execFile)('loginctl', ['show-user', user, '--property=Linger'], { env })
   return (await asked.catch(() => ({ stdout: '' }))).stdout.trim() === 'Linger=yes'
 }
 
-/** What the node ended with, as it tells people; undefined where the journal does not say it to this user. */
+/** Returns the node's last error message from the systemd journal, if this user can read one. */
 async function lastError(journal: string, env: ServiceSystem['env']): Promise<string | undefined> {
   const [program = '', ...args] = journal.split(' ')
   const read = promisify(execFile)(program, args, { env, timeout: JOURNAL_MS })
@@ -222,23 +216,23 @@ async function lastError(journal: string, env: ServiceSystem['env']): Promise<st
   return stdout.match(/^error\[.*(?:\n {2}.*)*/gm)?.at(-1)
 }
 
-/** Without a limit of its own: a node that stops waits for its builds as long as it was told, and systemd for the node. */
+/** Runs a command without a timeout, since stopping the service waits for the node to drain. */
 async function runLine(line: string, env: ServiceSystem['env']): Promise<void> {
   const [program = '', ...args] = line.replace(REMARK, '').split(' ')
   await promisify(execFile)(program, args, { env })
 }
 
-/** Where programs of the machine are, or of the user. */
+/** Returns the system-wide or per-user directory for executables. */
 const binOf = ({ isRoot, home }: ServiceSystem['io']): string =>
   isRoot ? '/usr/local/bin' : join(home, '.local/bin')
 
-/** mesh as one file, under its three names. */
+/** Installs the single-file executable and symlinks for its other names. */
 async function placeFile(file: string, bin: string): Promise<void> {
   await mkdir(bin, { recursive: true })
   const [first, ...others] = NAMES
   const target = join(bin, first)
   if (resolve(file) !== target && !NAMES.some((name) => file === join(bin, name))) {
-    // A file that runs cannot be written over, but replaced.
+    // A running executable cannot be overwritten, so replace it by renaming.
     await copyFile(file, `${target}.new`)
     await chmod(`${target}.new`, 0o755)
     await rename(`${target}.new`, target)

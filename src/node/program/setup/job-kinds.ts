@@ -1,14 +1,14 @@
-/** Kinds of jobs that a machine may be meant for, and what one of each kind usually needs. */
+/** Workload presets, with the typical resource needs of one job. */
 
 const MIB = 1024 ** 2
 
-/** What is known before anything was learnt from real jobs; the mesh learns the rest per derivation. */
+/** Initial resource estimates. The mesh later learns the real needs of each derivation. */
 export interface JobKind {
-  /** As people name it. */
+  /** Human-readable description. */
   readonly text: string
-  /** From here on more processors hardly make one job faster. */
+  /** Number of CPUs beyond which a job gets little faster. */
   readonly cpusPerJob: number
-  /** For one process that such a job keeps running on each of its processors. */
+  /** Memory that a job needs for each CPU that it uses. */
   readonly memoryPerCpuBytes: number
   readonly why: string
 }

@@ -1,8 +1,4 @@
-/**
- * What proposals look at: a machine as it was found, what was measured on it, and what its person said.
- *
- * Data only. machine-here.ts fills it in for this machine, tests for others.
- */
+/** Inputs to the setup proposals: machine properties, measurements and the user's answers. */
 import type { Isolation } from '../../../wire/jobs/environment.ts'
 import type { Role } from '../../../wire/trust/roles.ts'
 import type { JobKindName } from './job-kinds.ts'
@@ -12,54 +8,53 @@ export interface Disk {
   readonly directory: string
   readonly totalBytes: number
   readonly freeBytes: number
-  /** Whether the file system holds nothing but the data directory's own mount. */
+  /** Whether the file system is dedicated to the data directory. */
   readonly isOwn: boolean
 }
 
 export interface Machine {
-  /** That this process may use. */
+  /** Number of CPUs available to this process. */
   readonly cpus: number
-  /** What holds that below the machine's own number, if anything does: one line. */
+  /** Description of the limit that makes `cpus` lower than the machine's total, if any. */
   readonly cpuLimit?: string
   readonly memoryBytes: number
   readonly memoryLimit?: string
   readonly disk: Disk
-  /** How sealed builds are walled in; `none` where they cannot be. */
+  /** The sandbox for hermetic builds; `method` is `none` if no sandbox works. */
   readonly walls: { readonly method: string; readonly reasons: readonly string[] }
-  /** Why it cannot run virtual machines yet, with the packages to install; absent where it has all parts. */
+  /** Why the machine cannot run VMs, with the packages to install; absent if it can. */
   readonly vmLack?: string | undefined
-  /** Signs that a person works at the machine, one line each; empty for a server. */
+  /** Evidence that the machine is a workstation, one line each; empty for a server. */
   readonly ownerSigns: readonly string[]
   readonly hasBattery: boolean
-  /** `x86_64-linux` ..., its own first. */
+  /** The systems that the machine can build for, such as `x86_64-linux`, native first. */
   readonly systems: readonly string[]
 }
 
-/** How long a build that does nothing takes. */
+/** The duration of a no-op build. */
 interface Start {
   readonly isolation: Isolation
-  /** Median; absent where it failed. */
+  /** Median duration; absent if the build failed. */
   readonly ms?: number
-  /** Why it failed. */
   readonly error?: string
 }
 
 export interface DiskSpeed {
   readonly writeBytesPerS: number
   readonly readBytesPerS: number
-  /** Read from memory, since the disk could not be read past it. */
+  /** Whether reads were measured through the page cache, because direct I/O was unavailable. */
   readonly isReadCached: boolean
   readonly filesPerS: number
-  /** Of one small synced write, on average. */
+  /** Mean duration of a small synced write. */
   readonly syncMs: number
 }
 
 export interface Measured {
-  /** Of one processor, against the reference machine. */
+  /** Single-CPU speed relative to the reference machine. */
   readonly speed: number
-  /** Work of so many threads at once, in that of one alone; ascending, the last with all processors. */
+  /** Throughput relative to one thread, by ascending thread count up to all CPUs. */
   readonly scaling: readonly { readonly threads: number; readonly times: number }[]
-  /** Processors that others used just before. */
+  /** CPUs used by other processes just before the measurement. */
   readonly busyCpus: number
   readonly disk: DiskSpeed
   readonly starts: readonly Start[]
@@ -69,12 +64,12 @@ export interface Measured {
 export type MeshChoice =
   | { readonly kind: 'alone' }
   | { readonly kind: 'new' }
-  /** `parents` are multiaddrs; empty: those that its token names. */
+  /** `parents` are multiaddrs. If empty, the addresses in the join token are used. */
   | { readonly kind: 'join'; readonly parents: readonly string[] }
-  /** The machine has joined a mesh already, and keeps what its certificate says. */
+  /** The machine has already joined a mesh, and keeps the roles in its certificate. */
   | { readonly kind: 'member'; readonly roles: readonly Role[] }
 
-/** What a person decided so far; proposals for the rest follow from it. */
+/** The user's choices so far, on which the remaining proposals depend. */
 export interface Answers {
   readonly place: MeshChoice
   readonly jobs: JobKindName

@@ -1,4 +1,4 @@
-/** The measurements with what they do shown: one line that changes on a terminal, else a line for each step. */
+/** Runs the measurements with progress output: one updating line on a terminal, otherwise a line per step. */
 import type { SetupSystem } from './setup-system.ts'
 import { takeMeasurements, type Findings } from './measure/take-measurements.ts'
 

@@ -1,20 +1,20 @@
-/** The systemd unit that starts a node at boot: of the machine for root, else of the user. */
+/** Generates the systemd unit that starts a node at boot: a system unit for root, otherwise a user unit. */
 import { join } from 'node:path'
 import { EXIT } from '../../../base/errors.ts'
 import { SOCKET_FILE } from '../../../wire/machines/node-file.ts'
 
 export interface ServiceUnit {
   readonly text: string
-  /** Where systemd looks for it. */
+  /** Install path of the unit file. */
   readonly path: string
-  /** What makes it start now and at boot; commands of a shell. */
+  /** Shell commands that enable and start the unit. */
   readonly commands: readonly string[]
 }
 
 export interface ServiceOptions {
   /** Absolute path of `mesh-node`. */
   readonly program: string
-  /** Undefined when the daemon finds its configuration by itself. */
+  /** Path of the configuration file; undefined if it is the default. */
   readonly config: string | undefined
   readonly flags?: readonly string[]
   readonly isRoot: boolean
@@ -45,13 +45,13 @@ export function serviceUnit({
     'WatchdogSec=60',
     'Restart=on-failure',
     'RestartSec=2',
-    // What the node ends with when it would end in the same way again.
+    // Do not restart after errors that would only recur.
     `RestartPreventExitStatus=${EXIT.usage} ${EXIT.denied} ${EXIT.configuration}`,
     'TimeoutStopSec=5min',
     'KillMode=mixed',
     ...(isRoot ? ['StateDirectory=mesh', 'StateDirectoryMode=0700'] : []),
-    // The node makes a socket there, which is for the members of the group where there is one. The directory itself
-    // cannot be: systemd gives it back to the group of the service before each command of the unit.
+    // Give the group, if it exists, the socket rather than the runtime directory: systemd resets the directory's group
+    // before each command of the unit.
     ...(isRoot
       ? ['RuntimeDirectory=mesh', `ExecStartPost=-+/bin/chgrp ${GROUP} %t/mesh/${SOCKET_FILE}`]
       : []),
@@ -76,7 +76,7 @@ export function serviceUnit({
   }
 }
 
-/** One word of a command line: systemd.service(5), "COMMAND LINES", and the specifiers of systemd.unit(5). */
+/** Escapes one ExecStart argument; see "COMMAND LINES" in systemd.service(5) and specifiers in systemd.unit(5). */
 function systemdWord(word: string): string {
   const text = word.replaceAll('%', '%%').replaceAll('$', '$$$$')
   if (/^[^\s"'\\;]+$/.test(text)) return text

@@ -1,4 +1,4 @@
-/** The command lines of `calibrate`, `init` and `install-service`: flags of their own, and those of the daemon. */
+/** Parses the command lines of `calibrate`, `init` and `install-service`. */
 import { MeshError } from '../../../base/errors.ts'
 import {
   checkLine,
@@ -16,7 +16,7 @@ const OWN_FLAGS: Readonly<Record<SetupCommand, readonly OwnFlag[]>> = {
   init: [JOBS, { name: 'json' }, { name: 'yes' }, { name: 'force' }, { name: 'unit' }],
   'install-service': [{ name: 'print' }],
 }
-/** Settings of the daemon that a command has a use for; all where it writes a configuration or a unit. */
+/** The daemon flags that each command accepts. */
 const DAEMON_FLAGS: Readonly<Record<SetupCommand, readonly string[] | 'all'>> = {
   calibrate: ['data', 'config', 'help'],
   init: 'all',
@@ -25,7 +25,7 @@ const DAEMON_FLAGS: Readonly<Record<SetupCommand, readonly string[] | 'all'>> = 
 
 export interface SetupLine {
   readonly command: SetupCommand
-  /** Undefined when it was not said. */
+  /** The value of `--for`, if given. */
   readonly jobs: JobKindName | undefined
   readonly switches: ReadonlySet<string>
   /** The flags of the daemon. */
@@ -47,7 +47,7 @@ export function readSetupLine(command: SetupCommand, argv: readonly string[]): S
   }
 }
 
-/** `--boot` is a setting, whose value is an address. Without one it means `--unit`. */
+/** Rewrites a bare `--boot` to `--unit`. With a value, `--boot` is the network boot address setting. */
 const withUnits = (words: readonly string[]): string[] =>
   words.map((word, at) =>
     word === '--boot' && (words[at + 1] ?? '-').startsWith('-') ? '--unit' : word,

@@ -1,4 +1,4 @@
-/** The help of the commands that set a machine up. */
+/** Help texts of the setup commands. */
 import { flagHelp } from '../../config/command-line.ts'
 import type { SetupCommand } from './setup-flags.ts'
 

@@ -1,7 +1,6 @@
-/** What the commands that set a machine up are given of their process. */
+/** The subset of `NodeSystem` that the setup commands use. */
 import type { NodeSystem } from '../node-system.ts'
 
-/** The process in which a machine is set up, and its machine. */
 export type SetupSystem = Pick<
   NodeSystem,
   'env' | 'io' | 'clock' | 'out' | 'columns' | 'err' | 'onSignal' | 'openTerminal'

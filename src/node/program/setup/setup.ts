@@ -1,7 +1,4 @@
-/**
- * The commands of `mesh-node` that set a machine up, before there is a daemon: `calibrate`, `init`,
- * `install-service`. commands/command-table.ts has them.
- */
+/** Dispatches the `mesh-node` setup commands: `calibrate`, `init` and `install-service`. */
 import { constants } from 'node:os'
 import { EXIT } from '../../../base/errors.ts'
 import { calibrate } from './calibrate.ts'

@@ -1,21 +1,21 @@
-/** The person at the terminal: gets questions, gives lines. */
+/** Interactive line prompts on a terminal. */
 import type { ReadStream, WriteStream } from 'node:tty'
 
 export interface Terminal extends Disposable {
   show(text: string): void
-  /** A line without blanks around it; undefined once the person wants to end, by ^C or ^D. */
+  /** Prompts for a line and returns it trimmed, or undefined after ^C or ^D. */
   ask(prompt: string): Promise<string | undefined>
-  /** All questions end as if by ^C. */
+  /** Cancels the current and all later prompts, like ^C. */
   interrupt(): void
 }
 
-/** Lines that may be typed ahead of their questions; more are dropped. */
+/** Maximum number of typed-ahead lines; further lines are dropped. */
 const LINES_AHEAD_MAX = 64
 
-/** Undefined where one of the two is no terminal. The caller disposes of it: until then ^C gives no signal. */
+/** Opens the terminal, or returns undefined unless both streams are TTYs. Until disposal, ^C raises no SIGINT. */
 export function openTerminal(input: ReadStream, output: WriteStream): Terminal | undefined {
   if (!input.isTTY || !output.isTTY) return undefined
-  // A daemon starts without this module.
+  // Loaded lazily, to keep it out of daemon startup.
   const { createInterface } = process.getBuiltinModule('node:readline')
   const lines = createInterface({ input, output, historySize: 0 })
   const ahead: string[] = []

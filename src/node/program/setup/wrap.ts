@@ -1,6 +1,6 @@
-/** Text in lines that fit a terminal of 80 columns. */
+/** Word wrapping for an 80-column terminal. */
 
-/** Every line of it begins with `indent`; a word that is too long has a line of its own. */
+/** Wraps `text` into lines that start with `indent`. An overlong word gets its own line. */
 export function wrap(text: string, indent: string, width = 79): string[] {
   const lines: string[] = []
   let line = indent

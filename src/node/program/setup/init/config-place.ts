@@ -1,4 +1,4 @@
-/** Where the configuration is written, and the writing: whole or not at all, and never over another by accident. */
+/** Chooses the configuration file's path and writes it atomically, never overwriting a file by accident. */
 import { constants } from 'node:fs'
 import { access, link, open, rename, rm, stat, type FileHandle } from 'node:fs/promises'
 import { basename, dirname, join, resolve } from 'node:path'
@@ -13,15 +13,15 @@ import { nearestDirectory } from '../measure/machine-here.ts'
 
 export interface ConfigPlace {
   readonly path: string
-  /** Whether a daemon finds it without being told. */
+  /** Whether the daemon reads this path by default. */
   readonly isUsual: boolean
-  /** Whether there is such a file. */
+  /** Whether the file already exists. */
   readonly isTaken: boolean
 }
 
 /**
- * The place that was named, else the usual one: of the machine for root, else of the user.
- * Throws MESH0104 when nothing can be written there, or when a daemon would read another file first.
+ * Returns the path to write: the one specified, or else the system default for root and the user's default otherwise.
+ * Throws MESH0104 if it is not writable, and MESH0604 if the daemon would read another file instead.
  */
 export async function findConfigPlace(
   { flags }: CommandLine,
@@ -43,7 +43,7 @@ function isThere(path: string, io: ConfigIo): boolean {
   try {
     return io.readFile(path) !== undefined
   } catch {
-    return true // A directory, or a file that is not ours to read.
+    return true // The path is a directory or an unreadable file.
   }
 }
 
@@ -56,10 +56,7 @@ async function checkWritable(path: string): Promise<void> {
   }
 }
 
-/**
- * A text with a password is not readable by others. Throws MESH0604 when there is a file that may not be replaced, one
- * that came meanwhile too.
- */
+/** Writes the file, privately if it contains a password. Throws MESH0604 if it exists and `isReplacing` is false. */
 export async function writeConfig(
   path: string,
   text: string,
@@ -69,7 +66,7 @@ export async function writeConfig(
   const temporary = join(directory, `.${basename(path)}-${process.pid}`)
   try {
     await makeDirectories(directory, 0o755)
-    // One of a process that was killed.
+    // Remove any temporary file left by a killed process.
     await rm(temporary, { force: true })
     const isSecret = holdsLogin(text)
     const file = await open(temporary, 'wx', isSecret ? 0o600 : 0o644)
@@ -86,13 +83,13 @@ export async function writeConfig(
     if (error instanceof MeshError || isDiskFull(error)) throw error
     throw unwritable(path, error)
   } finally {
-    await rm(temporary, { force: true }).catch(() => undefined) // What went wrong is told already.
+    await rm(temporary, { force: true }).catch(() => undefined) // Do not mask the original error.
   }
 }
 
 /**
- * Gives a private file the owner of the file that it replaces, and the group where only that group could read it: a
- * service under a user of its own reads its configuration by one of the two.
+ * Copies the replaced file's owner and group, and group read access unless the file was world-readable, so that a
+ * service user can still read the configuration.
  */
 async function keepReaders(file: FileHandle, replaced: string): Promise<void> {
   const before = await stat(replaced).catch(() => undefined)
@@ -100,7 +97,7 @@ async function keepReaders(file: FileHandle, replaced: string): Promise<void> {
   try {
     await file.chown(before.uid, before.gid)
   } catch (error) {
-    if (hasCode(error, 'EPERM', 'EINVAL')) return // Only root gives files away; the file stays its writer's alone.
+    if (hasCode(error, 'EPERM', 'EINVAL')) return // Only root may chown; the file stays private to its writer.
     throw error
   }
   const { S_IRGRP, S_IROTH } = constants

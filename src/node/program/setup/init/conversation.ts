@@ -1,4 +1,4 @@
-/** The talk with a person: the questions, the file as it will be, and whether it is to be written. */
+/** The interactive part of `mesh-node init`: asks the questions, previews the file and asks for confirmation. */
 import type { ConfigIo } from '../../../config/config-io.ts'
 import { machineLines } from '../calibrate-view.ts'
 import { lookAtDisk } from '../measure/machine-here.ts'
@@ -10,9 +10,9 @@ import { indented } from './settings-toml.ts'
 
 export type Decision =
   | { readonly kind: 'write'; readonly draft: Draft; readonly isWithUnit: boolean }
-  /** The person said no. */
+  /** The user answered no. */
   | { readonly kind: 'declined' }
-  /** By ^C, ^D or a signal. */
+  /** Interrupted by ^C, ^D or a signal. */
   | { readonly kind: 'ended' }
 
 const CONFIRMATIONS = ['yes', 'no', 'boot'] as const
@@ -24,7 +24,7 @@ export async function converse(
   options: {
     readonly place: ConfigPlace
     readonly isKindSet: boolean
-    /** Throws what a daemon would say of the file. */
+    /** Renders the draft as TOML. Throws if the daemon would reject it. */
     readonly tomlOf: (draft: Draft) => string
   },
 ): Promise<Decision> {

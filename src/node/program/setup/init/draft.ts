@@ -1,6 +1,6 @@
 /**
- * The configuration that is being put together: what was said, by flags, environment or answers, and the
- * proposals for the rest. Pure; the schema of the configuration judges it, nothing here does.
+ * The configuration being built by `mesh-node init`: explicit values from flags, environment or answers, plus proposals
+ * for the rest. Validation is left to the configuration schema.
  */
 import * as z from 'zod'
 import { parseSize } from '../../../../base/units.ts'
@@ -18,9 +18,9 @@ import type { Findings } from '../measure/take-measurements.ts'
 export interface Draft {
   readonly findings: Findings
   readonly jobs: JobKindName
-  /** Undefined while it is not known: then it follows from what was said. */
+  /** The mesh to take part in. If undefined, it is inferred from the explicit settings. */
   readonly place: MeshChoice | undefined
-  /** By setting: what a person said, and how ("--cpus", "you said so"). */
+  /** Explicit values and their sources (such as "--cpus"), by setting name. */
   readonly said: ReadonlyMap<string, Said>
 }
 
@@ -29,7 +29,7 @@ export interface Said {
   readonly how: string
 }
 
-/** With `more` said, over what was said before. */
+/** Returns the draft with the settings in `more` added or overridden. */
 export function say(
   draft: Draft,
   how: string,
@@ -47,7 +47,7 @@ const Value: z.ZodType<SettingValue> = z.union([
   z.array(z.string()),
 ])
 
-/** What flags and environment say. Throws the first problem of one of them. */
+/** Returns the settings given by flags and environment variables. Throws the first validation error. */
 export function saidBy(line: CommandLine, env: Env, io: ConfigIo): ReadonlyMap<string, Said> {
   const flags = new Map([...line.flags].filter(([flag]) => flag !== 'config'))
   const resolution = resolveConfig(
@@ -62,7 +62,7 @@ export function saidBy(line: CommandLine, env: Env, io: ConfigIo): ReadonlyMap<s
       .filter(({ source, toml }) => source !== 'default' && toml !== undefined)
       .map(({ section, key, toml = '', source }) => [
         `${section}.${key}`,
-        // Strings, numbers and lists of it are JSON as well.
+        // These TOML strings, numbers and lists are also valid JSON.
         { value: Value.parse(JSON.parse(toml)), how: `${source} says so` },
       ]),
   )
@@ -83,7 +83,7 @@ function textsOf(said: Draft['said'], setting: string): string[] {
   return [said.get(setting)?.value ?? []].flat().map(String)
 }
 
-/** Of all that is proposed, also where something else was said. */
+/** Returns all proposals, including those that explicit settings override. */
 export function proposalsOf(draft: Draft): Proposal[] {
   return propose(draft.findings.machine, draft.findings.measured, answersOf(draft))
 }
@@ -104,7 +104,7 @@ function answersOf(draft: Draft): Answers {
   }
 }
 
-/** What goes into the file: what was said, and what is proposed for the rest. */
+/** Returns the values to write: the explicit settings, and proposals for the rest. */
 export function choicesOf(draft: Draft): Proposal[] {
   const proposals = proposalsOf(draft).filter(
     (proposal) => !isForJobs(proposal) && !draft.said.has(proposal.setting),
@@ -121,7 +121,7 @@ export function isWorker(draft: Draft): boolean {
   return [roles ?? []].flat().includes('worker')
 }
 
-/** As a daemon would read the file with this text at this path, and nothing else. */
+/** Resolves `toml` as the configuration file at `path`, ignoring flags and environment. */
 export function resolveText(toml: string, path: string, io: ConfigIo): Resolution {
   return resolveConfig(
     { words: [], flags: new Map([['config', [path]]]) },

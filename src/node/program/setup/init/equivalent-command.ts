@@ -1,4 +1,4 @@
-/** The command that writes the same file without asking anything. */
+/** Builds the non-interactive `mesh-node init` command that writes the same file. */
 import { quoted } from '../../../../base/quote.ts'
 import type { Draft } from './draft.ts'
 import { choicesOf } from './draft.ts'
@@ -7,8 +7,8 @@ import type { SettingValue } from '../proposals/proposal.ts'
 const COLUMNS = 79
 
 /**
- * In lines that a shell joins. `flagOf` has the flag of each setting that there is one for. An empty list
- * has no flag and needs none: it is proposed again.
+ * Returns the command, wrapped with backslashes. `flagOf` maps settings to flags. Empty lists are omitted, since they
+ * will be proposed again.
  */
 export function equivalentCommand(
   draft: Draft,
@@ -37,7 +37,7 @@ function joined(words: readonly string[]): string {
   let line = ''
   for (const word of words) {
     const longer = line === '' ? word : `${line} ${word}`
-    // Room for the backslash at its end.
+    // Leave space for the trailing backslash.
     if (line !== '' && longer.length > COLUMNS - 2) {
       lines.push(`${line} \\`)
       line = `  ${word}`

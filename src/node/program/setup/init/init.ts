@@ -1,6 +1,6 @@
 /**
- * `mesh-node init`: measures, asks, shows the configuration with its reasons, and writes it. All that is
- * written is that one file, whole, at the very end.
+ * `mesh-node init`: measures the machine, asks questions and shows the annotated configuration. It writes only that one
+ * file, atomically, at the end.
  */
 import { constants } from 'node:os'
 import { EXIT, MeshError } from '../../../../base/errors.ts'
@@ -23,7 +23,7 @@ import { writtenJson, writtenText } from './written-view.ts'
 const TITLE =
   'Written by "mesh-node init". Every line is optional; "mesh-node config check" shows the rest.'
 
-/** As if the signal of ^C had come. */
+/** Exit code of a process interrupted by SIGINT. */
 const INTERRUPTED = 128 + constants.signals.SIGINT
 
 interface Stage {
@@ -32,7 +32,7 @@ interface Stage {
   readonly place: ConfigPlace
 }
 
-/** Rejects with the signal's reason. */
+/** Runs the command and returns its exit code. Rejects if `signal` aborts. */
 export async function init(
   setup: SetupLine,
   system: SetupSystem,
@@ -65,7 +65,7 @@ export async function init(
   return write(draft, stage, { isReplacing: place.isTaken, isWithUnit: switches.has('unit') })
 }
 
-/** It is opened for a moment only: while a terminal is open, ^C is a key and no signal. */
+/** Checks for a terminal without keeping it open, since an open terminal stops ^C from raising SIGINT. */
 function isAtTerminal({ openTerminal }: SetupSystem): boolean {
   using terminal = openTerminal?.()
   return terminal !== undefined
@@ -80,7 +80,7 @@ const noTerminal = (): MeshError =>
     ],
   })
 
-/** The data directory as it was said, else that of a node without a configuration. */
+/** Returns the explicitly set data directory, or else the default. */
 function dataOf(said: Draft['said'], { env, io }: SetupSystem): string {
   const told = said.get('node.data')?.value
   if (typeof told === 'string') return told
@@ -123,7 +123,7 @@ async function talk(first: Draft, { setup, system, place }: Stage, signal: Abort
   })
 }
 
-/** Throws what a daemon would say of it. */
+/** Renders the draft as TOML. Throws if the daemon would reject it. */
 function tomlOf(draft: Draft, { path }: ConfigPlace, { io }: SetupSystem): string {
   const toml = settingsToml(choicesOf(draft), TITLE)
   const [problem] = resolveText(toml, path, io).problems

@@ -1,7 +1,4 @@
-/**
- * Asks the questions one after the other. A wrong answer is told with what is wrong, and asked again; the
- * return key takes what is proposed.
- */
+/** Asks the wizard's questions in turn. An invalid answer is explained and asked again; Enter accepts the proposal. */
 import type { ConfigIo } from '../../../config/config-io.ts'
 import { choicesOf, resolveText, type Draft } from './draft.ts'
 import type { Disk } from '../machine.ts'
@@ -16,7 +13,7 @@ interface InterviewDeps {
   readonly lookAtDisk: (directory: string) => Promise<Disk>
 }
 
-/** Undefined when the person ended it. */
+/** Returns the completed draft, or undefined if the user cancelled. */
 export async function interview(
   deps: InterviewDeps,
   first: Draft,
@@ -53,14 +50,14 @@ async function answered(
   }
 }
 
-/** What a daemon would say of the file as it would be now. */
+/** Validates the draft and returns the first error message, if any. */
 function problemOf(draft: Draft, io: ConfigIo): string | undefined {
   const { problems } = resolveText(settingsToml(choicesOf(draft), ''), '/mesh.toml', io)
-  // Without the name of the setting, which nobody has seen yet, and the line of a file that is not there.
+  // Strip the setting name and the file excerpt, since the user has not seen a file yet.
   return problems[0]?.message.split('\n')[0]?.replace(/^[a-z0-9.-]+: /, '')
 }
 
-/** Another data directory may be on another disk. */
+/** Refreshes the draft's disk information if the data directory has changed. */
 async function withDisk({ lookAtDisk }: InterviewDeps, draft: Draft): Promise<Draft> {
   const data = draft.said.get('node.data')?.value
   const { machine } = draft.findings

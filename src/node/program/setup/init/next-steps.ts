@@ -4,16 +4,16 @@ import type { MeshChoice } from '../machine.ts'
 
 export interface NextStep {
   readonly what: string
-  /** Of a shell, or a sentence where there is no command. */
+  /** A shell command, or an instruction if there is no command. */
   readonly command: string
 }
 
 export function nextSteps(
   place: MeshChoice,
   options: {
-    /** Undefined where the daemon finds it by itself. */
+    /** Path of the configuration file; undefined if it is the default. */
     readonly config: string | undefined
-    /** Undefined where the client finds it by itself. */
+    /** Path of the data directory; undefined if it is the default. */
     readonly data: string | undefined
     readonly isWithUnit: boolean
   },

@@ -1,6 +1,6 @@
 /**
- * The questions of the wizard: six at most, each with a proposal that the return key takes. A question
- * reads an answer into the draft; whether its values are right the schema of the configuration decides.
+ * The wizard's questions: at most six, each with a default answer. A question applies its answer to the draft, which
+ * the configuration schema then validates.
  */
 import { isAbsolute, join, resolve } from 'node:path'
 import { parseSize } from '../../../../base/units.ts'
@@ -10,27 +10,27 @@ import { isJobKind, JOB_KIND_NAMES, JOB_KINDS } from '../job-kinds.ts'
 import { POLICIES } from '../../../config/policy.ts'
 import type { SettingValue } from '../proposals/proposal.ts'
 
-/** A draft with the answer in it, or what is wrong with the answer. */
+/** The updated draft, or the reason why the answer is invalid. */
 type Taken = Draft | { readonly problem: string }
 
 export interface Question {
   readonly title: string
-  /** What can be answered, a line each. */
+  /** The possible answers, one per line. */
   readonly choices: readonly string[]
-  /** What the return key means. */
+  /** The default answer. */
   readonly proposed: string
-  /** Why that is proposed. */
+  /** The reason for the default answer. */
   readonly reason: string
   take(answer: string): Taken
 }
 
-/** Of the question `take` below gets the answer as it was typed, without blanks around it; never empty. */
+/** Builds a question, or returns undefined to skip it. The question's `take` receives a trimmed, non-empty answer. */
 type MakeQuestion = (draft: Draft, places: Places) => Question | undefined
 
 export interface Places {
   readonly cwd: string
   readonly home: string
-  /** The data directory as it is now. */
+  /** The current data directory. */
   readonly data: string
 }
 
@@ -186,7 +186,7 @@ const askStore: MakeQuestion = (draft, places) => {
   }
 }
 
-/** In their order. `isKindSet`: the kind of jobs was given already. */
+/** Returns the questions in order. `isKindSet` means that the job kind was already given. */
 export const questions = (options: { readonly isKindSet: boolean }): readonly MakeQuestion[] => [
   askPlace,
   askRoles,
@@ -210,7 +210,7 @@ function proposed(
   return { proposed: [proposal.value].flat().join(', '), reason: proposal.reason }
 }
 
-/** As a shell would read it. */
+/** Expands `~` and resolves a relative path. */
 function absolute(path: string, { cwd, home }: Places): string {
   if (path === '~' || path.startsWith('~/')) return join(home, path.slice(1))
   return isAbsolute(path) ? resolve(path) : resolve(cwd, path)

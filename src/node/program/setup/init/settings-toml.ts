@@ -1,12 +1,12 @@
-/** A configuration file with the reason for each value above it. */
+/** Renders a configuration file with an explanatory comment above each value. */
 import type { Proposal, SettingValue } from '../proposals/proposal.ts'
 import { wrap } from '../wrap.ts'
 
 const SECTIONS = ['node', 'worker', 'worker.owner', 'store', 'http']
-/** It is also shown indented, on a terminal of 80 columns. */
+/** Line width that still fits an 80-column terminal when the file is shown indented. */
 const COLUMNS = 77
 
-/** Each setting once. The text is the same for the same choices, in whatever order they come. */
+/** Renders the choices as TOML. The output does not depend on their order. */
 export function settingsToml(choices: readonly Proposal[], title: string): string {
   const bySection = Map.groupBy(
     choices.toSorted((a, b) => (a.setting < b.setting ? -1 : 1)),
@@ -26,7 +26,7 @@ export function settingsToml(choices: readonly Proposal[], title: string): strin
   return `${lines.join('\n')}\n`
 }
 
-/** JSON of these is TOML, but for DEL, which TOML wants escaped. */
+/** Formats a value as TOML. JSON is valid TOML here, except that DEL must be escaped. */
 function tomlValue(value: SettingValue): string {
   const text =
     typeof value === 'object'
@@ -35,5 +35,4 @@ function tomlValue(value: SettingValue): string {
   return text.replaceAll('\u007f', String.raw`\u007f`)
 }
 
-/** For a text that is shown among others. */
 export const indented = (text: string): string => text.trimEnd().replaceAll(/^(?=.)/gm, '  ')

@@ -1,4 +1,4 @@
-/** What is told once the configuration is written: the same without questions, the unit, and what to do next. */
+/** The final output of `mesh-node init`: the equivalent command, the systemd unit and next steps. */
 import { holdsLogin } from '../../../config/holds-login.ts'
 import type { Proposal } from '../proposals/proposal.ts'
 import type { ServiceUnit } from '../service-unit.ts'
@@ -8,14 +8,14 @@ import { indented } from './settings-toml.ts'
 export interface Written {
   readonly path: string
   readonly toml: string
-  /** For a shell, in lines that it joins. */
+  /** The equivalent shell command, wrapped with backslashes. */
   readonly command: string
   readonly proposals: readonly Proposal[]
   readonly next: readonly NextStep[]
   readonly unit: ServiceUnit | undefined
 }
 
-/** One line. */
+/** Formats the result as one line of JSON. */
 export function writtenJson({ command, unit, ...rest }: Written): string {
   const told = {
     v: 1,

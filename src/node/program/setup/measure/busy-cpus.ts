@@ -1,10 +1,10 @@
-/** How many processors everything but this process uses, over a short time. */
+/** Samples how many CPUs other processes are using. */
 import { readFile } from 'node:fs/promises'
 import { sleep, type Clock } from '../../../../base/clock.ts'
 
 const WINDOW_MS = 500
 
-/** `cpus` is how many this process may use; where it is a part of the machine, so is the answer. */
+/** Returns the load of other processes, scaled to the `cpus` available to this process. */
 export async function measureBusyCpus(
   { clock }: { readonly clock: Clock },
   { cpus, signal }: { readonly cpus: number; readonly signal: AbortSignal },
@@ -21,7 +21,7 @@ export async function measureBusyCpus(
   return Math.max(0, share * cpus - ownCpus)
 }
 
-/** Of all processors together since the start of the machine, in ticks: proc(5). */
+/** Returns CPU time since boot in ticks, summed over all CPUs; see proc(5). */
 async function readTimes(): Promise<{ readonly busy: number; readonly total: number }> {
   const text = await readFile('/proc/stat', 'utf8')
   const [user = 0, nice = 0, system = 0, idle = 0, iowait = 0, irq = 0, softirq = 0, steal = 0] = (

@@ -1,7 +1,4 @@
-/**
- * A thread of measure-scaling.ts: waits until all of its kind are ready, computes for a fixed time, and
- * posts how much it did.
- */
+/** Worker thread of measure-scaling.ts: waits for a common start, computes for a fixed time and posts the work done. */
 import { parentPort, workerData } from 'node:worker_threads'
 import * as z from 'zod'
 import { systemClock } from '../../../../base/clock.ts'
@@ -9,7 +6,7 @@ import { systemClock } from '../../../../base/clock.ts'
 const { gate, windowMs } = z
   .object({ gate: z.instanceof(SharedArrayBuffer), windowMs: z.int().min(1) })
   .parse(workerData)
-/** Steps between two looks at the clock: tens of µs. */
+/** Iterations between clock checks, which take tens of µs in total. */
 const STEPS = 16_384
 const WARM_UP_PIECES = 200
 
@@ -32,5 +29,5 @@ while (clock.nowMs() < endMs) {
   piece()
   pieces += 1
 }
-// What was computed takes part, so that none of it is optimised away.
+// Use `state`, so that the computation is not optimized away.
 parentPort?.postMessage(state === 0 ? 0 : pieces, [])

@@ -1,4 +1,4 @@
-/** This machine as the set-up's proposals look at it, put together from the probes. Nothing is changed. */
+/** Probes this machine for the setup proposals, without changing anything. */
 import { realpath, stat } from 'node:fs/promises'
 import { cpus as processorsOf } from 'node:os'
 import { dirname, resolve } from 'node:path'
@@ -17,7 +17,7 @@ export async function lookAtMachine(
   options: {
     readonly sandbox: SandboxChoice
     readonly home: string
-    /** Where the machine is looked at; `/` but in a container. */
+    /** Path under which the host's state is read; `/` except in a container. */
     readonly machineRoot: string
   },
 ): Promise<Machine> {
@@ -62,7 +62,7 @@ export async function lookAtDisk(
   }
 }
 
-/** The directory, or the nearest one above it that exists already. Throws MESH0104 where something else is in the way. */
+/** Returns the directory or its nearest existing ancestor. Throws MESH0104 if that is inaccessible or not a directory. */
 export async function nearestDirectory(directory: string): Promise<string> {
   let path = resolve(directory)
   for (;;) {

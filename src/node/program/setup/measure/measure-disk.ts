@@ -1,6 +1,6 @@
 /**
- * What the disk of a data directory gives: writing and reading in bulk, small files as a store makes
- * them, and one small synced write as the journal makes them. Bounded in bytes and in time.
+ * Benchmarks the data directory's disk: bulk reads and writes, small files (as in the store) and small synced writes
+ * (as in the journal). Limited in bytes and time.
  */
 import { execFile } from 'node:child_process'
 import { mkdir, open, rename, writeFile } from 'node:fs/promises'
@@ -12,7 +12,7 @@ import type { DiskSpeed } from '../machine.ts'
 
 const PIECE_BYTES = 4 * 1024 ** 2
 const BULK_BYTES_MAX = 128 * 1024 ** 2
-/** Of what is free. */
+/** Maximum fraction of the free space that the bulk test writes. */
 const BULK_SHARE_MAX = 0.02
 const BULK_MS = 1_000
 const FILES_MAX = 2_000
@@ -22,7 +22,7 @@ const SYNCS_MAX = 20
 const SYNCS_MS = 500
 const READ_MS_MAX = 5_000
 
-/** `directory` is empty and ours; what is left in it is removed by the caller. Rejects with the signal's reason. */
+/** Runs the benchmark in the empty `directory`, which the caller must clean up. Rejects if `signal` aborts. */
 export async function measureDisk(
   { clock }: { readonly clock: Clock },
   directory: string,
@@ -67,7 +67,7 @@ async function writeBulk(
   }
 }
 
-/** Past the cache where `dd` and the file system can, else out of it. */
+/** Measures read speed with direct I/O through `dd`, falling back to cached reads. */
 async function readBulk(
   clock: Clock,
   path: string,
@@ -85,7 +85,7 @@ async function readBulk(
       },
     ).then(
       () => true,
-      () => false, // Not every file system can: then it is read through the cache.
+      () => false, // Some file systems lack direct I/O.
     )
     signal.throwIfAborted()
     if (isRead)
@@ -129,7 +129,7 @@ async function syncOften(clock: Clock, path: string, signal: AbortSignal): Promi
       await file.datasync()
       count += 1
     }
-    // The clock counts whole milliseconds: the mean says more than a median of them.
+    // Use the mean rather than the median, since the clock has only millisecond resolution.
     return (clock.nowMs() - startMs) / Math.max(1, count)
   } finally {
     await file.close()

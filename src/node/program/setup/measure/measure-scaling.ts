@@ -1,13 +1,10 @@
-/**
- * How much more many processors do than one: hyperthreads, quotas and busy neighbours make it less than
- * their number. Each round runs so many threads for a time that covers several periods of a quota.
- */
+/** Measures multi-core speedup, which hyperthreading, cgroup quotas and other load reduce below the CPU count. */
 import { extname, join } from 'node:path'
 import { Worker } from 'node:worker_threads'
 
-/** Periods of a quota last 0.1 s. */
+/** Duration of a round, covering several 100 ms cgroup quota periods. */
 const WINDOW_MS = 400
-/** Above this the curve is known well enough, and threads cost memory. */
+/** Maximum number of threads. More would cost memory and add little information. */
 const THREADS_MAX = 256
 
 export interface Scaling {
@@ -15,7 +12,7 @@ export interface Scaling {
   readonly times: number
 }
 
-/** Ascending, the first of one thread. Rejects with the signal's reason. */
+/** Returns the speedup by ascending thread count, starting with one. Rejects if `signal` aborts. */
 export async function measureScaling(
   cpus: number,
   {
@@ -81,7 +78,7 @@ function startThread(gate: SharedArrayBuffer): LoadThread {
   }
   thread.once('error', fail)
   thread.once('exit', () => fail(new Error('a thread that measures ended before it told anything')))
-  // Both are awaited by the caller, but one after the other.
+  // Avoid an unhandled rejection while the caller is awaiting the other promise.
   ready.promise.catch(() => undefined)
   done.promise.catch(() => undefined)
   return { thread, ready: ready.promise, done: done.promise }

@@ -1,4 +1,4 @@
-/** How long a build that does nothing takes behind each kind of wall, on the executor that real builds use. */
+/** Measures the duration of a no-op build at each isolation level, using the real executor. */
 import { mkdir } from 'node:fs/promises'
 import { join } from 'node:path'
 import type { Clock } from '../../../../base/clock.ts'
@@ -9,7 +9,7 @@ import type { Measured } from '../machine.ts'
 const ROUNDS = 7
 const BUILD_MS_MAX = 10_000
 
-/** `directory` is the executor's. Rejects with the signal's reason. */
+/** Runs the no-op builds in `directory`, the executor's working directory. Rejects if `signal` aborts. */
 export async function measureStarts(
   { clock, executor }: { readonly clock: Clock; readonly executor: Executor },
   directory: string,
@@ -19,7 +19,7 @@ export async function measureStarts(
     executor.sandbox.method === 'none' ? ['host'] : ['host', 'namespace']
   const took = new Map<Isolation, number[]>(isolations.map((isolation) => [isolation, []]))
   const errors = new Map<Isolation, string>()
-  // In turns, so that what else goes on meets all alike. The first round warms caches and does not count.
+  // Alternate the levels, so that background load affects all equally. The first round is a warm-up.
   for (let round = 0; round <= ROUNDS; round += 1)
     for (const isolation of isolations) {
       signal.throwIfAborted()
@@ -46,7 +46,7 @@ export async function measureStarts(
 const median = (values: readonly number[]): number | undefined =>
   values.toSorted((a, b) => a - b)[Math.floor(values.length / 2)]
 
-/** Why it failed, if it did. */
+/** Runs a no-op build. Returns an error message if it failed. */
 async function runNothing(
   executor: Executor,
   build: { readonly attempt: string; readonly isolation: Isolation; readonly directory: string },

@@ -1,6 +1,6 @@
 /**
- * What shows that somebody sits at a machine, and not only that it runs: a desktop, a battery, the case of a
- * notebook. Lasting facts; who is there at the moment is for the policies.
+ * Detects whether a machine is a workstation, from a desktop, a battery or a laptop chassis. Current user activity is
+ * handled by the worker policies.
  */
 import { readdir, readFile, readlink } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -8,13 +8,13 @@ import { hasCode } from '../../../../base/errors.ts'
 import { isSessionFile, valuesOf } from '../../../worker/sensors/sessions.ts'
 
 export interface OwnerSigns {
-  /** One line each, with what was seen and where. */
+  /** One line for each piece of evidence. */
   readonly signs: readonly string[]
   readonly hasBattery: boolean
 }
 
 const ENTRIES_MAX = 1_000
-/** Portable, laptop, notebook, sub notebook, tablet, convertible, detachable (SMBIOS 7.4.1). */
+/** SMBIOS chassis types (7.4.1): portable, laptop, notebook, sub notebook, tablet, convertible, detachable. */
 const PORTABLE_CASES = ['8', '9', '10', '14', '30', '31', '32']
 
 export async function findOwnerSigns(root = '/'): Promise<OwnerSigns> {
@@ -33,7 +33,7 @@ export async function findOwnerSigns(root = '/'): Promise<OwnerSigns> {
   }
 }
 
-/** Not that of a mouse, which has the scope "Device". */
+/** Returns the system battery's name. Skips peripherals such as mice, which have the scope "Device". */
 async function findBattery(root: string): Promise<string | undefined> {
   const supplies = join(root, 'sys/class/power_supply')
   for (const name of await list(supplies)) {
@@ -44,7 +44,7 @@ async function findBattery(root: string): Promise<string | undefined> {
   return undefined
 }
 
-/** sd-login(3) keeps one file of assignments per session. */
+/** Looks for a graphical session in logind's per-session files; see sd-login(3). */
 async function graphicalSessions(root: string): Promise<string[]> {
   const sessions = join(root, 'run/systemd/sessions')
   for (const name of (await list(sessions)).filter(isSessionFile)) {
@@ -58,7 +58,7 @@ async function graphicalSessions(root: string): Promise<string[]> {
   return []
 }
 
-/** One that comes up at boot, whoever is there now. */
+/** Looks for an enabled display manager or an X11 display. */
 async function desktop(root: string): Promise<string[]> {
   const manager = await target(join(root, 'etc/systemd/system/display-manager.service'))
   if (manager !== undefined)
@@ -94,6 +94,6 @@ async function target(path: string): Promise<string | undefined> {
   }
 }
 
-/** Absent, not ours to read, or a device that went away while it was read. */
+/** Returns whether the error means a missing or unreadable file, or a removed device. */
 const isNotThere = (error: unknown): boolean =>
   hasCode(error, 'ENOENT', 'ENOTDIR', 'EACCES', 'EPERM', 'EINVAL', 'ENODEV', 'EISDIR')

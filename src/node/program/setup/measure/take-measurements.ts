@@ -1,6 +1,6 @@
 /**
- * Looks at this machine and measures it for a few seconds, telling what it does. All that it makes is in one
- * directory on the disk of the data directory, which is gone afterwards, whatever happened.
+ * Probes and benchmarks this machine for a few seconds. All files go into one temporary directory on the data
+ * directory's disk, which is always removed afterwards.
  */
 import { mkdir, mkdtemp } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -23,16 +23,16 @@ export interface Findings {
 }
 
 export interface MeasureOptions {
-  /** The data directory, which need not exist and is not made. */
+  /** The data directory, which need not exist and is not created. */
   readonly directory: string
   readonly home: string
   readonly machineRoot: string
   readonly signal: AbortSignal
-  /** Called with what begins now. */
+  /** Called with a description of each step as it starts. */
   readonly onStep: (step: string) => void
 }
 
-/** Rejects with the signal's reason. Throws MESH0104 where nothing can be written on that disk. */
+/** Runs all measurements. Rejects if `signal` aborts, and throws MESH0104 if the disk is not writable. */
 export async function takeMeasurements(
   { clock }: { readonly clock: Clock },
   { directory, home, machineRoot, signal, onStep }: MeasureOptions,

@@ -1,4 +1,4 @@
-/** How a node is reached, by the mesh that it is to be part of. */
+/** Proposes a node's listen and parent addresses, based on the mesh that it will be part of. */
 import { isLoopback, parseDialAddress } from '../../../config/config-values.ts'
 import type { MeshChoice } from '../machine.ts'
 import type { Proposal } from './proposal.ts'
@@ -11,7 +11,7 @@ export function proposeConnection(place: MeshChoice): Proposal[] {
     case 'alone':
       return [] // The defaults: loopback only.
     case 'member':
-      return proposeConnection({ kind: 'join', parents: [] }) // It knows its parents.
+      return proposeConnection({ kind: 'join', parents: [] }) // A member already knows its parents.
     case 'new':
       return [
         {

@@ -1,21 +1,21 @@
-/** How much of its disk a store gets, and how much is left free. */
+/** Proposes the store's quota and the disk space to keep free. */
 import { formatSize } from '../../../../base/units.ts'
 import type { Disk, Machine } from '../machine.ts'
 import { GIB, roundSize, type Proposal } from './proposal.ts'
 
-/** What the store leaves free by itself (store/retention/space.ts). */
+/** The store's default free space floor (see store/retention/space.ts). */
 const FLOOR_SHARE = 0.05
 const FLOOR_BYTES = 10 * GIB
 const FLOOR_SHARE_MAX = 0.25
-/** Of a disk where somebody's own files grow. */
+/** A larger floor for workstations, where the user's own files grow too. */
 const OWNER_FLOOR_SHARE = 0.1
 const OWNER_FLOOR_BYTES = 20 * GIB
 
-/** Of what is free above the floor, on a disk that others use as well. */
+/** Fraction of the free space above the floor that is proposed as the quota on a shared disk. */
 const SHARED_PART = 0.8
 const OWNER_PART = 0.4
 
-/** What the store keeps free where nothing else is said. */
+/** Returns the space that the store keeps free by default. */
 export const floorOf = ({ totalBytes }: Disk): number =>
   Math.min(Math.max(totalBytes * FLOOR_SHARE, FLOOR_BYTES), totalBytes * FLOOR_SHARE_MAX)
 
@@ -31,7 +31,7 @@ export function proposeStore({ disk, ownerSigns }: Machine): Proposal[] {
         ),
       )
     : usual
-  // Above what is free now the node would never take a job.
+  // With a floor above the current free space, the node would never accept a job.
   const floor = Math.min(wanted, disk.freeBytes / 2)
   const above = disk.freeBytes - floor
   const free = `${formatSize(disk.freeBytes)} of ${formatSize(disk.totalBytes)} are free`

@@ -1,29 +1,26 @@
-/**
- * How much of a machine builds get, when, and behind which walls; and what a job of the kind that it is
- * meant for should ask of it.
- */
+/** Proposes a worker's CPUs, memory, policy and isolation, and the resources that its typical job should request. */
 import { formatSize, plural } from '../../../../base/units.ts'
 import { JOB_KINDS } from '../job-kinds.ts'
 import type { Answers, Machine, Measured } from '../machine.ts'
 import { GIB, MIB, roundSize, type Proposal } from './proposal.ts'
 
-/** Left for the system of a machine that only builds. */
+/** Fraction of memory reserved for the OS on a dedicated machine. */
 const SYSTEM_SHARE = 0.06
 const SYSTEM_BYTES_MIN = 256 * MIB
-/** Left for somebody who works at it. */
+/** Fraction of memory reserved for a workstation's user. */
 const OWNER_SHARE = 0.25
 const OWNER_BYTES_MIN = 2 * GIB
-/** Builds get at least this part in any case. */
+/** Minimum fraction of memory for builds. */
 const BUILDS_SHARE_MIN = 0.5
 
-/** Hyperthreads give about 0.6 each. Where processors together give less than this, they are not really there. */
+/** Measured speedup per CPU below which the CPU count is treated as overstated. Hyperthreads give about 0.6. */
 const REAL_SHARE_MIN = 0.5
-/** Used by others while nothing of ours ran: then the machine is not ours alone. */
+/** Background CPU load above which the machine counts as shared. */
 const BUSY_SHARE = 0.25
-/** Less is not worth a word. */
+/** Minimum background load, in CPUs, that is mentioned to the user. */
 const BUSY_CPUS_SHOWN = 0.1
 
-/** Processors of an owner who is there, that builds may use all the same. */
+/** Fraction of a workstation's CPUs that builds may use while its user is active. */
 const OWNER_CPUS_SHARE = 0.25
 
 export function proposeWorker(
@@ -33,7 +30,7 @@ export function proposeWorker(
 ): Proposal[] {
   const policy = proposePolicy(machine, measured)
   const chosen = answers.policy ?? String(policy.value)
-  // Nothing is built while it is disabled; the rest is proposed for the day when it is not.
+  // Propose the other settings even for a disabled worker, in case it is enabled later.
   const hasOwner = machine.ownerSigns.length > 0 || chosen === 'when-idle'
   const memory = proposeMemory(machine, hasOwner)
   const memoryBytes = answers.memoryBytes ?? memory.bytes
@@ -82,7 +79,7 @@ function proposeCpus(
   const kind = JOB_KINDS[answers.jobs]
   const fed = Math.max(1, Math.floor(answers.memoryBytes / kind.memoryPerCpuBytes))
   const all = measured?.scaling.at(-1)
-  // While others compute, it tells about them and not about the machine.
+  // Ignore the scaling measurement if background load distorted it.
   const isFull = all !== undefined && all.threads >= cpus && !isBusy(cpus, measured)
   const real = isFull && all.times < cpus * REAL_SHARE_MIN ? Math.ceil(all.times) : cpus
   if (fed < real)
@@ -157,7 +154,7 @@ function proposeOwnerCpus({ cpus }: Machine): Proposal {
   }
 }
 
-/** What derivations of that kind should ask for, so that such a machine is used well. */
+/** Proposes the resources that derivations of this job kind should request to use the machine well. */
 function proposeNeeds(
   { jobs }: Answers,
   room: { readonly cpus: number; readonly memoryBytes: number },

@@ -1,8 +1,6 @@
 /**
- * What a node should be told, given its machine, what was measured and what its person said so far.
- *
- * A pure function: the same machine gives the same proposals, each with the reason that a person is shown.
- * Nothing that was said is proposed again.
+ * Proposes a node's configuration from its machine, the measurements and the user's answers so far. A pure function.
+ * Each proposal has a reason for the user; settings that the user has chosen are skipped.
  */
 import { ROLES, type Role } from '../../../../wire/trust/roles.ts'
 import type { Answers, Machine, Measured } from '../machine.ts'
@@ -11,10 +9,10 @@ import { proposeConnection } from './propose-connection.ts'
 import { floorOf, proposeStore } from './propose-store.ts'
 import { proposeWorker } from './propose-worker.ts'
 
-/** With less room than this a store would drop what it just fetched. */
+/** Minimum disk space for the store role. With less, the store would evict blobs that it has just fetched. */
 const STORE_BYTES_MIN = 10 * GIB
 
-/** In the order of the configuration file; `needs.*`, which is advice for derivations, last. */
+/** Returns the proposals in configuration file order, followed by the `needs.*` advice for derivations. */
 export function propose(
   machine: Machine,
   measured: Measured | undefined,
