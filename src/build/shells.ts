@@ -1,9 +1,8 @@
 /**
- * The place in which an action ran, opened again for a person: the same root, inputs and environment, with
- * a shell in the place of the builder.
+ * Recreates an action's sandbox for interactive use: the same root, inputs and environment, with a shell instead of the
+ * builder.
  *
- * This process only prepares it. The sandbox is started by whoever wants the shell, at their own terminal,
- * which is why they have to be the user that this process is.
+ * The daemon only prepares the sandbox. The client starts it at its own terminal, so it must run as the daemon's user.
  */
 import { chmod, mkdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -21,11 +20,11 @@ import { readHostLayout } from './sandbox/sandbox-layout.ts'
 import { sandboxDirectory } from './sandbox/sandbox.ts'
 import type { Launcher } from './vm/guest-build.ts'
 
-/** Shells that are open at once. */
+/** Maximum number of open shells. */
 const SHELLS_MAX = 16
-/** Nobody's limits: a person ends it. */
+/** Interactive shells have no timeouts. */
 const NO_LIMITS = { timeoutMs: 2 ** 31 - 1, maxSilentMs: 2 ** 31 - 1, maxLogBytes: 0 }
-/** How its user starts it: the program reads `input` from descriptor 3, a socket, and reports there. */
+/** The command that the client runs. It reads `input` from descriptor 3, a socket, and reports there. */
 interface ShellCommand {
   readonly program: string
   readonly input: string
@@ -38,7 +37,7 @@ export interface OpenShell extends AsyncDisposable {
 export interface ShellDeps {
   readonly trees: MaterializedTrees
   readonly executor: { readonly sandbox: SandboxChoice }
-  /** Whose programs it runs. */
+  /** The systems that this machine can run. */
   readonly machine: { readonly systems: readonly Runnable[] }
   readonly vms: { shellOf(spec: BuildSpec, signal: AbortSignal): Promise<Launcher> }
   readonly workers: FileWorkers
@@ -46,16 +45,15 @@ export interface ShellDeps {
   readonly hold: (entries: readonly Entry[]) => Disposable
 }
 
-/** What is to be opened. */
 export interface ShellRequest {
   readonly action: Action
-  /** System of the environment in which it ran. */
+  /** System of the environment in which the action ran. */
   readonly host: string
-  /** What the shell is told of its job. */
+  /** Extra environment variables that describe the job. */
   readonly env: Readonly<Record<string, string>>
-  /** In the place of the builder; a shell where it is empty. */
+  /** The command to run instead of the builder; an interactive shell if empty. */
   readonly argv: readonly string[]
-  /** The process that starts it and outlives it. */
+  /** The client process that starts the sandbox. The sandbox dies with it. */
   readonly parentPid: number
 }
 
@@ -66,14 +64,14 @@ export class Shells {
   #count = 0
   #openCount = 0
 
-  /** `data` is the node's own directory; those of the attempts are in `directory`, and are cleared at each start. */
+  /** `data` is the data directory. `directory` holds the attempt directories, and is cleared at startup. */
   constructor(deps: ShellDeps, options: { readonly data: string; readonly directory: string }) {
     this.#deps = deps
     this.#data = options.data
     this.#directory = options.directory
   }
 
-  /** Throws MESH0501 for an input that nobody has, MESH0604 where this machine cannot open it. */
+  /** Prepares a shell. Throws MESH0501 for an unavailable input, and MESH0604 if this machine cannot run it. */
   async open(request: ShellRequest, signal: AbortSignal): Promise<OpenShell> {
     const { executor, workers, vms } = this.#deps
     const { action } = request
@@ -90,7 +88,7 @@ export class Shells {
     cleanup.defer(() => runJob(workers, 'remove-tree', directory))
     const own = await this.#specOf(request, directory, { cleanup, signal })
     const script = join(directory, 'home', 'builder.sh')
-    // A guest has a home of its own.
+    // A VM has its own home directory, so pass the script as an input.
     const shown = {
       path: '/build/home/builder.sh',
       source: { kind: 'file', hostPath: script },

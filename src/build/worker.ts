@@ -1,9 +1,8 @@
 /**
- * The worker of a node: holds leases, runs their actions and keeps the outcomes until the granter has
- * them durably.
+ * The worker of a node: holds leases, runs their actions, and keeps the outcomes until they are acknowledged.
  *
- * It is told what should be (`take`) and tells what is (`sync`), level-triggered: a lost message of either
- * kind is made up for by the next one.
+ * It receives the desired state (`take`) and reports its actual state (`running`, `finished`). Both are
+ * level-triggered, so the next message makes up for a lost one.
  */
 import { mkdir, readdir } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -57,40 +56,40 @@ import type { Userland } from '../wire/jobs/environment.ts'
 import { HOST_BYTES_PER_DISK_BYTE } from './vm/guest-size.ts'
 import type { Digest } from '../wire/core/digest.ts'
 
-/** With less than this free on its disk a build that fails has failed for want of room. */
+/** If a build fails with less free disk space than this, the failure is blamed on the disk. */
 const DISK_FULL_BYTES = 256 * 1024
-/** Jobs whose outputs are remembered as made lately, and for how long. */
+/** Maximum number and age of the jobs in `recentOutputs`. */
 const MADE_MAX = 256
 const MADE_MS = 120_000
-/** How long a change of phase may wait to be told. */
+/** Maximum delay before a phase change is reported. */
 const TELL_MS = 100
-/** Finished outcomes that wait for their granter; beyond it nothing new is begun. */
+/** Maximum number of unacknowledged outcomes. At this limit no new attempt starts. */
 const FINISHED_MAX = 2048
 
 export interface WorkerDeps extends KeptLogsDeps {
   readonly trees: MaterializedTrees
   readonly executor: Isolator
-  /** Without them attempts are cleared away on the main thread. */
+  /** Threads that remove attempt directories. Defaults to the main thread. */
   readonly workers?: FileWorkers
   readonly obtain: Obtain
-  /** Whose programs this machine runs, for images of them. */
+  /** The systems whose images this machine can run. */
   readonly systems?: readonly Runnable[]
-  /** Asked before an attempt begins. */
+  /** Checks that run before each attempt, and may refuse it. */
   readonly checks?: AcceptanceChecks
-  /** Asked before a build begins whose lease names credentials; without it none does here. */
+  /** Fetches the credentials that a lease names. If absent, such leases fail on this node. */
   readonly credentials?: GiveCredentials
-  /** Keeps blobs, directories with all that is in them, in the store until it is disposed of. */
+  /** Pins entries in the store, recursively, until the result is disposed. */
   readonly hold: (entries: readonly Entry[]) => Disposable
   readonly signer: Signer
-  /** How much of the disk is free, and how much of it the store wants free. */
+  /** Returns the free disk space, and the amount that the store tries to keep free. */
   readonly space?: () => { readonly freeBytes: number; readonly floorBytes: number }
-  /** Resolves when the store has room for so many bytes, or when waiting for it is useless. */
+  /** Resolves when the store has space for `sizeBytes`, or when waiting cannot help. */
   readonly untilRoom?: (sizeBytes: number, signal: AbortSignal) => Promise<void>
-  /** How fast this machine is, as far as it is known. */
+  /** Returns the estimated relative speed of this machine. */
   readonly speed?: () => number
-  /** The digest of the host's files, if it is known and they have not changed since that time. */
+  /** Returns the digest of the host's files, if it is known and they have not changed since `wallMs`. */
   readonly hostFilesSince?: (wallMs: number) => Digest | undefined
-  /** Whether the machine still has these programs. */
+  /** Returns true if the host's userland still matches. */
   readonly hasUserland: (userland: Userland) => boolean
   /** Reports the jobs of slots to the root. */
   readonly reportJobs: SendReport
@@ -100,20 +99,20 @@ export interface WorkerDeps extends KeptLogsDeps {
 
 export interface WorkerOptions {
   readonly name: string
-  /** For the attempts' own directories; on the file system of the store. */
+  /** Parent of the attempt directories. It must be on the store's file system. */
   readonly directory: string
   readonly mirrors: readonly string[]
   /** Variables that name the proxies of this machine, for builds with network. */
   readonly proxies?: Readonly<Record<string, string>>
 }
 
-/** What the granter says in one message. */
+/** One message from the scheduler that grants this worker's leases. */
 export interface Orders {
   readonly grants: readonly Lease[]
   readonly limits: readonly { readonly attempt: string; readonly limits: Limits }[]
   readonly cancel: readonly string[]
   readonly ack: readonly string[]
-  /** Processors for attempts that run; those that are not named go on with what they have. */
+  /** New CPU counts of running attempts. Unlisted attempts keep theirs. */
   readonly allotments?: readonly { readonly attempt: string; readonly cpus: number }[] | undefined
 }
 
@@ -130,11 +129,11 @@ export class Worker {
   readonly #expected: ExpectedInputs
   readonly #directories: AttemptDirectories
   readonly #running = new Map<string, Attempt>()
-  /** The running attempts that are jobs of slots. The granter sees only their slots. */
+  /** The running attempts that are jobs of slots. The scheduler sees only the slots. */
   readonly #inSlots = new WeakSet<Attempt>()
   readonly #finished = new Map<string, FinishedAttempt>()
   readonly #tasks = new Set<Promise<void>>()
-  /** Oldest first. */
+  /** Outputs of recent jobs, oldest first. */
   readonly #made: { readonly atMs: number; readonly entries: readonly Entry[] }[] = []
   #slots: number | undefined
   #telling: Timer | undefined
@@ -156,7 +155,7 @@ export class Worker {
     })
   }
 
-  /** Removes what attempts of an earlier process left behind, but for their logs. */
+  /** Salvages the logs of the previous process's attempts, and removes their directories. */
   async start(): Promise<void> {
     const { directory } = this.#options
     await mkdir(directory, { recursive: true, mode: 0o711 })
@@ -171,16 +170,16 @@ export class Worker {
     return this.#deps.records
   }
 
-  // ---- processors
+  // ---- CPUs
 
-  /** Processors that all builds of this node have together, whatever their granters say; undefined for no limit. */
+  /** Limits the total CPUs of this node's builds, overriding their allotments. Undefined means no limit. */
   setSlots(slots: number | undefined): void {
     this.#slots = slots
     this.#trimLeased()
     this.#share()
   }
 
-  /** Builds that run, paused ones included. A slot counts as one, also between its jobs. */
+  /** Number of running or paused builds. A slot counts as one, even between its jobs. */
   get buildCount(): number {
     return this.#builds.filter((attempt) => !this.#inSlots.has(attempt)).length + this.leased.count
   }
@@ -190,14 +189,14 @@ export class Worker {
     if (count > 0) this.leased.trim((this.#slots ?? Infinity) - (this.buildCount - count))
   }
 
-  /** In the order in which they were begun. */
+  /** The attempts that are building, in start order. */
   get #builds(): Attempt[] {
     return [...this.#running.values()].filter(
       ({ phase, build }) => phase === 'building' && build !== undefined,
     )
   }
 
-  /** Divides the slots among the builds, and `newcomer` as the last of them. */
+  /** Divides the CPUs among the builds, with `newcomer` as the newest. */
   #sharesWith(newcomer?: Attempt): Share[] {
     const builds = newcomer === undefined ? this.#builds : [...this.#builds, newcomer]
     return shareOut(
@@ -206,7 +205,7 @@ export class Worker {
     )
   }
 
-  /** Where the machine is not all for builds, none may use what others leave idle for a moment. */
+  /** Applies the CPU shares. They are hard quotas if only part of the machine is offered to builds. */
   #share(): void {
     for (const { attempt, jobs, isPaused } of this.#sharesWith()) {
       const build = this.#running.get(attempt)?.build
@@ -215,7 +214,7 @@ export class Worker {
     }
   }
 
-  // ---- what is, and what should be
+  // ---- actual and desired state
 
   get running(): RunningAttempt[] {
     return [...this.#running.values()]
@@ -227,7 +226,7 @@ export class Worker {
     return [...this.#finished.values()]
   }
 
-  /** Does what the granter says. */
+  /** Applies the scheduler's grants, limits, cancellations and acknowledgements. */
   take(orders: Orders): void {
     for (const lease of orders.grants) this.#begin(lease)
     for (const { attempt: id, limits } of orders.limits) {
@@ -244,7 +243,7 @@ export class Worker {
     this.#trimLeased()
     this.#share()
     const ackedCount = orders.ack.filter((id) => this.#finished.delete(id)).length
-    // While an attempt runs, the message about its next change also tells that outcomes are gone.
+    // While an attempt runs, acknowledgements need no report of their own: its next report covers them.
     if (orders.grants.length > 0 || (ackedCount > 0 && this.#running.size === 0))
       this.#changedSoon()
   }
@@ -254,7 +253,7 @@ export class Worker {
       this.#running.get(id)?.abort.abort(new MeshError('MESH0304', 'nobody needs it any more'))
   }
 
-  /** Leases that wait for a processor of this machine: what they take is brought meanwhile. */
+  /** Prefetches the inputs of leases that are queued for this machine. */
   expect(leases: readonly Lease[]): void {
     this.#expected.expect(leases)
   }
@@ -264,18 +263,18 @@ export class Worker {
     return this.#running.get(attempt)?.liveLog
   }
 
-  /** Outputs made lately: it may be that nobody else has them yet. */
+  /** Recently built outputs, which may have no other copy yet. */
   get recentOutputs(): readonly Entry[] {
     const sinceMs = this.#deps.clock.nowMs() - MADE_MS
     return this.#made.flatMap(({ atMs, entries }) => (atMs >= sinceMs ? entries : []))
   }
 
-  /** Resolves when nothing runs. Nothing new is asked for once the node drains. */
+  /** Resolves when no attempt is running. A draining node requests no new work. */
   async idle(): Promise<void> {
     while (this.#tasks.size > 0) await Promise.all(this.#tasks)
   }
 
-  /** Ends everything that runs. */
+  /** Aborts all attempts and waits for them. */
   async stop(): Promise<void> {
     this.leased.drain()
     for (const { abort } of this.#running.values())
@@ -286,7 +285,7 @@ export class Worker {
     await this.#directories[Symbol.asyncDispose]()
   }
 
-  /** Tells of a change of phase that waits to be told. */
+  /** Reports a delayed phase change immediately. */
   tellNow(): void {
     if (this.#telling !== undefined) this.#changed()
   }
@@ -297,7 +296,7 @@ export class Worker {
     this.#deps.onChange()
   }
 
-  /** What a short job goes through is not told step by step: its end tells it all. */
+  /** Reports a change after a delay, so that a short job reports only its end. */
   #changedSoon(): void {
     this.#telling ??= this.#deps.clock.setTimer(TELL_MS, () => this.#changed())
   }
@@ -370,7 +369,7 @@ export class Worker {
       outcome = { ...outcome, message: withoutSecrets(outcome.message, attempt.credentials) }
     outcome = await this.#keptLogs.conclude(attempt, outcome)
     onFinished(this.#finish(attempt, outcome, usage))
-    // Nobody waits for this.
+    // Clean up only after the outcome has been reported.
     try {
       await this.#directories.clear(attempt.directory, attempt.measured?.diskBytes)
     } catch (error) {
@@ -487,12 +486,12 @@ export class Worker {
     return build.outcome.finally(() => signal.removeEventListener('abort', onAbort))
   }
 
-  /** What fails on a full disk says nothing about the build, however it fails. Throws MESH0503. */
+  /** Throws MESH0503 if the build failed while the disk was full, which is not the build's fault. */
   async #checkRoom({ directory, lease, beganAtMs }: Attempt, end: BuildEnd): Promise<void> {
     if (isWell(end)) return
     const { freeBytes } = await diskSpace(directory)
     if (freeBytes < DISK_FULL_BYTES) this.#diskFullAtMs = this.#deps.clock.nowMs()
-    // Another build may have filled it and be cleared away by now.
+    // Another build may have filled the disk and been cleaned up since.
     else if (this.#diskFullAtMs < beganAtMs) return
     const told = end.kind === 'infrastructure' ? `: ${end.message}` : ''
     throw new MeshError(

@@ -1,6 +1,6 @@
 /**
- * Starts a build behind walls, by the sandbox of this machine, and reads what that reports on descriptor 3:
- * how the build ended, or why it did not begin.
+ * Starts a build in this machine's sandbox, and reads the sandbox's report from descriptor 3: how the build ended, or
+ * why it did not start.
  */
 import { spawn } from 'node:child_process'
 import { closeSync, openSync } from 'node:fs'
@@ -13,11 +13,11 @@ import type { HostLayout } from '../sandbox/sandbox-layout.ts'
 import { SEARCH_PATH } from '../../io/fs/tool-path.ts'
 import { endOf, type BuildProcess } from './build-process.ts'
 
-/** Nothing honest is longer. */
+/** Maximum length of a report. A valid one is never longer. */
 const REPORT_CHARS_MAX = 64 * 1024
 /**
- * Holds bubblewrap and unshare back until their process is in the cgroups of the build. They would start the builder at
- * once, and what that forks meanwhile has no limits. The helper waits by itself, for its specification.
+ * Script that delays bubblewrap and unshare until they are in the build's cgroups; otherwise early forks would have no
+ * limits. The helper needs no gate, because it waits for its specification.
  */
 const GATE = 'read -r go <&3 || exit 125; exec "$@"'
 
@@ -45,7 +45,7 @@ export async function startSealed(
       if (fd !== undefined) descriptors[fd - 4] = openSync(path, 'r')
     }
     const isGated = sandbox.method !== 'helper'
-    // Its own name is all that the build sees of it in /proc/1.
+    // Use the base name, so that the build sees no host path in /proc/1.
     const name = basename(command)
     const child = spawn(
       isGated ? '/bin/sh' : command,
@@ -64,7 +64,7 @@ export async function startSealed(
     const isOpen = channel !== null && channel !== undefined && 'write' in channel
     if (isOpen) {
       channel.on('error', () => {
-        // The sandbox ended before it read its specification: its exit tells why.
+        // The sandbox exited before it read its specification; its exit status reports why.
       })
       channel.on('data', (bytes: Buffer) => {
         if (report.length < REPORT_CHARS_MAX) report += bytes.toString('latin1')
@@ -88,7 +88,7 @@ export async function startSealed(
   }
 }
 
-/** What the sandbox itself wrote on stderr explains its failures. */
+/** Converts the sandbox's report and exit status to the build's end. Sandbox failures include its stderr. */
 export function judgeReport(
   text: string,
   {

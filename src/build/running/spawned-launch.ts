@@ -1,4 +1,4 @@
-/** A build whose process the spawner starts, and whose log it writes. */
+/** Launches a build through the spawner, which also writes its log. */
 import type { Clock } from '../../base/clock.ts'
 import type { BuildSpec } from '../executor/executor-protocol.ts'
 import { plainBuildOf, programOf } from './plain-command.ts'
@@ -16,9 +16,9 @@ import type { OutputListener } from './build-output.ts'
 import type { BuildLaunch, BuildProcess, StartOptions } from './build-process.ts'
 import { judgeReport } from './sealed-process.ts'
 
-/** How long output is read after the end of a build: a process that fled from a plain one may hold the pipes. */
+/** How long to keep reading after the build ends. A process that escaped from it may hold the pipes open. */
 const DRAIN_MS = 1000
-/** The spawner makes both pipes, and writes what comes out of them to the log. */
+/** Output arguments that make the spawner create both pipes and log their content itself. */
 const OWN_LOG = ['-', '-']
 
 export class SpawnedLaunch implements BuildLaunch {
@@ -82,7 +82,7 @@ export class SpawnedLaunch implements BuildLaunch {
   }
 }
 
-/** Throws what the system says of the builder of a plain build that cannot be started. */
+/** Starts the build's process through the spawner. Throws a system error if an unsandboxed builder cannot start. */
 export async function startSpawned(
   build: SpawnedBuild,
   spec: BuildSpec,
@@ -113,7 +113,7 @@ export async function startSpawned(
       return { code, signal: signal === undefined ? null : signalName(signal) }
     }),
     release() {
-      // It waits for nobody: it entered its groups by itself.
+      // Nothing to release: the process joined its cgroups itself.
     },
     judge({ code, signal }) {
       const { report = '', problem } = last ?? {}
@@ -133,7 +133,7 @@ export async function startSpawned(
   }
 }
 
-/** A user namespace has to be made before the pid namespace where the daemon is not root, and to map the owner of layers. */
+/** Returns true if a user namespace must precede the PID namespace: without root, or to map the owner of layers. */
 const needsMonitor = ({ image }: BuildSpec, { uid }: HostLayout): boolean =>
   uid === process.geteuid?.() || (image?.layers.length ?? 0) > 0
 
@@ -151,11 +151,11 @@ function sealedWords(
   return [shared, 'shared', ...wordsWith(ownPlacesOf(layout, spec, control?.directory))]
 }
 
-/** All such builds have the same common places, so the spawner may put those together once. */
+/** Returns true if the build has the default mounts, which the spawner can prepare once and share. */
 const hasUsualRoot = ({ store, image, network, devices = [] }: BuildSpec): boolean =>
   store === undefined && image === undefined && !network && devices.length === 0
 
-/** The words of those places, joined as the spawner is sent them. */
+/** Cache of the default mounts, encoded for the spawner. */
 const usualRoots = new WeakMap<HostLayout, string>()
 
 function plainWords(spec: BuildSpec, control: StartOptions['control']): string[] {

@@ -1,7 +1,4 @@
-/**
- * How long a build may run, and how long it may say nothing; one timer, for what comes first. While the build
- * stands still so does its time.
- */
+/** Enforces a build's total timeout and its silence timeout with one timer. Neither advances while it is paused. */
 import type { Clock, Timer } from '../../base/clock.ts'
 import type { BuildEnd, BuildLimits } from '../executor/executor-protocol.ts'
 
@@ -13,14 +10,14 @@ export class TimeLimits {
   readonly #clock: Clock
   readonly #onReached: (end: BuildEnd) => void
   #limits: Limits
-  /** Both moved on by the time that it stood still. */
+  /** Times of the start and of the last output, both shifted forward by the time spent paused. */
   #beganAtMs: number
   #heardAtMs: number
   #stoppedAtMs: number | undefined
   #state: 'before' | 'watched' | 'over' = 'before'
   #timer: Timer | undefined
 
-  /** The time runs from now on, the limits hold from `start`. `onReached` may be called again with each change of them. */
+  /** Time counts from now, but limits are enforced only after `start`. `onReached` may fire again when they change. */
   constructor(clock: Clock, limits: Limits, onReached: (end: BuildEnd) => void) {
     this.#clock = clock
     this.#limits = limits
@@ -29,7 +26,7 @@ export class TimeLimits {
     this.#heardAtMs = this.#beganAtMs
   }
 
-  /** What it took where it did not stand still: that is what is learnt from it. */
+  /** Run time without pauses, from which durations are estimated. */
   get elapsedMs(): number {
     return this.#clock.nowMs() - this.#beganAtMs
   }
@@ -38,7 +35,7 @@ export class TimeLimits {
     return this.#stoppedAtMs !== undefined
   }
 
-  /** The build has begun. */
+  /** Starts enforcing the limits. */
   start(): void {
     this.#state = 'watched'
     this.#watch()
@@ -49,7 +46,7 @@ export class TimeLimits {
     this.#watch()
   }
 
-  /** It said something. Nothing is armed anew: the timer finds out. */
+  /** Records that the build wrote output. The timer re-arms itself when it fires. */
   heard(): void {
     this.#heardAtMs = this.#clock.nowMs()
   }
@@ -69,7 +66,6 @@ export class TimeLimits {
     this.#watch()
   }
 
-  /** The build is over. */
   end(): void {
     this.#state = 'over'
     this.#timer?.cancel()

@@ -7,8 +7,8 @@
 import { watch, type FSWatcher } from 'node:fs'
 
 /**
- * `onWrite` gets the position in `descriptors`, which may be closed after this call. Undefined where the kernel cannot
- * watch any more files.
+ * Calls `onWrite` with the index of each descriptor that is written to. The descriptors may be closed after this call.
+ * Returns undefined if the kernel has no watches left.
  */
 export function watchWrites(
   descriptors: readonly number[],
@@ -21,7 +21,7 @@ export function watchWrites(
   try {
     for (const [at, fd] of descriptors.entries()) {
       const watcher = watch(`/proc/self/fd/${fd}`, { persistent: false }, (event) => {
-        // At its end a pipe is reported as renamed.
+        // Ignore the `rename` event that is reported when a pipe goes away.
         if (event === 'change') onWrite(at)
       })
       watchers.push(watcher)

@@ -14,35 +14,35 @@
 #define RECORD_HEAD_BYTES 9
 #define RECORD_BYTES_MAX (64u * 1024)
 #define READ_BYTES (64u * 1024)
-/* Of both streams together, read and not in the file: then the build waits for the disk. */
+/* Maximum buffered bytes of both streams. Beyond it, the build waits for the disk. */
 #define UNWRITTEN_BYTES_MAX (256u * 1024)
-/* An unfinished line, such as a prompt, is written after this time, or with so many bytes. */
+/* An unfinished line, such as a prompt, is written once it reaches this age or size. */
 #define UNFINISHED_MS 200
 #define UNFINISHED_BYTES_MAX (32u * 1024)
-/* Further writes are not remembered: their lines come after the others. */
+/* Maximum number of pending write events. Lines of further writes are ordered last. */
 #define WRITES_MAX (128u * 1024)
 #define STREAMS 2
 #define MESH_STREAM 2
 
-/* What epoll waits for, and where inotify reports writes; -1 where the kernel has no more of them. */
+/* The epoll and inotify descriptors. `watches` is -1 if the kernel has no inotify instances left. */
 static int loop, watches;
 
 struct stream {
-	int fd, watch; /* -1: at its end; not watched */
-	char *bytes; /* read and not in the file */
+	int fd, watch; /* fd is -1 after EOF; watch is -1 if unwatched */
+	char *bytes; /* read but not yet logged */
 	size_t size, room;
-	int64_t unfinished_since; /* -1: all lines are whole */
+	int64_t unfinished_since; /* -1 if all lines are complete */
 };
 
 struct log {
-	char *path; /* until the file is made, at the first write; NULL without a file */
-	int file; /* -1 where there is none */
-	int error; /* of the first write that failed: nothing is written after it */
-	int is_full, has_news, has_output; /* the last one: something was written since that was told */
+	char *path; /* NULL once the first write creates the file, or if there is no log */
+	int file; /* -1 if not open */
+	int error; /* errno of the first failed write, which stops all writing */
+	int is_full, has_news, has_output; /* has_output: output arrived since the last report */
 	int64_t opened_ms;
 	uint64_t size, size_max;
 	struct stream streams[STREAMS];
-	unsigned char *writes; /* the stream of each write that was reported, in their order */
+	unsigned char *writes; /* the stream of each write event, in order */
 	size_t write_count, write_room;
 };
 
@@ -64,10 +64,10 @@ static void open_log(struct log *log, const char *path, uint64_t size_max)
 	for (int i = 0; i < STREAMS; i++) log->streams[i] = (struct stream){.fd = -1, .watch = -1, .unfinished_since = -1};
 }
 
-/* Records on their way to the file: one write for many short lines. */
+/* Write buffer that batches many short records into one write. */
 static struct { char bytes[4 * (RECORD_HEAD_BYTES + RECORD_BYTES_MAX)]; size_t size; } outgoing;
 
-/* Most compilers print nothing, and to make and remove a file takes a fortieth of what mesh spends on a job. */
+/* Creates the log file lazily: most compilers print nothing, and a file is 2.5% of mesh's cost per job. */
 static void make_file(struct log *log)
 {
 	log->file = open(log->path, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
@@ -85,7 +85,7 @@ static void flush_log(struct log *log)
 		else if (errno != EINTR) log->error = errno;
 	}
 	if (log->error == 0) log->size += outgoing.size;
-	else if (log->file >= 0 && ftruncate(log->file, (off_t)log->size) < 0) log->error = errno; /* no half record stays */
+	else if (log->file >= 0 && ftruncate(log->file, (off_t)log->size) < 0) log->error = errno; /* drop a partial record */
 	outgoing.size = 0;
 }
 
@@ -94,7 +94,7 @@ static void put_number(char *at, uint32_t value)
 	for (int i = 0; i < 4; i++) at[i] = (char)(value >> (24 - 8 * i));
 }
 
-/* As much as there is room for below `size_max`. */
+/* Appends bytes as records, until the log reaches `size_max`. */
 static void append(struct log *log, int stream, const char *bytes, size_t size, uint64_t size_max)
 {
 	while (size > 0 && log->error == 0) {
@@ -117,7 +117,7 @@ static void append(struct log *log, int stream, const char *bytes, size_t size, 
 	}
 }
 
-/* A line of mesh itself, which no limit cuts. */
+/* Appends a line from mesh itself, ignoring the size limit. */
 static void append_note(struct log *log, const char *text)
 {
 	append(log, MESH_STREAM, text, strlen(text), UINT64_MAX);
@@ -137,8 +137,8 @@ static void add_write(struct log *log, int stream)
 }
 
 /*
- * Closes a descriptor that the loop waits for, and sets it to -1. A process that was just forked may still have it: with
- * `close` alone the loop would go on to report it.
+ * Removes a descriptor from epoll, closes it and sets it to -1. `close` alone is not enough while a just-forked child
+ * still has a copy.
  */
 static void stop_reading(int *fd)
 {
@@ -148,7 +148,7 @@ static void stop_reading(int *fd)
 	*fd = -1;
 }
 
-/* Whether anything came. */
+/* Reads from one pipe. Returns 1 if it got data or EOF. */
 static int read_stream(struct log *log, int at)
 {
 	struct stream *stream = &log->streams[at];
@@ -178,7 +178,7 @@ static size_t end_of_line(const char *text, size_t at, size_t end)
 	return line_feed == NULL ? end : (size_t)(line_feed - text) + 1;
 }
 
-/* What of a stream is written now, and how it is spread over its writes. */
+/* The part of a stream that is ready to log, and how its lines are distributed over its write events. */
 struct share {
 	size_t end, given; /* bytes */
 	size_t lines, lines_given, writes, writes_seen;
@@ -197,14 +197,14 @@ static struct share share_of(struct stream *stream, size_t writes, int is_last, 
 	if (is_due) stream->unfinished_since = -1;
 	share.end = is_due ? stream->size : whole;
 	for (size_t at = 0; at < share.end; at = end_of_line(stream->bytes, at, share.end)) share.lines++;
-	if (share.end < stream->size) { /* some of the writes are of the line that stays */
+	if (share.end < stream->size) { /* some writes belong to the unfinished line */
 		share.writes = (writes * share.lines + share.lines) / (share.lines + 1);
 		*later_writes = writes - share.writes;
 	}
 	return share;
 }
 
-/* Moves on to where the share of the next write ends. */
+/* Advances `given` past the lines of the next write. */
 static void give_next(struct share *share, const struct stream *stream)
 {
 	share->writes_seen++;
@@ -213,17 +213,17 @@ static void give_next(struct share *share, const struct stream *stream)
 		share->given = end_of_line(stream->bytes, share->given, share->end);
 }
 
-/* Writes the lines that are whole; with `is_last` all that was read. */
+/* Logs the complete lines, or with `is_last` all buffered output. */
 static void write_lines(struct log *log, int is_last)
 {
 	size_t writes[STREAMS] = {0}, later[STREAMS] = {0};
 	struct share shares[STREAMS];
 	for (size_t i = 0; i < log->write_count; i++) writes[log->writes[i]]++;
 	for (int i = 0; i < STREAMS; i++) shares[i] = share_of(&log->streams[i], writes[i], is_last, &later[i]);
-	int last = 0; /* the stream of the bytes from `from` on, which come next */
+	int last = 0; /* the stream of the pending run, which starts at `from` */
 	size_t from = 0;
 	for (size_t i = 0; i < log->write_count + STREAMS; i++) {
-		/* The kernel reports a write after its bytes can be read: lines without one are the newest. */
+		/* A write event arrives after its bytes are readable, so lines without an event are the newest. */
 		int is_rest = i >= log->write_count;
 		int at = is_rest ? (int)(i - log->write_count) : log->writes[i];
 		size_t start = shares[at].given;
@@ -262,7 +262,7 @@ static void close_log(struct log *log)
 {
 	for (int i = 0; i < STREAMS; i++) {
 		stop_reading(&log->streams[i].fd);
-		if (log->streams[i].watch >= 0) inotify_rm_watch(watches, log->streams[i].watch); /* it would keep the pipe */
+		if (log->streams[i].watch >= 0) inotify_rm_watch(watches, log->streams[i].watch); /* a watch would keep the pipe alive */
 		free(log->streams[i].bytes);
 	}
 	free(log->writes);

@@ -1,7 +1,7 @@
-/* What the init of a pid namespace does to start a builder and to wait for it; part of mesh-sandbox.c and of ../vm/mesh-init.c. */
+/* Starts a builder and waits for it, as PID 1 of a namespace; part of mesh-sandbox.c and of ../vm/mesh-init.c. */
 
 #define OPEN_FILES_SOFT 1024u
-/* Far from those that scripts use themselves; src/build/jobserver/build-jobs.ts tells tools of the same. */
+/* Well above the descriptors that scripts use. Must match src/build/jobserver/build-jobs.ts. */
 static const int JOBSERVER_FDS[] = {198, 199};
 
 static void interface_up(const char *name)
@@ -28,7 +28,7 @@ static void prepare_start(const struct spec *spec)
 	const char *host = spec->host == NULL ? "mesh" : spec->host;
 	check(sethostname(host, strlen(host)), "sethostname (a container needs seccomp=unconfined)");
 	check(setdomainname("(none)", 6), "setdomainname");
-	write_file("/proc/self/oom_score_adj", "500"); /* rather a build than the daemon */
+	write_file("/proc/self/oom_score_adj", "500"); /* OOM-kill builds before the daemon */
 	limit(RLIMIT_CORE, 0);
 	limit(RLIMIT_NOFILE, OPEN_FILES_SOFT);
 }
@@ -37,14 +37,14 @@ static void prepare_start(const struct spec *spec)
 static void open_jobserver(const char *path)
 {
 	for (int i = 0; i < 2; i++) {
-		int fd = open(path, O_RDWR | O_CLOEXEC); /* never waits for another end */
+		int fd = open(path, O_RDWR | O_CLOEXEC); /* O_RDWR does not block on a FIFO */
 		check(fd, "open %s", path);
 		check(dup2(fd, JOBSERVER_FDS[i]), "place a descriptor of %s", path);
 		close(fd);
 	}
 }
 
-/* What a terminal sends to everybody in its foreground. */
+/* Sets the handler for the signals that a terminal generates. */
 static void handle_terminal(void (*handler)(int))
 {
 	static const int signals[] = {SIGINT, SIGQUIT, SIGTSTP, SIGTTOU, SIGTTIN};
@@ -67,9 +67,9 @@ static int has_windows_lines(const char *path)
 __attribute__((noreturn)) static void run_build(const struct spec *spec)
 {
 	if (spec->terminal) {
-		/* A group that this pid namespace knows, for a shell gives the terminal back to the one it began with. */
+		/* Create a process group inside this PID namespace: a shell returns the terminal to its initial group. */
 		check(setpgid(0, 0), "setpgid");
-		tcsetpgrp(STDIN_FILENO, getpid()); /* fails where there is no terminal, and is not needed there */
+		tcsetpgrp(STDIN_FILENO, getpid()); /* fails harmlessly without a terminal */
 		handle_terminal(SIG_DFL);
 	} else check(setsid(), "setsid");
 	if (spec->linux32) check(personality(PER_LINUX32), "set the personality linux32");
@@ -92,7 +92,7 @@ __attribute__((noreturn)) static void run_build(const struct spec *spec)
 /* Reports how the builder ended, and returns its status when no other process of the namespace is alive. */
 static int run_and_reap(const struct spec *spec)
 {
-	pid_t build = vfork(); /* nothing of this process is copied for a child that only prepares its exec */
+	pid_t build = vfork(); /* cheaper than fork; the child only prepares its exec */
 	check(build, "fork");
 	if (build == 0) run_build(spec);
 	int status;

@@ -1,7 +1,4 @@
-/**
- * How bubblewrap is started: it makes the walls by its arguments, which it reads from descriptor 5, and goes
- * on with a script that runs the build.
- */
+/** Builds the bubblewrap command. It reads its arguments from descriptor 5, and then runs the build's script. */
 import { CREDENTIALS_DIRECTORY, type BuildSpec } from '../executor/executor-protocol.ts'
 import { INNER_ID, type HostLayout, type SandboxMount } from './sandbox-layout.ts'
 import { credentialsInput, EMPTY_MODE, takeCredentials } from './credentials-script.ts'
@@ -26,7 +23,7 @@ export function bwrapCommand(
     'mesh',
   ]
   if (!spec.network) args.push('--unshare-net')
-  // As root the walls belong to root, and `sealArgs` changes into an unprivileged user behind them.
+  // As root, the namespaces belong to root, and `sealArgs` switches to an unprivileged user inside them.
   if (asRoot)
     for (const name of ['SETUID', 'SETGID', 'SETPCAP', ...(credentials === '' ? [] : ['CHOWN'])])
       args.push('--cap-add', `CAP_${name}`)
@@ -41,7 +38,7 @@ export function bwrapCommand(
       '--cap-drop',
       'ALL',
     )
-  // Directories that it makes on its own account are closed to everybody but root.
+  // Parent directories that bwrap creates implicitly are accessible only to root.
   for (const path of ancestorsOf(places)) args.push('--perms', '0755', '--dir', path)
   // bwrap's /dev has the usual devices and links, and pseudo-terminals that only this sandbox can access.
   args.push('--proc', '/proc', '--dev', '/dev', '--perms', '1777', '--tmpfs', '/dev/shm')
@@ -75,7 +72,7 @@ export function bwrapCommand(
   }
 }
 
-/** Goes on with its arguments. */
+/** Command prefix that writes the credentials and then executes the remaining arguments. */
 const TAKE_CREDENTIALS = [
   '/bin/sh',
   '-c',
@@ -83,7 +80,7 @@ const TAKE_CREDENTIALS = [
   'sh',
 ] as const
 
-/** The directories that hold the places, outermost first. */
+/** Returns the ancestor directories of the mount points, outermost first. */
 function ancestorsOf(places: readonly SandboxMount[]): string[] {
   const paths = new Set<string>()
   for (const { at } of places)

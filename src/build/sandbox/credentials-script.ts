@@ -1,18 +1,18 @@
 /**
- * How the credentials of a build get behind the walls of bubblewrap and unshare: a shell whose working directory
- * is in memory reads from descriptor 3 what it is to write there. Nothing of it is in a file or an argument.
+ * Passes credentials into the bubblewrap and unshare sandboxes. A shell reads a script from descriptor 3 that writes
+ * them to a tmpfs, so they never appear on disk or in arguments.
  */
 import type { BuildSpec } from '../executor/executor-protocol.ts'
 import type { HostLayout } from './sandbox-layout.ts'
 
-/** The mode that their directory has until they are in it. */
+/** Mode of the credentials directory until it has been filled. */
 export const EMPTY_MODE = '0700'
 
-/** The shell command that lets them in; what fails ends the sandbox. `directory` is empty and in memory. */
+/** Returns a shell command that writes the credentials to the empty tmpfs `directory`, or exits the sandbox. */
 export const takeCredentials = (directory: string): string =>
   `( cd ${directory} && exec /bin/sh <&3 ) || { echo 'failed write the credentials' >&3; exit 125; }`
 
-/** What is read there; empty for a build without any. With `owner` the shell is root, and they are for somebody else. */
+/** Returns the script for descriptor 3; empty without credentials. Pass `owner` if the shell runs as root. */
 export function credentialsInput(
   { credentials = [] }: BuildSpec,
   owner: Pick<HostLayout, 'uid' | 'gid'> | undefined,
@@ -21,7 +21,7 @@ export function credentialsInput(
   const names = credentials.map(({ name }) => name).join(' ')
   return [
     'set -e',
-    // Else its arguments would be there for all to see.
+    // An external printf would expose the secrets in the process list.
     'if [ "$(command -v printf)" != printf ]; then echo "this shell has no printf of its own" >&2; exit 1; fi',
     'umask 0377',
     ...credentials.map(({ name, value }) => `printf '${octal(value)}' > ${name}`),
@@ -31,7 +31,7 @@ export function credentialsInput(
   ].join('\n')
 }
 
-/** As printf(1) takes any byte. */
+/** Converts base64 to octal escapes for printf(1). */
 const octal = (base64: string): string =>
   [...Buffer.from(base64, 'base64')]
     .map((byte) => `\\${byte.toString(8).padStart(3, '0')}`)

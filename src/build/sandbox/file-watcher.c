@@ -15,7 +15,7 @@
 #include <sys/inotify.h>
 
 #define WATCH_EVENTS (IN_MODIFY | IN_ATTRIB | IN_CREATE | IN_DELETE | IN_MOVE | IN_DELETE_SELF | IN_MOVE_SELF | IN_DONT_FOLLOW)
-/* Python writes these at the first import of a module, and checks them against their sources. */
+/* Ignored by scans: Python writes bytecode there on first import, and validates it against the sources. */
 #define DERIVED_DIRECTORY "__pycache__"
 
 static struct {
@@ -95,13 +95,16 @@ static int is_skipped(const char *path)
 	return 0;
 }
 
-/* `path` has room for PATH_BYTES_MAX bytes and ends with `name`. `above` is the directory `parent`, or NULL for a root. */
+/*
+ * Scans a file or tree. `path` is a PATH_BYTES_MAX buffer that ends with `name`. `above` is the stat of `parent`, or
+ * NULL for a root.
+ */
 static void scan_entry(int parent, const char *name, char *path, const struct stat *above, int on_remote)
 {
 	struct stat stat;
 	if (is_skipped(path) || fstatat(parent, name, &stat, AT_SYMLINK_NOFOLLOW) < 0) return;
 	if (above == NULL || above->st_dev != stat.st_dev) on_remote = !S_ISLNK(stat.st_mode) && is_remote(path);
-	/* The watch comes first, so that no change falls between the two. */
+	/* Stat again after adding the watch, so that no change is missed. */
 	if (above == NULL || S_ISDIR(stat.st_mode)) {
 		add_watch(path, on_remote);
 		if (fstatat(parent, name, &stat, AT_SYMLINK_NOFOLLOW) < 0) return;
@@ -163,7 +166,7 @@ static void scan_all(void)
 	printf("scanned %016llx%016llx %lld %ld\n", (unsigned long long)watcher.scan.sum[0], (unsigned long long)watcher.scan.sum[1], watcher.scan.newest_ms, watcher.scan.unwatched);
 }
 
-/* The other half of the user's watches is left to editors and other programs. */
+/* Returns half of the user's inotify watch limit, leaving the rest to editors and other programs. */
 static long watches_allowed(void)
 {
 	long most = 8192;

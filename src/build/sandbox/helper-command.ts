@@ -1,6 +1,6 @@
 /**
- * How our own program (mesh-sandbox.c) is started: without arguments, for what it is to do it reads from
- * descriptor 3, as words that end in NUL. A build behind it cannot see them.
+ * Builds the command for the sandbox helper (mesh-sandbox.c). It reads its specification from descriptor 3 as
+ * NUL-terminated words, which unlike arguments the build cannot see.
  */
 import { basename, join } from 'node:path'
 import type { BuildSpec, ImageRoot } from '../executor/executor-protocol.ts'
@@ -27,7 +27,7 @@ export function helperCommand(
   return { command: program, args: [], input: words.join('\0'), files: [] }
 }
 
-/** What the program is told of the build and its walls. */
+/** Encodes a build and its sandbox as the words of the helper's specification. */
 export function helperWords(
   layout: HostLayout,
   spec: BuildSpec,
@@ -70,7 +70,7 @@ export function placeWords(places: readonly SandboxMount[]): string[] {
   return words
 }
 
-/** Builders of Nix and Guix are called by the last part of their path alone. */
+/** Returns the build's argv. Nix and Guix builders get only their base name as argv[0]. */
 function namedArguments({ argv, store }: BuildSpec): readonly string[] {
   const [program = '', ...args] = argv
   return store === undefined ? argv : [basename(program), ...args]

@@ -1,8 +1,8 @@
-/** The sandbox helper as a program in C. */
+/** The C sources of the sandbox helper, and the lookup of its binary. */
 import { join } from 'node:path'
 import { findProgram, type CProgram } from '../../install/c-program.ts'
 
-/** The parts of the helper that the init of virtual machines has too. */
+/** Source files that the helper shares with the init program of VMs. */
 export const COMMON_SOURCES = [
   'report.c',
   'spec.c',
@@ -29,5 +29,5 @@ export const HELPER: CProgram = {
   ],
 }
 
-/** The program of this machine: from the package, or from `directory`, where it is compiled if need be. */
+/** Returns the helper's path: the packaged binary, or one that is compiled into `directory` if needed. */
 export const helperProgram = (directory: string): Promise<string> => findProgram(HELPER, directory)

@@ -1,19 +1,17 @@
 /*
- * The system calls that a sealed build cannot make, part of mesh-sandbox.c.
+ * The seccomp filter of hermetic builds; part of mesh-sandbox.c.
  *
- * Two kinds: those that no build needs and by which kernels are attacked or the host is asked for more than
- * the namespaces show (keys, bpf, io_uring, modules, mounts, odd sockets), and those by which a build could
- * leave something in its outputs that no tree holds (set-user-id bits, extended attributes). What programs
- * do without where a kernel lacks it is answered with ENOSYS or ENOTSUP, the rest with EPERM. Tracing one's
- * own processes is allowed: debuggers are part of tests.
+ * It blocks calls that no build needs and that expose the kernel or the host (keys, bpf, io_uring, modules, mounts,
+ * unusual sockets), and calls that create metadata which a tree cannot store (setuid bits, extended attributes). Calls
+ * for which programs have a fallback fail with ENOSYS or ENOTSUP, the rest with EPERM. Tracing one's own processes is
+ * allowed, because tests use debuggers.
  *
- * Written by hand for the kernel's classic BPF: the rules of a call are by its number, so each ABI that the
- * kernel runs has its own section; calls of any other ABI (x32, for one) do not exist. 32-bit x86 programs
- * open sockets by `socketcall`, whose arguments are in memory where no filter sees them: those are held by
- * the network namespace alone.
+ * The filter is classic BPF, with one section per ABI because call numbers differ. Other ABIs, such as x32, get ENOSYS.
+ * 32-bit x86 programs use `socketcall`, whose arguments a filter cannot read, so only the network namespace restricts
+ * their sockets.
  *
- * A section finds the rule of a call by halving. The kernel runs the filter for each number when it takes it, and again
- * for each call whose arguments count, such as `openat`.
+ * Each section is a binary search. The kernel runs the filter for every call number at installation, and again for each
+ * call whose arguments matter, such as `openat`.
  */
 #include <linux/audit.h>
 #include <linux/filter.h>
@@ -22,20 +20,20 @@
 
 #define RULES_MAX 512
 #define JUMP_MAX 255
-#define CALLS_MAX 512 /* above the number of each call that has a rule */
+#define CALLS_MAX 512 /* greater than every call number that has a rule */
 #define SET_ID_BITS 06000u
 #define OPEN_MAKES (0100u | 020000000u) /* O_CREAT and O_TMPFILE, the same in all ABIs below */
-#define TERMINAL_INPUT 0x5412u /* TIOCSTI types into the terminal of whoever started us */
-#define SPECULATION_ALLOWED 4u /* the walls are between processes: no slower memory for the build */
+#define TERMINAL_INPUT 0x5412u /* TIOCSTI injects input into the caller's terminal */
+#define SPECULATION_ALLOWED 4u /* skip mitigations that slow the build: isolation is between processes */
 
-/* Where a rule stands in its filter. */
+/* Index of an instruction in the filter. */
 typedef unsigned short place;
 
 /* Rules can only jump forward, so a filter is written from its last rule to its first. */
 struct filter {
 	struct sock_filter code[RULES_MAX];
 	place first;
-	place allowed, refused; /* the two usual answers, in the section that is being written */
+	place allowed, refused; /* the ALLOW and EPERM returns of the current section */
 };
 
 static place put(struct filter *filter, unsigned short code, uint32_t value)
@@ -50,7 +48,7 @@ static place answer_error(struct filter *filter, unsigned number)
 	return put(filter, BPF_RET | BPF_K, SECCOMP_RET_ERRNO | number);
 }
 
-/* `test` is BPF_JEQ, BPF_JGE or BPF_JSET, and is about the word that was loaded last. */
+/* Emits a conditional jump on the last loaded word. `test` is BPF_JEQ, BPF_JGE or BPF_JSET. */
 static place branch(struct filter *filter, unsigned short test, uint32_t value, place yes, place no)
 {
 	place at = put(filter, BPF_JMP | test | BPF_K, value);
@@ -60,13 +58,13 @@ static place branch(struct filter *filter, unsigned short test, uint32_t value, 
 	return at;
 }
 
-/* Loads a word for the rule that was put last. */
+/* Emits a load, which runs just before the most recently emitted instruction. */
 static place load(struct filter *filter, size_t offset)
 {
 	return put(filter, BPF_LD | BPF_W | BPF_ABS, (uint32_t)offset);
 }
 
-/* All ABIs below put the low half of an argument first. */
+/* Loads the low 32 bits of an argument. All supported ABIs are little-endian. */
 static place load_argument(struct filter *filter, int argument)
 {
 	return load(filter, offsetof(struct seccomp_data, args) + (size_t)argument * sizeof(uint64_t));
@@ -83,30 +81,27 @@ static place check_mode(struct filter *filter, int argument)
 	return check_argument(filter, argument, BPF_JSET, SET_ID_BITS, filter->refused, filter->allowed);
 }
 
-/* The mode counts only where the call makes a file. */
+/* Checks the mode of an open call, but only if it creates a file. */
 static place check_open(struct filter *filter, int flags)
 {
 	place mode = check_mode(filter, flags + 1);
 	return check_argument(filter, flags, BPF_JSET, OPEN_MAKES, mode, filter->allowed);
 }
 
-/* Goes on at `next` for the build's own id, and for -1, which changes nothing. */
+/* Continues at `next` if the argument is the build's own ID or -1 (no change); otherwise refuses. */
 static place check_id(struct filter *filter, int argument, uint32_t own, place next)
 {
 	place other = branch(filter, BPF_JEQ, own, next, filter->refused);
 	return check_argument(filter, argument, BPF_JEQ, ~0u, next, other);
 }
 
-/*
- * Owners that the namespace does not know are an invalid argument to the kernel; fakeroot and others expect what any
- * unprivileged user hears.
- */
+/* Refuses chown to other IDs with EPERM, as fakeroot expects. The kernel would return EINVAL for unmapped IDs. */
 static place check_owners(struct filter *filter, int argument, gid_t gid)
 {
 	return check_id(filter, argument, INNER_ID, check_id(filter, argument + 1, gid, filter->allowed));
 }
 
-/* Unix, IPv4 and IPv6, and of netlink what lists the interfaces. */
+/* Allows only Unix, IPv4 and IPv6 sockets, and NETLINK_ROUTE for listing interfaces. */
 static place check_socket(struct filter *filter)
 {
 	place netlink = check_argument(filter, 2, BPF_JEQ, 0, filter->allowed, answer_error(filter, EPROTONOSUPPORT));
@@ -116,7 +111,7 @@ static place check_socket(struct filter *filter)
 	return check_argument(filter, 0, BPF_JEQ, AF_UNIX, filter->allowed, next);
 }
 
-/* What one ABI calls its calls; -1 for one that it lacks. */
+/* The system call numbers of one ABI; -1 for a call that it lacks. */
 struct abi {
 	uint32_t name;
 	const short *forbidden, *absent, *attributes;
@@ -134,7 +129,7 @@ static void set_calls(place *calls, const short *list, place rule)
 	for (; *list >= 0; list++) calls[*list] = rule;
 }
 
-/* Finds the rule of a call by halving. Each of `starts` is the first of the neighbouring calls that share a rule. */
+/* Emits a binary search by call number. `starts` has the first call of each range that shares a rule. */
 static place search(struct filter *filter, const place *calls, const unsigned short *starts, int count)
 {
 	if (count == 1) return calls[starts[0]];
@@ -144,7 +139,7 @@ static place search(struct filter *filter, const place *calls, const unsigned sh
 	return branch(filter, BPF_JGE, starts[half], above, below);
 }
 
-/* The section of one ABI. */
+/* Emits the filter section for one ABI. */
 static place check_abi(struct filter *filter, const struct abi *abi, gid_t gid)
 {
 	filter->allowed = put(filter, BPF_RET | BPF_K, SECCOMP_RET_ALLOW);
@@ -225,7 +220,7 @@ static const struct abi ABIS[] = {
 #define NO_ABIS
 #endif
 
-/* For ever, here and after any exec. Needs no_new_privs. A kernel without filters goes without: the trial tells. */
+/* Installs the filter permanently; needs no_new_privs. Does nothing without seccomp, which the probe detects. */
 static void apply_filter(gid_t gid)
 {
 #ifndef NO_ABIS

@@ -1,5 +1,5 @@
 /*
- * mesh-sandbox: sets up the walls around one sealed build, runs it, and reports how it ended.
+ * mesh-sandbox: sets up the sandbox of one hermetic build, runs it, and reports how it ended.
  *
  * Its executor writes a specification to descriptor 3 (a socket) and reads the report from it. The
  * specification is a list of NUL-terminated strings, a key and its values each time:
@@ -11,19 +11,19 @@
  *   layer DIR             a directory to see as the root, the uppermost first (else the root is empty)
  *   changes DIR           with layers: an empty directory for what the build changes in them
  *   in-memory             instead of `changes`: they go to the tmpfs at `root`, which also gets `work`, `home` and `tmp`
- *   overlay DIR           /build/out shows this directory, and what the build changes there goes to
- *   upper DIR             this one, for which overlayfs needs
- *   scratch DIR           an empty directory on the same file system
- *   terminal              a person sits at it: it stays in their session, and ^C is for what runs in it
- *   linux32               tell the build that the kernel has 32 bits
- *   fixed-addresses       no random addresses, where the machine lets the build do without
- *   emulator PROGRAM      a static interpreter of the host's, with
- *   binary FORMAT         what it interprets: `offset:magic:mask` as binfmt_misc takes it, and
- *   flags FLAGS           how it is called, as binfmt_misc takes them
+ *   overlay DIR           lower directory of an overlay at /build/out
+ *   upper DIR             that overlay's upper directory
+ *   scratch DIR           that overlay's work directory: empty, on the file system of `upper`
+ *   terminal              interactive: stay in the user's session, and deliver ^C to the build
+ *   linux32               use the 32-bit personality
+ *   fixed-addresses       disable address randomization, if permitted
+ *   emulator PROGRAM      a static emulator on the host
+ *   binary FORMAT         the emulator's binfmt_misc pattern, `offset:magic:mask`
+ *   flags FLAGS           the emulator's binfmt_misc flags
  *   cwd PATH
- *   program PATH          what is run, where that is not the first argument
- *   host NAME             what the build takes its machine for, instead of `mesh`
- *   group-id N            its group inside of its user namespace, instead of 1000
+ *   program PATH          the executable, if it is not the first argument
+ *   host NAME             the host name, instead of `mesh`
+ *   group-id N            the group ID in the user namespace, instead of 1000
  *   jobserver PATH        a FIFO in the new root, to be open in the build at JOBSERVER_FDS
  *   dir HOST PATH         read-only directory        file HOST PATH   read-only file
  *   copy HOST PATH        a copy of that file, which the build may change
@@ -33,9 +33,9 @@
  *   link TARGET PATH      symbolic link (made after all mounts, so that no mount goes through one)
  *   credential NAME=HEX   bytes that the build, and nobody else, can read at /build/credentials/NAME
  *   arg STRING, env NAME=VALUE
- *   group DIR             a control group for all of its processes (of builds that the spawner starts, see spawner.c)
- *   shared                all builds with this word have the same places before it, and after it only mounts and links at /tmp and below /build
- *   plain                 no walls: of the words above only cwd, jobserver, arg, env and group
+ *   group DIR             a cgroup to join (only for builds that spawner.c starts)
+ *   shared                ends the mounts of the shared root; later ones must be at /tmp or below /build
+ *   plain                 no sandbox: only cwd, jobserver, arg, env and group apply
  *   end
  *
  * The report is lines: `failed STEP`, `builder MESSAGE` (could not be executed), `exited CODE`,
@@ -43,12 +43,12 @@
  * with a namespace (spare-namespaces.c).
  *
  * Three processes: the monitor (host's pid namespace) waits and reports usage; the init is process 1 of
- * the build's pid namespace, makes the mounts, gives up all rights, and reaps; the build. When the
+ * the build's pid namespace, makes the mounts, drops privileges, and reaps; the build. When the
  * executor dies the kernel kills the monitor, then the init, and with it everything in the namespace.
  * Most builds of a daemon that is root have no monitor of their own: the spawner starts their init.
  *
  * As root, all namespaces but the user namespace belong to the host's root, so the build owns none of
- * its walls. Otherwise they belong to the build's user namespace, in which it has no capability.
+ * them. Otherwise they belong to the build's user namespace, in which it has no capability.
  *
  * Needs Linux 5.12 (mount_setattr) for its recursive read-only mounts.
  */
@@ -119,7 +119,7 @@ struct attributes {
 #include "new-root.c"
 #include "build-start.c"
 
-/* ---- rights ---- */
+/* ---- privileges ---- */
 
 static void enter_user_namespace(unsigned inner_uid, unsigned inner_gid, uid_t uid, gid_t gid, int flags)
 {
@@ -133,8 +133,8 @@ static void enter_user_namespace(unsigned inner_uid, unsigned inner_gid, uid_t u
 }
 
 /*
- * Lets the kernel run the build's foreign programs by the emulator: for this user namespace alone, with a
- * file that is opened now, so that the build does not see it (Linux 6.7).
+ * Registers the emulator with binfmt_misc for this user namespace only (Linux 6.7). It is passed as an open descriptor,
+ * so the build does not see the file.
  */
 static void register_emulator(const struct spec *spec, int emulator)
 {
@@ -144,14 +144,14 @@ static void register_emulator(const struct spec *spec, int emulator)
 	check(mount("binfmt_misc", "/proc/sys/fs/binfmt_misc", "binfmt_misc", MS_NOSUID | MS_NODEV | MS_NOEXEC, NULL),
 		"mount binfmt_misc in a user namespace (needs Linux 6.7)");
 	write_file("/proc/sys/fs/binfmt_misc/register", line);
-	struct attributes attributes = {.set = ATTR_RDONLY}; /* its files are those of whom the build is outside */
+	struct attributes attributes = {.set = ATTR_RDONLY}; /* the build's host user owns these files */
 	check(syscall(NR_MOUNT_SETATTR, AT_FDCWD, "/proc/sys/fs/binfmt_misc", 0u, &attributes, sizeof attributes), "make binfmt_misc read-only");
 	close(emulator);
 }
 
 #include "mesh-filter.c"
 
-/* Gives up all capabilities for ever, here and after any exec. */
+/* Drops all capabilities permanently, also across exec. */
 static void drop_rights(gid_t gid)
 {
 	/* A new user namespace would be a new set of capabilities, and much more of the kernel to attack. */
@@ -168,7 +168,7 @@ static void drop_rights(gid_t gid)
 
 /* ---- the three processes ---- */
 
-/* Returns when no other process of the namespace is alive. `lifeline` can be read once the parent is dead. */
+/* Runs as PID 1 until all other processes have exited. `lifeline` becomes readable when the parent dies. */
 static void run_init(const struct spec *spec, int as_root, int lifeline)
 {
 	int emulator = -1;
@@ -180,12 +180,12 @@ static void run_init(const struct spec *spec, int as_root, int lifeline)
 		check(setgroups(spec->device_gid != 0, &spec->device_gid), "setgroups");
 		check(setresgid(spec->gid, spec->gid, spec->gid), "setresgid %u", spec->gid);
 		check(setresuid(spec->uid, spec->uid, spec->uid), "setresuid %u", spec->uid);
-		check(prctl(PR_SET_DUMPABLE, 1, 0, 0, 0), "set dumpable"); /* else /proc/self is not ours */
+		check(prctl(PR_SET_DUMPABLE, 1, 0, 0, 0), "set dumpable"); /* otherwise root owns /proc/self */
 	}
 	uid_t uid = as_root ? spec->uid : 0; /* main() made this process root of its own user namespace */
 	gid_t gid = as_root ? spec->gid : 0;
 	if (emulator >= 0) {
-		/* Root of a namespace of its own makes it known there; the build is in one below, which inherits it. */
+		/* Register the emulator as root of an intermediate namespace. The build's nested namespace inherits it. */
 		enter_user_namespace(0, 0, uid, gid, CLONE_NEWNS);
 		register_emulator(spec, emulator);
 		uid = gid = 0;
@@ -194,7 +194,7 @@ static void run_init(const struct spec *spec, int as_root, int lifeline)
 	enter_user_namespace(INNER_ID, inner_gid, uid, gid, 0);
 	drop_rights(inner_gid);
 	check(prctl(PR_SET_DUMPABLE, 0, 0, 0, 0), "set not dumpable"); /* the build may not trace its init */
-	/* A change of rights clears the parent-death signal, so it comes last; the descriptors tell of an earlier death. */
+	/* Changing credentials clears the parent-death signal, so set it last. The poll detects an earlier death. */
 	check(prctl(PR_SET_PDEATHSIG, SIGKILL, 0, 0, 0), "set the parent-death signal");
 	struct pollfd parent[] = {{.fd = lifeline, .events = POLLIN}, {.fd = STATUS_FD}};
 	if (poll(parent, 2, 0) != 0) _exit(125);
@@ -234,16 +234,16 @@ static void run_monitor(const struct spec *spec, int as_root)
 #include "spare-namespaces.c"
 #include "sweeper.c"
 
-/* Runs the build behind its walls, and waits for it. */
+/* Runs the build in its sandbox, and waits for it. */
 static int wall_in(struct spec *spec)
 {
-	/* The session keyring of whoever started the daemon is none of the build's business. */
+	/* Hide the daemon's session keyring from the build. */
 	if (syscall(SYS_keyctl, 1 /* join a session keyring */, NULL) < 0 && errno != ENOSYS) fail_errno("leave the session keyring (a container needs seccomp=unconfined)");
 
 	int as_root = spec->uid != geteuid();
 	if (spec->shared_size > 0 && !take_places(spec)) spec->shared_size = 0;
 	int namespaces = (spec->shared_size > 0 ? 0 : CLONE_NEWNS) | CLONE_NEWIPC | CLONE_NEWUTS | (spec->is_init ? 0 : CLONE_NEWPID) | (spec->network || spec->has_network ? 0 : CLONE_NEWNET);
-	/* While our children's ids are those of /proc. */
+	/* This must precede the new PID namespace, while child PIDs still match /proc. */
 	if (as_root && spec->layer_count > 0) spec->id_map = open_id_map(spec);
 	if (as_root) check(unshare(namespaces), "unshare namespaces as root (a container needs the capability SYS_ADMIN)");
 	else enter_user_namespace(0, 0, spec->uid, spec->gid, namespaces); /* mounting devpts needs a root user in the namespace */

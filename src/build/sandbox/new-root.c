@@ -1,10 +1,10 @@
-/* The root directory of a build: the places of its specification, in a tmpfs or over layers; part of mesh-sandbox.c. */
+/* Assembles a build's root from the specified mounts, on a tmpfs or over image layers; part of mesh-sandbox.c. */
 
 #define ROOT_OPTIONS "mode=0755,size=64m"
 /* The size is that of /dev/shm, and the memory limit of the build covers both. */
 #define IN_MEMORY_OPTIONS "mode=0755,size=50%"
 
-/* Mounts `tree`, which is closed, upon what is made for it. */
+/* Creates the mount point, attaches `tree` to it, and closes `tree`. */
 static void mount_at(int root, int tree, const char *path, mode_t type)
 {
 	const char *name;
@@ -13,7 +13,7 @@ static void mount_at(int root, int tree, const char *path, mode_t type)
 	close(tree);
 }
 
-/* A copy of the mounts at `host` that is attached nowhere; -1 where the kernel gives none. */
+/* Returns a detached recursive copy of the mount at `host`, or -1. */
 static int clone_tree(const char *host)
 {
 	return (int)syscall(NR_OPEN_TREE, AT_FDCWD, host, TREE_CLONE | TREE_CLOEXEC | TREE_RECURSIVE | TREE_NOFOLLOW);
@@ -25,13 +25,13 @@ static int set_option(int fs, const char *key, const char *value)
 	return syscall(NR_FSCONFIG, fs, value == NULL ? FS_SET_FLAG : FS_SET_STRING, key, value, 0) == 0;
 }
 
-/* A mount of the configured file system that is attached nowhere; -1 on failure. */
+/* Returns a detached mount of the configured file system, or -1. */
 static int create_mount(int fs, unsigned attributes)
 {
 	return syscall(NR_FSCONFIG, fs, FS_CREATE, NULL, NULL, 0) < 0 ? -1 : (int)syscall(NR_FSMOUNT, fs, FS_CLOEXEC, attributes);
 }
 
-/* What a build with a shared root has of the host, in the order of its specification: it cannot reach the host from that root. */
+/* Host mounts that are cloned before a shared root hides the host, in the order of the specification. */
 static struct { int trees[TAKEN_MAX], count, used, proc, overlay; } taken;
 
 static void attach(int root, const char *host, const char *path, mode_t type, uint64_t flags, int is_taken)
@@ -47,7 +47,7 @@ static void attach(int root, const char *host, const char *path, mode_t type, ui
 	mount_at(root, tree, path, type);
 }
 
-/* Of the places from byte `at` on. Those after `shared` were taken before. */
+/* Attaches the mounts listed from offset `at`. The ones after `shared` are already in `taken`. */
 static void place_mounts(const struct spec *spec, size_t at, int root)
 {
 	int is_taken = at > 0;
@@ -88,8 +88,8 @@ static int open_overlay(const struct spec *spec, int as_root)
 }
 
 /*
- * Takes the places after `shared`, and a /proc: the kernel allows a new one only where one is in full view already. Returns 0
- * where that fails. The build then makes its whole root, which may work or says what is wrong.
+ * Clones the mounts listed after `shared`, and creates a /proc, which the kernel allows only while another is fully
+ * visible. Returns 0 on failure; the build then assembles its whole root itself.
  */
 static int take_places(const struct spec *spec)
 {
@@ -133,18 +133,18 @@ static void write_credential(int directory, const char *text, uid_t uid, gid_t g
 	close(fd);
 }
 
-/* In memory, at no path of the host, and gone with the mounts of the build. */
+/* Writes the credentials to a private tmpfs, which has no host path and vanishes with the build's mounts. */
 static void place_credentials(const struct spec *spec, int root, int as_root)
 {
 	int fs = (int)syscall(NR_FSOPEN, "tmpfs", FS_CLOEXEC);
 	check(fs, "open a tmpfs for the credentials");
 	check(syscall(NR_FSCONFIG, fs, FS_SET_STRING, "mode", "0500", 0), "set the mode of the credentials");
-	syscall(NR_FSCONFIG, fs, FS_SET_FLAG, "noswap", NULL, 0); /* where it can be had: as root, from Linux 6.4 on */
+	syscall(NR_FSCONFIG, fs, FS_SET_FLAG, "noswap", NULL, 0); /* best effort: needs root and Linux 6.4 */
 	check(syscall(NR_FSCONFIG, fs, FS_CREATE, NULL, NULL, 0), "make a tmpfs for the credentials");
 	int tree = (int)syscall(NR_FSMOUNT, fs, FS_CLOEXEC, (unsigned)(ATTR_NOSUID | ATTR_NODEV | ATTR_NOEXEC));
 	check(tree, "mount a tmpfs for the credentials");
 	close(fs);
-	uid_t uid = as_root ? spec->uid : (uid_t)-1; /* else what is ours is the build's */
+	uid_t uid = as_root ? spec->uid : (uid_t)-1; /* without root, the build runs as our user */
 	gid_t gid = as_root ? spec->gid : (gid_t)-1;
 	for (int i = 0; i < spec->credential_count; i++) write_credential(tree, spec->credentials[i], uid, gid);
 	check(fchownat(tree, "", uid, gid, AT_EMPTY_PATH), "chown the credentials");
@@ -153,10 +153,7 @@ static void place_credentials(const struct spec *spec, int root, int as_root)
 	mount_at(root, tree, "/build/credentials", S_IFDIR);
 }
 
-/*
- * A user namespace in which the files of whom we are belong to the build: as root, layers are seen through
- * it, for their files are root's, and the build is somebody else.
- */
+/* Opens a user namespace that maps our IDs to the build's, for ID-mapped mounts of root-owned layers. */
 static int open_id_map(const struct spec *spec)
 {
 	int go[2];
@@ -187,10 +184,7 @@ static int open_id_map(const struct spec *spec)
 	return fd;
 }
 
-/*
- * Puts the layers on top of each other at `merged` below the working directory. What the build changes goes
- * to `changes` and nowhere else; all that is in a layer is the build's own.
- */
+/* Mounts the layers as an overlay at `./merged`. The build owns all their files, and its writes go to `changes`. */
 static void mount_layers(const struct spec *spec)
 {
 	char options[256] = "lowerdir=";
@@ -262,7 +256,7 @@ static void leave_host(void)
 	check(chdir("/"), "chdir /");
 }
 
-/* Makes all of a root that builds can share, and enters it. It is read-only from then on. */
+/* Creates and enters the read-only root that builds can share. */
 static void make_shared_root(const struct spec *spec)
 {
 	begin_root(spec, 1);
@@ -275,7 +269,7 @@ static void make_shared_root(const struct spec *spec)
 	make_read_only("/");
 }
 
-/* A build with a shared root is in its copy of that already. */
+/* Completes the build's root. With a shared root, the process is already inside its own copy. */
 static void make_root(const struct spec *spec, int as_root)
 {
 	int is_shared = spec->shared_size > 0;
@@ -300,6 +294,6 @@ static void make_root(const struct spec *spec, int as_root)
 		fail_errno("mount /dev/pts");
 	place_links(spec, spec->shared_size, root);
 	if (!is_shared) leave_host();
-	if (spec->layer_count > 0) return; /* what is written there goes with the build */
+	if (spec->layer_count > 0) return; /* an image stays writable; its changes are discarded */
 	make_read_only(is_shared ? "/build" : "/");
 }

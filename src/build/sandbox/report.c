@@ -1,4 +1,4 @@
-/* The lines that a program reports at descriptor 3, and its end at an error; part of mesh-sandbox.c and of the programs in ../vm. */
+/* Status reports on descriptor 3, and fatal error handling; part of mesh-sandbox.c and of the programs in ../vm. */
 
 #define STATUS_FD 3
 
@@ -9,7 +9,7 @@ static void report(const char *kind, const char *format, va_list values)
 	int more = vsnprintf(text + used, sizeof text - (size_t)used - 1, format, values);
 	size_t length = strnlen(text, (size_t)(used + (more < 0 ? 0 : more)));
 	if (length > sizeof text - 2) length = sizeof text - 2;
-	for (size_t i = 0; i < length; i++) /* one line, whatever is in a path */
+	for (size_t i = 0; i < length; i++) /* keep it on one line, even for odd paths */
 		if ((unsigned char)text[i] < ' ') text[i] = '?';
 	text[length++] = '\n';
 	for (size_t sent = 0; sent < length;) {

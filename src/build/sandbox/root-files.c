@@ -1,15 +1,18 @@
-/* Makes the files, directories and links in the root of a build, and follows no link of an image; part of mesh-sandbox.c and of ../vm/mesh-init.c. */
+/*
+ * Creates files, directories and links in a build's root, never following the image's symlinks; part of mesh-sandbox.c
+ * and of ../vm/mesh-init.c.
+ */
 
-/* The owner of what is made in the root; in an image that is the build. Without one, whoever makes it. */
+/* Owner of the files created in the root: the build's user in an image, otherwise -1 (unchanged). */
 static uid_t root_uid = (uid_t)-1;
 static gid_t root_gid = (gid_t)-1;
 
-/* What open_parent() has opened last. */
+/* The directory that open_parent() opened last. */
 static int last_fd = -1;
 
 /*
- * Opens the directory that holds `path` below `root`, making what is missing; `*name` becomes the last
- * segment. Follows no link. Keeps the last one open: sorted inputs mostly share theirs.
+ * Opens the parent of `path` under `root`, creating it without following symlinks, and sets `*name` to the last
+ * segment. Caches the descriptor, because sorted inputs mostly share a parent.
  */
 static int open_parent(int root, const char *path, const char **name)
 {
@@ -35,7 +38,7 @@ static int open_parent(int root, const char *path, const char **name)
 	return last_fd = at;
 }
 
-/* A layer may have anything where something is to be mounted: what is of another kind makes room. */
+/* Returns 1 if the existing entry can serve as `type`. Otherwise removes it, if any, and returns 0. */
 static int make_room(int parent, const char *name, const char *path, mode_t type)
 {
 	struct stat stat;
@@ -50,7 +53,7 @@ static int make_room(int parent, const char *name, const char *path, mode_t type
 	return 0;
 }
 
-/* Returns the directory that holds it, as open_parent() does. */
+/* Creates a mount point, and returns its parent directory as open_parent() does. */
 static int make_mount_point(int root, const char *path, mode_t type, const char **name)
 {
 	int parent = open_parent(root, path, name);
@@ -65,7 +68,7 @@ static int make_mount_point(int root, const char *path, mode_t type, const char 
 	return parent;
 }
 
-/* No mount: a file that is mounted upon can be neither replaced nor removed. */
+/* Copies a host file into the root. Unlike a bind mount, the copy can be replaced or removed. */
 static void copy_file(int root, const char *host, const char *path, int is_default)
 {
 	const char *name;
@@ -88,7 +91,7 @@ static void copy_file(int root, const char *host, const char *path, int is_defau
 
 struct place { const char *kind, *host, *path; };
 
-/* Reads the next place of the words from byte `*at` on. Returns 0 at `shared` where that counts, and at the end. */
+/* Reads the next mount of the specification from offset `*at`. Returns 0 at the end, or where a shared root ends. */
 static int next_place(const struct spec *spec, size_t *at, struct place *place)
 {
 	for (;;) {
@@ -132,7 +135,7 @@ static int open_root(void)
 	return root;
 }
 
-/* No descriptor of it stays open: one would lead into the namespace in which it was opened. */
+/* Closes all descriptors of the root, which would give access to the namespace in which they were opened. */
 static void close_root(int root)
 {
 	close(root);

@@ -1,6 +1,6 @@
 /**
- * The last steps behind the walls of bubblewrap and unshare: all rights are given up, and a shell script on
- * descriptor 4 runs the build and reports in the same lines as the helper does.
+ * The last steps inside the bubblewrap and unshare sandboxes: privileges are dropped, and a shell script on descriptor
+ * 4 runs the build and reports in the helper's format.
  */
 import { groupsOption } from '../host/device-group.ts'
 import { quote } from '../../base/quote.ts'
@@ -9,7 +9,7 @@ import { SCRIPT_DESCRIPTORS } from '../jobserver/build-jobs.ts'
 import { INNER_ID, type HostLayout } from './sandbox-layout.ts'
 import { BUILD_PATH } from '../../wire/jobs/action.ts'
 
-/** The command that gives up all rights and goes on with the script on descriptor 4. */
+/** Returns the command that drops all privileges and runs the script on descriptor 4. */
 export function sealArgs(layout: HostLayout, { devices }: BuildSpec, asRoot: boolean): string[] {
   const identity = [
     'setpriv',
@@ -52,7 +52,7 @@ export function sealArgs(layout: HostLayout, { devices }: BuildSpec, asRoot: boo
   ]
 }
 
-/** Looks the builder up, runs it with exactly the environment of the specification, and reports. */
+/** Returns a script that finds the builder, runs it with exactly the spec's environment, and reports its exit. */
 export function runScript(spec: BuildSpec, inherited: string | undefined): string {
   const [builder = '', ...args] = spec.argv
   const path = spec.env['PATH'] ?? BUILD_PATH

@@ -1,9 +1,8 @@
 /**
- * The command line of each sandbox method for one build, and the report that it writes to descriptor 3.
+ * The command line of each sandbox method, and the parser of the report that it writes to descriptor 3.
  *
- * The helper is our own program (sandbox/mesh-sandbox.c). bubblewrap and unshare make do with what a
- * distribution has: shell scripts on descriptor 4 run the build and report in the same lines. They are
- * weaker in what they can tell: a build killed by signal N ends as exit 128+N, and the usage lacks memory.
+ * The helper is our own program (sandbox/mesh-sandbox.c). With bubblewrap and unshare, a shell script runs the build
+ * and reports in the same format, but less precisely: signal N appears as exit code 128+N, and memory use is missing.
  */
 import { constants } from 'node:os'
 import { quote } from '../../base/quote.ts'
@@ -15,7 +14,7 @@ import { helperCommand } from './helper-command.ts'
 import type { SandboxCommand } from './started-sandbox.ts'
 import { unshareCommand } from './unshare-command.ts'
 
-/** `sandbox.method` is not `none`. */
+/** Returns the command that runs the build in the chosen sandbox. Throws if the method is `none`. */
 export function sandboxCommand(
   sandbox: SandboxChoice,
   layout: HostLayout,
@@ -38,7 +37,7 @@ export function sandboxCommand(
   }
 }
 
-/** For a person at a terminal, whose process `parentPid` starts it. The sandbox is the helper. */
+/** Returns the helper's command for an interactive shell, to be started by the process `parentPid`. */
 export function shellCommand(
   sandbox: SandboxChoice,
   layout: HostLayout,
@@ -51,16 +50,16 @@ export function shellCommand(
   return { program: command, input }
 }
 
-/** A script that does what the builder was started with. */
+/** Returns a script that runs the builder's command line. */
 export function shellScript(argv: readonly string[]): string {
   return `exec ${argv.map(quote).join(' ')}\n`
 }
 
-/** What the report on descriptor 3 says. */
+/** The parsed report of a sandbox. */
 export interface SandboxReport {
-  /** Undefined when the sandbox ended without a word. */
+  /** Undefined if the sandbox exited without reporting a result. */
   readonly end: BuildEnd | undefined
-  /** The build itself had begun. */
+  /** Whether the builder was started. */
   readonly begun: boolean
   readonly cpuMs: number
   readonly maxRssBytes: number

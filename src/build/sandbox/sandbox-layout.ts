@@ -23,12 +23,9 @@ import { settingsOfTools } from '../host/settings-of-tools.ts'
 import { shellFor } from './store-shell.ts'
 import { systemProfile } from '../../io/fs/tool-path.ts'
 
-/** In the order in which they are made, links last: then no mount can go through a link. */
+/** A mount or symlink in the sandbox. Lists have links last, so that no mount can follow a link. */
 export interface SandboxMount {
-  /**
-   * `copy` is a small file, which a build in an image may change. `default` is the same, unless the image has something
-   * there.
-   */
+  /** `copy` copies a small file, which a build in an image may change. `default` copies only if the image lacks it. */
   readonly kind: 'dir' | 'file' | 'copy' | 'default' | 'rw' | 'dev' | 'link'
   /** Path on the host; for a link its target. */
   readonly from: string
@@ -36,7 +33,7 @@ export interface SandboxMount {
   readonly at: string
 }
 
-/** The host's half of the layout, found out once. */
+/** The parts of the sandbox layout that depend only on the host, detected once. */
 export interface HostLayout {
   /** An empty directory to mount the new root on. */
   readonly root: string
@@ -44,18 +41,18 @@ export interface HostLayout {
   /** Files in /etc of the sandbox, most of them generated. */
   readonly etc: readonly SandboxMount[]
   readonly devices: readonly SandboxMount[]
-  /** The same for builds of Nix and Guix. */
+  /** Files in /etc for Nix and Guix builds. */
   readonly storeEtc: Readonly<Record<StoreDirectory, readonly SandboxMount[]>>
-  /** What only a build with network sees. */
+  /** Extra mounts for builds with network access. */
   readonly network: readonly SandboxMount[]
-  /** Who builds are outside of their user namespace: an unprivileged identity of its own when we are root. */
+  /** The host user of builds: a dedicated unprivileged one if the daemon is root. */
   readonly uid: number
   readonly gid: number
 }
 
 /** The identity of builds in their sandbox. */
 export const INNER_ID = 1000
-/** Identities for builds of a daemon that is root, best first: one that nothing else uses, and `nobody`. */
+/** Candidate host IDs for builds when the daemon is root, best first: an otherwise unused ID, then `nobody`. */
 const OUTER_IDS = [0x35000000, 65534] as const
 
 /** The groups of builds of Nix and Guix in their sandbox. */
@@ -75,7 +72,7 @@ const TOOLS = [
   '/etc/alternatives',
   '/etc/ld.so.cache',
 ]
-/** A file of this size is copied in less time than it is mounted. */
+/** Files up to this size are faster to copy than to mount. */
 const COPIED_BYTES_MAX = 64 * 1024
 const DEVICES = ['null', 'zero', 'full', 'random', 'urandom']
 /** Files with the names of ports and protocols, which programs look up for loopback connections as well. */
@@ -109,16 +106,16 @@ const STORE_ETC: Readonly<Record<StoreDirectory, Readonly<Record<string, string>
     hosts: STORE_HOSTS,
   },
 }
-/** The directory in which a build is told things while it runs. Without a jobserver it is that of the attempt. */
+/** Name of the directory with a build's jobs file and jobserver. Without a jobserver it is in the attempt directory. */
 export const CONTROL = 'control'
 /** Directories of an attempt that its build may write. */
 export const WRITABLE = ['work', 'out', 'home', 'tmp'] as const
-/** Directory of an attempt for what its build changes in its image. */
+/** Subdirectory of an attempt that receives the build's writes to its image. */
 export const CHANGES = 'changes'
 /** Directory of an attempt that overlayfs needs for `BuildSpec.overlay`. */
 export const OVERLAY_SCRATCH = 'overlay'
 
-/** Looks at the host and writes the made-up files of /etc below `directory`. */
+/** Inspects the host, and writes the generated /etc files under `directory`. */
 export function readHostLayout(directory: string): HostLayout {
   const root = join(directory, 'root')
   mkdirSync(root, { recursive: true })
@@ -168,12 +165,12 @@ function writeEtc(
   })
 }
 
-/** Every place of one build, in order. `control` is its control directory, where that is not in its attempt. */
+/** Returns all mounts of a build, in order. `control` overrides the path of its control directory. */
 export function placesOf(layout: HostLayout, spec: BuildSpec, control?: string): SandboxMount[] {
   return linksLast([...commonPlacesOf(layout, spec), ...ownPlacesOf(layout, spec, control)])
 }
 
-/** The places that a build has in common with others of its kind, in order. */
+/** Returns the mounts that a build shares with other builds of its kind, in order. */
 export function commonPlacesOf(layout: HostLayout, spec: BuildSpec): SandboxMount[] {
   const places: SandboxMount[] = []
   if (spec.store !== undefined) {
@@ -237,18 +234,18 @@ function writablePlaces(
     : [place('tmp', '/tmp'), place('work', cwd), place('out', store.directory)]
 }
 
-/** An image has its own; the build may write in it. */
+/** Links /var/tmp to /tmp. Not used in images, which have their own writable /var/tmp. */
 const VAR_TMP: SandboxMount = { kind: 'link', from: '/tmp', at: '/var/tmp' }
 
 const deviceAt = (path: string): SandboxMount => ({ kind: 'dev', from: path, at: path })
 
-/** Names of hosts are those of the sandbox; of users and groups an image may have its own. */
+/** Adapts an /etc file for an image: /etc/hosts is always replaced, but the image's other files take precedence. */
 const besideImage = (place: SandboxMount): SandboxMount => ({
   ...place,
   kind: place.at === '/etc/hosts' ? 'copy' : 'default',
 })
 
-/** NixOS and Guix System have all programs in a store; builds find those of the system where others have theirs. */
+/** Returns the mounts for NixOS and Guix System: the store, and the system profile at /usr and /bin. */
 function profilePlaces(profile: string): SandboxMount[] {
   const stores: SandboxMount[] = []
   for (const path of STORES) stores.push(...hostPlace(path))
@@ -267,10 +264,7 @@ function hostPlace(path: string): SandboxMount[] {
   return [{ kind: found.isDirectory() ? 'dir' : 'file', from: path, at: path }]
 }
 
-/**
- * The target of a symbolic link in /etc, which is mounted in the place of the link: the link would dangle in the
- * sandbox.
- */
+/** Returns a mount of the resolved `path`, because a symlink from /etc would dangle in the sandbox. */
 function hostTarget(path: string, small: 'copy' | 'file' = 'copy'): SandboxMount[] {
   if (!existsSync(path)) return []
   const from = realpathSync(path)
@@ -279,7 +273,7 @@ function hostTarget(path: string, small: 'copy' | 'file' = 'copy'): SandboxMount
   return [{ kind: found.isDirectory() ? 'dir' : ofFile, from, at: path }]
 }
 
-/** Where this process is root, an identity without rights that the current user namespace knows. */
+/** Returns the host IDs of builds: our own or, as root, an unprivileged ID that is mapped in this user namespace. */
 export function outerIds(): { uid: number; gid: number } {
   const uid = process.geteuid?.() ?? 0
   const gid = process.getegid?.() ?? 0

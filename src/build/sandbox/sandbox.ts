@@ -24,10 +24,7 @@ import { findTool } from '../../io/fs/tool-path.ts'
 
 const TRIAL_MS = 20_000
 const UNFILTERED_EXIT = 6
-/**
- * Exits 0 only where the identity is right, and neither the tools nor the root can be written; with
- * UNFILTERED_EXIT where all that is so and no system call is refused.
- */
+/** Script that checks the build's user and isolation. Exits with UNFILTERED_EXIT if only seccomp is missing. */
 const TRIAL = `[ "$(id -u)" = 1000 ] || exit 2
 if (: > /usr/.mesh) 2>/dev/null || (: > /.mesh) 2>/dev/null; then exit 3; fi
 [ ! -e /root/. ] && [ ! -e /home ] || exit 4
@@ -37,7 +34,7 @@ if chmod 4755 /build/out/out 2>/dev/null; then exit ${UNFILTERED_EXIT}; fi`
 /** Where the sandbox keeps its own files below the data directory. */
 export const sandboxDirectory = (dataDirectory: string): string => join(dataDirectory, 'sandbox')
 
-/** Makes it, for nobody else to look into. */
+/** Creates the sandbox directory, accessible only to this user. */
 export async function prepareDirectory(dataDirectory: string): Promise<string> {
   const directory = sandboxDirectory(dataDirectory)
   await mkdir(directory, { recursive: true, mode: 0o700 })
@@ -51,7 +48,7 @@ export async function removeStale(dataDirectory: string): Promise<void> {
     if (/^(?:pipes|trial|compile|etc)-/.test(name)) await removeTree(join(directory, name))
 }
 
-/** `directory` is that of the sandbox. */
+/** Returns the strongest working sandbox method. `directory` is the sandbox directory. */
 export async function probeSandbox(
   deps: Omit<TrialDeps, 'sandbox'>,
   { directory, forbid }: { readonly directory: string; readonly forbid?: SandboxForbid },
@@ -86,7 +83,7 @@ export async function probeSandbox(
   return { method: 'none', program: '', reasons, imageProblem: 'there is no sandbox' }
 }
 
-/** Enters an image that has one program; undefined where it ran. */
+/** Runs a test program in a minimal image. Returns the error, or undefined on success. */
 async function problemOfImages(deps: TrialDeps, directory: string): Promise<string | undefined> {
   if (deps.sandbox.method !== 'helper') return `the sandbox ${deps.sandbox.method} has no images`
   const kind = ELF_KINDS.get(systemOfKernel())
@@ -129,7 +126,7 @@ function runTrial(
   return new RunningBuild(deps, spec, () => {}).outcome
 }
 
-/** Whether system calls are refused. Throws where the walls do not hold. */
+/** Runs a trial build, and returns whether the seccomp filter is active. Throws if isolation fails. */
 async function tryOut(deps: TrialDeps, directory: string): Promise<boolean> {
   const attempt = await mkdtemp(join(directory, 'trial-'))
   try {

@@ -1,28 +1,27 @@
 /*
- * Namespaces that serve more than one sealed build of a daemon that is root; part of mesh-sandbox.c. The first process
- * of a build hands them to the spawner, which gives them to later builds.
+ * Reuses namespaces across hermetic builds when the daemon is root; part of mesh-sandbox.c. A build's first process
+ * sends them to the spawner, which passes them to later builds.
  *
- * A network namespace takes a tenth of the time of a small build to make and remove, much of it under locks of the whole
- * kernel. It belongs to the host, so a build can do nothing in it but use sockets. That of a build that has sent no packet
- * and left no socket serves the next one.
+ * Creating and removing a network namespace takes 10% of a small build, much of it under global kernel locks. The host
+ * owns it, so a build can only use sockets in it. It is reused if the build sent no packet and left no socket.
  *
- * The tools, devices and files of /etc that most builds see take a fifth of that time. They are put together once, in a
- * read-only root. No build runs in the mount namespace that has it: each gets a copy. The mounts of the host have left that
- * namespace, so no build waits for the kernel to remove them.
+ * Mounting the usual tools, devices and /etc files takes another 20%. They are assembled once, as a read-only root in a
+ * mount namespace of which each build gets a copy. The host's mounts are already detached there, so no build waits for
+ * their removal.
  */
 #include <linux/nsfs.h>
 
-/* The number of network namespaces that are kept; a further one is closed. */
+/* Maximum number of pooled network namespaces; further ones are closed. */
 #define SPARE_NETWORKS_MAX 64
-/* A shared root serves for so long. It does not show a file of the host that is replaced meanwhile. */
+/* Lifetime of a shared root. Host files that are replaced during that time stay stale in it. */
 #define SHARED_ROOT_MS 1000
 
 /* ---- in the first process of a build ---- */
 
-/* The namespace of this process, and the files that tell what happened in it. */
+/* Descriptors of this process's network namespace, and of its traffic and socket statistics. */
 struct network { int namespace, devices, sockets; };
 
-/* To be called while /proc is that of the host. */
+/* Opens the network namespace and its statistics. Call while the host's /proc is still mounted. */
 static struct network watch_network(void)
 {
 	return (struct network){
@@ -32,7 +31,7 @@ static struct network watch_network(void)
 	};
 }
 
-/* Whether the file has the number 0 behind the label. */
+/* Returns true if the number after `label` in the file is 0. */
 static int counts_none(int fd, const char *label)
 {
 	char text[4096];
@@ -45,7 +44,7 @@ static int counts_none(int fd, const char *label)
 
 union one_descriptor { struct cmsghdr head; char bytes[CMSG_SPACE(sizeof(int))]; };
 
-/* Never waits. Where it fails, the namespace ends with this process. */
+/* Sends a namespace over a socket without blocking. On failure the namespace dies with this process. */
 static void offer(int socket, int namespace, char *line)
 {
 	union one_descriptor control = {.head = {.cmsg_len = CMSG_LEN(sizeof(int)), .cmsg_level = SOL_SOCKET, .cmsg_type = SCM_RIGHTS}};
@@ -55,7 +54,7 @@ static void offer(int socket, int namespace, char *line)
 	sendmsg(socket, &message, MSG_NOSIGNAL | MSG_DONTWAIT);
 }
 
-/* To be called when no process of the build is alive. */
+/* Offers the network namespace for reuse if the build did not use it. All its processes must have exited. */
 static void offer_network(struct network network)
 {
 	if (counts_none(network.devices, " lo:") && counts_none(network.sockets, "sockets: used")) offer(STATUS_FD, network.namespace, "network\n");
@@ -66,7 +65,7 @@ static void unshare_mounts(void)
 	check(unshare(CLONE_NEWNS), "unshare namespaces as root (a container needs the capability SYS_ADMIN)");
 }
 
-/* Leaves this process at the top of its own copy of the shared root, which it makes if there is none. */
+/* Enters a private copy of the shared root, creating the shared root first if there is none. */
 static void enter_shared_root(const struct spec *spec)
 {
 	if (!spec->has_root || setns(SHARED_ROOT_FD, CLONE_NEWNS) < 0) {
@@ -82,7 +81,7 @@ static void enter_shared_root(const struct spec *spec)
 /* ---- in the spawner ---- */
 
 static int spare_networks[SPARE_NETWORKS_MAX], spare_network_count;
-/* -1 where there is none. */
+/* Descriptor of the shared root's mount namespace, or -1. */
 static int shared_root = -1;
 static int64_t shared_root_until_ms, last_start_ms;
 
@@ -105,13 +104,13 @@ static ssize_t read_report(int report, char *bytes, size_t size)
 	return count;
 }
 
-/* -1 where there is none. The caller closes it. */
+/* Returns a pooled network namespace, or -1. The caller closes it. */
 static int take_network(void)
 {
 	return spare_network_count == 0 ? -1 : spare_networks[--spare_network_count];
 }
 
-/* Of the new process. Making a root to share costs more than making one's own, so a build after a pause shares none. */
+/* Decides, in the child, whether to use a shared root. Creating one costs extra, so a build after a pause does not. */
 static void choose_root(struct spec *spec)
 {
 	if (spec->shared_size == 0) return;
@@ -119,7 +118,7 @@ static void choose_root(struct spec *spec)
 	else if (now_ms() - last_start_ms >= SHARED_ROOT_MS) spec->shared_size = 0;
 }
 
-/* Drops the shared root when its time is over, and returns the milliseconds until then; -1: there is none. */
+/* Drops an expired shared root. Returns its remaining lifetime in milliseconds, or -1 if there is none. */
 static int expire_root(void)
 {
 	int64_t left = shared_root_until_ms - now_ms();

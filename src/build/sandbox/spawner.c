@@ -2,60 +2,60 @@
  * The spawner: one small process that starts the builds of a daemon, writes their logs, and ends them all when the
  * daemon is gone; part of mesh-sandbox.c. A fork of it costs a tenth of one of the daemon.
  *
- * It reads orders from descriptor 3, a socket, and answers there. An order is its length in bytes (u32, as this machine
+ * It reads commands from descriptor 3, a socket, and answers there. A command is its length in bytes (u32, as this machine
  * has it) and words that end in NUL, of which the second one names a build:
  *
- *   log BUILD PATH BYTES_MAX   begins its log, a file from the first record on, or none with `-`; the times of its records count from here
+ *   log BUILD PATH BYTES_MAX   opens its log (`-` for none); the file is created lazily, and timestamps count from now
  *   note BUILD TEXT            writes a line of mesh itself
- *   limit BUILD BYTES_MAX      of the log, from now on
+ *   limit BUILD BYTES_MAX      changes the log's size limit
  *   start BUILD OUT ERR ... end   starts it, by the words that mesh-sandbox.c explains. OUT and ERR are pipes that
- *                              somebody else reads; `-` for those of the log
+ *                              the daemon reads; `-` for those of the log
  *   start-init BUILD ...       the same, and its first process is its init, which saves the fork of a monitor. Only for
- *                              a sealed build without layers that runs as another user
- *   close BUILD                reads no more of its output: somebody who fled from it may hold the pipes
+ *                              a hermetic build without layers that runs as another user
+ *   close BUILD                stops reading its output: an escaped process may hold the pipes
  *   fifo - PATH ...            makes FIFOs
  *
- * An answer is a line:
+ * A response is a line:
  *
- *   grew BUILD BYTES 0|1       its log did; 1: also by what the build wrote
+ *   grew BUILD BYTES 0|1       its log grew; 1 if the build itself wrote output
  *   full BUILD                 its log has reached its limit
  *   broken BUILD ERRNO         its log cannot be written
  *   started BUILD PID          its first process
- *   told BUILD REPORT          a line of its sandbox
- *   ended BUILD exited|signalled|failed NUMBER   that process; `failed` has the errno of what did not start
- *   closed BUILD BYTES         all that it wrote is in the log; this is the last answer
- *   made ERRNO                 to `fifo`
+ *   told BUILD REPORT          a line of its sandbox's report
+ *   ended BUILD exited|signalled|failed NUMBER   its first process ended; `failed` has the errno of the start
+ *   closed BUILD BYTES         its log is complete; this is the last response
+ *   made ERRNO                 the result of `fifo`
  *
- * Whatever a build starts stays below this process, also when its own parents end.
+ * The spawner is a subreaper, so it adopts the orphaned processes of builds.
  */
 #include <sys/signalfd.h>
 
 #define ORDER_BYTES_MAX SPEC_BYTES_MAX
-/* A larger buffer is given back when its orders are carried out. */
+/* A larger command buffer is freed once it is empty. */
 #define ORDER_BYTES_KEPT (1024u * 1024)
 #define NAME_BYTES_MAX 65
 #define TOLD_BYTES_MAX 8192
 #define EVENTS_MAX 64
-/* Growth of logs is told at most this often for one build. */
+/* Minimum interval between reports of one build's log growth. */
 #define GROWTH_MS 20
-/* Reading goes on while there is more, up to so many rounds. */
+/* Maximum number of consecutive reads of a build's output. */
 #define GATHER_ROUNDS_MAX 1000
 #define ANSWER_BYTES_MAX (64u * 1024)
 
 struct build;
-/* What epoll gives back: which descriptor of which build it is about. */
+/* The epoll user data: a build and one of its descriptors. */
 struct source { struct build *build; int at; };
 enum { REPORT = STREAMS, ORDERS, CHILDREN, WRITES };
 
 struct build {
 	struct build *next;
 	char name[NAME_BYTES_MAX];
-	pid_t pid; /* 0 before its start, and when it was waited for */
-	int is_init; /* that process is; the spawner tells its usage, as a monitor would */
-	int report; /* what its sandbox tells; -1 at its end */
+	pid_t pid; /* 0 before the start and after it is reaped */
+	int is_init; /* `pid` is the init, so the spawner reports its usage */
+	int report; /* the sandbox's report socket; -1 after EOF */
 	char told[TOLD_BYTES_MAX];
 	size_t told_size;
-	const char *how; /* it ended; NULL before */
+	const char *how; /* how it ended; NULL until then */
 	int number;
 	int is_end_told, is_closing, is_full_told, is_error_told;
 	struct log log;
@@ -70,7 +70,7 @@ static struct {
 	struct build *builds;
 	char answers[ANSWER_BYTES_MAX];
 	size_t answer_size;
-	int has_news; /* the daemon acts on one of these answers */
+	int has_news; /* a buffered response needs the daemon's attention */
 } spawner;
 
 static void send_answers(void)
@@ -78,7 +78,7 @@ static void send_answers(void)
 	for (size_t at = 0; at < spawner.answer_size;) {
 		ssize_t count = send(STATUS_FD, spawner.answers + at, spawner.answer_size - at, MSG_NOSIGNAL);
 		if (count >= 0) at += (size_t)count;
-		else if (errno != EINTR) break; /* the daemon is gone: the end of its orders follows */
+		else if (errno != EINTR) break; /* the daemon is gone; EOF follows */
 	}
 	spawner.answer_size = 0;
 	spawner.has_news = 0;
@@ -100,7 +100,7 @@ __attribute__((format(printf, 1, 2))) static void answer(const char *format, ...
 	spawner.answer_size += (size_t)length;
 }
 
-/* Whether the loop waits for it now. */
+/* Adds a descriptor of a build to epoll. Returns 0 on failure. */
 static int listen_to(struct build *build, int at, int fd, uint32_t events)
 {
 	build->sources[at] = (struct source){build, at};
@@ -115,9 +115,9 @@ static struct build *build_named(const char *name)
 	return NULL;
 }
 
-/* ---- the start ---- */
+/* ---- starting a build ---- */
 
-/* Of the new process: what it begins from now on is in these groups as well. What the kernel refuses is done without. */
+/* Moves the calling child into the build's cgroups. Failures are reported, but not fatal. */
 static void enter_groups(const struct spec *spec)
 {
 	for (int i = 0; i < spec->group_count; i++) {
@@ -136,12 +136,12 @@ static void connect_output(int pipe, int to, const struct spec *spec)
 	check(dup2(pipe, to), "place the output");
 }
 
-/* A build without walls: a process of the host. */
+/* Runs an unsandboxed build. */
 __attribute__((noreturn)) static void run_plain(const struct spec *spec)
 {
 	limit(RLIMIT_NOFILE, OPEN_FILES_SOFT);
 	int fd = open("/proc/self/oom_score_adj", O_WRONLY | O_CLOEXEC);
-	if (fd >= 0 && write(fd, "500", 3) < 0) errno = 0; /* rather a build than the daemon, where that is allowed */
+	if (fd >= 0 && write(fd, "500", 3) < 0) errno = 0; /* best effort: OOM-kill builds before the daemon */
 	run_build(spec);
 }
 
@@ -177,7 +177,7 @@ __attribute__((noreturn)) static void become_build(struct spec spec, int report,
 	_exit(wall_in(&spec));
 }
 
-/* Opens the end for the build, and the one that is read here if it is read here. */
+/* Opens the write end of the pipe at `path`, or creates a new pipe for `-`. */
 static int open_output(const char *path, int *ends)
 {
 	if (!strcmp(path, "-")) return pipe2(ends, O_CLOEXEC);
@@ -227,7 +227,7 @@ static void start(struct build *build, const char *const *outputs, char *words, 
 	int is_heard = 1;
 	if (report[0] >= 0) {
 		build->report = report[0];
-		/* Only a new shared root is of use before the end of a report. */
+		/* Read the report early only if it may bring a new shared root. */
 		is_heard = listen_to(build, REPORT, report[0], shared_root < 0 ? EPOLLIN : EPOLLHUP);
 		close(report[1]);
 	}
@@ -236,13 +236,13 @@ static void start(struct build *build, const char *const *outputs, char *words, 
 		if (pipes[i][1] >= 0) close(pipes[i][1]);
 	}
 	if (is_heard) return;
-	/* The kernel has no room for it: it ends, and nothing of it is read. */
+	/* epoll registration failed: kill the build and ignore its output. */
 	if (pid > 0) kill(pid, SIGKILL);
 	stop_reading(&build->report);
 	for (int i = 0; i < STREAMS; i++) stop_reading(&build->log.streams[i].fd);
 }
 
-/* ---- orders ---- */
+/* ---- commands ---- */
 
 static void make_fifos(const char *paths, const char *end)
 {
@@ -252,7 +252,7 @@ static void make_fifos(const char *paths, const char *end)
 	answer("made %d", error);
 }
 
-/* `words` has `size` bytes, of which the last one is NUL. */
+/* Executes one command. `words` has `size` bytes and ends in NUL. */
 static void obey(char *words, size_t size)
 {
 	char *end = words + size, *name = words + strlen(words) + 1;
@@ -273,7 +273,7 @@ static void obey(char *words, size_t size)
 		open_log(&build->log, rest, strtoull(most, NULL, 10));
 		build->next = spawner.builds;
 		spawner.builds = build;
-	} else if (build == NULL) return; /* it is over, which the daemon will hear */
+	} else if (build == NULL) return; /* already closed; the daemon will be notified */
 	else if (!strcmp(words, "note")) append_note(&build->log, rest);
 	else if (!strcmp(words, "limit")) build->log.size_max = strtoull(rest, NULL, 10);
 	else if (!strcmp(words, "start") || !strcmp(words, "start-init")) {
@@ -290,7 +290,7 @@ static void obey(char *words, size_t size)
 	else fail("unknown order \"%s\"", words);
 }
 
-/* Returns 0 when the daemon is gone. */
+/* Reads and executes pending commands. Returns 0 when the daemon is gone. */
 static int take_orders(void)
 {
 	static char *bytes;
@@ -314,7 +314,7 @@ static int take_orders(void)
 	}
 	size -= at;
 	memmove(bytes, bytes + at, size);
-	explicit_bzero(bytes + size, at); /* there may have been secrets in it */
+	explicit_bzero(bytes + size, at); /* commands may contain secrets */
 	if (size == 0 && room > ORDER_BYTES_KEPT) {
 		free(bytes);
 		bytes = NULL;
@@ -323,7 +323,7 @@ static int take_orders(void)
 	return 1;
 }
 
-/* ---- what happens to builds ---- */
+/* ---- build events ---- */
 
 static void wait_for_children(void)
 {
@@ -341,7 +341,7 @@ static void wait_for_children(void)
 			}
 }
 
-/* Whether the kernel reported any writes to pipes. */
+/* Reads inotify's write events. Returns whether there were any. */
 static int hear_writes(void)
 {
 	_Alignas(struct inotify_event) char bytes[16 * 1024];
@@ -374,12 +374,12 @@ static void hear_report(struct build *build)
 		}
 		build->told_size -= (size_t)(line - build->told);
 		memmove(build->told, line, build->told_size);
-		if (build->told_size == sizeof build->told) build->told_size = 0; /* nothing honest is longer */
+		if (build->told_size == sizeof build->told) build->told_size = 0; /* no valid line is this long */
 		if (count <= 0) stop_reading(&build->report);
 	}
 }
 
-/* Until a round brings nothing: then all writes of what was read are reported. */
+/* Reads until nothing new arrives, by which time all write events for the read bytes have arrived. */
 static void gather(struct log *log)
 {
 	for (int round = 0; round < GATHER_ROUNDS_MAX; round++) {
@@ -396,7 +396,7 @@ static int has_output(const struct log *log)
 	return log->streams[0].fd >= 0 || log->streams[1].fd >= 0;
 }
 
-/* Milliseconds until something is due for this build; -1: nothing is. */
+/* Logs a build's output and reports its changes. Returns milliseconds until its next deadline, or -1. */
 static int tell_news(struct build *build)
 {
 	struct log *log = &build->log;
@@ -431,7 +431,7 @@ static int tell_news(struct build *build)
 	return due_in;
 }
 
-/* Tells what is new, forgets the builds that are over, and returns when to look again. */
+/* Reports changes and frees finished builds. Returns the next epoll timeout. */
 static int settle(void)
 {
 	int due_in = expire_root();
@@ -450,12 +450,12 @@ static int settle(void)
 		close_log(&build->log);
 		free(build);
 	}
-	/* What a sandbox tells is read when its build has ended, so it does not wake the daemon before. */
+	/* Sandbox report lines alone do not wake the daemon, which needs them only when the build ends. */
 	if (spawner.has_news) send_answers();
 	return due_in;
 }
 
-/* The daemon is gone: kills all that it has started here, whatever became of the parents of these processes. */
+/* Kills all descendants, including orphans, and exits. Called when the daemon is gone. */
 __attribute__((noreturn)) static void end_all(void)
 {
 	char path[64], text[4096];
@@ -471,7 +471,7 @@ __attribute__((noreturn)) static void end_all(void)
 		if (fd >= 0) close(fd);
 		text[count < 0 ? 0 : count] = 0;
 		char *rest = text;
-		/* Without a space behind it a number may be cut off. */
+		/* A PID without a trailing space may be truncated. */
 		for (long pid; (pid = strtol(rest, &rest, 10)) > 0 && *rest == ' ';) kill((pid_t)pid, SIGKILL);
 		pid_t ended;
 		while ((ended = waitpid(-1, NULL, WNOHANG)) > 0)
@@ -492,11 +492,11 @@ __attribute__((noreturn)) static void serve(void)
 	check(sigprocmask(SIG_BLOCK, &child, NULL), "block a signal");
 	check(prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0), "keep the processes of builds");
 	umask(022);
-	/* Nothing of the spawner gets the numbers that descriptors have in an init. */
+	/* Reserve the fixed descriptor numbers that an init receives. */
 	for (int at = SPAWNER_FD; at <= SHARED_ROOT_FD; at++) check(dup3(STDIN_FILENO, at, O_CLOEXEC), "reserve a descriptor");
 	check(loop = epoll_create1(EPOLL_CLOEXEC), "make a loop");
 	check(spawner.children = signalfd(-1, &child, SFD_CLOEXEC | SFD_NONBLOCK), "hear of children");
-	watches = inotify_init1(IN_CLOEXEC | IN_NONBLOCK); /* without it the order is that of reading */
+	watches = inotify_init1(IN_CLOEXEC | IN_NONBLOCK); /* without inotify, output is logged in read order */
 	spawner.self = (int)syscall(NR_PIDFD_OPEN, getpid(), 0u);
 	start_sweeper();
 	const int descriptors[] = {STATUS_FD, spawner.children, watches};

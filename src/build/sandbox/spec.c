@@ -6,7 +6,7 @@
 #define LAYERS_MAX 8
 #define CREDENTIALS_MAX 16
 #define GROUPS_MAX 8
-/* A build with more mounts of its own makes its whole root: each takes a descriptor on the way into a shared one. */
+/* Maximum number of a build's own mounts with a shared root, where each needs a descriptor. */
 #define TAKEN_MAX 512
 
 struct spec {
@@ -25,12 +25,12 @@ struct spec {
 	const char *overlay, *upper, *scratch;
 	const char *credentials[CREDENTIALS_MAX];
 	int credential_count;
-	/* Of builds that the spawner starts. */
+	/* Cgroups to join. Only for builds that the spawner starts. */
 	const char *groups[GROUPS_MAX];
 	int group_count, plain;
 	int is_init; /* this process is the first of a new pid namespace */
-	size_t shared_size; /* of the words up to `shared`; 0 where all places are made for this build alone */
-	int has_root; /* SHARED_ROOT_FD is a mount namespace that has those places */
+	size_t shared_size; /* bytes up to the word `shared`; 0 without a shared root */
+	int has_root; /* SHARED_ROOT_FD holds an existing shared root */
 	int offers_network; /* its network namespace may serve a later build: spare-namespaces.c */
 	int has_network; /* this process has entered the namespace of an earlier build */
 	int id_map; /* as root: the user namespace through which layers are seen */
@@ -55,7 +55,7 @@ static unsigned number_of(const char *text)
 	return (unsigned)value;
 }
 
-/* Absolute, without empty, `.` and `..` segments, and short enough to be opened. */
+/* Returns `path` if it is absolute, canonical and short enough to open; otherwise exits. */
 static const char *path_of(const char *path)
 {
 	size_t length = strlen(path);

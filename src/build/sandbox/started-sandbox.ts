@@ -1,4 +1,4 @@
-/** What starts a sandbox, and what it is to hold: the same for each method. */
+/** Types shared by all sandbox methods: the command that starts a sandbox, and the sandbox's contents. */
 import type { SandboxMount } from './sandbox-layout.ts'
 
 export interface SandboxCommand {
@@ -6,7 +6,7 @@ export interface SandboxCommand {
   readonly args: readonly string[]
   /** Written to descriptor 3, which is then closed for writing. */
   readonly input: string
-  /** Written to the attempt's directory before the start; `fd` is how the program finds it. */
+  /** Files to write to the attempt directory first. If `fd` is set, the file is passed on that descriptor. */
   readonly files: readonly {
     readonly name: string
     readonly content: string
@@ -14,10 +14,9 @@ export interface SandboxCommand {
   }[]
 }
 
-/** What a build finds behind its walls. */
 export interface Inside {
-  /** In the order in which they are made. */
+  /** Mounts and links, in creation order. */
   readonly places: readonly SandboxMount[]
-  /** A FIFO in the sandbox that has to be open in the build; undefined: none. */
+  /** Sandbox path of the jobserver FIFO, if the build must inherit it as open descriptors. */
   readonly inherited: string | undefined
 }

@@ -7,7 +7,7 @@ import { readElf } from '../../formats/elf.ts'
 import { Libraries } from '../../formats/libraries.ts'
 import { STORES } from '../../nix/store-path.ts'
 
-/** As a sandbox mounts them. */
+/** A file mount or symlink in the sandbox. */
 interface Place {
   readonly kind: 'file' | 'link'
   readonly from: string
@@ -15,14 +15,14 @@ interface Place {
 }
 
 const PLACE = '/bin/sh'
-/** Builders that are shells, as nearly all of nixpkgs are: inputs, which all machines have alike. */
+/** Matches builders that are shells, as in nearly all of nixpkgs. Being inputs, they are the same on all machines. */
 const SHELLS = /(?:^|[/-])(?:(?:ba|da|a|k|mk|z)?sh|busybox)$/
 const FILES_MAX = 32
 
 const isInStore = (path: string): boolean =>
   STORES.some((directory) => path.startsWith(`${directory}/`))
 
-/** The places of `/bin/sh`, and of what it needs, for a build with this builder. */
+/** Returns the mounts that provide `/bin/sh` and its dependencies to a build with this builder. */
 export function shellFor(builder: string): readonly Place[] {
   return isInStore(builder) && SHELLS.test(builder)
     ? [{ kind: 'link', from: builder, at: PLACE }]
@@ -40,7 +40,7 @@ function ownShell(): Place[] {
     const elf = readElf(path)
     if (elf === undefined || mounts.length >= FILES_MAX) return []
     const from = realpathSync(path)
-    // The store of a build has its inputs alone, also where this machine has its own programs there.
+    // A build's store must contain only its inputs, so a shell from the host's store cannot be used.
     if (isInStore(from)) return []
     mounts.push({ kind: 'file', from, at: path })
     if (elf.interpreter !== undefined) open.push({ path: elf.interpreter, rpaths: [] })

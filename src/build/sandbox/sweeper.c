@@ -1,17 +1,20 @@
 /*
- * The sweeper: a child of the spawner that removes the mounts of builds which have ended; part of mesh-sandbox.c.
+ * The sweeper: a child of the spawner that removes the mounts of finished builds; part of mesh-sandbox.c.
  *
- * The last process that lets go of a mount namespace waits until each processor has confirmed that it uses none of the
- * mounts. That is a tenth of the time of a small build. So an init sends its namespace here before it ends.
+ * The last process to release a mount namespace waits until every CPU has stopped using its mounts, which takes 10% of
+ * a small build. So an init sends its namespace here before it exits.
  */
 
-/* The sweeper leaves a namespace in its socket for so long, in which time the init ends. */
+/* How long the sweeper leaves a namespace in its socket, so that the init can exit first. */
 #define SWEEP_MS 20
 
 /* The end of the socket to which inits send; -1 where the spawner has no sweeper. */
 static int sweeper = -1;
 
-/* Of an init whose build has ended. Secrets and the memory in /dev/shm are gone when the daemon hears of the end. */
+/*
+ * Sends the init's mount namespace to the sweeper, unless it has secrets or files in /dev/shm. Those must be gone when
+ * the daemon learns that the build has ended.
+ */
 static void leave_mounts(const struct spec *spec)
 {
 	struct statfs memory;
@@ -20,7 +23,7 @@ static void leave_mounts(const struct spec *spec)
 	if (namespace >= 0) offer(SWEEPER_FD, namespace, ".");
 }
 
-/* Each byte has a namespace, which the kernel drops when the byte is read. */
+/* The sweeper's main loop. Each byte carries a namespace, which the kernel releases when the byte is read. */
 __attribute__((noreturn)) static void sweep(void)
 {
 	struct pollfd input = {.fd = STDIN_FILENO, .events = POLLIN};
@@ -31,14 +34,14 @@ __attribute__((noreturn)) static void sweep(void)
 	_exit(0);
 }
 
-/* The sweeper ends when nobody can send to it. Without it, and while its socket is full, inits remove their mounts. */
+/* Forks the sweeper, which exits at EOF. Without it, or while its socket is full, inits remove their own mounts. */
 static void start_sweeper(void)
 {
 	int ends[2];
 	if (geteuid() != 0 || socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) < 0) return;
 	if (fork() == 0) {
 		prctl(PR_SET_NAME, "mesh-sweeper", 0, 0, 0);
-		if (chdir("/") < 0 || dup2(ends[0], STDIN_FILENO) < 0) _exit(1); /* the spawner is known by its directory */
+		if (chdir("/") < 0 || dup2(ends[0], STDIN_FILENO) < 0) _exit(1); /* the working directory identifies a spawner */
 		syscall(NR_CLOSE_RANGE, 1u, ~0u, 0u);
 		sweep();
 	}

@@ -1,6 +1,6 @@
 /**
- * How walls are made with what every distribution has: util-linux's unshare makes the namespaces, a script in
- * them mounts the new root, and goes on with another that runs the build.
+ * The fallback sandbox: util-linux's unshare creates the namespaces, one script mounts the new root, and a second
+ * script runs the build.
  */
 import { join } from 'node:path'
 import { quote } from '../../base/quote.ts'
@@ -54,7 +54,7 @@ export function unshareCommand(
       ),
     'pivot_root . old && cd / || fail pivot_root',
     'umount -l /old && rmdir /old && mount -n -o remount,bind,ro,nosuid,nodev / || fail detach the old root',
-    // Neither is in every distribution; a build without them sees the host's name, or no loopback.
+    // `hostname` and `ip` may be missing; the build then sees the host's name, or has no loopback.
     'hostname mesh 2>/dev/null',
     ...(spec.network ? [] : ['ip link set lo up 2>/dev/null']),
     'ulimit -c 0',
@@ -101,7 +101,7 @@ export function unshareCommand(
   }
 }
 
-/** In the new root, before it is entered. */
+/** Commands that write the credentials into the new root before it is entered. */
 const PLACE_CREDENTIALS = [
   `mkdir -p .${CREDENTIALS_DIRECTORY} && mount -n -t tmpfs -o nosuid,nodev,noexec,mode=${EMPTY_MODE} credentials .${CREDENTIALS_DIRECTORY} || fail mount a tmpfs for the credentials`,
   takeCredentials(`.${CREDENTIALS_DIRECTORY}`),
@@ -111,7 +111,7 @@ const parentOf = (path: string): string => path.slice(0, Math.max(1, path.lastIn
 
 function* makeDirectories(paths: readonly string[]): Generator<string> {
   const unique = [...new Set(paths)]
-  // Below the limit of one command line.
+  // Batch the paths to stay below the command line limit.
   for (let at = 0; at < unique.length; at += 200)
     yield `mkdir -p -- ${unique
       .slice(at, at + 200)
@@ -125,7 +125,7 @@ const fstabPath = (path: string): string =>
 const isFile = ({ kind }: SandboxMount): boolean => kind !== 'dir' && kind !== 'rw'
 
 function fstabLine({ kind, from }: SandboxMount, at: string, asRoot: boolean): string {
-  // In a user namespace of our own the kernel does not let a mount be separated from those below it.
+  // In a user namespace, the kernel refuses to bind a mount without its submounts.
   const bind = asRoot || kind !== 'dir' ? 'bind' : 'rbind'
   const options = {
     dir: 'ro,nosuid,nodev',

@@ -25,12 +25,12 @@ export interface SlotLease {
   readonly fingerprint: Digest
 }
 
-/** Undefined for an ordinary lease, and for a malformed one, whose attempt then reports the error. */
+/** Parses a slot's lease. Returns undefined for an ordinary lease, or a malformed one, whose attempt then fails. */
 export function slotLeaseOf(lease: Lease, decode: (lease: Lease) => Action): SlotLease | undefined {
   try {
     const { env, vm, fingerprint } = decode(lease)
     const json = env[SLOT_VARIABLE]
-    // An older root passes a user's variable on, which must not get a job out of its virtual machine.
+    // An older root forwards this variable even if a user set it. That must not let a job escape its VM.
     if (json === undefined || vm !== undefined || lease.credentials !== undefined) return undefined
     return { lease, fingerprint, terms: SlotTerms.parse(JSON.parse(json)) }
   } catch {
@@ -38,7 +38,7 @@ export function slotLeaseOf(lease: Lease, decode: (lease: Lease) => Action): Slo
   }
 }
 
-/** Undefined for a derivation that makes no valid action. */
+/** Derives a job's lease from its slot's. Returns undefined if the derivation yields no valid action. */
 export function jobLeaseOf(
   { lease, terms, fingerprint }: SlotLease,
   { derivation, peers }: SentJob,

@@ -14,7 +14,7 @@ import { Slot, type SlotDeps } from './slot.ts'
 /** A job may overtake the lease of its slot, and waits this long for it. */
 const LEASE_WAIT_MS = 1_000
 
-/** `holder` must be authenticated; that node vouches for `user`. */
+/** The origin of a direct job. The node `holder` must be authenticated, and vouches for `user`. */
 export type Sender = Pick<SlotTerms, 'holder' | 'user' | 'session'>
 
 export interface JobRunner {

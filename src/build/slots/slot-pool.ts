@@ -4,9 +4,9 @@ import type { SlotJob } from '../../wire/work/slot-leases.ts'
 import type { SentJob } from './job-lease.ts'
 import type { Slot } from './slot.ts'
 
-/** A client sends two jobs for each slot, and may know of slots before their leases arrive. Further jobs bounce. */
+/** Maximum queued jobs; further ones are rejected. A client sends two per slot, possibly before the leases arrive. */
 const QUEUED_MAX = 1_024
-/** A job behind long ones bounces after this time, since another worker may be idle by then. */
+/** A job that has been queued this long is rejected, since another worker may be idle by then. */
 const QUEUED_MS_MAX = 2_000
 
 export class SlotPool {
@@ -19,7 +19,7 @@ export class SlotPool {
     this.#clock = clock
   }
 
-  /** The finished job; undefined if it did not start. */
+  /** Queues and runs a job. Returns its report, or undefined if it did not start. */
   async run(job: SentJob): Promise<SlotJob | undefined> {
     if (job.dropped.aborted || this.#queue.size >= QUEUED_MAX) return undefined
     return await new Promise((resolve) => {
@@ -37,7 +37,7 @@ export class SlotPool {
     })
   }
 
-  /** To be called when a slot is added, becomes idle or is recalled. */
+  /** Starts queued jobs in idle slots. Call when a slot is added, becomes idle or is recalled. */
   dispatch(): void {
     for (const start of this.#queue) {
       const slot = this.slots.values().find((each) => each.isIdle && each.checkLease())

@@ -8,14 +8,14 @@ import type { SlotJob, SlotsReported } from '../../wire/work/slot-leases.ts'
 import { HEARTBEAT_MS } from '../../wire/work/work-messages.ts'
 
 const REPORT_MS = 1_000
-/** A worker that falls idle reports at once, this often, so that a result is in the cache before the next build asks. */
+/** Rate limit of the immediate reports that an idle worker sends, so that results are cached before the next build. */
 const PROMPT_REPORTS = { perSecond: 0.25, burst: 32 }
 const ANSWER_MS_MAX = 5_000
 /** A finished job is dropped after this time without an answer: its client has the result, and only the cache loses it. */
 const UNREPORTED_MS_MAX = 60_000
 /** With this many unreported jobs no further one starts. */
 const UNREPORTED_MAX = 8_192
-/** In one report. */
+/** Maximum number of finished jobs, and of running jobs, in one report. */
 const FINISHED_MAX = 256
 const RUNNING_MAX = 768
 

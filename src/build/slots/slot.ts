@@ -1,4 +1,4 @@
-/** A leased slot. Its granter sees one running attempt, in which the jobs of a session run one after the other. */
+/** A leased slot. To the scheduler it is one running attempt, in which the jobs of a session run sequentially. */
 import type { Clock, Timer } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { orAborted } from '../../base/or-aborted.ts'
@@ -34,7 +34,7 @@ export interface SlotDeps {
   readonly clock: Clock
   readonly reporter: SlotReporter
   readonly start: (lease: Lease) => StartedJob
-  /** Whether the machine still has these programs. */
+  /** Returns true if the host's userland still matches. */
   readonly hasUserland: (userland: Userland) => boolean
   readonly onIdle: () => void
   readonly onRecalled: () => void
@@ -81,7 +81,7 @@ export class Slot {
     )
   }
 
-  /** The root has answered a report that was sent at this time. */
+  /** Extends the lease, because the root has acknowledged a report sent at `sentAtMs`. */
   renew(sentAtMs: number): void {
     this.#leaseUntilMs = Math.max(this.#leaseUntilMs, sentAtMs + LEASE_MS)
   }
@@ -107,7 +107,7 @@ export class Slot {
     this.#deps.onRecalled()
   }
 
-  /** The slot must be idle. Gives the finished job, or undefined for an invalid one. */
+  /** Runs a job in the slot, which must be idle. Returns its report, or undefined if the job is invalid. */
   async run(job: SentJob): Promise<SlotJob | undefined> {
     const { clock, reporter, start, onIdle } = this.#deps
     const { id: slot, cpus } = this.attempt
@@ -155,7 +155,7 @@ export class Slot {
   #returnAfter(idleMs: number): void {
     if (this.#isRecalled) return
     this.#idleTimer = this.#deps.clock.setTimer(idleMs, () => {
-      // During a fail-over nobody could lease the slot again.
+      // Keep an idle slot during a fail-over, when no root could lease it again.
       if (this.#deps.reporter.isUnanswered && this.checkLease()) this.#returnAfter(SLOT_IDLE_MS)
       else this.recall('the slot was idle')
     })

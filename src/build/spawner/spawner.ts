@@ -14,11 +14,11 @@ const STDERR_CHARS_MAX = 2000
 export interface SpawnedLog {
   readonly path: string
   readonly sizeBytesMax: number
-  /** `sizeBytes` are in the log; `isOutput` says that the build wrote something, and not only mesh itself. */
+  /** Called with the log's new size. `isOutput` is false if only mesh's own notes were added. */
   readonly onGrowth: (sizeBytes: number, isOutput: boolean) => void
-  /** The log has reached its limit; what comes now is not kept. */
+  /** Called when the log reaches its limit. Further output is discarded. */
   readonly onFull: () => void
-  /** The log cannot be written; `code` is the name of the system's error. */
+  /** Called with the errno name if the log cannot be written. */
   readonly onBroken: (code: string) => void
 }
 
@@ -28,7 +28,7 @@ export interface SpawnedEnd {
   readonly signal?: number
   /** The lines that the sandbox reported. */
   readonly report: string
-  /** Why nothing is known of it: it did not start, or the spawner is gone. */
+  /** Why there is no exit status: the process did not start, or the spawner died. */
   readonly problem?: string
 }
 
@@ -44,7 +44,7 @@ export class SpawnedBuild {
   #sizeBytesMax: number
   #isClosed = false
   isStarted = false
-  /** Of the log. */
+  /** Size of the log. */
   sizeBytes = 0
 
   constructor(
@@ -59,7 +59,7 @@ export class SpawnedBuild {
     order('log', name, log?.path ?? '-', `${this.#sizeBytesMax}`)
   }
 
-  /** The first process has ended, and its sandbox has said all. */
+  /** Resolves when the first process has exited and the sandbox's report is complete. */
   get over(): Promise<SpawnedEnd> {
     return this.#over.promise
   }
@@ -67,14 +67,14 @@ export class SpawnedBuild {
   get isClosed(): boolean {
     return this.#isClosed
   }
-  /** All that the build wrote is in the log. */
+  /** Resolves when all of the build's output is in the log. */
   get closed(): Promise<void> {
     return this.#closed.promise
   }
 
   /**
-   * Resolves to the first process; undefined where none could be started, which `over` explains. With `isInit` that
-   * process is the first of a new pid namespace.
+   * Starts the build and returns its first PID, or undefined on a failure, which `over` reports. With `isInit`, that
+   * process is PID 1 of a new namespace.
    */
   start(words: readonly string[], { isInit = false } = {}): Promise<number | undefined> {
     this.isStarted = true
@@ -89,12 +89,12 @@ export class SpawnedBuild {
     this.#sizeBytesMax = sizeBytesMax
     this.#order('limit', this.#name, `${sizeBytesMax}`)
   }
-  /** Nothing more is read of its output. */
+  /** Stops reading the build's output. */
   close(): void {
     if (!this.#isClosed) this.#order('close', this.#name)
   }
 
-  /** Takes an answer of the spawner; false after the last one. */
+  /** Handles a response from the spawner. Returns false after the last one. */
   hear(kind: string, [word = '', ...rest]: readonly string[]): boolean {
     const number = Number(word)
     switch (kind) {
@@ -125,7 +125,7 @@ export class SpawnedBuild {
     }
   }
 
-  /** The spawner is gone. */
+  /** Fails the build because the spawner has died. */
   lose(problem: string): void {
     this.#started.resolve(undefined)
     this.#over.resolve({ code: null, report: this.#report, problem })
@@ -154,21 +154,21 @@ export class Spawner implements AsyncDisposable {
   #last = ''
   #problem: string | undefined
 
-  /** `program` is that of helper-program.ts. It works in `directory`, by which people know whose it is. */
+  /** Starts the helper `program` as a spawner. Its working directory identifies the node that it belongs to. */
   constructor(program: string, directory: string) {
     const child = spawn(program, [], {
       stdio: ['ignore', 'ignore', 'pipe', 'pipe'],
-      // A sealed build sees the name of this process.
+      // Sandboxed builds can see this name, so omit the host path.
       argv0: basename(program),
       env: { PATH: SEARCH_PATH, MESH_SPAWNER: '1' },
       cwd: directory,
       detached: true,
     })
-    // Without descriptors for pipes there is no list of them.
+    // `stdio` is missing if descriptors ran out.
     const channel = (child as Partial<ChildProcess>).stdio?.[3]
     this.#channel = channel instanceof Duplex ? channel : undefined
     this.#channel?.on('error', () => {
-      // The process is gone, as its `close` tells.
+      // The process has exited; the `close` handler reports that.
     })
     this.#channel?.on('data', (bytes: Buffer) => this.#take(bytes))
     let stderr = ''
@@ -184,12 +184,12 @@ export class Spawner implements AsyncDisposable {
     })
   }
 
-  /** Why it is gone; undefined while it is there. */
+  /** Why the spawner exited; undefined while it runs. */
   get problem(): string | undefined {
     return this.#problem
   }
 
-  /** Begins a build, of which there is no other with this name. The times in its log count from this call. */
+  /** Registers a build under a unique name. Its log timestamps are relative to this call. */
   open(name: string, log: SpawnedLog | undefined): SpawnedBuild {
     const build = new SpawnedBuild(name, log, (...words) => this.#send(words))
     if (this.#problem === undefined) this.#builds.set(name, build)
@@ -207,16 +207,16 @@ export class Spawner implements AsyncDisposable {
     if (errno !== 0) throw new Error(`making FIFOs: ${getSystemErrorName(-errno)}`)
   }
 
-  /** Ends what it still runs. */
+  /** Stops the spawner, which kills any remaining builds. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#channel?.end()
     await this.#ended
   }
 
-  /** Each write wakes the spawner, so orders are gathered until pending promises have run: a build starts with one write. */
+  /** Queues a command. Each write wakes the spawner, so the commands of one tick are sent in a single write. */
   #send(words: readonly string[]): void {
     const text = Buffer.from(`${words.join('\0')}\0`)
-    // Both processes are on one machine, whatever the order of its bytes is.
+    // Native byte order, since both processes are on the same machine.
     const head = Buffer.from(new Uint32Array([text.byteLength]).buffer)
     if (this.#orders.length === 0) process.nextTick(() => this.#flush())
     this.#orders.push(head, text)
@@ -238,12 +238,12 @@ export class Spawner implements AsyncDisposable {
     const [kind = '', name = '', ...words] = line.split(' ')
     const build = this.#builds.get(name)
     if (kind === 'made') this.#fifos.shift()?.(Number(name))
-    // It tells why it gives up.
+    // A line that names no build is the spawner's own fatal error.
     else if (build === undefined) this.#last = line
     else if (!build.hear(kind, words)) this.#builds.delete(name)
   }
 
-  /** Whoever waits for it hears why it is gone. */
+  /** Fails all pending builds and calls after the spawner has exited. */
   #end(problem: string): void {
     this.#problem = problem
     for (const resolve of this.#fifos) resolve(constants.errno.EPIPE)

@@ -12,7 +12,7 @@ import { loadOrder, moduleIndex, readModules, readUnpacked } from './kernel-modu
 /** These limits apply to the modules that a guest loads at boot. */
 const BOOT_MODULES_MAX = 64
 const BOOT_MODULE_BYTES_MAX = 64 * 1024 * 1024
-/** A kernel may have any of them built in. ext4 asks for crc32c only when it mounts, so no list names that dependency. */
+/** Modules to load at boot, unless built in. ext4 needs crc32c at mount time, without declaring the dependency. */
 const BOOT_MODULES = [
   'virtio_pci',
   'virtio_blk',
@@ -68,7 +68,7 @@ export async function writeBootFiles(
   return hasher.digest()
 }
 
-/** QEMU runs as another user, whatever the umask of this process is. */
+/** Writes a world-readable file regardless of the umask, because QEMU runs as another user. */
 async function writeReadable(path: string, bytes: Uint8Array | string): Promise<void> {
   await writeFile(path, bytes, { flag: 'wx' })
   await chmod(path, 0o644)

@@ -12,7 +12,7 @@
 enum channel { ORDERS, STDIN, STDOUT, STDERR, REPORT, OUTPUTS, CHANNEL_COUNT };
 static const char *const CHANNEL_NAMES[CHANNEL_COUNT] = {"orders", "stdin", "stdout", "stderr", "report", "outputs"};
 
-/* The guest reads the orders this often, which also shows that it is alive. */
+/* Interval at which the guest reads the `orders` channel, which doubles as its heartbeat. */
 #define BEAT_MS 250
 
 struct orders {
@@ -23,22 +23,22 @@ struct orders {
 };
 
 /*
- * `outputs` is a list of records. A name follows the head of a directory, a file, a link and anything else; then comes the
- * target of a link. The bytes of the last file follow the head of a data record, and its holes are not sent.
+ * `outputs` is a stream of records. An entry's header is followed by its name, and for a link by its target. A DATA
+ * header is followed by bytes of the most recent file; holes are not sent.
  */
 enum record_kind { DIRECTORY = 1, DIRECTORY_END, REGULAR_FILE, DATA, LINK, SPECIAL_FILE, STREAM_END, HARD_LINK };
 
 struct record {
 	uint8_t kind, name_length;
 	uint16_t mode;
-	uint32_t length; /* of the target or the data; of a file, 1 if hard links to it may follow */
-	uint64_t position; /* the size of a file, the offset of data in it, or which of those files a hard link names */
+	uint32_t length; /* bytes of target or data; for a file, 1 if hard links may follow */
+	uint64_t position; /* file size, data offset, or index of a hard link's target */
 };
 
-/* The host keeps each of them open. Further files are sent once for each of their names. */
+/* Maximum number of hard link targets, which the host keeps open. Further files are sent once per name. */
 #define LINKED_FILES_MAX 512
 
-/* No tree is that deep, so an output that is cut off here is refused by the store. */
+/* Maximum output depth. It exceeds the limit for trees, so the store rejects any output that is cut off here. */
 #define OUTPUT_DEPTH_MAX 200
-/* What each entry counts against the disk limit besides its bytes, as in ../running/disk-use.ts. */
+/* Overhead per entry that counts against the disk limit, as in ../running/disk-use.ts. */
 #define ENTRY_BYTES 256

@@ -1,4 +1,4 @@
-/** A build in a virtual machine: it waits for the kernel and the snapshot of its guest, then is the build of its launcher. */
+/** A build in a VM. It waits for the guest's kernel and snapshot, then delegates to the build of QEMU's launcher. */
 import { writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { messageOf } from '../../base/errors.ts'
@@ -10,7 +10,7 @@ import { diskOf } from './guest-size.ts'
 import { BadKernel } from './kernel-files.ts'
 import { LaunchFailed, takeReport } from './launches.ts'
 
-/** The files that it names stay until it is disposed of. */
+/** The build spec of QEMU's launcher. The files that it names are kept until it is disposed. */
 export interface Launcher extends Disposable {
   readonly spec: BuildSpec
 }
@@ -21,7 +21,7 @@ export class GuestBuild implements Build {
   readonly outcome: Promise<BuildOutcome>
   readonly #spec: BuildSpec
   readonly #abort = new AbortController()
-  /** The last order of each kind that came before the launcher ran. */
+  /** The latest command of each kind that arrived before the launcher started. */
   readonly #orders = new Map<string, (build: Build) => void>()
   readonly #listeners: ((sizeBytes: number) => void)[] = []
   #launcher: Build | undefined
@@ -38,7 +38,7 @@ export class GuestBuild implements Build {
   setLimits(limits: BuildLimits): void {
     this.#order('limits', (build) => build.setLimits(limits))
   }
-  /** The guest keeps its CPUs; this changes the share that they get of the machine. */
+  /** Changes the VM's share of the host's CPUs. The guest's CPU count stays the same. */
   setJobs(jobs: number, options?: { readonly isHard: boolean }): void {
     this.#order('jobs', (build) => build.setJobs(jobs, options))
   }
@@ -73,7 +73,7 @@ export class GuestBuild implements Build {
     })
   }
 
-  /** The log of a boot that has failed becomes that of the build. */
+  /** Returns the outcome of a failed launch, and writes the boot log as the build's log. */
   async #failed(failure: unknown): Promise<BuildOutcome> {
     const log = failure instanceof LaunchFailed ? failure.log : new Uint8Array()
     const path = join(this.#spec.directory, 'log')

@@ -1,6 +1,6 @@
 /**
- * A build as its guest is told of it. The guest gets the specification that a sandbox would get, with its own paths in the
- * place of the host's, so both make the same root from one list of places. Pure.
+ * Describes a build to its VM. The guest gets the sandbox's specification with guest paths instead of host paths, so
+ * both assemble the same root from one list of mounts. Pure.
  */
 import { join } from 'node:path'
 import { FIFO_NAME } from '../../jobserver/jobserver.ts'
@@ -18,19 +18,19 @@ import {
 import type { Disk, Shape } from './guest-size.ts'
 import { AT } from './qemu-command.ts'
 
-/** guest/mesh-init.c names the first three too. */
+/** Paths in the guest. The first three must match guest/mesh-init.c. */
 const IN_GUEST = { share: '/share', disk: '/disk', control: '/control', root: '/new' }
 const RESOLVER = '/etc/resolv.conf'
-/** QEMU answers at this address with the resolver of the host. */
+/** QEMU forwards DNS queries for this address to the host's resolver. */
 const GUEST_RESOLVER = 'nameserver 10.0.2.3\n'
 const HOST_ADDRESS = '10.0.2.2'
 const PROXY_VARIABLE = /^(?:https?|ftp|all)_proxy$/i
 const LOOPBACK_HOST = /(?<=^|\/\/|@)(?:localhost|127\.0\.0\.1)(?=[:/]|$)/
 
 export interface GuestJob {
-  /** Paths of the host, below `AT.share`. */
+  /** Host files to mount under `AT.share`. */
   readonly inputs: readonly BuildInput[]
-  /** Further files of the share, by name. */
+  /** Generated files of the shared directory: content by name. */
   readonly files: ReadonlyMap<string, string>
 }
 
@@ -59,7 +59,7 @@ export function guestJobOf(
     overlay: spec.overlay && share.add('overlay', 'dir', spec.overlay),
     isInMemory: false,
     devices: [],
-    // The launcher serves them from its own sandbox, so they are never on a disk.
+    // The launcher serves the credentials from its own sandbox, so they are never on disk.
     credentials: undefined,
   }
   const places = placesOf(layout, inGuest, IN_GUEST.control).map((place, at) =>
@@ -82,7 +82,7 @@ export function guestJobOf(
   return share
 }
 
-/** A proxy on the loopback of the host has another address in the guest. */
+/** Rewrites proxies on the host's loopback to the address that the host has in the guest. */
 function withGuestProxies(env: BuildSpec['env']): BuildSpec['env'] {
   const seen = (name: string, value: string): string =>
     PROXY_VARIABLE.test(name) ? value.replace(LOOPBACK_HOST, HOST_ADDRESS) : value
@@ -96,7 +96,7 @@ function placeInGuest(share: Share, place: SandboxMount, at: number): SandboxMou
   return { ...place, from: share.add(`places/${at}`, kind === 'dir' ? 'dir' : 'file', from) }
 }
 
-/** Both methods return the path in the guest. */
+/** Collects the files that are shared with the guest. Both methods return the path in the guest. */
 class Share implements GuestJob {
   readonly inputs: BuildInput[] = []
   readonly files = new Map<string, string>()

@@ -1,17 +1,17 @@
-/** From how the launcher of a virtual machine ended, and its report (host/mesh-vm.c), to the outcome of the build. Pure. */
+/** Derives a build's outcome from the exit and the report of its VM launcher (host/mesh-vm.c). Pure. */
 import type { BuildEnd, BuildOutcome } from '../executor/executor.ts'
 import { signalName } from '../sandbox/sandbox-command.ts'
 
-/** In the directory of the attempt. */
+/** Path of the launcher's report, relative to the attempt directory. */
 export const REPORT_FILE = 'home/.mesh-vm-report'
 
 interface Launch {
-  /** The worker has tried its own kernel, so what fails with that before the build begins is the worker's fault. */
+  /** Whether the worker's own, tested kernel is used. Boot failures are then infrastructure errors. */
   readonly isOwnKernel: boolean
   readonly diskLimitBytes: number
 }
 
-/** The rest of the first line with each key. */
+/** Parses `KEY VALUE` lines that start with `prefix`. The first line for a key wins. */
 function linesOf(text: string, prefix = ''): Map<string, string> {
   const lines = new Map<string, string>()
   for (const line of text.split('\n')) {
@@ -22,11 +22,11 @@ function linesOf(text: string, prefix = ''): Map<string, string> {
   return lines
 }
 
-/** A guest may say anything. */
+/** Parses an untrusted number from the guest, capped at `most`. */
 const numberIn = (text: string | undefined, most: number): number | undefined =>
   text !== undefined && /^\d{1,15}$/.test(text) ? Math.min(Number(text), most) : undefined
 
-/** Undefined where the launcher has done all that it was to do. */
+/** Returns the launcher's failure, or undefined if it completed its work. */
 export function launchFailure(
   end: BuildEnd,
   report: string,
@@ -54,14 +54,14 @@ export function launchFailure(
 export function guestOutcome(launcher: BuildOutcome, report: string, launch: Launch): BuildOutcome {
   const guest = linesOf(report, 'guest ')
   const own = linesOf(report)
-  // Any kernel has booted before, for its snapshot, so it is not why QEMU refuses to start now.
+  // The kernel has already booted for its snapshot, so do not blame it if QEMU now refuses to start.
   const isOwnKernel = launch.isOwnKernel || own.has('qemu')
   const failure = launchFailure(launcher.end, report, { isOwnKernel })
   const end = failure ?? endOfBuild(guest, { ...launch, hasSentTooMuch: own.has('full') })
   const { usage, memory } = launcher
-  // The figures of the host include the page cache of the guest, so they would grow with each larger machine.
+  // Prefer the guest's figure: the host's includes the guest's page cache, which grows with the VM's size.
   const peakBytes = numberIn(guest.get('peak'), Math.max(usage.maxRssBytes, memory?.peakBytes ?? 0))
-  // Without a cgroup, the host knows only that some process of the machine was killed for its memory.
+  // Without a cgroup, the host knows only that some process on the machine was OOM-killed.
   const isHostOut = memory?.isOut === true && failure !== undefined
   if (peakBytes === undefined) return { ...launcher, end }
   return {
@@ -81,7 +81,7 @@ function endOfBuild(
     return { kind: 'limit', limit: 'disk', value: diskLimitBytes }
   if (builder !== undefined) return { kind: 'builder-not-found', message: builder }
   if (code !== undefined) return { kind: 'exited', code }
-  // Without a line the init of the build was killed.
+  // If no signal was reported, the build's init was killed.
   const signal = numberIn(guest.get('signalled'), 64)
   return { kind: 'signalled', signal: signal === undefined ? 'SIGKILL' : signalName(signal) }
 }

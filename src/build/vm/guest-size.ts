@@ -3,9 +3,9 @@ import type { BuildSpec } from '../executor/executor.ts'
 
 const MIB = 1024 * 1024
 const GIB = 1024 * MIB
-/** QEMU's machines need further devices for more. */
+/** Maximum CPUs of a guest. More would need extra QEMU devices. */
 const CPUS_MAX = 255
-/** For a build that declares no memory; less where its worker has less for each CPU. */
+/** Default memory per CPU for a build that declares none, capped at the worker's own ratio. */
 const MEMORY_PER_CPU_BYTES = 2 * GIB
 const MEMORY_BYTES_MIN = 512 * MIB
 /** A guest's kernel takes memory for itself: a fixed part, some for each CPU, and a share for its page tables. */
@@ -20,10 +20,10 @@ const DISK_MARGIN_BYTES = 64 * MIB
 /** The memory of a guest with QEMU, its launcher, and their page tables. */
 export const hostBytesOf = ({ memoryBytes }: Shape): number =>
   Math.ceil(memoryBytes * (1 + 1 / 64)) + 384 * MIB
-/** At the end of a build its outputs are on the host twice: in the disk of its guest, and unpacked. */
+/** Host disk use per byte of output. Outputs briefly exist twice: in the guest's disk, and unpacked. */
 export const HOST_BYTES_PER_DISK_BYTE = 1 + DISK_FACTOR
 
-/** Guests of one shape and kernel start from one snapshot. */
+/** The size of a VM. Guests with the same size and kernel start from the same snapshot. */
 export interface Shape {
   readonly cpus: number
   readonly memoryBytes: number
@@ -47,7 +47,7 @@ export function shapeOf(
   return { cpus, memoryBytes }
 }
 
-/** There are four sizes to each doubling, so that few snapshots serve all jobs. */
+/** Rounds memory to one of four sizes per doubling, so that few snapshots serve all jobs. */
 function rounded(bytes: number, round: (steps: number) => number): number {
   if (bytes <= MEMORY_BYTES_MIN) return MEMORY_BYTES_MIN
   const stepBytes = 2 ** Math.floor(Math.log2(bytes)) / 4

@@ -1,13 +1,13 @@
-/** The systems that guests can have, and what QEMU and Debian call their parts. */
+/** The supported guest systems, with their QEMU options and Debian package names. */
 
 export interface GuestSystem {
   readonly system: string
-  /** As `process.arch` has it. */
+  /** The architecture's name in `process.arch`. */
   readonly arch: string
   readonly qemu: string
   readonly machine: string
   readonly emulatedCpu: string
-  /** The serial port, and whatever else its kernel is told. */
+  /** Kernel command line options, including the serial console. */
   readonly kernelOptions: string
   readonly packages: { readonly qemu: string; readonly kernel: string; readonly compiler: string }
 }

@@ -26,21 +26,21 @@ import {
 import { AT, bootCommand, jobCommand, SNAPSHOT_FILES, type Hypervisor } from './qemu-command.ts'
 import { SharedDirectories, type Held } from './shared-directories.ts'
 
-/** Each takes some 20 MiB of the disk. */
+/** Maximum number of cached kernels, at about 20 MiB of disk each. */
 const KERNELS_MAX = 8
-/** Each takes some 100 MiB, and 2 % of the memory of its guest. */
+/** Maximum number of cached snapshots. Each takes about 100 MiB plus 2% of its guest's memory. */
 const SNAPSHOTS_MAX = 8
-/** A snapshot may have this size, and this share of the memory of its guest besides. */
+/** A snapshot's size limit is this value plus `SNAPSHOT_SHARE_MAX` of its guest's memory. */
 const SNAPSHOT_BYTES_MAX = 1024 * 1024 * 1024
 const SNAPSHOT_SHARE_MAX = 0.05
 const PROBE_LIMITS = { ...STEP_LIMITS, timeoutMs: 60_000 }
-/** For a guest that only tries something. */
+/** Disk limit of a guest that only runs a probe. */
 export const TRIAL_DISK_BYTES = 16 * 1024 * 1024
 
 export interface Kernel {
   readonly files: KernelFiles
   readonly digest: Digest
-  /** A kernel could lie about the make of an image, so its answers count for its own guests alone. */
+  /** Per-kernel probe cache, because an untrusted kernel could misreport an image's version of make. */
   readonly makeProbe: MakeProbe
 }
 
@@ -68,7 +68,7 @@ export class Guests implements AsyncDisposable {
   readonly #kernels: SharedDirectories<Kernel>
   readonly #snapshots: SharedDirectories<void>
 
-  /** `directory` is empty, and its own. */
+  /** `directory` must be empty and used by nothing else. */
   constructor(deps: GuestsDeps, directory: string) {
     this.#deps = deps
     this.#directory = directory
@@ -82,7 +82,7 @@ export class Guests implements AsyncDisposable {
     )
   }
 
-  /** `key` stands for the contents of the kernel. Throws BadKernel. */
+  /** Prepares the boot files of the kernel in `root`, cached by `key`, which identifies its content. Throws BadKernel. */
   async kernelIn(
     { guest, init }: Pick<Hypervisor, 'guest' | 'init'>,
     {
@@ -138,7 +138,7 @@ export class Guests implements AsyncDisposable {
     return { spec: launcher, [Symbol.dispose]: () => held.dispose() }
   }
 
-  /** Runs `use` with an empty directory for a build of our own, whose name is that of its attempt. */
+  /** Runs `use` with a temporary attempt directory for an internal build. */
   async inTrial<T>(
     use: (place: Pick<BuildSpec, 'attempt' | 'directory'>) => Promise<T>,
   ): Promise<T> {
@@ -203,7 +203,7 @@ export class Guests implements AsyncDisposable {
     return this.#snapshots.take(key, boot, signal)
   }
 
-  /** The make of an image is a program of the job, so it is asked for its version in a guest too. */
+  /** Detects the version of make. The probe runs in a VM too, because the job supplies that make. */
   async #makeStyle(
     host: GuestHost,
     spec: BuildSpec,
@@ -225,12 +225,12 @@ export class Guests implements AsyncDisposable {
       try {
         return await orAborted(held.value.makeProbe.styleFor(spec, ask), signal)
       } catch (error) {
-        // The build that was asking for all of them may have been cancelled.
+        // Retry if another build started the shared probe and was then cancelled.
         if (signal.aborted || !(error instanceof Error && error.name === 'AbortError')) throw error
       }
   }
 
-  /** Only the launcher may read them: the variables of a build can have the password of a proxy. */
+  /** Writes the generated files, readable only by the launcher: variables may contain a proxy password. */
   async #written(directory: string, files: ReadonlyMap<string, string>): Promise<BuildInput[]> {
     const { uid, gid } = this.#deps.layout
     await mkdir(join(directory, 'share'), { mode: 0o700 })

@@ -6,10 +6,10 @@ import { KERNEL_HEAD_BYTES, KERNEL_NAME, kernelSystemOf } from '../../formats/ke
 
 const MODULE_PLACES = ['usr/lib/modules', 'lib/modules']
 
-/** The fault is in the kernel, not in the machine that was to boot it. */
+/** An error that is blamed on the guest kernel, not on the worker. */
 export class BadKernel extends Error {}
 
-/** The paths are relative to the root, and have no links. */
+/** A kernel's files. The paths are relative to the root, with symlinks resolved. */
 export interface KernelFiles {
   readonly image: string
   /** Empty for a kernel whose file has no version in its name, and no modules. */
@@ -18,7 +18,7 @@ export interface KernelFiles {
   readonly system: string
 }
 
-/** Undefined for what is missing, and for a link that leads out of the root: a job may have made the tree. */
+/** Resolves a path in an untrusted tree. Returns undefined if it is missing or a symlink leads outside `root`. */
 export async function resolveIn(root: string, path: string): Promise<string | undefined> {
   try {
     const inner = relative(await realpath(root), await realpath(join(root, path)))
@@ -62,7 +62,7 @@ export async function findKernel(
   for (const { path, version } of candidates) {
     const image = await resolveIn(root, path)
     if (image === undefined || !(await stat(join(root, image))).isFile()) continue
-    // Alpine names the file by the flavour alone.
+    // Alpine's kernel file name has only the flavour, so fall back to the only module directory.
     const directory =
       modules.get(version) ?? (modules.size === 1 ? modules.get(onlyVersion) : undefined)
     const inner = directory && (await resolveIn(root, directory))

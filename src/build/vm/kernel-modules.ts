@@ -1,4 +1,4 @@
-/** The modules of a kernel, with their dependencies and aliases. A job may have made the files, so all of them have limits. */
+/** Reads a kernel's modules, with their dependencies and aliases. The files are untrusted, so all sizes are limited. */
 import { createReadStream } from 'node:fs'
 import { readdir, stat } from 'node:fs/promises'
 import { basename, join, relative } from 'node:path'
@@ -9,7 +9,7 @@ import { BadKernel, resolveIn } from './kernel-files.ts'
 
 const MODULES_MAX = 20_000
 const FILE_BYTES_MAX = 128 * 1024 * 1024
-/** Distributions have lists of 2 MiB, some 3,000 aliases that count here, and less than 1 GiB of modules. */
+/** For comparison, distributions have 2 MiB lists, about 3,000 relevant aliases, and under 1 GiB of modules. */
 const LIST_BYTES_MAX = 4 * 1024 * 1024
 const ALIASES_MAX = 50_000
 const ALL_MODULES_BYTES_MAX = 4 * 1024 * 1024 * 1024
@@ -20,16 +20,16 @@ const SECTION_HEAD_BYTES = 64
 const MODULE_FILE = /\.ko(?:\.(?:gz|xz|zst))?$/
 
 export interface KernelModule {
-  /** Below the directory of the modules. */
+  /** Path relative to the module directory. */
   readonly path: string
   readonly depends: readonly string[]
-  /** Without those that have a colon, which are for hardware that no guest has. */
+  /** Excludes aliases with a colon, which are for hardware that no guest has. */
   readonly aliases: readonly string[]
 }
-/** By name. */
+/** Kernel modules by name. */
 export type KernelModules = ReadonlyMap<string, KernelModule>
 
-/** The kernel takes `-` and `_` for the same. */
+/** Normalizes a module name. The kernel treats `-` and `_` as equal. */
 const plain = (name: string): string => name.replaceAll('-', '_')
 const nameOf = (path: string): string => plain(basename(path).replace(MODULE_FILE, ''))
 
@@ -59,7 +59,7 @@ export async function readUnpacked(
   return Buffer.concat(pieces)
 }
 
-/** From the lists of depmod; a package that was only unpacked has none, and then each module is read. Throws BadKernel. */
+/** Reads depmod's lists, or each module file if a merely unpacked package has none. Throws BadKernel. */
 export async function readModules(directory: string, signal: AbortSignal): Promise<KernelModules> {
   const dependencies = await readUnpacked(directory, 'modules.dep', LIST_BYTES_MAX)
   const aliases = await readUnpacked(directory, 'modules.alias', LIST_BYTES_MAX)
@@ -143,7 +143,7 @@ function modinfoOf(elf: Buffer): string {
   return ''
 }
 
-/** Those of `names` that are modules, each after all that it depends on. Throws BadKernel for more than `countMax`. */
+/** Returns the named modules and their dependencies in load order. Throws BadKernel for more than `countMax`. */
 export function loadOrder(
   modules: KernelModules,
   names: readonly string[],

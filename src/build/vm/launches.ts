@@ -16,11 +16,11 @@ import { hostBytesOf, type Shape } from './guest-size.ts'
 import { AT, BOOT_SECONDS, type Hypervisor } from './qemu-command.ts'
 
 const REPORT_BYTES_MAX = 256 * 1024
-/** The launcher gives up earlier, with the console. */
+/** Backstop timeout of a launcher run. The launcher itself times out earlier, and prints the console. */
 const STEP_MS = 2 * BOOT_SECONDS * 1000
 export const STEP_LIMITS = { timeoutMs: STEP_MS, maxSilentMs: STEP_MS, maxLogBytes: 64 * 1024 }
 
-/** A run of the launcher before that of a build has failed. `log` has its records. */
+/** A preparatory launcher run, such as the boot for a snapshot, has failed. `log` holds its log records. */
 export class LaunchFailed extends Error {
   readonly end: BuildEnd
   readonly log: Uint8Array
@@ -60,7 +60,7 @@ export function launcherSpec(hypervisor: Hypervisor, shape: Shape, launch: Launc
   }
 }
 
-/** Removes the report, and the file that asked the launcher to stop. A guest that has broken out may have put anything there. */
+/** Reads the report, and removes it and the stop file. Both are untrusted, since a guest may have escaped QEMU. */
 export async function takeReport(directory: string): Promise<string> {
   const path = join(directory, REPORT_FILE)
   const flags = constants.O_RDONLY | constants.O_NOFOLLOW | constants.O_NONBLOCK
@@ -97,6 +97,6 @@ export async function outcomeOf(
   return outcome
 }
 
-/** Empty for a build that did not begin. */
+/** Reads the log in an attempt directory; empty if there is none. */
 export const logIn = (directory: string): Promise<Uint8Array> =>
   readFile(join(directory, 'log')).catch(() => new Uint8Array())

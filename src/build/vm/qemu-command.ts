@@ -1,4 +1,4 @@
-/** The command lines of host/mesh-vm.c, with those of QEMU and the steps that it is taken through. Pure. */
+/** Builds the command lines of host/mesh-vm.c, including QEMU's arguments and QMP steps. Pure. */
 import type { GuestSystem } from './guest-systems.ts'
 import type { Disk, Shape } from './guest-size.ts'
 
@@ -14,7 +14,7 @@ export const AT = {
 /** The files of a snapshot, which are the outputs of a boot. */
 export const SNAPSHOT_FILES = ['memory', 'state'] as const
 
-/** host/qemu.c opens them. */
+/** The descriptors that host/qemu.c passes to QEMU. */
 const FD = { memory: 10, disk: 11, monitor: 12, share: 13 }
 /** How long a guest may be silent. An emulated one boots in 5 to 10 s on an idle machine. */
 export const BOOT_SECONDS = 180
@@ -36,7 +36,7 @@ export interface Hypervisor {
   readonly isAccelerated: boolean
   /** The CPUs that QEMU is restricted to; empty for all. */
   readonly hostCpus: readonly number[]
-  /** Otherwise each guest boots. */
+  /** Whether guests are restored from snapshots instead of booting for each job. */
   readonly hasSnapshots: boolean
 }
 
@@ -53,13 +53,13 @@ const send = (execute: string, args: object = {}): string[] => [
 ]
 const HELLO = send('qmp_capabilities')
 const READY = ['ready', '-']
-/** The launcher copies the memory itself, and only the pages that the guest has used. */
+/** Excludes RAM from the migration. The launcher copies the used pages itself. */
 const WITHOUT_MEMORY = send('migrate-set-capabilities', {
   capabilities: ['events', 'x-ignore-shared'].map((capability) => ({ capability, state: true })),
 })
 const MIGRATED = ['event', '"status": "completed"']
 
-/** Starts QEMU without a kernel, which shows that it has the machine. */
+/** Returns the command that starts QEMU without a kernel, to check that it supports the machine type. */
 export const checkCommand = (hypervisor: Hypervisor, shape: Shape): string[] =>
   commandOf(hypervisor, { memory: shape.memoryBytes, patience: SILENT_SECONDS }, HELLO, [
     ...machineOf(hypervisor, shape),
@@ -103,7 +103,7 @@ export function jobCommand(hypervisor: Hypervisor, shape: Shape, run: GuestRun):
   )
 }
 
-/** The devices are functions of one card, which the guest finds when function 0 is there. */
+/** Hot-plugs the job's devices as functions of one PCI slot. The guest detects them when function 0 appears. */
 function plugSteps(network: boolean): string[] {
   const plug = (driver: string, place: number, options: object): string[] =>
     send('device_add', { driver, bus: PORT, addr: `0.${place}`, romfile: '', ...options })
@@ -176,7 +176,7 @@ function kernelOf(hypervisor: Hypervisor): string[] {
   const options = [
     hypervisor.guest.kernelOptions,
     'quiet panic=-1 net.ifnames=0 cryptomgr.notests',
-    // An emulated CPU does not speculate, and is slow at clearing pages. All of them read one counter.
+    // An emulated CPU does not speculate, and is slow at clearing pages. All emulated CPUs share one TSC.
     ...(hypervisor.isAccelerated ? [] : ['mitigations=off init_on_alloc=0']),
     ...(isEmulatedX86(hypervisor) ? ['tsc=reliable'] : []),
   ]

@@ -1,14 +1,14 @@
-/** Directories that are made once for all who need them at a time, and kept for later ones. */
+/** A reference-counted LRU cache of directories. Concurrent users of a key share one creation. */
 import { mkdir } from 'node:fs/promises'
 import { join } from 'node:path'
 import { orAborted } from '../../base/or-aborted.ts'
 import { removeTree } from '../../files/threads/remove-job.ts'
 
-/** The directory stays until this is disposed of. */
+/** A reference that keeps a directory from being evicted until it is disposed. */
 export interface Held<T> extends Disposable {
   readonly path: string
   readonly value: T
-  /** Holds the same directory once more. */
+  /** Returns another reference to the same directory. */
   share(): Held<T>
 }
 
@@ -23,18 +23,18 @@ interface Entry<T> {
 export class SharedDirectories<T> implements AsyncDisposable {
   readonly #prefix: string
   readonly #keptMax: number
-  /** The one that was taken longest ago comes first. */
+  /** Entries by key, least recently used first. */
   readonly #entries = new Map<string, Entry<T>>()
   readonly #removing = new Set<Promise<unknown>>()
   #count = 0
 
-  /** The directories are `NAME-1`, `NAME-2` and so on, in `directory`. Of more than `keptMax` the unused ones go. */
+  /** Entries are named `NAME-1`, `NAME-2`, … in `directory`. Unused ones beyond `keptMax` are evicted. */
   constructor(directory: string, name: string, keptMax: number) {
     this.#prefix = join(directory, name)
     this.#keptMax = keptMax
   }
 
-  /** `make` is aborted when nobody waits for it any more. A failure is not remembered. */
+  /** Returns the directory for `key`. `make` creates it, and is aborted if all callers abort. Failures are not cached. */
   async take(
     key: string,
     make: (path: string, signal: AbortSignal) => Promise<T>,
@@ -47,7 +47,7 @@ export class SharedDirectories<T> implements AsyncDisposable {
     return this.#held(entry, await orAborted(entry.made, signal))
   }
 
-  /** Removes those that nobody holds. */
+  /** Removes all unreferenced directories. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#trim(0)
     await Promise.all(this.#removing)
@@ -87,7 +87,7 @@ export class SharedDirectories<T> implements AsyncDisposable {
       if (entry.userCount === 0 && this.#entries.size > keptMax) this.#remove(key, entry)
   }
 
-  /** What cannot be removed now goes at the next start of the node. */
+  /** Removes an entry in the background. Leftovers are cleaned up at the node's next start. */
   #remove(key: string, { path, made, abort }: Entry<T>): void {
     this.#entries.delete(key)
     abort.abort()

@@ -31,12 +31,12 @@ interface TrialDeps {
   readonly kvm: Ability
 }
 
-/** Whoever takes the host disposes of its kernel. */
+/** The result of a test boot. The caller must dispose of the kernel of `host`. */
 export interface Trial extends Pick<VmOffer, 'why' | 'hasFailed'> {
   readonly host: GuestHost | undefined
 }
 
-/** Takes the fastest way that works: KVM before emulation, and snapshots before a boot for each job. Throws only for `signal`. */
+/** Finds the fastest working mode: KVM over emulation, and snapshots over booting each job. Throws only on abort. */
 export async function tryGuests(
   deps: TrialDeps,
   parts: VmParts,
@@ -102,7 +102,7 @@ function triedText({ ownKernel }: GuestHost): string {
   return `a guest has booted ${ownKernel.held.value.files.version || ownKernel.held.value.files.image}`
 }
 
-/** Throws LaunchFailed. The init of guests is the builder of the trial, and its directory the image. */
+/** Runs a test build whose builder is the guest's init program. Throws LaunchFailed. */
 function tryHost(
   { guests, sandbox }: TrialDeps,
   host: GuestHost,
@@ -144,7 +144,7 @@ function tryHost(
   })
 }
 
-/** Nobody sees the log of a trial, so the line of its console that says most is part of the problem. */
+/** Formats a failed test boot with the most relevant console line, because its log is not kept. */
 function problemOf(error: unknown): string {
   const records = error instanceof LaunchFailed ? new LogDecoder().push(error.log) : []
   const lines = Buffer.concat(records.map(({ bytes }) => bytes))

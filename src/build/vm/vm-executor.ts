@@ -23,7 +23,7 @@ export class VmExecutor implements Isolator, AsyncDisposable {
   readonly #executor: VmExecutorDeps['executor']
   readonly #data: string
   readonly #guests: Guests
-  /** By system. */
+  /** VM configurations by guest system. */
   readonly #hosts = new Map<string, GuestHost>()
 
   private constructor({ executor, capacity }: VmExecutorDeps, data: string) {
@@ -44,7 +44,7 @@ export class VmExecutor implements Isolator, AsyncDisposable {
     return removeTree(join(data, 'vm'))
   }
 
-  /** Tries the guests of one system, and runs them that way from now on. Throws only for `signal`. */
+  /** Tests VMs of one system, and enables them with the configuration that worked. Throws only on abort. */
   async offer(parts: VmParts, kvm: Ability, signal: AbortSignal): Promise<VmOffer> {
     const { system } = parts.guest
     const { method, reasons } = this.#executor.sandbox
@@ -66,7 +66,7 @@ export class VmExecutor implements Isolator, AsyncDisposable {
     return this.#guests.start(host, spec)
   }
 
-  /** For a person who starts it at their terminal. */
+  /** Prepares a launcher for an interactive shell in a VM. */
   async shellOf(spec: BuildSpec, signal: AbortSignal): Promise<Launcher> {
     const host = this.#hosts.get(spec.guest?.system ?? '')
     if (host === undefined) throw new Error(noGuests(spec))

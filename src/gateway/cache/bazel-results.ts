@@ -44,7 +44,7 @@ export async function outputsOf(
 
 export const casKey = (digest: Digest): string => `cas/${digest}`
 
-/** The `refs` are blobs of the store that become values of the cache with the result. */
+/** Writes a result to the cache, together with the blobs `refs`, which must be in the store. */
 export async function putResult(
   deps: { readonly store: BlobStore; readonly cache: OpenCache },
   key: string,

@@ -1,4 +1,4 @@
-/** The differences between the tools that use a cache over HTTP: how they are recognised, their keys, and the statuses they survive. */
+/** The differences between HTTP cache clients: how each is recognised, its keys, and the statuses it tolerates. */
 import type { IncomingHttpHeaders } from 'node:http'
 import { KEPT_HEADER_CHARS_MAX, type CacheValue } from '../../wire/caches/cache-messages.ts'
 import type { Tool } from '../../wire/caches/caches.ts'
@@ -29,7 +29,7 @@ export const toolOf = (path: string, agent = ''): Tool =>
   (BY_AGENT.find(([form]) => form.test(agent)) ?? BY_PATH.find(([form]) => form.test(path)))?.[1] ??
   'other'
 
-/** Turborepo's hashes have only 64 bits, so its team is a part of the key. No other query counts. */
+/** Returns the cache key. The query is ignored, except for Turborepo's team, because its hashes have only 64 bits. */
 export function keyOf(path: string, query: string, tool: Tool): string {
   if (tool !== 'turbo') return path
   const asked = new URLSearchParams(query)
@@ -59,7 +59,7 @@ export function keptHeadersOf(
   }
 }
 
-/** The headers of a stored value that are sent. Another node may have stored any. */
+/** Returns the stored headers that are safe to send. Another node may have stored arbitrary ones. */
 export const sentHeadersOf = ({ headers = [] }: CacheValue): Record<string, string> =>
   Object.fromEntries(
     headers.filter(
@@ -91,7 +91,7 @@ const COLLECTION: FixedAnswer = {
   body: '<?xml version="1.0" encoding="utf-8"?><D:multistatus xmlns:D="DAV:"><D:response><D:href>/</D:href><D:propstat><D:prop><D:resourcetype><D:collection/></D:resourcetype><D:getlastmodified>Thu, 01 Jan 1970 00:00:00 GMT</D:getlastmodified></D:prop><D:status>HTTP/1.1 200 OK</D:status></D:propstat></D:response></D:multistatus>',
 }
 
-/** The answer to a call that concerns no entry. It tells nothing about the cache, so it needs no rights. */
+/** Returns the static response to a request that concerns no entry. It reveals nothing, so it needs no permission. */
 export function fixedAnswerOf(method: string, path: string): FixedAnswer | undefined {
   if (method === 'PROPFIND') return COLLECTION
   if (method === 'MKCOL') return empty(201)

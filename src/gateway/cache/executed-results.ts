@@ -1,7 +1,7 @@
 /**
- * Results of actions that a writer of a named cache has executed under its name. The cache gets the `ActionResult` and its
- * blobs. The entry also names the signed result that it was made from, and is a hit only while that is the mesh's current
- * result of the job.
+ * Caches the results of actions that a client with write access executed under a named cache. The cache gets the
+ * `ActionResult` and its blobs. The entry refers to the signed result that it came from, and is a hit only while that
+ * is the job's current result in the action cache.
  */
 import type { Logger } from 'pino'
 import * as z from 'zod'
@@ -19,14 +19,14 @@ import type { ClientText } from '../reapi/client-text.ts'
 import { outputsOf, putResult } from './bazel-results.ts'
 import type { OpenCache } from './open-cache.ts'
 
-/** Results that are written in the background; the client of a further one waits for its write. */
+/** Maximum number of background writes. Beyond it, a client waits for its write. */
 const WRITES_MAX = 256
 
-/** Stored in the headers of the entry, one field in each. */
+/** Metadata of a cache entry, stored as one header per field. */
 const Stored = z.object({
   /** The key of the job as it was submitted, and as the policy for virtual machines would change it. */
   jobs: z.array(DigestHex).max(2),
-  /** The hash of the output's digest, which itself would give access to the output. */
+  /** A hash of the output's digest, because the digest itself would grant access to the output. */
   output: DigestHex,
   /** The hash of the workers' environments when the root gave the result. */
   hosts: z.string(),
@@ -69,12 +69,12 @@ export interface ExecutedDeps {
 }
 
 interface Reader {
-  /** Unknown over HTTP. */
+  /** The client's text encoding; unknown for HTTP clients. */
   readonly text?: ClientText
   readonly mayExecute: boolean
 }
 
-/** No path of a URL has a space, so clients can neither read nor write these keys. */
+/** Returns the cache key of an executed result. It contains a space, so no URL can address it. */
 export const executedKey = (action: Digest): string => `executed ${action}`
 
 export class ExecutedResults {
@@ -120,7 +120,7 @@ export class ExecutedResults {
     if (this.#writes.size > WRITES_MAX) await written
   }
 
-  /** Waits for the writes under way. Clients of later results ask another endpoint, which then stores them. */
+  /** Waits for pending writes and rejects later ones, whose clients then retry at another endpoint. */
   async close(): Promise<void> {
     this.#isClosed = true
     await Promise.all(this.#writes)

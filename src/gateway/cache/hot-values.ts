@@ -1,13 +1,13 @@
 /**
- * Small values that were read a moment ago. The jobs of a CI pipeline ask for the same ones at the same time, and reading
- * and verifying a blob is a third of the cost of a hit. All are dropped together, which also gives the memory back.
+ * A short-lived memory cache of small values. The jobs of a CI pipeline request the same ones at once, and reading and
+ * verifying a blob is a third of the cost of a hit. The whole cache expires together, which frees its memory.
  */
 import type { Clock } from '../../base/clock.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 
 const HOT_BYTES_MAX = 32 * 1024 ** 2
 const HOT_MS = 30_000
-/** The memory that the map and a buffer take beside the bytes. */
+/** Estimated memory overhead per entry. */
 const OVERHEAD_BYTES = 512
 
 export class HotValues {
@@ -23,7 +23,7 @@ export class HotValues {
     return this.#values.get(digest)
   }
 
-  /** The bytes have this digest. */
+  /** Caches verified bytes if there is capacity. */
   offer(digest: Digest, bytes: Uint8Array): void {
     const sizeBytes = this.#sizeBytes + bytes.byteLength + OVERHEAD_BYTES
     if (sizeBytes > HOT_BYTES_MAX || this.#values.has(digest)) return

@@ -30,12 +30,12 @@ import { checkWrite, receiveValue, type OpenCache } from './open-cache.ts'
 import { executedKey, type ExecutedResults } from './executed-results.ts'
 
 const KEY_CHARS_MAX = 1_024
-/** Uploads under way; one more is refused. */
+/** Maximum concurrent uploads; further ones are refused. */
 const UPLOADS_MAX = 512
-/** A value up to this size is read in one piece, and leaves with its headers in one write. */
+/** A value up to this size is read at once, and sent in one write with its headers. */
 const WHOLE_BYTES_MAX = 64 * 1024
 const REASON_CHARS_MAX = 300
-/** A writer chooses the bytes of a value, and the dashboard has the same origin. */
+/** Headers that stop browsers from rendering a value, which is untrusted and shares the dashboard's origin. */
 const NEVER_A_PAGE = {
   'content-type': 'application/octet-stream',
   'content-disposition': 'attachment',
@@ -117,7 +117,7 @@ export class HttpCache {
     } catch (error) {
       if (!(error instanceof MeshError) && !request.destroyed && !response.destroyed)
         this.#log.warn({ err: error, cache: name }, 'request for a cache failed')
-      // Only an ended connection tells the client that a value is not whole.
+      // Once the headers are sent, only closing the connection can signal an incomplete value.
       if (response.headersSent) response.destroy()
       else refuse(exchange, error)
     }
@@ -153,7 +153,7 @@ export class HttpCache {
     }
   }
 
-  /** Bytes that are no `ActionResult` are a value like any other. */
+  /** Checks that the cache has all blobs of a result. A value that is not an `ActionResult` passes. */
   async #isWholeResult(cache: OpenCache, blob: BlobRef, prefix: string): Promise<boolean> {
     try {
       return (await outputsOf({ store: this.#store, cache }, blob, prefix)) !== undefined
@@ -163,7 +163,7 @@ export class HttpCache {
     }
   }
 
-  /** False, with nothing sent, if no node has an intact copy. */
+  /** Sends a value. Returns false, without sending anything, if no node has an intact copy. */
   async #sendValue(
     cache: OpenCache,
     value: CacheValue,
@@ -214,7 +214,7 @@ export class HttpCache {
         throw new MeshError('MESH0210', 'a value is written whole, without content-range')
       if (this.#uploadCount > UPLOADS_MAX)
         throw new MeshError('MESH0605', `${UPLOADS_MAX} uploads are under way`)
-      // The connection has to outlive a refusal in the middle of the body.
+      // Keep the connection open if the upload is rejected midway.
       const body = request.iterator({ destroyOnReturn: false })
       const blob = await receiveValue({ store: this.#store, cache }, body, digest)
       await cache.put([[key, { blob, ...keptHeadersOf(request.headers, tool) }]])

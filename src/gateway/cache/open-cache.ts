@@ -16,14 +16,14 @@ export interface CacheRights {
 
 export interface OpenCache extends CacheRights {
   /**
-   * The values of these keys, which counts as their use. With `isRead` their blobs are in this node's store afterwards.
-   * A value that cannot be fetched in time is left out. Throws if the cache cannot be asked.
+   * Looks up keys and marks them as used. `isRead` also fetches their blobs into the local store; a value that does not
+   * arrive in time is a miss. Throws if the cache is unreachable.
    */
   find(
     keys: readonly string[],
     how: { readonly isRead: boolean },
   ): Promise<(CacheValue | undefined)[]>
-  /** The blobs are in this node's store, and the caller has called `checkWrite`. */
+  /** Writes entries. Their blobs must be in the local store, and `checkWrite` must have passed. */
   put(values: readonly (readonly [key: string, value: CacheValue])[]): Promise<void>
   count(tool: Tool, traffic: Partial<Traffic>): void
 }

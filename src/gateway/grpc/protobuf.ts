@@ -1,17 +1,14 @@
-/**
- * Messages of Protocol Buffers. A table names the fields of a message, with their numbers; what it does not name is
- * skipped, so that clients of newer versions are understood.
- */
+/** A small Protocol Buffers codec, driven by tables of field numbers. Unknown fields are skipped, so that newer clients work. */
 import { BinaryReader, BinaryWriter, WireType } from '@bufbuild/protobuf/wire'
 import { MeshError, messageOf } from '../../base/errors.ts'
 
-/** What a field holds before it is known what it means. */
+/** A raw field value: length-delimited bytes or a varint. */
 type Value = Uint8Array | number
 
-/** One field of a message; `Write` is what it is made of. */
+/** The codec of one message field, which decodes to `Read` and encodes from `Write`. */
 export interface Field<Read, Write = Read> {
   readonly no: number
-  /** All that the message has under this number. */
+  /** Decodes the field from all its occurrences in the message. */
   read(values: readonly Value[]): Read
   write(writer: BinaryWriter, value: Write): void
 }
@@ -41,7 +38,7 @@ export const bytes = (no: number): Field<Uint8Array> => ({
   },
 })
 
-/** Of any width, and enumerations too. */
+/** An integer field of any width, or an enum field. */
 export const int = (no: number): Field<number> => ({
   no,
   read: (values) => numberOf(values.at(-1)),
@@ -58,7 +55,7 @@ export const bool = (no: number): Field<boolean> => ({
   },
 })
 
-/** A message in a message, written as its bytes. Undefined where it is absent, which is not the same as empty. */
+/** A nested message field, written from encoded bytes. Reads as undefined if absent, which differs from empty. */
 export const part = (no: number): Field<Message | undefined, Uint8Array | undefined> => ({
   no,
   read(values) {
@@ -152,7 +149,7 @@ export const set =
   (writer) =>
     field.write(writer, value)
 
-/** A message whose one field has these bytes, which are not copied. */
+/** Encodes a message with one `bytes` field as a header and the value, without copying the value. */
 export const around = ({ no }: Field<Uint8Array>, value: Uint8Array): readonly Uint8Array[] => [
   new BinaryWriter().tag(no, WireType.LengthDelimited).uint32(value.byteLength).finish(),
   value,

@@ -1,4 +1,4 @@
-/** Answers calls of gRPC over HTTP/2, on connections that somebody else has accepted. */
+/** A gRPC server over HTTP/2, for connections that the caller has accepted. */
 import {
   createServer,
   type Http2Session,
@@ -11,16 +11,16 @@ import { shortened } from '../../base/shortened.ts'
 import { drained } from '../../io/async/drained.ts'
 import { GrpcError, grpcErrorOf, STATUS } from './status.ts'
 
-/** A message of a client; some send 4 MiB of data and a head. */
+/** Maximum size of a request message. Some clients send 4 MiB of data plus metadata. */
 const MESSAGE_BYTES_MAX = 16 * 1024 * 1024
-/** A flag and a length stand before each message. */
+/** Size of the prefix of each message: a compression flag and a length. */
 const HEAD_BYTES = 5
 const STREAMS_MAX = 1_000
-/** Sent ahead by a client: for one call, and for all calls of a connection. */
+/** HTTP/2 flow control windows, per call and per connection. */
 const WINDOW_BYTES = 1024 * 1024
 const CONNECTION_WINDOW_BYTES = 16 * WINDOW_BYTES
 const SESSION_MIB_MAX = 64
-/** Clients take 8 KiB of trailers by default. */
+/** Maximum length of the error message. Clients accept 8 KiB of trailers by default. */
 const TRAILER_CHARS_MAX = 3_000
 const CONTENT_TYPE = 'application/grpc'
 
@@ -33,10 +33,10 @@ export interface Call {
   readonly signal: AbortSignal
 }
 
-/** Gives the messages of the answer; one that is large may come as its pieces, which are not copied then. */
+/** A handler that yields response messages. A large message may be an array of chunks, to avoid a copy. */
 export type Method = (call: Call) => AsyncIterable<Uint8Array | readonly Uint8Array[]>
 
-/** `methods` are by path: `/package.Service/Method`. */
+/** Returns a connection handler. `methods` is keyed by path: `/package.Service/Method`. */
 export function openGrpc(
   { log }: { readonly log: Logger },
   methods: ReadonlyMap<string, Method>,
@@ -46,7 +46,7 @@ export function openGrpc(
     settings: { initialWindowSize: WINDOW_BYTES, maxConcurrentStreams: STREAMS_MAX },
   })
   server.on('session', (session) => session.setLocalWindowSize(CONNECTION_WINDOW_BYTES))
-  // Whoever breaks off is no news.
+  // Clients disconnect routinely, so log only at debug level.
   server.on('sessionError', (error) =>
     log.debug({ err: error }, 'connection of a client broke off'),
   )
@@ -86,7 +86,7 @@ async function answer(
       stream.uncork()
       await drained(stream)
     }
-    // Nothing listens any more, and the error's stack is costly.
+    // The abort signal has no listeners left, and capturing its error's stack is costly.
     stream.off('close', onClose)
     await messages.return(undefined)
     await readToEnd(stream)
@@ -109,7 +109,7 @@ async function answer(
   }
 }
 
-/** A message may quote the client's input, and a trailer that is too large ends the connection with all of its calls. */
+/** Encodes and shortens an error message. An oversized trailer would close the connection with all its calls. */
 function trailerOf(message: string): string {
   for (let chars = TRAILER_CHARS_MAX; ; chars >>= 1) {
     const encoded = encodeURIComponent(shortened(message, chars).toWellFormed())
@@ -119,7 +119,7 @@ function trailerOf(message: string): string {
 
 const HEADERS = { ':status': 200, 'content-type': CONTENT_TYPE }
 
-/** Node keeps a stream that was reset without an error code until all of it is read, and throws at a response to it. */
+/** Detects and destroys a closed stream. After a NO_ERROR reset Node keeps it until read, but throws on a response. */
 function isGone(stream: ServerHttp2Stream): boolean {
   if (stream.closed) stream.destroy()
   return stream.destroyed
@@ -134,8 +134,8 @@ function end(stream: ServerHttp2Stream, trailers: Readonly<Record<string, string
 }
 
 /**
- * Resolves when the client has ended its side. One that hears before that how its call has ended resets it, and HTTP/2 takes
- * a connection with many resets for an attack, and closes it with all calls that are under way.
+ * Waits for the client to end its side. A client that gets the status earlier resets the stream, and HTTP/2 treats many
+ * resets as an attack and closes the whole connection.
  */
 function readToEnd(stream: ServerHttp2Stream): Promise<void> {
   if (stream.readableEnded || stream.destroyed) return Promise.resolve()
@@ -155,7 +155,7 @@ async function* messagesOf(stream: ServerHttp2Stream): AsyncGenerator<Uint8Array
   let pieces: Buffer[] = []
   let heldBytes = 0
   let neededBytes = HEAD_BYTES
-  // A method that has read enough still answers.
+  // Keep the stream open for the response if the method stops reading early.
   const read: AsyncIterable<Buffer> = stream.iterator({ destroyOnReturn: false })
   for await (const piece of read) {
     pieces.push(piece)

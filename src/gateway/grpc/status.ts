@@ -1,4 +1,4 @@
-/** How calls of gRPC end. */
+/** gRPC status codes, and their mapping from mesh errors. */
 import { MeshError, messageOf, placed } from '../../base/errors.ts'
 
 export const STATUS = {
@@ -50,7 +50,7 @@ const STATUS_OF: Readonly<Record<string, StatusCode>> = {
   MESH0607: STATUS.unauthenticated,
 }
 
-/** Clients show one line of text: what to do is a part of it. */
+/** Converts an error to a gRPC status. Hints are appended to the message, because clients show only one line. */
 export function grpcErrorOf(error: unknown): GrpcError {
   if (error instanceof GrpcError) return error
   if (!(error instanceof MeshError)) return new GrpcError(STATUS.internal, messageOf(error))

@@ -1,4 +1,4 @@
-/** Methods that take one message. */
+/** Helpers for gRPC methods that take a single request message. */
 import { Message } from './protobuf.ts'
 import type { Call, Method } from './server.ts'
 import { GrpcError, STATUS } from './status.ts'
@@ -9,7 +9,7 @@ export async function requestOf(call: Call): Promise<Message> {
   throw new GrpcError(STATUS.invalidArgument, 'the call has no message')
 }
 
-/** One message in, one message out. */
+/** Wraps a handler with one request and one response as a `Method`. */
 export const unary = (answer: (request: Message, call: Call) => Promise<Uint8Array>): Method =>
   async function* answered(call) {
     yield await answer(await requestOf(call), call)

@@ -1,11 +1,11 @@
-/** Answers of a binary cache: short texts, and archives of which a client may want the rest alone. */
+/** HTTP responses of the binary cache: short texts, and archives with support for resumed downloads. */
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import { sent } from '../../io/async/drained.ts'
 import type { Take } from '../../nix/nar.ts'
 
 export interface Archive {
   readonly sizeBytes: number
-  /** Changes with the bytes. */
+  /** The ETag. */
   readonly tag: string
   readonly pour: (take: Take) => Promise<void>
 }
@@ -15,7 +15,7 @@ export async function sendArchive(
   request: IncomingMessage,
   { sizeBytes, tag, pour }: Archive,
 ): Promise<void> {
-  // The rest of an archive, for a client whose connection was cut.
+  // Only open-ended ranges are supported, which clients use to resume a download.
   const [, first] = /^bytes=(\d+)-$/.exec(request.headers.range ?? '') ?? []
   const start = Number(first ?? 0)
   if (start >= sizeBytes) {

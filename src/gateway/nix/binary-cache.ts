@@ -1,9 +1,9 @@
 /**
- * The objects that the mesh has, as a binary cache of Nix and of Guix: `substituters = http://127.0.0.1:7420/nix`,
- * `guix build --substitute-urls=http://127.0.0.1:7420/guix`.
+ * Serves the mesh's store objects as a binary cache for Nix and Guix: `substituters = http://127.0.0.1:7420/nix`, `guix
+ * build --substitute-urls=http://127.0.0.1:7420/guix`.
  *
- * This node signs what it tells. It takes an object for what a path says by the signatures of its builder and of the
- * owner, and for the bytes that were built by their digests.
+ * This node signs each narinfo. It trusts an object's store path because of the builder's and the coordinator's
+ * signatures, and verifies its content by digest.
  */
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import type { Logger } from 'pino'
@@ -21,7 +21,7 @@ import type { StoreObjects } from './store-objects.ts'
 import { uploadInfoOf } from './upload-records.ts'
 import type { UploadInfo } from '../../wire/jobs/store-objects.ts'
 
-/** Before the public cache, whose priority is 40: what is near is asked first. */
+/** Makes Nix query this cache before the public one, whose priority is 40. */
 const PRIORITY = 30
 const CACHES: readonly (readonly [prefix: string, store: StoreDirectory])[] = [
   ['/nix/', '/nix/store'],
@@ -34,7 +34,7 @@ interface Deps {
   readonly log: Logger
 }
 
-/** Answers what is below `/nix/` and `/guix/`; resolves false, having touched nothing, for any other URL. */
+/** Returns a handler for `/nix/` and `/guix/`. For other URLs it resolves to false without responding. */
 export function binaryCache(
   deps: Deps,
 ): (request: IncomingMessage, response: ServerResponse) => Promise<boolean> {
@@ -50,7 +50,7 @@ export function binaryCache(
         signal: whenClientLeaves(response),
       })
     } catch (error) {
-      // A load balancer takes a closed connection for a dead node. After a miss Nix builds or uploads the path.
+      // Respond if possible: a load balancer treats a closed connection as a dead node. A miss lets Nix continue.
       const isMiss = path.endsWith('.narinfo') || hasCode(error, 'MESH0501', 'MESH0504')
       if (!response.headersSent && !response.destroyed)
         send(response, request, isMiss ? 404 : 503, `${messageOf(error)}\n`)
@@ -141,7 +141,7 @@ type Described = Pick<StoreObject, 'path' | 'nar' | 'references'>
 const urlOf = ({ path, nar }: Pick<StoreObject, 'path' | 'nar'>): string =>
   `nar/${hashIn(path)}-${nixHash(nar)}.nar`
 
-/** Guix signs all that stands before the signature. */
+/** Formats a narinfo for Guix, whose signature covers all preceding lines. */
 function guixInfoOf(key: GuixSigner, { path, nar, references }: Described): string {
   const signed = [
     `StorePath: ${path}`,
@@ -159,7 +159,7 @@ function guixInfoOf(key: GuixSigner, { path, nar, references }: Described): stri
   return `${signed}${key.line(signed)}\n${rest.join('\n')}`
 }
 
-/** With the signatures of others, which are for the content and not for its address. */
+/** Formats a narinfo for Nix. Existing signatures stay valid, because they do not cover the URL. */
 function infoOf(
   { nix }: CacheKeys,
   { path, nar, references }: Described,
@@ -176,7 +176,7 @@ function infoOf(
   })
 }
 
-/** An archive as a client has uploaded it: that client remembers its address. */
+/** Serves an archive exactly as it was uploaded, because the uploader remembers its URL. */
 async function sendUploaded(
   objects: StoreObjects,
   digest: Digest,

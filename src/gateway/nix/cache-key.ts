@@ -1,4 +1,4 @@
-/** The keys by which this node signs what it tells clients of Nix and Guix. */
+/** The keys with which this node signs narinfos for Nix and Guix clients. */
 import { readFile } from 'node:fs/promises'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
@@ -7,19 +7,19 @@ import { publicKeyIn, signText } from '../../nix/narinfo.ts'
 import type { GuixSigner } from '../../nix/guix-signature.ts'
 import { publicKeyOf, signBytes, type Signer } from '../../wire/core/signature.ts'
 
-/** Objects are asked for by each machine. About 500 bytes each. */
+/** Maximum cached signatures, at about 500 bytes each. Many machines request the same objects. */
 const SIGNATURES_MAX = 20_000
 
 interface NixKey {
   readonly publicKey: string
-  /** Gives `name:` and base 64. */
+  /** Returns the signature as `NAME:BASE64`. */
   readonly sign: (text: string) => string
 }
 
 export interface CacheKeys {
-  /** One that several nodes have, or that of the node itself. */
+  /** The Nix key: either shared by several nodes, or this node's own. */
   readonly nix: NixKey
-  /** One made from it, since Guix signs in another way. Loaded when it is first needed. */
+  /** Lazily loads a derived key for Guix, which uses another signature scheme. */
   readonly guix: () => Promise<GuixSigner>
 }
 

@@ -1,7 +1,8 @@
 /**
- * Where the objects of Nix and Guix stores are: for the hash in the name of each, a closure that has it.
+ * Maps the hash of a Nix or Guix store path to a closure that contains the object.
  *
- * It is a cache. What it lacks is built or substituted again, and what it says is proved by the closure.
+ * The index is only a cache: missing objects are built or substituted again, and entries are verified against the
+ * closure.
  */
 import type { Logger } from 'pino'
 import * as z from 'zod'
@@ -13,15 +14,15 @@ import { digestBytes, digestFromBytes, type BlobRef, type Digest } from '../../w
 import { IndexedPath, type UploadInfo } from '../../wire/jobs/store-objects.ts'
 
 export interface IndexedObject {
-  /** Of an object, or of a derivation. */
+  /** Store path of an object or a derivation. */
   readonly path: string
-  /** The listing of a closure that has it; of a derivation the log of its build. */
+  /** The listing of a closure that contains the object. For a derivation, its build log. */
   readonly closure: BlobRef
   /** Set in the record of an upload: see upload-records.ts. */
   readonly upload?: UploadInfo | undefined
-  /** Of a log: the users whose requests waited for that build. */
+  /** For a log, the users whose requests waited for that build. */
   readonly users?: readonly string[] | undefined
-  /** The key of each of these users, where it is known. */
+  /** The key of each entry of `users`, or null if unknown. */
   readonly holders?: readonly (string | null)[] | undefined
 }
 
@@ -42,7 +43,7 @@ export class ObjectIndex implements AsyncDisposable {
     this.#entries = entries
   }
 
-  /** The known objects among these hashes. The root's entry for a path comes before this node's own. */
+  /** Returns the indexed objects for these hashes. The root's entry takes precedence over this node's own. */
   async find(hashes: readonly string[]): Promise<IndexedObject[]> {
     const keys = hashes.map(keyOf)
     const found = new Map<Digest, IndexedObject>()

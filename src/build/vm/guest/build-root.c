@@ -9,7 +9,7 @@ static void mount_new(const char *type, const char *path, unsigned long flags, c
 	check(mount(type, path, type, flags, options), "mount %s at %s", type, path);
 }
 
-/* A bind mount has the flags of the mount that it is taken from, so all that is in the share is read-only. */
+/* Bind-mounts `from` at `path`. The mount inherits its source's flags, so the share stays read-only. */
 static void bind_at(int root, const char *from, const char *path, mode_t type)
 {
 	const char *name;
@@ -48,7 +48,10 @@ static void place_mounts(const struct spec *spec, int root)
 	}
 }
 
-/* This follows the links of the image, such as that at /lib. The tools of the host are read-only, and may have no such place. */
+/*
+ * Mounts the kernel's modules at /lib/modules, following the image's symlinks. Best effort, since the host's userland
+ * is read-only and may lack that directory.
+ */
 static void show_modules(int modules)
 {
 	struct utsname kernel;
@@ -63,7 +66,7 @@ static void show_modules(int modules)
 	close(modules);
 }
 
-/* Leaves this process, which has a mount namespace of its own, in the new root. */
+/* Assembles the new root and enters it. This process must have its own mount namespace. */
 static void make_root(const struct spec *spec)
 {
 	mount_base(spec);

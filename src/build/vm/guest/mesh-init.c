@@ -43,7 +43,7 @@
 #include <time.h>
 #include <unistd.h>
 
-/* ../guest-job.ts names the same three. */
+/* These three paths must match ../guest-job.ts. */
 #define SHARE "/share"
 #define DISK "/disk"
 #define CONTROL "/control"
@@ -96,7 +96,7 @@ static void check_drivers(void)
 			fail("to start: the kernel lacks %s, or its module", NEEDED[i][1]);
 }
 
-/* An exit of process 1 would bury its message under a panic. */
+/* Shuts the VM down. If PID 1 simply exited, a kernel panic would bury its message. */
 static void power_off(void)
 {
 	tcdrain(STDERR_FILENO);
@@ -116,7 +116,7 @@ static void boot(void)
 	check_drivers();
 	interface_up("lo");
 	check(setrlimit(RLIMIT_NOFILE, &(struct rlimit){OPEN_FILES_HARD, OPEN_FILES_HARD}), "setrlimit");
-	/* The host takes a guest for hung if this process gets no CPU. */
+	/* The host considers the guest hung if this process gets no CPU time. */
 	setpriority(PRIO_PROCESS, 0, -20);
 	make_directory(SHARE, 0755);
 	make_directory(DISK, 0755);
@@ -126,7 +126,7 @@ static void boot(void)
 
 /* ---- the job ---- */
 
-/* The failure is in the report by now, so the host takes none of the outputs. */
+/* Ends the output stream after a failure has been reported. The host then discards the outputs. */
 static void end_after_failure(void)
 {
 	if (getpid() == 1) before_failure = power_off, end_outputs();
@@ -145,7 +145,7 @@ static void open_share(void)
 	before_failure = end_after_failure;
 	check(mount(SHARE, SHARE, NULL, MS_BIND, NULL), "bind the share");
 	check(mount(NULL, SHARE, NULL, MS_REMOUNT | MS_BIND | MS_RDONLY | MS_NOSUID | MS_NODEV, NULL), "make the share read-only");
-	/* The default reads ahead an eighth of what one request can carry. */
+	/* Raise the read-ahead, whose default is an eighth of the maximum request size. */
 	struct stat share;
 	char path[64];
 	check(stat(SHARE, &share), "stat the share");
@@ -160,7 +160,7 @@ static struct orders read_orders(void)
 	return orders;
 }
 
-/* All guests of a snapshot begin with the same clock and the same state of the random generator. */
+/* Sets the clock and reseeds the RNG, which are identical in all guests restored from one snapshot. */
 static void leave_snapshot(const struct orders *orders)
 {
 	/* A struct rand_pool_info, with its buffer. */
@@ -187,7 +187,7 @@ static void read_job(struct spec *spec)
 static const char *const WRITABLE[] = {"out", "work", "home", "tmp"};
 #define WRITABLE_COUNT (sizeof WRITABLE / sizeof *WRITABLE)
 
-/* Returns the disk. */
+/* Mounts the disk, creates the writable directories, and returns a descriptor of the disk's root. */
 static int open_disk(const struct spec *spec)
 {
 	check(mount(DISK_DEVICE, DISK, "ext4", 0, "noinit_itable,nobarrier,errors=panic"), "mount the disk");
@@ -196,7 +196,7 @@ static int open_disk(const struct spec *spec)
 		check(mkdirat(disk, WRITABLE[i], 0700), "make /build/%s", WRITABLE[i]);
 		check(fchownat(disk, WRITABLE[i], spec->uid, spec->gid, 0), "chown /build/%s", WRITABLE[i]);
 	}
-	/* Only builders of Nix and Guix have a `program`, and they expect the /tmp of a machine. */
+	/* Only Nix and Guix builders have a `program`, and they expect a world-writable /tmp. */
 	if (spec->program != NULL) check(fchmodat(disk, "tmp", 01777, 0), "chmod /tmp");
 	return disk;
 }
@@ -233,7 +233,7 @@ static void connect_network(void)
 	close(fd);
 }
 
-/* A kernel without memory cgroups limits the build by the size of the machine alone. */
+/* Limits the build's memory with a cgroup. Without memory cgroups, only the VM's size limits it. */
 static void limit_memory(void)
 {
 	char text[32];
@@ -268,12 +268,12 @@ static struct streams open_streams(const struct spec *spec, const struct orders 
 			streams.inside[i] = ends[i > 0];
 			streams.outside[i] = ends[i == 0];
 		}
-	/* A build opens them again as /dev/stdout. */
+	/* The build must own the pipes to reopen them as /dev/stdout. */
 	for (int i = orders->has_stdin ? 0 : 1; i < 3; i++) check(fchown(streams.inside[i], spec->uid, spec->gid), "chown a pipe");
 	return streams;
 }
 
-/* This is process 1 of the build's namespaces, as in a sandbox. Only root may make the system calls that a sandbox refuses. */
+/* Runs as PID 1 of the build's namespaces. Applies the sandbox's seccomp filter unless the build runs as root. */
 __attribute__((noreturn)) static void run_init(struct spec *spec, const struct streams *streams, int is_terminal)
 {
 	before_failure = NULL;
@@ -303,7 +303,7 @@ __attribute__((noreturn)) static void run_init(struct spec *spec, const struct s
 	_exit(run_and_reap(spec) == 0 ? 0 : 1);
 }
 
-/* Returns 0 at the end of `from`. */
+/* Copies one chunk. Returns 0 at EOF. */
 static int pass_on(int from, int to)
 {
 	static char bytes[64 * 1024];
@@ -312,7 +312,7 @@ static int pass_on(int from, int to)
 	return count > 0 || (count < 0 && errno == EINTR);
 }
 
-/* A read of the channel waits for the host, so another process does it. */
+/* Forwards stdin from a child process, because reading the channel blocks on the host. */
 static void pass_stdin(int to)
 {
 	if (fork() == 0) {
@@ -355,7 +355,7 @@ static long long now_ms(void)
 	return now.tv_sec * 1000LL + now.tv_nsec / 1000000;
 }
 
-/* Passes the output on until it ends, which is when the init of the build has exited. */
+/* Forwards the build's output until its init has exited. */
 static void follow_build(pid_t init, const struct streams *streams, struct watch *watch)
 {
 	struct pollfd outputs[] = {{.fd = streams->outside[1], .events = POLLIN}, {.fd = streams->outside[2], .events = POLLIN}};
@@ -368,7 +368,7 @@ static void follow_build(pid_t init, const struct streams *streams, struct watch
 		measure(watch);
 		if (orders.rows > 0) ioctl(streams->outside[1], TIOCSWINSZ, &(struct winsize){.ws_row = orders.rows, .ws_col = orders.columns});
 		if (orders.must_stop || watch->is_full) kill(init, SIGKILL);
-		/* The kernel leaves its helpers to process 1. */
+		/* Reap the kernel's helper processes, which become children of PID 1. */
 		for (siginfo_t child = {0}; waitid(P_ALL, 0, &child, WEXITED | WNOHANG | WNOWAIT) == 0 && child.si_pid > 0 && child.si_pid != init; child.si_pid = 0) waitpid(child.si_pid, NULL, 0);
 		due_ms = now_ms() + BEAT_MS;
 	}
@@ -398,7 +398,7 @@ static int run_job(struct spec *spec, const struct orders *orders, int disk)
 
 int main(int count, char **arguments)
 {
-	/* A worker tries its machines with this program as the builder. */
+	/* Outside PID 1, this program acts as modprobe, or as the no-op builder of a worker's test boot. */
 	if (getpid() != 1) return count == 4 && !strcmp(arguments[1], "-q") ? act_as_modprobe(arguments[3]) : 0;
 	boot();
 	open_share();

@@ -14,7 +14,7 @@ static int insert_module(const char *path)
 	return is_loaded;
 }
 
-/* The initial file system has them in their order. A module may refuse to load where the kernel has another for its job. */
+/* Loads the numbered modules of the initramfs in order. Errors are ignored: the kernel may have an alternative. */
 static void load_boot_modules(void)
 {
 	char path[32];
@@ -56,7 +56,7 @@ static int act_as_modprobe(char *name)
 static void serve_as_modprobe(void)
 {
 	if (access("/proc/sys/kernel/modprobe", F_OK) == 0) write_file("/proc/sys/kernel/modprobe", "/init");
-	/* Opening one of these loads its driver. */
+	/* Opening one of these device nodes loads its driver. */
 	mkdir("/dev/mapper", 0755);
 	mkdir("/dev/net", 0755);
 	mknod("/dev/loop-control", S_IFCHR | 0600, makedev(10, 237));

@@ -16,7 +16,7 @@ static void flush_outputs(void)
 	sending.count = 0;
 }
 
-/* Makes room for a head with a name and a target, or with a page of data. */
+/* Flushes the buffer unless it has space for a header plus a name and link target, or a page of data. */
 static void make_room_for_record(void)
 {
 	if (sizeof sending.bytes - sending.count < sizeof(struct record) + NAME_MAX + PATH_MAX) flush_outputs();
@@ -46,7 +46,7 @@ static void send_range(int fd, off_t at, off_t end, const char *name)
 
 static void send_file(int parent, const char *name, const struct stat *stat)
 {
-	/* The limits of a build count a file with several names once. */
+	/* Send hard links as links, because the build's limits count such a file once. */
 	for (unsigned i = 0; stat->st_nlink > 1 && i < sending.linked_count; i++)
 		if (sending.linked[i] == stat->st_ino) return send_record((struct record){.kind = HARD_LINK, .position = i}, name, "");
 	uint32_t is_linked = stat->st_nlink > 1 && stat->st_size > 4096 && sending.linked_count < LINKED_FILES_MAX;
@@ -92,7 +92,7 @@ static void send_entry(int parent, const char *name, int depth)
 	} else if (!(sending.skips_whiteouts && S_ISCHR(stat.st_mode) && stat.st_rdev == 0)) send_record((struct record){.kind = SPECIAL_FILE}, name, "");
 }
 
-/* The host ends the machine when it has the last record. */
+/* Sends the last record and waits for the host to kill the VM. */
 __attribute__((noreturn)) static void end_outputs(void)
 {
 	send_record((struct record){.kind = STREAM_END}, "", "");

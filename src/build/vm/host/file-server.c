@@ -1,9 +1,9 @@
 /*
- * Serves the directory SHARE to the guest, read-only, by the FUSE protocol; part of mesh-vm.c. virtiofsd cannot take its place: it
- * needs privileges or user namespaces, and the sandbox has neither.
+ * A read-only FUSE server that exports SHARE to the guest; part of mesh-vm.c. virtiofsd would need privileges or user
+ * namespaces, and the sandbox has neither.
  *
- * Nothing in the directory changes while the guest runs, so the guest may cache all answers. A node is made only for a name
- * that a real directory has, which keeps the guest from passing through a link and bounds the number of nodes.
+ * The directory is immutable while the guest runs, so the guest may cache all responses. Nodes are created only for
+ * entries of real directories, which prevents symlink traversal and bounds their number.
  */
 
 #define TRANSFER_BYTES_MAX (1024 * 1024)
@@ -18,11 +18,11 @@
 struct node {
 	char *path;
 	mode_t type;
-	uint32_t next; /* in its bucket */
+	uint32_t next; /* next node in the hash bucket */
 };
 
 static struct {
-	/* The build in the guest owns the files of its image, and those that it would own in a sandbox. */
+	/* The build's user in the guest. It owns the image's files, and the files that it would own in a sandbox. */
 	uint32_t owner;
 	struct node *nodes;
 	uint32_t count, room, buckets[BUCKET_COUNT];
@@ -31,7 +31,7 @@ static struct {
 	unsigned device_count;
 } share;
 
-/* These are in mesh-vm.c. A read may be answered later. */
+/* Defined in mesh-vm.c. A read may be answered asynchronously. */
 static void read_channel(enum channel channel, const struct request *request, uint64_t unique, size_t size);
 static void write_channel(enum channel channel, const unsigned char *bytes, size_t count);
 
@@ -67,7 +67,7 @@ static uint32_t node_at(const char *path, mode_t type)
 	return *bucket = add_node(path, type, *bucket);
 }
 
-/* Hard links keep their common number, and files of different file systems get different ones. */
+/* Returns an inode number that is shared by hard links, and distinct across file systems. */
 static uint64_t inode_of(const struct stat *stat)
 {
 	unsigned at = 0;
@@ -109,14 +109,14 @@ static int look_up(uint32_t parent, const char *name, struct fuse_entry_out *ent
 	if (snprintf(path, sizeof path, "%s/%s", share.nodes[parent].path, name) >= (int)sizeof path) return ENAMETOOLONG;
 	if (!strcmp(path, SHARE "/credentials")) strcpy(path, CREDENTIALS);
 	struct stat stat;
-	/* The node 0 lets the guest cache that there is no such name. */
+	/* Node ID 0 lets the guest cache the negative lookup. */
 	if (lstat(path, &stat) < 0) return errno == ENOENT ? 0 : errno;
 	entry->nodeid = node_at(path, stat.st_mode & S_IFMT);
 	entry->attr = attributes_of(path, &stat);
 	return 0;
 }
 
-/* Returns -1 with errno for what is no regular file or directory. */
+/* Returns a cached descriptor of a file or directory, or -1 with errno set. */
 static int open_node(uint32_t id)
 {
 	unsigned at = id % OPEN_FILES_MAX;
@@ -129,9 +129,9 @@ static int open_node(uint32_t id)
 	return share.open[at].fd = fd;
 }
 
-/* ---- answers ---- */
+/* ---- responses ---- */
 
-/* Fills `parts` with the room for `size` bytes of an answer from `offset` on, or with as much of it as there is. */
+/* Fills `parts` with the response buffers for up to `size` bytes from `offset`. Returns their count. */
 static int answer_room(const struct request *request, size_t offset, size_t size, struct iovec *parts)
 {
 	int count = 0;
@@ -151,7 +151,7 @@ static void put_answer(const struct request *request, size_t offset, const void 
 	for (int i = 0; i < count; bytes = (const char *)bytes + parts[i++].iov_len) memcpy(parts[i].iov_base, bytes, parts[i].iov_len);
 }
 
-/* `bytes` is NULL where they are in their place already. */
+/* Sends a response. `bytes` is NULL if the payload is already in the response buffers. */
 static void answer(const struct request *request, uint64_t unique, int error, const void *bytes, size_t size)
 {
 	if (error != 0) size = 0;
@@ -223,7 +223,7 @@ static void serve_directory(const struct request *request, const struct message 
 	answer(request, message->head.unique, error, out, size);
 }
 
-/* Copies what the guest has written, and returns its length. The fixed fields that it has left out are 0. */
+/* Copies a request out of guest memory and returns its length. Omitted fixed fields are zeroed. */
 static size_t read_message(const struct request *request, struct message *message)
 {
 	size_t size = 0;
@@ -266,7 +266,7 @@ static void serve(const struct request *request)
 		return answer(request, unique, length < 0 ? errno : 0, target, (size_t)length);
 	}
 	case FUSE_OPEN:
-		/* After the first ENOSYS the guest opens files without asking. It has opened the channels before. */
+		/* After the first ENOSYS, the guest stops sending OPEN. By then it has opened the channels. */
 		return answer(request, unique, is_channel(id) ? 0 : ENOSYS, &(struct fuse_open_out){.open_flags = FOPEN_DIRECT_IO}, sizeof(struct fuse_open_out));
 	case FUSE_READ:
 		if (is_channel(id)) return read_channel((enum channel)(id - FIRST_CHANNEL), request, unique, message.read.size);

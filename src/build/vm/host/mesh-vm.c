@@ -53,7 +53,7 @@
 #include <unistd.h>
 
 #define SHARE "/build/share"
-/* The guest finds this directory of the sandbox in the share too. */
+/* The sandbox's credentials directory, which is also exported in the share. */
 #define CREDENTIALS "/build/credentials"
 #define REPORT_FILE "/build/home/.mesh-vm-report"
 /* The executor makes this file when the build has reached a limit. */
@@ -62,7 +62,7 @@
 #define GUEST_LINES_MAX 32
 #define CONSOLE_LINES_MAX 60
 
-/* Ends the machine for a fault of its guest. */
+/* Kills the VM and exits, blaming the guest. */
 __attribute__((noreturn)) static void give_up(const char *what);
 
 #include "../channels.h"
@@ -84,12 +84,12 @@ static struct text console, monitor;
 static struct stream outputs;
 static struct termios terminal;
 static int is_raw, must_stop, exit_code = 125;
-/* Counted in beats that this process has seen, so the time in which the sandbox is frozen does not count. */
+/* The guest's silence, counted in our own timer ticks so that time spent frozen is excluded. */
 static unsigned silent_beats;
 /* The read of stdin that waits for input; its size is 0 for none. */
 static struct { struct request request; uint64_t unique; size_t size; } reading;
 
-/* ---- the end ---- */
+/* ---- shutdown ---- */
 
 static void end_machine(void)
 {
@@ -106,7 +106,7 @@ static void print_console(void)
 	if (*from != 0) fprintf(stderr, "\nconsole of the virtual machine:\n%s%s", from, console.bytes[console.length - 1] == '\n' ? "" : "\n");
 }
 
-/* A shell has no daemon that reads the report. */
+/* Prints the report's errors for an interactive shell, where no daemon reads the report. */
 static void print_errors(void)
 {
 	char line[8192];
@@ -132,7 +132,7 @@ static void give_up(const char *what)
 	_exit(125);
 }
 
-/* QEMU exits with 0 after a panic as well. */
+/* Reports why QEMU exited unexpectedly. Its exit code is 0 even after a guest panic. */
 __attribute__((noreturn)) static void explain_exit(void)
 {
 	int status;
@@ -177,7 +177,7 @@ static void pass_stdin(void)
 	answer(&reading.request, reading.unique, 0, bytes, count < 0 ? 0 : (size_t)count);
 }
 
-/* The executor may have stopped reading at a limit. */
+/* Writes the build's output. Drops it after a stop request, since the executor may no longer be reading. */
 static void print_bytes(int fd, const unsigned char *bytes, size_t count)
 {
 	while (count > 0 && !must_stop) {
@@ -225,7 +225,7 @@ static void beat(void)
 	give_up(what);
 }
 
-/* Returns whether more may wait: a guest that never lets its queue run empty must not keep this process from the rest. */
+/* Serves a bounded batch, so that a busy guest cannot starve other work. Returns whether more may be pending. */
 static int serve_queue(struct queue *queue)
 {
 	static struct request request;
@@ -251,7 +251,7 @@ static void run_machine(struct script script, int share_socket)
 		if (watched[MONITOR].revents) read_text(&monitor);
 		/* QEMU has set a queue up completely before the guest can use it, so its messages come first. */
 		if (watched[SOCKET].revents) {
-			/* The memory of a read that waits may be mapped anew. */
+			/* Interrupt a pending read, because its memory may be remapped. */
 			if (reading.size > 0) answer(&reading.request, reading.unique, EINTR, NULL, reading.size = 0);
 			if (!take_vhost_message(share_socket)) share_socket = -1;
 			continue;
@@ -267,7 +267,7 @@ static void run_machine(struct script script, int share_socket)
 	}
 }
 
-/* Returns what follows the next `--`, which becomes the end of the list before it. */
+/* Terminates a list of argument pairs at the next `--`, and returns the arguments after it. */
 static char **cut_pairs(char **words)
 {
 	while (words[0] != NULL && words[1] != NULL && strcmp(words[0], "--")) words += 2;

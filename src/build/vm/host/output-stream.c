@@ -1,6 +1,6 @@
 /*
- * Unpacks the outputs that a guest sends (../channels.h); part of mesh-vm.c. Each entry is made anew in a directory that is
- * open, by a name of one segment, so nothing can be written through a link or outside of the top directory.
+ * Unpacks the outputs that a guest sends (../channels.h); part of mesh-vm.c. Each entry is newly created by a single
+ * name in an open directory, so no write can follow a symlink or escape the top directory.
  */
 
 #define OUTPUT_ENTRIES_MAX 2000000
@@ -16,10 +16,10 @@ struct stream {
 	int linked[LINKED_FILES_MAX];
 	unsigned linked_count;
 	uint64_t bytes_left, entry_count;
-	/* The head, name and target of the record that is arriving. */
+	/* Buffer for the header, name and link target of the incoming record. */
 	unsigned char held[sizeof(struct record) + NAME_MAX + PATH_MAX];
 	size_t held_count;
-	/* Of the data record that is arriving. */
+	/* Remaining length and file offset of the incoming data record. */
 	uint64_t data_left, data_at;
 };
 
@@ -46,7 +46,7 @@ static int spend(struct stream *stream, uint64_t bytes)
 	return 1;
 }
 
-/* A name that comes twice or an impossible link is the fault of the guest, and any other error one of this machine. */
+/* Maps a system call's result to a state. Duplicate names and bad links blame the guest; other errors the host. */
 static enum stream_state state_after(int result, const char *name)
 {
 	if (result >= 0) return STREAM_OPEN;
@@ -103,7 +103,7 @@ static enum stream_state begin_data(struct stream *stream, const struct record *
 	if (stream->file < 0 || record->position > stream->file_bytes || record->length > stream->file_bytes - record->position) return STREAM_MALFORMED;
 	stream->data_at = record->position;
 	stream->data_left = record->length;
-	/* Each piece may take a block of its own. */
+	/* Charge a small write a whole block, which it may occupy on disk. */
 	int is_scattered = record->position > 0 && record->length < 4096;
 	return spend(stream, is_scattered ? 4096 : record->length) ? STREAM_OPEN : STREAM_TOO_LARGE;
 }
@@ -120,7 +120,7 @@ static enum stream_state take_record(struct stream *stream, const struct record 
 	return STREAM_OPEN;
 }
 
-/* Returns how many of the bytes belong to the record that is arriving. */
+/* Buffers a record, and processes it once it is complete. Returns the number of bytes consumed. */
 static size_t hold(struct stream *stream, const unsigned char *bytes, size_t count)
 {
 	struct record record;
@@ -145,7 +145,7 @@ static size_t hold(struct stream *stream, const unsigned char *bytes, size_t cou
 	return taken;
 }
 
-/* The bytes may be cut anywhere. Those that come once the stream is not open any more are dropped. */
+/* Consumes an arbitrary chunk of the stream. Ignores bytes after its end or an error. */
 static void take_stream(struct stream *stream, const unsigned char *bytes, size_t count)
 {
 	while (count > 0 && stream->state == STREAM_OPEN) {

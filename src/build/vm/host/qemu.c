@@ -1,6 +1,6 @@
 /* Starts QEMU with the memory and the disk of its guest, and sends it commands (QMP); part of mesh-vm.c. */
 
-/* The descriptors that QEMU inherits; ../qemu-command.ts names the same. */
+/* The descriptors that QEMU inherits. Must match ../qemu-command.ts. */
 enum { MEMORY_FD = 10, DISK_FD, MONITOR_FD, SHARE_FD };
 #define TEXT_BYTES (16 * 1024)
 
@@ -18,7 +18,7 @@ static void move_fd(int fd, int to)
 	close(fd);
 }
 
-/* Returns our end. */
+/* Creates a socket pair, moves one end to descriptor `to` for QEMU, and returns the other. */
 static int socket_for_qemu(int to)
 {
 	int ends[2];
@@ -27,7 +27,7 @@ static int socket_for_qemu(int to)
 	return ends[0];
 }
 
-/* Copies all but the holes. */
+/* Copies a file, preserving its holes. */
 static void copy_sparse(int from, int to)
 {
 	for (off_t at = 0, end; (at = lseek(from, at, SEEK_DATA)) >= 0;) {
@@ -50,7 +50,7 @@ static void make_memory(uint64_t bytes, const char *snapshot)
 	close(from);
 }
 
-/* Pages of zeros are left out, so that no guest has to copy them. */
+/* Saves the guest's memory as a sparse file, so that restoring it need not copy zero pages. */
 static void save_memory(uint64_t bytes, const char *snapshot)
 {
 	static const unsigned char zeros[4096];
@@ -64,13 +64,13 @@ static void save_memory(uint64_t bytes, const char *snapshot)
 	}
 }
 
-/* Its output goes to `output`. */
+/* Starts a program with its stdout and stderr on `output`. */
 static pid_t start_program(char **argv, int output)
 {
 	pid_t pid = fork();
 	check(pid, "fork");
 	if (pid > 0) return pid;
-	/* A terminal's signals are for the guest. */
+	/* Leave the session, so that the terminal's signals reach only the guest. */
 	setsid();
 	dup2(open("/dev/null", O_RDONLY | O_CLOEXEC), STDIN_FILENO);
 	dup2(output, STDOUT_FILENO);
@@ -81,8 +81,8 @@ static pid_t start_program(char **argv, int output)
 }
 
 /*
- * The disk is a sparse file without a name, so it goes with its last process. It has no journal, and only features that
- * Linux 5.4 knows. Returns the process that formats it.
+ * Creates the guest's disk as an unlinked sparse file, and returns the PID of mke2fs. The file system has no journal,
+ * and only features that Linux 5.4 supports.
  */
 static pid_t make_disk(uint64_t bytes, char *mke2fs, int output)
 {
@@ -96,8 +96,8 @@ static pid_t make_disk(uint64_t bytes, char *mke2fs, int output)
 }
 
 /*
- * An emulated x86 guest reads the time stamp counter of the host, and Linux may hang while it calibrates that on a busy
- * host. So it is told the frequency. On other hosts QEMU counts nanoseconds.
+ * Measures the TSC frequency for an emulated x86 guest, which may hang calibrating it on a busy host. On non-x86 hosts,
+ * QEMU's counter is in nanoseconds.
  */
 static unsigned long counter_khz(void)
 {
@@ -105,7 +105,7 @@ static unsigned long counter_khz(void)
 	uint64_t ticks[2], ns[2];
 	for (int i = 0; i < 2; i++) {
 		if (i > 0) usleep(20 * 1000);
-		/* A reading during which this process lost its CPU is worse than the others. */
+		/* Use the fastest of several readings, to discard those that were preempted. */
 		uint64_t least = UINT64_MAX;
 		for (int reading = 0; reading < 16; reading++) {
 			struct timespec now;
@@ -121,7 +121,7 @@ static unsigned long counter_khz(void)
 #endif
 }
 
-/* Reads what has come. The descriptor becomes -1 at its end. */
+/* Appends the available input to `text`. Sets its descriptor to -1 at EOF. */
 static void read_text(struct text *text)
 {
 	if (text->length > TEXT_BYTES * 3 / 4) {
@@ -135,7 +135,7 @@ static void read_text(struct text *text)
 	text->bytes[text->length] = 0;
 }
 
-/* Whether a whole line has the words. That line is removed. */
+/* Removes the first complete line that contains `words`. Returns whether there was one. */
 static int take_line(struct text *text, const char *words)
 {
 	char *start = strstr(text->bytes, words), *end = start == NULL ? NULL : strchr(start, '\n');
@@ -152,7 +152,7 @@ struct script {
 	int is_sent;
 };
 
-/* Takes the steps that can be taken now, and returns whether that were all. */
+/* Runs as many steps as possible without blocking. Returns whether the script is finished. */
 static int follow_script(struct script *script, struct text *monitor, struct text *console)
 {
 	/* Errors of the disk stop the machine: a build that went on with them could give a wrong result. */

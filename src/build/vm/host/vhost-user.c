@@ -6,7 +6,7 @@
  */
 
 #define REGIONS_MAX 8
-#define QUEUE_COUNT 2 /* the first one has only messages that need no answer */
+#define QUEUE_COUNT 2 /* the first queue's messages need no response */
 #define QUEUE_SIZE_MAX 1024
 
 enum vhost_request {
@@ -33,13 +33,13 @@ struct vhost_message {
 
 struct queue {
 	unsigned size;
-	/* In the address space of QEMU, since the regions may be mapped anew. */
+	/* Ring addresses in QEMU's address space, since the regions may be remapped. */
 	uint64_t descriptors, available, used;
 	uint16_t next_available, next_used;
 	int kick, call;
 };
 
-/* A chain of descriptors: first what the guest has written, then room for the answer. */
+/* A descriptor chain: the guest's input buffers, followed by the response buffers. */
 struct request {
 	struct queue *queue;
 	uint16_t head;
@@ -77,7 +77,7 @@ static void map_regions(const struct vhost_message *message, const int *fds, uns
 	device.region_count = fd_count;
 }
 
-/* Returns how many descriptors have come with the message, and -1 when QEMU has gone. */
+/* Receives a message. Returns the number of attached descriptors, or -1 if QEMU has exited. */
 static int receive_message(int socket, struct vhost_message *message, int *fds)
 {
 	union { struct cmsghdr head; char bytes[CMSG_SPACE(REGIONS_MAX * sizeof(int))]; } control;
@@ -158,7 +158,7 @@ static int take_vhost_message(int socket)
 	return 1;
 }
 
-/* Returns 0 where the queue is empty. */
+/* Takes the next request from a queue. Returns 0 if it is empty. */
 static int next_request(struct queue *queue, struct request *request)
 {
 	if (queue->kick < 0 || queue->size == 0) return 0;
