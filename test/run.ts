@@ -1,8 +1,8 @@
 /**
- * Runs tests: all of them, those below the paths that are given, or with `--quick` those of what changed since `main`.
+ * Runs all tests, the tests under the given paths, or with `--quick` the tests affected by changes since `main`.
  *
- * A process takes half a second before its first test, and code that has run for a while runs faster, so that files
- * share processes. The long ones have their own and begin first.
+ * Test files share processes, because a process takes half a second to start and warm code runs faster. Slow files get
+ * their own process and start first.
  */
 import { spawnSync } from 'node:child_process'
 import { globSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
@@ -37,7 +37,7 @@ const IDLE = { cpusMin: 0.25, windowMs: 1_000 }
  * in one process for each folder.
  */
 const ORDER: readonly (readonly [start: string, processes: number | 'each'])[] = [
-  // They wait for leases and time limits, or build and install the most.
+  // The slowest files: they wait for leases and timeouts, or build and install a lot.
   ['test/e2e/storage', 'each'],
   ['test/e2e/roots/failover', 'each'],
   ['test/e2e/vm/vm', 'each'],
@@ -68,23 +68,23 @@ const ORDER: readonly (readonly [start: string, processes: number | 'each'])[] =
   ['test/examples/', 2],
   ['test/cli/commands', 'each'],
   ['test/cli/jobserver', 'each'],
-  // They change the environment of their process.
+  // These files modify the process environment.
   ['test/store/outward', 'each'],
   ['test/cli/moment', 'each'],
   ['test/cli/', 3],
   ['test/scheduler/', 2],
   ['test/store/', 2],
 ]
-/** Modules by which a test file starts programs of mesh or builds. */
+/** A test file that imports one of these modules starts mesh processes or builds. */
 const STARTS_PROGRAMS = new Set([
   'test/support/programs.ts',
   'test/cli/mesh-process.ts',
   'test/e2e/meshes.ts',
   'test/build/builds.ts',
 ])
-/** Their tests compute all the time, where those of the others mostly wait for daemons, builds and their limits. */
+/** Folders with CPU-bound tests. Other tests mostly wait for daemons, builds and timeouts. */
 const COMPUTING = /^test\/(?:base|files|fuzz|gossip|nix|scheduler|sim|store|views|wire)\//
-/** What `--quick` leaves out besides files that start programs. */
+/** Folders that `--quick` skips, in addition to files that start programs. */
 const SLOW = ['test/sim/', 'test/build/', 'test/examples/', 'test/fuzz/']
 
 function git(...args: readonly string[]): string[] {
@@ -92,7 +92,7 @@ function git(...args: readonly string[]): string[] {
   return status === 0 ? stdout.split('\n').filter(Boolean) : []
 }
 
-/** Test files that import the file, or are it; else those of the folder of `test` that mirrors its folder. */
+/** Returns the test files that are or import `path`, or else the files in the corresponding folder of `test`. */
 function testsOf(path: string, importsOf: ReadonlyMap<string, ReadonlySet<string>>): string[] {
   const files = [...importsOf.keys()]
   const direct = files.filter((file) => file === path || importsOf.get(file)?.has(path))
@@ -105,7 +105,7 @@ function testsOf(path: string, importsOf: ReadonlyMap<string, ReadonlySet<string
   return []
 }
 
-/** Modules of this checkout that a file imports itself. */
+/** Returns the paths of a file's direct relative imports. */
 function importsIn(file: string): string[] {
   const text = readFileSync(join(ROOT, file), 'utf8')
   return [...text.matchAll(/\bfrom '(\.[^']+)'/g)].map((match) =>
@@ -116,7 +116,7 @@ function importsIn(file: string): string[] {
 const startsPrograms = (imports: readonly string[]): boolean =>
   imports.some((path) => STARTS_PROGRAMS.has(path))
 
-/** Tests of what changed since `main`, but those that start daemons. */
+/** Returns the test files affected by changes since `main`, except files that start daemons. */
 function quick(files: readonly string[]): string[] {
   const importsOf = new Map<string, ReadonlySet<string>>()
   for (const file of files) {
@@ -198,7 +198,7 @@ function hasIdleCpu(): Promise<boolean> {
   return measuring
 }
 
-/** Why tests were skipped, once for each. */
+/** The reason for each skipped test. */
 const reasons: string[] = []
 
 async function* noteSkipped(events: AsyncIterable<TestEvent>): AsyncGenerator<TestEvent> {
@@ -227,10 +227,10 @@ const below = all.filter(
 const chosen = args.includes('--quick') ? quick(below) : below
 if (chosen.length === 0) console.log('no test is concerned')
 else {
-  // Debian has nginx, nft and others there, and leaves both out of the PATH of users.
+  // Debian installs nginx, nft and other tools in these directories, which are not on a normal user's PATH.
   process.env['PATH'] += ':/usr/sbin:/sbin'
   process.env['NODE_COMPILE_CACHE'] ??= join(CACHE, 'compiled')
-  // Each of the first files would bundle the programs otherwise.
+  // Bundle the programs once here, or each of the first test processes would do so.
   if (chosen.some((file) => startsPrograms(importsIn(file)))) await import('./support/programs.ts')
   const computing = groupsOf(chosen.filter((file) => COMPUTING.test(file)))
   const waiting = groupsOf(chosen.filter((file) => !COMPUTING.test(file)))
@@ -242,7 +242,7 @@ else {
   ]
   // Each running group has its own listeners on the process.
   process.setMaxListeners(0)
-  // The test runner would swallow an error that nobody handles, and with it all later failures.
+  // The test runner would swallow an unhandled error, and all later failures too.
   await pipeline(eventsOf(runs), noteSkipped, new spec(), process.stdout, { end: false }).catch(
     (error: unknown) => {
       console.error('the results of the tests cannot be told:', error)

@@ -11,14 +11,14 @@ import { signalTree } from '../../src/proc/signal-processes.ts'
 const TIMEOUT_MS = 20_000
 const SKIP = process.platform === 'linux' ? false : 'needs /proc of Linux'
 
-/** Empty for one that is gone. */
+/** Returns the process state from /proc, or '' if the process has exited. */
 function stateOf(pid: number): string {
   if (!existsSync(`/proc/${pid}/stat`)) return ''
   const text = readFileSync(`/proc/${pid}/stat`, 'latin1')
   return text.slice(text.lastIndexOf(')') + 2)[0] ?? ''
 }
 
-/** A signal takes effect when the kernel next looks at its process. */
+/** Polls until the condition holds, because signals are delivered asynchronously. */
 async function until(holds: () => boolean, told: () => string): Promise<void> {
   const deadline = performance.now() + TIMEOUT_MS
   while (!holds()) {
@@ -27,7 +27,6 @@ async function until(holds: () => boolean, told: () => string): Promise<void> {
   }
 }
 
-/** Those of a tree, with their states. */
 const statesOf = (pids: readonly number[]): string =>
   pids.map((pid) => `${pid} ${stateOf(pid)}`).join(', ')
 
@@ -37,14 +36,14 @@ function sleepsOf(session: number): number {
     try {
       return /^\d+$/.test(pid) ? [readFileSync(`/proc/${pid}/stat`, 'latin1')] : []
     } catch {
-      return [] // it has ended
+      return [] // the process has exited
     }
   })
   return stats.filter((text) => text.includes(' (sleep) ') && text.split(' ')[5] === `${session}`)
     .length
 }
 
-/** A shell in a session of its own, its child, its grandchild, and one whose parent has left. */
+/** Starts a shell in a new session, with a child, a grandchild and an orphan. */
 async function startTree(): Promise<{ pid: number; all: number[]; end: () => void }> {
   const script = 'sh -c "sleep 1000 & echo \\$!; sleep 1000" & (sleep 1000 & echo $!); wait'
   const child = spawn('sh', ['-c', script], {
@@ -58,7 +57,7 @@ async function startTree(): Promise<{ pid: number; all: number[]; end: () => voi
     const [piece] = await once(child.stdout, 'data')
     text += String(piece)
   }
-  // A shell that is stopped while it begins a command (vfork) waits for that in another state for good.
+  // A shell that is stopped during vfork never reaches state T, so wait for all commands to start.
   await until(
     () => sleepsOf(pid) === 3,
     () => `${sleepsOf(pid)} of them sleep`,
@@ -68,7 +67,7 @@ async function startTree(): Promise<{ pid: number; all: number[]; end: () => voi
 }
 
 test(
-  'stopped processes: all of a build stand still, and go on',
+  'signalTree: stops and resumes every process of a build',
   { skip: SKIP, timeout: 3 * TIMEOUT_MS },
   async () => {
     const { pid, all, end } = await startTree()
@@ -92,13 +91,13 @@ test(
 )
 
 test(
-  'stopped processes: what waits outside of the walls goes on',
+  'signalTree: the root process keeps running if it is excluded',
   { skip: SKIP, timeout: 3 * TIMEOUT_MS },
   async () => {
     const { pid, end } = await startTree()
     try {
       assert.ok(signalTree(pid, 'SIGSTOP', { isRootIncluded: false }) >= 2)
-      // One of its children may just be leaving.
+      // One of the children may be exiting.
       await until(
         () => childrenOf(pid).some((one) => stateOf(one) === 'T'),
         () => statesOf([pid, ...childrenOf(pid)]),
@@ -111,7 +110,7 @@ test(
 )
 
 test(
-  'stopped processes: one that is gone is nobody',
+  'signalTree: signals nothing if the process has exited',
   { skip: SKIP, timeout: 3 * TIMEOUT_MS },
   async () => {
     const child = spawn('true', { stdio: 'ignore' })

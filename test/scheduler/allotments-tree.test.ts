@@ -1,4 +1,4 @@
-/** Processors in a tree: who sees the machine decides, and what waits above counts below. */
+/** Tests CPU allotments with relays: a machine's direct parent decides, and considers jobs that wait upstream. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { desiredMessage } from '../../src/node/coordinator/children/desired-message.ts'
@@ -8,17 +8,17 @@ import { Scheduler } from '../../src/scheduler/scheduler.ts'
 import { derivation, environment, GIB, peerOf } from './samples.ts'
 import { liveOf, World } from './world.ts'
 
-/** A machine with a number of processors, which runs what it is told until `end`. */
+/** A fake worker that runs the attempts it is granted. */
 interface Machine {
   readonly name: string
   readonly cpus: number
-  /** By attempt. */
+  /** Allotted CPUs by attempt id. */
   readonly running: Map<string, number>
   seq: number
   ackSeq: number
 }
 
-/** A node below the world's owner, with its own scheduler and the machines that it sees. */
+/** A child of the world's coordinator, with its own scheduler and workers. */
 class Middle {
   readonly name: string
   readonly machines: Machine[]
@@ -53,12 +53,12 @@ class Middle {
     this.#take(this.#scheduler.apply(event, this.#world.moment))
   }
 
-  /** Facts are as good as synced, and the look-ups of its own requests are none of these tests'. */
+  /** Ignores effects: journal records count as synced, and these tests cause no cache lookups. */
   #take(effects: readonly Effect[]): void {
     assert(effects.every(({ type }) => type !== 'lookup'))
   }
 
-  /** Everybody says what is and hears what should be, from the machines up and down again. */
+  /** Exchanges reports and desired states, from the workers up to the root and back. */
   turn(): void {
     this.#apply({ type: 'tick' })
     for (const machine of this.machines) this.#sync(machine)
@@ -159,9 +159,9 @@ function upOf(name: string): Event {
 
 const wide = (name: string) => derivation(name, { cpus: 1, cpusMax: 8 })
 
-test('allotments: one machine with a daemon of its own is told by its parent', () => {
+test('allotments: a leaf daemon follows the allotments of its parent', () => {
   const world = new World()
-  // The daemon's own worker: its parent sees it as it is.
+  // The daemon has only its own worker, so the parent sees the real machine.
   const leaf = new Middle(world, 'leaf', { leaf: 8 })
   world.submit('r', [wide('wide')])
   leaf.pass(2_000)
@@ -172,13 +172,13 @@ test('allotments: one machine with a daemon of its own is told by its parent', (
   assert.equal(liveOf(world.step('r', 'wide'))[0]?.allotted, 5)
 })
 
-test('allotments: the middle of a tree makes room for what waits above it', () => {
+test('allotments: a relay frees CPUs for jobs that wait upstream', () => {
   const world = new World()
   const middle = new Middle(world, 'middle', { a: 4, b: 4 })
   world.submit('r', [wide('one'), wide('two')])
   middle.pass(3_000)
   assert.equal(middle.cpus.length, 2)
-  // What has just waited above is named for another minute; room is made for more of it, and taken back.
+  // Upstream demand is advertised for another minute. The CPUs freed for it are then allotted again.
   middle.pass(70_000)
   assert.deepEqual(middle.cpus, [4, 4], 'each has all of its machine')
   world.submit('s', [derivation('narrow', { cpus: 2 })])

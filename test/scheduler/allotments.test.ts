@@ -1,4 +1,4 @@
-/** Processors of running attempts: they give way to what waits, and take what nobody else could use. */
+/** Tests CPU allotments of running attempts, which shrink for waiting jobs and grow into unused capacity. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
@@ -12,13 +12,13 @@ function allotted(world: World, name: string): number | undefined {
   return liveOf(world.step('r', name))[0]?.allotted
 }
 
-/** What the node was told that the only attempt of the derivation should use. */
+/** Returns the CPU allotment that the node received for the derivation's only attempt. */
 function told(node: WorldNode, world: World, name: string): number | undefined {
   const [attempt] = liveOf(world.step('r', name))
   return attempt === undefined ? undefined : node.allotments.get(attempt.id)
 }
 
-test('allotments: a job gets what is free in its range, and gives way to one that comes later', () => {
+test('allotments: a job gets the free CPUs within its range, and shrinks for a later job', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 8 })
   world.submit('r', [wide('wide', 2, 16)])
@@ -34,7 +34,7 @@ test('allotments: a job gets what is free in its range, and gives way to one tha
   assert.equal(node.entry.allocated.cpus, 8)
 })
 
-test('allotments: what is free again goes to those that run, but for what waits', () => {
+test('allotments: freed CPUs go to a running job, up to its maximum', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 8 })
   world.submit('r', [wide('wide', 1, 6), derivation('narrow', { cpus: 4 })])
@@ -47,7 +47,7 @@ test('allotments: what is free again goes to those that run, but for what waits'
   assert.equal(node.entry.allocated.cpus, 6)
 })
 
-test('allotments: several that are granted at once share what there is', () => {
+test("allotments: jobs granted together share the node's CPUs", () => {
   const world = new World()
   const node = world.node('n1', { cpus: 8 })
   world.submit(
@@ -65,7 +65,7 @@ test('allotments: several that are granted at once share what there is', () => {
   assert(Math.min(...cpus) >= 1)
 })
 
-test('allotments: nothing shrinks for a job that could not start there anyhow', () => {
+test('allotments: no attempt shrinks for a job that could not run on the node anyway', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 8, memoryBytes: 4 * GIB })
   world.submit('r', [derivation('wide', { cpus: 1, cpusMax: 8, memoryBytes: 3 * GIB })])
@@ -77,7 +77,7 @@ test('allotments: nothing shrinks for a job that could not start there anyhow', 
   assert.equal(allotted(world, 'wide'), 8)
 })
 
-test('allotments: a running attempt changes at most once a second', () => {
+test("allotments: an attempt's allotment changes at most once a second", () => {
   const world = new World()
   const node = world.node('n1', { cpus: 8 })
   world.submit('r', [wide('wide', 1, 8)])
@@ -94,7 +94,7 @@ test('allotments: a running attempt changes at most once a second', () => {
   assert.equal(node.running.size, 3)
 })
 
-test('allotments: a node that has less than it runs ends nothing, begins nothing, and its wide jobs shrink', () => {
+test('allotments: an overcommitted node shrinks its jobs, and neither stops nor starts any', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 8 })
   world.submit('r', [wide('wide', 2, 5), derivation('narrow', { cpus: 3 })])
@@ -115,7 +115,7 @@ test('allotments: a node that has less than it runs ends nothing, begins nothing
   assert.equal(allotted(world, 'wide'), 4)
 })
 
-test('allotments: a restart of the owner begins with what was granted, and the node is told so', () => {
+test('allotments: after a coordinator restart, allotments shrink again to fit the node', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 8 })
   world.submit('r', [wide('wide', 2, 8)])
@@ -132,7 +132,7 @@ test('allotments: a restart of the owner begins with what was granted, and the n
   assert.equal(node.entry.allocated.cpus, 8)
 })
 
-test('allotments: whatever comes and goes, all stay in their range and the node in its capacity', () => {
+test('allotments: under random load, each job stays within its CPU range and the node within its capacity', () => {
   const jobs = fc.record({
     min: fc.integer({ min: 1, max: 4 }),
     more: fc.integer({ min: 0, max: 8 }),
@@ -163,7 +163,7 @@ test('allotments: whatever comes and goes, all stay in their range and the node 
           assert(sum <= cpus, `${sum} of ${cpus}`)
           assert.equal(node.entry.allocated.cpus, sum)
         }
-        // Nothing that waits could start by what others have beyond their least.
+        // No waiting job would fit even if all running jobs shrank to their minimum.
         world.pass(5_000)
         let least = 0
         for (const attempt of node.entry.attempts)

@@ -17,7 +17,7 @@ function facts<T extends Fact['type']>(world: World, type: T): Extract<Fact, { t
   return world.facts.filter((fact): fact is Extract<Fact, { type: T }> => fact.type === type)
 }
 
-/** A job that is done, by n1, and a second node that is idle. */
+/** Sets up a job that n1 has built, and an idle second node. */
 function built(
   made: string | undefined,
   options: { readonly job?: DerivationOptions; readonly second?: NodeOptions } = {},
@@ -31,7 +31,7 @@ function built(
   return { world, one, two: world.node('n2', options.second) }
 }
 
-test('audit: nothing is built again unless it is asked for', () => {
+test('audit: no job is rebuilt unless audits are enabled', () => {
   const world = new World()
   const one = world.node('n1')
   world.submit('r', [derivation('a')])
@@ -43,7 +43,7 @@ test('audit: nothing is built again unless it is asked for', () => {
   assert.equal(world.grantCount, 1)
 })
 
-test('audit: a finished job is built again on another idle node, once, and nothing else is seen of it', () => {
+test('audit: a finished job is rebuilt once on another idle node, without affecting the job or the cache', () => {
   const { world, one, two } = built(undefined)
   world.pass(10_000)
   assert.deepEqual([one.names, two.names], [[], ['a']])
@@ -66,7 +66,7 @@ test('audit: a finished job is built again on another idle node, once, and nothi
   assert.equal(two.entry.allocated.cpus, 0)
 })
 
-test('audit: what differs is listed, and requests keep what they use', () => {
+test('audit: a differing output is recorded, and requests keep the original output', () => {
   const { world, two } = built('this')
   const before = world.step('r', 'a').outputs
   world.pass(10_000)
@@ -85,7 +85,7 @@ test('audit: what differs is listed, and requests keep what they use', () => {
   assert.deepEqual(world.step('s', 'a').outputs, before)
 })
 
-test('audit: a build that fails the second time is listed', () => {
+test('audit: a failed rebuild is recorded as a divergence', () => {
   const { world, two } = built(undefined)
   world.pass(10_000)
   two.fail()
@@ -93,7 +93,7 @@ test('audit: a build that fails the second time is listed', () => {
   assert.equal(facts(world, 'diverged')[0]?.votes[1]?.outputs, null)
 })
 
-test('audit: it is given up as soon as its node has work to do, and made later', () => {
+test('audit: regular work preempts an audit, which is retried later', () => {
   const { world, one, two } = built(undefined, { second: { cpus: 1 } })
   one.down()
   world.pass(10_000)
@@ -109,7 +109,7 @@ test('audit: it is given up as soon as its node has work to do, and made later',
   assert.deepEqual(two.names, ['a'], 'what was given up is tried again')
 })
 
-test('audit: what waits for a node of another kind does not stop it', () => {
+test('audit: a job that waits for another system does not block audits', () => {
   const { world, two } = built(undefined)
   world.submit('s', [derivation('b', { system: 'aarch64-linux' })])
   world.pass(10_000)
@@ -119,7 +119,7 @@ test('audit: what waits for a node of another kind does not stop it', () => {
   assert.equal(facts(world, 'audited')[0]?.outcome, 'equal')
 })
 
-test('audit: nobody waits for the build of an audit', () => {
+test("audit: a request never waits on an audit's rebuild", () => {
   const { world, two } = built('this')
   world.pass(10_000)
   world.cache.clear()
@@ -132,7 +132,7 @@ test('audit: nobody waits for the build of an audit', () => {
   two.take()
 })
 
-test('audit: it is built in the environment in which it was built', () => {
+test('audit: the rebuild uses the environment of the original build', () => {
   const { world, two } = built(undefined, {
     second: { environments: [environment({ base: 'b' })] },
   })
@@ -143,7 +143,7 @@ test('audit: it is built in the environment in which it was built', () => {
   assert.deepEqual(three.names, ['a'])
 })
 
-test('audit: sources, builds without walls and builds with a network are left alone', () => {
+test('audit: fetches and non-hermetic builds are not audited', () => {
   for (const job of [{ urls: ['http://x/a'] }, { sealed: false }] as const) {
     const { world, two } = built(undefined, { job })
     world.pass(10_000)
@@ -151,7 +151,7 @@ test('audit: sources, builds without walls and builds with a network are left al
   }
 })
 
-test('audit: one at a time for every twenty nodes', () => {
+test('audit: at most one audit runs per twenty nodes', () => {
   const world = auditing()
   const one = world.node('n1', { cpus: 8 })
   world.submit(
@@ -169,7 +169,7 @@ test('audit: one at a time for every twenty nodes', () => {
   assert.equal([...world.scheduler.audits.running].length, 2)
 })
 
-test('audit: of many jobs the share that was asked for, drawn alike in every replay', () => {
+test('audit: the configured share of jobs is sampled, identically on every replay', () => {
   const world = auditing(0.25)
   const one = world.node('n1', { cpus: 200 })
   const names = Array.from({ length: 200 }, (_, at) => `a${at}`)
@@ -185,7 +185,7 @@ test('audit: of many jobs the share that was asked for, drawn alike in every rep
   assert.equal(world.scheduler.audits.candidateCount, drawn)
 })
 
-test('audit: one that is lost, and a restart of the owner, leave nothing behind', () => {
+test('audit: a lost attempt or a coordinator restart leaks no state', () => {
   const { world, two } = built(undefined)
   world.pass(10_000)
   two.finish(broken)

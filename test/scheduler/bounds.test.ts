@@ -1,4 +1,4 @@
-/** What is kept has limits: queues, finished requests, nodes. */
+/** Tests the limits on queues, finished requests and known nodes. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { AWAY_MS_MAX, NODES_MAX } from '../../src/scheduler/work/gone-nodes.ts'
@@ -11,7 +11,7 @@ import { World } from './world.ts'
 const queued = (world: World): number =>
   [...world.scheduler.queues.all].reduce((sum, queue) => sum + queue.items.length, 0)
 
-test('scheduler: words of nodes that are as long as they may be are cut to what the journal takes', () => {
+test("scheduler: a node's error message of maximum length is truncated to fit a journal record", () => {
   for (const before of ['', 'x']) {
     const message = before + '🎉'.repeat(2047)
     const world = new World()
@@ -24,7 +24,7 @@ test('scheduler: words of nodes that are as long as they may be are cut to what 
   }
 })
 
-test('scheduler: a queue holds each waiting job once, however often it is looked at', () => {
+test('scheduler: a waiting job is queued only once, however often it is requested', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   node.down()
@@ -38,7 +38,7 @@ test('scheduler: a queue holds each waiting job once, however often it is looked
   assert.equal(queued(world), 3)
 })
 
-test('scheduler: jobs that nobody needs any more leave the queues, also behind one that waits on', () => {
+test('scheduler: cancelled jobs leave the queue, even behind a job that still waits', () => {
   const world = new World()
   const node = world.node('n1')
   node.down()
@@ -52,7 +52,7 @@ test('scheduler: jobs that nobody needs any more leave the queues, also behind o
   assert.equal(world.scheduler.state.openJobs.size, 1)
 })
 
-test('scheduler: of the finished requests the one that ended first is forgotten first, with all that hangs on it', () => {
+test('scheduler: finished requests are evicted in order of completion, with their steps and jobs', () => {
   const world = new World()
   const node = world.node('n1')
   const graph = (name: string) =>
@@ -75,7 +75,7 @@ test('scheduler: of the finished requests the one that ended first is forgotten 
     [...world.scheduler.state.requests.keys()],
     [requestId('slow'), requestId('later')],
   )
-  // The job of the first one outlives its request, and goes when it ends.
+  // The first request's job outlives the request, and is removed when it ends.
   assert.deepEqual([node.names, world.scheduler.state.attempts.size], [['a'], 1])
   world.pass(5_000)
   assert.deepEqual([...world.scheduler.state.attempts.keys()], [])
@@ -87,7 +87,7 @@ test('scheduler: of the finished requests the one that ended first is forgotten 
   )
 })
 
-test('scheduler: of too many nodes the one that has been away for longest is forgotten', () => {
+test('scheduler: at the node limit, the node that has been offline longest is evicted', () => {
   const world = new World()
   const record = (at: number) => ({
     peerId: `peer-${at}`,
@@ -134,7 +134,7 @@ test('bounds: nodes that have left are forgotten, revoked ones first', () => {
   assert.equal(there?.entry.state, 'ready')
 })
 
-test('bounds: an ephemeral node is forgotten after its own time, and at once when it was stopped', () => {
+test('bounds: an ephemeral node is forgotten after its timeout, or immediately after a clean stop', () => {
   const world = new World()
   const tags = ['arm-lab', 'ephemeral-2h']
   const [lost, stopped, other] = [
@@ -154,7 +154,7 @@ test('bounds: an ephemeral node is forgotten after its own time, and at once whe
   assert.deepEqual(known(), ['other'])
 })
 
-test('bounds: a person says that a node will not come back', () => {
+test('bounds: the forget event removes offline nodes only', () => {
   const world = new World()
   const [gone, there] = [world.node('gone'), world.node('there')]
   gone.down()

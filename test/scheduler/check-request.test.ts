@@ -1,4 +1,4 @@
-/** Graphs that hold nothing together are refused before they are accepted. */
+/** Tests that invalid graphs are rejected at submission. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import type { Derivation, Graph } from '../../src/wire/jobs/derivation.ts'
@@ -29,7 +29,7 @@ function refuses(
   )
 }
 
-test('check-request: a graph without faults is accepted', () => {
+test('check-request: accepts a valid graph', () => {
   checkGraph(
     graph([
       derivation('a', { after: ['b', 'c.dev'] }),
@@ -39,28 +39,28 @@ test('check-request: a graph without faults is accepted', () => {
   )
 })
 
-test('check-request: two derivations of one name', () =>
+test('check-request: rejects duplicate derivation names', () =>
   refuses('MESH0203', /two derivations/, [derivation('a'), derivation('a')]))
-test('check-request: what is wanted must be there', () =>
+test('check-request: rejects an unknown target', () =>
   refuses('MESH0206', /"x"/, [derivation('a')], ['x']))
-test('check-request: an input of nothing', () =>
+test('check-request: rejects an input from an unknown derivation', () =>
   refuses('MESH0206', /takes x.out/, [derivation('a', { after: ['x'] })]))
-test('check-request: an output that is not declared', () =>
+test('check-request: rejects a reference to an undeclared output', () =>
   refuses('MESH0206', /takes b.dev/, [derivation('a', { after: ['b.dev'] }), derivation('b')]))
-test('check-request: an output that every object has', () =>
+test('check-request: rejects an undeclared output named like an Object.prototype property', () =>
   refuses('MESH0206', /takes b.toString/, [
     derivation('a', { after: ['b.toString'] }),
     derivation('b'),
   ]))
 
-test('check-request: an input of a variant', () => {
+test('check-request: rejects an unknown input in a variant', () => {
   const inputs = { x: { kind: 'output' as const, derivation: 'nothing', output: 'out' } }
   refuses('MESH0206', /takes nothing.out/, [
     { ...derivation('a'), variants: [{ host: 'any', args: [], env: {}, inputs }] },
   ])
 })
 
-test('check-request: circles', () => {
+test('check-request: rejects dependency cycles', () => {
   refuses('MESH0204', /dependency cycle: a$/, [derivation('a', { after: ['a'] })])
   refuses('MESH0204', /dependency cycle: a, b, c/, [
     derivation('a', { after: ['b'] }),
@@ -70,19 +70,19 @@ test('check-request: circles', () => {
   ])
 })
 
-test('check-request: fetches and their builder go together', () => {
+test('check-request: URLs and the builtin:fetch builder require each other', () => {
   refuses('MESH0203', /go together/, [{ ...derivation('a'), builder: 'builtin:fetch' }])
   refuses('MESH0203', /go together/, [
     { ...derivation('a', { urls: ['https://a'] }), builder: '/bin/sh' },
   ])
 })
 
-test('check-request: a range of processors upside down', () =>
+test('check-request: rejects a CPU range whose maximum is below its minimum', () =>
   refuses('MESH0203', /max 1 below min 4/, [
     { ...derivation('a'), needs: { ...derivation('a').needs, cpus: { min: 4, max: 1 } } },
   ]))
 
-test('check-request: a chain as deep as a graph may be is checked without recursion', () => {
+test('check-request: a chain of maximum depth does not overflow the stack', () => {
   const chain = Array.from({ length: 20_000 }, (_, at) =>
     derivation(`d${at}`, at === 0 ? {} : { after: [`d${at - 1}`] }),
   )

@@ -1,4 +1,4 @@
-/** Builds that are given secrets: whose run serves whom, and what is kept of it. */
+/** Tests when builds that use credentials are shared between requests and cached. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { peerOf, derivation, type DerivationOptions } from './samples.ts'
@@ -11,7 +11,7 @@ type Run = NonNullable<DerivationOptions['run']>
 const upload = (run: Run = { credentials: ['token'] }, name = 'upload') =>
   derivation(name, { args: ['upload'], run })
 
-test('credentials: a result that was made with one is for its own request alone', () => {
+test('credentials: a result built with a credential is private to its request', () => {
   const world = new World()
   const node = world.node('n1')
   const first = world.submit('first', [upload(), derivation('after', { after: ['upload'] })])
@@ -35,7 +35,7 @@ test('credentials: a result that was made with one is for its own request alone'
   assert.equal(world.grantCount, 3)
 })
 
-test('credentials: nothing that is stored, or that others answered for, will do without run.cache', () => {
+test('credentials: cached results are used only with run.cache', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('plain', [upload({})])
@@ -58,7 +58,7 @@ test('credentials: only steps of one request share a run that is not cached', ()
   world.submit('r2', [upload()])
   const node = world.node('n1')
   assert.deepEqual(node.names, ['upload', 'upload'])
-  // Who gave it up leaves a run that still goes on, and is for nobody else.
+  // The cancelled request's attempt is still running, but no other request may share it.
   world.cancel('r2')
   world.submit('r3', [upload()])
   node.take()
@@ -66,7 +66,7 @@ test('credentials: only steps of one request share a run that is not cached', ()
   assert.notEqual(world.step('r3', 'upload').job, world.step('r2', 'upload').job)
 })
 
-test('credentials: with run.cache a run is shared by those who name the same', () => {
+test('credentials: with run.cache, requests that name the same credentials share a run', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 8 })
   const cached = (...credentials: string[]) => [upload({ credentials, cache: true })]
@@ -88,7 +88,7 @@ test('credentials: with run.cache a run is shared by those who name the same', (
   assert.equal(world.step('later', 'upload').cached, true)
 })
 
-test('credentials: run.cache = false does the same for what uses none', () => {
+test('credentials: run.cache = false disables caching for a job without credentials too', () => {
   const world = new World()
   world.node('n1')
   for (const request of ['r1', 'r2']) {
@@ -99,7 +99,7 @@ test('credentials: run.cache = false does the same for what uses none', () => {
   assert.equal(world.cache.size, 0)
 })
 
-test('credentials: a lost output is made again, and a restart of the owner changes nothing', () => {
+test('credentials: a private job survives a coordinator restart, and its lost output is rebuilt', () => {
   const world = new World()
   const node = world.node('n1')
   const graph = [upload(), derivation('after', { after: ['upload'] })]
@@ -117,7 +117,7 @@ test('credentials: a lost output is made again, and a restart of the owner chang
   assert.equal(world.step('r', 'upload').rewinds, 1)
 })
 
-test('credentials: several builds of one request are compared, and their agreement is not for others', () => {
+test("credentials: a verified private job's agreement is not reused by other requests", () => {
   const world = new World()
   for (const name of ['n1', 'n2', 'n3', 'n4']) world.node(name)
   for (const [at, request] of ['r1', 'r2'].entries()) {
@@ -130,7 +130,7 @@ test('credentials: several builds of one request are compared, and their agreeme
   assert.equal(world.scheduler.state.comparisons.agreements.size, 0)
 })
 
-test('credentials: nothing of it is done twice to be faster, or to be audited', () => {
+test('credentials: a job with credentials is never run speculatively or audited', () => {
   const world = new World()
   world.auditShare = 1
   world.restart()
@@ -150,7 +150,7 @@ test('credentials: nothing of it is done twice to be faster, or to be audited', 
   assert.equal(world.grantCount, grantCount)
 })
 
-test('credentials: a lease names them, whoever passes it on', () => {
+test('credentials: a relayed lease keeps the credential names', () => {
   const world = new TreeWorld()
   const root = world.node('root')
   const middle = world.node('middle', { parent: root })

@@ -1,4 +1,4 @@
-/** How long each step keeps the end of its graph waiting, by what is learnt. */
+/** Tests each step's critical path length, computed from learned durations. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { DEFAULT_MS } from '../../src/scheduler/state/estimates.ts'
@@ -28,7 +28,7 @@ const graph = (options: DerivationOptions = {}) => [
   derivation('d', { after: ['b', 'c'], ...options }),
 ]
 
-test('critical path: a step holds up its own time and the longest of what comes after', () => {
+test("critical path: a step's length is its own duration plus the longest path through its dependents", () => {
   const world = new World()
   teach(world, { a: 1_000, b: 20_000, c: 3_000, d: 500 })
   world.submit('r', graph(), { wanted: ['d'] })
@@ -36,13 +36,13 @@ test('critical path: a step holds up its own time and the longest of what comes 
   assert.deepEqual(ms, [21_500, 20_500, 3_500, 500])
 })
 
-test('critical path: what is not known counts as the default', () => {
+test('critical path: an unknown duration counts as the default', () => {
   const world = new World()
   world.submit('r', graph(), { wanted: ['d'] })
   assert.equal(world.step('r', 'a').criticalMs, 3 * DEFAULT_MS)
 })
 
-test('critical path: a surprise moves what waits, at most every few seconds', () => {
+test('critical path: an unexpected duration updates waiting steps within a few seconds', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   world.submit('r', [derivation('x'), ...graph()], { wanted: ['x', 'd'] })
@@ -60,7 +60,7 @@ test('critical path: a surprise moves what waits, at most every few seconds', ()
   )
 })
 
-test('critical path: after a restart it is worked out again', () => {
+test('critical path: lengths are recomputed after a restart', () => {
   const world = new World()
   teach(world, { a: 1_000, b: 20_000, c: 3_000, d: 500 })
   world.submit('r', graph(), { wanted: ['d'] })

@@ -16,7 +16,7 @@ const kept = (user: string, count: number, weight = 1) =>
   Array.from({ length: count }, () => ({ state: 'active' as const, weight, wire: { user } }))
 const HALF = UNFINISHED_REQUESTS_MAX / 2
 
-test('crowding: one member has half of the requests, by whatever names it asks, and others have the rest', () => {
+test('crowding: a member may use half of the request limit, across all its user names', () => {
   const flood = [...kept('mallory', HALF / 2), ...kept('mallory/a', HALF / 4)]
   assert.equal(whyFull([...flood, ...kept('mallory/b', HALF / 4 - 1)], one('mallory')), undefined)
   const full = [...flood, ...kept('mallory/b', HALF / 4)]
@@ -28,7 +28,7 @@ test('crowding: one member has half of the requests, by whatever names it asks, 
   assert.equal(whyFull([...all.slice(1), done], one('eve')), undefined)
 })
 
-test('crowding: one member has half of the jobs, however they are divided among requests', () => {
+test('crowding: a member may use half of the job limit, across all its requests', () => {
   const half = UNFINISHED_WEIGHT_MAX / 2
   assert.equal(whyFull(kept('mallory', 1, half - 1), one('mallory')), undefined)
   const full = kept('mallory', 1, half)
@@ -43,7 +43,7 @@ test('crowding: one member has half of the jobs, however they are divided among 
   )
 })
 
-test('crowding: what a user writes has its weight, in arguments, variables, inputs and variants', () => {
+test("crowding: the size of arguments, variables, inputs and variants adds to a request's weight", () => {
   const text = 'x'.repeat(40 * 1024)
   const plain = derivation('a')
   const heavy = [
@@ -58,7 +58,7 @@ test('crowding: what a user writes has its weight, in arguments, variables, inpu
     assert.equal(weightOf(requestWire('r', [plain, each]).graph), 1 + 11, JSON.stringify(each))
 })
 
-test('crowding: finished requests are forgotten by their weight', () => {
+test('crowding: finished requests are evicted when their total weight exceeds the limit', () => {
   const world = new World()
   const text = 'x'.repeat(100 * 1024)
   const big = (name: string) =>

@@ -30,7 +30,7 @@ export const bazelAction = (name: string): Derivation => ({
 
 export const sessionId = (build: string): string => derivedId('s', build, 16)
 
-/** A part of the open request `build`, whose user has the same name by default. */
+/** Submits a part of the open request `build`. The user name defaults to `build`. */
 export function addPart(
   world: World,
   build: string,
@@ -56,13 +56,13 @@ export function giveBack(world: World, build: string, name: string): void {
   })
 }
 
-/** The live slots on the node, as the root has them. */
+/** Returns the root's view of the live slots on the node. */
 export const slotsOn = ({ world, attempts }: WorldNode): Attempt[] =>
   attempts
     .flatMap((id) => world.scheduler.state.attempts.get(id) ?? [])
     .filter(({ job }) => job.slot !== undefined)
 
-/** The report of an honest worker. */
+/** Returns a valid worker report for a direct job. */
 export function slotJob(
   slot: Attempt,
   job: Derivation,

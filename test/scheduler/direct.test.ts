@@ -57,7 +57,7 @@ function obey(node: WorldNode, ms: number): number {
   return count
 }
 
-test('a missed job is cleared, gets a slot, and its report is counted and cached', () => {
+test('after a cache miss, a job is cleared to run and gets a slot, and its result is counted and cached', () => {
   const { world, node, slot } = begin()
   assert.deepEqual(updateOf(world)?.cleared, ['a'])
   assert.deepEqual(
@@ -159,7 +159,7 @@ test('a returned action does not wait for a recalled slot that runs another job'
   assert.deepEqual(buildsOn(node), ['a'])
 })
 
-test('slots and their jobs go on through a restart', () => {
+test('slots and their jobs survive a restart', () => {
   const { world, node, slot } = begin([a, b], 1)
   report(node, slotJob(slot, a, 'running'))
   world.restart()
@@ -177,7 +177,7 @@ test('the root runs the jobs of a session that leaves its slots unused', () => {
   assert.deepEqual([node.names, updateOf(world)?.withheld], [['a'], ['a']])
 })
 
-test('jobs stay durable where a released worker could take them', () => {
+test('jobs get ordinary leases if an older worker without slots could run them', () => {
   const { world } = begin([derivation('a'), derivation('b')], 1)
   assert.deepEqual(world.node('old').names, ['a', 'b'])
 })
@@ -210,7 +210,7 @@ test('an equal job of another user shares the result, also after the first user 
   assert.deepEqual([viewOf(world, 'bob').counts.built, buildsOn(node)], [1, []])
 })
 
-test('no new slot begins while an action that the root took back may be on its way to a worker', () => {
+test('no new slot starts while an action that the root withdrew may be in transit to a worker', () => {
   const { world, node } = begin([a, b], 1)
   addPart(world, 'bob', [b])
   const target = { request: requestId('ann'), derivation: 'b' }

@@ -1,4 +1,4 @@
-/** Revoked nodes where several are to build a job, in audits, with userlands of their own, and after a restart. */
+/** Tests how revoking a node affects verified jobs, audits and userlands, also across a restart. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { derivation, environment } from './samples.ts'
@@ -16,7 +16,7 @@ function busy(world: World): WorldNode[] {
   return world.nodes.filter(({ names }) => names.length > 0)
 }
 
-test('distrust: a vote of a revoked node does not count, and another node builds it', () => {
+test("distrust: a revoked node's vote is discarded, and another node builds the job", () => {
   const world = new World()
   const [bad, good] = [world.node('bad'), world.node('good')]
   world.submit('r', [twice('a')])
@@ -34,7 +34,7 @@ test('distrust: a vote of a revoked node does not count, and another node builds
   assert.deepEqual(voters(world, 'r', 'a'), ['good', 'late'])
 })
 
-test('distrust: where it was one of those that agreed, others are asked again', () => {
+test('distrust: an agreement that included a revoked node is verified again', () => {
   for (const isFirst of [true, false]) {
     const world = new World()
     const [bad, good] = [world.node('bad'), world.node('good')]
@@ -45,7 +45,7 @@ test('distrust: where it was one of those that agreed, others are asked again', 
     const { grantCount } = world
     revoke(world, bad)
     assert.deepEqual(listed(world, bad), ['r: a / '])
-    // The result of whoever came last is stored: if that is trusted, it counts for one of them.
+    // The last voter's result is cached. If that voter is trusted, the result counts as one vote.
     assert.deepEqual(voters(world, 'r', 'a'), isFirst ? ['good'] : [])
     world.node('late')
     world.pass(2_000)
@@ -57,7 +57,7 @@ test('distrust: where it was one of those that agreed, others are asked again', 
   }
 })
 
-test('distrust: a job that was to be compared on the system of a revoked node goes to others', () => {
+test('distrust: verification moves to another system if only the revoked node had the chosen system', () => {
   const world = new World()
   const arm = environment({ system: 'aarch64-linux' })
   const bad = world.node('bad', { environments: [arm] })
@@ -72,7 +72,7 @@ test('distrust: a job that was to be compared on the system of a revoked node go
   assert.deepEqual(busy(world), others)
 })
 
-test('distrust: votes from before the date count on', () => {
+test('distrust: votes cast before the revocation time stay valid', () => {
   const world = new World()
   const [bad, good] = [world.node('bad'), world.node('good')]
   world.submit('r', [twice('a')])
@@ -85,7 +85,7 @@ test('distrust: votes from before the date count on', () => {
   assert.deepEqual(voters(world, 'r', 'a'), ['bad', 'good'])
 })
 
-test('distrust: nothing is audited against what a revoked node made', () => {
+test('distrust: results of a revoked node are not audited', () => {
   const world = new World()
   world.auditShare = 1
   world.restart()
@@ -102,7 +102,7 @@ test('distrust: nothing is audited against what a revoked node made', () => {
   assert.equal(world.scheduler.audits.candidateCount, 0)
 })
 
-test('distrust: a userland that the revoked node alone had binds nothing any more', () => {
+test('distrust: a request is no longer bound to a userland that only the revoked node had', () => {
   const world = new World()
   const bad = world.node('bad', { environments: [environment({ base: 'own' })] })
   world.submit('r', [
@@ -120,7 +120,7 @@ test('distrust: a userland that the revoked node alone had binds nothing any mor
   assert.equal(world.request('r').state, 'done')
 })
 
-test('distrust: after a restart of the owner all of it is as it was', () => {
+test('distrust: the effects of a revocation survive a coordinator restart', () => {
   const world = new World()
   const [bad, good] = [world.node('bad'), world.node('good')]
   const graph = [derivation('a'), derivation('b', { after: ['a'] }), twice('v', ['b'])]
@@ -144,7 +144,7 @@ test('distrust: after a restart of the owner all of it is as it was', () => {
   assert.deepEqual(before.listed, ['old!: a / b', 'r: a / b'])
   world.restart()
   assert.deepEqual(look(), before)
-  // Who was away hears of it again when it starts.
+  // A coordinator receives the revocation again at startup.
   revoke(world, bad)
   assert.deepEqual(look(), before)
   good.up()

@@ -1,4 +1,4 @@
-/** Nodes that begin to lie and are revoked some time later, in any order with all else: nothing of their lies is left. */
+/** Random histories in which nodes forge results and are revoked later. No forged result may survive. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { jobKey, resolveDerivation } from '../../src/wire/jobs/derivation.ts'
@@ -12,7 +12,7 @@ const SEEDS = 20
 const STEPS = 90
 const REQUESTS_MAX = 8
 
-/** Requests share what has the same arguments and inputs. */
+/** Jobs with equal arguments and inputs are shared between requests. */
 const graphOf = (own: string) => [
   derivation('a'),
   derivation('b', { after: ['a'], run: { retries: 20 } }),
@@ -22,7 +22,7 @@ const graphOf = (own: string) => [
 ]
 const OWN = ['one', 'two'] as const
 
-/** What honest nodes make of it. */
+/** The correct outputs of each graph. */
 const HONEST = new Map(
   OWN.map((own) => {
     const world = new World()
@@ -40,7 +40,7 @@ class Play {
   readonly world = new World()
   readonly #dice: Dice
   readonly #seed: number
-  /** Since when they lie. */
+  /** Wall time at which each node began to forge results. */
   readonly #liars = new Map<WorldNode, number>()
   readonly #revoked = new Map<string, number>()
   readonly #requests = new Map<string, (typeof OWN)[number]>()
@@ -120,7 +120,7 @@ class Play {
     node.build(attempt, isLie ? `lie ${this.#dice.between(0, 3)}` : undefined)
   }
 
-  /** Somebody has found out since when it lies. */
+  /** Revokes the node as of the time when it began to forge results. */
   #revoke(node: WorldNode): void {
     const sinceWall = this.#liars.get(node) ?? 0
     this.#liars.delete(node)
@@ -135,7 +135,7 @@ class Play {
     for (const node of connected) node.up()
   }
 
-  /** Nothing that somebody still waits for was made by a revoked node, or of what one had made. */
+  /** Asserts that no active request uses a result or a vote of a revoked node. */
   check(): void {
     for (const request of this.world.scheduler.state.requests.values())
       if (request.state === 'active') this.#check(request)
@@ -152,12 +152,12 @@ class Play {
     }
   }
 
-  /** All who lie are found out, and what was asked for is built. */
+  /** Revokes all dishonest nodes and builds all requests to completion. */
   finish(): void {
     const { world } = this
     for (const liar of [...this.#liars.keys()]) this.#revoke(liar)
     for (const node of this.#members) if (!node.isConnected) node.up()
-    // What ended before its liar was revoked is built again as well.
+    // Also rebuild requests that finished before the revocation.
     for (const [peerId, sinceWall] of this.#revoked)
       revoke(world, { peerId, name: 'liar' }, { sinceWall, rebuild: true })
     for (let round = 0; round < 60 && !this.#isDone; round += 1) {
@@ -192,7 +192,7 @@ class Play {
   }
 }
 
-test(`distrust: in ${SEEDS} random histories nothing is left of what revoked nodes made up`, () => {
+test(`distrust: no forged result of a revoked node survives in ${SEEDS} random histories`, () => {
   for (let seed = 1; seed <= SEEDS; seed += 1) {
     const play = new Play(seed)
     for (let step = 0; step < STEPS; step += 1) play.step()

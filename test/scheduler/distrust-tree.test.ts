@@ -1,4 +1,4 @@
-/** Revoked nodes below others: whoever passed leases on to them hands those back, and what they say counts nowhere. */
+/** Tests revoking nodes below a relay: the relay returns their leases, and their results are rejected. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { derivation } from './samples.ts'
@@ -18,7 +18,7 @@ function tree(): { world: TreeWorld; root: TreeNode; middle: TreeNode; bad: Tree
   return { world, root, middle, bad }
 }
 
-test('distrust: what runs two levels below is taken back where the revocation is said', () => {
+test('distrust: a revocation at the root ends an attempt that runs below a relay', () => {
   const { world, root, middle, bad } = tree()
   root.submit('r', [derivation('a', { run: { retries: 0 } })])
   assert.deepEqual(bad.names, ['a'])
@@ -36,7 +36,7 @@ test('distrust: what runs two levels below is taken back where the revocation is
   assert.equal(root.step('r', 'a').builtBy[0]?.by, good.peerId)
 })
 
-test('distrust: what a node passed on for its parent goes back as nobody’s failure', () => {
+test('distrust: a relay returns the lease of a revoked child without counting a failure', () => {
   const { world, root, middle, bad } = tree()
   root.submit('r', [derivation('a', { run: { retries: 0 } })])
   assert.equal(middle.relayed[0]?.runner?.peerId, bad.peerId)
@@ -53,7 +53,7 @@ test('distrust: what a node passed on for its parent goes back as nobody’s fai
   assert.deepEqual([job?.infraFailures, good.names], [0, ['a']])
 })
 
-test('distrust: a result that a relay passes on before it has heard of the revocation is not taken', () => {
+test('distrust: a result forwarded by a relay that is unaware of the revocation is rejected', () => {
   const { world, root, middle, bad } = tree()
   root.submit('r', [derivation('a')])
   middle.isSilent = true
@@ -73,7 +73,7 @@ test('distrust: a result that a relay passes on before it has heard of the revoc
   assert.equal(root.step('r', 'a').job?.infraFailures, 0)
 })
 
-test('distrust: what good nodes build below a revoked relay is adopted when they come back by way of another', () => {
+test('distrust: an attempt below a revoked relay is adopted when its worker reconnects to another parent', () => {
   const { world, root, middle, bad } = tree()
   root.submit('r', [derivation('a', { run: { retries: 0 } })])
   revoke(root, middle)
@@ -87,7 +87,7 @@ test('distrust: what good nodes build below a revoked relay is adopted when they
   assert.equal(root.request('r').state, 'done')
 })
 
-test('distrust: nobody is blamed for what was cut off with a revoked relay', () => {
+test('distrust: an attempt cut off by a revoked relay is lost without blaming its worker', () => {
   const { world, root, middle, bad } = tree()
   root.submit('r', [derivation('a')])
   revoke(root, middle)

@@ -1,4 +1,4 @@
-/** Revoked nodes: what ran there runs elsewhere, what they made is made again, and so is what was built from that. */
+/** Tests revoking a node: its running jobs move elsewhere, and its results and their dependents are rebuilt. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { restartedFrom } from '../../src/scheduler/explain/revocation-view.ts'
@@ -13,14 +13,14 @@ const chain = [
   derivation('b', { after: ['a'] }),
   derivation('c', { after: ['b'] }),
 ]
-/** The same with one more at its end, so that the request goes on. */
+/** `chain` with an extra step, which keeps the request active. */
 const longChain = [...chain, derivation('d', { after: ['c'] })]
 
-/** Who made what, in the order of the graph; `-` for what is not made. */
+/** Returns the node that built each step, in graph order, with `-` for an unbuilt step. */
 const makers = (world: World, request: string): string =>
   [...world.request(request).steps.values()].map((step) => makerOf(world, step) ?? '-').join(' ')
 
-test('distrust: what runs on a revoked node runs elsewhere at once, and nobody has failed', () => {
+test("distrust: a revoked node's job moves elsewhere immediately, without counting a failure", () => {
   const world = new World()
   const bad = world.node('bad')
   world.submit('r', [derivation('a', { run: { retries: 0 } })])
@@ -52,7 +52,7 @@ test('distrust: a node that is revoked after it was stopped is listed as revoked
   assert.equal(bad.entry.note, 'revoked by ann')
 })
 
-test('distrust: a message that was under way changes nothing, nor does one that comes by another way', () => {
+test("distrust: a revoked node's late result is ignored, whether direct or relayed", () => {
   const world = new World()
   const bad = world.node('bad')
   world.submit('r', [derivation('a')])
@@ -65,14 +65,14 @@ test('distrust: a message that was under way changes nothing, nor does one that 
   assert(finished !== undefined)
   assert.equal(bad.entry.state, 'lost')
   assert.deepEqual([world.step('r', 'a').phase, liveOf(world.step('r', 'a'))], ['open', []])
-  // As a relay would say it.
+  // A relay reports the same result.
   const relay = world.node('relay', { environments: [] })
   relay.finished.set(id, { ...finished, runner: node })
   relay.sync()
   assert.equal(world.step('r', 'a').phase, 'open')
 })
 
-test('distrust: a stored result that was looked up before the revocation is not taken after it', () => {
+test('distrust: a cache lookup that began before the revocation does not yield the revoked result', () => {
   const world = new World()
   const bad = world.node('bad')
   world.submit('first', [derivation('a')])
@@ -91,7 +91,7 @@ test('distrust: a stored result that was looked up before the revocation is not 
   assert.equal(makers(world, 'second'), 'good')
 })
 
-test('distrust: what it made is built again, then what was built from that; the rest stays', () => {
+test("distrust: only a revoked node's results and their dependents are rebuilt", () => {
   const world = new World()
   const [bad, good] = [world.node('bad'), world.node('good')]
   const request = world.submit('r', [...longChain, derivation('x')])
@@ -116,7 +116,7 @@ test('distrust: what it made is built again, then what was built from that; the 
   assert.deepEqual(listed(world, bad), ['r: a c / b'])
 })
 
-test('distrust: equal outputs let later steps take what trusted nodes have made of them', () => {
+test('distrust: if the rebuilt output is identical, dependents built by trusted nodes are cache hits', () => {
   const world = new World()
   const [bad, good] = [world.node('bad'), world.node('good')]
   world.submit('r', longChain)
@@ -133,12 +133,12 @@ test('distrust: equal outputs let later steps take what trusted nodes have made 
   assert.equal(world.grantCount, grantCount + 1)
 })
 
-test('distrust: what it made before the date goes on to count, in requests and in the cache', () => {
+test('distrust: results from before the revocation time stay valid in requests and in the cache', () => {
   const world = new World()
   const [bad, good] = [world.node('bad'), world.node('good')]
   world.submit('r', longChain)
   make(world, bad, 'a')
-  // Its clock may be as slow as that.
+  // The node's clock may be behind by up to `SKEW_MS`.
   world.pass(SKEW_MS + 1_000)
   const sinceWall = world.moment.wallMs
   make(world, bad, 'b')
@@ -152,7 +152,7 @@ test('distrust: what it made before the date goes on to count, in requests and i
   assert.equal(makers(world, 'r'), 'bad good good good')
 })
 
-test('distrust: an earlier date takes more back, a later one nothing', () => {
+test('distrust: a second revocation invalidates more results only if its time is earlier', () => {
   const world = new World()
   const [bad, good] = [world.node('bad'), world.node('good')]
   world.submit('r', longChain)
@@ -169,13 +169,13 @@ test('distrust: an earlier date takes more back, a later one nothing', () => {
   assert.equal(world.scheduler.state.nodeFacts.revoked.get(bad.peerId)?.sinceWall, 0)
 })
 
-test('distrust: a running job with such an input is given up, in every request that has it', () => {
+test('distrust: a running job with a revoked input is cancelled in every request that shares it', () => {
   const world = new World()
   const [bad, good] = [world.node('bad'), world.node('good')]
   const graph = (name: string) => [derivation('a'), derivation(name, { after: ['a'] })]
   world.submit('first', graph('b'))
   make(world, bad, 'a')
-  // From the cache.
+  // These requests get `a` from the cache.
   world.submit('same', graph('b'))
   world.submit('own', graph('c'))
   good.state = 'ready'
@@ -198,7 +198,7 @@ test('distrust: a running job with such an input is given up, in every request t
   assert.deepEqual(listed(world, bad), ['own: a / c', 'same: a / b', 'first: a / b'])
 })
 
-test('distrust: what was built from an output that was replaced since is built again too', () => {
+test('distrust: dependents of a revoked output are rebuilt even if that output has since been replaced', () => {
   const world = new World()
   const [bad, good] = [world.node('bad'), world.node('good')]
   const after = (name: string, ...from: string[]) => derivation(name, { after: from })
@@ -213,7 +213,7 @@ test('distrust: what was built from an output that was replaced since is built a
   make(world, good, 'b', 'c')
   good.state = 'ready'
   good.tell()
-  // It is lost, and comes out otherwise: what was built from the first one keeps it.
+  // `a` is lost and rebuilt with a different output. `b` and `c` still derive from the first output.
   const { attempt } = good.grantOf('x')
   good.finish(missing(good.grantOf('x'), 'in0'), attempt.id)
   good.build(good.grantOf('a').attempt.id, 'other')
@@ -228,7 +228,7 @@ test('distrust: what was built from an output that was replaced since is built a
   assert.deepEqual(listed(world, bad), ['r:  / b c'])
 })
 
-test('distrust: what lacks an input that cannot be made any more is not waited for', () => {
+test('distrust: an invalidated step is skipped if its input can no longer be built', () => {
   const world = new World()
   const [bad, good] = [world.node('bad'), world.node('good')]
   const graph = [
@@ -255,7 +255,7 @@ test('distrust: what lacks an input that cannot be made any more is not waited f
   assert.equal(world.request('r').state, 'failed')
 })
 
-test('distrust: what begins anew is ranked, and charged, as if it was new', () => {
+test('distrust: an invalidated step is ranked and charged like a new step', () => {
   const world = new World()
   const [bad, good] = [world.node('bad'), world.node('good')]
   const own = (args: string) => [
@@ -285,7 +285,7 @@ test('distrust: what begins anew is ranked, and charged, as if it was new', () =
   assert.deepEqual([old.state, old.ahead.count], ['active', 1])
 })
 
-test('distrust: a job goes on for those who got the same input from another node', () => {
+test('distrust: a shared job keeps running for requests that got the same input from a trusted node', () => {
   const world = new World()
   const [bad, good] = [world.node('bad'), world.node('good')]
   const graph = (args: string) => [
@@ -307,7 +307,7 @@ test('distrust: a job goes on for those who got the same input from another node
   assert.deepEqual([world.step('good', 'b').job, world.step('bad', 'b').phase], [job, 'blocked'])
 })
 
-test('distrust: what has ended stays as it is and is listed, until somebody wants it built again', () => {
+test('distrust: a finished request is listed as affected, and is rebuilt only on demand', () => {
   const world = new World()
   const [bad, good] = [world.node('bad'), world.node('good')]
   world.submit('old', chain, { takesCopy: true })
@@ -334,7 +334,7 @@ test('distrust: what has ended stays as it is and is listed, until somebody want
   assert.deepEqual(listed(world, bad), ['given-up!: a / b c', 'old: a / b c'])
 })
 
-test('distrust: a request that goes on after its end does not build on what counts no more', () => {
+test('distrust: a reopened request does not reuse revoked results', () => {
   const world = new World()
   const [bad, good] = [world.node('bad'), world.node('good')]
   world.submit('failed', longChain)
@@ -355,7 +355,7 @@ test('distrust: a request that goes on after its end does not build on what coun
   assert.equal(makers(world, 'lost'), 'good good good')
 })
 
-test('distrust: whoever was given such an output as a source hears of it, and keeps what was made of it', () => {
+test('distrust: a request that uses a revoked output as a source gets a notice and keeps its results', () => {
   const world = new World()
   const [bad, good] = [world.node('bad'), world.node('good')]
   world.submit('maker', [derivation('a'), derivation('b', { after: ['a'] })])
@@ -383,7 +383,7 @@ test('distrust: whoever was given such an output as a source hears of it, and ke
   assert.equal(world.request('taker').state, 'done')
 })
 
-test('distrust: a source that was there before a revoked node gave the same is nobody’s concern', () => {
+test('distrust: a source that predates an identical output of a revoked node is unaffected', () => {
   const world = new World()
   const [bad, good] = [world.node('bad'), world.node('good')]
   const { wallMs: submittedAtWall } = world.moment

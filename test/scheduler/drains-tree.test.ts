@@ -1,4 +1,4 @@
-/** Drains and quarantine in a tree: what is said at the top is done where the nodes are. */
+/** Tests that drains and quarantine apply to nodes below a relay. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { desiredMessage } from '../../src/node/coordinator/children/desired-message.ts'
@@ -9,14 +9,14 @@ import { broken, World, type WorldNode } from './world.ts'
 import { addPart, RETURNED, slotJob, slotWorker } from './direct-world.ts'
 
 const TOP = peerOf('top')
-/** A world takes itself for this node. */
+/** Every `World` uses this peer id for itself. */
 const MIDDLE = peerOf('root')
 
 /** Two levels: `top` owns the requests, `middle` has the nodes. */
 class Tree {
   readonly top = new World()
   readonly middle = new World()
-  /** Grants as the top made them, by attempt. */
+  /** Grants issued by `top`, by attempt id. */
   readonly grants = new Map<string, Grant>()
   #up = 0
   #down = 0
@@ -31,7 +31,7 @@ class Tree {
     this.middle.apply({ type: 'uplink-up', peerId: TOP, boot: '1' })
   }
 
-  /** Everybody hears everybody, until nothing is new. */
+  /** Exchanges messages between all levels until the state settles. */
   talk(): void {
     for (let round = 0; round < 6; round += 1) {
       for (const node of this.middle.nodes) this.#take(node)
@@ -52,7 +52,7 @@ class Tree {
     }
   }
 
-  /** The node begins what was passed on to it, and ends what is to end. */
+  /** Starts the attempts relayed to the node, and stops cancelled attempts. */
   #take(node: WorldNode): void {
     if (!node.isConnected || node.isSilent) return
     const desired = node.receive()
@@ -80,7 +80,7 @@ class Tree {
   }
 }
 
-test('drains: one that is said at the top holds for a node two levels below', () => {
+test('drains: a drain at the root applies to a node below a relay', () => {
   const tree = new Tree()
   const leaf = tree.middle.node('leaf')
   const other = tree.middle.node('other')
@@ -95,7 +95,7 @@ test('drains: one that is said at the top holds for a node two levels below', ()
   assert.equal(leaf.entry.state, 'ready')
 })
 
-test('drains: what a node two levels below has not begun goes elsewhere, as nobody’s failure', () => {
+test('drains: an unstarted job below a relay moves elsewhere without counting a failure', () => {
   const tree = new Tree()
   const leaf = tree.middle.node('leaf')
   leaf.isSilent = true
@@ -111,7 +111,7 @@ test('drains: what a node two levels below has not begun goes elsewhere, as nobo
   assert.equal(job?.infraFailures, 0)
 })
 
-test('drains: at the deadline what runs two levels below is ended and runs elsewhere', () => {
+test('drains: at the deadline, a running job below a relay is stopped and moves elsewhere', () => {
   const tree = new Tree()
   const leaf = tree.middle.node('leaf')
   tree.top.submit('r', [derivation('a', { run: { retries: 0 } })])
@@ -128,7 +128,7 @@ test('drains: at the deadline what runs two levels below is ended and runs elsew
   assert.equal(tree.top.step('r', 'a').job?.infraFailures, 0)
 })
 
-test('quarantine: a node that fails what was passed on to it is left alone by the one above it', () => {
+test('quarantine: a relay quarantines a child that fails relayed jobs', () => {
   const tree = new Tree()
   const leaf = tree.middle.node('leaf')
   for (const name of ['a', 'b', 'c']) {
@@ -142,7 +142,7 @@ test('quarantine: a node that fails what was passed on to it is left alone by th
   assert.equal(tree.top.scheduler.nodes.get(MIDDLE)?.state, 'ready', 'not its whole subtree')
 })
 
-test('poison: a death two levels below is a death, and all that died with the node is one failure of it', () => {
+test('poison: a node crash below a relay is recorded for each job, but counts once against the node', () => {
   const tree = new Tree()
   const leaf = tree.middle.node('leaf')
   tree.top.submit(
@@ -161,7 +161,7 @@ test('poison: a death two levels below is a death, and all that died with the no
   assert.equal(leaf.entry.state, 'ready')
 })
 
-test('a slot below a relay takes reports of its worker, and is recalled when that is drained', () => {
+test("a slot below a relay accepts its worker's reports, and is recalled when the worker is drained", () => {
   const tree = new Tree()
   const node = slotWorker(tree.middle, 'w', 1)
   tree.talk()
@@ -190,7 +190,7 @@ test('a slot below a relay takes reports of its worker, and is recalled when tha
   assert.equal(tree.top.scheduler.state.leases.size, 0)
 })
 
-test('a relay with a released worker gets no slot', () => {
+test('a relay whose worker is too old for slots gets no slot', () => {
   const tree = new Tree()
   const node = tree.middle.node('old')
   tree.talk()

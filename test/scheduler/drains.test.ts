@@ -1,4 +1,4 @@
-/** Nodes that are drained by an operator: what they still do, what is taken back, and whom it concerns. */
+/** Tests draining nodes: which jobs finish, which are preempted, and which nodes are selected. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import type { DrainOrder } from '../../src/wire/api/api.ts'
@@ -16,14 +16,14 @@ function undrain(world: World, selector: string): void {
   world.apply({ type: 'lever', lever: { kind: 'undrain', selector }, by: 'ann' })
 }
 
-/** The parent, which was connected before, names these drains in its message `seq`. */
+/** Delivers message `seq` with these drains from the already connected parent. */
 function hearDrains(world: World, seq: number, drains: DrainWire[]): void {
   const nothing = { grants: [], limits: [], cancel: [], ack: [], tools: [] }
   const message: DesiredMessage = { type: 'desired', seq, ackSeq: 0, epoch: 1, ...nothing, drains }
   world.apply({ type: 'orders', peerId: peerOf('parent'), message, sentAtMs: world.nowMs })
 }
 
-test('drains: a node that is drained finishes what it runs and takes nothing new', () => {
+test('drains: a draining node finishes its running jobs and gets no new jobs', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   world.submit('r', [derivation('a'), derivation('b')])
@@ -42,12 +42,12 @@ test('drains: a node that is drained finishes what it runs and takes nothing new
   assert.deepEqual(node.names, ['b'])
 })
 
-test('drains: what a drained node has not begun is taken back at once and runs elsewhere, as nobody’s failure', () => {
+test('drains: an unstarted job moves elsewhere immediately, without counting a failure', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   world.submit('r', [derivation('a', { run: { retries: 0 } })])
   const other = world.node('n2')
-  // The grant is on its way, and nobody has said that he has it.
+  // The grant has been sent but not acknowledged.
   assert.equal(node.receive()?.grants.length, 1)
   drain(world, 'n1')
   other.take()
@@ -63,7 +63,7 @@ test('drains: what a drained node has not begun is taken back at once and runs e
   assert.equal(world.request('r').state, 'done')
 })
 
-test('drains: a node that began in spite of that is told to end it', () => {
+test('drains: an attempt that starts after its grant was withdrawn is cancelled', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a')])
@@ -79,7 +79,7 @@ test('drains: a node that began in spite of that is told to end it', () => {
   assert.equal(node.entry.state, 'drained')
 })
 
-test('drains: at the deadline what still runs is taken back', () => {
+test('drains: jobs that still run at the deadline are preempted', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a', { run: { retries: 0 } })])
@@ -97,7 +97,7 @@ test('drains: at the deadline what still runs is taken back', () => {
   )
 })
 
-test('drains: a result that comes after the deadline is taken all the same', () => {
+test('drains: a result that arrives after the deadline is still accepted', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a')])
@@ -110,7 +110,7 @@ test('drains: a result that comes after the deadline is taken all the same', () 
   assert.equal(world.request('r').state, 'done')
 })
 
-test('drains: a drain survives a restart and holds for nodes that come later', () => {
+test('drains: a drain survives a restart and applies to nodes that join later', () => {
   const world = new World()
   drain(world, 'ci-*', { deadlineMs: 60_000 })
   world.pass(30_000)
@@ -126,7 +126,7 @@ test('drains: a drain survives a restart and holds for nodes that come later', (
   assert.deepEqual(other.names, ['a'])
 })
 
-test('drains: a deadline that passed while the owner was away is met when its nodes are back', () => {
+test('drains: a deadline that passed while the coordinator was down is enforced when the node reconnects', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a')])
@@ -141,7 +141,7 @@ test('drains: a deadline that passed while the owner was away is met when its no
   assert.deepEqual([node.names, other.names], [[], ['a']])
 })
 
-test('drains: a drain is told to those it concerns once it is durable, and taken back when it ends', () => {
+test('drains: a drain is sent only to matching nodes, once durable, and is withdrawn by undrain', () => {
   const world = new World()
   const node = world.node('n1')
   const other = world.node('n2')
@@ -159,7 +159,7 @@ test('drains: a drain is told to those it concerns once it is durable, and taken
   assert.deepEqual(node.receive()?.drains, [])
 })
 
-test('drains: those of a node above hold here until it says otherwise', () => {
+test("drains: a parent's drain applies until the parent withdraws it", () => {
   const world = new World()
   const node = world.node('n1')
   const above: DrainWire = {
@@ -182,7 +182,7 @@ test('drains: those of a node above hold here until it says otherwise', () => {
   assert.deepEqual(node.names, ['a'])
 })
 
-test('drains: two nodes of one name are both drained, and one of them by its peer id alone', () => {
+test('drains: a name selects all nodes with that name, and a peer id selects only one', () => {
   const world = new World()
   const [first, second] = [world.node('n1'), world.node('n2')]
   world.apply({
@@ -198,7 +198,7 @@ test('drains: two nodes of one name are both drained, and one of them by its pee
   assert.deepEqual([first.entry.state, second.entry.state], ['ready', 'drained'])
 })
 
-test('drains: nothing fails for want of a node while the only one is drained', () => {
+test('drains: a noWait request does not fail while its only matching node is drained', () => {
   const world = new World()
   world.node('n1')
   drain(world, 'n1')
@@ -210,7 +210,7 @@ test('drains: nothing fails for want of a node while the only one is drained', (
   assert.equal(world.request('r').state, 'done')
 })
 
-test('drains: said twice it is once; another deadline replaces the first', () => {
+test('drains: repeating a drain is idempotent, and a new deadline replaces the old one', () => {
   const world = new World()
   world.node('n1')
   drain(world, 'n1')
@@ -224,7 +224,7 @@ test('drains: said twice it is once; another deadline replaces the first', () =>
   assert.deepEqual(world.scheduler.drains.active(), [])
 })
 
-test('drains: of several the one that ends first counts', () => {
+test('drains: among overlapping drains, the earliest deadline wins', () => {
   const world = new World()
   const node = world.node('n1')
   drain(world, 'n*', { reason: 'long' })
@@ -235,7 +235,7 @@ test('drains: of several the one that ends first counts', () => {
   assert.match(world.scheduler.drains.of(node.entry)?.reason ?? '', /long/)
 })
 
-test('drains: people see who drained what, why, until when, and what still runs there', () => {
+test('drains: the view shows the operator, reason, deadline and running jobs', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a')])
@@ -255,7 +255,7 @@ test('drains: people see who drained what, why, until when, and what still runs 
   assert.equal(Date.parse(view.deadline ?? '') - world.moment.wallMs, 50_000)
 })
 
-test('drains: a node that is drained and away is lost, and drained again when it is back', () => {
+test('drains: a drained node shows as lost while offline, and as drained when it returns', () => {
   const world = new World()
   const node = world.node('n1')
   drain(world, 'n1')
@@ -265,7 +265,7 @@ test('drains: a node that is drained and away is lost, and drained again when it
   assert.equal(node.entry.state, 'drained')
 })
 
-test('selector: what a node is called, is and has', () => {
+test('selector: matches nodes by name, role, system, feature and label', () => {
   const world = new World()
   const { entry } = world.node('ci-1', {
     roles: ['worker', 'store'],
@@ -302,7 +302,7 @@ test('selector: what a node is called, is and has', () => {
     assert.throws(() => parseSelector(text), { code: 'MESH0002' }, text)
 })
 
-test('drains: a compacted journal keeps what still holds of nodes, and no more', () => {
+test('drains: journal compaction keeps only active drains', () => {
   const world = new World()
   drain(world, 'n1')
   drain(world, 'n1', { deadlineMs: 60_000 })

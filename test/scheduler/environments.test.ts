@@ -1,4 +1,4 @@
-/** Several environments on one node: which of them a job runs in, and how it is made for that. */
+/** Tests which environment and variant a job gets on a node with several environments. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import {
@@ -23,7 +23,7 @@ const emulated = environment({ system: ARM, isolation: 'image', machine: LINUX }
 const arm = environment({ system: ARM })
 const armImages = environment({ system: ARM, isolation: 'image' })
 
-/** What runs there, by name, with where. */
+/** Returns the environment of each job running on the node, by job name. */
 function places(node: WorldNode): Record<string, string> {
   return Object.fromEntries(
     [...node.running.values()].map(({ name, attempt: { system, isolation, machine } }) => [
@@ -38,7 +38,7 @@ function reason(world: World, name: string): string {
   return world.scheduler.explainer.reasonOf(step, world.nowMs)?.text ?? ''
 }
 
-test('environments: of those of one node a job takes the one that serves it, with its image or without', () => {
+test("environments: each job gets the node's environment that matches its system and image", () => {
   const world = new World()
   const node = world.node('n1', { cpus: 8, environments: [images, host, emulated] })
   world.submit('r', [
@@ -58,7 +58,7 @@ test('environments: of those of one node a job takes the one that serves it, wit
   assert.notEqual(node.grantOf('plain').attempt.userland, null)
 })
 
-test('environments: a job with an image waits for a node that takes images, and says so; one without never goes there', () => {
+test('environments: jobs with an image wait for an image environment, and other jobs never use one', () => {
   const world = new World()
   const plain = world.node('n1', { environments: [host] })
   const boxes = world.node('n2', {
@@ -84,7 +84,7 @@ test('environments: a job with an image waits for a node that takes images, and 
   assert.deepEqual(late.names, ['boxed'])
 })
 
-test('environments: a job without walls and without an image has no place where only images are run', () => {
+test('environments: a non-hermetic job without an image cannot run in an image-only environment', () => {
   const world = new World()
   world.node('n1', { environments: [host, emulated] })
   const request = world.submit('r', [derivation('arm', { system: ARM, sealed: false })], {
@@ -98,7 +98,7 @@ test('environments: a job without walls and without an image has no place where 
   assert.match(JSON.stringify(why), /name an image with programs of that system in needs.image/)
 })
 
-test('environments: what is built in an image binds its request to no userland, and asks the host for no program', () => {
+test('environments: a job with an image binds no userland and triggers no search for host tools', () => {
   const world = new World()
   const node = world.node('n1', { environments: [images, host] })
   const request = world.submit('r', [derivation('boxed', { image: ['a'], tools: ['gfortran'] })])
@@ -108,7 +108,7 @@ test('environments: what is built in an image binds its request to no userland, 
   assert.equal(request.bindings.size, 0)
 })
 
-test('environments: native before emulated, and a feature or "native" may say otherwise', () => {
+test('environments: native is preferred to emulated, unless required features decide otherwise', () => {
   const world = new World()
   const fast = environment({ system: I686, isolation: 'image', features: ['sse2'] })
   const slow = environment({ system: I686, isolation: 'image', machine: ARM, features: ['gpu'] })
@@ -130,7 +130,7 @@ test('environments: native before emulated, and a feature or "native" may say ot
   assert.match(reason(world, 'both'), /feature gpu missing|feature native missing/)
 })
 
-test('environments: the strongest that serves an unsealed job, and none without walls for a sealed one', () => {
+test('environments: a non-hermetic job gets the strongest isolation, and a hermetic job never runs unsandboxed', () => {
   const world = new World()
   const bare = environment({ isolation: 'host' })
   const node = world.node('n1', { cpus: 8, environments: [bare, host] })
@@ -148,7 +148,7 @@ test('environments: the strongest that serves an unsealed job, and none without 
   )
 })
 
-test('environments: two systems of hosts take two variants of one derivation, and both attempts are recorded', () => {
+test('environments: hosts of different systems run different variants, and both attempts are recorded', () => {
   const world = new World()
   const variants = [
     { host: LINUX, args: ['--cross'] },
@@ -177,7 +177,7 @@ test('environments: two systems of hosts take two variants of one derivation, an
   assert.notEqual(attempts[0]?.action, attempts[1]?.action)
 })
 
-test('environments: a variant for the machine that emulates, as for a native tool inside of a foreign userland', () => {
+test('environments: a variant can apply only under emulation on a given machine type', () => {
   const world = new World()
   const variants = [{ host: ARM, machine: LINUX, args: ['--with-native-tools'] }]
   const boxed = (name: string) => derivation(name, { system: ARM, image: ['arm'], variants })
@@ -191,7 +191,7 @@ test('environments: a variant for the machine that emulates, as for a native too
   assert.deepEqual(native.grantOf('two').action.argv.slice(-1), ['two'])
 })
 
-test('environments: an image for one machine and the host’s tools for the next', () => {
+test('environments: a variant can use host tools natively while emulating nodes use the image', () => {
   const world = new World()
   const variants = [{ host: ARM, machine: ARM, image: [] }]
   const d = derivation('d', { system: ARM, image: ['arm'], variants })
@@ -208,7 +208,7 @@ test('environments: an image for one machine and the host’s tools for the next
 
 const boxedArm = (name: string) => derivation(name, { system: ARM, image: ['arm'] })
 
-test('environments: a native node is preferred to one that emulates, and waited for while that is sooner', () => {
+test('environments: a job waits for a native node if that finishes sooner than emulation', () => {
   const world = new World()
   teach(world, [boxedArm('short')], 10_000)
   teach(world, [boxedArm('next')], 10_000)
@@ -229,7 +229,7 @@ test('environments: a native node is preferred to one that emulates, and waited 
   assert.deepEqual(native.names, ['next'])
 })
 
-test('environments: emulation is used when it ends sooner all the same, or is all there is', () => {
+test('environments: a job is emulated if that finishes sooner than waiting for a native node', () => {
   const world = new World()
   teach(world, [boxedArm('long')], 3_600_000)
   teach(world, [boxedArm('next')], 10_000)
@@ -242,7 +242,7 @@ test('environments: emulation is used when it ends sooner all the same, or is al
   assert.deepEqual([native.names, emulating.names], [['long'], ['next']])
 })
 
-test('environments: durations where it is emulated are learnt apart, and say nothing of the machine', () => {
+test("environments: emulated durations are learned separately and do not affect the node's speed", () => {
   const world = new World()
   const { estimates } = world.scheduler.state
   const d = boxedArm('d')
@@ -261,12 +261,12 @@ test('environments: durations where it is emulated are learnt apart, and say not
   node.take()
   node.build(undefined, undefined, { usage })
   assert.equal(estimates.of(alone).durationMs, 90_000 * 0.05, 'guessed from what was seen')
-  // The next owner knows both.
+  // The estimates survive a restart.
   world.restart()
   assert.equal(world.scheduler.state.estimates.of(d, true).durationMs, 90_000)
 })
 
-test('environments: classes of jobs without images are named as before, those with images travel whole', () => {
+test('environments: requirements without images keep their old key, and those with images survive serialization', () => {
   const world = new World()
   const request = world.submit('r', [
     derivation('plain', { features: ['kvm'] }),
@@ -304,7 +304,7 @@ function tree(...environments: readonly Environment[]) {
   return { world, root, leaves }
 }
 
-test('environments: a subtree offers images and emulation for what they are, and leases go where they were meant for', () => {
+test('environments: a relay advertises image and emulated environments, and forwards leases to the matching worker', () => {
   const { world, root, leaves } = tree(host, images, emulated)
   root.submit('r', [
     derivation('plain'),
@@ -327,7 +327,7 @@ test('environments: a subtree offers images and emulation for what they are, and
   )
 })
 
-test('environments: builds that are compared are all made for one machine, where that makes another action', () => {
+test('environments: all runs of a verified job use one machine type if the type affects the action', () => {
   const world = new World()
   const variants = [{ host: ARM, machine: LINUX, args: ['--with-native-tools'] }]
   const options = { system: ARM, image: ['arm'], variants, run: { verify: 2 } }

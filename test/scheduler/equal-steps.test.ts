@@ -1,11 +1,11 @@
-/** Many derivations of a request that differ in their names alone share one job. */
+/** Tests that derivations of a request that differ only in name share one job. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import type { Derivation } from '../../src/wire/jobs/derivation.ts'
 import { derivation } from './samples.ts'
 import { TreeWorld } from './tree-world.ts'
 
-/** Builds so many equal derivations, and counts how often the scheduler reads a field of one. */
+/** Builds `count` identical derivations, and returns how often the scheduler read their fields. */
 function readsFor(count: number): number {
   let reads = 0
   const counted = (at: number): Derivation =>
@@ -26,7 +26,7 @@ function readsFor(count: number): number {
   return reads
 }
 
-test('equal steps: they are built once, and the work grows with their number, not its square', () => {
+test('equal steps: identical steps are built once, with linear scheduling cost', () => {
   const [few, many] = [readsFor(100), readsFor(400)]
   assert(many < 5 * few, `${few} reads for 100 derivations, ${many} for 400`)
 })

@@ -1,4 +1,4 @@
-/** What is learnt of jobs: bounds, fallbacks, and that a replayed journal teaches the same. */
+/** Tests job estimates: bounds, fallbacks, and journal replay. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
@@ -43,7 +43,7 @@ function assertSane(estimate: Estimate): void {
   assert(Number.isInteger(estimate.memoryBytes) && estimate.memoryBytes <= 2 ** 46)
 }
 
-test('estimates: whatever nodes claim, an estimate can be calculated with', () => {
+test('estimates: estimates stay finite and in range whatever nodes report', () => {
   fc.assert(
     fc.property(fc.array(fc.tuple(fc.constantFrom('a', 'b'), outcomes)), (runs) => {
       const estimates = new Estimates()
@@ -75,7 +75,7 @@ test('estimates: longer runs never make an estimate shorter', () => {
   )
 })
 
-test('estimates: first the recipe itself, then its name, then all jobs, then a guess', () => {
+test('estimates: lookup falls back from the recipe to its name, to all jobs, to the default', () => {
   const estimates = new Estimates()
   const exact = derivation('compile', { args: ['-O2'] })
   assert.deepEqual(estimates.of(exact).durationMs, DEFAULT_MS)
@@ -94,7 +94,7 @@ test('estimates: first the recipe itself, then its name, then all jobs, then a g
   assert.equal(estimates.of(changedSource).durationMs, 5_000)
 })
 
-test('estimates: the contents of inputs do not matter, the recipe does', () => {
+test('estimates: an estimate depends on the recipe but not on input contents', () => {
   const estimates = new Estimates()
   estimates.learn([derivation('a', { sources: ['one'] })], ran(1_000))
   assert.equal(estimates.of(derivation('a', { sources: ['two'] })).durationMs, 1_000)
@@ -103,7 +103,7 @@ test('estimates: the contents of inputs do not matter, the recipe does', () => {
   assert.equal(estimates.of(derivation('b', { args: ['x'] })).durationMs, 2_000)
 })
 
-test('estimates: the middle for the order, nine of ten for stragglers, with a margin for memory', () => {
+test('estimates: durations use the median and 90th percentile, and memory adds a margin', () => {
   const estimates = new Estimates()
   for (let at = 1; at <= 20; at += 1)
     estimates.learn([derivation('a')], ran(1_000 + at, { memoryBytes: at * MIB, cpuShare: 3 }))
@@ -114,7 +114,7 @@ test('estimates: the middle for the order, nine of ten for stragglers, with a ma
   assert.deepEqual([estimate.cpuShare, estimate.sampleCount], [3, 20])
 })
 
-test('estimates: one run far from all others moves little, a lasting change gets through', () => {
+test('estimates: an outlier has little effect, but a lasting change is adopted', () => {
   const estimates = new Estimates()
   for (let at = 0; at < 8; at += 1) estimates.learn([derivation('a')], ran(1_000))
   estimates.learn([derivation('a')], ran(1_000_000_000))
@@ -124,7 +124,7 @@ test('estimates: one run far from all others moves little, a lasting change gets
   assert.equal(estimates.of(derivation('a')).durationMs, 60_000)
 })
 
-test('estimates: after a run out of memory the next starts with twice as much, until one has shown what it needs', () => {
+test('estimates: running out of memory doubles the memory estimate until a run succeeds', () => {
   const estimates = new Estimates()
   const short = ran(10, { kind: 'memory', memoryBytes: GIB })
   estimates.learn([derivation('a')], short)
@@ -138,14 +138,14 @@ test('estimates: after a run out of memory the next starts with twice as much, u
   assert.equal(estimates.of(derivation('a')).memoryBytes, Math.ceil(1.8 * GIB))
 })
 
-test('estimates: a bounded number of keys is kept, and the one learnt longest ago goes', () => {
+test('estimates: at the key limit, the least recently updated key is evicted', () => {
   const estimates = new Estimates()
   for (let at = 0; at <= ESTIMATE_KEYS_MAX / 2; at += 1)
     estimates.learn([derivation(`d${at}`)], ran(50_000 + at))
   assert.equal([...estimates.snapshot()].filter(([key]) => key !== 'all').length, ESTIMATE_KEYS_MAX)
   assert.equal(estimates.of(derivation('d0')).sampleCount, 0)
   assert.equal(estimates.of(derivation('d1')).durationMs, 50_001)
-  // The next one to go is learnt anew, and stays.
+  // Updating the oldest key saves it from eviction.
   estimates.learn([derivation('d1')], ran(50_001))
   estimates.learn([derivation('new')], ran(1))
   assert.equal(estimates.of(derivation('d1')).sampleCount, 2)
@@ -153,7 +153,7 @@ test('estimates: a bounded number of keys is kept, and the one learnt longest ag
   assert.equal(estimates.of(derivation('d3')).sampleCount, 1)
 })
 
-/** A world in which things were built, failed and ran out of memory. */
+/** Returns a world with a history of successes, failures and out-of-memory kills. */
 function lived(): World {
   const world = new World()
   const node = world.node('n1', { cpus: 2, speed: 2 })
@@ -183,7 +183,7 @@ function learntOf(state: State, wallMs: number): unknown {
   }
 }
 
-test('estimates: durations are those of a machine of speed 1', () => {
+test('estimates: durations are normalized to a machine of speed 1', () => {
   const world = new World()
   const node = world.node('n1', { speed: 2 })
   world.submit('r', [derivation('a')])
@@ -192,7 +192,7 @@ test('estimates: durations are those of a machine of speed 1', () => {
   assert.equal(world.scheduler.state.estimates.of(derivation('a')).durationMs, 2_000)
 })
 
-test('estimates: a replayed journal teaches the same, and so does a snapshot of it', () => {
+test('estimates: replaying the journal or a snapshot restores the same estimates', () => {
   const world = lived()
   const { wallMs } = world.moment
   const replayed = new State()
@@ -202,7 +202,7 @@ test('estimates: a replayed journal teaches the same, and so does a snapshot of 
   assert.deepEqual(learntOf(replayed, wallMs), expected)
 
   const restored = new State()
-  // What is kept of a journal comes before the snapshot, and is not counted twice.
+  // Retained journal records precede the snapshot, and must not be counted twice.
   for (const fact of world.facts) restored.evolve(fact)
   const snapshot = [...snapshotOf(world.scheduler.state, wallMs)]
   for (const fact of snapshot) restored.evolve(decodeObject(Fact, encodeObject(Fact, fact), 'fact'))
@@ -213,7 +213,7 @@ test('estimates: a replayed journal teaches the same, and so does a snapshot of 
   )
 })
 
-test('estimates: a large snapshot goes into many facts, none of which is large', () => {
+test('estimates: a large snapshot is split into small journal records', () => {
   const state = new State()
   for (let at = 0; at < 1_000; at += 1) {
     state.estimates.learn([derivation(`d${at}`)], ran(at))
@@ -226,7 +226,7 @@ test('estimates: a large snapshot goes into many facts, none of which is large',
   assert.deepEqual(learntOf(restored, 5), learntOf(state, 5))
 })
 
-test('estimates: a journal of a version that measured nothing still replays', () => {
+test('estimates: an old journal without measurements still replays', () => {
   const world = lived()
   const state = new State()
   for (const fact of world.facts) {

@@ -1,4 +1,4 @@
-/** The parts of `mesh why` that need no scheduler: kinds of nodes, expected starts, answers of subtrees. */
+/** Tests the parts of `mesh why` that need no scheduler: node groups, expected start times, and subtree responses. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
@@ -22,19 +22,19 @@ function etaNode(ends: readonly (number | undefined)[], cpus = ends.length, spee
 const jobs = (count: number, durationMs: number | undefined, share = 1) =>
   Array.from({ length: count }, () => ({ durationMs, share }))
 
-test('eta: the first one starts when the first attempt ends', () => {
+test('eta: the first queued job starts when the first running attempt ends', () => {
   const nodes = [etaNode([5_000, 3_000]), etaNode([4_000])]
   assert.equal(expectedStart({ need: NEED, nodes, ahead: [] }), 3_000)
 })
 
-test('eta: those ahead take the places as they come, each for as long as it takes at the speed of its node', () => {
+test('eta: jobs ahead in the queue occupy freed CPUs for their duration, scaled by node speed', () => {
   const nodes = [etaNode([3_000], 1, 2), etaNode([4_000], 1, 1)]
   assert.equal(expectedStart({ need: NEED, nodes, ahead: jobs(1, 10_000) }), 4_000)
   assert.equal(expectedStart({ need: NEED, nodes, ahead: jobs(2, 10_000) }), 8_000)
   assert.equal(expectedStart({ need: NEED, nodes, ahead: jobs(2, 10_000, 0.5) }), 5_500)
 })
 
-test('eta: a job that needs more has to wait until so much is free at once', () => {
+test('eta: a large job waits until enough CPUs and memory are free at the same time', () => {
   const nodes = [etaNode([1_000, 2_000, 9_000])]
   assert.equal(expectedStart({ need: { ...NEED, cpus: 3 }, nodes, ahead: [] }), 9_000)
   const memory = { ...NEED, memoryBytes: 16 * GIB }
@@ -48,7 +48,7 @@ test('eta: a job that needs more has to wait until so much is free at once', () 
   assert.equal(expectedStart({ need: memory, nodes: [full], ahead: [] }), 7_000)
 })
 
-test('eta: without measured durations it is not known', () => {
+test('eta: the start time is unknown without measured durations or a suitable node', () => {
   assert.equal(expectedStart({ need: NEED, nodes: [etaNode([undefined])], ahead: [] }), undefined)
   assert.equal(
     expectedStart({ need: NEED, nodes: [etaNode([1_000])], ahead: jobs(2, undefined) }),
@@ -61,7 +61,7 @@ test('eta: without measured durations it is not known', () => {
   assert.equal(expectedStart({ need: NEED, nodes: [], ahead: [] }), undefined)
 })
 
-test('eta: more work ahead never makes it earlier, and it is never before now', () => {
+test('eta: the start time is never negative, and never decreases with more work ahead', () => {
   fc.assert(
     fc.property(
       fc.array(fc.array(fc.integer({ min: 0, max: 100_000 }), { minLength: 1, maxLength: 8 }), {
@@ -84,7 +84,7 @@ test('eta: more work ahead never makes it earlier, and it is never before now', 
   )
 })
 
-test('words: estimates are coarse, and what was not learnt is not claimed', () => {
+test('eta: displayed estimates are rounded, and omitted if unknown', () => {
   assert.deepEqual(
     [100, 42_000, 60_000, 355_000, 3_600_000, 7_900_000, 5 * 86_400_000].map(about),
     ['5 s', '45 s', '1 m', '6 m', '1 h', '2 h 10 m', '5 days'],
@@ -118,7 +118,7 @@ function row(node: string, system: string, memoryGib: number, state = 'ready'): 
   }
 }
 
-test('groups: nodes that are alike share a column, named by what they have in common', () => {
+test('groups: similar nodes share a column, titled by their common name pattern', () => {
   const nodes = [
     ...Array.from({ length: 37 }, (_, at) =>
       row(`ci-${at}`, 'x86_64-linux', 64, `busy ${at % 17}/16`),
@@ -147,7 +147,7 @@ test('groups: nodes that are alike share a column, named by what they have in co
   assert.equal(brief(2, 'memory'), '<=16 GiB')
 })
 
-test('groups: ten thousand nodes, each of another kind, make a bounded answer that counts them all', () => {
+test('groups: 10,000 distinct nodes yield a bounded number of groups that count every node', () => {
   const nodes = Array.from({ length: 10_000 }, (_, at): WhyNode => {
     const node = row(`n${at}`, 'x86_64-linux', 64)
     return {
@@ -171,7 +171,7 @@ test('groups: ten thousand nodes, each of another kind, make a bounded answer th
   )
 })
 
-test('groups: those of several answers are joined where they are alike', () => {
+test('groups: similar groups from several responses are merged', () => {
   const left = groupsOf([row('ci-1', 'x86_64-linux', 64), row('ci-2', 'x86_64-linux', 64)])
   const right = groupsOf([
     row('ci-3', 'x86_64-linux', 64),

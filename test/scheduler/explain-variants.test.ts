@@ -1,4 +1,4 @@
-/** Everything that a job may wait for, each with its code, its sentence, and what can be done. */
+/** Tests each reason why a job may wait, with its class, summary and suggested fixes. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { whyView, reasonOf } from '../../src/scheduler/explain/views.ts'
@@ -25,7 +25,7 @@ const lever = (
   order: Parameters<World['scheduler']['apply']>[0] & { type: 'lever' },
 ): void => world.apply(order)
 
-/** A node with one processor that runs `running`, which takes a minute. */
+/** Sets up a one-CPU node that is busy with the one-minute job `running`. */
 function busyWorld(): { world: World; node: WorldNode } {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
@@ -35,7 +35,7 @@ function busyWorld(): { world: World; node: WorldNode } {
   return { world, node }
 }
 
-test('why: a job that lost its node stands in one queue with those that ask for the same', () => {
+test('why: a job that lost its node shares a queue with jobs that have the same requirements', () => {
   const world = new World()
   const [lost, left] = [world.node('n1', { cpus: 1 }), world.node('n2', { cpus: 1 })]
   const names = ['a', 'b', 'c', 'd', 'e']
@@ -57,7 +57,7 @@ test('why: a job that lost its node stands in one queue with those that ask for 
   )
 })
 
-test('why: a busy mesh tells the place and the time, from measured durations', () => {
+test('why: on a busy mesh, reports the queue position and the expected start', () => {
   const { world } = busyWorld()
   for (const name of ['a', 'b', 'c']) {
     teach(world, [derivation(name)], 120_000, { count: 4 })
@@ -80,7 +80,7 @@ test('why: a busy mesh tells the place and the time, from measured durations', (
   assert.deepEqual(first.fixes, [])
 })
 
-test('why: the expected start is what happens when everything takes as long as before', () => {
+test('why: the expected start is accurate if all jobs take their usual time', () => {
   const { world, node } = busyWorld()
   for (const name of ['a', 'b', 'c']) {
     teach(world, [derivation(name)], 30_000)
@@ -97,7 +97,7 @@ test('why: the expected start is what happens when everything takes as long as b
   assert.ok(Math.abs(world.nowMs - begunMs - (etaMs ?? 0)) <= 3_000, `${etaMs}`)
 })
 
-test('why: with nothing measured the start is unknown, never invented', () => {
+test('why: the expected start is unknown without measurements', () => {
   const world = new World()
   world.node('n1', { cpus: 1 })
   submit(world, 'running')
@@ -107,7 +107,7 @@ test('why: with nothing measured the start is unknown, never invented', () => {
   assert.match(answer.summary, /expected start unknown \(too few durations were measured\)$/)
 })
 
-test('why: what was never built is taken for what is usual once enough is known, and that is said', () => {
+test("why: a new job is estimated from other jobs' durations, and the summary says so", () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   for (let at = 0; at < 8; at++) teach(world, [derivation(`other-${at}`)], 10_000, { count: 1 })
@@ -117,7 +117,7 @@ test('why: what was never built is taken for what is usual once enough is known,
   assert.match(why(world, 'a').summary, /in about 10 s \(from 8 durations, also of other jobs\)$/)
 })
 
-test('why: work of other classes on the same nodes counts, on other nodes it does not', () => {
+test('why: other job classes delay the expected start only if they use the same nodes', () => {
   const { world } = busyWorld()
   world.node('arm', { cpus: 1, environments: [environment({ system: 'aarch64-linux' })] })
   const armed: Derivation = derivation('armed', { system: 'aarch64-linux' })
@@ -129,7 +129,7 @@ test('why: work of other classes on the same nodes counts, on other nodes it doe
   assert.equal(why(world, 'a').etaMs, 60_000 + 90_000)
 })
 
-test('why: an input that is made tells where, for how long, and how long that takes', () => {
+test('why: reports the node, elapsed time and expected duration of a running input', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   teach(world, [derivation('zlib')], 300_000)
@@ -144,7 +144,7 @@ test('why: an input that is made tells where, for how long, and how long that ta
   )
 })
 
-test('why: what waits for inputs and could start nowhere then says so already', () => {
+test('why: a job that waits for inputs already reports that no node matches it', () => {
   const world = new World()
   world.node('n1', { cpus: 1 })
   world.submit('r', [derivation('zlib'), derivation('app', { after: ['zlib'], cpus: 64 })])
@@ -155,7 +155,7 @@ test('why: what waits for inputs and could start nowhere then says so already', 
   assert.ok(answer.fixes.includes('lower needs.cpus to 1 or less'))
 })
 
-test('why: what is held by hand says by whom and why, until it is released', () => {
+test('why: a held job reports the operator and the reason until it is released', () => {
   const world = new World()
   world.node('n1', { cpus: 1 })
   submit(world, 'running')
@@ -176,7 +176,7 @@ test('why: what is held by hand says by whom and why, until it is released', () 
   assert.equal(why(world, 'a').class, 'busy')
 })
 
-test('why: whose user has had more is held by the share, with the numbers of both', () => {
+test('why: a job delayed by fair sharing reports the CPU use of both users', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 8 })
   for (let at = 0; at < 9; at++) submit(world, `ann-${at}`, {}, 'ann')
@@ -193,7 +193,7 @@ test('why: whose user has had more is held by the share, with the numbers of bot
   assert.equal(why(world, 'bob-1').class, 'busy')
 })
 
-test('why: a job that declines a slow node says for which one', () => {
+test('why: a job that waits for a faster node names that node', () => {
   const world = new World()
   world.node('fast', { speed: 4, cpus: 1 })
   world.node('slow', { speed: 1, cpus: 1 })
@@ -221,7 +221,7 @@ test('why: a job that waits for the node that has its inputs says so', () => {
   assert.match(answer.summary, /waits at most \d\.\d s for holder, which has its inputs already$/)
 })
 
-test('why: a drain and a quarantine tell their reason, and how to end them', () => {
+test('why: reports the reason for a drain or quarantine, and how to lift it', () => {
   const world = new World()
   const node = world.node('n1')
   const order = { selector: 'n1', reason: 'OS update', deadlineMs: null }
@@ -257,7 +257,7 @@ test('why: a drain and a quarantine tell their reason, and how to end them', () 
   assert.deepEqual(waiting.fixes, ['let n1 take jobs again: mesh undrain n1'])
 })
 
-test('why: an absent node is told with how long it has been away', () => {
+test('why: reports how long a node has been offline', () => {
   const world = new World()
   world.node('n1').down()
   submit(world, 'a')
@@ -269,7 +269,7 @@ test('why: an absent node is told with how long it has been away', () => {
   assert.equal(answer.brief, '0/0 building, 1/1 offline could build this')
 })
 
-test('why: the short form counts who builds, and who of those away could', () => {
+test('why: the brief form counts busy nodes and matching offline nodes', () => {
   const world = new World()
   for (let at = 0; at < 5; at++) world.node(`n${at}`, { cpus: 1 })
   world.node('m1').down()
@@ -282,7 +282,7 @@ test('why: the short form counts who builds, and who of those away could', () =>
   )
 })
 
-test('why: the limit is that of the request, and counts from when it began to wait', () => {
+test("why: the failure time is the start of the wait plus the request's wait limit", () => {
   const world = new World()
   world.node('n1')
   world.submit('a', [derivation('a', { memoryBytes: 64 * GIB })], { waitLimitMs: 3_600_000 })
@@ -297,7 +297,7 @@ test('why: the limit is that of the request, and counts from when it began to wa
   )
 })
 
-test('why: a place in the graph file is named by its line', () => {
+test('why: advice points to the line in the graph file', () => {
   const world = new World()
   world.node('n1')
   world.submit('a', [
@@ -313,7 +313,7 @@ test('why: a place in the graph file is named by its line', () => {
   ])
 })
 
-test('why: another architecture of the same platform would do with a cross build, which a note says', () => {
+test('why: suggests a cross build for nodes with the same OS and another architecture', () => {
   const world = new World()
   world.node('arm', { memoryBytes: GIB, environments: [environment({ system: 'aarch64-linux' })] })
   world.node('ci')
@@ -340,7 +340,7 @@ test('why: another architecture of the same platform would do with a cross build
   )
 })
 
-test('why: one node is asked about by name or by the beginning of its peer id', () => {
+test('why: a node can be selected by name or by peer id prefix', () => {
   const world = new World()
   for (const name of ['n1', 'n2']) world.node(name)
   submit(world, 'a', { cpus: 64 })
@@ -354,7 +354,7 @@ test('why: one node is asked about by name or by the beginning of its peer id', 
   )
 })
 
-test('why: a list of ten thousand waiting jobs judges each class once, and counts on after a change', () => {
+test('why: listing thousands of waiting jobs evaluates each class once, and again after a change', () => {
   const world = new World()
   for (let at = 0; at < 200; at++)
     world.node(`n${at}`, { environments: [environment({ system: 'aarch64-linux' })] })
@@ -379,7 +379,7 @@ test('why: a list of ten thousand waiting jobs judges each class once, and count
   assert.equal(reasonOf(world.scheduler, world.step('many', 'd2999'), world.nowMs)?.class, 'busy')
 })
 
-test('why: what a subtree answers is put in, and what does not answer is named, not guessed', () => {
+test('why: subtree responses are merged, and unresponsive subtrees are named', () => {
   const owner = new World()
   owner.node('n1')
   submit(owner, 'a', { memoryBytes: 64 * GIB })
@@ -415,7 +415,7 @@ test('why: what a subtree answers is put in, and what does not answer is named, 
   assert.deepEqual(still.parts, [{ by: 'lab', asOf: part.asOf, count: 1 }])
 })
 
-test('why: a job for which a node is kept says so, and so do those that stand back for it', () => {
+test('why: a reservation is reported for its job and for the jobs that it delays', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 4 })
   teach(
@@ -449,7 +449,7 @@ test('why: a job for which a node is kept says so, and so do those that stand ba
   assert.match(reason?.class ?? '', /^(?:reserved|busy|share)$/)
 })
 
-test('why: a node that sleeps is waited for, which is no failure', () => {
+test('why: a job waits for a sleeping node instead of failing', () => {
   const world = new World()
   const node = world.node('gpu-1')
   node.entry.state = 'sleeping'

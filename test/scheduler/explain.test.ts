@@ -1,4 +1,4 @@
-/** Why something waits: the one reason, and the matrix of nodes and requirements. */
+/** Tests a job's wait reason and its matrix of nodes and requirements. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { ERRORS } from '../../src/base/errors.ts'
@@ -22,7 +22,7 @@ test('scheduler: without workers the reason says that none has joined', () => {
   assert.match(why(world, 'r', 'a')?.text ?? '', /no worker has joined/)
 })
 
-test('scheduler: what no node has is named, with the closest node', () => {
+test('scheduler: the wait reason names the unmet requirement and the closest node', () => {
   const world = new World()
   world.node('small', { memoryBytes: 2 * GIB })
   world.node('arm', { environments: [environment({ system: 'aarch64-linux' })] })
@@ -45,7 +45,7 @@ test('scheduler: what no node has is named, with the closest node', () => {
   assert.deepEqual(matrix, { small: ['memory'], arm: ['system', 'memory'] })
 })
 
-test('scheduler: a matching node that is away is a temporary reason', () => {
+test('scheduler: an offline matching node is a temporary wait reason', () => {
   const world = new World()
   world.node('n1').down()
   world.submit('r', [derivation('a')])
@@ -53,7 +53,7 @@ test('scheduler: a matching node that is away is a temporary reason', () => {
   assert.match(why(world, 'r', 'a')?.text ?? '', /n1 \(lost\)/)
 })
 
-test('scheduler: what cannot be built any more names what failed', () => {
+test('scheduler: a skipped step names its failed dependency', () => {
   const world = new World()
   const node = world.node('n1')
   const steps = [
@@ -67,7 +67,7 @@ test('scheduler: what cannot be built any more names what failed', () => {
   assert.equal(explain(world, 'r', 'c').summary, 'c does not wait: it needs a, which failed')
 })
 
-test('scheduler: a busy mesh tells the place in the queue', () => {
+test('scheduler: on a busy mesh, the wait reason gives the queue position', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   world.submit(
@@ -82,7 +82,7 @@ test('scheduler: a busy mesh tells the place in the queue', () => {
   ])
 })
 
-test('scheduler: a step that waits for inputs names them and where they are', () => {
+test('scheduler: a blocked step lists its pending inputs and their states', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   world.submit('r', [derivation('a'), derivation('b'), derivation('c', { after: ['a', 'b'] })])
@@ -95,7 +95,7 @@ test('scheduler: a step that waits for inputs names them and where they are', ()
   )
 })
 
-test('scheduler: a job that is tried again tells when and why', () => {
+test('scheduler: a job in retry backoff reports the delay and the error', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a')])
@@ -106,7 +106,7 @@ test('scheduler: a job that is tried again tells when and why', () => {
   assert.equal(reason?.text, 'tried again in 1 s: MESH0505: it broke')
 })
 
-test('scheduler: while the mesh recovers nothing is called unsatisfiable', () => {
+test('scheduler: no job is reported as unsatisfiable during recovery', () => {
   const world = new World()
   world.submit('r', [derivation('a')])
   world.restart()
@@ -114,7 +114,7 @@ test('scheduler: while the mesh recovers nothing is called unsatisfiable', () =>
   assert.equal(why(world, 'r', 'a')?.class, 'recovery')
 })
 
-test('scheduler: what is done, failed or runs has no reason to wait', () => {
+test('scheduler: a running, finished or failed job has no wait reason', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a'), derivation('b', { after: ['a'] })])
@@ -127,7 +127,7 @@ test('scheduler: what is done, failed or runs has no reason to wait', () => {
   assert.match(explain(world, 'r', 'b').summary, /failed: exit code 1/)
 })
 
-test('scheduler: a node that matches in every requirement is granted to, one that does not is not', () => {
+test('scheduler: a node gets a job exactly when the explanation shows all requirements as met', () => {
   const variants = [
     { needs: {}, environments: [environment()], ok: true },
     { needs: { cpus: 8 }, environments: [environment()], ok: false },
@@ -165,7 +165,7 @@ test('scheduler: a node that matches in every requirement is granted to, one tha
   }
 })
 
-test('scheduler: every code that it fails with is in the table', () => {
+test('scheduler: all scheduler error codes are in the error table', () => {
   for (const code of [
     'MESH0301',
     'MESH0302',
@@ -177,7 +177,7 @@ test('scheduler: every code that it fails with is in the table', () => {
     assert(ERRORS[code] !== undefined)
 })
 
-test('explain: a build that its machine has paused is said to be paused, with the reason', () => {
+test('explain: a build paused by its worker is shown as paused, with the reason', () => {
   const world = new World()
   const node = world.node('desk')
   world.submit('r', [derivation('a'), derivation('b')])
@@ -201,7 +201,7 @@ test('explain: a build that its machine has paused is said to be paused, with th
   assert.deepEqual(paused(), [undefined, undefined])
 })
 
-test('explain: a build whose outputs find no room is said to wait for that', () => {
+test('explain: a build whose outputs do not fit in the store is shown as waiting for space', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a')])
@@ -219,7 +219,7 @@ test('explain: a build whose outputs find no room is said to wait for that', () 
   assert.equal(paused(), undefined)
 })
 
-test('explain: a node that is only remembered is given no speed', () => {
+test('explain: a node known only from the journal shows no speed', () => {
   const world = new World()
   const node = world.node('n1', { speed: 1.3 })
   const speed = () => nodeView(node.entry, 'root').speed

@@ -1,4 +1,4 @@
-/** Whose orders a node takes: those of a parent that was restored from a backup, and not those of a stale process. */
+/** Tests that a node accepts commands from a parent restored from backup, but not from a stale process. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { Fence } from '../../src/scheduler/tree/fence.ts'
@@ -7,11 +7,11 @@ import { TreeWorld } from './tree-world.ts'
 
 const peerId = 'root'
 
-test('fence: a process that ran before the current one was met is refused', () => {
+test('fence: a parent process that predates the current one is rejected', () => {
   const fence = new Fence()
   assert(fence.admits(fence.meet({ peerId, boot: 'old' }, 0), 5))
   assert(fence.admits(fence.meet({ peerId, boot: 'new', upMs: 100 }, 1_000), 6))
-  // It was met before, or says that it has been running since before.
+  // A process is stale if it was seen earlier, or if its uptime shows that it started earlier.
   assert(!fence.admits(fence.meet({ peerId, boot: 'old' }, 2_000), 5))
   assert(!fence.admits(fence.meet({ peerId, boot: 'unmet', upMs: 1_500 }, 2_000), 4))
   assert(fence.admits(fence.meet({ peerId: 'other', boot: 'old', upMs: 1_500 }, 2_000), 1))
@@ -48,7 +48,7 @@ for (const restored of ['root', 'middle'] as const)
       node.facts.length = backupLength
       node.wallSkewMs = -backMs
       node.restart()
-      // Nodes of earlier versions go by the epoch alone.
+      // Older versions compare only the epoch.
       assert.equal(node.scheduler.state.epoch > epoch, backMs === 0)
       root.submit('r', [derivation('a')])
       assert.deepEqual(leaf.names, ['a'])

@@ -12,7 +12,7 @@ import { World } from './world.ts'
 const [OLD, NEW] = [sha('old'), sha('new')]
 type Worker = { hostFiles?: HostFilesWire; connected?: boolean }
 
-/** The verdict on a result that `w1` built from 1,000 to 1,500 ms. */
+/** Returns the freshness of a result that `w1` built between 1,000 and 1,500 ms. */
 function verdict(
   hostFiles: string | undefined,
   workers: Record<string, Worker>,
@@ -39,7 +39,7 @@ const has = (digest: typeof OLD, sinceWallMs = 0): Worker => ({
 })
 const SCANNING: Worker = { hostFiles: { digests: [], isScanning: true } }
 
-test('freshness: a labelled result needs a worker with the same files', () => {
+test('freshness: a result with a host-files digest is fresh only if a worker has the same files', () => {
   assert.equal(verdict(OLD, { w1: has(OLD) }), 'fresh')
   assert.equal(verdict(OLD, { w1: has(NEW, 2000) }), 'stale')
   assert.equal(verdict(OLD, { w1: has(NEW, 2000), clone: has(OLD) }), 'fresh')
@@ -48,14 +48,14 @@ test('freshness: a labelled result needs a worker with the same files', () => {
   assert.equal(verdict(OLD, { w1: SCANNING }), 'scanning')
 })
 
-test('freshness: without a connected worker, the last reports count', () => {
+test('freshness: the last known digests are used if no worker is connected', () => {
   assert.equal(verdict(OLD, {}), 'fresh')
   assert.equal(verdict(OLD, { w1: { ...has(OLD), connected: false } }), 'fresh')
   assert.equal(verdict(OLD, { w1: { ...has(NEW), connected: false } }), 'stale')
   assert.equal(verdict(OLD, { w1: { connected: false } }, true), 'returning')
 })
 
-test('freshness: a result without a label holds until the files of its builder change', () => {
+test("freshness: a result without a host-files digest is fresh until its worker's files change", () => {
   assert.equal(verdict(undefined, { w1: has(OLD, 999) }), 'fresh')
   assert.equal(verdict(undefined, { w1: has(NEW, 1200) }), 'stale')
   assert.equal(verdict(undefined, { w1: has(NEW, 1200), released: {} }), 'stale')
@@ -63,7 +63,7 @@ test('freshness: a result without a label holds until the files of its builder c
   assert.equal(verdict(undefined, { w2: has(OLD) }), 'stale')
 })
 
-test('freshness: a lookup waits for a scan, and not for ever', () => {
+test("freshness: a cache lookup waits for a worker's file scan, up to a timeout", () => {
   for (const isAnswered of [true, false]) {
     const world = new World()
     const node = world.node('n1')

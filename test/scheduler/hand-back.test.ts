@@ -1,4 +1,4 @@
-/** What a stopping node hands back runs elsewhere at once; what failures leave is told. */
+/** Tests jobs that a stopping node hands back, and the directories kept from failed builds. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { jobView } from '../../src/scheduler/explain/views.ts'
@@ -8,7 +8,7 @@ import { failed, World } from './world.ts'
 
 const log = { digest: sha256(Buffer.from('log')), size: 10 }
 
-test('hand-back: it runs elsewhere at once, as nobody’s failure, and its log is known', () => {
+test('hand-back: a returned job is rescheduled immediately, counts no failure and keeps its log', () => {
   const world = new World()
   const first = world.node('n1', { cpus: 1 })
   world.submit('r', [derivation('a', { run: { retries: 0 } })])
@@ -19,14 +19,14 @@ test('hand-back: it runs elsewhere at once, as nobody’s failure, and its log i
   const [attempt] = job?.attempts ?? []
   assert.deepEqual([attempt?.state, attempt?.cause, attempt?.log], ['lost', 'drained', log])
   assert.match(attempt?.error ?? '', /n1 stopped and handed it back/)
-  // This node takes new work again: without a pause, and without a retry that could be used up.
+  // The same node gets the job again, without backoff and without using a retry.
   assert.equal(job?.attempts.length, 2)
   first.take()
   first.build()
   assert.equal(world.request('r').state, 'done')
 })
 
-test('hand-back: what a node gives up for no reason that it tells is a failure of it', () => {
+test('hand-back: an attempt that a node cancels without a reason is an infrastructure failure', () => {
   const world = new World()
   const first = world.node('n1', { cpus: 1 })
   world.submit('r', [derivation('a')])
@@ -35,7 +35,7 @@ test('hand-back: what a node gives up for no reason that it tells is a failure o
   assert.equal(world.step('r', 'a').job?.infraFailures, 1)
 })
 
-test('hand-back: the directory that a failure left is told as what to get', () => {
+test('hand-back: a failure includes the CID of the kept build directory', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a', { run: { keepFailed: true } })])
@@ -46,7 +46,7 @@ test('hand-back: the directory that a failure left is told as what to get', () =
   assert.equal(world.step('r', 'a').failure?.kept, cidOf(digest, 'object'))
 })
 
-test('hand-back: that a directory is to be kept does not change the key', () => {
+test('hand-back: keepFailed does not change the job key', () => {
   const world = new World()
   world.submit('r', [derivation('a')])
   world.submit('s', [derivation('a', { run: { keepFailed: true } })])
@@ -54,7 +54,7 @@ test('hand-back: that a directory is to be kept does not change the key', () => 
   assert.equal(world.step('r', 'a').job, world.step('s', 'a').job)
 })
 
-test('hand-back: an attempt says which node of a name ran it', () => {
+test("hand-back: an attempt's view has both the name and the peer id of its node", () => {
   const world = new World()
   const node = world.node('twin', { cpus: 1 })
   world.submit('r', [derivation('a')])

@@ -1,11 +1,11 @@
-/** Jobs that no known node can ever run end by themselves, with the reason. */
+/** Tests that jobs that no known node can run eventually fail with the reason. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { HOPELESS_MS } from '../../src/scheduler/plan/waiting.ts'
 import { derivation, environment } from './samples.ts'
 import { World } from './world.ts'
 
-test('hopeless: a job that no known node can run fails after a while with the reason, unless one is away or more patience was asked for', () => {
+test('hopeless: an unsatisfiable job times out, unless a matching node is offline or the wait limit is longer', () => {
   const world = new World()
   const node = world.node('n1', { environments: [environment({ tools: { cobc: null } })] })
   const away = world.node('old', { environments: [environment({ tools: { ghc: '1' } })] })
@@ -25,7 +25,7 @@ test('hopeless: a job that no known node can run fails after a while with the re
   assert.equal(world.request('away').state, 'active')
 })
 
-test('hopeless: a node that is full for good is not waited for, one that makes room is', () => {
+test('hopeless: a job waits for a full node only while the node can still free disk space', () => {
   const world = new World()
   const node = world.node('n1')
   node.state = 'full'
@@ -48,7 +48,7 @@ test('hopeless: a node that is full for good is not waited for, one that makes r
   )
 })
 
-test('hopeless: a mesh without any worker is waited for', () => {
+test('hopeless: a job keeps waiting while the mesh has no workers', () => {
   const world = new World()
   world.submit('r', [derivation('a')])
   world.pass(3 * HOPELESS_MS)
@@ -58,7 +58,7 @@ test('hopeless: a mesh without any worker is waited for', () => {
   assert.equal(world.request('r').state, 'done')
 })
 
-test('hopeless: a worker that takes no builds is named with its reason', () => {
+test('hopeless: the failure names a worker that runs no builds, and its reason', () => {
   const world = new World()
   const node = world.node('n1', { environments: [] })
   node.note = 'no builds are run here: programs do not run in /data'

@@ -1,4 +1,4 @@
-/** Heaps whose members can be taken out and moved, held against a sorted list. */
+/** Tests `IndexedHeap` against a sorted list. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
@@ -12,7 +12,7 @@ interface Member {
 
 const order = (a: Member, b: Member): number => a.rank - b.rank || a.id - b.id
 
-test('indexed-heap: whatever is added, moved and removed, the order is that of a sorted list', () => {
+test('indexed-heap: the order matches a sorted list under random inserts, updates and removals', () => {
   fc.assert(
     fc.property(
       fc.array(fc.record({ what: fc.nat(3), which: fc.nat(50), rank: fc.nat(20) }), {
@@ -45,7 +45,7 @@ test('indexed-heap: whatever is added, moved and removed, the order is that of a
   )
 })
 
-test('indexed-heap: deadlines come when they are due, the earliest first, and may be moved', () => {
+test('indexed-heap: due deadlines are returned earliest first, and can be rescheduled', () => {
   const deadlines = new Deadlines<string>()
   deadlines.set('a', 30)
   deadlines.set('b', 10)

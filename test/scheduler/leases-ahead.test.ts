@@ -1,4 +1,4 @@
-/** Leases that a machine with short jobs is sent before it has a free processor for them. */
+/** Tests leases that a worker with short jobs receives before it has a free CPU. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { busyCpusOf } from '../../src/scheduler/nodes/occupancy.ts'
@@ -11,7 +11,7 @@ import { teach } from './teach.ts'
 import { TreeWorld, type TreeNode } from './tree-world.ts'
 import { failed, liveOf, World } from './world.ts'
 
-/** Submits jobs that take so long, each as a request of its own; gives the nodes that got them. */
+/** Submits one request per job of `durationMs`, and returns the node that got each job. */
 function grantedTo(
   world: World,
   names: readonly string[],
@@ -25,7 +25,7 @@ function grantedTo(
   })
 }
 
-test('leases-ahead: a busy machine gets as many short jobs more as it says, a free one goes before it', () => {
+test('leases-ahead: a busy worker gets as many extra short jobs as it offers to queue, but an idle worker is preferred', () => {
   const world = new World()
   const busy = world.node('busy', { cpus: 1 })
   busy.ahead = { cpus: 2, waitMs: 50 }
@@ -35,7 +35,7 @@ test('leases-ahead: a busy machine gets as many short jobs more as it says, a fr
   assert.deepEqual(grantedTo(world, ['c', 'd', 'e'], 100), ['free', 'busy', undefined])
 })
 
-test('leases-ahead: a job that takes long waits for the machine that is free first', () => {
+test('leases-ahead: a long job is not leased ahead', () => {
   const world = new World()
   const busy = world.node('busy', { cpus: 1 })
   busy.ahead = { cpus: 2, waitMs: 50 }
@@ -43,7 +43,7 @@ test('leases-ahead: a job that takes long waits for the machine that is free fir
   assert.deepEqual(grantedTo(world, ['a', 'b'], 5_000), ['busy', undefined])
 })
 
-test('leases-ahead: what the whole machine could not run, or has no memory for, is not sent', () => {
+test("leases-ahead: a job is not leased ahead if it exceeds the worker's total CPUs or free memory", () => {
   const world = new World()
   const busy = world.node('busy', { cpus: 1, memoryBytes: 4 * GIB })
   busy.ahead = { cpus: 8, waitMs: 50 }
@@ -54,7 +54,7 @@ test('leases-ahead: what the whole machine could not run, or has no memory for, 
   assert.deepEqual(grantedTo(world, ['c'], 100), ['busy'])
 })
 
-/** A root, and a machine of one processor below it that has run short jobs. */
+/** Sets up a root and a one-CPU child that has run short jobs. */
 function quickLeaf(): {
   readonly world: TreeWorld
   readonly root: TreeNode
@@ -72,7 +72,7 @@ function quickLeaf(): {
   return { world, root, leaf }
 }
 
-test('leases-ahead: a machine goes on with the next job although its parent says nothing', () => {
+test('leases-ahead: a worker starts its next job without a message from its parent', () => {
   const { root, leaf } = quickLeaf()
   const names = ['a', 'b', 'c']
   root.submit(
@@ -84,7 +84,7 @@ test('leases-ahead: a machine goes on with the next job although its parent says
   assert.equal(leaf.relayed.length, 3)
   const [entry] = [...root.scheduler.nodes.values()].filter(({ peerId }) => peerId === leaf.peerId)
   assert(entry !== undefined)
-  // Those that wait for the processor use none.
+  // Queued leases do not count as busy CPUs.
   assert.deepEqual([entry.allocated.cpus, busyCpusOf(entry)], [3, 1])
   root.isSilent = true
   leaf.finish()
@@ -93,19 +93,19 @@ test('leases-ahead: a machine goes on with the next job although its parent says
   assert.deepEqual(leaf.names, ['c'])
 })
 
-test('leases-ahead: behind a job that turns out to be long nothing is kept waiting', () => {
+test('leases-ahead: a lease queued behind an unexpectedly long job is returned', () => {
   const { world, root, leaf } = quickLeaf()
   root.submit('r', [derivation('a'), derivation('b')], { wanted: ['a', 'b'] })
   assert.equal(leaf.relayed.length, 2)
   world.pass(3_000)
   assert.deepEqual(leaf.relayed.length, 1)
   assert.equal(liveOf(root.step('r', 'b')).length, 0)
-  // Nor is it sent there once more.
+  // The job is not leased to that worker again.
   world.pass(10_000)
   assert.equal(leaf.relayed.length, 1)
 })
 
-test('leases-ahead: tiny jobs wait in greater numbers, and all of them fit a message', () => {
+test('leases-ahead: shorter jobs allow more queued leases, up to the message limit', () => {
   const offered = (build: number, cpus: number): number | undefined => {
     // oxlint-disable typescript/no-unsafe-type-assertion
     const ahead = new LeasesAhead({ moment: { nowMs: 0 } } as Ledger)

@@ -1,4 +1,4 @@
-/** Leases, attempts and restarts: what runs where, and what becomes of it when somebody is lost. */
+/** Tests leases and attempts when nodes disconnect or restart. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { LEASE_MS, LEASE_SLACK_MS } from '../../src/wire/work/work-messages.ts'
@@ -21,7 +21,7 @@ test('scheduler: a node that is silent beyond its lease loses its jobs to others
   assert.equal(world.step('r', 'a').job?.attempts[0]?.state, 'lost')
 })
 
-test('scheduler: a node that disconnects gets a short grace, then its jobs run elsewhere', () => {
+test("scheduler: a disconnected node's jobs move elsewhere after a grace period", () => {
   const world = new World()
   const lost = world.node('n1')
   world.submit('r', [derivation('a')])
@@ -34,7 +34,7 @@ test('scheduler: a node that disconnects gets a short grace, then its jobs run e
   assert.deepEqual(other.names, ['a'])
 })
 
-test('scheduler: a node that reconnects within the grace goes on', () => {
+test('scheduler: a node that reconnects within the grace period keeps its jobs', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a')])
@@ -48,7 +48,7 @@ test('scheduler: a node that reconnects within the grace goes on', () => {
   assert.equal(world.request('r').state, 'done')
 })
 
-test('scheduler: a node that was stopped is told from one whose connection broke', () => {
+test('scheduler: a stopped node is distinguished from a lost connection', () => {
   const world = new World()
   const [stopped, broken] = [world.node('stopped'), world.node('broken')]
   stopped.state = 'draining'
@@ -57,7 +57,7 @@ test('scheduler: a node that was stopped is told from one whose connection broke
   assert.deepEqual([stopped.entry.note, broken.entry.note], ['it was stopped', 'connection lost'])
 })
 
-test('scheduler: what a restarted node no longer runs is given out at once', () => {
+test('scheduler: the jobs of a restarted node are rescheduled immediately', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a')])
@@ -70,7 +70,7 @@ test('scheduler: what a restarted node no longer runs is given out at once', () 
   assert.match(world.step('r', 'a').job?.attempts[0]?.error ?? '', /was restarted/)
 })
 
-test('scheduler: jobs of a node that stays away after a restart of the owner run elsewhere', () => {
+test('scheduler: jobs move elsewhere if their node does not reconnect after a coordinator restart', () => {
   const world = new World()
   const lost = world.node('n1')
   world.submit('r', [derivation('a')])
@@ -96,7 +96,7 @@ test('scheduler: a grant that was lost with its connection is sent again, as the
   assert.equal(world.grantCount, 1)
 })
 
-test('scheduler: a grant is repeated until the node says that it has it', () => {
+test('scheduler: a grant is resent until the node acknowledges it', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a')])
@@ -106,7 +106,7 @@ test('scheduler: a grant is repeated until the node says that it has it', () => 
   assert.equal(node.receive()?.grants.length, 0)
 })
 
-test('scheduler: a run that was given up and is found again takes over from a later one', () => {
+test('scheduler: a lost attempt that reappears is adopted, and its replacement is cancelled', () => {
   const world = new World()
   const first = world.node('n1')
   world.submit('r', [derivation('a')])
@@ -129,7 +129,7 @@ test('scheduler: a run that was given up and is found again takes over from a la
   assert.deepEqual([first.entry.allocated.cpus, second.entry.allocated.cpus], [0, 0])
 })
 
-test('scheduler: the first valid result wins, whichever attempt it is of', () => {
+test('scheduler: the first valid result of any attempt wins', () => {
   const world = new World()
   const first = world.node('n1')
   world.submit('r', [derivation('a')])
@@ -145,7 +145,7 @@ test('scheduler: the first valid result wins, whichever attempt it is of', () =>
   assert.deepEqual(second.names, [])
 })
 
-test('scheduler: another result of a lost attempt is told, and does not replace the one in use', () => {
+test('scheduler: a differing late result adds a notice and does not replace the result in use', () => {
   const world = new World()
   const first = world.node('n1')
   const request = world.submit('r', [derivation('a')])
@@ -161,7 +161,7 @@ test('scheduler: another result of a lost attempt is told, and does not replace 
   assert.match(request.notices.join(), /not reproducible: n1 got other outputs/)
 })
 
-test('scheduler: a finished result that is sent again is acknowledged once more and not run again', () => {
+test('scheduler: a resent result is acknowledged, and the job does not run again', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a')])
@@ -179,7 +179,7 @@ test('scheduler: a finished result that is sent again is acknowledged once more 
   assert.equal(world.request('r').state, 'done')
 })
 
-test('scheduler: nothing that hangs on an unsynced fact leaves', () => {
+test('scheduler: grants and cancellations are not sent before their journal records are synced', () => {
   const world = new World()
   const node = world.node('n1')
   world.isSyncing = false
@@ -196,7 +196,7 @@ test('scheduler: nothing that hangs on an unsynced fact leaves', () => {
   assert.deepEqual(node.names, ['a'], 'its cancellation is not durable')
 })
 
-test('scheduler: nothing leaves under an epoch that is not durable', () => {
+test('scheduler: no message is sent before the new epoch is durable', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a')])
@@ -207,17 +207,17 @@ test('scheduler: nothing leaves under an epoch that is not durable', () => {
   assert.equal(world.scheduler.desiredOf(node.peerId, world.syncedSeq, 1), undefined)
 })
 
-test('scheduler: each start of the owner has a higher epoch', () => {
+test('scheduler: each coordinator restart increases the epoch', () => {
   const world = new World()
   const node = world.node('n1')
   const first = node.receive()?.epoch ?? NaN
-  // The clock stands still.
+  // The clock has not advanced.
   world.restart()
   node.up()
   assert.equal(node.receive()?.epoch, first + 1)
 })
 
-test('scheduler: after a restart of the owner running attempts are adopted', () => {
+test('scheduler: running attempts are adopted after a coordinator restart', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a'), derivation('b', { after: ['a'] })])
@@ -233,7 +233,7 @@ test('scheduler: after a restart of the owner running attempts are adopted', () 
   assert.equal(world.request('r').state, 'done')
 })
 
-test('scheduler: what finished while the owner was down is taken from its node', () => {
+test('scheduler: a result produced while the coordinator was down is accepted', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a')])
@@ -245,7 +245,7 @@ test('scheduler: what finished while the owner was down is taken from its node',
   assert.equal(world.grantCount, 1)
 })
 
-test('scheduler: after a restart of the owner nothing is given out twice during the recovery', () => {
+test('scheduler: no job is granted twice during the recovery period after a restart', () => {
   const world = new World()
   const away = world.node('n1')
   world.submit('r', [derivation('a')])
@@ -265,7 +265,7 @@ test('scheduler: after a restart of the owner nothing is given out twice during 
   )
 })
 
-test('scheduler: an owner that lost its last facts asks for the same work again', () => {
+test('scheduler: a coordinator that lost unsynced records receives the result again', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a'), derivation('b', { after: ['a'] })])
@@ -280,7 +280,7 @@ test('scheduler: an owner that lost its last facts asks for the same work again'
   assert.equal(world.step('r', 'a').phase, 'done')
 })
 
-test('scheduler: a rebuild that was under way at a restart is not answered from the cache', () => {
+test('scheduler: a rebuild interrupted by a restart still bypasses the cache', () => {
   const world = new World()
   const node = world.node('n1')
   const request = world.submit('r', [derivation('a')])
@@ -293,7 +293,7 @@ test('scheduler: a rebuild that was under way at a restart is not answered from 
   assert.deepEqual(node.names, ['a'])
 })
 
-test('scheduler: an ended run takes its room until its node has let go of it', () => {
+test('scheduler: a cancelled attempt occupies capacity until its node confirms the cancellation', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   world.submit('r1', [derivation('a')])
@@ -308,7 +308,7 @@ test('scheduler: an ended run takes its room until its node has let go of it', (
   assert.equal(world.grantCount, 2)
 })
 
-test('scheduler: a run that is over takes room on a node that comes back with it', () => {
+test('scheduler: a cancelled attempt occupies capacity on a node that reconnects still running it', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   world.submit('r1', [derivation('a')])

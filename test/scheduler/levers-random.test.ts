@@ -1,4 +1,4 @@
-/** Levers in any order, between builds, failures, refusals and restarts: counts hold, replay agrees, and all ends well. */
+/** Random operator actions mixed with builds, failures, refusals and restarts. Checks counters, replay and completion. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { isLive, type Request } from '../../src/scheduler/state/model.ts'
@@ -11,7 +11,7 @@ const STEPS = 120
 const NODES = ['ci-1', 'ci-2', 'dev-1']
 const REQUESTS = ['r', 's', 't']
 
-/** What facts alone must give again. */
+/** Returns the state that journal replay must reproduce. */
 function durable(world: World): unknown {
   const { state } = world.scheduler
   return {
@@ -52,7 +52,7 @@ function checkCounts(request: Request, seed: number): void {
   )
 }
 
-/** What the end of one takes away from it is left out. */
+/** Finishes the node's attempts, skipping any that are cancelled meanwhile. */
 function buildAllOf(node: WorldNode): void {
   for (const attempt of node.attempts) if (node.running.has(attempt)) node.build(attempt)
 }
@@ -163,7 +163,7 @@ class Play {
     }
   }
 
-  /** What is durable is what the journal tells. */
+  /** Asserts that journal replay reproduces the durable state, then restarts. */
   restart(): void {
     const before = durable(this.world)
     const connected = this.world.nodes.filter(({ isConnected }) => isConnected)
@@ -192,7 +192,7 @@ class Play {
     }
   }
 
-  /** Everything is let go, and everything can be built. */
+  /** Lifts all drains and holds, and asserts that every request completes. */
   finish(): void {
     const { world } = this
     for (const selector of [...NODES, 'ci-*'])
@@ -221,7 +221,7 @@ class Play {
   }
 }
 
-test(`levers: ${SEEDS} random histories keep their counts, are replayed as they were, and end well`, () => {
+test(`operator actions: ${SEEDS} random histories keep correct counters, replay identically and complete`, () => {
   for (let seed = 1; seed <= SEEDS; seed += 1) {
     const play = new Play(seed)
     for (let step = 0; step < STEPS; step += 1) play.step()

@@ -1,4 +1,4 @@
-/** What people say of requests and jobs: go first, wait, go on, stop, try again. */
+/** Tests operator actions on requests and jobs: boost, hold, release, cancel and retry. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import type { Target } from '../../src/scheduler/state/events.ts'
@@ -31,7 +31,7 @@ function retry(world: World, target: Target, rebind = false): void {
 const phases = (world: World, request: string): Record<string, string> =>
   Object.fromEntries([...world.request(request).steps].map(([name, { phase }]) => [name, phase]))
 
-/** What facts alone rebuild is what is there. */
+/** Asserts that the request's state survives a restart. */
 function assertReplays(world: World, request: string): void {
   const before = phases(world, request)
   const { state, boost: priority, hold: held } = world.request(request)
@@ -41,7 +41,7 @@ function assertReplays(world: World, request: string): void {
   assert.deepEqual([after.state, after.boost, after.hold], [state, priority, held])
 }
 
-test('levers: a boosted request overtakes those that came before it', () => {
+test('boost: a boosted request overtakes earlier requests', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   world.submit('r', [derivation('a')])
@@ -53,7 +53,7 @@ test('levers: a boosted request overtakes those that came before it', () => {
   assert.deepEqual(node.names, ['c'])
 })
 
-test('levers: a boosted job overtakes the others of its own request, and the request the boost of one job', () => {
+test("boost: a boosted job overtakes its siblings, and a later request boost overrides the job's boost", () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   world.submit('r', [derivation('a')])
@@ -67,7 +67,7 @@ test('levers: a boosted job overtakes the others of its own request, and the req
   assert.equal(priorityOf(world.step('s', 'd')), 60, 'what is said of all holds for all')
 })
 
-test('levers: a boost said twice is one fact, and survives a restart', () => {
+test('boost: a boost is idempotent and survives a restart', () => {
   const world = new World()
   world.submit('r', [derivation('a'), derivation('b')])
   boost(world, of('r'), 70)
@@ -80,7 +80,7 @@ test('levers: a boost said twice is one fact, and survives a restart', () => {
   assert.equal(priorityOf(world.step('r', 'b')), 70)
 })
 
-test('levers: a held request starts nothing new, what runs goes on', () => {
+test('hold: a held request starts no new jobs, but its running jobs continue', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   world.submit('r', [derivation('a'), derivation('b'), derivation('c', { after: ['a'] })])
@@ -99,7 +99,7 @@ test('levers: a held request starts nothing new, what runs goes on', () => {
   assert.equal(world.request('r').state, 'done')
 })
 
-test('levers: a held request is not held back from stored results', () => {
+test('hold: a held request still gets cache hits', () => {
   const world = new World()
   world.node('n1')
   world.submit('r', [derivation('a', { args: ['x'] })])
@@ -111,7 +111,7 @@ test('levers: a held request is not held back from stored results', () => {
   assert.equal(world.request('s').state, 'done')
 })
 
-test('levers: a held job is skipped over, and survives a restart as held', () => {
+test('hold: a held job is not scheduled, even after a restart', () => {
   const world = new World()
   world.submit('r', [derivation('a'), derivation('b')])
   hold(world, of('r', 'a'))
@@ -124,7 +124,7 @@ test('levers: a held job is skipped over, and survives a restart as held', () =>
   assert.deepEqual(node.names.toSorted(), ['a', 'b'])
 })
 
-test('levers: a job that another request needs as well runs although one of the two is held', () => {
+test('hold: a shared job runs if only one of its requests is held', () => {
   const world = new World()
   world.submit('r', [derivation('a', { args: ['x'] })])
   world.submit('s', [derivation('b', { args: ['x'] })])
@@ -136,7 +136,7 @@ test('levers: a job that another request needs as well runs although one of the 
   assert.equal(world.request('r').state, 'done')
 })
 
-test('levers: the time that a job was held does not count as waiting for a node', () => {
+test('hold: time on hold does not count towards the wait limit', () => {
   const world = new World()
   world.submit('r', [derivation('a')], { wanted: ['a'] })
   hold(world, of('r'))
@@ -149,7 +149,7 @@ test('levers: the time that a job was held does not count as waiting for a node'
   assert.equal(world.step('r', 'a').failure?.code, 'MESH0302')
 })
 
-test('levers: the wait limit of a request is its own', () => {
+test('wait limit: each request has its own limit', () => {
   const world = new World()
   world.submit('r', [derivation('a')], { waitLimitMs: 60_000 })
   world.submit('s', [derivation('b')])
@@ -159,7 +159,7 @@ test('levers: the wait limit of a request is its own', () => {
   assert.equal(world.request('s').state, 'active')
 })
 
-test('levers: a cancelled job takes along what needs it, and nothing else of its request', () => {
+test('cancel: cancelling a job skips its dependents and leaves other jobs running', () => {
   for (const keepGoing of [false, true]) {
     const world = new World()
     const node = world.node('n1', { cpus: 2 })
@@ -183,7 +183,7 @@ test('levers: a cancelled job takes along what needs it, and nothing else of its
   }
 })
 
-test('levers: cancelling twice, or what is done, changes nothing', () => {
+test('cancel: cancelling a finished job has no effect', () => {
   const world = new World()
   world.node('n1')
   world.submit('r', [derivation('a'), derivation('b', { after: ['a'] })], { keepGoing: true })
@@ -193,7 +193,7 @@ test('levers: cancelling twice, or what is done, changes nothing', () => {
   assert.equal(world.facts.length, count)
 })
 
-test('levers: a cancelled job that another request needs goes on for that one', () => {
+test('cancel: a cancelled job keeps running if another request needs it', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a', { args: ['x'] })])
@@ -207,7 +207,7 @@ test('levers: a cancelled job that another request needs goes on for that one', 
   assert.equal(world.request('r').state, 'cancelled')
 })
 
-test('levers: a retried request runs again what failed and what was skipped, and keeps what is done', () => {
+test('retry: retrying a request reruns failed and skipped jobs, and keeps finished jobs', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   const graph = [
@@ -235,7 +235,7 @@ test('levers: a retried request runs again what failed and what was skipped, and
   assertReplays(world, 'r')
 })
 
-test('levers: a retry survives a restart of the owner on its way', () => {
+test('retry: a retry survives a coordinator restart', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a'), derivation('b', { after: ['a'] })])
@@ -248,7 +248,7 @@ test('levers: a retry survives a restart of the owner on its way', () => {
   assert.equal(world.request('r').state, 'done')
 })
 
-test('levers: a cancelled request can be retried', () => {
+test('retry: a cancelled request can be retried', () => {
   const world = new World()
   world.submit('r', [derivation('a'), derivation('b', { after: ['a'] })])
   world.cancel('r')
@@ -259,7 +259,7 @@ test('levers: a cancelled request can be retried', () => {
   assert.equal(world.request('r').state, 'done')
 })
 
-test('levers: a retried job brings what it needs and what needs it, and no more', () => {
+test('retry: retrying a job reopens only its dependencies and dependents', () => {
   const world = new World()
   const node = world.node('n1')
   const graph = [
@@ -291,7 +291,7 @@ test('levers: a retried job brings what it needs and what needs it, and no more'
   assert.equal(world.request('r').state, 'done')
 })
 
-test('levers: a job of a request that ends at its first failure can be retried by itself', () => {
+test('retry: a single job of a fail-fast request can be retried', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a'), derivation('b')])
@@ -306,7 +306,7 @@ test('levers: a job of a request that ends at its first failure can be retried b
   assert.deepEqual([world.step('r', 'a').phase, world.request('r').state], ['done', 'cancelled'])
 })
 
-test('levers: a retry of what has nothing to be retried changes nothing', () => {
+test('retry: retrying a successful request or job has no effect', () => {
   const world = new World()
   world.node('n1')
   world.submit('r', [derivation('a')])
@@ -317,7 +317,7 @@ test('levers: a retry of what has nothing to be retried changes nothing', () => 
   assert.equal(world.facts.length, count)
 })
 
-test('levers: a request whose userland is gone starts over with another one when it is rebound', () => {
+test('retry: rebinding restarts a request on another userland when its own is gone', () => {
   const world = new World()
   const old = world.node('n1', { environments: [environment({ base: 'a' })] })
   world.submit('r', [derivation('a'), derivation('b', { after: ['a'] })])
@@ -341,7 +341,7 @@ test('levers: a request whose userland is gone starts over with another one when
   assertReplays(world, 'r')
 })
 
-test('levers: a rebind gives up what runs with the old userland', () => {
+test('retry: rebinding cancels attempts that use the old userland', () => {
   const world = new World()
   const old = world.node('n1', { cpus: 1, environments: [environment({ base: 'a' })] })
   world.submit('r', [derivation('a'), derivation('b')])
@@ -360,7 +360,7 @@ test('levers: a rebind gives up what runs with the old userland', () => {
   assert.deepEqual(other.names, [])
 })
 
-test('levers: levers of what is not known are ignored', () => {
+test('operator actions: unknown targets are ignored', () => {
   const world = new World()
   world.submit('r', [derivation('a')])
   const count = world.facts.length
@@ -371,7 +371,7 @@ test('levers: levers of what is not known are ignored', () => {
   assert.equal(world.facts.length, count)
 })
 
-test('levers: a request that is tried again is not forgotten with the finished ones', () => {
+test('retry: a retried request is no longer subject to eviction', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a')])

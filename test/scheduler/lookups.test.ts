@@ -1,11 +1,11 @@
-/** A node is not given to a lesser job while one that goes before it is still looked up. */
+/** Tests that a node is kept free while a higher-priority job's cache lookup is pending. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { LOOKUP_GRACE_MS } from '../../src/scheduler/queue/lookups.ts'
 import { derivation } from './samples.ts'
 import { World } from './world.ts'
 
-/** `first` runs; `next` comes after it and is of more urgency than `lesser`, which waits. */
+/** Sets up `next` with a pending cache lookup, while the lower-priority job `lesser` waits. */
 function successor(): World {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
@@ -19,7 +19,7 @@ function successor(): World {
   return world
 }
 
-test('lookups: the successor of what has ended gets its node, though its look-up takes a moment', () => {
+test('lookups: a node stays free during a short cache lookup of a higher-priority job', () => {
   const world = successor()
   const [node] = world.nodes
   assert.deepEqual(node?.names, [])
@@ -32,7 +32,7 @@ test('lookups: the successor of what has ended gets its node, though its look-up
   assert.deepEqual(node.names, ['next'])
 })
 
-test('lookups: a look-up that takes long keeps no node waiting', () => {
+test('lookups: a slow cache lookup does not keep a node idle', () => {
   const world = successor()
   const [node] = world.nodes
   assert((world.scheduler.nextDeadlineMs() ?? 0) <= world.nowMs + LOOKUP_GRACE_MS)
@@ -42,7 +42,7 @@ test('lookups: a look-up that takes long keeps no node waiting', () => {
   assert.deepEqual(node?.names, ['lesser'])
 })
 
-test('lookups: of a request that has just come the most urgent job starts first, whichever is looked up first', () => {
+test("lookups: a new request's most urgent job starts first, whichever lookup finishes first", () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   world.isAnswering = false

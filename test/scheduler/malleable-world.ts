@@ -1,22 +1,21 @@
-/** A world whose jobs are work: with twice the processors they take half as long. Used by tests and benches. */
+/** A simulated world for tests and benchmarks, whose jobs speed up linearly with their CPUs. */
 import type { Derivation } from '../../src/wire/jobs/derivation.ts'
 import { World, type WorldNode } from './world.ts'
 
-/** How far the time goes in one step: nothing ends more exactly than that. */
+/** Time resolution of the simulation. */
 const STEP_MS = 1_000
 
 export class MalleableWorld {
   readonly world = new World()
-  /** Processor ms by derivation. */
+  /** Total CPU milliseconds by derivation name. */
   readonly #work = new Map<string, number>()
-  /** What is done of it, by attempt, and how long that took. */
+  /** CPU time and elapsed time so far, by attempt id. */
   readonly #done = new Map<string, { readonly cpuMs: number; readonly forMs: number }>()
-  /** When derivations ended. */
   readonly endedAtMs = new Map<string, number>()
-  /** The most processors of one machine that were in use at once. */
+  /** Peak number of CPUs in use on any one machine. */
   busyMax = 0
 
-  /** As if it had run before with so many processors. */
+  /** Seeds the estimates as if the derivation had run with `cpus` CPUs. */
   teach(derivation: Derivation, cpuMs: number, cpus: number): void {
     for (let count = 0; count < 3; count += 1)
       this.world.scheduler.state.estimates.learn([derivation], {
@@ -28,12 +27,12 @@ export class MalleableWorld {
       })
   }
 
-  /** What the derivation takes in all. */
+  /** Sets the total CPU time that the derivation needs. */
   setWork({ name }: Derivation, cpuMs: number): void {
     this.#work.set(name, cpuMs)
   }
 
-  /** Until all of these have ended; false when they do not in time. */
+  /** Runs until all named jobs have ended. Returns false on timeout. */
   run(names: readonly string[], withinMs: number): boolean {
     const endMs = this.world.nowMs + withinMs
     const isDone = (): boolean => names.every((name) => this.endedAtMs.has(name))
@@ -48,7 +47,7 @@ export class MalleableWorld {
 
   #advance(node: WorldNode): void {
     node.take()
-    // As they are now: when one ends the others may get its processors at once.
+    // Snapshot the allotments, because a finishing job's CPUs may be reassigned immediately.
     const runs = [...node.running].map(
       ([attempt, { name }]) => [attempt, name, node.allotments.get(attempt) ?? 1] as const,
     )

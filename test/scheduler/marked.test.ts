@@ -1,9 +1,9 @@
-/** Marks come in the order of a set from which the oldest member is taken. */
+/** Tests that `Marked` behaves like an insertion-ordered set. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { Marked } from '../../src/scheduler/state/marked.ts'
 
-test('marked: each comes once and the oldest first, however adding and taking alternate', () => {
+test('marked: each item is taken once, oldest first, under interleaved adds and takes', () => {
   const things = Array.from({ length: 40 }, (_, id) => ({ id }))
   const marked = new Marked<object>()
   const expected = new Set<object>()

@@ -1,4 +1,4 @@
-/** What is looked at when something changes, and what happens when a change is not told. */
+/** Tests the cost of incremental matching, and recovery from missed change notifications. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { Profiles } from '../../src/scheduler/nodes/profiles.ts'
@@ -10,7 +10,7 @@ test('matcher: when every wake-up is lost, the sweep starts the job within five 
   const node = world.node('n1', { cpus: 1 })
   world.submit('r', [derivation('a'), derivation('b'), derivation('c')])
   node.take()
-  // From here on the matcher is told of no change of a node.
+  // Drop all further notifications of node changes.
   context.mock.method(Profiles.prototype, 'takeNews', () => new Map())
   node.build()
   node.take()
@@ -24,7 +24,7 @@ test('matcher: when every wake-up is lost, the sweep starts the job within five 
   assert.deepEqual(node.names, ['d'])
 })
 
-/** So many classes of waiting jobs, `jobCount` in all, before `nodeCount` nodes of which each runs one. */
+/** Sets up `nodeCount` busy nodes and `jobCount` waiting jobs in `classCount` classes. */
 function crowd(nodeCount: number, jobCount: number, classCount: number): World {
   const world = new World()
   for (let at = 0; at < nodeCount; at += 1) world.node(`n${at}`, { cpus: 1 })
@@ -43,7 +43,7 @@ function crowd(nodeCount: number, jobCount: number, classCount: number): World {
   return world
 }
 
-/** What each of `count` grants costs, one node becoming free after the other. */
+/** Frees `count` nodes one by one, and returns the mean matching cost per grant. */
 function costOf(world: World, count: number): { nodes: number; classes: number; choices: number } {
   const before = world.scheduler.matchingCost
   const grants = world.grantCount
@@ -57,7 +57,7 @@ function costOf(world: World, count: number): { nodes: number; classes: number; 
   }
 }
 
-test('matcher: what a grant looks at hangs on the classes, not on nodes and hardly on jobs', () => {
+test('matcher: the cost of a grant depends on the number of classes, and barely on nodes or jobs', () => {
   const few = costOf(crowd(16, 200, 8), 16)
   const manyJobs = costOf(crowd(16, 9_000, 8), 16)
   const manyNodes = costOf(crowd(512, 200, 8), 16)
@@ -65,13 +65,13 @@ test('matcher: what a grant looks at hangs on the classes, not on nodes and hard
     assert(cost.choices <= 3, `${cost.choices} choices`)
     assert(cost.classes <= 4 * 8, `${cost.classes} classes`)
   }
-  // Twice the depth of the tree is looked at once or twice.
+  // Each search visits about twice as many nodes as the index tree is deep.
   assert(few.nodes <= 3 * 2 * 4, `${few.nodes} nodes`)
   assert(manyNodes.nodes <= 3 * 2 * 9, `${manyNodes.nodes} nodes`)
   assert(manyJobs.nodes <= few.nodes + 1, `${manyJobs.nodes} nodes`)
 })
 
-test('matcher: when nothing has changed nothing is looked at', () => {
+test('matcher: no nodes are examined if nothing has changed', () => {
   const world = crowd(16, 200, 8)
   world.pass(1_000)
   const before = world.scheduler.matchingCost

@@ -1,4 +1,4 @@
-/** Running out of memory: more is tried, it is learnt, and there is an end to it. */
+/** Tests retries and estimates after a job runs out of memory. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { whyView } from '../../src/scheduler/explain/views.ts'
@@ -23,7 +23,7 @@ function runOut(node: WorldNode): void {
 
 const reserved = (world: World): number | undefined => liveOf(world.step('r', 'a'))[0]?.memoryBytes
 
-test('memory: a job that runs out of it is tried with twice as much, and starts with enough from then on', () => {
+test('memory: an out-of-memory job is retried with twice the memory, and the estimate is updated', () => {
   const world = new World()
   const node = world.node('n1', { memoryBytes: 16 * GIB })
   world.submit('r', [derivation('a', { memoryBytes: GIB })])
@@ -51,7 +51,7 @@ test('memory: a job that runs out of it is tried with twice as much, and starts 
   )
 })
 
-test('memory: who waits for the job is told that it is tried with more', () => {
+test('memory: the request gets a notice when its job is retried with more memory', () => {
   const world = new World()
   const node = world.node('n1', { memoryBytes: 16 * GIB })
   const request = world.submit('r', [derivation('a', { memoryBytes: GIB })])
@@ -62,7 +62,7 @@ test('memory: who waits for the job is told that it is tried with more', () => {
   ])
 })
 
-test('memory: it moves to a node that has more, and takes all that the largest has', () => {
+test('memory: a retry moves to a larger node, up to the memory of the largest node', () => {
   const world = new World()
   const small = world.node('small', { memoryBytes: 2 * GIB })
   const large = world.node('large', { memoryBytes: 3 * GIB, cpus: 1 })
@@ -85,7 +85,7 @@ test('memory: it moves to a node that has more, and takes all that the largest h
   )
 })
 
-test('memory: it is doubled four times and no more', () => {
+test('memory: the reservation is doubled at most four times', () => {
   const world = new World()
   const node = world.node('n1', { memoryBytes: 1024 * GIB })
   world.submit('r', [derivation('a', { memoryBytes: GIB })])
@@ -99,7 +99,7 @@ test('memory: it is doubled four times and no more', () => {
   assert.match(failure?.message ?? '', /8 GiB, 16 GiB; it is not doubled more than 4 times$/)
 })
 
-test('memory: one that reserved nothing starts over with twice what it was seen to have', () => {
+test('memory: a job without a reservation is retried with twice its measured use', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a')])
@@ -111,7 +111,7 @@ test('memory: one that reserved nothing starts over with twice what it was seen 
   assert.equal(reserved(world), 10 * GIB)
 })
 
-test('memory: a restart of the owner remembers how much was not enough', () => {
+test('memory: the raised reservation survives a coordinator restart', () => {
   const world = new World()
   const node = world.node('n1', { memoryBytes: 16 * GIB })
   world.submit('r', [derivation('a', { memoryBytes: GIB })])
@@ -121,7 +121,7 @@ test('memory: a restart of the owner remembers how much was not enough', () => {
   assert.equal(world.step('r', 'a').job?.memoryFloorBytes, 2 * GIB)
 })
 
-test('memory: nobody retries for whom nobody waits', () => {
+test('memory: the job of a cancelled request is not retried', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a', { memoryBytes: GIB })])
@@ -132,7 +132,7 @@ test('memory: nobody retries for whom nobody waits', () => {
   assert.equal(world.grantCount, 1)
 })
 
-test('memory: what one recipe needs holds for it alone, and why it waits says how much that is', () => {
+test('memory: a learned requirement applies only to its recipe, and appears in the wait reason', () => {
   const world = new World()
   const large = world.node('large', { memoryBytes: 64 * GIB })
   const recipe = (...args: readonly string[]) => [derivation('run-sh', { args })]

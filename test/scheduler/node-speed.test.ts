@@ -1,4 +1,4 @@
-/** How fast nodes are taken to be: what they say, refined by what is seen, and never beyond reason. */
+/** Tests node speed: reported by the node, adjusted by observed durations, and clamped. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
@@ -6,17 +6,17 @@ import { derivation } from './samples.ts'
 import { World, type WorldNode } from './world.ts'
 
 let count = 0
-/** Multiples of it are spread evenly over an interval. */
+/** Multiples of this number are evenly distributed modulo 1. */
 const GOLDEN = (Math.sqrt(5) - 1) / 2
 
-/** One job of the derivation `a` takes `wallMs` on the node, which is the only one with room. */
+/** Runs derivation `a` for `wallMs` on the node, which must be the only node with free capacity. */
 function run(world: World, node: WorldNode, wallMs: number): void {
   world.submit(`r${(count += 1)}`, [derivation('a', { sources: [`${count}`] })])
   node.take()
   node.build(undefined, undefined, { usage: { wallMs, cpuMs: 0, maxRssBytes: 0 } })
 }
 
-test('node speed: it is what the node measured, within bounds; one that says nothing is the reference', () => {
+test('node speed: the reported speed is clamped, and defaults to 1', () => {
   const world = new World()
   assert.equal(world.node('plain').entry.speed, 1)
   assert.equal(world.node('fast', { speed: 2.5 }).entry.speed, 2.5)
@@ -24,7 +24,7 @@ test('node speed: it is what the node measured, within bounds; one that says not
   assert.equal(world.node('negative', { speed: -3 }).entry.speed, 0.05)
 })
 
-test('node speed: a node that takes twice as long as expected comes to count as slower', () => {
+test('node speed: the speed drops if jobs take twice as long as expected', () => {
   const world = new World()
   const teacher = world.node('teacher', { cpus: 1 })
   for (let at = 0; at < 30; at += 1) run(world, teacher, 10_000)
@@ -39,10 +39,10 @@ test('node speed: a node that takes twice as long as expected comes to count as 
   assert(before < 0.7, String(before))
 })
 
-test('node speed: equal machines stay about equal when what they run differs widely by itself', () => {
+test('node speed: jobs with widely varying durations do not change the speed', () => {
   const world = new World()
   const node = world.node('n', { cpus: 1, speed: 1 })
-  // The same derivation takes from a second to minutes, evenly in logarithms.
+  // Durations are log-uniform, from a second to minutes.
   for (let at = 0; at < 300; at += 1) {
     const share = (at * GOLDEN) % 1
     run(world, node, Math.round(1_000 * Math.exp(5 * share)))
@@ -50,7 +50,7 @@ test('node speed: equal machines stay about equal when what they run differs wid
   }
 })
 
-test('node speed: whatever durations are told, it stays near what was measured', () => {
+test('node speed: the speed stays within a factor of four of the reported speed, for any durations', () => {
   fc.assert(
     fc.property(
       fc.array(fc.integer({ min: 0, max: 2 ** 50 }), { maxLength: 30 }),

@@ -18,7 +18,7 @@ import { ACTION_VARIABLE } from '../../src/wire/jobs/remote-action.ts'
 
 const job = (name: string): Derivation => derivation(name, { args: [name] })
 
-/** A part `name` of the request `build`, with one job of the same name. */
+/** Submits part `name` of the request `build`, with one job of the same name. */
 const part = (world: World, name: string, options: RequestOptions = {}): Request =>
   world.submit(name, [job(name)], { partOf: 'build', ...options })
 
@@ -70,7 +70,7 @@ test('open request: parts join one request, which outlives its jobs and their fa
   assert.equal(world.scheduler.state.requests.size, 1)
 })
 
-test('open request: a repeated part or derivation adds nothing, and another one of the same name is refused', () => {
+test('open request: repeated parts and derivations are ignored, and a conflicting name is rejected', () => {
   const world = new World()
   const request = part(world, 'a')
   const { length } = world.facts
@@ -85,7 +85,7 @@ test('open request: a repeated part or derivation adds nothing, and another one 
   assert.throws(() => checkNames(request, other), { code: 'MESH0604' })
 })
 
-test("open request: a part gets a request of its own if the named one is closed, whole or somebody else's", () => {
+test('open request: a part starts a new request if its target is closed, was never open or belongs to another user', () => {
   const world = new World()
   const takerOf = (name: string, options: RequestOptions = {}): unknown[] => {
     const { wire, inParts } = part(world, name, options)
@@ -106,7 +106,7 @@ test("open request: a part gets a request of its own if the named one is closed,
   assert.equal(world.request('build').steps.size, 1)
 })
 
-test('open request: a full one takes no further derivation', () => {
+test('open request: a part starts a new request if its target is full', () => {
   const world = new World()
   world.isAnswering = false
   const many = Array.from({ length: DERIVATIONS_MAX - 1 }, (_, at) => job(`j${at}`))
@@ -115,7 +115,7 @@ test('open request: a full one takes no further derivation', () => {
   assert.equal(part(world, 'over').wire.id, requestId('over'))
 })
 
-test('open request: a cancelled one answers for later parts, and adds nothing', () => {
+test('open request: parts sent to a cancelled request add no jobs', () => {
   const world = new World()
   const request = part(world, 'a')
   world.cancel('build')
@@ -125,7 +125,7 @@ test('open request: a cancelled one answers for later parts, and adds nothing', 
   assert.deepEqual([state, isOpen, counts.total], ['cancelled', false, 1])
 })
 
-test('open request: the report decides how it ends, else its jobs; only the last report is durable', () => {
+test("open request: the outcome comes from the client's report, or else from the jobs; only the final report is durable", () => {
   const world = new World()
   const node = world.node('n1')
   part(world, 'a')
@@ -146,7 +146,7 @@ test('open request: the report decides how it ends, else its jobs; only the last
   assert.equal(viewOf(world, 'b').state, 'failed')
 })
 
-test('open request: it closes when it has been idle, counted from the last job, report or restart', () => {
+test('open request: closes after an idle timeout, counted from the last job, report or restart', () => {
   const world = new World()
   world.node('n1')
   const isOpenAfter = (ms: number): boolean | undefined => {
@@ -177,7 +177,7 @@ test('open request: the jobs of a silent client are stopped', () => {
   )
 })
 
-test('open request: its view says why nothing runs', () => {
+test('open request: the view shows a wait reason while no job runs', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   world.submit('first', [job('first')])
@@ -199,7 +199,7 @@ test('open request: independent jobs run on nodes of different userlands', () =>
   assert.deepEqual(nodes.flatMap(({ names }) => names).toSorted(), ['a', 'b'])
 })
 
-test('open request: jobs that depend on each other keep to one userland, and bind no independent job', () => {
+test('open request: dependent jobs share one userland, which does not constrain independent jobs', () => {
   const world = new World()
   const first = world.node('n1', { cpus: 1, environments: [environment({ base: 'a' })] })
   world.submit('a', [job('a'), job('b'), derivation('link', { after: ['a', 'b'] })], {
@@ -211,7 +211,7 @@ test('open request: jobs that depend on each other keep to one userland, and bin
   assert.deepEqual([first.names, second.names], [['a'], ['alone']])
 })
 
-test('open request: finished ones push only each other out of the history', () => {
+test('open request: finished open requests do not evict ordinary requests from the history', () => {
   const world = new World()
   world.submit('detached', [job('d')])
   world.cancel('detached')
@@ -239,7 +239,7 @@ test('open request: finished ones push only each other out of the history', () =
   assert(viewOf(world, 'build-0').isOpen)
 })
 
-test('estimates: what is learnt of a job holds for the same name with another unique ending', () => {
+test('estimates: job names that differ only in their unique suffix share an estimate', () => {
   const estimates = new Estimates()
   const outcome = { kind: 'done', memoryBytes: 0, diskBytes: 0, cpuShare: 1 } as const
   estimates.learn([job(derivedId('slow.o', 'before', 10))], { ...outcome, durationMs: 9_000 })

@@ -1,4 +1,4 @@
-/** Which of the waiting jobs starts when a node has room. */
+/** Tests which waiting job starts when a node has free capacity. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { derivation } from './samples.ts'
@@ -7,13 +7,13 @@ import { World, type WorldNode } from './world.ts'
 
 const MINUTE = 60_000
 
-/** The one job that the node runs ends after a second. */
+/** Finishes the node's only job with a duration of one second. */
 function end(node: WorldNode): void {
   const usage = { wallMs: 1_000, cpuMs: 1_000, maxRssBytes: 1024 }
   node.build(undefined, undefined, { usage })
 }
 
-/** Names in the order in which a node with one processor runs them. */
+/** Returns the job names in the order in which a one-CPU node runs them. */
 function runAll(world: World, count: number): string[] {
   const [node] = world.nodes
   assert(node !== undefined)
@@ -27,7 +27,7 @@ function runAll(world: World, count: number): string[] {
   return names
 }
 
-test('order: the one job of a user is next, whatever another one has queued before', () => {
+test("order: a user's single job runs next, however many jobs another user has queued", () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   world.submit(
@@ -42,7 +42,7 @@ test('order: the one job of a user is next, whatever another one has queued befo
   assert.deepEqual(node.names, ['single'])
 })
 
-test('order: two users who flood the mesh get equal parts of it', () => {
+test('order: two users who flood the mesh get equal shares', () => {
   const world = new World()
   world.node('n1', { cpus: 1 })
   for (const user of ['a', 'b'])
@@ -56,7 +56,7 @@ test('order: two users who flood the mesh get equal parts of it', () => {
   assert(count >= 8 && count <= 12, `${count} of 20 were a's`)
 })
 
-test('order: a job of two users stands under the one who has had less', () => {
+test('order: a shared job is queued under the user with the lower usage', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   world.submit('busy', [derivation('long')], { user: 'a' })
@@ -69,7 +69,7 @@ test('order: a job of two users stands under the one who has had less', () => {
   assert.deepEqual(node.names, ['shared'])
 })
 
-test('order: a low priority grows with its age, so that what is always new cannot keep it waiting', () => {
+test('order: priority grows with age, so new jobs cannot starve a low-priority job', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   const wallMs = (): number => world.moment.wallMs
@@ -90,7 +90,7 @@ test('order: a low priority grows with its age, so that what is always new canno
   assert(turn > 25 && turn <= 32, `it was started as number ${turn}`)
 })
 
-test('order: within a minute the priority decides, whoever came first', () => {
+test('order: among jobs of similar age, priority beats submission order', () => {
   const world = new World()
   world.node('n1', { cpus: 1 })
   world.submit('r0', [derivation('running')])
@@ -99,7 +99,7 @@ test('order: within a minute the priority decides, whoever came first', () => {
   assert.deepEqual(runAll(world, 3), ['running', 'high', 'low'])
 })
 
-test('order: what holds up most of its graph goes first, by what its steps are known to take', () => {
+test('order: the job with the longest critical path starts first', () => {
   const world = new World()
   const short = [derivation('a1'), derivation('a2', { after: ['a1'] })]
   const long = [derivation('b1'), derivation('b2', { after: ['b1'] })]
@@ -112,7 +112,7 @@ test('order: what holds up most of its graph goes first, by what its steps are k
   assert.deepEqual(runAll(world, 2), ['running', 'b1'])
 })
 
-test('order: of jobs that hold up nothing the longest goes first', () => {
+test('order: among jobs without dependents, the longest starts first', () => {
   const world = new World()
   const names = ['short', 'long', 'middle']
   const ms = [1_000, 100_000, 10_000]
@@ -126,19 +126,19 @@ test('order: of jobs that hold up nothing the longest goes first', () => {
   assert.deepEqual(runAll(world, 4), ['running', 'long', 'middle', 'short'])
 })
 
-test('order: a job that was given more priority while it waits moves to its new place', () => {
+test('order: a waiting job moves up when its priority is raised', () => {
   const world = new World()
   world.node('n1', { cpus: 1 })
   world.submit('r0', [derivation('running')])
   world.submit('r1', [derivation('a'), derivation('b'), derivation('c')])
   const step = world.step('r1', 'c')
   step.boost = 99
-  // The sweep judges anew what nobody told it of.
+  // The periodic sweep picks up changes that raised no event.
   world.pass(6_000)
   assert.deepEqual(runAll(world, 4), ['running', 'c', 'a', 'b'])
 })
 
-test('order: what waits can tell its place, and whose share comes first', () => {
+test('order: a waiting job reports its position and the user whose share is ahead', () => {
   const world = new World()
   world.node('n1', { cpus: 1 })
   world.submit('r0', [derivation('running')], { user: 'a' })

@@ -1,4 +1,4 @@
-/** Orders for nodes that are given below while the top is not reached: the last word holds, and the top can take it back. */
+/** Tests drains and CPU limits set on a child while the root is unreachable. The latest command wins. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { handUpOrders } from '../../src/node/coordinator/uplink/hand-up-orders.ts'
@@ -22,7 +22,7 @@ const slotted = (selector: string, cpus: number | null): Lever => ({
   order: { selector, cpus, forMs: null, reason: '' },
 })
 
-/** As the API of the top reads what it is asked. */
+/** Parses a request as the root's API does. */
 function leverOf(path: string, body: string): Lever {
   const order: unknown = JSON.parse(body)
   switch (path) {
@@ -45,7 +45,7 @@ class Cut {
   readonly top = this.world.node('top')
   readonly leaf = this.world.node('leaf', { parent: this.top, cpus: 4 })
 
-  /** While the top is not reached. */
+  /** Runs `work` while the leaf is disconnected from the root. */
   alone(work: () => void): void {
     this.leaf.disconnect()
     this.world.pass(1_000)
@@ -55,7 +55,7 @@ class Cut {
     this.world.settle()
   }
 
-  /** `status` is what the top answers. */
+  /** Forwards the leaf's commands to the root, which responds with `status`. */
   async handUp(status = 200): Promise<void> {
     const { leaf, top, world } = this
     await handUpOrders({
@@ -73,14 +73,14 @@ class Cut {
     world.pass(HEARTBEAT_MS)
   }
 
-  /** Of the machine, as it sees itself and as the top does. */
+  /** The leaf's state as seen by itself and by the root. */
   get states(): (string | undefined)[] {
     const { leaf, top } = this
     return [leaf, top].map(({ scheduler }) => scheduler.nodes.get(leaf.peerId)?.state)
   }
 }
 
-test('orders alone: a drain of the top that is ended below stays ended when the top is back', async () => {
+test('offline commands: a root drain that is lifted locally stays lifted after reconnecting', async () => {
   const tree = new Cut()
   pull(tree.top, drained('leaf'))
   tree.alone(() => {
@@ -95,7 +95,7 @@ test('orders alone: a drain of the top that is ended below stays ended when the 
   assert.deepEqual(tree.states, DRAINED, 'a later one holds')
 })
 
-test('orders alone: a drain that is ordered below becomes one of the top, which can end it', async () => {
+test('offline commands: a local drain is transferred to the root, which can lift it', async () => {
   const tree = new Cut()
   tree.alone(() => pull(tree.leaf, drained('leaf')))
   await tree.handUp(503)
@@ -107,7 +107,7 @@ test('orders alone: a drain that is ordered below becomes one of the top, which 
   assert.deepEqual(tree.states, READY)
 })
 
-test('orders alone: what the top refuses does not hold any more', async () => {
+test('offline commands: a command that the root rejects is undone', async () => {
   const tree = new Cut()
   tree.alone(() => pull(tree.leaf, drained('leaf')))
   await tree.handUp(403)
@@ -118,7 +118,7 @@ test('orders alone: what the top refuses does not hold any more', async () => {
   assert.deepEqual(tree.states, DRAINED)
 })
 
-test('orders alone: processors that are set below, or set free, are so at the top as well', async () => {
+test('offline commands: a CPU limit that is set or cleared locally reaches the root', async () => {
   const tree = new Cut()
   const cpus = (node: TreeNode): (number | undefined)[] =>
     node.scheduler.slots.active().map((order) => order.cpus)
@@ -134,7 +134,7 @@ test('orders alone: processors that are set below, or set free, are so at the to
   assert.deepEqual([cpus(tree.top), cpus(tree.leaf)], [[2], [2]])
 })
 
-test('orders alone: a newer order of the top wins over an older one from below', async () => {
+test('offline commands: a newer command at the root overrides an older local command', async () => {
   const tree = new Cut()
   tree.alone(() => {
     pull(tree.leaf, slotted('leaf', 2))

@@ -1,7 +1,6 @@
 /**
- * Random farms in which nodes of different speed come, go and fail, and jobs take other times than expected:
- * everything is done in the end, and on the way nothing is granted twice but second runs, nothing is
- * overbooked, and nothing waits that could start.
+ * Random farms with node churn and mispredicted durations. All jobs must finish, only speculative runs may duplicate a
+ * job, no node may be overcommitted, and no runnable job may wait.
  */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
@@ -13,7 +12,7 @@ import { derivation, GIB } from './samples.ts'
 import { World, type WorldNode } from './world.ts'
 
 const STEPS = 120
-/** Names of derivations, each with what it takes at speed 1: they come again and again and are learnt. */
+/** Recurring job types, with their durations at speed 1. */
 const KINDS = [
   { name: 'tiny', ms: 2_000, cpus: 1, gib: 0 },
   { name: 'short', ms: 8_000, cpus: 1, gib: 1 },
@@ -48,7 +47,7 @@ class Chaos {
         memoryBytes: this.#dice.pick([4, 8, 16]) * GIB,
         speed: this.#dice.pick([0.5, 1, 1, 2, 4]),
       })
-    // Everything can run somewhere.
+    // This node is large enough for every job.
     this.world.node('large', { cpus: 8, memoryBytes: 16 * GIB, speed: 1 })
   }
 
@@ -86,7 +85,7 @@ class Chaos {
           run: { retries: 100 },
         })
       })
-      // Derivations of one kind have one name in every request, so that they are learnt.
+      // Names repeat across requests, so that durations are learned.
       world.submit(id, made, {
         priority: dice.pick([40, 50, 60]),
         user: `user-${dice.between(1, 3)}`,
@@ -101,7 +100,7 @@ class Chaos {
     else node.down()
   }
 
-  /** A second goes by. */
+  /** Advances the simulation by one second. */
   #second(): void {
     const { world } = this
     world.pass(1_000)
@@ -181,10 +180,10 @@ class Chaos {
   }
 }
 
-test('placement: 2 random farms get everything done, and nothing that could start is left waiting', () => {
+test('placement: 2 random farms finish all jobs and never leave a runnable job waiting', () => {
   const seen: Seen = { held: 0, reserved: 0, second: 0, lost: 0 }
   for (let seed = 1; seed <= 2; seed += 1) new Chaos(seed, seen).run()
-  // That nothing is found must not come from nothing happening.
+  // Guard against a vacuous pass.
   assert(
     seen.held > 13 && seen.reserved > 6 && seen.second > 2 && seen.lost > 4,
     JSON.stringify(seen),

@@ -1,4 +1,4 @@
-/** Where a job starts: the node on which it ends first, also when that is busy now. */
+/** Tests that a job is placed on the node where it would finish first, even if that node is busy. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { canStart } from '../../src/scheduler/match/match.ts'
@@ -25,7 +25,7 @@ function stateOf(world: World, request: string, name = request): PlaceState | un
   return world.scheduler.placement.stateOf(jobOf(world, request, name))
 }
 
-/** The node that runs the step; undefined while it waits. */
+/** Returns the node that runs the step, or undefined if the step waits. */
 function nodeOf(world: World, request: string, name = request): string | undefined {
   return liveOf(world.step(request, name))[0]?.node.name
 }
@@ -33,7 +33,7 @@ function nodeOf(world: World, request: string, name = request): string | undefin
 const submit = (world: World, name: string, options: Parameters<typeof derivation>[1] = {}) =>
   world.submit(name, [derivation(name, options)])
 
-test('placement: with nothing learnt the fastest free node is taken, then the one with most free', () => {
+test('placement: without estimates, the fastest free node wins, and ties go to the least loaded', () => {
   const world = new World()
   world.node('slow', { speed: 1, cpus: 8 })
   world.node('fast', { speed: 2, cpus: 2 })
@@ -45,7 +45,7 @@ test('placement: with nothing learnt the fastest free node is taken, then the on
   )
 })
 
-test('placement: of nodes that are equally fast the weakest is taken, so that strong ones stay free', () => {
+test('placement: among equally fast nodes the smallest is chosen, so that large nodes stay free', () => {
   const world = new World()
   world.node('large', { cpus: 64, memoryBytes: 256 * GIB })
   world.node('small', { cpus: 2, memoryBytes: 4 * GIB })
@@ -65,7 +65,7 @@ test('placement: of nodes that are equally fast the weakest is taken, so that st
   )
 })
 
-test('placement: a job that asks for a range of processors starts where it gets the most', () => {
+test('placement: a job with a CPU range starts where it gets the most CPUs', () => {
   const world = new World()
   world.node('large', { cpus: 16, memoryBytes: 64 * GIB })
   world.node('single', { cpus: 1, memoryBytes: 4 * GIB, speed: 1.2 })
@@ -81,20 +81,20 @@ test('placement: a job that asks for a range of processors starts where it gets 
   assert.equal(nodeOf(world, 'narrow'), 'single')
 })
 
-test('placement: a slow free node is declined when a busy faster one ends the job sooner, and another job has it', () => {
+test('placement: a job waits for a busy fast node if it would finish sooner there, leaving the slow node to other jobs', () => {
   const world = new World()
   const fast = world.node('fast', { speed: 4, cpus: 1 })
   world.node('slow', { speed: 1, cpus: 1 })
   for (const name of ['running', 'first', 'next']) teach(world, [derivation(name)], 40_000)
   submit(world, 'running')
   assert.equal(nodeOf(world, 'running'), 'fast')
-  // Ends after 10 s; on the fast node it would take until 20 s, on the slow one until 40 s.
+  // `running` ends at 10 s. `first` would end at 20 s on the fast node, and at 40 s on the slow node.
   submit(world, 'first')
   assert.equal(nodeOf(world, 'first'), undefined)
   const state = stateOf(world, 'first')
   assert(state?.kind === 'held-for')
   assert.deepEqual([state.node.record.name, state.atMs - world.nowMs], ['fast', 10_000])
-  // Its time there is promised, until 20 s: the next one would end at 30 s, the one after that at 40 s, as here.
+  // The fast node is booked until 20 s. `next` would end there at 30 s, and `third` at 40 s, which gains nothing.
   submit(world, 'next')
   assert.equal(stateOf(world, 'next')?.kind, 'held-for')
   teach(world, [derivation('third')], 39_000)
@@ -106,7 +106,7 @@ test('placement: a slow free node is declined when a busy faster one ends the jo
   assert.equal(nodeOf(world, 'first'), 'fast')
 })
 
-test('placement: a job is not held for longer than the declined node would take, whatever the busy one does', () => {
+test('placement: a job never waits for a fast node longer than it would run on the slow node', () => {
   const world = new World()
   const fast = world.node('fast', { speed: 4, cpus: 1 })
   world.node('slow', { speed: 1, cpus: 1 })
@@ -120,14 +120,14 @@ test('placement: a job is not held for longer than the declined node would take,
     heldMs += 1_000
     assert(heldMs <= 41_000, 'it is held for too long')
   }
-  // What runs longer than ever was given up as soon as that was worth nothing any more.
+  // The fast node's job overran its estimate, so the wait ended as soon as it stopped paying off.
   assert(heldMs < 40_000)
   assert.equal(nodeOf(world, 'held'), 'slow')
   assert.equal(fast.names.length, 1)
   assert(HOLD_MS_MAX >= 60_000)
 })
 
-test('placement: a job is held for a node with what was started there a moment ago in mind', () => {
+test('placement: the wait for a fast node accounts for jobs granted in the same pass', () => {
   const world = new World()
   world.node('fast', { speed: 4, cpus: 2 })
   world.node('slow', { speed: 1, cpus: 3 })
@@ -145,14 +145,14 @@ test('placement: a job is held for a node with what was started there a moment a
   world.answer()
   // All three are matched in one event.
   world.apply({ type: 'lever', lever: { kind: 'release', target }, by: 'ann' })
-  // The fast node has two processors after 100 s, and one after 15 s, once the job that it was just given has ended.
+  // The fast node has two free CPUs after 100 s, and one after 15 s, when `first` ends.
   assert.deepEqual([nodeOf(world, 'r', 'wide'), nodeOf(world, 'r', 'first')], ['slow', 'fast'])
   const state = stateOf(world, 'r', 'next')
   assert(state?.kind === 'held-for')
   assert.deepEqual([state.node.record.name, state.atMs - world.nowMs], ['fast', 15_000])
 })
 
-test('placement: nothing is held on a guess', () => {
+test('placement: a job without measured durations does not wait for a faster node', () => {
   const world = new World()
   world.node('fast', { speed: 4, cpus: 1 })
   world.node('slow', { speed: 1, cpus: 1 })
@@ -161,7 +161,7 @@ test('placement: nothing is held on a guess', () => {
   assert.deepEqual([nodeOf(world, 'running'), nodeOf(world, 'next')], ['fast', 'slow'])
 })
 
-test('placement: a job that was held for a node that goes away starts at once on what is left', () => {
+test('placement: a job starts elsewhere immediately if the node it waits for goes offline', () => {
   const world = new World()
   const fast = world.node('fast', { speed: 4, cpus: 1 })
   world.node('slow', { speed: 1, cpus: 1 })
@@ -173,7 +173,7 @@ test('placement: a job that was held for a node that goes away starts at once on
   assert.equal(nodeOf(world, 'held'), 'slow')
 })
 
-/** A job with one input of so many bytes. */
+/** Returns a derivation with one input of the given size. */
 function withInput(name: string, bytes: number) {
   const made = derivation(name)
   const input = {
@@ -186,7 +186,7 @@ function withInput(name: string, bytes: number) {
   return { ...made, inputs: { big: { kind: 'entry' as const, entry: input } } }
 }
 
-test('placement: a job starts where its large input is, and a small one makes no difference', () => {
+test('placement: a job prefers the node that has its input only if the input is large', () => {
   const world = new World()
   for (const name of ['n1', 'n2', 'n3']) world.node(name)
   for (const [name, bytes, expected] of [
@@ -199,7 +199,7 @@ test('placement: a job starts where its large input is, and a small one makes no
   }
 })
 
-test('placement: a busy node that has the inputs is waited for a moment, then any will do', () => {
+test('placement: a job waits briefly for a busy node that has its inputs, then runs anywhere', () => {
   const world = new World()
   const holder = world.node('holder', { cpus: 1 })
   submit(world, 'running')
@@ -217,7 +217,7 @@ test('placement: a busy node that has the inputs is waited for a moment, then an
   assert.equal(holder.names.length, 1)
 })
 
-test('placement: the node with the inputs gets the job when it has room in time', () => {
+test('placement: the node with the inputs gets the job if it becomes free in time', () => {
   const world = new World()
   const holder = world.node('holder', { cpus: 1 })
   submit(world, 'running')
@@ -231,7 +231,7 @@ test('placement: the node with the inputs gets the job when it has room in time'
   assert.equal(nodeOf(world, 'big'), 'holder')
 })
 
-test('placement: what is known to need memory is only started where that is free, and never asks for more than there is', () => {
+test("placement: a job reserves its learned memory, capped at the node's total", () => {
   const world = new World()
   const node = world.node('n1', { cpus: 8, memoryBytes: 4 * GIB })
   for (const name of ['a', 'b', 'huge'])
@@ -251,11 +251,11 @@ test('placement: what is known to need memory is only started where that is free
 
 // ---- the indexed choice against a scan of all nodes
 
-/** The node that a plain scan would take, by the same rules. */
+/** Returns the node that a linear scan would choose under the same rules. */
 function scanned(world: World, job: Job, durationMs: number | undefined): NodeEntry | undefined {
   const requirement = requirementOf(job.waiters)
   const { profiles, queues } = world.scheduler
-  // As it comes to wait.
+  // Register the job's size, as enqueueing would.
   queues.largest.see(requirement.cpusMin, 0)
   const found = [...world.scheduler.nodes.values()].flatMap((node) => {
     const seat = profiles.seatOf(node)
@@ -293,7 +293,7 @@ const work = fc.record({
   feature: fc.boolean(),
   system: fc.constantFrom('x86_64-linux', 'aarch64-linux'),
   durationMs: fc.constantFrom(undefined, 1_000, 60_000),
-  /** What happens before it is submitted. */
+  /** Node event that precedes the job's submission. */
   before: fc.constantFrom('nothing', 'nothing', 'down', 'up', 'drain', 'end', 'faster'),
   which: fc.nat(20),
 })
@@ -325,7 +325,7 @@ function disturb(world: World, node: WorldNode, what: string): void {
   assertNothingLeft(world)
 }
 
-/** No first job of a class could start on a node with room, but for what is kept on purpose. */
+/** Asserts that no class's first job could start on any node, except nodes that are reserved or avoided. */
 function assertNothingLeft(world: World): void {
   const { queues, nodes, reservations } = world.scheduler
   for (const home of queues.all) {
@@ -343,7 +343,7 @@ function assertNothingLeft(world: World): void {
   }
 }
 
-test('placement: the index chooses what a scan of all nodes would choose, and leaves nothing that could start', () => {
+test('placement: the index agrees with a linear scan, and leaves no runnable job waiting', () => {
   let started = 0
   let held = 0
   fc.assert(
@@ -391,6 +391,6 @@ test('placement: the index chooses what a scan of all nodes would choose, and le
     ),
     { numRuns: 60 },
   )
-  // That nothing is found must not come from nothing happening.
+  // Guard against a vacuous pass.
   assert(started > 300 && held > 10, `${started} were started, ${held} held`)
 })

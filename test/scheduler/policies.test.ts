@@ -1,4 +1,4 @@
-/** Nodes whose policy gives builds less than there is: what waits, what runs on, and what never will. */
+/** Tests nodes whose policy offers only part of the machine to builds. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { isLive, type WaitReason } from '../../src/scheduler/state/model.ts'
@@ -8,7 +8,7 @@ import { reasonOf } from '../../src/scheduler/explain/views.ts'
 
 const WHOLE = { cpus: 4, memoryBytes: 16 * GIB }
 
-/** From now on so many of its processors, and so much of its memory, is for builds. */
+/** Sets the CPUs and memory that the node offers to builds. */
 function give(
   node: WorldNode,
   cpus: number,
@@ -34,7 +34,7 @@ function why(world: World, name: string): WaitReason | undefined {
 const job = (name: string, min: number, max: number) =>
   derivation(name, { cpus: min, cpusMax: max })
 
-test('policies: a job waits for a machine that is its owner’s now, and starts when it is not', () => {
+test('policies: a job waits while a workstation is in use, and starts when it is idle', () => {
   const world = new World()
   const node = world.node('desk')
   give(node, 0)
@@ -53,7 +53,7 @@ test('policies: a job waits for a machine that is its owner’s now, and starts 
   assert.deepEqual(node.names.length, 1)
 })
 
-test('policies: the same of memory', () => {
+test('policies: a job waits while the policy offers too little memory', () => {
   const world = new World()
   const node = world.node('desk')
   give(node, 4, GIB)
@@ -65,7 +65,7 @@ test('policies: the same of memory', () => {
   assert.deepEqual(node.names, ['a'])
 })
 
-test('policies: a disabled machine, and one that is too small with all that it has, never will', () => {
+test('policies: a job is unsatisfiable if the machine is disabled or too small at full capacity', () => {
   const world = new World()
   const node = world.node('desk')
   give(node, 0, WHOLE.memoryBytes, 'disabled')
@@ -80,7 +80,7 @@ test('policies: a disabled machine, and one that is too small with all that it h
   assert.match(huge?.text ?? '', /4 in all/)
 })
 
-test('policies: what runs gets fewer processors and is never ended, however little is left', () => {
+test('policies: a running job shrinks but is never stopped when the policy withdraws CPUs', () => {
   const world = new World()
   const node = world.node('desk')
   world.submit('r', [job('wide', 1, 4)])

@@ -1,4 +1,4 @@
-/** Programs that nodes have and lack: what is granted where, which userland a request gets, and what is said. */
+/** Tests how the programs installed on nodes affect placement, userland binding and error messages. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { missingProgram } from '../../src/scheduler/work/program-search.ts'
@@ -11,7 +11,7 @@ const withTools = (tools: Record<string, string | null>, base = 'a') => [
 
 const notFound = (said: string) => ({ ...failed, exitCode: 127, logTail: `${said}\n` })
 
-test('programs: a job goes only to nodes that have what it declares, and mesh why says who has not', () => {
+test('programs: a job runs only on nodes with its declared tools, and mesh why names the nodes that lack them', () => {
   const world = new World()
   const lacking = world.node('lacking', { environments: withTools({ python3: null }) })
   const having = world.node('having', { cpus: 1, environments: withTools({ python3: '1' }) })
@@ -33,7 +33,7 @@ test('programs: a job goes only to nodes that have what it declares, and mesh wh
   )
 })
 
-test('programs: the first job of a request goes to a userland that has what the others declare', () => {
+test("programs: a request's first job picks a userland that has the tools of its later jobs", () => {
   const world = new World()
   const small = world.node('small', { environments: withTools({ bison: null }, 'a') })
   const full = world.node('full', { cpus: 1, environments: withTools({ bison: '1' }, 'b') })
@@ -45,7 +45,7 @@ test('programs: the first job of a request goes to a userland that has what the 
   assert.equal(world.request('r').state, 'done')
 })
 
-test('programs: a builder that some node has is looked for there, and tried anywhere when none has it', () => {
+test('programs: a job goes to a node that has its builder, or to any node if none has it', () => {
   const world = new World()
   const lacking = world.node('lacking', { environments: withTools({ ruby: null }) })
   const run = { ...derivation('a'), builder: 'ruby' }
@@ -60,7 +60,7 @@ test('programs: a builder that some node has is looked for there, and tried anyw
   assert.deepEqual([lacking.names, having.names], [[], ['b']])
 })
 
-test('programs: a request whose userland lacks something starts over with another, and says so', () => {
+test('programs: a request whose userland lacks a tool restarts on another userland, with a notice', () => {
   const world = new World()
   const first = world.node('first', { environments: withTools({ bison: '1' }, 'a') })
   world.submit('r', [derivation('a'), derivation('b', { after: ['a'], tools: ['bison'] })])
@@ -68,7 +68,7 @@ test('programs: a request whose userland lacks something starts over with anothe
   first.state = 'draining'
   first.tell()
   first.build()
-  // Its package is removed before the second job begins.
+  // bison is uninstalled before the second job starts.
   first.environments = withTools({ bison: null }, 'a')
   first.state = 'ready'
   first.tell()
@@ -89,7 +89,7 @@ test('programs: the failure of a build that lacks an undeclared program names th
   lacking.take()
   const having = world.node('having', { environments: withTools({}) })
   lacking.finish(notFound('reading\n/bin/sh: 3: jq: not found'))
-  // The other node is asked first.
+  // The failure waits until the other node has reported whether it has jq.
   assert.equal(world.request('r').state, 'active')
   assert.deepEqual(having.receive()?.tools, ['jq'])
   having.environments = withTools({ jq: '1' })
@@ -101,7 +101,7 @@ test('programs: the failure of a build that lacks an undeclared program names th
   )
 })
 
-test('programs: the failure does not wait for a node that does not answer', () => {
+test('programs: an unresponsive node delays the failure report only briefly', () => {
   const world = new World()
   const node = world.node('n1', { environments: withTools({ jq: null }) })
   world.submit('r', [derivation('a')])
@@ -114,7 +114,7 @@ test('programs: the failure does not wait for a node that does not answer', () =
   assert.equal(world.request('r').state, 'failed')
 })
 
-test('programs: what shells say of a missing program is understood', () => {
+test('programs: the "command not found" messages of common shells are recognized', () => {
   const said: readonly (readonly [string, string | undefined])[] = [
     ['/bin/sh: 1: python3: not found\n', 'python3'],
     ['sh: cargo: not found\n', 'cargo'],
@@ -136,7 +136,7 @@ test('programs: what shells say of a missing program is understood', () => {
   assert.equal(missingProgram('/bin/sh', { code: 'MESH0401', ...failure }), undefined)
 })
 
-test('programs: a node that has lost a program is not named as one that has it', () => {
+test('programs: a node on which a program has disappeared is not listed as having it', () => {
   const world = new World()
   const node = world.node('n1', { environments: withTools({ ruby: sha('ruby') }) })
   world.submit('r', [{ ...derivation('a'), builder: 'ruby' }])
@@ -149,7 +149,7 @@ test('programs: a node that has lost a program is not named as one that has it',
   )
 })
 
-test('programs: of a builder that no node has it is said once where it was looked for', () => {
+test('programs: the message says that no node has the builder only for "not found" errors', () => {
   const said = (message: string): string | undefined => {
     const world = new World()
     const node = world.node('n1', { environments: withTools({ ruby: null }) })

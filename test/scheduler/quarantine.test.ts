@@ -1,4 +1,4 @@
-/** Nodes that fail one job after the other, and jobs that nodes die of. */
+/** Tests quarantine of nodes that keep failing jobs, and poison jobs that crash nodes. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { QUARANTINE_MS, QUARANTINE_MS_MAX } from '../../src/scheduler/nodes/quarantine.ts'
@@ -19,7 +19,7 @@ function failInTurn(world: World, node: WorldNode, names: readonly string[]): vo
   }
 }
 
-test('quarantine: a node that fails different jobs in a row gets none for a minute, then one', () => {
+test('quarantine: a node that fails three different jobs in a row is paused for a minute, then gets one trial job', () => {
   const world = new World()
   const node = world.node('n1')
   failInTurn(world, node, ['a', 'b', 'c'])
@@ -36,7 +36,7 @@ test('quarantine: a node that fails different jobs in a row gets none for a minu
   assert.equal(node.names.length, 2)
 })
 
-test('quarantine: it doubles when the one job that is tried fails as well, up to an hour', () => {
+test('quarantine: the duration doubles after each failed trial job, up to an hour', () => {
   const world = new World()
   const node = world.node('n1')
   failInTurn(world, node, ['a', 'b', 'c'])
@@ -53,7 +53,7 @@ test('quarantine: it doubles when the one job that is tried fails as well, up to
   assert.equal(forMs, QUARANTINE_MS_MAX)
 })
 
-test('quarantine: one job that fails again and again does not put a node there', () => {
+test('quarantine: repeated failures of a single job do not quarantine a node', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a', patient)])
@@ -64,7 +64,7 @@ test('quarantine: one job that fails again and again does not put a node there',
   assert.equal(node.entry.state, 'ready')
 })
 
-test('quarantine: a success in between, or a build that fails by itself, resets the count', () => {
+test('quarantine: a success or an ordinary build failure resets the failure count', () => {
   for (const end of ['build', 'fail'] as const) {
     const world = new World()
     const node = world.node('n1')
@@ -80,7 +80,7 @@ test('quarantine: a success in between, or a build that fails by itself, resets 
   }
 })
 
-test('quarantine: sources that nobody serves are not held against the node that looked for them', () => {
+test('quarantine: unavailable source URLs do not count against the fetching node', () => {
   const world = new World()
   const node = world.node('n1')
   const gone: AttemptOutcome = { kind: 'infrastructure', code: 'MESH0504', message: '404' }
@@ -92,7 +92,7 @@ test('quarantine: sources that nobody serves are not held against the node that 
   assert.equal(node.entry.state, 'ready')
 })
 
-test('quarantine: all that a node ran when it went away is one failure', () => {
+test('quarantine: all jobs lost in one disconnect count as one failure', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit(
@@ -109,7 +109,7 @@ test('quarantine: all that a node ran when it went away is one failure', () => {
   assert.equal(node.entry.state, 'ready')
 })
 
-test('quarantine: it survives a restart of the owner, with the time that is left', () => {
+test('quarantine: the remaining time survives a coordinator restart', () => {
   const world = new World()
   const node = world.node('n1')
   failInTurn(world, node, ['a', 'b', 'c'])
@@ -123,7 +123,7 @@ test('quarantine: it survives a restart of the owner, with the time that is left
   assert.equal(node.names.length, 1)
 })
 
-test('quarantine: who undrains the node vouches for it', () => {
+test('quarantine: undrain lifts a quarantine', () => {
   const world = new World()
   const node = world.node('n1')
   failInTurn(world, node, ['a', 'b', 'c'])
@@ -134,7 +134,7 @@ test('quarantine: who undrains the node vouches for it', () => {
   assert.equal(node.entry.state, 'ready')
 })
 
-test('quarantine: nothing fails for want of a node while the only one is there', () => {
+test('quarantine: a noWait request does not fail while its only matching node is quarantined', () => {
   const world = new World()
   const node = world.node('n1')
   failInTurn(world, node, ['a', 'b', 'c'])
@@ -143,14 +143,14 @@ test('quarantine: nothing fails for want of a node while the only one is there',
   assert.equal(world.request('r').state, 'active')
 })
 
-/** The node runs it and dies. */
+/** Crashes the node while it runs job `a`. */
 function die(node: WorldNode): void {
   node.take()
   assert(node.names.includes('a'), `${node.name} runs it`)
   node.restart()
 }
 
-test('poison: a job that nodes die of is given up after three, with their names', () => {
+test('poison: a job fails after three node crashes, and the error names the nodes', () => {
   const world = new World()
   world.submit('r', [derivation('a', patient)])
   for (const name of ['n1', 'n2', 'n3']) {
@@ -163,13 +163,13 @@ test('poison: a job that nodes die of is given up after three, with their names'
   const step = world.step('r', 'a')
   assert.equal(step.failure?.code, 'MESH0507')
   assert.match(step.failure?.message ?? '', /3 times the node that ran it died \(n1, n2, n3\)/)
-  // Nobody else is to die of it in another request either.
+  // The job is blocked in other requests too.
   const other = world.node('n4')
   world.submit('s', [derivation('a', patient)])
   world.pass(20_000)
   assert.deepEqual(other.names, [])
   assert.equal(world.step('s', 'a').failure?.code, 'MESH0507')
-  // Until a person wants it.
+  // A manual retry unblocks the job.
   world.apply({
     type: 'lever',
     lever: {
@@ -185,7 +185,7 @@ test('poison: a job that nodes die of is given up after three, with their names'
   assert.equal(world.request('s').state, 'done')
 })
 
-test('poison: the count survives a restart of the owner, and is what replay gives', () => {
+test('poison: the crash count survives a coordinator restart', () => {
   const world = new World()
   world.submit('r', [derivation('a', patient)])
   for (const name of ['n1', 'n2']) {
@@ -203,7 +203,7 @@ test('poison: the count survives a restart of the owner, and is what replay give
   assert.equal(world.step('r', 'a').failure?.code, 'MESH0507')
 })
 
-test('poison: an orderly end, a lost grant and a restart of the owner are no deaths', () => {
+test('poison: a clean shutdown, a lost grant and a coordinator restart do not count as crashes', () => {
   const world = new World()
   world.submit('r', [derivation('a', patient)])
   // The node drains by itself, and is restarted.
@@ -221,7 +221,7 @@ test('poison: an orderly end, a lost grant and a restart of the owner are no dea
   deaf.down()
   world.isSyncing = true
   world.pass(30_000)
-  // The owner goes, and a node with it.
+  // The coordinator and a node restart together.
   const together = world.node('n3')
   world.pass(16_000)
   assert.deepEqual(together.names, ['a'])
@@ -236,7 +236,7 @@ test('poison: an orderly end, a lost grant and a restart of the owner are no dea
   )
 })
 
-test('poison: a node that turns out to live takes its death back', () => {
+test('poison: a recorded crash is withdrawn if the node reconnects with the job still running', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a', patient)])
@@ -250,7 +250,7 @@ test('poison: a node that turns out to live takes its death back', () => {
   assert.equal(world.request('r').state, 'done')
 })
 
-test('poison: deaths are forgotten after a day', () => {
+test('poison: recorded crashes expire after a day', () => {
   const world = new World()
   world.submit('r', [derivation('a', patient)], { waitLimitMs: 7 * 24 * 3600_000 })
   for (const name of ['n1', 'n2']) {
@@ -267,7 +267,7 @@ test('poison: deaths are forgotten after a day', () => {
   assert.deepEqual(third.names, ['a'])
 })
 
-test('quarantine: of a node that gives nothing of what it says to have built the successes do not count', () => {
+test('quarantine: a node whose reported outputs can never be fetched is quarantined', () => {
   const world = new World()
   const liar = world.node('liar', { cpus: 64, speed: 10 })
   const honest = ['n1', 'n2'].map((name) =>
@@ -301,7 +301,7 @@ test('quarantine: of a node that gives nothing of what it says to have built the
   assert(lies < 6, `${lies} lies`)
 })
 
-test('quarantine: who says that he has not what he made is judged by it, who is too busy to answer is not', () => {
+test('quarantine: a missing output counts against its builder, unless the builder is too busy to respond', () => {
   for (const isBusy of [false, true]) {
     const world = new World()
     const maker = world.node('maker', { environments: [environment({ features: ['maker'] })] })

@@ -1,4 +1,4 @@
-/** Inputs that have no way to a node: the grant is not made, the reason names them, and a way is taken when there is one. */
+/** Tests jobs whose inputs have no network route to a worker. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { REWINDS_MAX } from '../../src/scheduler/state/model.ts'
@@ -20,7 +20,7 @@ function holds(world: World, name: string, ...nodes: readonly WorldNode[]): void
 const why = (world: World, name: string) =>
   whyView(world.scheduler, world.step('r', name), world.moment, undefined)
 
-/** `a` is built on n1, which then has no room for `b`: n2 alone could run it. */
+/** Builds `a` on n1 and then drains n1, so that only n2 could run `b`. */
 function apart(options: { readonly isOpen: boolean }): {
   world: World
   n1: WorldNode
@@ -37,7 +37,7 @@ function apart(options: { readonly isOpen: boolean }): {
   return { world, n1, n2 }
 }
 
-/** A source is at n1, which has no room for `b`: n2 alone could run it. */
+/** Puts the source of `b` on the draining node n1, so that only n2 could run `b`. */
 function apartFromSource(): { world: World; n1: WorldNode; n2: WorldNode } {
   const world = new World()
   const n1 = world.node('n1')
@@ -52,7 +52,7 @@ function apartFromSource(): { world: World; n1: WorldNode; n2: WorldNode } {
   return { world, n1, n2 }
 }
 
-test('scheduler: a grant whose input has no way to the node is not made, and why says so', () => {
+test('scheduler: a job is not granted to a node that cannot reach its input, and mesh why explains this', () => {
   const { world, n2 } = apart(HIDDEN)
   world.pass(60_000)
   assert.deepEqual([n2.names, world.grantCount], [[], 1])
@@ -69,7 +69,7 @@ test('scheduler: a grant whose input has no way to the node is not made, and why
   assert.deepEqual([verdict?.ok, verdict?.permanent, verdict?.have], [false, false, 'in0 is at n1'])
 })
 
-test('scheduler: a node that has the input itself needs no way, and one behind the owner has one', () => {
+test('scheduler: an input is always reachable from its own node and from the coordinator', () => {
   const world = new World()
   const n1 = world.node('n1', HIDDEN)
   world.submit('r', chain)
@@ -81,7 +81,7 @@ test('scheduler: a node that has the input itself needs no way, and one behind t
   assert.deepEqual(other.world.nodes.at(-1)?.names, ['b'], 'every node is connected to the owner')
 })
 
-test('scheduler: a store that both can dial is a way, one that they cannot dial is not', () => {
+test('scheduler: a store provides a route only if both nodes can dial it', () => {
   for (const isOpen of [false, true]) {
     const { world, n2 } = apart(HIDDEN)
     world.pass(10_000)
@@ -91,14 +91,14 @@ test('scheduler: a store that both can dial is a way, one that they cannot dial 
   }
 })
 
-test('scheduler: a job that is cut off does not hold up what stands behind it', () => {
+test('scheduler: a job with an unreachable input does not block later jobs', () => {
   const { world, n2 } = apart(HIDDEN)
   world.submit('later', [derivation('c')])
   n2.take()
   assert.deepEqual(n2.names, ['c'])
 })
 
-test('scheduler: an input that is whole where it was made is not made again: the job waits for a way', () => {
+test('scheduler: an intact but unreachable input is not rebuilt, and the job waits for a route', () => {
   const { world, n1, n2 } = apart({ isOpen: true })
   holds(world, 'a', n1)
   const grant = n2.grantOf('b')
@@ -112,7 +112,7 @@ test('scheduler: an input that is whole where it was made is not made again: the
   assert.deepEqual(n2.names, ['b'], 'it may have been a hiccup')
 })
 
-test('scheduler: a pair that has no way is tried ever more rarely', () => {
+test('scheduler: an unreachable pair of nodes is retried with backoff', () => {
   const { world, n2 } = apartFromSource()
   for (let at = 0; at < 3600; at += 1) {
     if (n2.running.size > 0) n2.finish(missing(n2.grantOf('b'), 'in0'))
@@ -124,7 +124,7 @@ test('scheduler: a pair that has no way is tried ever more rarely', () => {
   assert.equal(world.request('r').state, 'active')
 })
 
-test('scheduler: a pair that had no way is tried at once when one of the two connects anew, or a store does', () => {
+test('scheduler: an unreachable pair is retried immediately when either node reconnects or a store joins', () => {
   for (const who of ['n1', 'n2', 's1']) {
     const { world, n1, n2 } = apartFromSource()
     for (let at = 0; at < 4; at += 1) {
@@ -139,7 +139,7 @@ test('scheduler: a pair that had no way is tried at once when one of the two con
   }
 })
 
-test('scheduler: an input that its holder does not have any more is made again', () => {
+test('scheduler: an input that its holder has lost is rebuilt', () => {
   const { world, n1, n2 } = apart({ isOpen: true })
   n1.state = 'ready'
   n1.sync()
@@ -149,7 +149,7 @@ test('scheduler: an input that its holder does not have any more is made again',
   assert.equal(world.request('r').state, 'done')
 })
 
-test('scheduler: while holders are asked the attempt keeps its lease, and its outcome is taken once', () => {
+test('scheduler: an attempt keeps its lease while the holders of its missing input are queried', () => {
   const { world, n1, n2 } = apart({ isOpen: true })
   holds(world, 'a', n1)
   world.isChecking = false
@@ -163,7 +163,7 @@ test('scheduler: while holders are asked the attempt keeps its lease, and its ou
   assert.match(attempt.error ?? '', /^MESH0501/)
 })
 
-test('scheduler: a node that is lost while holders are asked loses its attempt as ever', () => {
+test('scheduler: an attempt is lost if its node disconnects while holders are queried', () => {
   const { world, n1, n2 } = apart({ isOpen: true })
   holds(world, 'a', n1)
   world.isChecking = false
@@ -177,7 +177,7 @@ test('scheduler: a node that is lost while holders are asked loses its attempt a
   assert.equal(attempt.state, 'lost')
 })
 
-test('scheduler: a source whose node is away is waited for, and the reason says where it was seen', () => {
+test('scheduler: a job waits for a source on an offline node, and the reason names that node', () => {
   const world = new World()
   const dev = world.node('entry', { environments: [] })
   const node = world.node('n1')
@@ -199,7 +199,7 @@ test('scheduler: a source whose node is away is waited for, and the reason says 
   assert.equal(request.state, 'done')
 })
 
-test('scheduler: an output whose holders are all away is made again, not waited for', () => {
+test('scheduler: an output is rebuilt if all its holders are offline', () => {
   const { world, n1, n2 } = apart({ isOpen: true })
   const grant = n2.grantOf('b')
   n1.down()
@@ -208,7 +208,7 @@ test('scheduler: an output whose holders are all away is made again, not waited 
   assert.deepEqual(n2.names, ['a'])
 })
 
-test('scheduler: what others are known to have counts as well as what the request says', () => {
+test('scheduler: any known provider of an input can make the input reachable', () => {
   const { world, n2 } = apart(HIDDEN)
   assert.deepEqual(n2.names, [])
   const entry = world.step('r', 'a').outputs?.['out']
@@ -218,7 +218,7 @@ test('scheduler: what others are known to have counts as well as what the reques
   assert.deepEqual(n2.names, ['b'])
 })
 
-test('scheduler: a full node gets no job, and why says what it told', () => {
+test("scheduler: a full node gets no job, and mesh why shows the node's note", () => {
   const world = new World()
   const node = world.node('n1')
   node.state = 'full'
@@ -241,7 +241,7 @@ test('scheduler: a full node gets no job, and why says what it told', () => {
   assert.deepEqual(node.names, ['a'])
 })
 
-test('scheduler: a disk that fills up under a job is its node’s failure, and told as such at the end', () => {
+test('scheduler: a job that hits a full disk is retried, and finally fails with MESH0503', () => {
   const world = new World()
   const node = world.node('n1')
   const request = world.submit('r', [derivation('a', { run: { retries: 1 } })])
@@ -253,7 +253,7 @@ test('scheduler: a disk that fills up under a job is its node’s failure, and t
   assert.deepEqual([request.state, world.step('r', 'a').failure?.code], ['failed', 'MESH0503'])
 })
 
-test('scheduler: other outputs after a rewind are told by why as well', () => {
+test('scheduler: mesh why reports that a rewind produced different outputs', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a')])
@@ -267,7 +267,7 @@ test('scheduler: other outputs after a rewind are told by why as well', () => {
   assert.equal(world.step('r', 'a').hasDiverged, true)
 })
 
-test('scheduler: an output that its maker says it has and never gives is built elsewhere', () => {
+test('scheduler: an output that its builder claims to have but never serves is rebuilt elsewhere', () => {
   const world = new World()
   const liar = world.node('liar')
   const request = world.submit('r', chain)
@@ -288,7 +288,7 @@ test('scheduler: an output that its maker says it has and never gives is built e
   assert.equal(world.step('r', 'a').rewinds, 1)
 })
 
-test('scheduler: what only one node can build and no other can get is waited for, and fails nothing', () => {
+test('scheduler: a request keeps waiting if an output cannot be fetched from the only node that can build it', () => {
   const world = new World()
   const n1 = world.node('n1', { environments: [environment({ features: ['one'] })] })
   const n2 = world.node('n2', { environments: [environment({ features: ['two'] })] })
@@ -305,7 +305,7 @@ test('scheduler: what only one node can build and no other can get is waited for
     world.pass(1_000)
   }
   assert.deepEqual([request.state, world.step('r', 'a').rewinds], ['active', REWINDS_MAX])
-  // One node that gets nothing is no proof against another.
+  // Failed fetches by a single node are not enough to quarantine the builder.
   assert.equal(n1.entry.state, 'ready')
   n2.take()
   for (let passedMs = 0; n2.running.size === 0 && passedMs < 300_000; passedMs += 1_000)
@@ -314,10 +314,10 @@ test('scheduler: what only one node can build and no other can get is waited for
   assert.equal(request.state, 'done')
 })
 
-test('scheduler: a source that only a node which is away has is waited for, also where others should have it', () => {
+test('scheduler: a job waits for a source on an offline node, even if online nodes are wrongly listed as holders', () => {
   const world = new World()
   const dev = world.node('dev', { environments: [] })
-  // The request came in here: this node should have the source, as should the one that is to build.
+  // The entry node and the worker are both expected to have the source.
   world.node('entry', { environments: [] })
   const node = world.node('n1')
   const digest = sha256('s')

@@ -1,4 +1,4 @@
-/** Nodes whose own checks would not begin a job. */
+/** Tests nodes whose local checks refuse to start a job. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { verdictsOf } from '../../src/scheduler/match/match.ts'
@@ -18,7 +18,7 @@ const refused = (
   forMs: more.forMs ?? 300_000,
 })
 
-test('refusals: a refused job runs elsewhere at once, as nobody’s failure', () => {
+test('refusals: a refused job moves elsewhere immediately, without counting a failure', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a', { run: { retries: 0 } })])
@@ -45,7 +45,7 @@ test('refusals: a node that refuses one job takes others', () => {
   assert.deepEqual(node.names, ['b'])
 })
 
-test('refusals: a node that refuses a name is not asked for another job of it', () => {
+test('refusals: a node that refuses a name gets no other job with that name', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a', { args: ['x'] })])
@@ -58,7 +58,7 @@ test('refusals: a node that refuses a name is not asked for another job of it', 
   assert.equal(node.names.filter((name) => name === 'a').length, 2)
 })
 
-test('refusals: those that waited already are kept from a node that has come to refuse their name', () => {
+test('refusals: a name refusal also applies to jobs that are already queued', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   world.submit('r', [derivation('a', { args: ['x'] })])
@@ -69,7 +69,7 @@ test('refusals: those that waited already are kept from a node that has come to 
   assert.deepEqual(node.names, ['b'])
 })
 
-test('refusals: a node that refuses all shows it and gets nothing until that is over', () => {
+test('refusals: a node that refuses all jobs shows as full until the refusal expires', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a')])
@@ -87,7 +87,7 @@ test('refusals: a node that refuses all shows it and gets nothing until that is 
   assert.deepEqual(new Set(node.names), new Set(['a', 'b']))
 })
 
-test('refusals: a job that all nodes refuse waits with their reasons, and is asked again when they are over', () => {
+test('refusals: a job refused by all nodes shows their reasons, and is retried when the refusals expire', () => {
   const world = new World()
   const nodes = ['n1', 'n2'].map((name) => world.node(name))
   world.submit('r', [derivation('a')], { noWait: true })
@@ -118,7 +118,7 @@ test('refusals: a job that is refused for ever fails at its wait limit', () => {
   assert.equal(world.step('r', 'a').failure?.code, 'MESH0302')
 })
 
-test('refusals: one that is too short or too long is bounded', () => {
+test('refusals: the duration of a refusal is clamped', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a')])
@@ -134,7 +134,7 @@ test('refusals: one that is too short or too long is bounded', () => {
   assert.equal(untilMs - world.nowMs, 24 * 3600_000)
 })
 
-test('refusals: a node that was restarted is asked anew', () => {
+test('refusals: restarting a node clears its refusals', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a')])
@@ -145,7 +145,7 @@ test('refusals: a node that was restarted is asked anew', () => {
   assert.deepEqual(node.names, ['a'])
 })
 
-test('refusals: a job that is refused in one request is not given to the node for another', () => {
+test('refusals: a job refusal also applies to the same job in another request', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a', { args: ['x'] })])
@@ -157,7 +157,7 @@ test('refusals: a job that is refused in one request is not given to the node fo
   assert.deepEqual(node.names, [])
 })
 
-test('refusals: a refusal is one of the verdicts that why shows, and says how the node put it', () => {
+test("refusals: mesh why shows a refusal with the node's reason", () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a')])

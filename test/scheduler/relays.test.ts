@@ -1,4 +1,4 @@
-/** Leases on their way down a tree, and outcomes and acknowledgements on theirs. */
+/** Tests how relays forward leases, outcomes and acknowledgements. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { desiredMessage } from '../../src/node/coordinator/children/desired-message.ts'
@@ -52,11 +52,11 @@ test('relays: a lease goes down two levels unchanged, and its result and acknowl
   assert.equal(leaf.finished.size, 0)
   world.pass(HEARTBEAT_MS)
   for (const node of [middle, leaf]) assert.equal(node.relayed.length, 0, node.name)
-  // Whoever only passes it on has nothing of it on its disk.
+  // A relay does not journal the leases that it forwards.
   assert.deepEqual([...new Set(middle.facts.map(({ type }) => type))], ['epoch'])
 })
 
-test('relays: an outcome is kept at every level until the owner has it durably', () => {
+test('relays: every level keeps an outcome until the coordinator has synced it', () => {
   const { world, root, middle, leaf } = threeLevels()
   root.submit('r', [derivation('a')])
   root.isSyncing = false
@@ -70,7 +70,7 @@ test('relays: an outcome is kept at every level until the owner has it durably',
   assert.equal(middle.relayed.length, 0)
 })
 
-test('relays: a middle that is restarted learns from below what runs, and nothing is begun again', () => {
+test('relays: a restarted relay recovers running attempts from its children, and restarts no job', () => {
   const { world, root, middle, leaf } = threeLevels()
   root.submit('r', [derivation('a')])
   middle.restart()
@@ -85,7 +85,7 @@ test('relays: a middle that is restarted learns from below what runs, and nothin
   assert.equal(middle.relayed.length, 0)
 })
 
-test('relays: the root is restarted and adopts what runs two levels below', () => {
+test('relays: a restarted root adopts attempts that run below a relay', () => {
   const { world, root, leaf } = threeLevels()
   root.submit('r', [derivation('a')])
   root.restart()
@@ -96,7 +96,7 @@ test('relays: the root is restarted and adopts what runs two levels below', () =
   assert.equal(granted(root), 1)
 })
 
-test('relays: a node that comes back by way of another parent goes on with what it builds', () => {
+test('relays: a worker keeps its build when it reconnects through another parent', () => {
   const { world, root, middle, leaf } = threeLevels()
   const other = world.node('other', { parent: root })
   world.pass(25_000)
@@ -116,7 +116,7 @@ test('relays: a node that comes back by way of another parent goes on with what 
   for (const node of [middle, other, leaf]) assert.equal(node.relayed.length, 0, node.name)
 })
 
-test('relays: of two that tell of one attempt the one that is connected to its node is believed', () => {
+test('relays: if two children report the same attempt, the one connected to the worker wins', () => {
   const { world, root, middle, leaf } = threeLevels()
   const other = world.node('other', { parent: middle })
   leaf.disconnect()
@@ -124,7 +124,7 @@ test('relays: of two that tell of one attempt the one that is connected to its n
   world.pass(25_000)
   root.submit('r', [derivation('a')])
   assert.deepEqual(leaf.names, ['a'])
-  // It is back at its old parent before the other one has noticed that it is gone.
+  // The leaf returns to `middle` before `other` has noticed the disconnect.
   leaf.disconnect()
   leaf.connect(middle)
   world.settle()
@@ -134,7 +134,7 @@ test('relays: of two that tell of one attempt the one that is connected to its n
   assert.equal(entry?.allocated.cpus, 1)
 })
 
-/** The parent grants this, whatever it knows of the room below. */
+/** Delivers a grant from the parent, regardless of free capacity. */
 function grant(node: TreeNode, parent: TreeNode, lease: Lease): void {
   const message: DesiredMessage = {
     type: 'desired',
@@ -151,7 +151,7 @@ function grant(node: TreeNode, parent: TreeNode, lease: Lease): void {
   node.world.settle()
 }
 
-test('relays: what finds no room is given back after a while, and is nobody’s failure', () => {
+test('relays: a lease that fits on no child is returned after a timeout, without a failure', () => {
   const { world, root, middle, leaf } = threeLevels()
   root.submit('r', [derivation('a', { cpus: 2 })])
   const [lease] = leaf.running.values()
@@ -167,7 +167,7 @@ test('relays: what finds no room is given back after a while, and is nobody’s 
   assert.deepEqual(leaf.names, ['a'])
 })
 
-test('relays: a node says of whom it speaks when nobody has room', () => {
+test('relays: a returned lease says whether the node itself or its children lacked capacity', () => {
   const { world, root, middle, leaf } = threeLevels()
   root.submit('r', [derivation('a', { cpus: 2 })])
   const [lease] = leaf.running.values()
@@ -183,7 +183,7 @@ test('relays: a node says of whom it speaks when nobody has room', () => {
   assert.equal(messageOf(leaf, middle), 'the node had no room for it')
 })
 
-test('relays: a job that asks for a range of processors goes to the node below that has the most for it', () => {
+test('relays: a job with a CPU range goes to the child that offers the most CPUs', () => {
   const world = new TreeWorld()
   const root = world.node('root')
   const middle = world.node('middle', { parent: root })
@@ -193,7 +193,7 @@ test('relays: a job that asks for a range of processors goes to the node below t
   assert.deepEqual([single.names, wide.names], [[], ['a']])
 })
 
-test('relays: what nobody needs any more is ended through two levels', () => {
+test('relays: a cancellation reaches a worker below a relay', () => {
   const { world, root, middle, leaf } = threeLevels()
   const request = root.submit('r', [derivation('a')])
   root.apply({ type: 'cancel', request: request.wire.id })
@@ -204,7 +204,7 @@ test('relays: what nobody needs any more is ended through two levels', () => {
   assert.equal(middle.scheduler.nodes.get(leaf.peerId)?.allocated.cpus, 0)
 })
 
-test('relays: a drain of the root holds for a node two levels below', () => {
+test('relays: a drain at the root applies to a node below a relay', () => {
   const { world, root, leaf } = threeLevels()
   const order = { selector: 'leaf', reason: 'new memory', deadlineMs: null }
   root.apply({ type: 'lever', lever: { kind: 'drain', order }, by: 'test' })
@@ -217,17 +217,17 @@ test('relays: a drain of the root holds for a node two levels below', () => {
   assert.deepEqual(leaf.names, ['a'])
 })
 
-test('relays: programs that a job of the root declares are looked at two levels below', () => {
+test("relays: a worker below a relay is asked to check a job's declared tools", () => {
   const { root, leaf } = threeLevels()
   root.submit('r', [derivation('a', { tools: ['flex'] })])
   assert(leaf.tools.has('flex'))
 })
 
-test('relays: under a lease that is over nothing is begun, and what was begun goes on', () => {
+test('relays: an expired lease starts no job, but running jobs continue', () => {
   const { world, root, middle, leaf } = threeLevels()
   root.submit('r', [derivation('a')])
   assert.deepEqual(leaf.names, ['a'])
-  // The leaf does not hear of the second one before the root has fallen silent.
+  // The second grant reaches the leaf only after the root has gone silent.
   leaf.isSilent = true
   root.submit('s', [derivation('b')])
   world.pass(1_000)
@@ -239,7 +239,7 @@ test('relays: under a lease that is over nothing is begun, and what was begun go
   assert.deepEqual(leaf.names, ['a'])
 })
 
-test('relays: what a parent says that names nobody above it can be passed on', () => {
+test("relays: a parent's message without an ancestor list can be forwarded", () => {
   const scheduler = new Scheduler({ selfId: peerOf('m'), providersOf: () => [], hasParents: true })
   const moment = { nowMs: 1_000, wallMs: 1_000, ownBlobBytes: 0 }
   scheduler.recover(moment)
@@ -270,7 +270,7 @@ test('relays: what a parent says that names nobody above it can be passed on', (
   )
 })
 
-test('relays: a new life of a node is not given what an earlier one may have begun below it', () => {
+test('relays: a restarted relay is not granted a lease that may already be running below it', () => {
   const { world, root, middle, leaf } = threeLevels()
   const second = world.node('second', { parent: middle, cpus: 2 })
   world.pass(25_000)
@@ -289,13 +289,13 @@ test('relays: a new life of a node is not given what an earlier one may have beg
   assert.equal(granted(root), 1)
 })
 
-test('relays: a job that failed on a node goes back to it where no one machine of a subtree has all it needs', () => {
+test('relays: a failed job is retried on the same node if no single machine of a subtree meets its needs', () => {
   const world = new TreeWorld()
   const root = world.node('root')
   const good = world.node('good', { parent: root, cpus: 4 })
   const middle = world.node('middle', { parent: root })
   root.submit('r', [derivation('first'), derivation('a', { cpus: 4, after: ['first'] })])
-  // Together they have the userland that the request is bound to and processors enough, and neither has both.
+  // One node has the request's userland and the other has enough CPUs, but neither has both.
   world.node('small', { parent: middle, cpus: 1 })
   world.node('strange', { parent: middle, cpus: 4, environment: environment({ base: 'b' }) })
   world.pass(25_000)
@@ -307,7 +307,7 @@ test('relays: a job that failed on a node goes back to it where no one machine o
   assert.deepEqual(good.names, ['a'])
 })
 
-test('relays: two that are each other’s parents do not go round for ever, the smaller id is above', () => {
+test('relays: a parent cycle is broken by making the smaller peer id the parent', () => {
   const world = new TreeWorld()
   const root = world.node('root')
   const [one, two] = ['one', 'two'].map((name) => world.node(name, { parent: root }))
@@ -321,7 +321,7 @@ test('relays: two that are each other’s parents do not go round for ever, the 
   assert.equal(below.objectionTo(above), undefined)
 })
 
-test('relays: grants that do not fit one message follow with the next, and none of them is taken for lost', () => {
+test('relays: grants that overflow one message are sent in the next, and do not count as lost', () => {
   const world = new TreeWorld()
   const root = world.node('root')
   const leaf = world.node('leaf', { parent: root, cpus: 8 })
@@ -338,12 +338,12 @@ test('relays: grants that do not fit one message follow with the next, and none 
   for (const name of names) assert.equal(root.step('r', name).job?.infraFailures, 0, name)
 })
 
-test('relays: after a restart of the root no machine below can say that the build of another failed', () => {
+test("relays: after a root restart, a worker cannot report another worker's build as failed", () => {
   const { world, root, middle, leaf } = threeLevels()
   root.submit('r', [derivation('a')])
   const [attempt] = leaf.running.keys()
   assert(attempt !== undefined)
-  // Before the root has heard what runs below.
+  // The root has not yet learned which attempts run below the relay.
   middle.isSilent = true
   root.restart()
   const failed: FinishedAttempt = {
@@ -382,11 +382,11 @@ test('relays: after a restart of the root no machine below can say that the buil
   assert.equal(root.step('r', 'a').phase, 'done')
 })
 
-test('relays: what was given up takes room on its machine until that has stopped it', () => {
+test('relays: an abandoned attempt occupies capacity until its worker stops it', () => {
   const { world, root, middle, leaf } = threeLevels()
   root.submit('r', [derivation('a', { cpus: 2 })])
   assert.deepEqual(leaf.names, ['a'])
-  // Nobody hears the leaf, nor what the middle says of it.
+  // Drop the leaf's messages, and the relay's reports to the root.
   leaf.isSilent = true
   root.isSilent = true
   world.pass(60_000)
@@ -403,7 +403,7 @@ test('relays: what was given up takes room on its machine until that has stopped
   assert.deepEqual([root.step('r', 'a').phase, cpus()], ['done', 0])
 })
 
-test('relays: one that starts for the first time has nobody below it who could come back', () => {
+test("relays: a noWait request waits for a relay's children only after a restart, not after its first start", () => {
   const world = new TreeWorld()
   const root = world.node('root')
   world.node('worker', { parent: root, cpus: 4 })

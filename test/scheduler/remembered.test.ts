@@ -1,4 +1,4 @@
-/** What the scheduler keeps from one job to the next is not used for a job or a node that differs. */
+/** Tests that memoized requirements and environments are not reused for different jobs or nodes. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { requirementOf, withMemory } from '../../src/scheduler/match/requirements.ts'
@@ -17,7 +17,7 @@ function stepOf(one: Derivation, bound?: Environment): Step {
   return step
 }
 
-test('remembered: a step has its own requirement after one that asks for nearly the same', () => {
+test('memoization: a slightly different step does not reuse the previous requirement', () => {
   const usual = derivation('a')
   const others = [
     stepOf({ ...usual, builder: '/usr/bin/gcc' }),
@@ -42,13 +42,13 @@ test('remembered: a step has its own requirement after one that asks for nearly 
   for (const step of others) {
     const before = requirementOf([stepOf(usual)])
     assert.equal(requirementOf([stepOf(derivation('b'))]), before)
-    // The requirement of several waiters is always made anew.
+    // A requirement for several waiters is never memoized.
     assert.deepEqual(requirementOf([step]), requirementOf([step, step]))
     assert.notEqual(requirementOf([step]).key, before.key)
   }
 })
 
-test('remembered: each amount of memory has its own requirement', () => {
+test('memoization: each memory size has its own requirement', () => {
   const asked = requirementOf([stepOf(derivation('a'))])
   for (const count of [1, 2, 1, ...Array.from({ length: 100 }, (_, at) => at), 2]) {
     const step = stepOf(derivation('a', { memoryBytes: count * GIB }))
@@ -56,7 +56,7 @@ test('remembered: each amount of memory has its own requirement', () => {
   }
 })
 
-test('remembered: environments are the same only if all their fields are', () => {
+test('memoization: environments are equal only if all their fields are equal', () => {
   const usual = {
     ...environment({ tools: { jq: '1' } }),
     images: [{ name: 'a', digest: sha('a') }],

@@ -1,4 +1,4 @@
-/** Big jobs: what holds up its request longest takes the processors of its machine that become free. */
+/** Tests big jobs: a long job on the critical path takes over CPUs that become free on its machine. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
@@ -19,14 +19,14 @@ function has(world: World, request: string, name: string): number | undefined {
   return liveOf(world.step(request, name))[0]?.allotted
 }
 
-/** The first of the small ones that run ends. */
+/** Finishes the first running small job. */
 function endOne(node: WorldNode): void {
   const name = node.names.find((each) => each.startsWith('s'))
   assert(name !== undefined)
   node.build(node.grantOf(name).attempt.id)
 }
 
-/** A wide job of 40 minutes that has run before, beside small ones that wait. */
+/** Sets up a running wide job with a 40-minute estimate, and a queue of small jobs. */
 function busyWorld(count = 40): { world: World; node: WorldNode } {
   const world = new World()
   teach(world, [wide], 40 * MINUTE_MS)
@@ -38,7 +38,7 @@ function busyWorld(count = 40): { world: World; node: WorldNode } {
   return { world, node }
 }
 
-test('repartition: a big job keeps most of its machine before small ones that hold up less', () => {
+test('repartition: a big job keeps most of its machine while less critical small jobs wait', () => {
   const { world, node } = busyWorld()
   assert.equal(has(world, 'r', 'wide'), 8 * BIG_PART)
   assert.equal(node.running.size, 3, 'the others have a part of it all the same')
@@ -48,7 +48,7 @@ test('repartition: a big job keeps most of its machine before small ones that ho
   assert.equal(node.running.size, 3)
 })
 
-test('repartition: one that starts on a full machine grows as its neighbours end', () => {
+test('repartition: a big job that starts on a full machine grows as other jobs finish', () => {
   const world = new World()
   teach(world, [wide], 40 * MINUTE_MS)
   teach(world, small(60), MINUTE_MS)
@@ -68,7 +68,7 @@ test('repartition: one that starts on a full machine grows as its neighbours end
   assert.equal(node.entry.allocated.cpus, 8)
 })
 
-test('repartition: what goes before it by priority has its room at once', () => {
+test('repartition: a big job shrinks immediately for higher-priority jobs', () => {
   const { world, node } = busyWorld()
   world.submit('urgent', [derivation('u1'), derivation('u2'), derivation('u3')], { priority: 90 })
   world.pass(4_000)
@@ -80,7 +80,7 @@ test('repartition: what goes before it by priority has its room at once', () => 
   assert.equal(node.entry.allocated.cpus, 8)
 })
 
-test('repartition: the user who has had less is not passed over, and both end up with as much', () => {
+test('repartition: a big job shrinks until another user has an equal share', () => {
   const world = new World()
   teach(world, [wide], 40 * MINUTE_MS)
   const others = small(40)
@@ -95,7 +95,7 @@ test('repartition: the user who has had less is not passed over, and both end up
   assert(Math.abs(hers - (8 - hers)) <= 2, `she has ${hers} of 8`)
 })
 
-test('repartition: a job of which nothing was learnt, a short one, and one that is overdue give way as any other', () => {
+test('repartition: an unmeasured, short or overdue job does not count as big', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 8 })
   world.submit('r', [wide, ...small(40)])
@@ -124,7 +124,7 @@ test('repartition: a job of which nothing was learnt, a short one, and one that 
   assert.equal(has(late, 'r', 'wide'), 1, 'it takes twice what it ever took')
 })
 
-test('repartition: while the rest of the request takes longer anyhow nothing stands back', () => {
+test('repartition: a wide job gets no preference if the rest of its request takes longer anyway', () => {
   const world = new World()
   teach(world, [wide], 4 * MINUTE_MS)
   teach(world, small(400), 3 * MINUTE_MS)
@@ -135,7 +135,7 @@ test('repartition: while the rest of the request takes longer anyhow nothing sta
   assert.equal(has(world, 'r', 'wide'), 1)
 })
 
-test('repartition: what waits on a longer way goes before it', () => {
+test('repartition: a big job shrinks for a job with a longer critical path', () => {
   const world = new World()
   teach(world, [wide], 10 * MINUTE_MS)
   const first = derivation('first')
@@ -150,7 +150,7 @@ test('repartition: what waits on a longer way goes before it', () => {
   assert.deepEqual([has(world, 'r', 'wide'), has(world, 's', 'first')], [7, 1])
 })
 
-test('repartition: of two big jobs on one machine the one with the longer way comes first, both within the part', () => {
+test("repartition: two big jobs split one machine's allowance, favoring the longer critical path", () => {
   const world = new World()
   const other = derivation('other', { cpus: 1, cpusMax: 8 })
   teach(world, [wide], 40 * MINUTE_MS)
@@ -166,7 +166,7 @@ test('repartition: of two big jobs on one machine the one with the longer way co
   assert(both[0] > both[1], both.join())
 })
 
-test('repartition: a machine that is kept for a big job is so only in part', () => {
+test('repartition: a reservation for a big job blocks only the resources that the job needs', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 8, memoryBytes: 16 * GIB })
   const hog = derivation('hog', { memoryBytes: 12 * GIB })
@@ -174,7 +174,7 @@ test('repartition: a machine that is kept for a big job is so only in part', () 
   world.submit('h', [hog])
   node.take()
   world.submit('b', [big])
-  // Others that ask for less go on before it, until a machine is kept for it.
+  // Smaller jobs overtake the big job until a machine is reserved for it.
   const filler = Array.from({ length: 60 }, (_, at) => derivation(`f${at}`, { memoryBytes: GIB }))
   world.submit('f', filler)
   for (let at = 0; at < 40; at += 1) {
@@ -192,7 +192,7 @@ test('repartition: a machine that is kept for a big job is so only in part', () 
   assert(node.names.includes('big'), 'it has waited for nobody')
 })
 
-test('repartition: below a subtree too, as the owner says', () => {
+test('repartition: a big job also keeps its CPUs below a relay', () => {
   const world = new TreeWorld()
   const root = world.node('root')
   const middle = world.node('middle', { parent: root })
@@ -219,7 +219,7 @@ test('repartition: below a subtree too, as the owner says', () => {
   assert.equal(liveOf(root.step('r', 'wide'))[0]?.allotted, 6)
 })
 
-test('repartition: whatever comes and goes, big or not, the node stays in its capacity and all of it ends', () => {
+test('repartition: under random load, the node stays within capacity and all jobs finish', () => {
   const job = fc.record({
     min: fc.integer({ min: 1, max: 3 }),
     more: fc.integer({ min: 0, max: 8 }),
@@ -258,7 +258,7 @@ test('repartition: whatever comes and goes, big or not, the node stays in its ca
   )
 })
 
-test('repartition: a wide job of forty minutes beside five hundred small ones ends sooner, and they hardly later', () => {
+test('repartition: a 40-minute wide job finishes sooner, and barely delays 500 small jobs', () => {
   const run = (isBig: boolean): { wide: number; small: number } => {
     const farm = new MalleableWorld()
     for (let at = 0; at < 4; at += 1) farm.world.node(`n${at}`, { cpus: 8 })
@@ -270,7 +270,7 @@ test('repartition: a wide job of forty minutes beside five hundred small ones en
       farm.setWork(each, ms)
       farm.teach(each, ms, 1)
     }
-    // What was not learnt is not big.
+    // A job without an estimate does not count as big.
     if (isBig) farm.teach(wide, cpuMs, 8)
     const startMs = farm.world.nowMs
     farm.world.submit('r', [wide, ...others])

@@ -1,4 +1,4 @@
-/** Two replicas: when a request is done, what is copied where, and what is made up for afterwards. */
+/** Tests output replication: when a request is done, where copies go, and how missing replicas are repaired. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
@@ -14,7 +14,7 @@ import { World, type WorldNode } from './world.ts'
 const STORE = { roles: ['store'], environments: [] } as const
 const BUILDER = { roles: ['worker', 'store'] } as const
 
-/** A request for `a` is built on the only worker. */
+/** Submits a request for `a` and builds it on `node`. */
 function build(world: World, node: WorldNode, name = 'r', options: RequestOptions = {}) {
   const request = world.submit(name, [derivation('a', { args: [name] })], options)
   node.take()
@@ -40,14 +40,14 @@ test('scheduler: a request is done once its outputs are on two stores', () => {
   assert.deepEqual([request.notices, world.copies], [[], []])
 })
 
-test('scheduler: what has two replicas from the start is done in the same step', () => {
+test('scheduler: a request that already has two replicas is done immediately', () => {
   const world = new World()
   world.node('s1', STORE)
   const request = build(world, world.node('w1', BUILDER), 'r', { takesCopy: true })
   assert.deepEqual([request.state, request.replicasAtEnd, world.copies], ['done', 2, []])
 })
 
-test('scheduler: without a second store a request is done in the same step, with what there is', () => {
+test('scheduler: without a second store, a request is done immediately with fewer replicas', () => {
   const world = new World()
   const request = build(world, world.node('w1', BUILDER))
   assert.deepEqual([request.state, request.replicasAtEnd, request.notices], ['done', 1, []])
@@ -57,7 +57,7 @@ test('scheduler: without a second store a request is done in the same step, with
   assert.match(without.notices.join(), /on no store node/)
 })
 
-test('scheduler: outputs of a builder without a store go to two stores, and to one beside the copy of the client', () => {
+test('scheduler: outputs of a non-store worker are copied to two stores, or to one if the client takes a copy', () => {
   for (const [takesCopy, count] of [
     [false, 2],
     [true, 1],
@@ -71,7 +71,7 @@ test('scheduler: outputs of a builder without a store go to two stores, and to o
   }
 })
 
-test('scheduler: only what was asked for is copied', () => {
+test('scheduler: only the wanted outputs are replicated', () => {
   const world = new World()
   world.node('s1', STORE)
   const node = world.node('w1', BUILDER)
@@ -84,7 +84,7 @@ test('scheduler: only what was asked for is copied', () => {
   assert(node.isConnected)
 })
 
-test('scheduler: a request that gets no second replica is done after a minute, says so, and gets it later', () => {
+test('scheduler: without a second replica, a request finishes after a minute with a notice, and is repaired later', () => {
   const world = new World()
   world.node('s1', STORE)
   const request = build(world, world.node('w1', BUILDER))
@@ -106,7 +106,7 @@ test('scheduler: a request that gets no second replica is done after a minute, s
   assert.deepEqual(world.copies, [])
 })
 
-test('scheduler: a store that fails again and again is left alone until a node connects', () => {
+test('scheduler: copies to a failing store stop until a node connects', () => {
   const world = new World()
   const store = world.node('s1', STORE)
   build(world, world.node('w1', BUILDER))
@@ -124,7 +124,7 @@ test('scheduler: a store that fails again and again is left alone until a node c
   assert.equal(world.copies.length, 1)
 })
 
-test('scheduler: a full store takes no copies, and does when it has room again', () => {
+test('scheduler: a full store gets no copies until it has disk space again', () => {
   const world = new World()
   const store = world.node('s1', STORE)
   store.state = 'full'
@@ -136,7 +136,7 @@ test('scheduler: a full store takes no copies, and does when it has room again',
   assert.equal(world.copies.length, 1)
 })
 
-test('scheduler: a store that appears gets what is done and has too few replicas, the newest first', () => {
+test('scheduler: a new store receives under-replicated outputs, newest first', () => {
   const world = new World()
   const node = world.node('w1', BUILDER)
   for (const name of ['r1', 'r2', 'r3', 'r4', 'r5', 'r6']) build(world, node, name)
@@ -151,7 +151,7 @@ test('scheduler: a store that appears gets what is done and has too few replicas
   for (const name of ['r1', 'r6']) assert.deepEqual(stored(world, name), ['w1', 's1'])
 })
 
-test('scheduler: copies of requests that wait do not stand behind repairs', () => {
+test('scheduler: copies for active requests do not queue behind repairs', () => {
   const world = new World()
   const node = world.node('w1', BUILDER)
   for (let at = 0; at < 10; at += 1) build(world, node, `r${at}`)
@@ -163,7 +163,7 @@ test('scheduler: copies of requests that wait do not stand behind repairs', () =
   assert.equal(request.state, 'done')
 })
 
-test('scheduler: a store that is away counts for an hour, then what it had is copied again', () => {
+test("scheduler: an offline store's replicas count for an hour, and are then replaced", () => {
   const world = new World()
   const first = world.node('s1', STORE)
   const request = build(world, world.node('w1', BUILDER))
@@ -178,7 +178,7 @@ test('scheduler: a store that is away counts for an hour, then what it had is co
   assert.equal(world.scheduler.replicasOf(request), 2)
 })
 
-test('scheduler: a store that sleeps counts for as long as it sleeps', () => {
+test("scheduler: a sleeping store's replicas count indefinitely", () => {
   const world = new World()
   const first = world.node('s1', STORE)
   const request = build(world, world.node('w1', BUILDER))
@@ -193,7 +193,7 @@ test('scheduler: a store that sleeps counts for as long as it sleeps', () => {
   assert.equal(world.scheduler.replicasOf(request), 1)
 })
 
-test('scheduler: a node that is no store any more does not count', () => {
+test('scheduler: replicas on a node that lost the store role do not count', () => {
   const world = new World()
   const store = world.node('s1', STORE)
   const request = build(world, world.node('w1', BUILDER))
@@ -203,7 +203,7 @@ test('scheduler: a node that is no store any more does not count', () => {
   assert.equal(world.scheduler.replicasOf(request), 1)
 })
 
-test('scheduler: replicas outlive a restart of the owner, and what is lacking is made then', () => {
+test('scheduler: replica counts survive a coordinator restart, and missing replicas are repaired', () => {
   const world = new World()
   const store = world.node('s1', STORE)
   const node = world.node('w1', BUILDER)
@@ -225,7 +225,7 @@ test('scheduler: replicas outlive a restart of the owner, and what is lacking is
   )
 })
 
-test('scheduler: an owner that dies while copies are made goes on with them', () => {
+test('scheduler: pending copies resume after a coordinator crash', () => {
   const world = new World()
   const store = world.node('s1', STORE)
   const node = world.node('w1', BUILDER)
@@ -239,7 +239,7 @@ test('scheduler: an owner that dies while copies are made goes on with them', ()
   assert.equal(world.request('r').state, 'done')
 })
 
-test('scheduler: what is made again after a copy began is copied again', () => {
+test('scheduler: an output that is rebuilt during a copy is copied again', () => {
   const world = new World()
   world.node('s1', STORE)
   const node = world.node('w1', BUILDER)
@@ -255,7 +255,7 @@ test('scheduler: what is made again after a copy began is copied again', () => {
   assert.equal(request.state, 'done')
 })
 
-test('scheduler: the copy of a client that goes away does not count, before the end or after it', () => {
+test('scheduler: the copy of a client that left does not count, whether or not the request had finished', () => {
   for (const isDone of [false, true]) {
     const world = new World()
     world.node('s1', STORE)
@@ -284,7 +284,7 @@ test('scheduler: a cancelled request waits for no replica', () => {
   assert.equal(request.state, 'cancelled')
 })
 
-test('scheduler: the facts of a journal that counted no replicas are taken as they are', () => {
+test('scheduler: an old journal without replica counts replays and triggers no copies', () => {
   const world = new World()
   build(world, world.node('w1', BUILDER))
   const old = world.facts.flatMap((fact): Fact[] => {
@@ -298,7 +298,7 @@ test('scheduler: the facts of a journal that counted no replicas are taken as th
   assert.deepEqual([world.request('r').state, world.copies], ['done', []])
 })
 
-test('scheduler: of too many requests with too few replicas the oldest are left as they are', () => {
+test('scheduler: at the repair queue limit, the oldest requests are dropped', () => {
   const world = new World()
   const node = world.node('w1', BUILDER)
   for (let at = 0; at <= REPAIRS_MAX; at += 1) build(world, node, `r${at}`)
@@ -307,7 +307,7 @@ test('scheduler: of too many requests with too few replicas the oldest are left 
   assert.deepEqual([stored(world, 'r0'), stored(world, 'r1').length], [['w1'], 2])
 })
 
-test('scheduler: outputs that are only links need no store', () => {
+test('scheduler: symlink outputs need no replication', () => {
   const world = new World()
   world.node('s1', STORE)
   const node = world.node('w1', BUILDER)
@@ -317,7 +317,7 @@ test('scheduler: outputs that are only links need no store', () => {
   assert.deepEqual([request.state, request.replicasAtEnd], ['done', 2])
 })
 
-test('scheduler: whatever stores do, a request ends, and never claims more copies than there are', () => {
+test('scheduler: under random store failures, a request finishes and never overcounts its replicas', () => {
   type Step = { readonly what: 'up' | 'down' | 'copied' | 'failed' | 'wait'; readonly at: number }
   const step = fc.record<Step>({
     what: fc.constantFrom('up', 'down', 'copied', 'failed', 'wait'),
@@ -369,7 +369,7 @@ test('scheduler: whatever stores do, a request ends, and never claims more copie
   )
 })
 
-test('scheduler: a stored result counts the store that made it, if that is there', () => {
+test("scheduler: a cache hit counts its builder's store as a replica, unless that store is long offline", () => {
   const world = new World()
   const node = world.node('w1', BUILDER)
   world.submit('r1', [derivation('a')])
@@ -382,7 +382,7 @@ test('scheduler: a stored result counts the store that made it, if that is there
   assert.equal(world.scheduler.replicasOf(world.request('r3')), 0)
 })
 
-test('scheduler: what its maker does not have is built again at once, elsewhere if possible', () => {
+test('scheduler: an output that its builder has lost is rebuilt immediately, elsewhere if possible', () => {
   const world = new World()
   world.node('s1', STORE)
   const request = build(world, world.node('w1', BUILDER))
@@ -397,7 +397,7 @@ test('scheduler: what its maker does not have is built again at once, elsewhere 
   assert.deepEqual([request.state, stored(world)], ['done', ['w2', 's1']])
 })
 
-test('scheduler: of a stored result its builder is asked for the outputs, and who waits is told from who does not', () => {
+test("scheduler: a cache hit's outputs are copied from their builder, and awaited copies are flagged", () => {
   const world = new World()
   const worker = world.node('w1')
   build(world, worker)
@@ -414,7 +414,7 @@ test('scheduler: of a stored result its builder is asked for the outputs, and wh
   )
 })
 
-test('scheduler: a maker that neither gives its output nor says that it has none costs a minute', () => {
+test('scheduler: an unresponsive builder delays a request by at most a minute', () => {
   const world = new World()
   world.node('s1', STORE)
   const request = build(world, world.node('w1', BUILDER))
@@ -423,13 +423,13 @@ test('scheduler: a maker that neither gives its output nor says that it has none
   assert.equal(request.state, 'active')
   world.pass(2_000)
   assert.equal(request.state, 'done')
-  // The client wants its copy.
+  // The client fails to download the output and reports it as lost.
   world.apply({ type: 'lost', request: request.wire.id, derivation: 'a' })
   other.take()
   assert.deepEqual(other.names, ['a'])
 })
 
-test('scheduler: a store that does not answer delays a request by two seconds while another one is there', () => {
+test('scheduler: if a store does not respond within two seconds, another store is tried', () => {
   const world = new World()
   for (const name of ['s1', 's2']) world.node(name, STORE)
   const worker = world.node('w1')
@@ -442,14 +442,14 @@ test('scheduler: a store that does not answer delays a request by two seconds wh
   assert.equal(world.copies.length, 2)
   world.copied(undefined, world.copies[1])
   assert.equal(request.state, 'done')
-  // The next ones begin with the store that answers.
+  // Later copies try the responsive store first.
   for (const name of ['next', 'after']) build(world, worker, name, { takesCopy: true })
   const asked = world.copies.map(({ to }) => to)
   assert.equal(asked.filter((to) => to === silent).length, 1)
   assert.equal(asked.length, 3)
 })
 
-test('scheduler: what its only maker loses again and again is built a few times, and then said to be lost', () => {
+test('scheduler: an output that keeps getting lost is rebuilt a few times, then reported as lost', () => {
   const world = new World()
   world.node('s1', STORE)
   const worker = world.node('w1', BUILDER)

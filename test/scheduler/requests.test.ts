@@ -1,4 +1,4 @@
-/** Requests from their submission to their end: what is built, what is shared, what fails. */
+/** Tests the life cycle of requests: building, job sharing, failures and cancellation. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import type { AttemptOutcome } from '../../src/wire/work/work-messages.ts'
@@ -9,7 +9,7 @@ import { collectGarbage } from '../support/collect-garbage.ts'
 import { derivation, environment, fileEntry, GIB, requestId, resultOf } from './samples.ts'
 import { broken, failed, liveOf, missing, World } from './world.ts'
 
-test('scheduler: a graph is built in the order of its inputs', () => {
+test('scheduler: a graph is built in dependency order', () => {
   const world = new World()
   const node = world.node('n1')
   const request = world.submit('r', [
@@ -52,7 +52,7 @@ test('scheduler: an unchanged intermediate output stops a rebuild', () => {
   )
 })
 
-test('scheduler: a request submitted twice is one request', () => {
+test('scheduler: submitting a request is idempotent', () => {
   const world = new World()
   world.submit('r', [derivation('a')])
   const facts = world.facts.length
@@ -72,7 +72,7 @@ test('scheduler: two requests that need one job share its run', () => {
   assert.equal(world.grantCount, 1)
 })
 
-test('scheduler: two steps of one request that are one job share its run', () => {
+test('scheduler: identical steps of a request share one run', () => {
   const world = new World()
   const node = world.node('n1')
   const twins = ['a', 'b'].map((name) => derivation(name, { args: ['same'] }))
@@ -86,7 +86,7 @@ test('scheduler: two steps of one request that are one job share its run', () =>
   assert.equal(node.entry.allocated.cpus, 0)
 })
 
-test('scheduler: what holds up most goes first, and a higher priority before it', () => {
+test('scheduler: jobs are ordered by priority, then by critical path', () => {
   const world = new World()
   world.submit('r', [
     derivation('leaf'),
@@ -103,7 +103,7 @@ test('scheduler: what holds up most goes first, and a higher priority before it'
   assert.deepEqual(order.slice(0, 2), ['now', 'base'])
 })
 
-test('scheduler: a job takes the processors that are free in its range', () => {
+test('scheduler: a job takes as many free CPUs as its range allows', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 6 })
   world.submit('r', [
@@ -118,7 +118,7 @@ test('scheduler: a job takes the processors that are free in its range', () => {
   assert.equal(node.entry.allocated.cpus, 6)
 })
 
-test('scheduler: cpus and memory of a node are never given out twice', () => {
+test("scheduler: a node's CPUs and memory are never overcommitted", () => {
   const world = new World()
   const node = world.node('n1', { cpus: 8, memoryBytes: 4 * GIB })
   world.submit(
@@ -131,7 +131,7 @@ test('scheduler: cpus and memory of a node are never given out twice', () => {
   assert.equal(node.names.length, 2)
 })
 
-test('scheduler: a node that drains finishes what it runs and takes nothing new', () => {
+test('scheduler: a draining node finishes its running jobs and gets no new jobs', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   world.submit('r', [derivation('a'), derivation('b')])
@@ -145,7 +145,7 @@ test('scheduler: a node that drains finishes what it runs and takes nothing new'
   assert.equal(node.names.length, 1)
 })
 
-test('scheduler: a capacity below what runs ends nothing, and lets nothing new in', () => {
+test('scheduler: a node whose capacity drops below its load neither stops nor starts jobs', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 2 })
   world.submit(
@@ -191,7 +191,7 @@ test('scheduler: a failed build fails its request at once and is not tried again
   assert.equal(view.failures[0]?.logTail, 'no')
 })
 
-test('scheduler: keep-going builds all that hangs on no failure', () => {
+test('scheduler: keep-going builds every job that does not depend on a failure', () => {
   const world = new World()
   const node = world.node('n1')
   const graph = [
@@ -213,7 +213,7 @@ test('scheduler: keep-going builds all that hangs on no failure', () => {
   )
 })
 
-test('scheduler: a failure at the root of a very deep graph is told to all of it', () => {
+test('scheduler: a failure propagates through a very deep graph', () => {
   const world = new World()
   const node = world.node('n1')
   const chain = Array.from({ length: 15_000 }, (_, at) =>
@@ -237,7 +237,7 @@ test('scheduler: a failure is not cached', () => {
   assert.deepEqual([world.request('r1').state, world.request('r2').state], ['failed', 'done'])
 })
 
-test('scheduler: a failure of the infrastructure is tried elsewhere', () => {
+test('scheduler: a job is retried on another node after an infrastructure failure', () => {
   const world = new World()
   const first = world.node('n1')
   world.submit('r', [derivation('a')])
@@ -250,7 +250,7 @@ test('scheduler: a failure of the infrastructure is tried elsewhere', () => {
   assert.equal(world.request('r').state, 'done')
 })
 
-test('scheduler: a job that failed on the only node is tried there again, later each time, then fails as temporary', () => {
+test('scheduler: a job is retried on the only node with backoff, then fails with a temporary error', () => {
   const world = new World()
   const node = world.node('n1')
   const request = world.submit('r', [derivation('a', { run: { retries: 2 } })])
@@ -272,7 +272,7 @@ test('scheduler: a job that failed on the only node is tried there again, later 
   )
 })
 
-test('scheduler: a node that drains is not waited for by a job that failed elsewhere', () => {
+test('scheduler: a retry returns to the same node if the only other node is draining', () => {
   const world = new World()
   const first = world.node('n1')
   const second = world.node('n2')
@@ -285,7 +285,7 @@ test('scheduler: a node that drains is not waited for by a job that failed elsew
   assert.deepEqual(first.names, ['a'])
 })
 
-test('scheduler: a source that cannot be had is tried again, then fails as not available', () => {
+test('scheduler: a job with a missing source is retried, then fails with MESH0501', () => {
   const world = new World()
   const node = world.node('n1')
   world.node('entry', { environments: [] })
@@ -303,7 +303,7 @@ for (const [what, change] of [
   ['without the declared outputs', { outputs: {} }],
   ['of a build that failed', { exitCode: 1 }],
 ] as const)
-  test(`scheduler: a result for another action is refused (${what})`, () => {
+  test(`scheduler: a "built" result ${what} is rejected`, () => {
     const world = new World()
     const node = world.node('n1')
     world.submit('r', [derivation('a')])
@@ -367,7 +367,7 @@ test('scheduler: a shared run has the largest limits of its waiters', () => {
   assert.deepEqual([limits?.timeoutMs, limits?.maxSilentMs], [60_000, 9_000])
 })
 
-test('scheduler: of outputs a shared run has the largest limit, and none where one waiter has none', () => {
+test('scheduler: a shared run has the largest output limit of its waiters, or none if any waiter has none', () => {
   const world = new World()
   const node = world.node('n1')
   const limitOf = (): number | undefined =>
@@ -392,7 +392,7 @@ test('scheduler: of outputs a shared run has the largest limit, and none where o
   )
 })
 
-test('scheduler: the disk limit of one waiter fails no other that has a larger one, or none', () => {
+test("scheduler: exceeding one waiter's disk limit does not fail waiters with a larger limit or none", () => {
   const world = new World()
   const node = world.node('n1')
   for (const diskBytes of [1000, 0, 5000]) {
@@ -407,7 +407,7 @@ test('scheduler: the disk limit of one waiter fails no other that has a larger o
   )
 })
 
-test('scheduler: wrong bytes fail no waiter that knows another place of the source', () => {
+test('scheduler: a checksum mismatch does not fail a waiter that has another URL for the source', () => {
   const world = new World()
   const node = world.node('n1')
   const source = derivation('s', { urls: ['http://wrong/s'] })
@@ -423,7 +423,7 @@ test('scheduler: wrong bytes fail no waiter that knows another place of the sour
   assert.deepEqual(states(), ['failed', 'failed'])
 })
 
-test('scheduler: a limit fails only the waiters whose own limit was reached; the others go on', () => {
+test('scheduler: a timeout fails only the waiters whose own limit was reached', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('short', [derivation('a', { run: { timeoutMs: 10_000 } })])
@@ -445,7 +445,7 @@ test('scheduler: a limit fails only the waiters whose own limit was reached; the
 
 // ---- cancel
 
-test('scheduler: a cancel ends a run only when its last waiter leaves, and after two seconds', () => {
+test('scheduler: a run is stopped two seconds after its last waiter cancels', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r1', [derivation('a')])
@@ -467,7 +467,7 @@ test('scheduler: a cancel ends a run only when its last waiter leaves, and after
   assert.equal(requestView(world.scheduler, world.request('r1'), 'owner', world.moment).exit, 8)
 })
 
-test('scheduler: who comes back within two seconds finds the run still there', () => {
+test('scheduler: a request submitted within two seconds of a cancellation reuses the running attempt', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r1', [derivation('a')])
@@ -481,7 +481,7 @@ test('scheduler: who comes back within two seconds finds the run still there', (
   assert.equal(world.request('r2').state, 'done')
 })
 
-test('scheduler: a waiter that leaves takes its higher needs along', () => {
+test("scheduler: a shared job's requirements drop when its most demanding waiter cancels", () => {
   const world = new World()
   const node = world.node('n1', { memoryBytes: 4 * GIB })
   const big = world.node('n2', { memoryBytes: 64 * GIB })
@@ -495,7 +495,7 @@ test('scheduler: a waiter that leaves takes its higher needs along', () => {
   assert.deepEqual(node.names, ['a'])
 })
 
-test('scheduler: a waiter that some node would do for does not wait for one whose needs no node meets', () => {
+test('scheduler: an unsatisfiable waiter does not block other waiters of the same job', () => {
   const world = new World()
   world.submit('huge', [derivation('a', { memoryBytes: 900 * GIB })])
   world.submit('before', [derivation('a', { memoryBytes: 1 * GIB })])
@@ -505,7 +505,7 @@ test('scheduler: a waiter that some node would do for does not wait for one whos
   assert.equal(node.names.length, 1)
   node.build()
   world.pass(6_000)
-  // What it gives is the same for all, so the one that asked for more takes it, too.
+  // The result is the same for all waiters, so `huge` gets it too.
   assert.deepEqual(
     ['huge', 'before', 'after'].map((name) => world.request(name).state),
     ['done', 'done', 'done'],
@@ -513,14 +513,14 @@ test('scheduler: a waiter that some node would do for does not wait for one whos
   assert.equal(world.grantCount, 1)
 })
 
-test('scheduler: a run out of memory fails only those who asked for no more', () => {
+test('scheduler: running out of memory does not fail waiters that requested more memory', () => {
   const world = new World()
   const node = world.node('n1', { memoryBytes: 1 * GIB })
   world.submit('small', [derivation('a', { memoryBytes: 1 * GIB })])
   node.take()
   world.submit('large', [derivation('a', { memoryBytes: 2 * GIB })])
   node.finish({ ...failed, code: 'MESH0404', message: 'out of memory' })
-  // A bigger node comes too late for the one, who could not be given more when it ran out.
+  // The extra memory comes too late for `small`, which has already failed.
   node.capacity = { ...node.capacity, memoryBytes: 4 * GIB }
   node.tell()
   assert.deepEqual(
@@ -533,7 +533,7 @@ test('scheduler: a run out of memory fails only those who asked for no more', ()
   )
 })
 
-test('scheduler: nothing keeps the jobs of a request that is no longer listed', async () => {
+test('scheduler: the jobs of an evicted request are garbage collected', async () => {
   const world = new World()
   world.node('n1', { cpus: 1 })
   const submitAndCancel = (name: string, size: number): WeakRef<object> => {
@@ -552,9 +552,9 @@ test('scheduler: nothing keeps the jobs of a request that is no longer listed', 
   assert.equal(first.deref(), undefined)
 })
 
-// ---- waiting or not
+// ---- no-wait and wait limits
 
-test('scheduler: no-wait fails at once when no node can ever build it', () => {
+test('scheduler: no-wait fails immediately if no node can ever run the job', () => {
   const world = new World()
   world.node('n1', { memoryBytes: 4 * GIB })
   const request = world.submit('r', [derivation('a', { memoryBytes: 32 * GIB })], { noWait: true })
@@ -563,7 +563,7 @@ test('scheduler: no-wait fails at once when no node can ever build it', () => {
   assert.deepEqual([view.exit, view.failures[0]?.code], [4, 'MESH0301'])
 })
 
-test('scheduler: no-wait waits for a node that is busy or away', () => {
+test('scheduler: no-wait still waits for a busy or offline node', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   world.submit('busy', [derivation('x')])
@@ -599,7 +599,7 @@ test('scheduler: no-wait does not fail while the nodes come back after a restart
   assert.equal(node.names.length, 0)
 })
 
-test('scheduler: no-wait fails after the recovery also where the job waited for others before', () => {
+test('scheduler: no-wait fails after recovery even if the job was already queued for another request', () => {
   const world = new World()
   world.node('n1', { memoryBytes: 4 * GIB })
   world.submit('other', [derivation('x')])
@@ -612,7 +612,7 @@ test('scheduler: no-wait fails after the recovery also where the job waited for 
   assert.deepEqual([patient.state, hasty.state], ['active', 'failed'])
 })
 
-test('scheduler: a wait limit counts from when its request came, however long others wait', () => {
+test("scheduler: a shared job's wait limit counts from each request's own submission", () => {
   const world = new World()
   world.node('n1', { cpus: 1 })
   world.submit('busy', [derivation('x')])
@@ -626,7 +626,7 @@ test('scheduler: a wait limit counts from when its request came, however long ot
   assert.match(world.step('hasty', 'a').failure?.message ?? '', /a waited 1m00s for a node/)
 })
 
-test('scheduler: what no node takes for a day fails', () => {
+test('scheduler: a job fails after waiting a day for a node', () => {
   const world = new World()
   const request = world.submit('r', [derivation('a')])
   world.nowMs += WAIT_MS_MAX - 10_000
@@ -637,7 +637,7 @@ test('scheduler: what no node takes for a day fails', () => {
   assert.equal(world.step('r', 'a').failure?.code, 'MESH0302')
 })
 
-test('scheduler: a fetch runs on any node with an environment, and only there', () => {
+test('scheduler: a fetch runs only on nodes that have a build environment', () => {
   const world = new World()
   const store = world.node('store', { environments: [] })
   world.submit('r', [derivation('src', { urls: ['https://example.org/a'] })])
@@ -653,7 +653,7 @@ test('scheduler: a fetch runs on any node with an environment, and only there', 
   assert.equal(world.request('r').state, 'done')
 })
 
-test('scheduler: a source that is not what was declared is not taken, whoever has signed it', () => {
+test('scheduler: a fetch result with the wrong digest is rejected', () => {
   const world = new World()
   world.submit('r', [derivation('src', { urls: ['https://example.org/a'] })])
   const liar = world.node('n1')
@@ -663,7 +663,7 @@ test('scheduler: a source that is not what was declared is not taken, whoever ha
   assert.equal(world.step('r', 'src').phase, 'open')
 })
 
-test('scheduler: a fetch waits for the first message of a node that has come back', () => {
+test('scheduler: a reconnected node gets no fetch before its first report', () => {
   const world = new World()
   const node = world.node('n1')
   node.down()
@@ -675,7 +675,7 @@ test('scheduler: a fetch waits for the first message of a node that has come bac
   assert.deepEqual(node.names, ['src'])
 })
 
-test('scheduler: a sealed job does not take a node that walls in only another system', () => {
+test('scheduler: a hermetic job does not run on a node whose sandbox is for another system', () => {
   const world = new World()
   const mixed = world.node('n1', {
     environments: [environment({ isolation: 'host' }), environment({ system: 'aarch64-linux' })],
@@ -690,7 +690,7 @@ test('scheduler: a sealed job does not take a node that walls in only another sy
   )
 })
 
-test('scheduler: a run that ends well before its cancellation took effect is kept for others', () => {
+test('scheduler: a result that arrives before a cancellation takes effect is cached', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r1', [derivation('a')])

@@ -1,4 +1,4 @@
-/** Nodes that are kept for a job that needs much, and what may run there meanwhile. */
+/** Tests reserving nodes for large jobs, and backfilling reserved nodes. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { RESERVE_AFTER_MS, RESERVATIONS_MAX } from '../../src/scheduler/plan/reservations.ts'
@@ -18,7 +18,7 @@ function stateOf(world: World, name: string): PlaceState | undefined {
 const nodeOf = (world: World, request: string, name = request): string | undefined =>
   liveOf(world.step(request, name))[0]?.node.name
 
-/** Lets each node end what it runs, one attempt a second, until `until` holds; returns how long that took. */
+/** Finishes one attempt per node and second until `until` holds. Returns the elapsed time. */
 function work(world: World, until: () => boolean, limitMs: number): number {
   const fromMs = world.nowMs
   while (!until()) {
@@ -34,7 +34,7 @@ function work(world: World, until: () => boolean, limitMs: number): number {
   return world.nowMs - fromMs
 }
 
-test('reservations: one big job among a thousand small ones starts within its bound, and they go on', () => {
+test('reservations: a big job among 1,000 small jobs starts within a bounded time, and the small jobs continue', () => {
   const world = new World()
   world.node('n1', { cpus: 4, memoryBytes: 16 * GIB })
   world.submit(
@@ -51,7 +51,7 @@ test('reservations: one big job among a thousand small ones starts within its bo
   work(world, () => world.grantCount > before + 50, 120_000)
 })
 
-test('reservations: only one node in ten is kept, the others go on', () => {
+test('reservations: at most one node in ten is reserved', () => {
   const world = new World()
   for (let at = 0; at < 20; at += 1) world.node(`n${at}`, { cpus: 2 })
   world.submit(
@@ -73,7 +73,7 @@ test('reservations: only one node in ten is kept, the others go on', () => {
   assert(most <= RESERVATIONS_MAX)
 })
 
-test('reservations: what ends before the node is needed may still start there, and nothing else', () => {
+test('reservations: a reserved node is backfilled only with jobs known to finish in time', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 2, memoryBytes: 8 * GIB })
   const long = derivation('long')
@@ -82,7 +82,7 @@ test('reservations: what ends before the node is needed may still start there, a
   teach(world, [derivation('short')], 5_000)
   world.submit('long', [long])
   world.submit('big', [derivation('big', { cpus: 2 })], { priority: 60 })
-  // Something smaller passes it by for as long as nothing is kept for it.
+  // Small jobs overtake the big job until a node is reserved.
   for (let at = 0; at < 45 && world.scheduler.reservations.count === 0; at += 1) {
     world.submit(`small${at}`, [derivation(`small${at}`)])
     world.pass(1_000)
@@ -92,7 +92,7 @@ test('reservations: what ends before the node is needed may still start there, a
   const state = stateOf(world, 'big')
   assert(state?.kind === 'reserved')
   assert.equal(state.node.record.name, 'n1')
-  // The long one is expected to end about 300 s after its start.
+  // `long` is expected to end about 300 s after its start.
   assert(state.atMs - world.nowMs > 200_000 && state.atMs - world.nowMs < 300_000)
   assert.deepEqual(node.names, ['long'])
   for (const name of ['next-long', 'unknown', 'short']) world.submit(name, [derivation(name)])
@@ -107,7 +107,7 @@ test('reservations: what ends before the node is needed may still start there, a
   assert.equal(world.scheduler.reservations.count, 0)
 })
 
-test('reservations: a node that goes away is given up for another, and freed when nobody waits any more', () => {
+test('reservations: a reservation moves when its node goes offline, and is released when no job needs it', () => {
   const world = new World()
   const nodes = ['n1', 'n2'].map((name) => world.node(name, { cpus: 2 }))
   world.submit(
@@ -117,7 +117,7 @@ test('reservations: a node that goes away is given up for another, and freed whe
   world.submit('big', [derivation('big', { cpus: 2 })])
   const { reservations } = world.scheduler
   let beatMs = 0
-  // One attempt of a node ends at a time, so that there is never room for two.
+  // Finish one attempt at a time, so that no node ever has two free CPUs.
   const until = (isDone: () => boolean): void => {
     for (let at = 0; !isDone(); at += 1) {
       assert(at < 100)
@@ -142,7 +142,7 @@ test('reservations: a node that goes away is given up for another, and freed whe
   assert(world.grantCount > before)
 })
 
-test('reservations: a job that has less priority than those that pass it keeps nobody from anything', () => {
+test('reservations: a job gets no reservation against higher-priority jobs', () => {
   const world = new World()
   world.node('n1', { cpus: 2 })
   world.submit(
@@ -160,7 +160,7 @@ test('reservations: a job that has less priority than those that pass it keeps n
   }
 })
 
-test('reservations: a user who has more than others gets no node kept before them', () => {
+test('reservations: a user gets no reservation against users with lower usage', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 2 })
   world.node('elsewhere', { cpus: 4, memoryBytes: 64 * GIB })

@@ -1,4 +1,4 @@
-/** Revoking nodes of a small world: the scheduler hears of it, and the driver closes the connection. */
+/** Helpers for revoking nodes in a `World`. */
 import assert from 'node:assert/strict'
 import type { Step } from '../../src/scheduler/state/model.ts'
 import { distrustedBy } from '../../src/scheduler/explain/revocation-view.ts'
@@ -6,7 +6,7 @@ import type { Entry } from '../../src/wire/core/tree.ts'
 import type { World, WorldNode } from './world.ts'
 
 export interface RevokeOptions {
-  /** Wall clock; 0: all that it ever made. */
+  /** Wall time from which results are revoked; 0 revokes all results. */
   readonly sinceWall?: number
   readonly rebuild?: boolean
 }
@@ -20,7 +20,7 @@ export function revoke(
   for (const node of world.nodes) if (node.peerId === peerId && node.isConnected) node.down()
 }
 
-/** `REQUEST: made by it / built from that`, with a `!` where it is not built again. */
+/** Lists affected requests as `REQUEST: jobs built by the node / their dependents`. A `!` means not rebuilt. */
 export function listed(world: World, { peerId }: WorldNode, sinceWall = 0): string[] {
   return distrustedBy(world.scheduler.state, peerId, sinceWall).distrusted.map(
     ({ name, jobs, isRebuilt }) => {
@@ -31,11 +31,11 @@ export function listed(world: World, { peerId }: WorldNode, sinceWall = 0): stri
   )
 }
 
-/** Who made what the step has. */
+/** Returns the name of the node that built the step's outputs. */
 export const makerOf = (world: World, { builtBy }: Step): string | undefined =>
   world.nodes.find(({ peerId }) => peerId === builtBy[0]?.by)?.name
 
-/** The node builds these, one after the other, and nothing else is built by anybody. */
+/** Builds the named derivations in order on `node`, and no other jobs. */
 export function make(world: World, node: WorldNode, ...names: readonly string[]): void {
   leaveOnly(world, node)
   for (const name of names) {
@@ -45,7 +45,7 @@ export function make(world: World, node: WorldNode, ...names: readonly string[])
   handBack(node)
 }
 
-/** It builds the derivation `a` of the request alone, and gets this. */
+/** Builds only derivation `a` of the request on `node`, with `made` as its output. */
 export function makeOf(world: World, node: WorldNode, request: string, made: string | Entry): void {
   leaveOnly(world, node)
   const { job } = world.step(request, 'a')
@@ -69,7 +69,7 @@ function handBack(node: WorldNode): void {
   for (const id of node.attempts) node.finish({ kind: 'cancelled', isHandedBack: true }, id)
 }
 
-/** All that are there take jobs again, until nothing is left to build. */
+/** Marks all nodes as ready and builds all remaining jobs. */
 export function finish(world: World): void {
   for (const node of world.nodes) {
     node.state = 'ready'

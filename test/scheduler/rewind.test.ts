@@ -1,4 +1,4 @@
-/** Lost outputs: their producers run again, within limits, and nothing that is pinned changes silently. */
+/** Tests rebuilding lost outputs: the number of rebuilds is limited, and changed outputs are reported. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { SWEEP_MS } from '../../src/scheduler/plan/sweep.ts'
@@ -14,7 +14,7 @@ function lose(node: WorldNode, name: string, ...variables: string[]): void {
   node.finish(missing(grant, ...variables), grant.attempt.id)
 }
 
-test('scheduler: a lost output is made again, and then what needs it goes on', () => {
+test('scheduler: a lost output is rebuilt, and its consumer then runs', () => {
   const world = new World()
   const node = world.node('n1')
   const request = world.submit('r', chain)
@@ -30,7 +30,7 @@ test('scheduler: a lost output is made again, and then what needs it goes on', (
   assert.equal(world.step('r', 'a').cached, false)
 })
 
-test('scheduler: after a restart of the owner an output is waited for that only a node has which is not back yet', () => {
+test('scheduler: after a coordinator restart, a job waits for the only holder of its input to reconnect', () => {
   for (const isBack of [true, false]) {
     const world = new World()
     const maker = world.node('n1')
@@ -57,7 +57,7 @@ test('scheduler: after a restart of the owner an output is waited for that only 
   }
 })
 
-test('scheduler: an output is made again at most three times, then its consumer fails as temporary', () => {
+test('scheduler: an output is rebuilt at most three times, then its consumer fails with a temporary error', () => {
   const world = new World()
   const node = world.node('n1')
   const request = world.submit('r', chain)
@@ -74,7 +74,7 @@ test('scheduler: an output is made again at most three times, then its consumer 
   assert.equal(world.step('r', 'a').job?.attempts.length, 1)
 })
 
-test('scheduler: another output the second time is told; what was built from the first keeps it, the rest takes the new one', () => {
+test('scheduler: a differing rebuilt output is reported, and only unfinished consumers use it', () => {
   const world = new World()
   const node = world.node('n1')
   const request = world.submit('r', [
@@ -97,7 +97,7 @@ test('scheduler: another output the second time is told; what was built from the
   assert.equal(world.step('r', 'b').action, action)
 })
 
-test('scheduler: what waits in the queue with an input that was made anew takes the new one', () => {
+test('scheduler: a queued job uses the rebuilt version of its input', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   world.submit('r', [
@@ -119,7 +119,7 @@ test('scheduler: what waits in the queue with an input that was made anew takes 
   assert.equal(world.request('r').state, 'done')
 })
 
-test('scheduler: a run that reports an input lost which was made anew meanwhile just begins again', () => {
+test('scheduler: a job that reports an already rebuilt input as lost restarts without another rewind', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [
@@ -139,7 +139,7 @@ test('scheduler: a run that reports an input lost which was made anew meanwhile 
   assert.equal(world.step('r', 'a').rewinds, 1)
 })
 
-test('scheduler: two requests that lose one output make it again once', () => {
+test('scheduler: an output lost by two requests is rebuilt once', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r1', chain)
@@ -154,7 +154,7 @@ test('scheduler: two requests that lose one output make it again once', () => {
   assert.equal(world.grantCount, grants + 2)
 })
 
-test('scheduler: a request that has the lost output as a source of its own does not keep others from making it again', () => {
+test('scheduler: a request that uses a lost output as a source does not block the rebuild', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('maker', chain)
@@ -175,7 +175,7 @@ test('scheduler: a request that has the lost output as a source of its own does 
   assert.deepEqual([world.request('maker').state, world.request('taker').state], ['done', 'done'])
 })
 
-test('scheduler: with keep-going, a lost output whose producer fails now ends the request', () => {
+test('scheduler: with keep-going, the request fails if rebuilding a lost output fails', () => {
   const world = new World()
   const node = world.node('n1')
   const graph = [
@@ -219,7 +219,7 @@ test('scheduler: a late report of a lost attempt does not end the run that repla
   assert.equal(world.request('r').state, 'done')
 })
 
-test('scheduler: a wanted output that is lost after the end is made again', () => {
+test('scheduler: a wanted output that is lost after the request has finished is rebuilt', () => {
   const world = new World()
   const node = world.node('n1')
   const request = world.submit('r', [derivation('a')])
@@ -239,7 +239,7 @@ test('scheduler: a wanted output that is lost after the end is made again', () =
   assert.match(request.notices.at(-1) ?? '', /not built more than 3 times/)
 })
 
-test('scheduler: a cancelled request stays cancelled when an output of it is asked for', () => {
+test('scheduler: a lost output does not reopen a cancelled request', () => {
   const world = new World()
   const node = world.node('n1')
   const request = world.submit('r', chain)

@@ -1,4 +1,4 @@
-/** The index of free room finds what a scan of all places would find, and looks at few of them. */
+/** Tests that the free capacity index agrees with a linear scan and visits few entries. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
@@ -20,7 +20,7 @@ interface Member {
 const hasRoom = (have: Room, need: Room): boolean =>
   have.cpus >= need.cpus && have.memoryBytes >= need.memoryBytes && have.diskBytes >= need.diskBytes
 
-test('room-index: the best is that of a scan, after any changes', () => {
+test('capacity index: the best entry matches a linear scan after random updates', () => {
   const change = fc.record({
     what: fc.nat(4),
     which: fc.nat(40),
@@ -89,7 +89,7 @@ test('room-index: the best is that of a scan, after any changes', () => {
   )
 })
 
-test('room-index: of ten thousand busy nodes the one with room is found in a few steps', () => {
+test('capacity index: the only free node among 10,000 is found in logarithmic time', () => {
   const index = new RoomIndex<number>()
   const capacity = { cpus: 8, memoryBytes: 64, diskBytes: 64 }
   for (let id = 0; id < 10_000; id += 1)

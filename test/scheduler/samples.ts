@@ -1,4 +1,4 @@
-/** Graphs, environments and results in the shortest form that tests of the scheduler need. */
+/** Concise builders of graphs, environments and results for scheduler tests. */
 import { digestBytes, sha256, type Digest } from '../../src/wire/core/digest.ts'
 import {
   DEFAULT_LIMITS,
@@ -19,12 +19,12 @@ import { derivedId } from '../../src/base/random.ts'
 export const GIB = 2 ** 30
 export const LINUX = 'x86_64-linux'
 
-/** A peer id that belongs to `name`. */
+/** Returns a deterministic peer id for `name`. */
 export function peerOf(name: string): string {
   return peerIdOf(digestBytes(sha256(`peer ${name}`)))
 }
 
-/** What a scheduler that is started again is told of the nodes that the one before knew. */
+/** Returns the known nodes in the form that a restarted scheduler receives. */
 export function seenBy({ nodes }: Pick<Scheduler, 'nodes'>): Seen[] {
   return [...nodes.values()]
     .filter(({ environments }) => environments.length > 0)
@@ -43,9 +43,9 @@ export function fileEntry(text: string): Entry {
 }
 
 export interface DerivationOptions {
-  /** `NAME` or `NAME.OUTPUT` of other derivations; their variables are named in order: `a`, `b` ... */
+  /** Dependencies, as `NAME` or `NAME.OUTPUT`. Their input variables are `in0`, `in1` and so on. */
   readonly after?: readonly string[]
-  /** Texts of source files. */
+  /** Contents of source files. */
   readonly sources?: readonly string[]
   readonly args?: readonly string[]
   readonly outputs?: readonly string[]
@@ -58,7 +58,7 @@ export interface DerivationOptions {
   readonly features?: readonly string[]
   readonly run?: Partial<RunLimits>
   readonly urls?: readonly string[]
-  /** Texts of its layers; none: the host's own tools. */
+  /** Contents of the image layers. Without layers, the host's tools are used. */
   readonly image?: readonly string[]
   readonly hosts?: readonly string[]
   readonly variants?: readonly VariantOptions[]
@@ -76,7 +76,7 @@ const layers = (texts: readonly string[] | undefined): Pick<Derivation, 'image'>
     ? {}
     : { image: texts.map((text) => ({ kind: 'entry', entry: fileEntry(text) })) }
 
-/** A derivation whose key hangs on its inputs and arguments; its name is an argument unless some are given. */
+/** Returns a sample derivation. Its arguments default to its name, so different names give different job keys. */
 export function derivation(name: string, options: DerivationOptions = {}): Derivation {
   const inputs: Record<string, InputRef> = {}
   const variable = (): string => `in${Object.keys(inputs).length}`
@@ -129,7 +129,7 @@ export interface RequestOptions {
   readonly user?: string
   readonly submittedAtWall?: number
   readonly waitLimitMs?: number
-  /** The name of the open request that it is a part of. */
+  /** Name of the open request that this part belongs to. */
   readonly partOf?: string
 }
 
@@ -161,11 +161,11 @@ export function requestWire(
 export interface EnvironmentOptions {
   readonly system?: string
   readonly isolation?: Environment['isolation']
-  /** Any text: equal texts are equal userlands. */
+  /** Arbitrary text that identifies the userland. */
   readonly base?: string
   readonly tools?: Readonly<Record<string, string | null>>
   readonly features?: readonly string[]
-  /** The machine's own system, where it emulates that one. */
+  /** The machine's native system, if `system` is emulated. */
   readonly machine?: string
 }
 
@@ -184,11 +184,11 @@ export function environment(options: EnvironmentOptions = {}): Environment {
   }
 }
 
-/** What a worker that fetches a source gives, for it looks at the digest. */
+/** Returns the output of a fetch action, which has the declared digest. */
 export const sourceOf = ({ fetch }: Pick<Grant['action'], 'fetch'>): Entry | undefined =>
   fetch && { kind: 'file', digest: fetch, size: 10, executable: false }
 
-/** What an honest worker answers to a grant. Outputs hang on the action alone unless `made` is given: their text, or each of them. */
+/** Returns a valid result for a grant. Outputs are derived from the action, or from `made` (text or an entry). */
 export function resultOf(
   grant: Pick<Grant, 'attempt' | 'action'>,
   made?: string | Entry,
@@ -221,7 +221,7 @@ export function resultOf(
   }
 }
 
-/** Stands for a signed result where nobody opens it. */
+/** Returns a placeholder signed result, for code that does not verify it. */
 export function unsigned(result: ActionResult): SignedResult {
   return {
     body: new Uint8Array(),

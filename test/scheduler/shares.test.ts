@@ -10,7 +10,7 @@ import { derivation, LINUX, peerOf, requestWire, sha } from './samples.ts'
 
 const HOUR_MS = 3600 * 1000
 
-/** The shares of a ledger that is told facts, as a replay or a live scheduler would tell them. */
+/** A ledger and its shares, driven directly by journal records. */
 class Told {
   readonly ledger: Ledger
   readonly shares: Shares
@@ -35,7 +35,7 @@ class Told {
     this.ledger.fact(fact)
   }
 
-  /** The users' equal jobs are one, granted to a node; the attempt's id. */
+  /** Starts one job that `users` share, and returns the attempt id. */
   run(name: string, users: readonly string[], cpus = 1): string {
     const key = sha(name)
     for (const user of users) {
@@ -82,7 +82,7 @@ class Told {
   }
 }
 
-test('shares: who has had less goes first', () => {
+test('shares: the user with lower usage goes first', () => {
   const told = new Told()
   told.end(told.run('a', ['n/alice']), HOUR_MS)
   told.end(told.run('b', ['n/bob']), 2 * HOUR_MS)
@@ -90,7 +90,7 @@ test('shares: who has had less goes first', () => {
   assert(told.shares.score('n/new') < told.shares.score('n/alice'))
 })
 
-test('shares: what runs counts as it runs, and no longer when it has ended', () => {
+test("shares: a job's CPUs count towards the score while the job runs", () => {
   const told = new Told()
   const attempt = told.run('a', ['n/alice'], 3)
   assert.equal(told.shares.score('n/alice'), 3)
@@ -109,7 +109,7 @@ test('shares: use is halved after each half-life', () => {
   assert.equal(told.shares.score('n/alice'), 1)
 })
 
-test('shares: those who wait for one run bear it in equal parts', () => {
+test('shares: a shared run is charged to its users equally', () => {
   const told = new Told({ halfLifeMs: HOUR_MS })
   const attempt = told.run('a', ['n/alice', 'n/bob', 'n/carol'], 1)
   assert(Math.abs(told.shares.runningCpus('n/bob') - 1 / 3) < 1e-6)
@@ -117,7 +117,7 @@ test('shares: those who wait for one run bear it in equal parts', () => {
   for (const user of ['n/alice', 'n/bob', 'n/carol']) assert.equal(told.shares.score(user), 1, user)
 })
 
-test('shares: who joins a run bears a part of it at once, and who leaves does no longer', () => {
+test('shares: running CPUs are split again when a user joins or leaves a shared run', () => {
   const told = new Told()
   told.run('a', ['n/alice'], 2)
   const request = requestWire('late', [derivation('a', { cpus: 2 })], { user: 'n/bob' })
@@ -134,19 +134,19 @@ test('shares: who joins a run bears a part of it at once, and who leaves does no
   )
 })
 
-test('shares: a reservation that is not used is charged all the same', () => {
+test('shares: reserved CPUs are charged even if unused', () => {
   const told = new Told({ halfLifeMs: HOUR_MS })
   told.end(told.run('a', ['n/alice'], 4), 0, HOUR_MS)
   assert.equal(told.shares.score('n/alice'), 4)
 })
 
-test('shares: a node that claims to have used years is believed up to what it was given', () => {
+test('shares: reported CPU time is capped at the granted CPUs times the duration', () => {
   const told = new Told({ halfLifeMs: HOUR_MS })
   told.end(told.run('a', ['n/alice'], 2), 1e15, HOUR_MS)
   assert.equal(told.shares.score('n/alice'), 2)
 })
 
-test('shares: groups come before users, by their weight', () => {
+test('shares: users are ranked by weighted group usage, then by their own usage', () => {
   const told = new Told({
     halfLifeMs: HOUR_MS,
     groups: [
@@ -156,7 +156,7 @@ test('shares: groups come before users, by their weight', () => {
   })
   told.end(told.run('a', ['ci-1/local']), 2 * HOUR_MS)
   told.end(told.run('b', ['n/people-b']), HOUR_MS)
-  // Two hours on a weight of three are less than one on one; its other users share the group's place.
+  // Two hours at weight 3 count less than one hour at weight 1. All users of a group share its rank.
   assert(told.shares.score('ci-1/local') < told.shares.score('n/people-b'))
   assert(told.shares.score('n/ci') < told.shares.score('ci-1/local'), 'within the group')
   assert(told.shares.score('n/ci') > told.shares.score('n/other'), 'nobody of default had any')
@@ -169,7 +169,7 @@ test('shares: groups come before users, by their weight', () => {
   )
 })
 
-test('shares: a clock that jumps an hour either way turns nobody around', () => {
+test('shares: a clock jump of an hour does not change the order of users', () => {
   fc.assert(
     fc.property(
       fc.array(
@@ -204,7 +204,7 @@ test('shares: a clock that jumps an hour either way turns nobody around', () => 
   )
 })
 
-test('shares: of too many users those with the least use are forgotten', () => {
+test('shares: at the user limit, users with the lowest usage are evicted', () => {
   const usage = new UsageTable(HALF_LIFE_MS_DEFAULT)
   usage.charge(['heavy'], 1e9, 0)
   for (let at = 0; at <= USERS_MAX; at += 1) usage.charge([`u${at}`], 1 + at, 0)
@@ -213,7 +213,7 @@ test('shares: of too many users those with the least use are forgotten', () => {
   assert.equal(usage.of('u0', 0), 0)
 })
 
-test('shares: after a restart what ran is counted again', () => {
+test('shares: running CPUs are restored after a restart', () => {
   const told = new Told()
   told.run('a', ['n/alice'], 5)
   const fresh = new Told()

@@ -1,4 +1,4 @@
-/** Words on processors in a tree: what is said at the top is done where the machine is. */
+/** Tests that CPU overrides set at the root apply to nodes and jobs below a relay. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { derivation, requestId } from './samples.ts'
@@ -24,7 +24,7 @@ function setJob(node: TreeNode, name: string, cpus: number | null): void {
   node.world.settle()
 }
 
-/** What the worker of the node is told of its machine. */
+/** Returns the CPU override that the node's worker receives. */
 function told(node: TreeNode): { cpus: number; leftMs: number | null } | undefined {
   return node.scheduler.desiredOf(node.peerId, Number.MAX_SAFE_INTEGER, 1_000_000)?.slots.slots
 }
@@ -39,14 +39,14 @@ function tree(...cpus: readonly number[]) {
   return { world, root, middle, leaves }
 }
 
-test('slots: a machine two levels down is told what was said at the root, and nobody else is', () => {
+test('slots: a CPU override at the root reaches only the selected machine below a relay', () => {
   const { world, root, middle, leaves } = tree(4, 4)
   const [first, second] = leaves
   assert(first !== undefined && second !== undefined)
   setNode(root, 'leaf-0', 1, 60_000)
   assert.deepEqual([told(first)?.cpus, told(second), told(middle)], [1, undefined, undefined])
   assert.equal(first.scheduler.slots.active()[0]?.by, ANN)
-  // Who comes back, or comes later, hears of it too.
+  // Nodes that restart or join later receive the override too.
   first.restart()
   assert.equal(told(first)?.cpus, 1)
   setNode(root, 'leaf-*', 3)
@@ -58,7 +58,7 @@ test('slots: a machine two levels down is told what was said at the root, and no
   assert.deepEqual([first, second, later].map(told), [undefined, undefined, undefined])
 })
 
-test('slots: what was said holds while nobody above can be reached', () => {
+test('slots: a CPU override persists while the parent is unreachable', () => {
   const { world, root, leaves } = tree(4, 4)
   const [first] = leaves
   assert(first !== undefined)
@@ -68,7 +68,7 @@ test('slots: what was said holds while nobody above can be reached', () => {
   assert.equal(told(first)?.cpus, 2)
 })
 
-test('slots: a job two levels down has as many as was said at the root; its neighbours give way, and get it back', () => {
+test("slots: a job's CPU override applies below a relay, and other jobs shrink until it is cleared", () => {
   const { world, root, middle, leaves } = tree(8, 1)
   const [leaf] = leaves
   root.submit('r', [derivation('wide', { cpus: 1, cpusMax: 6 }), derivation('two', { cpus: 2 })])
@@ -79,7 +79,7 @@ test('slots: a job two levels down has as many as was said at the root; its neig
     liveOf(root.step('r', name))[0]?.allotted,
   ]
   assert.deepEqual(has('wide'), [6, 6])
-  // The classes of both are named above for a minute, and room is made for them now and then.
+  // Both job classes are advertised upstream for a minute, during which CPUs may be freed for them.
   world.pass(90_000)
   setJob(root, 'two', 5)
   world.pass(5_000)
@@ -107,7 +107,7 @@ test('slots: a job two levels down has as many as was said at the root; its neig
   assert.deepEqual(has('two'), [2, 2], 'less than its least it has only while somebody wants so')
 })
 
-test('slots: on a machine that its parent sees as it is the parent decides', () => {
+test("slots: a job's CPU override applies on a direct child of the root", () => {
   const world = new TreeWorld()
   const root = world.node('root')
   const leaf = world.node('leaf', { parent: root, cpus: 8 })

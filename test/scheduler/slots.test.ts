@@ -1,4 +1,4 @@
-/** What people say of processors: how many a node gives builds, how many a job has. */
+/** Tests operator overrides of the CPU count of a node or a job. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
@@ -32,10 +32,10 @@ function has(world: World, request: string, name: string): number | undefined {
   return liveOf(world.step(request, name))[0]?.allotted
 }
 
-/** What the node is told of itself now. */
+/** Returns the CPU overrides that the node currently receives. */
 const told = (node: WorldNode) => node.receive()?.slots
 
-test('slots: a node is told what is set for it, until when, and when that is over', () => {
+test('slots: a node receives its CPU override and the remaining time, until the override expires', () => {
   const world = new World()
   const own = world.node('root', { cpus: 8 })
   const other = world.node('n1', { cpus: 8 })
@@ -50,7 +50,7 @@ test('slots: a node is told what is set for it, until when, and when that is ove
   assert.equal(world.scheduler.state.nodeFacts.slots.size, 0)
 })
 
-test('slots: what nodes with schedulers of their own are told goes by its selector, and the last word holds', () => {
+test('slots: a child receives the latest CPU override whose selector matches it', () => {
   const world = new World()
   const node = world.node('ci-a', { cpus: 8 })
   setNode(world, 'ci-*', 6)
@@ -65,7 +65,7 @@ test('slots: what nodes with schedulers of their own are told goes by its select
   assert.equal(world.scheduler.slots.of(node.entry)?.cpus, 6)
 })
 
-test('slots: nothing is told before it is synced, and a restart forgets neither the number nor its end', () => {
+test('slots: a CPU override is sent only once synced, and survives a restart with its expiry', () => {
   const world = new World()
   const own = world.node('root', { cpus: 8 })
   world.isSyncing = false
@@ -82,7 +82,7 @@ test('slots: nothing is told before it is synced, and a restart forgets neither 
   assert.deepEqual([view?.cpus, view?.by, view?.nodes[0]?.name], [2, ANN, 'root'])
 })
 
-test('slots: said twice it is said once, and no more than so many are kept', () => {
+test('slots: CPU overrides are idempotent and limited in number', () => {
   const world = new World()
   setNode(world, 'a', 2)
   const { length } = world.facts
@@ -93,7 +93,7 @@ test('slots: said twice it is said once, and no more than so many are kept', () 
   assert.equal(world.scheduler.state.nodeFacts.slots.size, SLOT_ORDERS_MAX)
 })
 
-test('slots: a node with fewer than it runs ends nothing, takes nothing, and what can do with fewer shrinks', () => {
+test('slots: an override below the current load shrinks jobs, and neither stops nor starts any', () => {
   const world = new World()
   const node = world.node('root', { cpus: 8 })
   world.submit('r', [wide('wide', 2, 6), derivation('narrow', { cpus: 2 })])
@@ -112,7 +112,7 @@ test('slots: a node with fewer than it runs ends nothing, takes nothing, and wha
   assert.deepEqual(node.names.toSorted(), ['later', 'wide'])
 })
 
-test('slots: a running job has as many as a person says, beyond what it asks for; neighbours give way at once', () => {
+test('slots: an override can raise a running job above its CPU range, and other jobs shrink immediately', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 12 })
   world.submit('r', [wide('wide', 1, 8), derivation('one')])
@@ -136,7 +136,7 @@ test('slots: a running job has as many as a person says, beyond what it asks for
   assert.equal(node.entry.allocated.cpus, 10)
 })
 
-test('slots: more than the node has is all that the others can spare, and less than the least is less', () => {
+test("slots: a job's override is capped by the CPUs that other jobs can spare, and may go below the job's minimum", () => {
   const world = new World()
   const node = world.node('n1', { cpus: 8 })
   world.submit('r', [wide('wide', 2, 8), derivation('three', { cpus: 3 })])
@@ -154,7 +154,7 @@ test('slots: more than the node has is all that the others can spare, and less t
   assert.deepEqual([has(world, 'r', 'wide'), has(world, 'r', 'three')], [5, 3])
 })
 
-test('slots: a waiting job starts where it fits, and has what was said soon after', () => {
+test('slots: an override for a waiting job applies soon after the job starts', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 8 })
   world.submit('r', [derivation('busy', { cpus: 8 })])
@@ -170,7 +170,7 @@ test('slots: a waiting job starts where it fits, and has what was said soon afte
   assert.equal(has(world, 's', 'waits'), 6, 'it is not forgotten with the owner')
 })
 
-test('slots: what becomes free is kept for the one of which a person said so', () => {
+test('slots: freed CPUs go to a job with an override before queued jobs', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 4 })
   const names = ['a', 'b', 'c', 'd', 'e', 'f']
@@ -190,7 +190,7 @@ test('slots: what becomes free is kept for the one of which a person said so', (
   assert.equal(node.entry.allocated.cpus, 4)
 })
 
-test('slots: whatever people say, nobody has more than was said, no node gives more than it has, and all ends', () => {
+test('slots: under random overrides, jobs and nodes stay within their limits and all jobs finish', () => {
   const move = fc.record({
     min: fc.integer({ min: 1, max: 3 }),
     more: fc.integer({ min: 0, max: 6 }),
@@ -226,7 +226,7 @@ test('slots: whatever people say, nobody has more than was said, no node gives m
           assert(sum <= cpus, `${sum} of ${cpus}`)
           assert.equal(node.entry.allocated.cpus, sum)
         }
-        // All of it comes to an end.
+        // Run all jobs to completion.
         for (
           let round = 0;
           round < 40 && world.scheduler.queues.jobCount + node.running.size > 0;

@@ -1,4 +1,4 @@
-/** Second runs of what takes much longer than it should. */
+/** Tests speculative runs of jobs that take much longer than expected. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { LATE_MS_MIN } from '../../src/scheduler/plan/stragglers.ts'
@@ -8,7 +8,7 @@ import { liveOf, World, type WorldNode } from './world.ts'
 
 const USAGE = { wallMs: 100_000, cpuMs: 100_000, maxRssBytes: 1024 }
 
-/** A job of 20 s that began on a slow node while the fast one was not there. */
+/** Starts a 20 s job on a slow node, then adds a fast node. */
 function lateOne(options: DerivationOptions = {}): {
   world: World
   slow: WorldNode
@@ -24,7 +24,7 @@ function lateOne(options: DerivationOptions = {}): {
   return { world, slow, fast }
 }
 
-test('stragglers: what is late gets one second run on a faster node, and the first result counts', () => {
+test('stragglers: a late job gets one speculative run on a faster node, and the first result wins', () => {
   const { world, slow, fast } = lateOne()
   world.pass(LATE_MS_MIN - 1_000)
   assert.equal(liveOf(world.step('r', 'a')).length, 1)
@@ -44,7 +44,7 @@ test('stragglers: what is late gets one second run on a faster node, and the fir
   assert.deepEqual([slow.names, slow.entry.allocated.cpus, fast.entry.allocated.cpus], [[], 0, 0])
 })
 
-test('stragglers: both end at the same moment: one result is kept, and nothing is counted twice', () => {
+test('stragglers: if both runs finish together, one result is kept and charged', () => {
   const { world, slow, fast } = lateOne()
   world.pass(40_000)
   const usedBefore = world.scheduler.shares.view()[0]?.usedCpuMs ?? 0
@@ -69,7 +69,7 @@ test('stragglers: both end at the same moment: one result is kept, and nothing i
   assert.deepEqual([slow.finished.size, fast.finished.size], [0, 0])
 })
 
-test('stragglers: one of the two runs is lost: the other goes on', () => {
+test('stragglers: if one run is lost, the other continues', () => {
   const { world, slow, fast } = lateOne()
   world.pass(40_000)
   fast.restart()
@@ -81,7 +81,7 @@ test('stragglers: one of the two runs is lost: the other goes on', () => {
   assert.equal(world.request('r').state, 'done')
 })
 
-test('stragglers: there is none while something waits that the node could run if it had more room', () => {
+test('stragglers: no speculative run starts on a node that a queued job is waiting for', () => {
   for (const waits of [false, true]) {
     const world = new World()
     const slow = world.node('slow', { speed: 1, cpus: 1 })
@@ -92,13 +92,13 @@ test('stragglers: there is none while something waits that the node could run if
     world.submit('w1', [derivation('w1', { cpus: 4 })])
     if (waits) world.submit('w2', [derivation('w2', { cpus: 4 })])
     fast.take()
-    // Two processors are free there.
+    // The fast node has two free CPUs.
     world.pass(60_000)
     assert.deepEqual(fast.names, waits ? ['w1'] : ['w1', 'a'])
   }
 })
 
-test('stragglers: there is none for what runs without walls, or of which too little is known', () => {
+test('stragglers: unsandboxed jobs and jobs with few measurements get no speculative run', () => {
   const world = new World()
   const environments = [environment({ isolation: 'host' })]
   const slow = world.node('slow', { environments })
@@ -117,7 +117,7 @@ test('stragglers: there is none for what runs without walls, or of which too lit
   assert.equal(world.grantCount, 2)
 })
 
-test('stragglers: there is none on a node that would give another action, or is no faster', () => {
+test('stragglers: no speculative run starts on a node that has another userland or is no faster', () => {
   const { world, fast } = lateOne()
   fast.environments = [environment({ base: 'b' })]
   fast.tell()
@@ -127,7 +127,7 @@ test('stragglers: there is none on a node that would give another action, or is 
   assert.deepEqual(fast.names, [])
 })
 
-test('stragglers: second runs take a twentieth of the processors at most, but one may always be', () => {
+test('stragglers: speculative runs use at most 5% of all CPUs', () => {
   const world = new World()
   const slow = world.node('slow', { speed: 1, cpus: 20 })
   const names = Array.from({ length: 10 }, (_, at) => `late${at}`)
@@ -137,6 +137,6 @@ test('stragglers: second runs take a twentieth of the processors at most, but on
   slow.take()
   world.node('fast', { speed: 2, cpus: 40 })
   world.pass(90_000)
-  // 5 % of 60 are 3.
+  // 5% of 60 CPUs is 3.
   assert.equal(world.grantCount, 10 + 3)
 })

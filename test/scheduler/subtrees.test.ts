@@ -1,4 +1,4 @@
-/** Jobs for nodes that speak for a subtree: what they offer is what can be granted to them. */
+/** Tests granting jobs to relays according to the capacity that they offer. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { classOf } from '../../src/scheduler/match/requirement-wire.ts'
@@ -15,7 +15,7 @@ interface Offered {
   readonly freeInMs?: number
 }
 
-/** The node says what its subtree could take of the class that the waiting step is of. */
+/** Reports how many jobs of the waiting step's class the relay's subtree can take. */
 function offer(world: World, node: WorldNode, seq: number, name: string, offered: Offered): void {
   const step = world.step(name, name)
   const requirement = requirementOf([step])
@@ -53,7 +53,7 @@ const submit = (world: World, name: string): void => {
   world.submit(name, [derivation(name)])
 }
 
-test('subtrees: no more is granted to one than it has offered, until it says more', () => {
+test('subtrees: a relay gets no more jobs than it has offered to take', () => {
   const world = new World()
   const middle = world.node('middle', { environments: [] })
   for (const name of ['a', 'b', 'c']) submit(world, name)
@@ -67,7 +67,7 @@ test('subtrees: no more is granted to one than it has offered, until it says mor
   assert.equal(nodeOf(world, 'c'), 'middle')
 })
 
-test('subtrees: the faster of a subtree and a node of its own is taken', () => {
+test('subtrees: a job goes to a subtree or a direct worker, whichever is faster', () => {
   const world = new World()
   const middle = world.node('middle', { environments: [] })
   submit(world, 'a')
@@ -81,7 +81,7 @@ test('subtrees: the faster of a subtree and a node of its own is taken', () => {
   assert.equal(own.entry.allocated.cpus, 1)
 })
 
-test('subtrees: a slow free node is declined for a subtree that will have a faster one soon', () => {
+test('subtrees: a job skips a slow idle node if a subtree will soon have a faster node free', () => {
   const world = new World()
   const middle = world.node('middle', { environments: [] })
   submit(world, 'a')

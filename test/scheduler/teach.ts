@@ -1,8 +1,8 @@
-/** What a scheduler would have learnt from earlier runs. */
+/** Seeds a scheduler's job estimates. */
 import type { Derivation } from '../../src/wire/jobs/derivation.ts'
 import type { Scheduler } from '../../src/scheduler/scheduler.ts'
 
-/** As if the derivation had run `count` times, each for so long on a machine of speed 1. */
+/** Records `count` runs of each derivation, each taking `durationMs` on a machine of speed 1. */
 export function teach(
   world: { readonly scheduler: Scheduler },
   derivations: readonly Derivation[],

@@ -1,8 +1,4 @@
-/**
- * A few schedulers above each other, with a clock that is stepped: every node passes on what its parent
- * grants, and those that build do so when they are told to. Messages arrive at once and in order; what is
- * said to whom is decided by the code of the product.
- */
+/** A tree of production schedulers with a manual clock and fake workers. Messages arrive immediately and in order. */
 import assert from 'node:assert/strict'
 import { desiredMessage } from '../../src/node/coordinator/children/desired-message.ts'
 import { objection, UplinkSession } from '../../src/node/coordinator/uplink/uplink-session.ts'
@@ -38,15 +34,15 @@ import {
 } from './samples.ts'
 
 const ASKING_MS = 200
-/** Messages of one exchange; more would go on for ever. */
+/** Maximum number of messages in one exchange; more indicates a livelock. */
 const MESSAGES_MAX = 2_000
 
 export class TreeWorld {
   nowMs = 1_000
-  /** Starts of all nodes. */
+  /** Total number of node starts. */
   bootCount = 0
   readonly nodes: TreeNode[] = []
-  /** By the id of the attempt. */
+  /** Results by attempt id. */
   readonly results = new Map<string, ActionResult>()
 
   node(name: string, options: TreeNodeOptions = {}): TreeNode {
@@ -58,13 +54,13 @@ export class TreeWorld {
     return node
   }
 
-  /** Everybody says what has changed, until nothing does any more. */
+  /** Exchanges messages until no node has changes to send. */
   settle(): void {
     for (let count = 0; this.nodes.some((node) => node.say()); count += 1)
       assert(count < MESSAGES_MAX, 'they go on talking for ever')
   }
 
-  /** Lets the time pass, with every deadline met and heartbeats in between. */
+  /** Advances the clock, firing deadlines and heartbeats on the way. */
   pass(ms: number): void {
     const endMs = this.nowMs + ms
     let nextBeatMs = this.nowMs
@@ -83,7 +79,7 @@ export class TreeWorld {
 
 export interface TreeNodeOptions {
   readonly parent?: TreeNode
-  /** Undefined for one that builds nothing. */
+  /** Undefined for a node without a worker. */
   readonly cpus?: number
   readonly environment?: Environment
 }
@@ -98,16 +94,15 @@ export class TreeNode {
   readonly name: string
   readonly peerId: string
   readonly facts: Fact[] = []
-  /** False holds the syncs of its journal back: nothing that hangs on newer facts leaves. */
+  /** If false, the journal is not synced, which holds back messages that depend on new records. */
   isSyncing = true
-  /** True: nothing that it says arrives, and nothing arrives here. */
+  /** If true, all messages to and from the node are dropped. */
   isSilent = false
-  /** Its wall clock is wrong by so much. */
   wallSkewMs = 0
   scheduler: Scheduler
   readonly running = new Map<string, Lease>()
   readonly finished = new Map<string, FinishedAttempt>()
-  /** Programs that it was asked to look at. */
+  /** Programs that the worker was asked to check. */
   readonly tools = new Set<string>()
   readonly #options: TreeNodeOptions
   #syncedSeq = 0
@@ -136,7 +131,7 @@ export class TreeNode {
     })
   }
 
-  // ---- its life
+  // ---- life cycle
 
   start(): void {
     this.#boot = this.world.bootCount += 1
@@ -159,7 +154,7 @@ export class TreeNode {
   }
   #record: Extract<Event, { type: 'node-up' }>['record'] | undefined
 
-  /** The daemon is killed and started again, with all that it built; it finds its parent and its children again. */
+  /** Simulates a crash and restart: running builds are lost, and the parent and children reconnect. */
   restart(): void {
     const parent = this.#up?.parent
     const children = this.world.nodes.filter((node) => node.#up?.parent === this)
@@ -194,7 +189,7 @@ export class TreeNode {
     this.#isUplinkAsked = true
   }
 
-  /** Why it must not have that parent. */
+  /** Returns the reason, if any, why `parent` must not become this node's parent. */
   objectionTo(parent: TreeNode): string | undefined {
     return objection(this.scheduler, this.peerId, parent)
   }
@@ -207,7 +202,7 @@ export class TreeNode {
     parent.apply({ type: 'node-down', peerId: this.peerId, note: 'the link closed' })
   }
 
-  // ---- what happens to it
+  // ---- events
 
   get #moment() {
     return {
@@ -235,7 +230,7 @@ export class TreeNode {
 
   submit(name: string, derivations: readonly Derivation[], options: RequestOptions = {}): Request {
     this.apply({ type: 'submit', request: requestWire(name, derivations, options) })
-    // Subtrees are asked what they could take, and say so.
+    // Give subtrees time to report their offers.
     this.world.pass(ASKING_MS)
     return this.request(name)
   }
@@ -252,7 +247,7 @@ export class TreeNode {
     return step
   }
 
-  /** The journal is written again. */
+  /** Resumes journal syncing. */
   sync(): void {
     this.isSyncing = true
     this.#syncedSeq = this.scheduler.state.factSeq
@@ -264,7 +259,7 @@ export class TreeNode {
     return [...this.scheduler.relayed]
   }
 
-  // ---- what it says
+  // ---- messages
 
   beat(): void {
     this.#isOwnChanged = true
@@ -273,7 +268,7 @@ export class TreeNode {
     for (const peerId of this.scheduler.nodes.keys()) this.#toTell.add(peerId)
   }
 
-  /** Says one thing that has changed; false when there is none. */
+  /** Sends one pending message. Returns false if there is none. */
   say(): boolean {
     if (this.#isOwnChanged) {
       this.#isOwnChanged = false
@@ -352,7 +347,7 @@ export class TreeNode {
     if (heard?.kind === 'orders') this.apply(heard.event)
   }
 
-  /** As the worker of the node. */
+  /** Applies the desired state as the node's worker. */
   #build(message: DesiredMessage): void {
     this.#ownAckSeq = message.seq
     let hasChanged = false
@@ -380,12 +375,12 @@ export class TreeNode {
     this.#isOwnChanged = true
   }
 
-  /** Names of the derivations that it builds. */
+  /** Names of the running derivations. */
   get names(): string[] {
     return [...this.running.values()].map(({ name }) => name)
   }
 
-  /** What it builds comes to its end. */
+  /** Finishes all running attempts. */
   finish(outcome?: AttemptOutcome): void {
     for (const [attempt, lease] of [...this.running]) {
       const result = this.#resultOf(lease)

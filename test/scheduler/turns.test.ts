@@ -9,7 +9,7 @@ import { World, type WorldNode } from './world.ts'
 const many = (name: string, count: number) =>
   Array.from({ length: count }, (_, at) => derivation(`${name}${at}`))
 
-/** Names in the order in which a node with one processor runs them. */
+/** Returns the job names in the order in which a one-CPU node runs them. */
 function runAll(world: World, node: WorldNode, count: number): string[] {
   const names: string[] = []
   for (let at = 0; at < count; at += 1) {
@@ -24,18 +24,18 @@ function runAll(world: World, node: WorldNode, count: number): string[] {
 const countOf = (names: readonly string[], prefix: string): number =>
   names.filter((name) => name.startsWith(prefix)).length
 
-test('turns: one job is next, whatever its user has queued before', () => {
+test('turns: a single-job request runs next, however many jobs its user has queued', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   world.submit('flood', many('flood', 1_000))
   assert.equal(countOf(runAll(world, node, 3), 'flood'), 3)
   world.pass(10 * 60_000, 10_000)
   world.submit('single', [derivation('single')])
-  // The one that runs ends first.
+  // The running job finishes first.
   assert.deepEqual(runAll(world, node, 2)[1], 'single')
 })
 
-test('turns: what came later does not pass what came before either', () => {
+test('turns: earlier and later requests get equal turns', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   for (const name of ['a', 'b', 'c']) {
@@ -46,7 +46,7 @@ test('turns: what came later does not pass what came before either', () => {
   for (const name of ['a', 'b', 'c']) assert.equal(countOf(next, name), 10, next.join())
 })
 
-test('turns: they are counted in processor time, not in jobs', () => {
+test('turns: turns are measured in CPU time, not in jobs', () => {
   const world = new World()
   const long = many('long', 40)
   const short = many('short', 40)
@@ -59,16 +59,16 @@ test('turns: they are counted in processor time, not in jobs', () => {
   assert(countOf(names, 'long') <= 3, names.join())
 })
 
-test('turns: a higher priority goes first, and waiting makes up for a lower one without passing it', () => {
+test('turns: a higher priority goes first, and aging lets a lower priority catch up but not overtake', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   world.submit('low', many('low', 60), { priority: 40 })
   world.submit('high', many('high', 60), { priority: 50 })
   const before = runAll(world, node, 10)
-  // The first one had begun.
+  // The first low-priority job had already started.
   assert.equal(countOf(before, 'high'), 9, before.join())
   world.pass(11 * 60_000)
-  // Now both have had, and get, the same.
+  // After aging, both requests get equal shares.
   const all = [...before, ...runAll(world, node, 30)]
   assert(Math.abs(countOf(all, 'high') - 20) <= 1, all.join())
 })
@@ -86,7 +86,7 @@ test('turns: a boosted job goes before others of its request and of other reques
   assert.equal(runAll(world, node, 2)[1], 'a4')
 })
 
-/** Runs jobs while a new request with one job comes for each of them that ends, so that two always wait. */
+/** Runs jobs while submitting single-job requests from `stream`, so that two of them are always pending. */
 function runBesideStream(world: World, node: WorldNode, stream: readonly Derivation[]): string[] {
   const names: string[] = []
   const left = [...stream]
@@ -103,7 +103,7 @@ function runBesideStream(world: World, node: WorldNode, stream: readonly Derivat
   return names
 }
 
-test('turns: a short job is not passed by all long ones that come after it', () => {
+test('turns: a stream of long jobs does not starve a short job', () => {
   const world = new World()
   const stream = many('long', 30)
   const short = derivation('short')
@@ -116,7 +116,7 @@ test('turns: a short job is not passed by all long ones that come after it', () 
   assert(names.slice(0, 5).includes('short'), names.join())
 })
 
-test('turns: a request with many jobs gets its part beside a stream of small ones', () => {
+test('turns: a large request gets its share alongside a stream of small requests', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   world.submit('big', many('big', 100))

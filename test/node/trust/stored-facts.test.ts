@@ -1,4 +1,4 @@
-/** Revocations and the policy on disk: stored before they are sent, sent on a full disk too, and learnt back. */
+/** Tests that revocations and the policy are stored before they are sent, and are still sent if storing fails. */
 import assert from 'node:assert/strict'
 import { cpSync, existsSync, mkdirSync, readFileSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
@@ -26,14 +26,14 @@ const fileOf = ({ directory }: Node): string => join(identityDirectory(directory
 const hasStored = (node: Node, name: string): boolean =>
   existsSync(fileOf(node)) && readFileSync(fileOf(node)).includes(name)
 
-test('stored-facts: a revocation is on disk before it is passed on or asked for', async (t) => {
+test('stored-facts: a revocation is on disk before it is forwarded or served', async (t) => {
   const root = await opened(t, rootOf({ clock }))
   await opened(t, memberOf(root, { clock, name: 'stolen' }))
   const stored: boolean[] = []
   root.trust.onFacts(() => stored.push(hasStored(root, 'stolen')))
   const desk = registrarOf(root.trust)
   const revoking = desk.revoke(desk.find('stolen'), ORDER)
-  // A neighbour that compares is answered after this.
+  // A peer's sync request is answered only after this call.
   await root.trust.take([])
   stored.push(hasStored(root, 'stolen'))
   await revoking
@@ -43,7 +43,7 @@ test('stored-facts: a revocation is on disk before it is passed on or asked for'
 test('stored-facts: a revocation that cannot be stored is passed on, reported, and stored later', async (t) => {
   const root = await opened(t, rootOf({ clock }))
   await opened(t, memberOf(root, { clock, name: 'stolen' }))
-  // No file can take the place of a directory.
+  // A directory at the file's path makes the write fail.
   mkdirSync(fileOf(root))
   const told: string[] = []
   root.trust.onFacts((facts) => told.push(...facts.map(({ fact }) => fact.type)))
@@ -62,7 +62,7 @@ test('stored-facts: a revocation that cannot be stored is passed on, reported, a
   assert.deepEqual([hasStored(root, 'stolen'), root.trust.problems()], [true, []])
 })
 
-test('stored-facts: tokens of a revoked member end at the next start if a crash came in between', async (t) => {
+test("stored-facts: after a crash during a revocation, the member's tokens are revoked at the next start", async (t) => {
   const root = await opened(t, rootOf({ clock }))
   await opened(t, memberOf(root, { clock, name: 'stolen', order: { uses: 5 } }))
   await tokenOf(root)

@@ -1,4 +1,4 @@
-/** A node's place in its mesh, over restarts: what it was given, what it heard, and the key of the authority. */
+/** Tests a node's certificate, signed statements and CA key across restarts. */
 import assert from 'node:assert/strict'
 import { chmod, readFile, rm, stat, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -25,7 +25,7 @@ const LIFE_MS = 30 * DAY_MS
 const stay = (): Promise<never> => Promise.reject(new Error('nobody leaves'))
 const refuse = (): Promise<never> => Promise.reject(new Error('nobody was to be asked'))
 
-/** Gone with the test. */
+/** Awaits the node, and disposes of it when the test ends. */
 async function opened<T extends Awaited<ReturnType<typeof rootOf>>>(
   t: TestContext,
   opening: Promise<T>,
@@ -38,7 +38,7 @@ async function opened<T extends Awaited<ReturnType<typeof rootOf>>>(
   return node
 }
 
-test('trust: a node without parents is the root of a mesh of its own, the same at each start', async (t) => {
+test('trust: a node without parents creates a mesh and keeps it across restarts', async (t) => {
   const clock = new StepClock()
   const first = await opened(t, rootOf({ clock }))
   const { certificate, book } = first.trust
@@ -67,7 +67,7 @@ test('trust: a root does not take the name of a member', async (t) => {
   await opened(t, rootOf({ clock, directory, name: 'head' }))
 })
 
-test('trust: a member renews its certificate when a third of its time is over', async (t) => {
+test('trust: a member renews its certificate after a third of its lifetime', async (t) => {
   const clock = new StepClock()
   const root = await opened(t, rootOf({ clock, certificateMs: LIFE_MS }))
   const member = await opened(t, memberOf(root, { clock, name: 'w1' }))
@@ -87,7 +87,7 @@ test('trust: a member renews its certificate when a third of its time is over', 
   assert.deepEqual(again.trust.certificate, after)
 })
 
-test('trust: after a clock that was ahead everybody is let in again, and has a certificate of now', async (t) => {
+test('trust: after a fast clock is corrected, nodes are still admitted and get currently valid certificates', async (t) => {
   const clock = new StepClock()
   const root = await opened(t, rootOf({ clock, certificateMs: LIFE_MS }))
   const member = await opened(t, memberOf(root, { clock, name: 'w1' }))
@@ -105,7 +105,7 @@ test('trust: after a clock that was ahead everybody is let in again, and has a c
   await beats()
   clock.aheadMs = 0
   assert.deepEqual([isOfNow(root), isOfNow(member)], [false, false])
-  // What both ends show each other counts, so that the member can ask for another one.
+  // The future-dated certificate is accepted, so that the member can request a new one.
   const { book } = root.trust
   const shown = member.trust.certificateBytes ?? new Uint8Array()
   assert.equal(book?.admit(shown, member.signer.peerId, clock.wallMs()).name, 'w1')
@@ -114,7 +114,7 @@ test('trust: after a clock that was ahead everybody is let in again, and has a c
   await member.trust.beat(refuse)
 })
 
-test('trust: a renewed certificate that is not for this node, or of another mesh, is not taken', async (t) => {
+test('trust: a renewed certificate for another node or mesh is rejected', async (t) => {
   const clock = new StepClock()
   const root = await opened(t, rootOf({ clock, certificateMs: LIFE_MS }))
   const member = await opened(t, memberOf(root, { clock, name: 'w1' }))
@@ -130,7 +130,7 @@ test('trust: a renewed certificate that is not for this node, or of another mesh
   assert.deepEqual(member.trust.certificate, before)
 })
 
-test('trust: what the authority said is known after a restart, and told once', async (t) => {
+test('trust: signed statements survive a restart and are announced once', async (t) => {
   const clock = new StepClock()
   const root = await opened(t, rootOf({ clock }))
   const member = await opened(t, memberOf(root, { clock, name: 'w1' }))
@@ -153,7 +153,7 @@ test('trust: what the authority said is known after a restart, and told once', a
   assert.equal(again.trust.book?.revocationOf(other.signer.peerId)?.reason, 'lost')
 })
 
-test('authority: another key takes over while the root runs, and members follow it', async (t) => {
+test('authority: the CA key can be rotated while the root runs, and members adopt the new key', async (t) => {
   const clock = new StepClock()
   const root = await opened(t, rootOf({ clock, certificateMs: LIFE_MS }))
   const member = await opened(t, memberOf(root, { clock, name: 'w1' }))
@@ -164,7 +164,7 @@ test('authority: another key takes over while the root runs, and members follow 
   const { signer } = await rotateAuthority({ random }, identityDirectory(root.directory), when)
   await root.trust.reload()
   assert.equal(root.trust.book?.authority, signer.peerId)
-  // A member that heard nothing of before learns all of it from the new one.
+  // A member that missed the earlier statements receives them all, signed with the new key.
   await member.trust.take(root.trust.book?.facts ?? [])
   assert.equal(member.trust.book?.authority, signer.peerId)
   assert(member.trust.book?.revocationOf(gone.signer.peerId) !== undefined)
@@ -174,7 +174,7 @@ test('authority: another key takes over while the root runs, and members follow 
   assert.equal(root.trust.certificate?.issuer, signer.peerId)
 })
 
-test('authority: one that was replaced while the root was down signs from the next start on', async (t) => {
+test('authority: a CA key rotated in while the root is down is used from the next start', async (t) => {
   const clock = new StepClock()
   const root = await opened(t, rootOf({ clock }))
   const mesh = root.trust.book?.mesh
@@ -187,7 +187,7 @@ test('authority: one that was replaced while the root was down signs from the ne
   assert.equal(again.trust.certificate?.issuer, signer.peerId)
 })
 
-test('authority: one that takes over while the root is down forgives nobody', async (t) => {
+test('authority: rotating the CA key while the root is down keeps all revocations', async (t) => {
   const clock = new StepClock()
   const root = await opened(t, rootOf({ clock }))
   const member = await opened(t, memberOf(root, { clock, name: 'w1' }))
@@ -206,14 +206,14 @@ test('authority: one that takes over while the root is down forgives nobody', as
   fresh.take(book.facts)
   assert(fresh.revocationOf(stolen.peerId) !== undefined, 'the new one says it too')
 
-  // A member that has heard no more than who signs now, and was restarted then.
+  // The member receives only the key rotation, and then restarts.
   await member.trust.take(book.successions)
   await member.trust[Symbol.asyncDispose]()
   const back = await opened(t, rootOf({ clock, directory: member.directory }))
   assert(back.trust.book?.revocationOf(stolen.peerId) !== undefined)
 })
 
-test('authority: who has the key that was replaced gets nowhere at the root with what he signs', async (t) => {
+test('authority: the root rejects certificates forged with the previous CA key', async (t) => {
   const clock = new StepClock()
   const root = await opened(t, rootOf({ clock }))
   const member = await opened(
@@ -242,13 +242,13 @@ test('authority: who has the key that was replaced gets nowhere at the root with
     await assert.rejects(registrarOf(root.trust).renew(forged, holder), { code: 'MESH0114' })
     assert.equal(book.endOf(openCertificate(forged)), 0)
   }
-  // What he cannot sign are the certificates of others, who have theirs renewed.
+  // Genuine certificates signed with the previous key can still be renewed.
   await member.trust.take(book.facts)
   await member.trust.beat((shown) => registrarOf(root.trust).renew(shown, member.signer.peerId))
   assert.equal(member.trust.certificate?.issuer, book.authority)
 })
 
-test('authority: a root from before the last rotation says so, and revokes only with the new key', async (t) => {
+test('authority: a root with an outdated CA key reports the problem and cannot revoke until it has the new key', async (t) => {
   const clock = new StepClock()
   const root = await opened(t, rootOf({ clock }))
   const member = await opened(t, memberOf(root, { clock, name: 'w1' }))
@@ -258,7 +258,7 @@ test('authority: a root from before the last rotation says so, and revokes only 
   const { successions } = await rotateAuthority({ random }, identity, when)
   const newer = await exportAuthority(identity)
   await writeFile(join(identity, 'authority'), backup)
-  // As a member tells it.
+  // The root learns of the rotation as if from a member.
   await root.trust.take(successions)
   const desk = registrarOf(root.trust)
   const revoke = () => desk.revoke(desk.find('w1'), { reason: '', sinceWallMs: 0, by: 'ann' })
@@ -274,7 +274,7 @@ test('authority: a root from before the last rotation says so, and revokes only 
   assert.notEqual(root.trust.book?.revocationOf(member.signer.peerId), undefined)
 })
 
-test('authority: what was exported is the same mesh on another machine', async (t) => {
+test('authority: importing an exported CA key on another machine restores the same mesh', async (t) => {
   const clock = new StepClock()
   const root = await opened(t, rootOf({ clock }))
   const identity = identityDirectory(root.directory)
@@ -297,7 +297,7 @@ test('authority: what was exported is the same mesh on another machine', async (
     await assert.rejects(importAuthority(there, text, stay), { code: 'MESH0210', message })
 })
 
-test('authority: a damaged key, and one that others may read, stop the root', async (t) => {
+test('authority: the root does not start if the CA key is corrupt or readable by other users', async (t) => {
   const root = await opened(t, rootOf())
   await root.trust[Symbol.asyncDispose]()
   const exported = await exportAuthority(identityDirectory(root.directory))
@@ -319,7 +319,7 @@ test('authority: a damaged key, and one that others may read, stop the root', as
   assert.equal(again.trust.book?.mesh, root.trust.book?.mesh)
 })
 
-test('authority: what was exported takes the place of no key that came after it', async (t) => {
+test('authority: an import never replaces a newer CA key', async (t) => {
   const clock = new StepClock()
   const root = await opened(t, rootOf({ clock }))
   const identity = identityDirectory(root.directory)
@@ -335,14 +335,14 @@ test('authority: what was exported takes the place of no key that came after it'
   }
   await assert.rejects(importAuthority(identity, first, stay), refused)
   assert.equal(await exportAuthority(identity), second)
-  // Nor does one that followed the same key in its stead.
+  // A different successor of the same key is rejected too.
   const other = await opened(t, rootOf({ clock }))
   const there = identityDirectory(other.directory)
   await rm(join(there, 'authority'))
   await importAuthority(there, first, stay)
   await rotateAuthority({ random }, there, when)
   await assert.rejects(importAuthority(there, second, stay), refused)
-  // One that followed does.
+  // A successor of the current key is accepted.
   await rm(join(there, 'authority'))
   await importAuthority(there, second, stay)
   await rotateAuthority({ random }, identity, when)

@@ -1,4 +1,4 @@
-/** Who is confined to virtual machines. */
+/** Tests which users are confined to virtual machines. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import {
@@ -10,7 +10,7 @@ import {
 } from '../../../src/node/trust/vm-policy.ts'
 import { derivation, requestWire } from '../../scheduler/samples.ts'
 
-test('vm-policy: a name counts wherever it stands in a user', () => {
+test('vm-policy: a member pattern matches any segment of the user name', () => {
   const isConfined = (user: string) =>
     requiresVm({ members: ['pr-*'], tags: [] }, user, () => assert.fail())
   for (const user of [
@@ -23,7 +23,7 @@ test('vm-policy: a name counts wherever it stands in a user', () => {
   for (const user of ['ann', 'my-pr-1/local', 'root/oidc:main/job']) assert(!isConfined(user), user)
 })
 
-test('vm-policy: without the root, a user whose tags no certificate tells is confined', () => {
+test('vm-policy: without the root, a user whose tags are not certified is confined', () => {
   const isConfined = (user: string, name?: string, ...tags: string[]) =>
     requiresVm({ members: [], tags: ['guest'] }, user, () =>
       certifiedTags(user, name === undefined ? undefined : { name, tags }),
@@ -34,7 +34,7 @@ test('vm-policy: without the root, a user whose tags no certificate tells is con
   assert(isConfined('bob'))
 })
 
-test('vm-policy: a request that an older node has stripped is refused', () => {
+test('vm-policy: a request whose vm fields were dropped by an older node is rejected', () => {
   const request = inVirtualMachines(requestWire('r', [derivation('a')]))
   checkVmKept(request)
   const derivations = request.graph.derivations.map((one) => ({ ...one, vm: undefined }))

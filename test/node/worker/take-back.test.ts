@@ -1,4 +1,4 @@
-/** What a node takes back when a source of its builds was damaged: here at once, at its owner as soon as that can be asked. */
+/** Tests invalidating results after a build input was corrupted: locally at once, and at the coordinator when it is reachable. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { MeshError } from '../../../src/base/errors.ts'
@@ -9,10 +9,10 @@ import { log, StepClock, turnOver } from '../../store/support.ts'
 interface Scene {
   readonly clock: StepClock
   readonly takeBack: TakeBack
-  /** What this node forgot, and what its owner was told. */
+  /** Invalidations applied locally. */
   readonly here: Doubt[]
   readonly told: unknown[]
-  /** How the owner fails. */
+  /** Error that calls to the coordinator throw. */
   problem: MeshError | undefined
 }
 
@@ -37,7 +37,7 @@ function setUp(): Scene {
 
 const span = (sinceWallMs: number, untilWallMs: number): Doubt => ({ sinceWallMs, untilWallMs })
 
-test('take-back: an owner that is away is told of all once it is back', async () => {
+test('invalidation: an offline coordinator receives all invalidations when it returns', async () => {
   const scene = setUp()
   using takeBack = scene.takeBack
   scene.problem = new MeshError('MESH0120', 'the root is not reached')
@@ -59,7 +59,7 @@ test('take-back: an owner that is away is told of all once it is back', async ()
   ])
 })
 
-test('take-back: an owner of an older version is asked once', async () => {
+test('invalidation: the call is not retried if the coordinator is too old to support it', async () => {
   const scene = setUp()
   using takeBack = scene.takeBack
   scene.problem = new MeshError('MESH0601', 'the API has no POST doubts')
