@@ -1,9 +1,9 @@
 /**
- * The right to write the state, from an election until another root may have won one.
+ * A leader's right to write the state, from its election until another root may have won one.
  *
- * Writes take turns. Each is conditional on the leader's key and on the write before it, so it takes effect at most
- * once, and only on top of all confirmed writes. The term keeps a copy of the keys that it has read and written. If etcd
- * has gone back, the term takes the leader's key again and writes that copy back before it confirms anything more.
+ * Writes are serialized. Each is conditional on the leader key and on the previous write, so it applies at most once
+ * and only on top of all confirmed writes. The term keeps a copy of the state. If etcd is rolled back, the term retakes
+ * the leader key and restores that copy before it confirms further writes.
  */
 import { isDeepStrictEqual } from 'node:util'
 import type { Logger } from 'pino'
@@ -34,7 +34,7 @@ const RETRY_MS = 200
 const TXN_CHANGES = 100
 const TXN_BYTES = 1024 * 1024
 
-/** All keys of the state, at the given revision or the current one. Throws what `EtcdSpace.read` throws. */
+/** Reads all state keys at `revision` (default: current). Throws the errors of `EtcdSpace.read`. */
 export async function readState(space: EtcdSpace, revision = 0): Promise<Map<string, Uint8Array>> {
   const starts = [...LOGS.map((name) => `${name}/`), FOUNDER, REMOVED]
   const ranges = await Promise.all(
@@ -49,16 +49,16 @@ interface TermDeps {
   readonly space: EtcdSpace
   /** The current lease of this root. */
   readonly lease: () => number | undefined
-  /** The roots as they were listed before etcd went back. */
+  /** Returns the roots as they were listed before etcd was rolled back. */
   readonly known: () => readonly KnownRoot[]
   /** Called with the error of each try to write, or with undefined after a success. */
   readonly onTry: (error: unknown) => void
 }
 
 export class Term {
-  /** The number is higher than that of every earlier term. */
+  /** The term number, higher than that of every earlier term. */
   readonly number: number
-  /** How often the state was written back. */
+  /** Number of times that the state was restored after a rollback of etcd. */
   repairCount = 0
   readonly #deps: TermDeps
   readonly #name: string
@@ -73,7 +73,7 @@ export class Term {
   #last: Promise<unknown> = Promise.resolve()
   #checking: Promise<void> | undefined
 
-  /** `won` has this root as its leader. */
+  /** `won` is the election state in which this root became leader. */
   constructor(
     deps: TermDeps,
     won: RootsState,
@@ -106,7 +106,7 @@ export class Term {
   /** Reads the state. To be called once, before any write. Throws MESH0116, and what `readState` throws. */
   async begin(): Promise<void> {
     this.#rows = await readState(this.#deps.space)
-    // This write fails if etcd went back during the read.
+    // This write fails if etcd was rolled back during the read.
     await this.write([])
   }
 
@@ -134,8 +134,8 @@ export class Term {
   }
 
   /**
-   * Gives up the leader's key together with these changes, if etcd has all confirmed writes. Makes one try, unless the
-   * signal aborts before its turn. Throws MESH0116 and MESH0117.
+   * Atomically releases the leader key and applies the changes, provided that etcd has all confirmed writes. Does not
+   * retry, and does nothing if `signal` aborts while queued. Throws MESH0116 and MESH0117.
    */
   resign(changes: () => Promise<readonly Change[]>, signal: AbortSignal): Promise<void> {
     return this.#inTurn(async () => {
@@ -143,7 +143,7 @@ export class Term {
       await this.#reconcile()
       signal.throwIfAborted()
       const last = [...(await changes()), { delete: LEADER }]
-      // With the next position, this root recognises every snapshot of its own term as outdated.
+      // Advance the position, so that this root recognizes any snapshot from its own term as outdated.
       const next = this.#positionAfter(last)
       if (!last.some((one) => 'delete' in one && one.delete === POSITION))
         last.push(positionChange(next))
@@ -200,7 +200,7 @@ export class Term {
     }
   }
 
-  /** Makes one try, and returns whether its conditions held. */
+  /** Attempts one conditional write, and returns whether the conditions held. */
   async #commit(changes: readonly Change[]): Promise<boolean> {
     const revision = await this.#deps.space.write(
       [
@@ -217,7 +217,7 @@ export class Term {
   #apply(change: Change): void {
     const rows = this.#rows
     if ('put' in change) {
-      // Each root writes its own entry too, so the copy could be outdated.
+      // Do not cache `known` entries: each root also writes its own, so the copy could be stale.
       if (!change.put.includes('/known/')) rows.set(change.put, change.value)
     } else if (change.end === undefined) rows.delete(change.delete)
     else
@@ -243,7 +243,7 @@ export class Term {
     return isWritten
   }
 
-  /** The position is advanced last, so no standby takes over a state that is half repaired. */
+  /** Restores the state after a rollback. The position is advanced last, so no standby takes over a partial repair. */
   async #repair(found: RootsState): Promise<void> {
     const { log, space, known } = this.#deps
     const lease = this.#deps.lease()
@@ -282,7 +282,7 @@ const changedMeanwhile = (): MeshError =>
     'the state in etcd was replaced, and the leader has not written its own back yet',
   )
 
-/** Each prefix of these changes leaves logs that can be read: parts come before their head, and the founder comes last. */
+/** Diffs two states, ordered so that the logs are readable after any prefix: parts, then heads, then the founder. */
 function changesBetween(stored: StateRows, wanted: StateRows): Change[] {
   const rankOf = (key: string): number => (key === FOUNDER ? 2 : Number(key.includes('/head/')))
   const puts = [...wanted]

@@ -1,7 +1,7 @@
 /**
- * The format of a backup, version 1: a first line, and then records in one gzip stream, whose checksum covers them all.
- * A record is a kind (1 byte), the lengths of its name (2) and its value (4), and those. The head comes first, then files,
- * members and facts.
+ * Backup file format, version 1: a magic line, then one gzip stream of records, which its checksum covers. A record is
+ * kind (1 byte), name length (2), value length (4), name and value. The header comes first, then files, members and
+ * journal records.
  */
 import { pipeline, type Transform } from 'node:stream'
 import { createGunzip, createGzip } from 'node:zlib'
@@ -37,7 +37,7 @@ export async function* backupOf(
   yield* through(records(), createGzip())
 }
 
-/** The reader gets the errors of both. */
+/** Pipes `source` through `codec`. Errors of either reach the consumer. */
 const through = (source: AsyncIterable<Uint8Array>, codec: Transform): AsyncIterable<Uint8Array> =>
   pipeline(source, codec, () => undefined)
 
@@ -48,7 +48,7 @@ function recordOf(kind: number, name: string, value: Uint8Array): Uint8Array {
   return Buffer.concat([head, Buffer.from(name), value])
 }
 
-/** Throws MESH0210 and MESH0106, and so does reading the facts: a backup is known to be whole only at their end. */
+/** Parses a backup. Throws MESH0210 and MESH0106, as may iterating its journal: the checksum is verified at the end. */
 export async function readBackup(
   source: AsyncIterable<Uint8Array>,
 ): Promise<{ head: BackupHead; snapshot: Snapshot }> {

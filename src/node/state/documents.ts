@@ -20,9 +20,9 @@ export const DOCUMENTS = [
 type DocumentName = (typeof DOCUMENTS)[number]
 
 export interface Document {
-  /** For messages. */
+  /** The document's location, for error messages. */
   readonly where: string
-  /** Undefined if it was never written. */
+  /** Returns the contents, or undefined if the document was never written. */
   read(): Uint8Array | undefined
   /** Resolves when the bytes are durable. Writes take effect in the order of their calls. */
   write(bytes: () => Uint8Array): Promise<void>
@@ -32,7 +32,7 @@ export type Documents = (name: DocumentName) => Document
 
 export const KNOWN_NODES_FILE = 'known-nodes.json'
 
-/** The documents as files of a data directory. Reading throws MESH0104 for a secret one that others may read. */
+/** Stores documents as files in a data directory. Reading throws MESH0104 if other users can read a private file. */
 export const documentsIn =
   (data: string): Documents =>
   (name) =>

@@ -1,7 +1,7 @@
 /**
- * All that a root has to remember, behind three small interfaces. The state is in the data directory, or in etcd where
- * several roots share it. Other nodes use the journal and the document `trust-facts`. The action cache, blobs and the
- * audit log are no part of it. test/node/state has the tests that every implementation passes.
+ * Interfaces of a root's durable state, which is in the data directory or, for several roots, in etcd. Other nodes use
+ * only the journal and the `trust-facts` document. The action cache, blobs and audit log are not included.
+ * test/node/state has the conformance tests.
  */
 import type { Fact } from '../../wire/work/journal-records.ts'
 import type { Documents } from './documents.ts'
@@ -9,54 +9,48 @@ import type { Documents } from './documents.ts'
 /** Ordered records of the scheduler. */
 export interface Journal extends AsyncDisposable {
   /**
-   * All facts that can be read, oldest first. After the last fact the journal is repaired if it was damaged, and
-   * `problems` reports the damage. Throws MESH0106 when a newer version wrote some of the facts.
+   * Yields all readable records, oldest first. Then repairs any damage, which `problems` reports. Throws MESH0106 if a
+   * newer version wrote some of the records.
    */
   replay(): AsyncIterable<Fact>
-  /** Resolves when the facts are durable. Callers wait for one append before the next, and repeat one that throws. */
+  /** Appends records durably. Callers must await each append before the next, and retry one that throws. */
   append(facts: readonly Fact[]): Promise<void>
-  /**
-   * Keeps only the facts that `isNeeded` says, and puts `more` after them. Facts may be appended meanwhile: they follow
-   * `more`, all of them.
-   */
+  /** Keeps only the records that pass `isNeeded`, followed by `more` and then any records appended meanwhile. */
   compact(isNeeded: (fact: Fact) => boolean, more?: Iterable<Fact>): Promise<void>
-  /** Facts since the last compaction, kept ones included. */
+  /** Number of records now in the journal. */
   readonly length: number
-  /** The journal asks for a compaction because of its size in bytes. */
+  /** Whether the journal's size in bytes calls for a compaction. */
   readonly isLarge?: boolean
-  /**
-   * Reports of facts that the journal has lost, now or earlier, until a person removes the damaged files that were
-   * kept.
-   */
+  /** Describes lost records, until an operator deletes the damaged files that were set aside. */
   readonly problems: () => string[]
 }
 
-/** Null removes a row. */
+/** New row values by key; null deletes a row. */
 export type RowChanges = ReadonlyMap<string, Uint8Array | null>
 
 export interface Table extends AsyncDisposable {
-  /** All rows, with the changes that were asked for so far. */
+  /** All rows, including writes that are not yet durable. */
   readonly rows: ReadonlyMap<string, Uint8Array>
-  /** Resolves when the changes are durable. All or none of them are stored, also after an error. */
+  /** Stores the changes atomically, even on error, and resolves when they are durable. */
   write(changes: RowChanges): Promise<void>
 }
 
-/** A root at one moment, for a backup or a move to another engine. */
+/** A root's complete state, for a backup or a migration between Level and etcd. */
 export interface Snapshot {
   /** The documents, and the files with the root's keys. */
   readonly files: ReadonlyMap<string, Uint8Array>
   readonly members: ReadonlyMap<string, Uint8Array>
-  /** Encoded facts. They can be read once. */
+  /** Encoded journal records, which can be iterated only once. */
   readonly facts: AsyncIterable<Uint8Array> | Iterable<Uint8Array>
 }
 
 export interface DurableState {
   readonly documents: Documents
-  /** Members and join tokens. Throws MESH0105 when another process has them open, MESH0109 when they are damaged. */
+  /** Opens the table of members and join tokens. Throws MESH0105 if it is in use, MESH0109 if it is damaged. */
   openMembers(): Promise<Table>
   /** Throws MESH0105, MESH0106 and MESH0109. */
   openJournal(): Promise<Journal>
-  /** To be called while members and journal are open. */
+  /** Takes a snapshot. The members table and the journal must be open. */
   snapshot(): Promise<Snapshot>
 }
 

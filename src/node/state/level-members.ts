@@ -6,7 +6,7 @@ import { applyChanges, type Table } from './durable-state.ts'
 
 export const MEMBERS_DIRECTORY = 'members'
 
-/** Throws MESH0105 when another process has it open, MESH0109 when it is damaged. */
+/** Opens the table. Throws MESH0105 if another process has it open, MESH0109 if it is damaged. */
 export async function openLevelMembers(data: string): Promise<Table> {
   const place = {
     directory: join(data, MEMBERS_DIRECTORY),

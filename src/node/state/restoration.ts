@@ -27,7 +27,7 @@ export class Restoration {
     })
   }
 
-  /** The time whose changes the last restore has lost. */
+  /** The period whose changes were lost by the last restore. */
   get lost(): LostTime | undefined {
     return this.#stored && { fromWallMs: this.#stored.fromWallMs, toWallMs: this.#stored.toWallMs }
   }
@@ -40,7 +40,7 @@ export class Restoration {
     return this.#stored?.isConfirmed === false && token.atWallMs <= this.#stored.toWallMs
   }
 
-  /** An earlier restore that nobody has confirmed becomes part of this one. */
+  /** Records a restore, merging it with any earlier one that is still unconfirmed. */
   begin({ fromWallMs, toWallMs }: LostTime): Promise<void> {
     const earlier = this.isPending ? this.lost : undefined
     return this.#write({
@@ -51,7 +51,7 @@ export class Restoration {
     })
   }
 
-  /** Throws MESH0604. */
+  /** Confirms the restore, which reactivates suspended tokens. Throws MESH0604 if there was no restore. */
   async confirm(): Promise<void> {
     if (this.#stored === undefined)
       throw new MeshError('MESH0604', 'the state of this mesh was not restored')

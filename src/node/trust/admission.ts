@@ -1,12 +1,12 @@
-/** Who is admitted without a certificate of the mesh, by the configuration of this node. */
+/** Decides which peers are admitted without a mesh certificate. */
 import type { Config } from '../config/config.ts'
 import type { OtherEnd } from '../links/greeting-noise.ts'
 import { splitAddress } from '../links/links.ts'
 import { isSameUser } from './same-user.ts'
 
 /**
- * Those that the operator named: with --allow, or, at a node that has not joined, as its parent. Where nobody was
- * named, the processes of this user on this machine: they could use its socket as well.
+ * Admits peers listed in `--allow`, and the configured parents of a node that has not joined. Without `--allow`, admits
+ * this user's local processes, which could use the node's socket anyway.
  */
 export async function admits(
   { allow, parents }: Pick<Config, 'allow' | 'parents'>,

@@ -1,7 +1,6 @@
 /**
- * Who did what: one line of JSON for each order that was obeyed or denied, only ever added to. Old files go when
- * there are too many; nothing else removes or changes a line. Each is in the node's own log as well, for those who
- * keep that elsewhere.
+ * The append-only audit log: one JSON line per executed or denied command. Only rotation of old files removes lines.
+ * Each entry also goes to the node's log, for external log collection.
  */
 import { open, readdir, readFile, rm, stat, type FileHandle } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -26,7 +25,7 @@ export class AuditLog implements AsyncDisposable {
   readonly #deps: AuditLogDeps
   readonly #directory: string
   #file: { readonly handle: FileHandle; bytes: number } | undefined
-  /** Lines that wait for the write that is under way, and are then written together. */
+  /** Lines queued for the next batched write. */
   #waiting: string[] = []
   #written: Promise<void> = Promise.resolve()
 
@@ -35,7 +34,7 @@ export class AuditLog implements AsyncDisposable {
     this.#directory = directory
   }
 
-  /** Resolves when a crash of this process cannot lose it. A full disk stops nobody from working. */
+  /** Appends an entry and resolves once it would survive a process crash. Write errors are only logged. */
   async add({
     to,
     note = '',
@@ -57,7 +56,7 @@ export class AuditLog implements AsyncDisposable {
     await this.#written
   }
 
-  /** The newest first. */
+  /** Returns the matching entries, newest first. */
   async read({ user, sinceWallMs, limit }: DeedQuery): Promise<Deed[]> {
     const found: Deed[] = []
     for (const number of (await this.#numbers()).toReversed()) {
@@ -125,7 +124,7 @@ export class AuditLog implements AsyncDisposable {
   }
 }
 
-/** Undefined for a line that a crash cut off. */
+/** Parses a line, or returns undefined if a crash truncated it. */
 function parse(line: string): Deed | undefined {
   try {
     return Deed.safeParse(JSON.parse(line)).data

@@ -1,7 +1,4 @@
-/**
- * The authority of a mesh: the key that signs certificates, in `identity/authority` of the root alone. Made at
- * its first start.
- */
+/** The mesh's CA key, which signs certificates. The root creates it in `identity/authority` on first start. */
 import { copyFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import * as z from 'zod'
@@ -20,10 +17,10 @@ const ARMOUR = 'mesh-authority-1:'
 
 const AuthorityFile = z.object({
   v: z.literal(1),
-  /** The id of the first authority. */
+  /** The mesh ID, which is the ID of the first CA key. */
   mesh: PeerId,
   seed: z.instanceof(Uint8Array).refine((bytes) => bytes.byteLength === SEED_BYTES),
-  /** How this key follows from that one. */
+  /** The signed chain of rotations from the first CA key to this one. */
   successions: z.array(TrustFactBytes).max(SUCCESSIONS_MAX),
 })
 type AuthorityFile = z.infer<typeof AuthorityFile>
@@ -34,7 +31,7 @@ export interface AuthorityKey {
   readonly successions: readonly Uint8Array<ArrayBuffer>[]
 }
 
-/** Undefined where there is none. `directory` is the node's private one. Throws MESH0104. */
+/** Reads the CA key from the identity `directory`, or returns undefined if there is none. Throws MESH0104. */
 export async function readAuthority(directory: string): Promise<AuthorityKey | undefined> {
   const file = await readFile(directory)
   return file === undefined ? undefined : keyOf(file)
@@ -51,8 +48,8 @@ export async function makeAuthority(
 }
 
 /**
- * Another key takes the place of the one in the directory, which says so. Certificates of the old one count for
- * `overlapMs` more. Throws MESH0601 where there is none.
+ * Replaces the CA key with a new one, endorsed by the old key. The old key's certificates stay valid for `overlapMs`.
+ * Throws MESH0601 if there is no key.
  */
 export async function rotateAuthority(
   deps: { readonly random: Random },
@@ -82,7 +79,7 @@ export async function rotateAuthority(
   return keyOf(next)
 }
 
-/** All of it as one line of text, for a safe place. Throws MESH0601. */
+/** Encodes the CA key and its rotation chain as one line of text, for backup. Throws MESH0601. */
 export async function exportAuthority(directory: string): Promise<string> {
   const file = await readFile(directory)
   if (file === undefined) throw noAuthority(directory)
@@ -90,8 +87,8 @@ export async function exportAuthority(directory: string): Promise<string> {
 }
 
 /**
- * Takes what `exportAuthority` gave. `leave` is asked before the key of another mesh is replaced, and throws where that
- * mesh is still of use. Throws MESH0210, and MESH0604 where a later key of this mesh is.
+ * Imports the output of `exportAuthority`. Calls `leave` before replacing another mesh's key; it may throw to refuse.
+ * Throws MESH0210 for bad input, and MESH0604 if a newer key of this mesh is installed.
  */
 export async function importAuthority(
   directory: string,
@@ -110,8 +107,8 @@ export async function importAuthority(
 }
 
 /**
- * Of the keys of one mesh a key is replaced only by one that followed it: there may be no other copy. The key of another
- * mesh, and a file that cannot be read, are kept aside.
+ * Prepares to overwrite the CA key, which may be the only copy. Only a successor may replace a key of the same mesh.
+ * Another mesh's key or a corrupt file is backed up.
  */
 async function makeWay(
   path: string,
@@ -146,7 +143,7 @@ const follows = (later: AuthorityFile, earlier: AuthorityFile): boolean =>
     (succession, at) => Buffer.compare(succession, later.successions[at] ?? new Uint8Array()) === 0,
   )
 
-/** Takes the contents of two files, and tells whether the first key was made from the second one by rotations. */
+/** Returns whether the key file `later` descends from `earlier` by rotation. */
 export const isLaterAuthority = (later: Uint8Array, earlier: Uint8Array): boolean =>
   follows(
     decodeObject(AuthorityFile, later, 'the CA key'),
@@ -175,7 +172,7 @@ async function readFile(directory: string): Promise<AuthorityFile | undefined> {
 const write = (directory: string, file: AuthorityFile): Promise<void> =>
   writePrivate(directory, FILE, encodeObject(AuthorityFile, file))
 
-/** Of a root whose key has a successor, as after a backup was restored: members take no orders that it signs. */
+/** Returns the error for a root whose CA key has been superseded, e.g. after a restore from backup. */
 export const outdatedKey = (): MeshError =>
   new MeshError(
     'MESH0604',

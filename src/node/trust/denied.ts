@@ -1,23 +1,23 @@
-/** Whose something is, and the error for a principal that lacks a role. */
+/** Ownership checks, and the error for a principal that lacks a role. */
 import { MeshError } from '../../base/errors.ts'
 import { OPERATIONS, type OperationName } from '../../wire/trust/roles.ts'
 import type { Principal } from './principals.ts'
 
-/** Whether `user` is the principal, or uses a machine of the member: `ann/local` belongs to `ann`. */
+/** Returns whether `user` is the principal or a user on its node: `ann/local` belongs to `ann`. */
 export const isOf = (user: string, principal: Pick<Principal, 'user'>): boolean =>
   user === principal.user || user.startsWith(`${principal.user}/`)
 
 export type Submitter = Pick<Principal, 'user' | 'holder'>
 
-/** Like `isOf`, but not for a later member with the same name. Requests of older versions have no key. */
+/** Like `isOf`, but also compares keys, in case the name was reused. Requests from older versions have no key. */
 export const isSubmitter = ({ user, holder }: Submitter, principal: Submitter): boolean =>
   isOf(user, principal) && (holder === undefined || holder === principal.holder)
 
-/** What else serves the owner of a machine, who may not know an operator. */
+/** Hint for workstation users, who can limit their own machine without an operator. */
 const OWN_MACHINE =
   'for your own machine: worker.policy in its configuration, then mesh-node reload'
 
-/** MESH0603 with the roles that `operation` needs. `owner` is the user whose request or name it is about. */
+/** Returns a MESH0603 error that lists the roles `operation` needs. `owner` is the user who owns the target. */
 export function denied(
   { user, roles }: Principal,
   operation: OperationName,

@@ -1,6 +1,6 @@
 /**
- * Decides who may be connected to this node, from the first words of both ends: members of its mesh by their
- * certificates, others only where the operator said so or where they are this user's own processes.
+ * Authorizes connections during the handshake. Members are admitted by certificate; other peers only if the operator
+ * allows them or they are this user's local processes.
  */
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
@@ -25,11 +25,11 @@ import { WORK_VERSION } from '../../wire/work/work-messages.ts'
 import type { Greeter, OtherEnd } from '../links/greeting-noise.ts'
 import { standingOf, TRUSTED, type Standing } from './standing.ts'
 
-/** Peers whose standing is remembered; of those that are gone the oldest is forgotten. */
+/** Maximum number of peers whose permissions are remembered; the oldest is evicted. */
 const PEERS_MAX = 16_384
-/** Refusals of one address that are in the log. */
+/** Rate limit for logging refusals, per address. */
 const REFUSALS = { perSecond: 0.1, burst: 100 }
-/** What a member is told when it is refused. Whoever is none learns nothing but that. */
+/** Errors whose details are sent to the refused peer. Any other refusal reveals no reason. */
 const TOLD: ReadonlySet<ErrorCode> = new Set([
   'MESH0111',
   'MESH0113',
@@ -47,13 +47,13 @@ export interface DoorkeeperDeps {
   /** Undefined for a node that belongs to no mesh. */
   readonly book: TrustBook | undefined
   readonly certificate: () => Uint8Array<ArrayBuffer> | undefined
-  /** Takes in what the authority has signed. */
+  /** Applies statements signed by the CA. */
   readonly take: (facts: readonly Uint8Array<ArrayBuffer>[]) => Promise<void>
   /** Whether this peer is admitted without a certificate. */
   readonly admits: (peer: OtherEnd) => boolean | Promise<boolean>
-  /** At the leader of several roots. */
+  /** Returns the list of roots. Set only on the leader of several roots. */
   readonly roots?: (() => RootList) | undefined
-  /** At the root: a certificate for the secret of a join token. */
+  /** Issues a certificate in exchange for a join token's secret. Set only on the root. */
   readonly join?: ((request: JoinRequest, holder: string) => Promise<Joined>) | undefined
 }
 
@@ -87,27 +87,24 @@ export class Doorkeeper implements Greeter {
     this.#options = options
   }
 
-  /** `check` throws for a node that must not be connected now. */
+  /** Registers a check for connecting members, which throws to reject one. */
   onArrival(check: (arrival: Arrival) => void): void {
     this.#checkArrival = check
   }
 
-  /** Of a peer that is, or was, connected. Nobody has one after its revocation. */
+  /** Returns the permissions of a currently or formerly connected peer, or undefined if it is revoked. */
   standingOf(peerId: string): Standing | undefined {
     return this.#deps.book?.revocationOf(peerId) === undefined
       ? this.#standings.get(peerId)
       : undefined
   }
 
-  /** Why a peer that was connected before was refused when it came back; undefined after a welcome. */
+  /** Returns why a known peer's last reconnect was refused, or undefined if it was accepted. */
   refusalOf(peerId: string): string | undefined {
     return this.#refused.get(peerId)
   }
 
-  /**
-   * Whether a connected peer may stay. Members have had another certificate for long when the one that they showed
-   * ends, and show that when they dial again.
-   */
+  /** Returns whether a peer may stay connected. If its certificate has expired, it must redial with the renewed one. */
   isWelcome(peerId: string): boolean {
     const { book, clock } = this.#deps
     const standing = this.standingOf(peerId)
@@ -196,7 +193,7 @@ export class Doorkeeper implements Greeter {
     )
   }
 
-  /** By the peer's own clock, which then is compared with this one. */
+  /** Validates a certificate against the peer's clock, then checks that clock for skew. */
   async #withCertificate(
     book: TrustBook,
     bytes: Uint8Array,
@@ -207,7 +204,7 @@ export class Doorkeeper implements Greeter {
     try {
       standing = standingOf(book.admit(bytes, from.peerId, wallMs))
     } catch (error) {
-      // Of another mesh, and named by the operator of this node.
+      // Admit a member of another mesh if this node's operator has allowed it.
       if (
         error instanceof MeshError &&
         error.code === 'MESH0112' &&

@@ -1,6 +1,6 @@
 /**
- * What a peer may say on the link to its parent or child, by its roles. What its users ask is judged by whoever
- * answers that (principals.ts): it may have come a long way.
+ * Role-based authorization of messages between a parent and a child. Forwarded user requests are authorized by the node
+ * that handles them (principals.ts).
  */
 import { MeshError } from '../../base/errors.ts'
 import type { Policy } from '../../wire/trust/trust-fact.ts'
@@ -14,7 +14,7 @@ import { standingOf, type Standing } from './standing.ts'
 interface CallRule {
   /** The end of a link that may send the call. */
   readonly from: 'child' | 'parent' | 'both'
-  /** Undefined for a call that every member may send, and for questions of users. */
+  /** The permission required. Undefined for calls open to all members, and for forwarded user requests. */
   readonly needs?: OperationName
 }
 
@@ -64,10 +64,10 @@ export function fromParent(call: Call): CallFrom<'parent'> {
 const isFrom = <End extends CallRule['from']>(call: Call, end: End): call is CallFrom<End> =>
   CALLS[call.method].from === end
 
-/** Throws MESH0123. */
+/** Throws MESH0123 if the peer's roles do not permit the call. */
 export function checkCall(call: Call, { roles }: Standing, name: string): void {
   const { needs }: CallRule = CALLS[call.method]
-  // Every node says that nobody is below it.
+  // Every node may report that it has no descendants.
   const isEmpty = call.method === 'below' && call.added.length === 0
   if (needs === undefined || isEmpty || may(roles, needs)) return
   throw new MeshError(
@@ -77,8 +77,8 @@ export function checkCall(call: Call, { roles }: Standing, name: string): void {
 }
 
 /**
- * What a node may do that says `record` of itself. One without a certificate may do what `by` may, who told of it.
- * Throws MESH0123 if the record claims more than that, and the errors of `TrustBook.admit`.
+ * Validates a peer record and returns the node's permissions. A node without a certificate gets those of `by`, the peer
+ * that reported it. Throws MESH0123 if the record claims more, and the errors of `TrustBook.admit`.
  */
 export function checkRecord(
   { peerId, name, roles, certificate }: PeerRecord,
@@ -92,7 +92,7 @@ export function checkRecord(
     readonly nowWallMs: number
   },
 ): Standing {
-  // Those above go by the record alone: without one this node would pass for what its parent is.
+  // Ancestors see only the record, so a node that omitted its certificate would gain its parent's permissions.
   if (certificate === undefined && by.certificate?.holder === peerId)
     throw new MeshError('MESH0123', `${name} leaves its certificate out of its record`)
   const standing =
@@ -110,10 +110,10 @@ export function checkRecord(
   return standing
 }
 
-/** Features that begin so are tags of certificates: nodes do not give them to themselves. */
+/** Prefix of features that come from certificate tags. Nodes cannot claim these themselves. */
 const TAG = 'tag:'
 
-/** What a child may tell of itself: without what its roles do not allow, and with its tags. */
+/** Strips what a child's roles do not allow from its sync message, and adds its certified tags. */
 export function allowedSync(
   message: SyncMessage,
   { roles, tags }: Standing,
@@ -124,18 +124,18 @@ export function allowedSync(
   const isSubtree = isRelay && bundle !== undefined
   if (!may(roles, 'build')) return { ...own, environments: [], running: [], finished: [] }
   return {
-    // Those of a subtree are as the relay found them in the certificates below it.
+    // For a subtree, keep the tags that the relay took from its descendants' certificates.
     ...(isSubtree ? { ...own, bundle } : withTags(own, tagsUnder(policy, tags))),
     ...(isRelay && away !== undefined ? { away } : {}),
     ...(isRelay && recoveringMs !== undefined ? { recoveringMs } : {}),
   }
 }
 
-/** What a node tells, with these tags as features of its environments and no others. */
+/** Returns the message with the tag features of each environment replaced by `tags`. */
 export function withTags(message: SyncMessage, tags: readonly string[]): SyncMessage {
   const claims = ({ features }: SyncMessage['environments'][number]): boolean =>
     features.some((feature) => feature.startsWith(TAG))
-  // The scheduler sees at once that nothing changed where it is given the same list.
+  // Return the same object, so that the scheduler can detect "no change" by identity.
   if (tags.length === 0 && !message.environments.some(claims)) return message
   const told = [...new Set(tags)].map((tag) => `${TAG}${tag}`)
   const environments = message.environments.map((environment) => ({

@@ -1,6 +1,6 @@
 /**
- * Whoever answers for a job says who may read its log: the node that runs it knows no users. A ticket is good for
- * one attempt, for some minutes; where the log is a blob by then, its digest is what one has to know.
+ * Signed tickets with which a job's coordinator lets a user read the job's live log, since the worker knows no users. A
+ * ticket covers one attempt for a few minutes. Once the log is a blob, knowing its digest is enough.
  */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
@@ -19,10 +19,10 @@ const TICKET_MS = 15 * 60_000
 const LogTicket = z.object({
   v: z.literal(1),
   attempt: AttemptId,
-  /** The member who reads: its node does not know it, and has bounds for each. */
+  /** The member who reads the log, so that the worker can apply per-reader limits. */
   reader: text(256).optional(),
   issuer: PeerId,
-  /** Null for a node that was admitted without one. */
+  /** The issuer's certificate; null if it was admitted without one. */
   certificate: CertificateBytes.nullable(),
   notAfterWallMs: WallMs,
 })
@@ -41,7 +41,7 @@ export interface LogTicketsDeps {
   readonly signer: Signer
   readonly certificate: () => Uint8Array<ArrayBuffer> | undefined
   readonly book: TrustBook | undefined
-  /** Of a peer that is connected. */
+  /** Returns the permissions of a connected peer. */
   readonly standingOf: (peerId: string) => Standing | undefined
 }
 
@@ -52,7 +52,7 @@ export class LogTickets {
     this.#deps = deps
   }
 
-  /** The caller knows that its user may read the log. As base64url. */
+  /** Issues a base64url ticket. The caller must have checked that the user may read the log. */
   mint(attempt: string, reader = ''): string {
     const { clock, signer, certificate } = this.#deps
     const ticket: LogTicket = {
@@ -66,10 +66,7 @@ export class LogTickets {
     return Buffer.from(signObject(KIND, ticket, signer)).toString('base64url')
   }
 
-  /**
-   * Gives who reads. `from` is the peer that asks, or passes it on. Throws MESH0603, MESH0210, and what
-   * `TrustBook.judge` does.
-   */
+  /** Validates a ticket sent by the peer `from` and returns the reader. Throws MESH0603, MESH0210, certificate errors. */
   check(ticket: string, attempt: string, from: string): string {
     const said = openObject(KIND, Buffer.from(ticket, 'base64url'))
     const nowWallMs = this.#deps.clock.wallMs()
@@ -85,7 +82,7 @@ export class LogTickets {
     if (book !== undefined && certificate !== null)
       return book.admit(certificate, issuer, nowWallMs).roles
     if (issuer === signer.peerId) return ['root']
-    // Who belongs to no mesh knows its neighbours alone, and takes the word of those that it has admitted.
+    // A node outside any mesh knows only its direct peers, so it trusts the peer that forwarded the ticket.
     return standingOf(book === undefined ? from : issuer)?.roles ?? []
   }
 }

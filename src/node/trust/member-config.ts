@@ -1,4 +1,4 @@
-/** The configuration of a node that has joined a mesh: what it leaves open, its membership says. */
+/** Fills in the configuration of a node that has joined a mesh with values from its membership. */
 import { MeshError } from '../../base/errors.ts'
 import { openCertificate } from '../../wire/trust/certificate.ts'
 import type { Config } from '../config/config.ts'
@@ -7,7 +7,7 @@ import { isLoopback, parseListenAddress } from '../config/config-values.ts'
 import { identityDirectory } from '../process/identity.ts'
 import { readMembership } from './membership-file.ts'
 
-/** As `joinedConfig`; throws MESH0107 where the node would listen to other machines and could admit none of them. */
+/** Applies the membership, if any. Throws MESH0107 if the node would listen externally but could admit no peers. */
 export async function memberConfig(
   resolution: Pick<Resolution, 'settings'>,
   config: Config,
@@ -17,7 +17,7 @@ export async function memberConfig(
   return joined ?? config
 }
 
-/** Undefined for a node that has not joined. Throws MESH0104 for roles that the certificate does not give. */
+/** Applies the membership, or returns undefined if there is none. Throws MESH0104 for roles beyond the certificate. */
 export async function joinedConfig(
   resolution: Pick<Resolution, 'settings'>,
   config: Config,

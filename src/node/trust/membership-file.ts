@@ -1,4 +1,4 @@
-/** What a node was given when it joined: `identity/membership`. The root has an authority instead. */
+/** `identity/membership`: the certificate and root addresses that a node received on joining. The root has none. */
 import { rename } from 'node:fs/promises'
 import { join } from 'node:path'
 import * as z from 'zod'
@@ -11,7 +11,7 @@ import { readPrivate, writePrivate } from '../../io/fs/private-file.ts'
 import { readPeerId } from '../process/identity.ts'
 
 const FILE = 'membership'
-/** It counts from the moment at which the node has the key that it is for. */
+/** Membership for a replacement key. It takes effect once the node switches to that key. */
 const NEXT_FILE = 'membership.next'
 
 export const Membership = z.object({
@@ -19,12 +19,12 @@ export const Membership = z.object({
   mesh: PeerId,
   certificate: CertificateBytes,
   successions: z.array(TrustFactBytes).max(64),
-  /** Where the root was when it joined: multiaddrs with its peer id. */
+  /** The root's multiaddrs at the time of joining, including its peer ID. */
   parents: z.array(text(512)).max(16),
 })
 export type Membership = z.infer<typeof Membership>
 
-/** Undefined for a node that has not joined. `directory` is its private one. Throws MESH0104. */
+/** Reads the membership from the identity `directory`; undefined if the node has not joined. Throws MESH0104. */
 export async function readMembership(directory: string): Promise<Membership | undefined> {
   const next = await readFile(directory, NEXT_FILE)
   const isNow =
@@ -49,7 +49,7 @@ async function readFile(directory: string, file: string): Promise<Membership | u
   }
 }
 
-/** For a key that the node gets after this. */
+/** Stores the membership for a key that the node is about to switch to. */
 export const writeNextMembership = (directory: string, membership: Membership): Promise<void> =>
   writePrivate(directory, NEXT_FILE, encodeObject(Membership, membership))
 

@@ -52,7 +52,10 @@ const withoutDefaults = (values: SettingValues): SettingValues =>
     ),
   )
 
-/** The signed policies count before the document: older roots write only them, and members return later ones after a restore. */
+/**
+ * Returns the settings in the signed policies. These override the stored document: older roots write only the policies,
+ * and members supply newer ones after a restore.
+ */
 const signedIn = ({ policy, vmPolicy }: TrustBook): SettingValues => ({
   ...(policy && {
     'trust.builders': policy.builders,
@@ -124,13 +127,13 @@ export class MeshSettings {
     await this.update(differing(before, this.#own))
   }
 
-  /** Follows the other roots, and repeats a write that failed. */
+  /** Applies settings that all roots now agree on, and retries a failed write. */
   async beat(): Promise<void> {
     if (this.#waitingCount === 0 && (this.#deps.roots !== undefined || !this.#isStored))
       await this.update()
   }
 
-  /** `edited` are the settings for which this root needs no agreement of the others. */
+  /** Recomputes the effective settings. Those in `edited` apply without the other roots' agreement. */
   update(edited: readonly string[] = []): Promise<void> {
     const run = (): Promise<void> => this.#update(edited).finally(() => this.#waitingCount--)
     this.#waitingCount++

@@ -1,6 +1,6 @@
 /**
- * What the authority says goes from neighbour to neighbour: at once where it is new, and all of it where two
- * find that they do not know the same, which each child looks into when it connects and every minute.
+ * Gossips CA-signed statements between connected nodes. New statements are pushed immediately. Each child also compares
+ * fingerprints with its parent on connect and every minute, and does a full sync if they differ.
  */
 import type { Logger } from 'pino'
 import { deadline, type Clock } from '../../base/clock.ts'
@@ -20,7 +20,7 @@ export interface NeighboursDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly book: TrustBook
-  /** Resolves when all that the book holds was stored, or could not be: only then is it sent. */
+  /** Applies statements and resolves after trying to persist all known ones, which must precede sending them. */
   readonly take: (facts: readonly Bytes[]) => Promise<void>
 }
 
@@ -53,7 +53,7 @@ export class Neighbours {
     for (const link of this.#parents) void this.#compare(link)
   }
 
-  /** All neighbours hear of it; those who knew it say nothing further. */
+  /** Sends statements to all neighbours. A neighbour that already has them does not forward them. */
   tell(facts: readonly Bytes[]): void {
     for (const link of this.#links) void this.#tell(link, facts)
   }
@@ -81,7 +81,7 @@ export class Neighbours {
       if ((await this.#ask(link, facts.slice(at, at + FACTS_TOLD_MAX))) === undefined) return
   }
 
-  /** Undefined when it could not be asked: the next comparison makes up for it. */
+  /** Exchanges statements with a peer. Returns undefined on failure, which the next periodic sync repairs. */
   async #ask(link: PeerLink, facts: readonly Bytes[], from = 0): Promise<Trusted | undefined> {
     const { clock, log, book, take } = this.#deps
     using limit = deadline(clock, TELL_MS, () => new MeshError('MESH0120', 'no answer in time'))

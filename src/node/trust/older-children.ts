@@ -1,4 +1,4 @@
-/** Finds the children whose version knows no VM policy. They do not apply it while they coordinate without the root. */
+/** Tracks children too old to support the VM policy, which they would ignore when coordinating without the root. */
 import { listSome } from '../../base/units.ts'
 import type { VmPolicy } from '../../wire/trust/trust-fact.ts'
 import { FEATURE_VM } from '../../wire/work/work-messages.ts'

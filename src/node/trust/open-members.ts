@@ -1,4 +1,4 @@
-/** Puts together what a node needs to know who belongs to its mesh: everything here asks the same `Trust`. */
+/** Wires up a node's membership and authorization components around one shared `Trust`. */
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
@@ -32,21 +32,21 @@ type Bytes = Uint8Array<ArrayBuffer>
 
 export interface Members extends AsyncDisposable {
   readonly trust: Trust
-  /** Decides about connections. */
+  /** Authorizes connections. */
   readonly doorkeeper: Doorkeeper
   readonly principals: Principals
   readonly tickets: LogTickets
   readonly rules: LinkRules
-  /** At the root alone. */
+  /** Set only on the root, like `machines` and `settings`. */
   readonly secrets: SecretStore | undefined
   readonly machines: MachineBook | undefined
   readonly settings: MeshSettings | undefined
   readonly audit: AuditLog
   /** Restrictions that need an operator's attention. They do not make the node unready. */
   warnings(): string[]
-  /** What this node itself may do. */
+  /** Returns this node's own permissions. */
   own(): Standing
-  /** Compares notes with the parents now and then, and renews the certificate: `certify` asks the root. */
+  /** Periodically syncs trust statements with the parents and renews the certificate. `certify` calls the root. */
   beat(certify: (certificate: Bytes) => Promise<Bytes>): void
 }
 
@@ -57,7 +57,7 @@ export async function openMembers(
     readonly log: Logger
     readonly signer: Signer
     readonly state: DurableState
-    /** At the leader of several roots. */
+    /** Set only on the leader of several roots. */
     readonly roots?:
       | { readonly standby: StandbyGrant; list(): RootList; settings(): readonly RootSettings[] }
       | undefined
@@ -67,7 +67,7 @@ export async function openMembers(
     readonly audit: string
     readonly program: string
     readonly uid: number
-    /** Of this process: see greeting.ts. */
+    /** Identifies this process run in handshakes. */
     readonly start: DoorkeeperOptions['start']
   },
 ): Promise<Members> {

@@ -1,10 +1,10 @@
-/** Whether anybody would miss the mesh that a node is the root of. */
+/** Checks whether a root's mesh has other members before the root abandons it. */
 import { MeshError } from '../../base/errors.ts'
 import { plural } from '../../base/units.ts'
 import { openLevelMembers } from '../state/level-members.ts'
 import { registerIn } from './register.ts'
 
-/** For a root that does not run. Throws MESH0604 with these hints where its mesh has other members. */
+/** Throws MESH0604 with `hints` if the mesh has other members. The root must not be running. */
 export async function checkAlone(
   data: string,
   own: { readonly peerId: string },

@@ -1,4 +1,4 @@
-/** The mesh-wide settings that one root asks for. `identity/own-settings` has the names of all that it was ever given. */
+/** The mesh-wide settings that one root requests. `identity/own-settings` lists every setting it has ever configured. */
 import * as z from 'zod'
 import { readPrivateObject } from '../../io/fs/private-file.ts'
 import { encodeObject } from '../../wire/codec/cbor.ts'
@@ -11,8 +11,8 @@ import { fileDocument } from '../state/documents.ts'
 const Names = z.array(text(128)).max(256)
 
 /**
- * A setting that was removed from the configuration asks for its default. One that was never there asks for nothing.
- * `earlier` has more names that this root was given. Throws MESH0104 and MESH0109.
+ * Returns the requested values: the default for a setting removed from the configuration, and nothing for one never
+ * set. `earlier` lists further previously configured names. Throws MESH0104 and MESH0109.
  */
 export async function ownSettings(
   { data, meshWide }: Pick<Config, 'data' | 'meshWide'>,

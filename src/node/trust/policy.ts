@@ -1,22 +1,22 @@
-/** What the mesh's policy says of results, put into what is asked for: the scheduler knows tags and votes already. */
+/** Enforces the mesh's result policy by adding tag and verification requirements to requests. */
 import { BUILTIN_FETCH, BUILDER_TAG } from '../../wire/jobs/derivation.ts'
 import type { RequestWire } from '../../wire/work/journal-records.ts'
 import type { Policy } from '../../wire/trust/trust-fact.ts'
 
 type Rules = Pick<Policy, 'builders' | 'agree'> | undefined
 
-/** Whether what a node with these tags builds is taken, where not all nodes may. */
+/** Returns whether a node with these tags is one of the policy's trusted builders. */
 export const countsUnder = (policy: Rules, tags: readonly string[]): boolean =>
   policy?.builders.some((tag) => tags.includes(tag)) === true
 
 export const tagsUnder = (policy: Rules, tags: readonly string[]): readonly string[] =>
   countsUnder(policy, tags) ? [...tags, BUILDER_TAG] : tags
 
-/** The root vouches for itself. */
+/** Returns the root's own tags. The root always counts as a trusted builder. */
 export const rootTagsUnder = (policy: Rules): readonly string[] =>
   (policy?.builders.length ?? 0) === 0 ? [] : [BUILDER_TAG]
 
-/** The request with what the policy asks of its builders. What a source is, its digest proves. */
+/** Adds the policy's builder requirements to a request. Fetches are exempt, since their digest verifies them. */
 export function underPolicy(request: RequestWire, policy: Rules): RequestWire {
   if (policy === undefined || (policy.builders.length === 0 && policy.agree === 1)) return request
   const derivations = request.graph.derivations.map((derivation) => {

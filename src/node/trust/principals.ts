@@ -1,6 +1,6 @@
 /**
- * Who asks. At the door where a question comes in that is plain; whoever answers it further up goes by the
- * asker's signature under it, and takes no node's word for it.
+ * Authenticates callers. The entry node knows its caller directly; nodes further up rely on the caller's signature
+ * rather than on the nodes that forward the call.
  */
 import { MeshError } from '../../base/errors.ts'
 import type { Clock } from '../../base/clock.ts'
@@ -21,15 +21,15 @@ import {
 import { may, type Role } from '../../wire/trust/roles.ts'
 import type { Standing } from './standing.ts'
 
-/** A request may wait for its root for as long as a job may wait for a node. */
+/** Lifetime of a submission's signature: a request may wait for its root as long as a job may wait for a node. */
 export const REQUEST_MS = 30 * 24 * 3600_000
-/** Orders that were taken lately; of more the oldest could be said once more. */
+/** Maximum number of commands remembered for replay protection; the oldest is evicted. */
 const SEEN_MAX = 100_000
 const SHARED_ROLES: readonly Role[] = ['client']
 
-/** A member, or somebody at a node of the mesh. */
+/** An authenticated member, or a user on a member's node. */
 export interface Principal {
-  /** `ann`, or `ci-a/local` for who uses the socket of ci-a. What ann's node does belongs to ann. */
+  /** User name: `ann`, or `ci-a/local` for a user of ci-a's socket. Names below `ann/` belong to ann. */
   readonly user: string
   /** The key of the member with that name; absent without a certificate. */
   readonly holder?: string | undefined
@@ -37,19 +37,19 @@ export interface Principal {
   readonly tags: readonly string[]
 }
 
-/** What is known of the asker where a question is passed on or answered: at least one of the two. */
+/** The identity attached to a call. At least one of `principal` and `proof` is set. */
 export interface Caller {
-  /** At the node where it was asked. */
+  /** The caller, if the call originated on this node. */
   readonly principal?: Principal
-  /** The asker's own signature, from elsewhere. */
+  /** The caller's signature, if the call was forwarded. */
   readonly proof?: Uint8Array<ArrayBuffer>
-  /** The child that passed it on. */
+  /** The child that forwarded the call. */
   readonly via?: string
 }
 
 /**
- * An order is obeyed once. A submission may come again, since it has an id; what is good for questions alone is
- * good for neither.
+ * The kind of call that a signature is checked for. A command (`order`) is accepted only once; a submission has an ID
+ * and may be repeated. A signature limited to queries (`question`) is valid for neither.
  */
 export type Purpose = 'question' | 'order' | 'submission'
 
@@ -60,9 +60,9 @@ export interface PrincipalsDeps {
   readonly name: string
   readonly book: TrustBook | undefined
   readonly certificate: () => Uint8Array<ArrayBuffer> | undefined
-  /** Of a child that is connected. */
+  /** Returns the permissions of a connected child. */
   readonly standingOf: (peerId: string) => Standing | undefined
-  /** What this node may do itself. */
+  /** Returns this node's own permissions. */
   readonly own: () => Standing
 }
 
@@ -74,11 +74,11 @@ export class Principals {
     this.#deps = deps
   }
 
-  /** Who uses this node's own socket. */
+  /** The principal for users of this node's private socket. */
   get local(): Principal {
     return { ...this.node, user: `${this.#deps.name}/local` }
   }
-  /** Who uses the socket that it shares with a group: a client, whatever this node may do. */
+  /** The principal for users of the group-shared socket, limited to the client role. */
   get shared(): Principal {
     const { roles, ...node } = this.node
     return {
@@ -98,7 +98,7 @@ export class Principals {
     }
   }
 
-  /** The asker's signature; where it has none of its own, this node's for it. Null: whatever it may ask. */
+  /** Returns the caller's signature, or signs on its behalf if it has none. A null `subject` covers any call. */
   prove(
     { principal, proof, via }: Caller,
     subject: Digest | null,
@@ -121,8 +121,8 @@ export class Principals {
   }
 
   /**
-   * A signature as it goes on from here. Without a certificate one may do what the child may that lets one in. Those
-   * above do not know that child, and would go by what this node may: so this node says by how much it is less.
+   * Prepares a signature for forwarding. A caller without a certificate has the permissions of the child that admitted
+   * it. Ancestors would assume this node's permissions instead, so this node re-signs with the reduced roles.
    */
   passOn(proof: Uint8Array<ArrayBuffer>, via: string | undefined): Uint8Array<ArrayBuffer> {
     const { standingOf, signer } = this.#deps
@@ -139,7 +139,7 @@ export class Principals {
     return signProof(vouched, signer)
   }
 
-  /** Throws MESH0603 for a signature that does not match, and the errors of `TrustBook.admit`. */
+  /** Authenticates a call. Throws MESH0603 if the signature does not match, and the errors of `TrustBook.admit`. */
   judge(asker: Caller, subject: Digest, purpose: Purpose): Principal {
     if (asker.principal !== undefined) return asker.principal
     if (asker.proof === undefined) throw new MeshError('MESH0603', 'the call is not signed')
@@ -154,7 +154,7 @@ export class Principals {
     return principal
   }
 
-  /** Who has signed, whatever it is. Throws as `judge` does. */
+  /** Returns the signer of a proof, without checking its subject. Throws like `judge`. */
   identify(
     proof: Uint8Array,
     via: string | undefined,
@@ -171,7 +171,7 @@ export class Principals {
     return { said, principal: attenuated(principal, said) }
   }
 
-  /** Without a certificate somebody may do what the child may that lets it in, and has a name below that one's. */
+  /** Returns the principal for a caller without a certificate: the forwarding child's roles, under that child's name. */
   #vouchedFor({ user, holder }: Proof, via: string | undefined): Principal {
     const standing = via === undefined ? undefined : this.#deps.standingOf(via)
     if (standing === undefined)
@@ -185,7 +185,7 @@ export class Principals {
     }
   }
 
-  /** An order that somebody on the way has kept is not obeyed again. */
+  /** Rejects a replayed command. */
   #takeOnce(proof: Uint8Array, { user, notAfterWallMs }: Proof): void {
     const nowWallMs = this.#deps.clock.wallMs()
     for (const [digest, untilWallMs] of this.#seen) {
@@ -205,7 +205,7 @@ const attenuated = (principal: Principal, { roles }: Proof): Principal => ({
 })
 
 function certified({ user }: Proof, { name, holder, roles, tags }: Certificate): Principal {
-  // Each user has turns of its own: a node that speaks for nobody else knows those at its sockets, and no more.
+  // Only relays may name arbitrary sub-users, since each user name gets its own fair share.
   const isKnown = may(roles, 'relay')
     ? user === name || user.startsWith(`${name}/`)
     : [name, `${name}/local`, `${name}/shared`].includes(user)

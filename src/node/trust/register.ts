@@ -1,4 +1,4 @@
-/** The register of a mesh, at its root: join tokens, and members. All of it is in memory; a change is durable before anybody hears of it. */
+/** The root's registry of join tokens and members. Held in memory; changes are durable before they are announced. */
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import { StoredMember, StoredToken } from '../../wire/api/members.ts'
 import type { Table } from '../state/durable-state.ts'
@@ -7,11 +7,11 @@ const TOKEN = 't'
 const MEMBER = 'm'
 
 export interface Register {
-  /** By id, the oldest first. */
+  /** Join tokens by ID, oldest first. */
   readonly tokens: ReadonlyMap<string, StoredToken>
-  /** By peer id. */
+  /** Members by peer ID. */
   readonly members: ReadonlyMap<string, StoredMember>
-  /** Resolves when all of it is durable; in memory it holds at once. */
+  /** Applies a change in memory immediately, and resolves when it is durable. */
   put(change: {
     readonly tokens?: readonly StoredToken[]
     readonly member?: StoredMember
@@ -59,7 +59,7 @@ export function registerIn(table: Pick<Table, 'rows' | 'write'>): Register {
   }
 }
 
-/** The name under which these rows list a member. */
+/** Returns the name of the member with the peer ID `holder`. */
 export function nameIn(rows: Table['rows'], holder: string): string | undefined {
   const value = rows.get(MEMBER + holder)
   return value && decodeObject(StoredMember, value, 'member in the register').name

@@ -1,7 +1,4 @@
-/**
- * The root's desk for members: makes join tokens, gives certificates for them, renews and revokes. Nobody else has
- * the key for that.
- */
+/** The root's certificate authority: creates join tokens, and issues, renews and revokes member certificates. */
 import type { Logger } from 'pino'
 import { MeshError } from '../../base/errors.ts'
 import { sameLists } from '../../base/same-lists.ts'
@@ -42,9 +39,9 @@ import type { Register } from './register.ts'
 import { stateOf, unusable } from './token-state.ts'
 
 const SECRET_BYTES = 16
-/** Backwards, for members whose clocks are behind. */
+/** How far certificates are backdated, for members whose clocks are behind. */
 const BACKDATED_MS = SKEW_MS
-/** How long a member whose certificate has ended is remembered: its results go on to count. */
+/** How long a member is remembered after its certificate expires, so that its results stay valid. */
 const FORGET_MS = 400 * 24 * 3600_000
 
 export interface RegistrarDeps {
@@ -54,13 +51,13 @@ export interface RegistrarDeps {
   readonly register: Register
   readonly book: TrustBook
   readonly restoration?: Pick<Restoration, 'lost' | 'suspends'>
-  /** The newest one: it may be replaced while the node runs. */
+  /** Returns the current CA key, which may be rotated while the node runs. */
   readonly authority: () => AuthorityKey
-  /** Takes in what the authority says, and has it told to everybody. Resolves when it was stored, or could not be. */
+  /** Applies signed statements and gossips them to all members. Resolves after trying to persist them. */
   readonly proclaim: (facts: readonly Uint8Array<ArrayBuffer>[]) => Promise<void>
 }
 
-/** Who is asked for: by what people call it. */
+/** A member's peer ID and name. */
 type Named = { readonly holder: string; readonly name: string }
 
 type PolicySettings = Pick<Policy, 'builders' | 'agree' | 'openLogs'> & {
@@ -88,7 +85,7 @@ export class Registrar {
     this.#selfName = options.selfName
   }
 
-  /** Members have told of a successor of the key. */
+  /** Whether members have reported a newer CA key than the one that this root has. */
   get isOutdated(): boolean {
     const { book, authority } = this.#deps
     return book.authority !== authority().signer.peerId
@@ -105,7 +102,7 @@ export class Registrar {
     const named = this.#deps.register.members.values().filter(({ name }) => names.includes(name))
     return named.flatMap(({ tags }) => tags).toArray()
   }
-  /** With the time after which each is forgotten, in no order. */
+  /** The ephemeral members, each with the time after which it is forgotten. */
   get ephemeral(): { readonly member: StoredMember; readonly forMs: number }[] {
     return [...this.#deps.register.members.values()].flatMap((member) => {
       const forMs = ephemeralMsOf(member.tags)
@@ -113,7 +110,7 @@ export class Registrar {
     })
   }
 
-  /** Whether a member is known as the certificate says. */
+  /** Returns whether the registry lists the holder with the certificate's name, roles and tags. */
   has({ holder, name, roles, tags }: Certificate): boolean {
     const member = this.#deps.register.members.get(holder)
     const known = member && [member.name, member.roles, member.tags]
@@ -121,8 +118,8 @@ export class Registrar {
   }
 
   /**
-   * Takes in the holder of a valid certificate whom the register does not have: a root that was restored from its key
-   * has another register. The member keeps its name, also where somebody else has got it meanwhile.
+   * Registers the unknown holder of a valid certificate, as after restoring a root from its CA key alone. The member
+   * keeps its name even if another member has taken it since.
    */
   async meet(certificate: Certificate, bytes: Uint8Array): Promise<void> {
     const { register } = this.#deps
@@ -141,11 +138,11 @@ export class Registrar {
     })
   }
 
-  /** The secret is told here and never again. */
+  /** Creates a join token. The secret is returned only here; the registry stores its hash. */
   async createToken(
     order: Pick<TokenOrder, 'tags' | 'ttlMs' | 'uses'> & {
       readonly roles: readonly Role[]
-      /** The name that its holder is to have. */
+      /** The name to assign to the node that joins with this token. */
       readonly machine?: string
       readonly isStandby?: boolean
     },
@@ -186,7 +183,7 @@ export class Registrar {
     return { token, secret }
   }
 
-  /** Throws MESH0601, MESH0602. */
+  /** Revokes a token by ID or ID prefix. Throws MESH0601 if none matches, MESH0602 if several do. */
   async revokeToken(id: string, by: string): Promise<StoredToken> {
     const { register } = this.#deps
     const found = [...register.tokens.values()].filter(
@@ -207,10 +204,7 @@ export class Registrar {
     return token
   }
 
-  /**
-   * A certificate for who knows the secret of a token. Asked again by the same key it gives one again: the first
-   * answer may have been lost. Throws MESH0111, MESH0113.
-   */
+  /** Issues a certificate for a token's secret. The same key may retry after a lost response. Throws MESH0111, MESH0113. */
   async join(
     { secret, name }: JoinRequest,
     holder: string,
@@ -241,10 +235,10 @@ export class Registrar {
         },
       )
     const { roles, tags } = token
-    // A key keeps its name: its earlier certificates count on, and nobody else may be called what they say.
+    // A key keeps its name, since its earlier certificates with that name are still valid.
     const earlier = this.#earlierOf(token, holder)
     const unique = before?.name ?? this.#freeName(token.machine ?? name, [holder, ...earlier])
-    // Machines that keep nothing join again for each thing they do.
+    // Reuse a fresh certificate, since stateless machines rejoin for every task.
     if (isByThis && this.#isFresh(before, nowWallMs))
       return { joined: this.#joined(before), isNew: false, token }
     const certified = this.#certified({ holder, name: unique, roles, tags }, nowWallMs)
@@ -257,7 +251,7 @@ export class Registrar {
       0,
       USES_TOLD_MAX,
     )
-    // In memory at once: a second joiner finds it used while this one is being written.
+    // `put` updates memory synchronously, so a concurrent join sees the token as used.
     await register.put({
       ...(hadIt ? {} : { tokens: [{ ...token, uses, useCount: token.useCount + 1 }] }),
       // A standby drops the key that it has joined with.
@@ -281,11 +275,11 @@ export class Registrar {
     )
   }
 
-  /** Issues another certificate for a member in good standing. Throws the errors of `TrustBook.admit`. */
+  /** Renews a valid member's certificate. Throws the errors of `TrustBook.admit`. */
   async renew(certificate: Uint8Array, holder: string): Promise<Uint8Array<ArrayBuffer>> {
     const { clock, register, book } = this.#deps
     const nowWallMs = clock.wallMs()
-    // What the register says holds.
+    // The registry takes precedence over the old certificate's contents.
     const said = book.admit(certificate, holder, nowWallMs)
     const { name, roles, tags } = register.members.get(holder) ?? said
     const member = this.#certified({ holder, name, roles, tags }, nowWallMs)
@@ -293,10 +287,7 @@ export class Registrar {
     return member.certificate
   }
 
-  /**
-   * The root's own: it may do everything. Throws MESH0104 for a new name that another member has, which would pass for
-   * the root.
-   */
+  /** Issues the root's own certificate, with all roles. Throws MESH0104 if another member already has its new name. */
   async ownCertificate(holder: string): Promise<Uint8Array<ArrayBuffer>> {
     const { clock, register } = this.#deps
     const name = this.#selfName()
@@ -311,7 +302,7 @@ export class Registrar {
     return member.certificate
   }
 
-  /** By name, or by the beginning of a peer id. Throws MESH0601, MESH0602. */
+  /** Finds a member by name or peer ID prefix. Throws MESH0601 if none matches, MESH0602 if several do. */
   find(text: string): StoredMember {
     const { members } = this.#deps.register
     const found = [...members.values()].filter(
@@ -330,13 +321,13 @@ export class Registrar {
     return first
   }
 
-  /** Join tokens that a member knows: what it or a user of its machine has made, and what it joined by. */
+  /** Returns the join tokens that a member may know: those that it or its users created, and those it joined with. */
   tokensOf(
     { holder, name }: Named,
     among: readonly StoredToken[] = [...this.#deps.register.tokens.values()],
   ): StoredToken[] {
     const member = this.#deps.register.members.get(holder)
-    // The register does not have the token of a member that it has met again, so any with the same rights counts.
+    // The token of a re-registered member is unknown, so match any older token with the same roles and tags.
     const isJoinedBy = ({ id, roles, tags, atWallMs }: StoredToken): boolean =>
       member !== undefined &&
       (member.token === undefined
@@ -352,21 +343,18 @@ export class Registrar {
     )
   }
 
-  /**
-   * Cuts a key off, and ends the tokens by which its owner would come back with another one. Said again it changes
-   * nothing. Throws MESH0211, MESH0604.
-   */
+  /** Revokes a member's key, and the tokens with which it could rejoin. Idempotent. Throws MESH0211, MESH0604. */
   async revoke(member: Named, order: RevocationOrder): Promise<Revocation> {
     if (this.isOutdated) throw outdatedKey()
     const revocation = this.#revocationOf(member, order)
     const isNew = revocation !== this.#deps.book.revocationOf(member.holder)
     const proclaimed = isNew ? this.#deps.proclaim([this.#sign(revocation)]) : undefined
-    // Not before: until then it may make more of them.
+    // Revoke the tokens after the key, since until then the member could create more.
     await Promise.all([proclaimed, this.endTokens([{ ...revocation, by: order.by }])])
     return revocation
   }
 
-  /** Ends the usable join tokens of revoked members. A write that fails is made up for at the next start. */
+  /** Revokes the usable join tokens of revoked members. A failed write is repeated at the next start. */
   async endTokens(
     revocations: readonly Pick<Revocation, 'holder' | 'by' | 'atWallMs'>[],
     { isNew = true } = {},
@@ -377,7 +365,7 @@ export class Registrar {
     const tokens = revocations.flatMap(({ holder, by, atWallMs }) => {
       // The name of a member that was forgotten may belong to another one by now.
       const member = register.members.get(holder)
-      // A member that came and was revoked in the time that a restore has lost may have used any older token.
+      // A member that joined and was revoked in the period lost by a restore may have used any older token.
       const known =
         member === undefined
           ? usable.filter((token) => isNew && isLost(lost, atWallMs) && token.atWallMs <= atWallMs)
@@ -391,8 +379,8 @@ export class Registrar {
   }
 
   /**
-   * Revoked and ephemeral members among those meant are listed no more, and others may be called so. Revoked keys stay
-   * revoked; an ephemeral member that comes back is met again. False where there are none.
+   * Removes the revoked or ephemeral members that match `isMeant`, freeing their names, and returns whether there were
+   * any. Revoked keys stay revoked; an ephemeral member that returns is registered again.
    */
   async forget(isMeant: (member: StoredMember) => boolean): Promise<boolean> {
     const { register, book } = this.#deps
@@ -409,7 +397,7 @@ export class Registrar {
   #revocationOf({ holder, name }: Named, order: RevocationOrder): Revocation {
     const { book, clock } = this.#deps
     const before = book.revocationOf(holder)
-    // Only more of what it made can turn out to be wrong, not less.
+    // A repeated revocation can only widen the range of distrusted results.
     if (before !== undefined && before.sinceWallMs <= order.sinceWallMs) return before
     if (before === undefined && book.revocations.length >= REVOCATIONS_MAX)
       throw new MeshError(
@@ -427,7 +415,7 @@ export class Registrar {
     }
   }
 
-  /** Says it to everybody, if that is new. */
+  /** Signs and publishes the policy if it has changed. */
   async setPolicy(settings: PolicySettings): Promise<void> {
     const { vm = { members: [], tags: [] }, ...policy } = settings
     await this.#setVmPolicy(vm)
@@ -456,7 +444,7 @@ export class Registrar {
     await proclaim([this.#sign({ ...this.#head(), type: 'vm-policy', atWallMs, members, tags })])
   }
 
-  /** A new authority says anew what the old one has said. */
+  /** Publishes a CA key rotation, re-signing the revocations and policies with the new key. */
   async succeed(): Promise<void> {
     const { book, authority, proclaim } = this.#deps
     const { revocations, policy, vmPolicy } = book
@@ -509,7 +497,7 @@ export class Registrar {
     }
   }
 
-  /** Members that the machine was when it started from the network before: it has lost their keys with its memory. */
+  /** Returns the members from this machine's earlier network boots, whose keys existed only in memory. */
   #earlierOf({ machine }: StoredToken, holder: string): string[] {
     if (machine === undefined) return []
     return [...this.#deps.register.members.values()].flatMap((member) =>
@@ -517,7 +505,7 @@ export class Registrar {
     )
   }
 
-  /** The name that was asked for, with a number where somebody else than these holders has it. */
+  /** Returns `wanted`, with a numeric suffix if a member other than `holders` has that name. */
   #freeName(wanted: string, holders: readonly string[]): string {
     const taken = new Set<string>()
     for (const member of this.#deps.register.members.values())
@@ -529,7 +517,7 @@ export class Registrar {
     }
   }
 
-  /** Members of whom nothing is to be expected any more; `joining` is one of whom there is. */
+  /** Returns the long-expired members to remove, except `joining`. Throws MESH0211 if the mesh is still full. */
   #forgotten(nowWallMs: number, joining: string): string[] {
     const { members } = this.#deps.register
     const old = [...members.values()].filter(

@@ -1,7 +1,7 @@
 /**
- * Keeps two roots with one identity apart: each would answer some of the members. A root remembers where it listened
- * last, in `identity/addresses`. If a node with its key answers there, that is the machine from which its data directory
- * was copied: the root does not start, or reports the other one where that was started later.
+ * Detects a second root with the same identity, which would split the members. A root records its listen addresses in
+ * `identity/addresses`. If a node with its key responds there, the data directory was copied from that machine: this
+ * root refuses to start, or reports a problem if the other root starts later.
  */
 import { join } from 'node:path'
 import type { Logger } from 'pino'
@@ -18,7 +18,7 @@ import { isListening, probe } from '../links/probe.ts'
 const FILE = 'addresses'
 const ADDRESSES_MAX = 16
 const ANSWER_MS = 1_000
-/** How often it is looked whether the machine that the root was moved from runs again. */
+/** Interval for checking whether the root's previous machine is running again. */
 const LOOK_MS = 60_000
 const Addresses = z.array(text(512)).max(ADDRESSES_MAX)
 
@@ -29,7 +29,7 @@ interface Deps {
 }
 
 interface Self {
-  /** The private directory of the node. */
+  /** The node's identity directory. */
   readonly identity: string
   readonly peerId: string
 }
@@ -37,7 +37,7 @@ interface Self {
 export class RootCopies {
   readonly #deps: Deps
   readonly #self: Self
-  /** Where it listened before this start, as far as it does not do so now. */
+  /** Addresses from the previous start that this root no longer listens on. */
   #earlier: readonly string[]
   /** Where another root with this identity was found last. */
   #other: string | undefined
@@ -50,7 +50,7 @@ export class RootCopies {
     this.#lookedAtMs = deps.clock.nowMs()
   }
 
-  /** To be called before this node listens. Throws MESH0115 where another root with its key runs. */
+  /** Checks for a duplicate root and throws MESH0115 if one is running. Call this before the node listens. */
   static async open(deps: Deps, self: Self): Promise<RootCopies> {
     const earlier = readPrivateObject(Addresses, join(self.identity, FILE), {
       holds: 'addresses of this root',
@@ -68,7 +68,7 @@ export class RootCopies {
     })
   }
 
-  /** This node listens at these multiaddrs. */
+  /** Records this root's current listen addresses. */
   async keep(listen: readonly string[]): Promise<void> {
     const now = listen
       .slice(0, ADDRESSES_MAX)
@@ -77,7 +77,7 @@ export class RootCopies {
     await writePrivate(this.#self.identity, FILE, encodeObject(Addresses, now))
   }
 
-  /** At each heartbeat: the machine that this root was moved from may be started again. */
+  /** Checks again for a duplicate root, at most once a minute. Call on each heartbeat. */
   async beat(): Promise<void> {
     const nowMs = this.#deps.clock.nowMs()
     if (this.#earlier.length === 0 || nowMs - this.#lookedAtMs < LOOK_MS) return
@@ -96,7 +96,7 @@ export class RootCopies {
   async #look(): Promise<string | undefined> {
     const listening = await Promise.all(this.#earlier.map(isListening))
     for (const address of this.#earlier.filter((_, at) => listening[at])) {
-      // That node is dialled with another key than this one's, and told nothing.
+      // Probe with a throwaway key, and send no handshake.
       const seed = new Uint8Array(this.#deps.random.bytes(SEED_BYTES))
       const { peerId } = await probe(this.#deps, address, { seed, limitMs: ANSWER_MS })
       if (peerId === this.#self.peerId) return address

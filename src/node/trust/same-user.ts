@@ -1,11 +1,8 @@
-/**
- * Whose process is at the other end of a connection on loopback. Linux tells in /proc/net/tcp; where it does not,
- * nobody is known to be of this user.
- */
+/** Finds the user at the other end of a loopback connection in /proc/net/tcp. Without that file, no peer matches. */
 import { readFile } from 'node:fs/promises'
 import { isLoopback, parseDialAddress } from '../config/config-values.ts'
 
-/** `sl local_address rem_address st tx:rx tr:tm retrnsmt uid …`, all numbers but the uid in hex. */
+/** Field indexes in a line of `sl local_address rem_address st tx:rx tr:tm retrnsmt uid …`. Addresses are in hex. */
 const LOCAL_FIELD = 1
 const UID_FIELD = 7
 const TABLES = ['/proc/net/tcp', '/proc/net/tcp6']

@@ -1,7 +1,4 @@
-/**
- * The secrets of a mesh, at its root: who may name them, and which nodes may have them. In one file that only the
- * node's user can read.
- */
+/** The root's store of secrets, with the users who may use each and the nodes that may receive it. Kept in one private file. */
 import * as z from 'zod'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
@@ -39,7 +36,7 @@ export class SecretStore {
     return [...this.#secrets.values()].map(viewOf).toSorted((a, b) => (a.name < b.name ? -1 : 1))
   }
 
-  /** Of the certificates that some secret asks for. */
+  /** The certificate tags that secrets require of nodes. */
   get tags(): readonly string[] {
     return [...new Set([...this.#secrets.values()].map(({ tag }) => tag))]
   }
@@ -61,7 +58,7 @@ export class SecretStore {
     return viewOf(secret)
   }
 
-  /** Rights go by names: those of a member that is gone must not pass to the next one of its name. */
+  /** Removes a member's access to all secrets, so that a later member with the same name does not inherit it. */
   async disown(member: string): Promise<void> {
     const isOfIt = (user: string): boolean => isOf(user, { user: member })
     const concerned = [...this.#secrets.values()].filter(({ by, users }) =>
@@ -76,7 +73,7 @@ export class SecretStore {
     if (concerned.length > 0) await this.#write()
   }
 
-  /** The request as it may run: on nodes alone that may have its secrets. Throws MESH0601, MESH0603. */
+  /** Checks the user's access and restricts the request to nodes that may get its secrets. Throws MESH0601, MESH0603. */
   admit(request: RequestWire): RequestWire {
     if (!usesSecrets(request)) return request
     const derivations = request.graph.derivations.map((derivation) => {
@@ -89,7 +86,7 @@ export class SecretStore {
     return { ...request, graph: { ...request.graph, derivations } }
   }
 
-  /** For a node with these tags, and what it builds for these users: since they asked a right may have ended. Throws MESH0603. */
+  /** Returns secret values for a node. Checks the users again, since access may have been revoked. Throws MESH0603. */
   release(
     names: readonly string[],
     to: {

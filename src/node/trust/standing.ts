@@ -1,15 +1,15 @@
-/** What another node or person may do, as this node sees it. */
+/** The permissions of a peer or user, as this node sees them. */
 import type { Certificate } from '../../wire/trust/certificate.ts'
 import { ROLES, type Role } from '../../wire/trust/roles.ts'
 
 export interface Standing {
   readonly roles: readonly Role[]
   readonly tags: readonly string[]
-  /** Absent for one that was admitted without: as a neighbour on this machine, or by its peer id. */
+  /** Absent for a peer admitted without a certificate: a local process, or an allowed peer ID. */
   readonly certificate?: Certificate
 }
 
-/** Who could do the same at this machine's own socket, and whom its operator has named. */
+/** Full permissions, for this user's local processes and for peers that the operator has allowed. */
 export const TRUSTED: Standing = { roles: ROLES, tags: [] }
 
 export const standingOf = (certificate: Certificate): Standing => ({

@@ -1,4 +1,4 @@
-/** Whether a join token may still be used, and what is said when not. */
+/** The state of a join token, and the error for an unusable token. */
 import { MeshError } from '../../base/errors.ts'
 import { formatDuration } from '../../base/units.ts'
 import type { StoredToken, TokenView } from '../../wire/api/members.ts'
@@ -12,7 +12,7 @@ export function stateOf(
   return useCount >= usesMax ? 'used' : 'usable'
 }
 
-/** Of one that is not usable. */
+/** Returns a MESH0111 error that says why the token cannot be used. */
 export function unusable(token: StoredToken, nowWallMs: number): MeshError {
   const { uses, usesMax, revokedBy, atWallMs, notAfterWallMs } = token
   const [latest] = uses

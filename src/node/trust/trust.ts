@@ -1,6 +1,6 @@
 /**
- * This node's place in its mesh: its certificate, what it knows of who else belongs there, and, at the root, the
- * authority. A node that has joined keeps what it was given; one without parents is the root of a mesh of its own.
+ * This node's trust state: its certificate, the revocations and policies that it knows, and on the root the CA key. A
+ * node that has not joined and has no parents is the root of its own mesh.
  */
 import type { Logger } from 'pino'
 import * as z from 'zod'
@@ -24,11 +24,11 @@ import { readMembership, writeMembership, type Membership } from './membership-f
 import { registerIn } from './register.ts'
 import { Registrar } from './registrar.ts'
 
-/** How many addresses of one parent are kept; those that it reported last come first. */
+/** Maximum number of addresses kept per parent; the most recently reported come first. */
 const PARENT_ADDRESSES_MAX = 4
 const StoredFacts = z.array(TrustFactBytes).max(TRUST_FACTS_MAX)
 type Bytes = Uint8Array<ArrayBuffer>
-/** What the authority said. */
+/** A CA-signed statement, in encoded and decoded form. */
 export interface Said {
   readonly bytes: Bytes
   readonly fact: TrustFact
@@ -43,11 +43,11 @@ export interface TrustDeps {
 }
 
 export interface TrustOptions {
-  /** The node's private directory. */
+  /** The node's identity directory. */
   readonly identity: string
-  /** Of this node, where it has not joined under another one. */
+  /** The node's name, unless its certificate has another. */
   readonly name: string
-  /** It was told of parents, so that it is no root. */
+  /** Whether parents are configured, which means that the node is not a root. */
   readonly hasParents: boolean
   readonly certificateMs: number
 }
@@ -70,7 +70,7 @@ export async function openTrust(deps: TrustDeps, options: TrustOptions): Promise
   return trust
 }
 
-/** Throws MESH0604 where the node in that data directory has heard of a successor of its key. */
+/** Throws MESH0604 if the stored statements show that this root's CA key has been superseded. */
 export async function checkNewest(data: string): Promise<void> {
   const key = await readAuthority(identityDirectory(data))
   if (key === undefined) return
@@ -87,7 +87,7 @@ function takeKept(book: TrustBook, document: Document, isRoot: boolean): void {
       ? 'members that are connected tell them again; look at `mesh members` afterwards'
       : 'the parents tell them again',
   })
-  // One by one, and before any new succession: what a replaced authority said would not count after that.
+  // Apply one by one, before any new rotation, after which the old CA key's statements would be rejected.
   for (const fact of facts ?? []) book.take([fact])
 }
 
@@ -108,9 +108,9 @@ export class Trust implements AsyncDisposable {
   #restoration: Restoration | undefined
   #certificate: { readonly bytes: Bytes; readonly says: Certificate } | undefined
   readonly #facts: Document
-  /** The last write of the facts; never rejects. */
+  /** The most recent write of the signed statements; never rejects. */
   #saving: Promise<void> = Promise.resolve()
-  /** Why that write failed. */
+  /** The error of the last write, if it failed. */
   #unsaved: { readonly error: unknown } | undefined
 
   constructor(
@@ -137,7 +137,7 @@ export class Trust implements AsyncDisposable {
           )
   }
 
-  /** In memory at once. What cannot be written now is learnt again when the member is back after a restart. */
+  /** Registers an unknown member. If the write fails, the member is registered again after the next restart. */
   #meet(certificate: Certificate, bytes: Uint8Array): void {
     this.#registrar
       ?.meet(certificate, bytes)
@@ -183,19 +183,18 @@ export class Trust implements AsyncDisposable {
     return this.#authority
   }
 
-  /** Undefined for a node that belongs to no mesh: it is admitted by others without a certificate, or not at all. */
+  /** The mesh's CA keys, revocations and policies; undefined if the node belongs to no mesh. */
   get book(): TrustBook | undefined {
     return this.#book
   }
-  /** At the root alone. */
+  /** Defined only on the root. */
   get registrar(): Registrar | undefined {
     return this.#registrar
   }
-  /** At the root alone. */
+  /** Defined only on the root. */
   get restoration(): Restoration | undefined {
     return this.#restoration
   }
-  /** What it was given when it joined. */
   get membership(): Membership | undefined {
     return this.#membership
   }
@@ -205,7 +204,7 @@ export class Trust implements AsyncDisposable {
   get certificate(): Certificate | undefined {
     return this.#certificate?.says
   }
-  /** As the mesh knows this node. */
+  /** This node's name in the mesh. */
   get name(): string {
     return this.certificate?.name ?? this.#options.name
   }
@@ -223,16 +222,16 @@ export class Trust implements AsyncDisposable {
     return problems
   }
 
-  /** Calls back with what is new of what the authority says. */
+  /** Registers a listener for new CA-signed statements. */
   onFacts(listener: (facts: readonly Said[]) => void): Disposable {
     this.#listeners.add(listener)
     return { [Symbol.dispose]: () => void this.#listeners.delete(listener) }
   }
 
   /**
-   * Takes in what neighbours, or the authority here, say. New facts hold here at once, are stored, and are then passed
-   * to the listeners. They are passed on also if the write fails: a full disk is no reason to let a revoked member in.
-   * Resolves when no write is under way, so the caller may send what the book holds.
+   * Applies signed statements from peers or the local CA. New ones take effect immediately, are stored, and then go to
+   * the listeners, even if the write fails: a full disk must not let a revoked member in. Resolves when no write is
+   * pending, so the caller may then send the statements on.
    */
   async take(said: readonly Bytes[]): Promise<void> {
     const taken = this.#book?.take(said) ?? []
@@ -246,7 +245,7 @@ export class Trust implements AsyncDisposable {
     for (let last; last !== this.#saving; await last) last = this.#saving
   }
 
-  /** Tries a failed write again. Throws MESH0503 or MESH0505 if it still fails; `done` says what holds nevertheless. */
+  /** Retries a failed write. Throws MESH0503 or MESH0505 if it still fails; `done` describes what took effect anyway. */
   async checkStored(done: string): Promise<void> {
     await (this.#unsaved === undefined ? this.#saving : this.#save())
     if (this.#unsaved === undefined) return
@@ -262,7 +261,7 @@ export class Trust implements AsyncDisposable {
     )
   }
 
-  /** One write at a time, each with all that is known by then. */
+  /** Queues a write of all known statements. */
   #save(): Promise<void> {
     this.#saving = this.#facts
       .write(() => encodeObject(StoredFacts, [...(this.#book?.kept ?? [])]))
@@ -285,8 +284,8 @@ export class Trust implements AsyncDisposable {
   }
 
   /**
-   * Keeps the addresses that a parent reports, so that this node finds the parent after it has left the address in the
-   * token. DNS names stay first: a person chose them, and they lead to the parent wherever it is.
+   * Stores the addresses that a parent reports, in case it moves from the address in the token. DNS names stay first,
+   * since they follow the parent when it moves.
    */
   async learnAddresses({
     peerId,
@@ -349,7 +348,7 @@ export class Trust implements AsyncDisposable {
     this.#certificate = { bytes, says: openCertificate(bytes) }
   }
 
-  /** The key of the authority was replaced on disk: it signs from now on, and everybody is told. */
+  /** Rereads the CA key from disk, and publishes the rotation if the key has changed. */
   async reload(): Promise<void> {
     if (this.#registrar === undefined) return
     const next = await readAuthority(this.#options.identity)

@@ -6,16 +6,16 @@ import type { RequestWire } from '../../wire/work/journal-records.ts'
 import type { Certificate } from '../../wire/trust/certificate.ts'
 import type { VmPolicy } from '../../wire/trust/trust-fact.ts'
 
-/** No member can have a colon in its name. */
+/** Prefix of VM-only user names. It cannot clash, since member names contain no colon. */
 const CONFINED = 'vm:'
 
-/** The root signs this name for the holder of an OIDC token, so each node knows the rule without having it. */
+/** Returns the VM-only user name that the root signs for an OIDC token, so that nodes need not know the OIDC rule. */
 export const confinedUser = (user: string): string => `${CONFINED}${user}`
 
-/** A user such as `relay/ann/local` names each member that stands for it, and a member cannot leave its own name out. */
+/** Splits a user such as `relay/ann/local` into the members that vouch for it. A member cannot omit its own name. */
 export const namesIn = (user: string): string[] => user.split('/')
 
-/** `tagsOf` is called only where the policy names tags. A user whose tags are unknown may have any. */
+/** Returns whether the user's jobs must run in VMs. Unknown tags count as matching; `tagsOf` is called only if needed. */
 export function requiresVm(
   policy: Pick<VmPolicy, 'members' | 'tags'> | undefined,
   user: string,
@@ -28,7 +28,7 @@ export function requiresVm(
   return tags.length > 0 && (tagsOf() ?? tags).some((tag) => tags.includes(tag))
 }
 
-/** A certificate has the tags of its holder and of the users at its sockets, but not of those that a relay speaks for. */
+/** Returns the certificate's tags if `user` is its holder or one of its socket users; undefined for relayed users. */
 export function certifiedTags(
   user: string,
   certificate: Pick<Certificate, 'name' | 'tags'> | undefined,
@@ -48,7 +48,7 @@ export function inVirtualMachines(request: RequestWire): RequestWire {
   return { ...request, graph: { ...request.graph, derivations } }
 }
 
-/** Throws MESH0210 for a request that has asked for a virtual machine, and lost the details on its way. */
+/** Throws MESH0210 if the request needs a VM but an older node stripped the VM settings in transit. */
 export function checkVmKept({ graph, entry }: RequestWire): void {
   const lost = graph.derivations.find(({ vm, env }) => vm === undefined && VM_GUARD.variable in env)
   if (lost !== undefined)

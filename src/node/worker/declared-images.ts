@@ -1,6 +1,6 @@
 /**
- * Images that the configuration of this node declares: taken into its store in the background after each
- * start, held there while it runs, told of in its environments, and named in the mesh where that is wished.
+ * Images declared in this node's configuration. After each start they are imported into the store in the background,
+ * retained, advertised in the node's environments and optionally published by name.
  */
 import type { Logger } from 'pino'
 import { sleep, type Clock } from '../../base/clock.ts'
@@ -18,7 +18,7 @@ import type { ImageOrder } from '../../wire/images/images.ts'
 import type { ApiAnswer } from '../../wire/work/work-messages.ts'
 import type { DeclaredImage } from '../config/image-settings.ts'
 
-/** A directory that cannot be read, since it is being made or is away, is tried again; so is a root that is away. */
+/** Retry delay for an image directory that cannot be read, e.g. while it is being created. */
 const AGAIN_MS = 60_000
 const OWNER_AGAIN_MS = 5_000
 
@@ -27,13 +27,13 @@ export interface DeclaredImagesDeps {
   readonly log: Logger
   readonly store: Pick<FsBlobStore, 'putFile' | 'put' | 'open' | 'leases'>
   readonly self: NodeRef
-  /** Asks the owner, as a user of this node. Never throws. */
+  /** Sends an API request to the coordinator as this node's user. Never throws. */
   readonly ask: (path: string, body: string) => Promise<ApiAnswer>
-  /** What is ready has changed. */
+  /** Called when the list of ready images changes. */
   readonly onChange: () => void
 }
 
-/** One that is in the store and stays there. */
+/** An image that is imported and retained in the store. */
 export interface ReadyImage {
   readonly name: string
   readonly system: string
@@ -57,7 +57,7 @@ export class DeclaredImages implements AsyncDisposable {
     return this.#ready
   }
 
-  /** Begins; images are ready one after the other, in the order of the configuration. */
+  /** Starts importing the images, one at a time in configuration order. */
   start(): void {
     this.#working = this.#takeAll().catch((error: unknown) => {
       if (!this.#lifetime.signal.aborted)
@@ -75,7 +75,7 @@ export class DeclaredImages implements AsyncDisposable {
         if (image === undefined) failed.push(declared)
         else if (declared.publish) {
           const published = this.#publish(declared.name, image)
-          // Waited for below; where that is not reached the node is stopping, which is no crash.
+          // Awaited below. Avoid an unhandled rejection if the node stops before that.
           published.catch(() => undefined)
           publishing.push(published)
         }
@@ -86,7 +86,7 @@ export class DeclaredImages implements AsyncDisposable {
     await Promise.all(publishing)
   }
 
-  /** Undefined where it could not be read now, which the log tells. */
+  /** Imports one image. On failure, logs the error and returns undefined. */
   async #take({ name, path, system }: DeclaredImage): Promise<Described | undefined> {
     const { log, store, clock } = this.#deps
     const { signal } = this.#lifetime
@@ -130,7 +130,7 @@ export class DeclaredImages implements AsyncDisposable {
     }
   }
 
-  /** Until the owner has answered. A name that means another tree stays as it is. */
+  /** Registers the image's name, retrying until the coordinator responds. Never reassigns an existing name. */
   async #publish(name: string, image: Described): Promise<void> {
     const { log, clock, ask, self } = this.#deps
     const { signal } = this.#lifetime
@@ -147,7 +147,7 @@ export class DeclaredImages implements AsyncDisposable {
         return
       }
       const problem = problemOf(body)
-      // An owner that is away answers later; one that refuses has said so for good.
+      // A refusal is final; retry only if the coordinator is unavailable or busy.
       if (status < 500 && status !== 429) {
         log.warn(
           { image: name, digest: image.digest, reason: problem },
@@ -171,7 +171,7 @@ function problemOf(body: string): string {
   try {
     return Problem.parse(JSON.parse(body)).detail
   } catch {
-    // An answer of another version: its text is all there is.
+    // Not a problem document that this version can parse, so use the raw text.
     return body.slice(0, 500)
   }
 }

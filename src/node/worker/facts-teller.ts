@@ -1,16 +1,16 @@
 /**
- * Facts of a machine are told once and again when they change, not in each message: they are for people, and
- * a root hears of ten thousand nodes every few seconds. One per connection. Pure.
+ * Sends a machine's facts only when they change, tracked per connection. They are only for display, and a root may hear
+ * from ten thousand nodes every few seconds.
  */
 import { sameLists } from '../../base/same-lists.ts'
 import type { Fact } from '../../wire/machines/machine-fact.ts'
 
 export class FactsTeller {
-  /** What was told last, and with which message. */
+  /** The facts last sent, and the sequence number of the first message that carried them. */
   #told: { readonly facts: readonly Fact[]; readonly seq: number } | undefined
   #isHeard = false
 
-  /** What the message with this number is to say of them; undefined where the other side knows. */
+  /** Returns the facts to include in message `seq`, or undefined if the peer has acknowledged them. */
   next(facts: readonly Fact[] | undefined, seq: number): Fact[] | undefined {
     if (facts === undefined) return undefined
     const told = this.#told
@@ -20,7 +20,7 @@ export class FactsTeller {
     return [...facts]
   }
 
-  /** The other side has taken in all messages up to this one. */
+  /** Records that the peer has received all messages up to `ackSeq`. */
   heard(ackSeq: number): void {
     if (this.#told !== undefined && ackSeq >= this.#told.seq) this.#isHeard = true
   }

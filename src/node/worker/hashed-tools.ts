@@ -1,13 +1,13 @@
-/** Digests of the programs of this machine that derivations ask for; a program is hashed when it is first named. */
+/** Digests of the host programs that derivations require. Each program is hashed when it is first requested. */
 import { watch, type FSWatcher } from 'node:fs'
 import type { Logger } from 'pino'
 import type { HostEnvironment } from '../../build/host/host-environment.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { aliasOf, type ToolSearch } from '../../wire/jobs/tool-search.ts'
 
-/** Further names are not looked up. */
+/** Maximum number of programs tracked; further names are ignored. */
 const TOOLS_MAX = 4096
-/** In further directories of searches only `refresh` finds a change. */
+/** Maximum number of PATH directories watched. Changes in others are found only by `refresh`. */
 const WATCHED_DIRECTORIES_MAX = 256
 
 export interface HashedToolsDeps {
@@ -20,12 +20,12 @@ export interface HashedToolsDeps {
 export class HashedTools implements Disposable {
   readonly #deps: HashedToolsDeps
   #tools: ReadonlyMap<string, Digest | null> = new Map()
-  /** By alias. */
+  /** PATH searches, keyed by alias. */
   readonly #searches = new Map<string, ToolSearch>()
   readonly #searchedNames = new Set<string>()
-  /** By directory. The PATH of a build without a sandbox may name any directory, also one that nothing else watches. */
+  /** Watchers by directory. An unsandboxed build's PATH may include directories that nothing else watches. */
   readonly #watchers = new Map<string, FSWatcher>()
-  /** Look-ups run one after the other. */
+  /** Tail of the promise chain that serializes lookups. */
   #last = Promise.resolve()
   /** The refresh that has not begun yet. */
   #nextRefresh: Promise<void> | undefined
@@ -35,7 +35,7 @@ export class HashedTools implements Disposable {
     this.#deps = deps
   }
 
-  /** Null for a program that this machine does not have. A change makes another map. */
+  /** Digests by program name; null for a missing program. The map is replaced on each change. */
   get digests(): ReadonlyMap<string, Digest | null> {
     return this.#tools
   }
@@ -48,7 +48,7 @@ export class HashedTools implements Disposable {
     })
   }
 
-  /** Hashes all known programs again, for packages may have been upgraded. Never rejects. */
+  /** Hashes all known programs again, in case packages were upgraded. Never rejects. */
   refresh(): Promise<void> {
     this.#nextRefresh ??= this.#queue(() => {
       this.#nextRefresh = undefined
@@ -85,7 +85,7 @@ export class HashedTools implements Disposable {
     }
   }
 
-  /** Returns the alias of a search that is new. */
+  /** Registers a search, and returns its alias if it is new. */
   #learn(search: ToolSearch): string[] {
     const alias = aliasOf(search)
     if (this.#searches.has(alias) || this.#searches.size >= TOOLS_MAX) return []

@@ -10,12 +10,12 @@ import type { FileWatcher, Scan, WatcherListener } from '../../build/running/fil
 import type { Digest } from '../../wire/core/digest.ts'
 import type { HostFilesWire } from '../../wire/jobs/host-files.ts'
 
-/** The pause between a change and the scan. It doubles while scans meet further changes, as during an upgrade. */
+/** Delay between a change and the scan. It doubles while files keep changing, as during an upgrade. */
 const PAUSE_MS = 50
 const PAUSE_MS_MAX = 30_000
 /** Cache lookups wait this long for a scan; after that they miss. */
 const SCAN_WAIT_MS = 20_000
-/** The interval of scans without a known change, which find new mounts; and the same where inotify does not cover all. */
+/** Interval of periodic scans, which find new mounts. `UNWATCHED_RESCAN_MS` applies if inotify misses directories. */
 const RESCAN_MS = 10 * 60_000
 const UNWATCHED_RESCAN_MS = 30_000
 /** The wait before a watcher that was killed is started again. */
@@ -33,11 +33,11 @@ export interface HostFilesDeps {
 export class HostFiles implements Disposable {
   readonly #deps: HostFilesDeps
   #watcher: FileWatcher | undefined
-  /** The last scan that met no change, and since when the files have been in that state. */
+  /** The last scan during which no file changed, and the time since which the files have had that state. */
   #last: (Scan & { readonly sinceWallMs: number }) | undefined
-  /** Since when the state is unknown; undefined while `#last` holds. */
+  /** When the state became unknown; undefined while `#last` is current. */
   #unknownSinceMs: number | undefined
-  /** The first path that changed since the last scan was asked for. */
+  /** A path that has changed since the last scan started, if any. */
   #changed: string | undefined
   #cause: string | undefined
   #isScanning = false
@@ -51,7 +51,7 @@ export class HostFiles implements Disposable {
     this.#unknownSinceMs = deps.clock.nowMs()
   }
 
-  /** Never rejects. */
+  /** Starts the watcher and the first scan. Never rejects. */
   async start(): Promise<void> {
     try {
       this.#watcher = await this.#deps.startWatcher({
@@ -68,7 +68,7 @@ export class HostFiles implements Disposable {
     else this.scan()
   }
 
-  /** For the sync message; undefined on a machine without the watcher. */
+  /** The state to report in sync messages; undefined if the watcher is unavailable. */
   get report(): HostFilesWire | undefined {
     if (this.#failure !== undefined) return undefined
     if (this.#unknownSinceMs === undefined && this.#last !== undefined)

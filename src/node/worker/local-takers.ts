@@ -1,33 +1,33 @@
 /**
- * Processors of this node that local builds have taken: `mesh jobserver` registers here.
+ * CPUs reserved by local builds, which register through `mesh jobserver`.
  *
- * Local builds share the machine with the builds of the mesh, which go down to one processor each to make room. The
- * order in which they came makes no difference. The share of a local build is never below one, since it runs anyway.
+ * Local builds take priority over mesh builds, which shrink to one CPU each, regardless of which started first. A local
+ * build always gets at least one CPU, since it runs anyway.
  */
 import { MeshError } from '../../base/errors.ts'
 
-/** Local builds at one time; further ones are refused. */
+/** Maximum number of concurrent local builds; further ones are rejected. */
 const TAKERS_MAX = 64
 
 export interface TakerOptions {
-  /** The most that the build can use. */
+  /** Maximum number of CPUs that the build can use. */
   readonly cpus: number
-  /** The root of the build's processes, whose processor time the policy does not count as use by others. */
+  /** Root of the build's process tree, whose CPU time the policy excludes from foreign load. */
   readonly pid?: number | undefined
   /** Called with each new share until the `Taking` is disposed of. */
   readonly onShare?: (cpus: number) => void
 }
 
-/** The share of one local build. Disposing of it gives the processors back. */
+/** The CPU share of one local build. Disposing of it releases the CPUs. */
 export interface Taking extends Disposable {
-  /** Processors that the build should use now, at least one. */
+  /** Number of CPUs that the build should use now; at least one. */
   readonly cpus: number
-  /** Sets the most that the build can use from now on. */
+  /** Updates the maximum number of CPUs that the build can use. */
   want(cpus: number): void
 }
 
 export interface LocalTakers {
-  /** Throws MESH0211 beyond the limit of local builds. */
+  /** Registers a local build. Throws MESH0211 if there are too many. */
   take(options: TakerOptions): Taking
 }
 
@@ -44,14 +44,14 @@ class Taker {
   }
 }
 
-/** The side of the node, which sets how many processors there are. */
+/** Divides the node's CPUs among local builds. */
 export class TakerPool implements LocalTakers {
   readonly #takers = new Set<Taker>()
   #onChange: () => void = () => undefined
   #slots: number
   #builds = 0
 
-  /** `slots` is the number of processors for builds of both kinds. */
+  /** `slots` is the total number of CPUs for local and mesh builds. */
   constructor(slots: number) {
     this.#slots = slots
   }
@@ -61,14 +61,14 @@ export class TakerPool implements LocalTakers {
     this.#onChange = listener
   }
 
-  /** Processors that local builds have. */
+  /** Number of CPUs reserved by local builds. */
   get taken(): number {
     let taken = 0
     for (const { cpus } of this.#takers) taken += cpus
     return taken
   }
 
-  /** Roots of the processes of local builds, where known. */
+  /** Root PIDs of the local builds, where known. */
   get pids(): number[] {
     return [...this.#takers].flatMap(({ pid }) => pid ?? [])
   }
@@ -95,7 +95,7 @@ export class TakerPool implements LocalTakers {
     }
   }
 
-  /** `slots` is the number of processors for builds of both kinds, `builds` the number of running builds of the mesh. */
+  /** Updates the total number of CPUs (`slots`) and the number of running mesh builds. */
   setPool(slots: number, builds: number): void {
     if (slots === this.#slots && builds === this.#builds) return
     this.#slots = slots
@@ -103,7 +103,7 @@ export class TakerPool implements LocalTakers {
     this.#share()
   }
 
-  /** `newcomer` is not called back: `take` returns its share. */
+  /** Recomputes the shares and notifies the builds, except `newcomer`, which gets its share from `take`. */
   #share(newcomer?: Taker): void {
     const takers = [...this.#takers]
     const before = takers.map(({ cpus }) => cpus)
@@ -119,10 +119,7 @@ export class TakerPool implements LocalTakers {
   }
 }
 
-/**
- * Gives one of `slots` processors to each of `builds` and divides the rest equally. A share is at least one, and at most
- * what is wanted.
- */
+/** Reserves one CPU per mesh build and divides the rest equally. Each share is between one and its `wanted` value. */
 export function sharesOf(slots: number, builds: number, wanted: readonly number[]): number[] {
   const shares = wanted.map(() => 1)
   let left = Math.max(0, slots - builds - wanted.length)

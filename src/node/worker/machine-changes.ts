@@ -1,9 +1,9 @@
-/** What became different between two looks at a machine, for its log. Pure. */
+/** Describes the differences between two probes of a machine, for the log. */
 import { formatSize } from '../../base/units.ts'
 import type { Offered } from '../../build/probe/offered.ts'
 import type { Environment } from '../../wire/jobs/environment.ts'
 
-/** One line for each; empty when the same is offered. */
+/** Returns one line per change. */
 export function findChanges(before: Offered, after: Offered): string[] {
   const changes: string[] = []
   const number = (name: string, from: string, to: string): void => {

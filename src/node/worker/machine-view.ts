@@ -1,4 +1,4 @@
-/** What a node tells of its machine, for `mesh nodes show`. Pure. */
+/** The machine properties that a node reports for `mesh nodes show`. */
 import { formatSize } from '../../base/units.ts'
 import type { CustomFacts } from '../../build/probe/custom-facts.ts'
 import type { OfferFacts } from '../../build/probe/machine-facts.ts'
@@ -15,7 +15,7 @@ export function shownFacts(options: {
   readonly facts: OfferFacts
   readonly offered: Offered
   readonly custom: CustomFacts
-  /** Addresses of its network cards. */
+  /** MAC addresses of the machine's network cards. */
   readonly macs: readonly string[]
   /** Undefined where the operator has not asked for virtual machines. */
   readonly vms?: readonly VmOffer[] | undefined

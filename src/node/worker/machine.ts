@@ -1,8 +1,7 @@
 /**
- * What the machine of this node offers to builds. The machine is probed when the node starts, every ten minutes, and
- * when the configuration is read again (SIGHUP), for emulators are installed and memory is added while a node runs.
- * Every ten seconds it is asked whether packages were changed: a build with another compiler than the node has told of
- * would count as one with the compiler of before.
+ * Tracks the resources and environments that this machine offers to builds. It is probed at startup, every ten minutes
+ * and on SIGHUP, since emulators or memory may be added. Package changes are checked every ten seconds, so that a build
+ * with a new compiler is not attributed to the old one.
  */
 import { networkInterfaces } from 'node:os'
 import { join } from 'node:path'
@@ -30,9 +29,9 @@ import { shownFacts } from './machine-view.ts'
 import { findChanges } from './machine-changes.ts'
 
 const LOOK_MS = 10 * 60_000
-/** For other nodes it reads of all processes of the machine. */
+/** Minimum interval between checks for other nodes on this machine, which scan all processes. */
 const NODES_MS = 60_000
-/** How often it is asked whether packages were changed. */
+/** Interval between checks for package changes. */
 const PROGRAMS_MS = 10_000
 
 export interface MachineDeps {
@@ -41,13 +40,13 @@ export interface MachineDeps {
   readonly executor: Executor
 }
 
-/** The results of the first look at a machine, which begins before the worker opens. */
+/** The results of the initial machine probe, which starts before the worker opens. */
 export interface FirstLook {
   readonly facts: Promise<OfferFacts>
   readonly userland: Promise<OwnUserland>
 }
 
-/** Begins while other parts of a node open, for it waits mostly for trials. `Machine.open` meets its failures. */
+/** Starts the initial probe, to overlap with the rest of startup. Its errors surface in `Machine.open`. */
 export function beginLook({ data, systems }: Config, executor: Promise<Executor>): FirstLook {
   const facts = probeOffer({ data, directory: data, systems })
   const sandbox = executor.then((opened) => opened.sandbox)
@@ -59,7 +58,7 @@ export function beginLook({ data, systems }: Config, executor: Promise<Executor>
 export interface MachineOptions {
   /** The data directory. */
   readonly data: string
-  /** Without it `Machine.open` looks at the machine itself. */
+  /** A probe already in progress. If absent, `Machine.open` starts one. */
   readonly firstLook?: FirstLook | undefined
   readonly declared: Declared
   /** Programs of the operator that print facts about the machine. */
@@ -92,13 +91,13 @@ export class Machine implements Disposable {
   #custom: CustomFacts
   #offered: Offered
   #vms: readonly VmOffer[] = []
-  /** Asked for with each message to the parent. */
+  /** Cached facts, which are read for each message to the parent. */
   #shown: readonly Fact[]
   #diskBytes: number
   #nodesAtMs = -Infinity
   #programsAtMs: number
   #timer: Timer | undefined
-  /** The look that runs, and the one that follows it for all calls of `look` meanwhile. */
+  /** The running probe. `#next` is one queued probe, shared by all callers that arrive meanwhile. */
   #looking: Promise<void> | undefined
   #next: Promise<void> | undefined
   #onChange: () => void = () => undefined
@@ -143,7 +142,7 @@ export class Machine implements Disposable {
     return machine
   }
 
-  /** `listener` is called after each look that succeeded. */
+  /** Registers a listener that is called after each successful probe. */
   follow(listener: () => void): void {
     this.#onChange = listener
   }
@@ -151,7 +150,7 @@ export class Machine implements Disposable {
   get offered(): Offered {
     return this.#offered
   }
-  /** Of the whole machine, whatever its policy leaves to builds. */
+  /** The whole machine's resources, before the worker policy is applied. */
   get capacity(): Resources {
     const { cpus, memoryBytes } = this.#offered
     return { cpus: cpus.value, memoryBytes: memoryBytes.value, diskBytes: this.#diskBytes }
@@ -166,7 +165,7 @@ export class Machine implements Disposable {
   get kvm(): Ability {
     return this.#facts.kvm.sandbox
   }
-  /** For `mesh nodes show`. */
+  /** Machine properties for `mesh nodes show`. */
   get facts(): readonly Fact[] {
     return this.#shown
   }
@@ -175,7 +174,7 @@ export class Machine implements Disposable {
     return this.#userland.probeTool(name, path)
   }
 
-  /** Takes what the trials of virtual machines have found so far. */
+  /** Updates the offer with the VM test results so far. */
   offerVms(vms: readonly VmOffer[]): void {
     this.#vms = vms
     this.#tellChanges()
@@ -193,7 +192,7 @@ export class Machine implements Disposable {
     await this.look()
   }
 
-  /** Resolves after a look that began at or after this call. Never rejects. */
+  /** Probes the machine. Resolves after a probe that started no earlier than this call. Never rejects. */
   look(): Promise<void> {
     if (this.#looking === undefined) {
       this.#looking = this.#look().finally(() => {
@@ -219,7 +218,7 @@ export class Machine implements Disposable {
     }
   }
 
-  /** A node that shared this machine, and was told of, may have gone. Does nothing if called again soon. */
+  /** Checks whether other nodes that shared this machine have exited. Rate-limited. */
   lookAtNodes(): void {
     const before = this.#facts.otherNodes
     const nowMs = this.#deps.clock.nowMs()
@@ -234,10 +233,7 @@ export class Machine implements Disposable {
     this.#onChange()
   }
 
-  /**
-   * To be called often: packages may have been upgraded, installed or removed. Resolves to whether it has looked at their
-   * programs.
-   */
+  /** Rehashes the base programs if packages have changed, and returns whether it did. Rate-limited. */
   async lookAtPrograms(): Promise<boolean> {
     const nowMs = this.#deps.clock.nowMs()
     if (this.#end.signal.aborted || nowMs - this.#programsAtMs < PROGRAMS_MS) return false
@@ -250,7 +246,7 @@ export class Machine implements Disposable {
     try {
       await this.#userland.look()
     } catch (error) {
-      // A package is being replaced at this moment.
+      // A package upgrade is probably in progress.
       this.#deps.log.warn({ err: error }, 'the programs of the machine could not be probed')
       return false
     }
@@ -284,13 +280,13 @@ export class Machine implements Disposable {
       if (this.#offered.obstacle !== before.obstacle) this.#tellObstacle()
       this.#onChange()
     } catch (error) {
-      // The node goes on offering what the last successful look found.
+      // Keep offering the results of the last successful probe.
       if (!signal.aborted) log.warn({ err: error }, 'the machine could not be probed')
     }
     this.#arm()
   }
 
-  /** Takes in what was found; true when that is something else than before. */
+  /** Recomputes the offer and logs the differences. Returns whether there were any. */
   #tellChanges(): boolean {
     const before = this.#offered
     this.#offered = this.#offer()
@@ -338,7 +334,7 @@ export class Machine implements Disposable {
 
 const NOTICE = 'the configuration of this worker does not fit its machine'
 
-/** Addresses of the cards of this machine, without those of containers and tunnels. */
+/** Returns this machine's MAC addresses, excluding container and tunnel interfaces. */
 function networkCards(): string[] {
   const macs = Object.entries(networkInterfaces()).flatMap(([name, addresses = []]) =>
     /^(?:veth|docker|br-|virbr|tun|tap)/.test(name)

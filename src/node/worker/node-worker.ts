@@ -1,6 +1,6 @@
 /**
- * The worker of this machine: what it offers to builds, how much of it its policy leaves to them, and the parts that
- * run them. All changes meet here, and `follow` tells of them.
+ * This machine's worker: combines the machine's offer, its policy and the components that run builds. `follow` reports
+ * changes in any of them.
  */
 import { join } from 'node:path'
 import type { Logger } from 'pino'
@@ -56,20 +56,20 @@ export interface NodeWorkerDeps {
   readonly firstLook: FirstLook
   readonly signer: Signer
   readonly credentials: GiveCredentials
-  /** Sends an order of this node to the owner. Never throws. */
+  /** Sends an API request to the coordinator as this node. Never throws. */
   readonly order: (path: string, body: string) => Promise<ApiAnswer>
   /** Called when an attempt has ended and its log is kept. */
   readonly onRecord: (record: AttemptRecord) => void
 }
 
-/** The parts that are opened before the others. */
+/** Components that must be opened before the worker is constructed. */
 interface Parts {
   readonly machine: Machine
   readonly trees: MaterializedTrees
   readonly records: AttemptRecords
 }
 
-/** The machine has been looked at when this resolves, so that the node offers nothing before. The stack closes the parts. */
+/** Probes the machine, then opens the worker and registers it on `stack` for disposal. */
 export async function openNodeWorker(
   deps: NodeWorkerDeps,
   config: Config,
@@ -111,9 +111,9 @@ export async function openNodeWorker(
 
 export class NodeWorker implements AsyncDisposable {
   readonly builds: Worker
-  /** For users of this node who want to see where a job runs. */
+  /** Interactive shells in a job's environment, for users of this node. */
   readonly shells: Shells
-  /** Images that the configuration declares; the caller starts it when the owner can be asked. */
+  /** Images declared in the configuration. The caller starts the import once the coordinator is available. */
   readonly images: DeclaredImages
   readonly #log: Logger
   readonly #executor: Executor
@@ -125,10 +125,10 @@ export class NodeWorker implements AsyncDisposable {
   readonly #policy: PolicyKeeper
   readonly #slots: Slots
   readonly #environmentsOf = withLastResult(withToolsAndImages)
-  /** Of a processor, relative to the reference machine; undefined until it is measured. */
+  /** Single-CPU speed relative to the reference machine; undefined until measured. */
   #speed: number | undefined
   #isDraining = false
-  /** What the operator's own checks found; empty for nothing. */
+  /** Problem reported by the operator's health checks; empty if there is none. */
   #checkNote = ''
   #onChange: () => void = () => undefined
 
@@ -246,7 +246,7 @@ export class NodeWorker implements AsyncDisposable {
     this.#onChange = listener
   }
 
-  // ---- what is
+  // ---- current state
 
   /** The worker's part of a sync message. */
   get report(): Pick<
@@ -265,23 +265,23 @@ export class NodeWorker implements AsyncDisposable {
       ...(hostFiles === undefined ? {} : { hostFiles }),
     }
   }
-  /** The same list until something of it changes, so that no message has to be compared for it. */
+  /** The offered environments. The array changes identity only with its contents, so comparing messages is cheap. */
   get environments(): Environment[] {
     return this.#environmentsOf(this.#machine.environments, this.#tools.digests, this.images.ready)
   }
   get facts(): readonly Fact[] {
     return this.#machine.facts
   }
-  /** Why this machine runs no builds; undefined where it does. */
+  /** The reason why this machine cannot run builds, if any. */
   get obstacle(): string | undefined {
     return this.#machine.offered.obstacle
   }
-  /** What is wrong with the machine, or with the settings for it. */
+  /** Problems with the machine or its settings. */
   get problems(): readonly string[] {
     const notices = [...this.#machine.offered.notices, ...this.#hostFiles.problems]
     return this.obstacle === undefined ? notices : [this.obstacle, ...notices]
   }
-  /** What is wrong, for people; empty for nothing. */
+  /** Human-readable description of the current problem; empty if there is none. */
   get note(): string {
     return this.obstacle ?? this.#checkNote
   }
@@ -292,7 +292,7 @@ export class NodeWorker implements AsyncDisposable {
     return this.#takers
   }
 
-  // ---- what should be
+  // ---- desired state
 
   take(message: DesiredMessage): void {
     this.builds.take(message)
@@ -300,7 +300,7 @@ export class NodeWorker implements AsyncDisposable {
     if (message.tools.length > 0) void this.#tools.add(message.tools, message.searches)
   }
 
-  /** Applies changed settings, and looks at the machine. */
+  /** Applies changed settings and probes the machine again. */
   async reload(config: Config): Promise<void> {
     this.#policy.setPolicy(config.policy)
     this.#hostFiles.scan()
@@ -351,15 +351,15 @@ export class NodeWorker implements AsyncDisposable {
     this.#onChange()
   }
 
-  /** No watch sees it when a link on the way to a program is turned to another version. */
+  /** Polls for changed programs, since file watches miss a retargeted symlink in a program's path. */
   async #lookAtPrograms(): Promise<void> {
     if ((await this.#machine.lookAtPrograms()) || this.#tools.hasSearches)
       await this.#tools.refresh()
   }
 
   /**
-   * To be called when the node is ready, since its start would disturb the measurement. Without one the node counts as the
-   * reference machine until its jobs show another speed. Never rejects.
+   * Measures CPU speed. Call this after startup, which would distort the result. Until then the node counts as the
+   * reference machine, unless its jobs show another speed. Never rejects.
    */
   async measure(): Promise<void> {
     try {
@@ -372,9 +372,9 @@ export class NodeWorker implements AsyncDisposable {
     this.#vms.look()
   }
 
-  // ---- for people
+  // ---- display
 
-  /** For the banner at the start. */
+  /** Lines for the startup banner. */
   get summary(): string[] {
     return [this.obstacle ?? this.#offerText, ...this.#policyText]
   }
@@ -401,7 +401,7 @@ export class NodeWorker implements AsyncDisposable {
     return `${plural(cpus, 'cpu')}, ${formatSize(memoryBytes)} memory, ${formatSize(diskBytes)} disk; ${kinds.join(', ')}; ${walls}${uncontrolled}`
   }
 
-  /** Empty where all of the machine is for builds at all times. */
+  /** The banner line for the policy; empty for an always-dedicated machine. */
   get #policyText(): string[] {
     const { name, cpus, of, reason, untilWall } = this.#policy.note
     if (name === 'dedicated' && untilWall === undefined) return []
@@ -424,7 +424,7 @@ async function reportJobs(
   return parseWith(SlotsReported, answered(answer), 'answer to a report')
 }
 
-/** With the digests of programs that derivations asked for, and the images that are ready here. */
+/** Adds the requested tool digests and the ready images to the environments. */
 function withToolsAndImages(
   environments: readonly Environment[],
   tools: HashedTools['digests'],

@@ -1,6 +1,6 @@
 /**
- * This node as a node of its own scheduler, which grants it leases in the same way as to its children: `sync` messages
- * say what is here, `desired` messages what should be. A node without a worker says only that it is there.
+ * Connects the local worker to this node's scheduler with the protocol that children use: `sync` messages report the
+ * current state, and `desired` messages the wanted state. A node without a worker reports only its presence.
  */
 import type { Logger } from 'pino'
 import { deadline, sleep, type Clock } from '../../base/clock.ts'
@@ -10,7 +10,7 @@ import { FactsTeller } from './facts-teller.ts'
 import type { NodeWorker } from './node-worker.ts'
 import type { StoreRoom } from './store-room.ts'
 
-/** How long the scheduler may take to acknowledge outcomes when the node stops in order. */
+/** How long a graceful stop waits for the scheduler to acknowledge outcomes. */
 const HAND_IN_MS = 3_000
 const HAND_IN_STEP_MS = 20
 
@@ -31,7 +31,7 @@ export interface OwnNodeDeps {
 export class OwnNode {
   readonly #deps: OwnNodeDeps
   readonly #facts = new FactsTeller()
-  /** Sends a sync; undefined until the scheduler is there. */
+  /** Sends at most one sync per event loop turn; undefined until `connect` is called. */
   #telling: OncePerTurn | undefined
   #seq = 0
   #ackSeq = 0
@@ -42,7 +42,7 @@ export class OwnNode {
     deps.room.follow(() => this.changed())
   }
 
-  /** `send` is called on the turn after a change. */
+  /** Connects to the scheduler. `send` is called in the event loop turn after each change. */
   connect(send: (message: SyncMessage) => void): void {
     this.#telling = new OncePerTurn(() => send(this.#make()))
     this.changed()
@@ -53,7 +53,7 @@ export class OwnNode {
     this.#telling?.ask()
   }
 
-  /** Sends at once what would be sent later. */
+  /** Flushes any pending sync immediately. */
   catchUp(): void {
     this.#deps.worker?.builds.tellNow()
     this.#telling?.hurry()
@@ -84,7 +84,7 @@ export class OwnNode {
     this.#ackSeq = message.seq
   }
 
-  /** Leases that wait for a processor of this machine. */
+  /** Informs the worker of leases that are queued for its CPUs. */
   expect(leases: readonly Lease[]): void {
     this.#deps.worker?.builds.expect(leases)
   }

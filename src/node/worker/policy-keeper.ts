@@ -1,8 +1,6 @@
 /**
- * Holds a node to its policy: looks at the machine again and again, where the policy asks for that, and
- * tells how much of it is for builds.
- *
- * What a person sets (`mesh slots`) comes before the policy and its hours, until it ends or is taken back.
+ * Applies a worker's policy: samples the machine if the policy needs it, and reports the resources available to builds.
+ * A manual `mesh slots` override takes precedence until it expires or is cleared.
  */
 import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
@@ -27,7 +25,7 @@ import {
   type LocalTimeOf,
 } from '../../base/week-hours.ts'
 
-/** Somebody who comes home has their processors within two seconds, in which builds have to hear of it, too. */
+/** Sampling interval, short enough for builds to release CPUs within two seconds of a user's return. */
 export const SAMPLE_MS = 1500
 const DAY_MS = 24 * 3600 * 1000
 const REASON_CHARS_MAX = 512
@@ -36,10 +34,10 @@ export interface KeeperDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly read: ReadSensors
-  /** All that may ever be for builds; asked at each step, as a machine may change. */
+  /** Returns the maximum resources for builds. Called on each evaluation, since they can change. */
   readonly machine: () => Machine
   readonly localTimeOf?: LocalTimeOf
-  /** Builds get another share than before, or for another reason. */
+  /** Called when the resources for builds, or the reason for them, change. */
   readonly onChange: () => void
 }
 
@@ -54,18 +52,18 @@ export class PolicyKeeper implements Disposable {
   #timer: Timer | undefined
   #isOver = false
   #missing = ''
-  /** When another window holds; undefined where that never happens. */
+  /** The current time window and the time of the next window change, if any. */
   #edge: { readonly window: number | undefined; readonly atWallMs: number | undefined } | undefined
 
   constructor(deps: KeeperDeps, settings: PolicySettings) {
     this.#deps = deps
     this.#localTimeOf = deps.localTimeOf ?? localTimeIn()
     this.#settings = settings
-    // Nothing has been seen yet: what needs to be looked at gives the least.
+    // With no reading yet, load-based policies start at their minimum.
     this.#decision = this.#step()
   }
 
-  /** Resolves when the machine was looked at once, where its policy asks for that. */
+  /** Starts sampling, and resolves after the first sample. */
   async start(): Promise<void> {
     await this.#sample()
   }
@@ -79,9 +77,9 @@ export class PolicyKeeper implements Disposable {
     return this.#decision
   }
 
-  /** Other settings than before, as after a change of the configuration file. */
+  /** Replaces the policy settings, e.g. after a configuration reload. */
   setPolicy(settings: PolicySettings): void {
-    // What was seen for another policy may not be what this one has to see.
+    // Discard the reading, since the new policy may need other sensors.
     if (settings.name !== this.#settings.name) this.#reading = NOTHING_READ
     this.#settings = settings
     this.#edge = undefined
@@ -89,12 +87,12 @@ export class PolicyKeeper implements Disposable {
     this.#soon(0)
   }
 
-  /** The machine has become larger or smaller. */
+  /** Re-evaluates the policy after the machine's capacity has changed. */
   resized(): void {
     this.#apply()
   }
 
-  /** As a person wants it, for so long; null is for ever, undefined is what nobody wants any more. */
+  /** Sets the manual CPU override, or clears it if undefined. A null `leftMs` never expires. */
   setSlots(slots: { readonly cpus: number; readonly leftMs: number | null } | undefined): void {
     const { clock } = this.#deps
     const before = this.#override
@@ -110,7 +108,7 @@ export class PolicyKeeper implements Disposable {
     this.#arm()
   }
 
-  /** What others are told, with the time that it holds until where that is known. */
+  /** The policy status reported to the coordinator, with its end time if known. */
   get note(): PolicyWire {
     const { policy: name, cpus, reason, cause } = this.#decision
     const untilWall = this.#untilWall()
@@ -195,7 +193,7 @@ export class PolicyKeeper implements Disposable {
     this.#timer = this.#deps.clock.setTimer(delayMs, () => void this.#sample())
   }
 
-  /** When what a person set ends, else when other hours begin. */
+  /** Returns when the manual override expires, or else when the time window changes. */
   #untilWall(): number | undefined {
     const { clock } = this.#deps
     const wallMs = clock.wallMs()
@@ -212,7 +210,7 @@ export class PolicyKeeper implements Disposable {
     return this.#edge?.atWallMs
   }
 
-  /** `18:00` within a day, else `mon 18:00`: by the clock of this node. */
+  /** Formats a local time as `18:00` if it is within a day, otherwise as `mon 18:00`. */
   #clockTime(atWallMs: number): string {
     const { day, minute } = this.#localTimeOf(atWallMs)
     const two = (value: number): string => String(value).padStart(2, '0')

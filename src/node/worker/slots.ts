@@ -1,9 +1,8 @@
 /**
- * Divides the processors of a machine among the builds of the mesh and the local builds (`mesh jobserver`), and limits
- * what the node offers to what is left.
+ * Divides a machine's CPUs between mesh builds and local builds (`mesh jobserver`), and offers only the remainder.
  *
- * A policy keeps the machine for its owner, so it does not limit local builds, which are the owner's. A number set with
- * `mesh slots` limits both.
+ * The worker policy protects the workstation's user, so it does not limit that user's local builds. A `mesh slots`
+ * override limits both kinds.
  */
 import type { Worker } from '../../build/worker.ts'
 import type { PolicyWire } from '../../wire/machines/policy.ts'
@@ -14,7 +13,7 @@ import type { PolicyKeeper } from './policy-keeper.ts'
 export interface SlotsDeps {
   readonly keeper: Pick<PolicyKeeper, 'decision' | 'note'>
   readonly takers: TakerPool
-  /** Of the whole machine. */
+  /** Returns the whole machine's resources. */
   readonly capacity: () => Resources
   readonly worker: Pick<Worker, 'setSlots' | 'buildCount'>
   /** Called when `offered` has changed. */
@@ -23,7 +22,7 @@ export interface SlotsDeps {
 
 export class Slots {
   readonly #deps: SlotsDeps
-  /** What the policy and local builds leave to builds of the mesh. */
+  /** Resources left for mesh builds after the policy and local builds. */
   #limit: Pick<Resources, 'cpus' | 'memoryBytes'> | undefined
 
   constructor(deps: SlotsDeps) {
@@ -32,7 +31,7 @@ export class Slots {
     this.refresh()
   }
 
-  /** For builds of the mesh. */
+  /** Resources offered to mesh builds. */
   get offered(): Resources {
     const capacity = this.#deps.capacity()
     if (this.#limit === undefined) return capacity
@@ -43,7 +42,7 @@ export class Slots {
     }
   }
 
-  /** The reason for `offered`, for people. */
+  /** Human-readable explanation of `offered`. */
   get note(): PolicyWire {
     const { keeper, takers } = this.#deps
     const { note } = keeper
@@ -59,13 +58,13 @@ export class Slots {
     this.#divide()
   }
 
-  /** Processors for builds of either kind. */
+  /** Total CPUs for local and mesh builds. */
   get #whole(): number {
     const { decision } = this.#deps.keeper
     return decision.cause === 'person' ? decision.cpus : this.#deps.capacity().cpus
   }
 
-  /** Processors for builds of the mesh. */
+  /** CPUs for mesh builds. */
   get #left(): number {
     const free = Math.max(0, this.#whole - this.#deps.takers.taken)
     return Math.min(this.#deps.keeper.decision.cpus, free)
@@ -75,7 +74,7 @@ export class Slots {
     const { keeper, capacity, worker, onChange } = this.#deps
     const { memoryBytes } = keeper.decision
     const cpus = this.#left
-    // Without a limit here, the allotments of the scheduler are the only ones.
+    // If all CPUs are available, set no limit, so that only the scheduler's allotments apply.
     worker.setSlots(cpus >= capacity().cpus ? undefined : cpus)
     const before = this.#limit
     if (before?.cpus === cpus && before.memoryBytes === memoryBytes) return

@@ -1,20 +1,20 @@
-/** Whether the store of this node has room for the inputs and outputs of further jobs, with the reason for people. */
+/** Tracks whether this node's store has disk space for more jobs, with an explanation for users. */
 import { formatSize } from '../../base/units.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { Space } from '../../store/retention/space.ts'
 
-/** Why blobs cannot be moved to store nodes to make room. */
+/** Why blobs cannot be moved to store nodes to free space. */
 export interface RoomProblem {
-  /** Empty where there is none. */
+  /** Description of the problem; empty if there is none. */
   readonly problem: string
-  /** Whether a person has to help. */
+  /** Whether an operator has to intervene. */
   readonly isStuck: boolean
 }
 
 export interface Room {
   readonly state: 'ok' | 'full'
   readonly isStuck: boolean
-  /** Empty while there is room. */
+  /** Why the store is full; empty otherwise. */
   readonly note: string
 }
 
@@ -26,7 +26,7 @@ export class StoreRoom implements Disposable {
   #now: Room
   #onChange: () => void = () => undefined
 
-  /** `directory` is the one that messages name. */
+  /** `directory` is used only in messages. */
   constructor(store: Pick<FsBlobStore, 'space' | 'onSpace'>, directory: string) {
     this.#store = store
     this.#directory = directory
@@ -35,7 +35,7 @@ export class StoreRoom implements Disposable {
   }
 
   get now(): Room {
-    // The figures of a full store change without its state.
+    // Recompute while full, since the sizes in the note change without a state change.
     return this.#now.state === 'full' ? this.#look() : this.#now
   }
 

@@ -1,7 +1,7 @@
 /**
- * Takes back the results that this node built while a blob of its store may have been damaged: in its own cache and at
- * the owner of the results. It is not recorded which inputs a result had, so all results of that time, mostly a day,
- * are taken back; each is built again when a request needs it.
+ * Invalidates the results that this node built while a blob in its store may have been corrupt, both locally and at the
+ * coordinator. Inputs are not recorded per result, so all results of that period, usually a day, are invalidated and
+ * rebuilt on demand.
  */
 import type { Logger } from 'pino'
 import { sleep, type Clock } from '../../base/clock.ts'
@@ -10,7 +10,7 @@ import type { ActionCache } from '../../store/results/action-cache.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import { Doubted, type Doubt } from '../../wire/jobs/invalidation.ts'
 
-/** An owner that could not be reached is asked again after this time, until this process ends. */
+/** Retry delay for an unreachable coordinator. Retries continue until the process exits. */
 const AGAIN_MS = 60_000
 
 export interface TakeBackDeps {
@@ -19,14 +19,14 @@ export interface TakeBackDeps {
   readonly actions: Pick<ActionCache, 'withdraw'>
   /** The name of this node in action results. */
   readonly name: string
-  /** Undefined for a node without parents, which owns its results itself, and for one that builds nothing. */
+  /** Sends a request to the coordinator. Undefined on a root, and on a node without a worker. */
   readonly askOwner: ((path: string, body: string) => Promise<unknown>) | undefined
 }
 
 export class TakeBack implements Disposable {
   readonly #deps: TakeBackDeps
   readonly #lifetime = new AbortController()
-  /** The time that the owner has not been told of yet, as one span. */
+  /** The invalidated period that has not been reported to the coordinator yet. */
   #untold: Doubt | undefined
   #isTelling = false
 
@@ -34,7 +34,7 @@ export class TakeBack implements Disposable {
     this.#deps = deps
   }
 
-  /** Resolves when this node no longer answers requests with those results. */
+  /** Invalidates the period's results locally, then notifies the coordinator in the background. */
   async take(doubt: Doubt): Promise<void> {
     const { actions, name, log, askOwner } = this.#deps
     const forgotten = await actions.withdraw(name, doubt)
@@ -44,7 +44,7 @@ export class TakeBack implements Disposable {
     if (!this.#isTelling) void this.#tellOwner(askOwner)
   }
 
-  /** Never rejects. */
+  /** Reports pending invalidations to the coordinator, with retries. Never rejects. */
   async #tellOwner(askOwner: NonNullable<TakeBackDeps['askOwner']>): Promise<void> {
     const { clock, log } = this.#deps
     const { signal } = this.#lifetime
@@ -58,7 +58,7 @@ export class TakeBack implements Disposable {
         if (this.#untold === doubt) this.#untold = undefined
       } catch (error) {
         log.warn({ err: error, ...doubt }, 'the coordinator was not told that results may be wrong')
-        // The owner has an older version, which does not know this request.
+        // The coordinator is too old to support this request.
         if (error instanceof MeshError && error.code === 'MESH0601') break
         await sleep(clock, AGAIN_MS, signal).catch(() => undefined)
       }

@@ -1,6 +1,6 @@
 /**
- * The virtual machines of this worker. They are tried in the background when the node is ready, and again when a package
- * has replaced QEMU or the kernel. The worker offers them only after a trial.
+ * This worker's VM support. VMs are offered only after a test boot, which runs in the background once the node is ready
+ * and again when QEMU or the kernel is upgraded.
  */
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
@@ -15,7 +15,7 @@ import type { Config } from '../config/config.ts'
 import type { Machine } from './machine.ts'
 
 const LOOK_MS = 10_000
-/** A trial may have failed, or found only a slower way, for a passing reason, such as a full disk. */
+/** Delay before repeating a test boot that failed or fell back to a slower mode, perhaps for a transient reason. */
 const RETRY_MS = 10 * 60_000
 
 interface VirtualMachinesDeps {
@@ -26,7 +26,7 @@ interface VirtualMachinesDeps {
 }
 
 interface Tried {
-  /** Of the parts and of KVM. */
+  /** Fingerprint of the VM components and KVM availability at the time of the test. */
   readonly stamp: string
   readonly atMs: number
   readonly offer: VmOffer
@@ -36,7 +36,7 @@ export class VirtualMachines implements Isolator, AsyncDisposable {
   readonly #deps: VirtualMachinesDeps
   readonly #config: Pick<Config, 'data' | 'isolation' | 'vm'>
   readonly #lifetime = new AbortController()
-  /** By system. */
+  /** Test boot results, by guest system. */
   readonly #tried = new Map<string, Tried>()
   #executor: VmExecutor | undefined
   #looking: Promise<void> | undefined
@@ -70,7 +70,7 @@ export class VirtualMachines implements Isolator, AsyncDisposable {
     }
   }
 
-  /** To be called often. */
+  /** Starts any test boots that are due. Rate-limited, so it can be called often. */
   look(): void {
     const { clock, log } = this.#deps
     if (this.#lifetime.signal.aborted) return

@@ -1,12 +1,12 @@
-/** Processors that are used by anything but this node: all time that was spent, less our own. */
+/** Measures CPU usage by other processes: total busy time minus this node's own. */
 import type { Reading } from '../../config/reading.ts'
 import type { MachineFiles } from './machine-files.ts'
 import { TICKS_PER_SECOND } from '../../../proc/process-stat.ts'
 
-/** Between two readings that are compared; a shorter time says little in ticks of 10 ms. */
+/** Minimum time between compared readings, since CPU time has a resolution of 10 ms. */
 const APART_MS_MIN = 500
 
-/** What ours have used since they began, by the process that they run below. */
+/** Cumulative CPU ticks of this node's process trees, by root PID. */
 export type OwnTicks = ReadonlyMap<number, number>
 
 export class ForeignCpu {
@@ -37,14 +37,14 @@ export class ForeignCpu {
   }
 }
 
-/** Of those that were there before. A process that was lost sight of has used nothing. */
+/** Sums the ticks used by the process trees that appear in both readings. */
 function usedSince(before: OwnTicks, now: OwnTicks): number {
   let ticks = 0
   for (const [pid, used] of now) ticks += Math.max(0, used - (before.get(pid) ?? used))
   return ticks
 }
 
-/** user, nice, system, irq and softirq: what other machines took (steal) is no use of this one. */
+/** Sums user, nice, system, irq and softirq time. Steal time is not load on this machine. */
 function busyTicksOf(text: string | undefined): number | undefined {
   const words = /^cpu +([\d ]+)$/m
     .exec(text ?? '')?.[1]

@@ -1,12 +1,12 @@
-/** Small files of the kernel and of the system, below the root that the machine is seen at. */
+/** Reads small kernel and system files relative to the configured machine root. */
 import { readdirSync, readFileSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import { hasCode } from '../../../base/errors.ts'
 
-/** Names in one directory that are looked at. */
+/** Maximum number of directory entries returned. */
 const NAMES_MAX = 1024
 
-/** They are a few hundred bytes that no disk is asked for: reading them at once costs less than a thread. */
+/** Uses synchronous reads: the files are tiny and in memory, so the thread pool would cost more. */
 export class MachineFiles {
   readonly root: string
 
@@ -15,17 +15,17 @@ export class MachineFiles {
     this.root = root
   }
 
-  /** Undefined where there is none, or it may not be read. */
+  /** Reads a file, or returns undefined if it is missing or unreadable. */
   read(path: string): string | undefined {
     return quietly(() => readFileSync(join(this.root, path), 'utf8'))
   }
 
-  /** Sorted; undefined where there is no such directory. */
+  /** Returns a directory's sorted entries, or undefined if it is missing. */
   list(path: string): string[] | undefined {
     return quietly(() => readdirSync(join(this.root, path)).toSorted().slice(0, NAMES_MAX))
   }
 
-  /** When it was last read, in ms since the epoch, and whose it is. */
+  /** Returns a file's access time and owner. */
   touched(path: string): { readonly atWallMs: number; readonly uid: number } | undefined {
     return quietly(() => {
       const { atimeMs, uid } = statSync(join(this.root, path))
@@ -34,7 +34,7 @@ export class MachineFiles {
   }
 }
 
-/** Of a machine there is much that some kernel, container or user does not let us see. */
+/** Returns undefined if `read` fails because the kernel, a container or permissions hide the file. */
 function quietly<T>(read: () => T): T | undefined {
   try {
     return read()

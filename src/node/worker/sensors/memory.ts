@@ -1,11 +1,11 @@
-/** What builds could have of memory, and whether everything waits for it. */
+/** Measures the memory available to builds, and memory pressure. */
 import type { MachineFiles } from './machine-files.ts'
 
-/** Left to others, where the machine has eight times as much (FASTBuild's floor). */
+/** Memory reserved for other processes (FASTBuild's floor), capped at `LEFT_SHARE` of the total. */
 const LEFT_BYTES = 1024 ** 3
 const LEFT_SHARE = 1 / 8
 
-/** `ownBytes` is what builds hold now, which is theirs to have. Undefined where it cannot be read. */
+/** Returns the memory available to builds, including the `ownBytes` that they use now; undefined if unknown. */
 export function memoryForBuilds(
   files: MachineFiles,
   ownBytes: number,
@@ -24,8 +24,8 @@ export function memoryForBuilds(
 }
 
 /**
- * Share of the last ten seconds in which all that would run waited for memory. That of processors and of
- * disks is not looked at: builds wait for those by themselves, and would be taken for strangers.
+ * Returns the fraction of the last ten seconds in which all tasks stalled on memory. CPU and I/O pressure are ignored,
+ * since builds cause those themselves.
  */
 export function memoryStall(files: MachineFiles, missing: string[]): number | undefined {
   const text = files.read('proc/pressure/memory')

@@ -1,24 +1,23 @@
 /**
- * What this node and all of its builds have used: the processes below the daemon, and their children that ended, whose
- * times they have inherited.
+ * Measures the resource usage of the daemon's process tree, including exited children.
  *
- * Builds in a pid namespace cannot leave the tree. A plain build can start a daemon, which does: its use counts as that
- * of others until it is killed with its build.
+ * Builds in a PID namespace cannot leave the tree. An unsandboxed build can start a daemon that does; its usage counts
+ * as foreign load until it is killed with its build.
  */
 import { statOf } from '../../../proc/process-stat.ts'
 import { statsOfTree } from '../../../proc/process-tree.ts'
 
-/** Processes that are looked at; the use of further ones counts as that of others. */
+/** Maximum number of processes inspected; any others count as foreign load. */
 const PROCESSES_MAX = 4096
 
 export interface Usage {
-  /** Of all processes together, ended ones included. */
+  /** CPU time of all processes, including exited children. */
   readonly cpuTicks: number
-  /** Of all but the first. */
+  /** Resident memory of all processes except the root of the tree. */
   readonly residentPages: number
 }
 
-/** Of the process `pid` and all below it. Costs a few reads per process. */
+/** Returns the usage of `pid` and its descendants. Costs a few reads per process. */
 export function usageBelow(pid: number, proc = '/proc'): Usage {
   let cpuTicks = 0
   let residentPages = 0
@@ -29,7 +28,7 @@ export function usageBelow(pid: number, proc = '/proc'): Usage {
   return { cpuTicks, residentPages }
 }
 
-/** Bytes of a page, which Node does not report, from the memory of this process in bytes and in pages. */
+/** Derives the page size, which Node does not expose, from this process's RSS in bytes and in pages. */
 export function pageBytes(
   residentBytes: number,
   proc = '/proc',

@@ -1,18 +1,18 @@
 /**
- * Whether somebody is at the machine: whoever touched it last, at a terminal (whose device is read when
- * something is typed) or at a desktop (which tells logind). Remote logins count: they wait for builds, too.
+ * Detects user activity from terminal access times and from logind's idle hints for desktops. Remote logins count too,
+ * since builds would also slow them down.
  */
 import type { Presence } from '../../config/reading.ts'
 import type { MachineFiles } from './machine-files.ts'
 import { idleSince, readSessions, type AskLogind } from './sessions.ts'
 
-/** The last console of the kernel, which nobody uses. */
+/** The kernel's last virtual console. It is never used, so its access time shows when udev touched all consoles. */
 const UNUSED_CONSOLE = 'tty63'
-/** udev touches all consoles one after the other: at the boot, and whenever it is told to look at them again. */
+/** Time within which udev touches all consoles, at boot and on each rescan. */
 const TOUCHED_TOGETHER_MS = 10_000
 
 interface Sight {
-  /** Looked up only for the one that is told. */
+  /** Returns the user name. Lazy, since only the most recent activity is reported. */
   readonly who: () => string
   readonly where: string
   readonly idleMs: number | undefined
@@ -20,11 +20,11 @@ interface Sight {
 
 export interface PresenceDeps {
   readonly files: MachineFiles
-  /** Absent where the machine's logind cannot be asked: from a container. */
+  /** Queries logind. Absent in a container, where the host's logind is unreachable. */
   readonly ask?: AskLogind | undefined
 }
 
-/** `missing` gets what could not be seen. */
+/** Returns the most recently active user. Appends unavailable data sources to `missing`. */
 export async function readPresence(
   { files, ask }: PresenceDeps,
   nowWallMs: number,
@@ -33,7 +33,7 @@ export async function readPresence(
   const sessions = readSessions(files)
   if (sessions === undefined) missing.push('no logind: there is no /run/systemd/sessions')
   const terminals = terminalsOf(files)
-  // A container has terminals of its own, which say nothing of the machine.
+  // A container has its own ptys, which say nothing about the host, so require a real console.
   const hasConsole = terminals.some((name) => name.startsWith('tty'))
   if (sessions === undefined && !hasConsole) {
     missing.push('no console: there is no /dev/tty1')
@@ -64,14 +64,14 @@ export async function readPresence(
   return last === undefined ? { kind: 'nobody' } : { kind: 'somebody', ...last, who: last.who() }
 }
 
-/** Consoles of the machine and terminals of windows and remote logins, as names below `/dev`. */
+/** Lists the virtual consoles and pseudo-terminals, relative to `/dev`. */
 function terminalsOf(files: MachineFiles): string[] {
   const consoles = (files.list('dev') ?? []).filter((name) => /^tty[1-9]\d?$/.test(name))
   const windows = (files.list('dev/pts') ?? []).filter((name) => /^\d+$/.test(name))
   return [...consoles, ...windows.map((name) => `pts/${name}`)]
 }
 
-/** O(users of the machine), for terminals that no session is known of. */
+/** Looks up a user name by scanning /etc/passwd, for terminals without a logind session. */
 function nameOf(files: MachineFiles, uid: number): string {
   for (const line of (files.read('etc/passwd') ?? '').split('\n')) {
     const [name, , id] = line.split(':')

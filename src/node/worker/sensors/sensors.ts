@@ -1,4 +1,4 @@
-/** All that a policy looks at, in one reading. */
+/** Combines all sensors into one reading for the worker policy. */
 import type { Clock } from '../../../base/clock.ts'
 import type { PolicyName } from '../../config/policy.ts'
 import { NOTHING_READ, type Reading } from '../../config/reading.ts'
@@ -10,18 +10,18 @@ import { pageBytes, usageBelow } from './own-processes.ts'
 import { readPresence } from './presence.ts'
 import { askLogind, type AskLogind } from './sessions.ts'
 
-/** Reads what the policy needs; never rejects for what a machine does not have. */
+/** Reads the sensors that the policy needs. A missing sensor is not an error. */
 export type ReadSensors = (policy: PolicyName) => Promise<Reading>
 
 export interface SensorOptions {
-  /** Where the machine's /proc, /sys, /run and /dev are; `/` but in a container. */
+  /** Path that contains the host's /proc, /sys, /run and /dev; `/` except in a container. */
   readonly root: string
   readonly ask?: AskLogind
 }
 
 export interface SensorDeps {
   readonly clock: Clock
-  /** Processes of builds that this node has given processors to and that do not run below it. */
+  /** Returns the PIDs of local builds, which use this node's CPUs but are not its descendants. */
   readonly beside?: () => readonly number[]
 }
 
@@ -40,7 +40,7 @@ export function openSensors(
       policy === 'when-idle'
         ? await readPresence({ files, ask: askOwn }, clock.wallMs(), missing)
         : NOTHING_READ.presence
-    // Its own process is always in the /proc of its own.
+    // Read our own usage from /proc, not from the machine root.
     const own = usageBelow(process.pid)
     const ticks = new Map([[process.pid, own.cpuTicks]])
     for (const pid of beside()) ticks.set(pid, usageBelow(pid).cpuTicks)

@@ -1,7 +1,6 @@
 /**
- * Who is logged in, as systemd-logind keeps it in `/run/systemd/sessions`, and since when a desktop is idle,
- * as `loginctl` tells it. The files are private to logind but have had this form since 2011; asking over
- * D-Bus every two seconds would cost a process each time, which only desktops need.
+ * Reads login sessions from `/run/systemd/sessions`, and desktop idle times from `loginctl`. The files are private to
+ * logind, but stable since 2011. A D-Bus query costs a process on each sample, so it is used only for desktops.
  */
 import { execFile } from 'node:child_process'
 import type { MachineFiles } from './machine-files.ts'
@@ -9,23 +8,23 @@ import type { MachineFiles } from './machine-files.ts'
 export interface Session {
   readonly id: string
   readonly user: string
-  /** `tty2`, `pts/0`; empty for none. */
+  /** The session's terminal, such as `tty2` or `pts/0`; empty if it has none. */
   readonly tty: string
-  /** X11, Wayland and the like: what is typed there goes through no terminal. */
+  /** Whether this is an X11, Wayland or Mir session, whose input bypasses terminals. */
   readonly isGraphical: boolean
-  /** `wayland on seat0`, `tty2`. */
+  /** Location for display, such as `wayland on seat0` or `tty2`. */
   readonly where: string
 }
 
-/** Desktops that are asked for. */
+/** Maximum number of desktop sessions queried. */
 const ASKED_MAX = 16
 const ANSWER_MS = 1000
 const ANSWER_BYTES_MAX = 64 * 1024
 
-/** A session has a second file, `ID.ref`, which is a pipe: reading that never ends. */
+/** Matches session files but not their `ID.ref` pipes, which would block a read forever. */
 export const isSessionFile = (name: string): boolean => /^[A-Za-z0-9]{1,32}$/.test(name)
 
-/** Sessions of people; undefined where there is no logind. */
+/** Returns the user sessions, or undefined if there is no logind. */
 export function readSessions(files: MachineFiles): Session[] | undefined {
   const ids = files.list('run/systemd/sessions')
   if (ids === undefined) return undefined
@@ -35,7 +34,7 @@ export function readSessions(files: MachineFiles): Session[] | undefined {
     if (text === undefined) continue
     const values = valuesOf(text)
     const user = values.get('USER') ?? `user ${values.get('UID') ?? '?'}`
-    // Greeters, lock screens and the manager of a user are nobody who sits there.
+    // Skip greeter, lock screen and user manager sessions.
     if (values.get('CLASS') !== 'user' || values.get('STATE') === 'closing') continue
     const type = values.get('TYPE') ?? 'unspecified'
     const tty = values.get('TTY') ?? ''
@@ -52,7 +51,7 @@ export function readSessions(files: MachineFiles): Session[] | undefined {
   return sessions
 }
 
-/** Assignments, one a line. */
+/** Parses `KEY=value` lines. */
 export function valuesOf(text: string): Map<string, string> {
   const values = new Map<string, string>()
   for (const line of text.split('\n')) {
@@ -62,7 +61,7 @@ export function valuesOf(text: string): Map<string, string> {
   return values
 }
 
-/** Runs `loginctl`; undefined where it gives no answer. */
+/** Runs `loginctl` and returns its output, or undefined on failure. */
 export type AskLogind = (args: readonly string[]) => Promise<string | undefined>
 
 export const askLogind: AskLogind = (args) =>
@@ -79,10 +78,7 @@ export const askLogind: AskLogind = (args) =>
     )
   })
 
-/**
- * Since when each of the sessions is idle: 0 for one that is in use, by its desktop's word. Sessions that
- * nothing is told of are left out.
- */
+/** Returns each session's idle time in ms, 0 if it is active. Omits sessions without an idle hint. */
 export async function idleSince(
   sessions: readonly Session[],
   ask: AskLogind,
