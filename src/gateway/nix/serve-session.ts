@@ -1,7 +1,7 @@
 /**
- * The protocol by which Nix uses a remote builder (`nix-store --serve`), answered by the mesh.
+ * Serves Nix's remote builder protocol (`nix-store --serve`).
  *
- * Whatever any node has counts as valid here, so that a client sends only what nobody else has.
+ * A path is valid if any node has it, so that a client uploads only the paths that the whole mesh lacks.
  */
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import type { Clock } from '../../base/clock.ts'
@@ -31,17 +31,17 @@ import { uploadInfoOf } from './upload-records.ts'
 
 const CLIENT_MAGIC = 0x390c9deb
 const SERVER_MAGIC = 0x5452eecb
-/** 2.5: what all clients since Nix 2.4 speak, and what later minor versions added is not needed. */
+/** Protocol version 2.5, which all clients since Nix 2.4 support. Later additions are not needed. */
 const VERSION = (2 << 8) | 5
 const LOOKUPS_AT_ONCE = 64
-/** The longest string: a derivation may hold a script of some size. */
+/** Maximum size of one string. A derivation may contain a large script. */
 const STRING_BYTES_MAX = 64 * 1024 * 1024
 const ITEMS_MAX = 1_000_000
-/** All strings of one command, which are in memory together. */
+/** Maximum total size of one command's strings, which are all held in memory. */
 const COMMAND_BYTES_MAX = 256 * 1024 * 1024
 const SHOWN_CHARS_MAX = 300
 
-/** How a build ended, as Nix numbers it. */
+/** Nix's build result status codes. */
 const STATUS = {
   built: 0,
   valid: 2,
@@ -57,27 +57,27 @@ export interface ServeDeps {
   readonly clock: Clock
   readonly objects: StoreObjects
   readonly store: BlobStore
-  /** Builds what is wanted of the graph; `onLog` gets what that prints. */
+  /** Builds the graph's wanted derivations, streaming their log to `onLog`. */
   readonly build: (
     graph: Graph,
     onLog: (bytes: Uint8Array) => void,
     signal: AbortSignal,
   ) => Promise<RequestView>
-  /** Tells all nodes of an object. */
+  /** Reports uploaded objects to the coordinator. */
   readonly announce: Announce
 }
 
 export interface Client {
   readonly input: AsyncIterable<Uint8Array>
-  /** Resolves when the bytes have left. */
+  /** Sends bytes to the client, and resolves when they are written. */
   readonly write: (bytes: Uint8Array) => Promise<void>
-  /** Its standard error: the log of what is built. */
+  /** Writes build log output to the client's stderr. */
   readonly tell: (bytes: Uint8Array) => void
-  /** Aborts when it has gone. */
+  /** Aborts when the client disconnects. */
   readonly signal: AbortSignal
 }
 
-/** Answers until the client closes its side. Throws MESH0210 for what is not the protocol. */
+/** Serves commands until EOF. Throws MESH0210 on a protocol error. */
 export async function serveNix(deps: ServeDeps, client: Client): Promise<void> {
   const reader = new ByteReader(client.input)
   if ((await reader.number()) !== CLIENT_MAGIC)
@@ -129,8 +129,8 @@ class Session {
   // ---- objects
 
   async #queryValidPaths(): Promise<void> {
-    await this.#reader.number() // whether to hold them: what was seen lately is kept in any case
-    await this.#reader.number() // whether to substitute: that is done when one is needed
+    await this.#reader.number() // lock: ignored, recently used paths are kept anyway
+    await this.#reader.number() // substitute: ignored, paths are substituted on demand
     const paths = await this.#strings()
     const found = await this.#deps.objects.locate(paths, this.#client.signal)
     await this.#send(list(paths.filter((path) => found.has(path))))
@@ -148,7 +148,7 @@ class Session {
   }
 
   async #queryClosure(): Promise<void> {
-    await this.#reader.number() // whether with the outputs of derivations: the mesh keeps none
+    await this.#reader.number() // include outputs: ignored, the mesh does not track them
     const all = new Set((await this.#strings()).map(storePath))
     for (let next = [...all]; next.length > 0;) {
       const found = await this.#findAll(next)
@@ -175,7 +175,7 @@ class Session {
     const deriver = (await this.#string()).split('/').at(-1)
     const digest = parseHash(await this.#string(), 'sha256')?.hex ?? ''
     const references = (await this.#strings()).map(storePath)
-    await this.#reader.number() // when it was registered
+    await this.#reader.number() // registration time
     const sizeBytes = await this.#reader.number()
     await this.#reader.number() // whether the client built it itself
     const signatures = await this.#strings()
@@ -186,7 +186,7 @@ class Session {
     const content = this.#reader.content(sizeBytes)
     const entry = await readKnownNar(content, sinkInto(store), { nar, where: path })
     const object = { path, entry, nar, references: references.toSorted() }
-    // A derivation that comes this way is only for a build at this node.
+    // A `.drv` file sent over this protocol is only for a build at this node, so it gets no upload record.
     const described = isDerivation(path)
       ? {}
       : { upload: uploadInfoOf({ signatures, deriver, contentAddress }) }
@@ -245,7 +245,7 @@ class Session {
     await this.#send(...parts)
   }
 
-  /** Finds the inputs whose content is gone, which the client sends again the next time; says so if there are some. */
+  /** Marks inputs whose content is gone, so that the client resends them. Returns a hint to retry if there are any. */
   async #lostOf(inputs: readonly string[]): Promise<string> {
     const lost: string[] = []
     for (const object of (await this.#findAll(inputs)).values())
@@ -260,7 +260,7 @@ class Session {
       : `; the mesh has lost ${lost[0]}: run the same command again, which sends what is lost`
   }
 
-  /** The derivation with those that fetch its inputs from binary caches. */
+  /** Returns a graph with the derivation and the jobs that fetch its inputs from binary caches. */
   async #prepare(
     path: string,
     derivation: StoreDerivation,
@@ -312,7 +312,7 @@ class Session {
     return Math.floor(this.#deps.clock.wallMs() / 1000)
   }
 
-  // ---- words
+  // ---- wire encoding
 
   async #string(): Promise<string> {
     const bytes = await this.#reader.string(Math.min(STRING_BYTES_MAX, this.#leftBytes))
@@ -332,7 +332,7 @@ class Session {
   }
 }
 
-/** Throws MESH0210 for any other text. */
+/** Returns `text` if it is a store path. Throws MESH0210 otherwise. */
 function storePath(text: string): string {
   if (parseStorePath(text) !== undefined) return text
   throw new MeshError(

@@ -1,4 +1,4 @@
-/** The objects of Nix and Guix stores that the mesh has, wherever it has them. */
+/** Finds, fetches and adds Nix and Guix store objects across the mesh. */
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { sameLists } from '../../base/same-lists.ts'
@@ -27,7 +27,7 @@ import { recordHashOf, uploadInfoOf, uploadRecord } from './upload-records.ts'
 import type { Clock } from '../../base/clock.ts'
 import { orLate } from '../../base/or-late.ts'
 
-/** Objects whose registration is remembered: about 1 KiB each. */
+/** Maximum number of objects whose metadata is cached, at about 1 KiB each. */
 const KNOWN_MAX = 50_000
 const LOOKUPS_AT_ONCE = 64
 /** A narinfo waits this long for the content. A transfer that takes longer counts as proof that a node has it. */
@@ -41,7 +41,7 @@ export interface StoreObjectsDeps {
   readonly index: ObjectIndex
   readonly store: BlobStore
   readonly upstreams: Upstreams
-  /** Those that the owner knows. */
+  /** Queries the coordinator's index for these store path hashes. */
   readonly ask: (hashes: readonly string[]) => Promise<readonly IndexedObject[]>
   /** Brings one blob into the store. Throws MESH0501. */
   readonly obtainBlob: (ref: BlobRef, signal: AbortSignal) => Promise<unknown>
@@ -51,16 +51,16 @@ export interface StoreObjectsDeps {
   readonly mayFetchLater: (ref: BlobRef, signal: AbortSignal) => Promise<boolean>
   /** Fetches what a binary cache has. */
   readonly fetchNar: (info: NarInfo) => Promise<Entry>
-  /** Other nodes find the blob here. */
+  /** Advertises to other nodes that this node has the blob. */
   readonly announce: (ref: BlobRef) => void
-  /** The same with all that is in it. */
+  /** Downloads an entry into the store, recursively. */
   readonly obtain: (entry: Entry, signal: AbortSignal) => Promise<unknown>
 }
 
 /** Reports uploads to the coordinator in the name of their client. */
 export type Announce = (uploads: UploadReport) => Promise<ObjectsTaken>
 
-/** Objects that lie together. */
+/** A closure and the tree in which it is stored. */
 export interface Place {
   readonly entry: Extract<Entry, { kind: 'dir' }>
   readonly objects: Closure
@@ -82,7 +82,7 @@ interface Question {
 export class StoreObjects {
   readonly #deps: StoreObjectsDeps
   readonly #known = new BoundedMap<string, PlacedObject>(KNOWN_MAX)
-  /** Objects whose content nobody gave: no build counts on them until they are added, built or given again. */
+  /** Objects whose content no node could supply. Builds avoid them until they are uploaded, built or fetched again. */
   readonly #lost = new BoundedMap<string, true>(KNOWN_MAX)
   readonly #bringing = new Map<string, Promise<StoreObject>>()
   readonly #loading = new Map<string, Promise<Place | undefined>>()
@@ -93,10 +93,10 @@ export class StoreObjects {
     this.#deps = deps
   }
 
-  /** By the hash in its name. Undefined for what no node has. */
+  /** Looks up an object by the hash of its store path. Returns undefined if no node has it. */
   async find(hash: string, signal: AbortSignal): Promise<PlacedObject | undefined> {
     const known = this.#known.get(hash)
-    // What was removed here may have been the last copy.
+    // If the closure was evicted here, that may have been its last copy, so look it up again.
     if (known !== undefined && (await this.sizeOf(known.place.entry.digest)) !== undefined)
       return known
     this.#known.delete(hash)
@@ -129,14 +129,14 @@ export class StoreObjects {
     return infoIn(told?.get(recordHashOf(hash)))
   }
 
-  /** Brings an archive here that a client has uploaded to any endpoint, and returns its size. Throws MESH0501. */
+  /** Fetches an archive that was uploaded to any endpoint, and returns its size. Throws MESH0501. */
   async obtainArchive(digest: Digest, signal: AbortSignal): Promise<number | undefined> {
     const size = (await this.sizeOf(digest)) ?? (await this.#deps.sizeAtEndpoints(digest))
     if (size !== undefined) await this.#deps.obtainBlob({ digest, size }, signal)
     return size
   }
 
-  /** What a builder printed. Throws MESH0501. */
+  /** Streams the builder's output from a log blob. Throws MESH0501. */
   async log(log: BlobRef, signal: AbortSignal): Promise<AsyncIterable<Uint8Array>> {
     await this.#deps.obtainBlob(log, signal)
     const open = (): Promise<BlobReader> => this.#open(log, signal)
@@ -200,7 +200,7 @@ export class StoreObjects {
     }
   }
 
-  /** Where each of the paths is, if anywhere: in the mesh first. */
+  /** Locates each path, in the mesh or else in an upstream cache. Omits paths that are not found. */
   async locate(
     paths: readonly string[],
     signal: AbortSignal,
@@ -220,7 +220,7 @@ export class StoreObjects {
     return found
   }
 
-  /** The object with what it refers to, and nothing else, however it was found: then equal builds have equal inputs. */
+  /** Stores the object's minimal closure, so that equal builds have equal inputs wherever the object was found. */
   async #ownClosure({ path, place }: PlacedObject): Promise<{ closure: BlobRef; needs: string[] }> {
     const own = new Map<string, StoreObject>()
     const needs: string[] = []
@@ -240,7 +240,7 @@ export class StoreObjects {
     return { closure: { digest: entry.digest, size: entry.size }, needs: [...new Set(needs)] }
   }
 
-  /** Questions of one turn of the event loop are one: clients ask for a hundred at once. */
+  /** Queries the coordinator. Lookups of one event loop turn are batched, since clients send a hundred at once. */
   #ask(hash: string): Promise<ReadonlyMap<string, IndexedObject>> {
     if (this.#question === undefined || this.#question.hashes.size + 2 > OBJECTS_ASKED_MAX) {
       const hashes = new Set<string>()
@@ -254,7 +254,7 @@ export class StoreObjects {
     return this.#question.answer
   }
 
-  /** Remembers all objects of a closure; undefined when it cannot be had any more. */
+  /** Loads a closure and caches its objects. Returns undefined if it is no longer available. */
   load({ digest, size }: BlobRef, signal: AbortSignal): Promise<Place | undefined> {
     const loading = this.#loading.get(digest)
     if (loading !== undefined) return loading
@@ -286,12 +286,12 @@ export class StoreObjects {
     return bytes
   }
 
-  /** What an object refers to is asked for next, mostly of this node. */
+  /** Caches and indexes all objects of a closure, because clients usually request an object's references next. */
   async #keep(place: Place): Promise<void> {
     for (const [path, object] of place.objects)
       this.#known.setNewest(hashIn(path), { ...object, place })
     const { digest, size } = place.entry
-    // Under the name of a derivation the index has its log.
+    // Skip `.drv` paths: the index uses those keys for build logs.
     const paths = [...place.objects.keys()].filter((path) => !isDerivation(path))
     await this.#deps.index.add(paths.map((path) => ({ path, closure: { digest, size } })))
   }
@@ -330,7 +330,7 @@ export class StoreObjects {
     return true
   }
 
-  /** Stores a closure that has only this object, without those that it refers to. */
+  /** Stores a closure that contains only this object, without its references. */
   async #store(object: StoreObject): Promise<Place> {
     const objects = new Map([[object.path, object]])
     const { entry, blobs } = encodeClosure(objects)
@@ -348,17 +348,17 @@ export class StoreObjects {
     for (const path of place.objects.keys()) this.#lost.delete(hashIn(path))
   }
 
-  /** Of a blob in the store of this node. */
+  /** Returns a blob's size if it is in the local store. */
   sizeOf(digest: Digest): Promise<number | undefined> {
     return this.#deps.store.sizeOf(digest)
   }
 
-  /** What a binary cache tells of an object that the mesh lacks. */
+  /** Looks up an object's narinfo in the upstream caches. */
   upstream(hash: string): Promise<NarInfo | undefined> {
     return this.#deps.upstreams.find(hash)
   }
 
-  /** Fetches an object from its binary cache, once for all who want it. Throws MESH0502, MESH0504. */
+  /** Fetches an object from its upstream cache, sharing concurrent fetches. Throws MESH0502 or MESH0504. */
   bring(info: NarInfo): Promise<StoreObject> {
     const { path, nar, references } = info
     let bringing = this.#bringing.get(path)
@@ -382,12 +382,12 @@ export class StoreObjects {
     return bringing
   }
 
-  /** The files of an object. Its directories alone are brought here. Throws MESH0501. */
+  /** Lists an object's files, fetching only its directories. Throws MESH0501. */
   listing({ entry }: StoreObject, signal: AbortSignal): Promise<Listing> {
     return listingOf(entry, this.pourer(signal))
   }
 
-  /** Brings the content of an object here. Throws MESH0501. */
+  /** Downloads an object's content into the local store. Throws MESH0501. */
   async obtain({ path, entry }: StoreObject, signal: AbortSignal): Promise<void> {
     try {
       if (blobOf(entry) !== undefined) await this.#deps.obtain(entry, signal)
@@ -398,7 +398,7 @@ export class StoreObjects {
     }
   }
 
-  /** Takes in the outputs of a build. */
+  /** Registers the outputs of a build. */
   async built(closure: BlobRef, signal: AbortSignal): Promise<void> {
     const place = await this.load(closure, signal)
     for (const path of place?.objects.keys() ?? []) this.#lost.delete(hashIn(path))
@@ -408,7 +408,7 @@ export class StoreObjects {
 const byHash = (found: readonly IndexedObject[]): Map<string, IndexedObject> =>
   new Map(found.map((object) => [hashIn(object.path), object]))
 
-/** Under the hash of a derivation the index has its log, and the record of its upload has the file. */
+/** Returns the index entry with the object's closure. For a `.drv` that is its upload record, not its log entry. */
 function placeOf(
   hash: string,
   found: ReadonlyMap<string, IndexedObject>,

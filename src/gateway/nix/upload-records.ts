@@ -13,7 +13,7 @@ import type { IndexedObject } from './object-index.ts'
 export const recordHashOf = (hash: string): string =>
   encodeNix32(Buffer.from(sha256(`upload ${hash}`), 'hex').subarray(0, 20))
 
-/** `closure` has only the uploaded object, so its digest identifies the contents that `upload` describes. */
+/** Returns the index entry of an upload. `closure` contains only that object, so its digest identifies the content. */
 export const uploadRecord = (
   hash: string,
   { digest, size }: BlobRef,

@@ -1,7 +1,4 @@
-/**
- * What Nix puts into a binary cache (`nix copy --to http://…/nix`): an archive, whose name is the hash of the file, and
- * then what is in it.
- */
+/** Handles uploads to the binary cache (`nix copy --to http://…/nix`): first an archive named by its hash, then its narinfo. */
 import { Readable } from 'node:stream'
 import { MeshError } from '../../base/errors.ts'
 import { readKnownNar, sinkInto } from '../../nix/nar-reader.ts'
@@ -22,7 +19,7 @@ export function archiveIn(name: string): Digest | undefined {
   return isDigest(digest) ? digest : undefined
 }
 
-/** Undefined for a file that is no object yet. Throws MESH0210, MESH0501 and MESH0502. */
+/** Handles one uploaded file. Returns the object for a narinfo. Throws MESH0210, MESH0501 or MESH0502. */
 export async function takeUpload(
   { store, objects }: { readonly store: BlobStore; readonly objects: StoreObjects },
   { name, body }: { readonly name: string; readonly body: Readable },
@@ -38,7 +35,7 @@ export async function takeUpload(
   if (hash === undefined)
     throw new MeshError('MESH0210', `${name} is neither an archive nor a narinfo`)
   const text = await narInfoText(body)
-  // The list of its files is made here.
+  // Ignore uploaded listings; this cache generates its own.
   if (name.endsWith('.ls')) return undefined
   const info = parseNarInfo(text)
   if (info === undefined || hashIn(info.path) !== hash)

@@ -1,7 +1,4 @@
-/**
- * Binary caches elsewhere, such as the public one of Nix. What they tell of an object counts when one of the known keys
- * has signed it.
- */
+/** Client for upstream binary caches, such as cache.nixos.org. A narinfo is accepted only if a trusted key signed it. */
 import type { Logger } from 'pino'
 import { request, type Dispatcher } from 'undici'
 import type { Clock, Timer } from '../../base/clock.ts'
@@ -11,19 +8,19 @@ import { isSigned, narInfoText, parseNarInfo, type NarInfo } from '../../nix/nar
 import { hashIn } from '../../nix/store-path.ts'
 import { openOutward } from '../../store/outward.ts'
 
-/** How long an object that no cache had is not asked for again. */
+/** How long a miss is cached. */
 const ABSENT_MS = 30_000
-/** Caches remove what nobody has used for weeks. */
+/** How long a hit is cached. Upstream caches evict only objects that were unused for weeks. */
 const PRESENT_MS = 3600_000
-/** How long a cache that failed is left alone. */
+/** How long a cache is skipped after a failure. */
 const BROKEN_MS = 60_000
 const ANSWER_MS = 10_000
-/** After this time the next cache is asked as well. */
+/** Hedging delay, after which the next cache is queried too. */
 const SILENT_MS = 500
 const CONNECTIONS_MAX = 32
-/** Objects that were asked for lately: about 500 bytes each. */
+/** Maximum number of cached lookups, at about 500 bytes each. */
 const KNOWN_MAX = 100_000
-/** The public caches need no key in the settings. */
+/** Built-in keys of the public caches. */
 const PUBLIC_KEYS: Readonly<Record<string, string>> = {
   'https://cache.nixos.org/': 'cache.nixos.org-1:6NCHdD59X431o0gWypbMrAURkbJ16ZPMQFGspcDShjY=',
   'https://ci.guix.gnu.org/': '8D156F295D24B0D9A86FA5741A840FF2D24F60F7B6C4134814AD55625971B394',
@@ -45,13 +42,13 @@ export class Upstreams implements AsyncDisposable {
   readonly #log: Logger
   readonly #urls: readonly string[]
   readonly #nixKeys: readonly string[]
-  /** In hex. */
+  /** Trusted Guix keys, in hex. */
   readonly #guixKeys: ReadonlySet<string>
   #caches: readonly Cache[] | undefined
   readonly #known = new BoundedMap<string, Known>(KNOWN_MAX)
   readonly #asking = new Map<string, Promise<NarInfo | undefined>>()
 
-  /** `urls` are asked in their order; each ends with a slash. */
+  /** `urls` are queried in order; each ends with a slash. */
   constructor(
     deps: { readonly clock: Clock; readonly log: Logger },
     { urls, keys }: { readonly urls: readonly string[]; readonly keys: readonly string[] },
@@ -66,7 +63,7 @@ export class Upstreams implements AsyncDisposable {
     )
   }
 
-  /** Opened when they are first needed: the authorities of certificates take a tenth of a second. */
+  /** The cache clients, opened lazily because loading CA certificates takes 100 ms. */
   get #all(): readonly Cache[] {
     this.#caches ??= this.#urls.map((url) => ({
       url,
@@ -81,7 +78,7 @@ export class Upstreams implements AsyncDisposable {
     return this.#caches
   }
 
-  /** By the hash in its name. Its address is absolute. */
+  /** Returns the narinfo for a store path hash, with an absolute URL. */
   async find(hash: string): Promise<NarInfo | undefined> {
     if (this.#urls.length === 0) return undefined
     const known = this.#known.get(hash)
@@ -94,12 +91,12 @@ export class Upstreams implements AsyncDisposable {
     return answer
   }
 
-  /** A cache tells of it, and does not send it: whoever wants it builds it meanwhile. */
+  /** Records a miss for an object that a cache lists but fails to send, so that clients build it instead. */
   lacks(hash: string): void {
     this.#remember(hash, undefined)
   }
 
-  /** A cache that is silent gets company: the first that tells of the object counts. */
+  /** Queries the caches with hedging, and returns the first hit. */
   async #ask(hash: string): Promise<NarInfo | undefined> {
     const doubt = { isThere: false }
     const asked: Promise<NarInfo>[] = []
@@ -131,7 +128,7 @@ export class Upstreams implements AsyncDisposable {
     }
   }
 
-  /** Rejects where the cache does not have it, or does not answer. */
+  /** Queries one cache. Rejects on a miss or a failure. */
   async #answerOf(cache: Cache, hash: string, doubt: { isThere: boolean }): Promise<NarInfo> {
     let info: NarInfo | undefined
     try {
@@ -155,7 +152,7 @@ export class Upstreams implements AsyncDisposable {
   async #askOne({ url, dispatcher }: Cache, hash: string): Promise<NarInfo | undefined> {
     const { statusCode, body } = await request(new URL(`${hash}.narinfo`, url), { dispatcher })
     const text = await narInfoText(body)
-    // Some caches refuse what they do not have.
+    // Some caches respond with 403 for a missing object.
     if (statusCode === 404 || statusCode === 403) return undefined
     if (statusCode !== 200) throw new Error(`HTTP status ${statusCode}`)
     const info = parseNarInfo(text)

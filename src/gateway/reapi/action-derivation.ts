@@ -1,4 +1,4 @@
-/** An action of the Remote Execution API as a derivation: equal actions are one job, whoever asks for them. */
+/** Converts a Remote Execution API action to a derivation. Equal actions become one job, regardless of the client. */
 import { envCommand } from '../../base/env-command.ts'
 import { MeshError } from '../../base/errors.ts'
 import { quote } from '../../base/quote.ts'
@@ -25,25 +25,25 @@ import { unsupported } from './node-properties.ts'
 import { ACTION_VARIABLE } from '../../wire/jobs/remote-action.ts'
 import * as proto from './fields.ts'
 
-/** Words of environment, command and outputs that one derivation may have; beyond it, the first two are in a file. */
+/** Maximum arguments for environment, command and outputs. Beyond it, the first two go into a script file. */
 const WORDS_MAX = ARGS_MAX - 16
 const LONG_COMMAND = '/build/in/command'
 
-/** By this variable Please names targets that are programs: where it builds them itself, it makes their files executable. */
+/** The Please build system marks binary targets with this variable, and expects their outputs to be executable. */
 const OF_PROGRAMS = '_BINARY=true'
 
-/** In the key of a job with `do_not_cache`: equal jobs of one request would share a run, which the API forbids. */
+/** Variable that makes a `do_not_cache` job's key unique, because the API forbids merging such actions. */
 const UNSHARED_VARIABLE = 'mesh_unshared'
 
-/** Clients tell a time limit for tests alone. They see how long other actions take, and what they leave is ended. */
+/** Default timeout. Clients set one only for tests; they watch other actions, and abandoned ones are cancelled. */
 const TIMEOUT_MS = 24 * 60 * 60_000
 
-/** `mesh why` shows this to every member. The digest of the action would give them all its inputs. */
+/** The derivation's `where`. It omits the action's digest, which would give every `mesh why` user its inputs. */
 const WHERE = 'exec_properties of the action'
-/** Before ACTION_VARIABLE, `where` had the digest after these words. */
+/** Prefix of `where` in older derivations, which have the digest there and not in ACTION_VARIABLE. */
 const OLDER_WHERE = 'exec_properties of action '
 
-/** The action of a derivation, for an operation that this node had before a restart. */
+/** Returns the action that a derivation came from, to resume its operation after a restart. */
 export function actionOf({ env, where = '' }: Derivation): BlobRef | undefined {
   const older = where.startsWith(OLDER_WHERE) ? where.slice(OLDER_WHERE.length) : undefined
   const [hash, size] = (env[ACTION_VARIABLE] ?? older)?.split('/') ?? []
@@ -60,11 +60,11 @@ export interface ActionDerivation extends Wanted {
 
 interface Deps extends Pick<Blobs, 'store'> {
   readonly roots: InputRoots
-  /** What builds are for that do not say it. */
+  /** Default system for actions that specify none. */
   readonly system: string
 }
 
-/** Throws MissingBlobs, and MESH0210 for what cannot be run here. */
+/** Converts the action `ref`. Throws MissingBlobs, or MESH0210 for an invalid or unsupported action. */
 export async function derivationOf(
   deps: Deps,
   ref: BlobRef,
@@ -76,7 +76,7 @@ export async function derivationOf(
   }: {
     readonly name: string
     readonly isFresh: boolean
-    /** Whether outputs that are to be directories are there when the action begins. */
+    /** Whether output directories are created before the action starts. */
     readonly hasDirectories: boolean
     /** `system` chooses among the platforms of a registry's image. Throws MESH0210 where there is none. */
     readonly imageNamed: (
@@ -109,7 +109,7 @@ export async function derivationOf(
       (variable) =>
         `${variable.get(proto.COMMAND_ENVIRONMENT_VARIABLE.name)}=${variable.get(proto.COMMAND_ENVIRONMENT_VARIABLE.value)}`,
     )
-  // Clients before version 2.2 of the API have it in the command.
+  // Before API version 2.2, the platform is in the command.
   const platform = [action.get(proto.ACTION.platform), command.get(proto.COMMAND.platform)].find(
     (one) => one !== undefined && one.encoded.byteLength > 0,
   )
@@ -172,7 +172,7 @@ export async function derivationOf(
       run: {
         ...DEFAULT_LIMITS,
         timeoutMs,
-        // What it prints is kept in files until it has ended.
+        // No silence timeout: the action's output goes to files until it ends.
         maxSilentMs: timeoutMs,
         // An action that fails has outputs too.
         keepFailed: true,
@@ -187,7 +187,7 @@ const inputOf = ({ digest, size }: BlobRef): InputRef => ({
   entry: { kind: 'dir', digest, size },
 })
 
-/** Throws MESH0210. */
+/** Throws MESH0210 if the command is invalid or uses an unsupported feature. */
 function checkCommand(command: Message): void {
   const properties = command.get(proto.COMMAND.outputNodeProperties)
   if (properties.length > 0) throw unsupported('output_node_properties', properties)

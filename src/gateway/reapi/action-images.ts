@@ -7,7 +7,7 @@ import type { ImageView } from '../../wire/images/images.ts'
 import { GrpcError, grpcErrorOf, STATUS } from '../grpc/status.ts'
 import type { Requests } from '../requests.ts'
 
-/** The root has tried again where that helps. After most other statuses a client would do so without a word to its user. */
+/** Pull errors that the root has already retried if useful. They get a status that clients do not silently retry. */
 const FINAL_CODES = [
   'MESH0121',
   'MESH0503',
@@ -19,10 +19,10 @@ const FINAL_CODES = [
 ]
 
 export class ActionImages {
-  /** At most one for each operation under way. */
+  /** Pending image lookups, at most one per running operation. */
   readonly #asking = new Map<string, Promise<ImageView>>()
 
-  /** Throws MESH0210 for a name that no image has, and FAILED_PRECONDITION for a pull that failed. */
+  /** Resolves an image name. Throws MESH0210 if it is unknown, and FAILED_PRECONDITION if its pull failed. */
   obtain(
     { user, requests }: { readonly user: string; readonly requests: Pick<Requests, 'ask'> },
     name: string,
@@ -48,7 +48,7 @@ async function ask(
   try {
     return (await obtainImage(calls, name, order)).image
   } catch (error) {
-    // Clients take "not found" for a blob that they have to send, and try again.
+    // Avoid NOT_FOUND, which clients read as a missing blob and retry.
     if (error instanceof MeshError && error.code === 'MESH0601')
       throw new MeshError('MESH0210', `${error.message}; mesh image ls lists all`, { cause: error })
     if (hasCode(error, ...FINAL_CODES))

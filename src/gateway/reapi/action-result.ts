@@ -1,4 +1,4 @@
-/** What an action has left, as a result of the Remote Execution API. */
+/** Converts an action's outputs to a Remote Execution API `ActionResult`. */
 import { EMPTY_DIGEST, refOfBytes, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { entryIn, type Entry, type Tree } from '../../wire/core/tree.ts'
@@ -10,39 +10,42 @@ import type { Result } from './known-results.ts'
 import { placesOf, segmentsOf } from './working-tree.ts'
 import * as proto from './fields.ts'
 
-/** Printed text of this size travels with the result. */
+/** Stdout and stderr up to this size are inlined in the result. */
 const INLINE_BYTES_MAX = 64 * 1024
 
 export interface Ended {
   readonly exitCode: number
-  /** The output of the script; undefined where nothing is left of it. */
+  /** The output directory of the action script; undefined if it was lost. */
   readonly left: DirEntry | undefined
-  /** The directory in which the action worked, if it was killed before its outputs were taken from there. */
+  /** The action's working tree, if it was killed before its outputs were collected. */
   readonly work?: Entry | undefined
-  /** Stands for what was printed then. */
+  /** The end of the log, sent as stderr if `left` is undefined. */
   readonly logTail?: string
   /** `ExecutedActionMetadata`. */
   readonly metadata: Uint8Array
 }
 
-/** Clients before version 2.1 of the API say of each output what it is to be, and read links apart by that. */
+/**
+ * The outputs that an action declares. Before API version 2.1 they are typed as files or directories (`isTyped`), and
+ * so are the symlinks in the result.
+ */
 export interface Wanted {
-  /** Below which the outputs are. */
+  /** The working directory, to which the output paths are relative. */
   readonly directory: string
   readonly outputs: readonly string[]
   readonly isTyped: boolean
-  /** All files are programs, whatever their modes are. */
+  /** Whether all output files are reported as executable, regardless of their modes. */
   readonly arePrograms: boolean
-  /** Each directory of an output is to be a blob of its own, beside the `Tree`. */
+  /** Whether each output directory is stored as a separate blob, in addition to the `Tree`. */
   readonly hasDirectoryBlobs: boolean
-  /** The root of its inputs. */
+  /** The action's input root. */
   readonly inputs: DirEntry
 }
 
 export class ActionResults {
   readonly #store: BlobStore
   readonly #roots: InputRoots
-  /** Directories that no store has. */
+  /** Listings of synthetic directories that are not in the store. */
   readonly #made = new WeakMap<DirEntry, Tree>()
 
   constructor(store: BlobStore, roots: InputRoots) {
@@ -50,7 +53,7 @@ export class ActionResults {
     this.#roots = roots
   }
 
-  /** All that the output of the script has must be in the store. */
+  /** Builds the `ActionResult`. The script's whole output tree must be in the store. */
   async resultOf(
     wanted: Wanted,
     { exitCode, left, work, logTail = '', metadata }: Ended,
@@ -128,7 +131,7 @@ export class ActionResults {
     return new Map(all.toSorted(([a], [b]) => a.length - b.length))
   }
 
-  /** The outputs as they lay in the input root, for links between them. */
+  /** Reassembles the outputs at their paths in the input root, to resolve symlinks between them. */
   #unpacked(kept: ReadonlyMap<string, Entry>, { directory }: Wanted): Entry {
     const top: Directory = new Map()
     for (const [output, entry] of kept) {
@@ -163,9 +166,7 @@ export class ActionResults {
     return entry
   }
 
-  /**
-   * The target of an absolute link into the input root, since the client has no such path. Other links stay what they are.
-   */
+  /** Resolves an absolute symlink into the input root, a path that the client lacks. Returns other entries unchanged. */
   async #led(entry: Entry | undefined, roots: Roots): Promise<Entry | undefined> {
     const path = entry?.kind === 'symlink' ? placeIn(entry.target) : undefined
     return path === undefined ? entry : ((await this.#follow(roots, path, LINKS_MAX)) ?? entry)
@@ -206,7 +207,7 @@ export class ActionResults {
     return { raw: raw ?? nothing.raw, digest: digestMessage(entry) }
   }
 
-  /** Its tree is a blob of its own, with each directory once, whatever the order is in which they are found. */
+  /** Encodes an `OutputDirectory`, and stores its `Tree` with the children deduplicated and sorted. */
   async #directoryOf(
     path: string,
     entry: DirEntry,
@@ -246,7 +247,7 @@ export class ActionResults {
     for (const { name: real, entry: made } of await this.#listing(entry)) {
       const name = text.write(real)
       const led = await this.#led(made, to.roots)
-      // A link to a directory may lead to one that it lies in.
+      // Resolve only links to files: a link to a directory could form a cycle.
       const child = led?.kind === 'file' ? led : made
       if (child.kind === 'file') {
         files.push(nodeOf(name, child))
@@ -280,7 +281,7 @@ export class ActionResults {
 
 type Directory = Map<string, Entry | Directory>
 
-/** Undefined where the path leads into an output, which has all that is below it already. */
+/** Returns the directory at `path`, creating it. Returns undefined if the path is inside an existing output. */
 function directoryAt(top: Directory, path: readonly string[]): Directory | undefined {
   let directory = top
   for (const name of path) {
@@ -292,19 +293,19 @@ function directoryAt(top: Directory, path: readonly string[]): Directory | undef
   return directory
 }
 
-/** The directories in which the paths of an action are looked for. */
+/** The root directories in which an action's paths are resolved, in order. */
 type Roots = readonly (Entry | undefined)[]
 
 interface Described {
-  /** Takes what the description names. */
+  /** Collects the blobs that the result refers to. */
   readonly refs: BlobRef[]
   readonly roots: Roots
 }
 
-/** Links that follow each other; Linux allows 40. */
+/** Maximum length of a symlink chain, as in Linux. */
 const LINKS_MAX = 40
 
-/** The path below the root of its inputs to which the target of a link leads; undefined where it leads elsewhere. */
+/** Returns an absolute link target as segments under the input root, or undefined if it points elsewhere. */
 function placeIn(target: string): string[] | undefined {
   return `${target}/`.startsWith(`${WORK}/`)
     ? resolved(target.slice(WORK.length).split('/'))
@@ -327,7 +328,7 @@ const nodeOf = (name: string, file: FileEntry): Uint8Array =>
     set(proto.FILE_NODE.isExecutable, file.executable),
   )
 
-/** Without `.` and `..`. */
+/** Resolves the `.` and `..` segments of a path. */
 function resolved(segments: readonly string[]): string[] {
   const path: string[] = []
   for (const segment of segments)

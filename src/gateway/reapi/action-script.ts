@@ -2,16 +2,16 @@
 import { OVERLAID_VARIABLE } from '../../wire/jobs/remote-action.ts'
 import type { Place } from './working-tree.ts'
 
-/** Of what an action prints so much is in its log as well; all of it is in its result. */
+/** Maximum bytes of each output stream that are copied to the log. The result has all of them. */
 const PRINTED_BYTES_MAX = 1024 * 1024
 
-/** What the script leaves in its output beside the places with the outputs of the action. */
+/** Names of the files in the script's output that hold the action's stdout and stderr. */
 export const LEFT = { stdout: 'stdout', stderr: 'stderr' } as const
 
 /** The input root of the action while it runs. */
 export const WORK = '/build/out/work'
 
-/** The arguments that describe the outputs: for each place `copy:DIRECTORY` or `move:DIRECTORY`, then its paths. */
+/** Returns the script's arguments for the outputs: per group, `copy:DIRECTORY` or `move:DIRECTORY` and its paths. */
 export const outputWords = (places: readonly Place[]): string[] =>
   places.flatMap(({ parent, paths, isCopied }) => [
     `${isCopied ? 'copy' : 'move'}:${parent}`,

@@ -1,4 +1,4 @@
-/** The services by which clients of the Remote Execution API write and read blobs, straight from and to the store. */
+/** The Remote Execution API's CAS and ByteStream services, backed directly by the blob store. */
 import { Readable } from 'node:stream'
 import { hasCode } from '../../base/errors.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
@@ -18,18 +18,18 @@ import { DIRECTORY_BYTES_MAX, missingOf } from './stored-blobs.ts'
 import { queryWrite, write } from './stream-uploads.ts'
 import * as proto from './fields.ts'
 
-/** What a batch may hold. Messages of 4 MiB are what clients take. */
+/** Maximum total size of a batch. Clients accept messages of up to 4 MiB. */
 export const BLOBS_BYTES_MAX = 4 * 1024 * 1024 - 64 * 1024
 const AT_ONCE = 64
 const DIRECTORIES_PER_MESSAGE = 500
-/** Pieces of an answer stay below what clients take in one message. */
+/** Maximum chunk size of a streamed response, below the message limit of clients. */
 const PIECE_BYTES_MAX = 1024 * 1024
 
 export interface Blobs {
   readonly store: BlobStore
   /**
-   * Brings a blob into the store from wherever in the mesh it is. False if no node has it. With
-   * `isDue` the index is asked even if it knew of no holder a moment ago. Throws MESH0501.
+   * Fetches a blob from any node; returns false if none has it. `isDue` bypasses a recently cached miss of the index.
+   * Throws MESH0501.
    */
   obtain(
     digest: Digest,
@@ -41,8 +41,8 @@ export interface Blobs {
     signal: AbortSignal,
   ): Promise<boolean>
   /**
-   * Fetches those of the blobs that other endpoints have, since a load balancer spreads the calls of one client, and
-   * outputs of actions from any node. False if it got none.
+   * Fetches blobs from other endpoints, since a load balancer spreads one client's calls, and action outputs from any
+   * node. Returns false if it fetched none.
    */
   gather(refs: readonly BlobRef[]): Promise<boolean>
 }
@@ -58,7 +58,7 @@ interface Packing extends ClientBlobs {
   readonly compressed: CompressedBlobs
 }
 
-/** `blobsOf` gives the blobs for a call with that instance name. */
+/** Returns the gRPC methods for blobs. `blobsOf` selects the blobs for a call's instance name. */
 export function blobMethods(
   blobsOf: (call: Call, instance: string) => Promise<ClientBlobs>,
   uploads: Uploads,
@@ -105,7 +105,7 @@ async function findMissing(blobs: ClientBlobs, request: Message): Promise<Uint8A
   )
 }
 
-/** The blobs that are not in the store, and cannot be gathered. */
+/** Returns the blobs that are neither in the store nor available from `gather`. */
 export async function absentOf(blobs: ReadBlobs, refs: readonly BlobRef[]): Promise<BlobRef[]> {
   const absent = await missingOf(blobs.store, refs)
   return absent.length > 0 && (await blobs.gather(absent)) ? missingOf(blobs.store, absent) : absent
@@ -115,7 +115,7 @@ const statusMessage = (error: unknown): Uint8Array => {
   const { status, message } = grpcErrorOf(error)
   return encode(set(proto.STATUS.code, status), set(proto.STATUS.message, message))
 }
-/** Some clients want a status also where all is well. */
+/** The OK status. Some clients require a status even on success. */
 const OK = encode()
 
 async function updateBatch(
@@ -154,7 +154,7 @@ async function updateBatch(
   return encode(set(proto.BATCH_UPDATE_BLOBS_RESPONSE.responses, responses))
 }
 
-/** Without compression, which clients have to take. */
+/** Implements BatchReadBlobs. Responses are uncompressed, which all clients must accept. */
 async function readBatch(
   blobs: ReadBlobs,
   request: Message,
@@ -188,7 +188,7 @@ async function readBatch(
   return encode(set(proto.BATCH_READ_BLOBS_RESPONSE.responses, responses))
 }
 
-/** The bytes of a small blob, from wherever they are. Throws MESH0501. */
+/** Reads a small blob, fetching it if needed. Throws if no node has it. */
 export async function readWhole(
   blobs: ReadBlobs,
   ref: BlobRef,
@@ -210,7 +210,7 @@ async function openBlob(
   throw new GrpcError(STATUS.notFound, `no node has ${digest}/${size}`)
 }
 
-/** The store has dropped a damaged blob, and NOT_FOUND makes a client build or upload it again. */
+/** Reports a corrupt blob, which the store has dropped, as NOT_FOUND, so that the client rebuilds or uploads it. */
 async function* damageAsAbsence(reader: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
   try {
     yield* reader
@@ -220,7 +220,7 @@ async function* damageAsAbsence(reader: AsyncIterable<Uint8Array>): AsyncGenerat
   }
 }
 
-/** All directories below one, each once, in pages. A page token is the number of directories before that page. */
+/** Implements GetTree. A page token is the number of directories before that page. */
 async function* getTree(packingOf: PackingOf, call: Call): AsyncGenerator<Uint8Array> {
   const request = withSha256(await requestOf(call), proto.GET_TREE_REQUEST)
   const blobs = await packingOf(call, request.get(INSTANCE))
@@ -260,7 +260,7 @@ async function* getTree(packingOf: PackingOf, call: Call): AsyncGenerator<Uint8A
   yield encode(set(proto.GET_TREE_RESPONSE.directories, page))
 }
 
-/** Leaves out the directories that no node has, as the API demands. Throws where the root is one of them. */
+/** Yields each directory of a tree once. Skips missing ones, as the API requires, but throws for a missing root. */
 async function* directoriesBelow(
   blobs: ReadBlobs,
   root: BlobRef,

@@ -1,6 +1,6 @@
 /**
- * Text as clients write it. Bazel keeps the bytes of UTF-8 as characters of Latin-1, and before version 5.2 it sends them so:
- * "é" comes as "Ã©", and a name that a result has for "é" has to be "Ã©" as well.
+ * Text encodings of clients. Bazel before 5.2 sends UTF-8 bytes as Latin-1 characters: "é" arrives as "Ã©", and names
+ * in results must be encoded the same way.
  */
 export interface ClientText {
   readonly name: string
@@ -27,7 +27,7 @@ export const BYTES_AS_LATIN: ClientText = {
   write: (text) => (IS_ASCII.test(text) ? text : Buffer.from(text).toString('latin1')),
 }
 
-/** A Bazel that somebody has built may tell no version. */
+/** Returns the client's text encoding. A self-built Bazel may report no version, and then counts as old. */
 export function textOf({
   tool,
   version,

@@ -1,4 +1,4 @@
-/** Blobs that clients send and read compressed with zstd. Stores hold them as they are. */
+/** zstd compression of blobs in transit. The store holds them uncompressed. */
 import { Readable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import { constants, createZstdCompress } from 'node:zlib'
@@ -7,18 +7,18 @@ import { ByteWindow } from '../../store/byte-window.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import { GrpcError, STATUS } from '../grpc/status.ts'
 
-/** Memory of one blob on its way: what each decoder of zstd has to be ready for. */
+/** Maximum zstd window, which bounds the memory per transfer. Every zstd decoder must support this size. */
 const WINDOW_BYTES_MAX = 8 * 1024 * 1024
-/** Blobs on their way, of all clients together; further ones wait. */
+/** Maximum concurrent compressed transfers of all clients; further ones wait. */
 const COMPRESSED_AT_ONCE = 32
-/** Bytes that do not shrink grow by less than this, however many frames they are in. */
+/** Bound on the size overhead of incompressible data, together with `GROWTH_SHARE_MAX`. */
 const GROWTH_BYTES_MAX = 64 * 1024
 const GROWTH_SHARE_MAX = 0.02
 
 export class CompressedBlobs {
   readonly #room = new ByteWindow({ bytesMax: COMPRESSED_AT_ONCE })
 
-  /** What a client has compressed. Throws INVALID_ARGUMENT for what is not zstd, or more than the blob can need. */
+  /** Decompresses an upload. Throws INVALID_ARGUMENT if it is not zstd, or too long for the blob. */
   async *unpacked(
     source: AsyncIterable<Uint8Array>,
     blob: BlobRef,
@@ -39,7 +39,7 @@ export class CompressedBlobs {
     }
   }
 
-  /** Compressed quickly: it goes no further than this machine. `size` is that of all that the source has. */
+  /** Compresses the `size` bytes of `source` at the fastest level. */
   async *packed(
     source: AsyncIterable<Uint8Array>,
     size: number,
@@ -50,7 +50,7 @@ export class CompressedBlobs {
       params: { [constants.ZSTD_c_compressionLevel]: 1 },
       pledgedSrcSize: size,
     })
-    // Its error also destroys the encoder, whose reader gets it.
+    // A pipeline error also destroys the encoder, so the loop below throws it.
     const feeding = pipeline(Readable.from(source), encoder).catch(() => undefined)
     try {
       for await (const piece of encoder) if (piece instanceof Uint8Array) yield piece

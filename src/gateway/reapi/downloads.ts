@@ -1,7 +1,6 @@
 /**
- * The Remote Asset API, as far as it is about single files. A client names URLs and the hash of what they give: a worker of the
- * mesh downloads it, as it does the sources of derivation files. Without a sha256 nobody could take the file of another, so
- * this node downloads it.
+ * The FetchBlob method of the Remote Asset API. Given URLs and a sha256, a worker downloads the file like any declared
+ * source. Without a sha256 the download cannot be shared, so this node does it itself.
  */
 import { createHash } from 'node:crypto'
 import { createReadStream } from 'node:fs'
@@ -31,13 +30,13 @@ import { ROOT_PATIENCE } from './job-port.ts'
 import * as proto from './fields.ts'
 
 const ASSETS = 'build.bazel.remote.asset.v1'
-/** Hashes of the file, as browsers write them. Any one of them is enough. */
+/** The qualifier with the file's Subresource Integrity hashes, of which one must match. */
 const CHECKSUM = 'checksum.sri'
-/** Qualifiers that name a commit or a part of what is at the URL. */
+/** Qualifiers that select a commit or a subdirectory. */
 const SELECTS_CONTENT = /^(?:vcs\.|directory$)/
-/** Bounds the hashes of one file, which may differ between systems. */
+/** Maximum number of hashes for one file, whose content may differ between systems. */
 const CHECKSUMS_MAX = 16
-/** Bounds the addresses of one file, as a derivation does. */
+/** Maximum number of URLs for one file, as in a derivation. */
 const URLS_MAX = 16
 
 interface Checksum {
@@ -47,7 +46,7 @@ interface Checksum {
 
 interface Wanted {
   readonly urls: readonly string[]
-  /** None: whatever the URLs give. */
+  /** Accepted hashes. If empty, any content is accepted. */
   readonly checksums: readonly Checksum[]
 }
 
@@ -55,9 +54,9 @@ export interface DownloadDeps {
   readonly clock: Clock
   readonly random: Random
   readonly store: Pick<BlobStore, 'sizeOf' | 'putFile'>
-  /** Writes what one of the URLs gives to a file, or tells why none gives anything. */
+  /** Downloads one of the URLs to `path`. Returns an error message if all fail. */
   fetch(urls: readonly string[], path: string, signal: AbortSignal): Promise<string | undefined>
-  /** Brings entries into the store. */
+  /** Downloads entries into the store. */
   obtainAll(entries: readonly Entry[], signal: AbortSignal): Promise<void>
   readonly clientOf: (call: Call) => { readonly requests: Requests; readonly isRemote: boolean }
 }
@@ -80,7 +79,7 @@ export const downloadMethods = (deps: DownloadDeps): [path: string, Method][] =>
   ],
 ]
 
-/** Throws MESH0210 for a qualifier that asks for other bytes than the URL gives, or for a hash that cannot be checked. */
+/** Parses the request's checksums. Throws MESH0210 for an unsupported qualifier or hash algorithm. */
 function checksumsIn(request: Message): Checksum[] {
   const qualifiers = request.get(proto.FETCH_BLOB_REQUEST.qualifiers)
   const names = qualifiers.map((qualifier) => qualifier.get(proto.QUALIFIER.name))
@@ -115,7 +114,7 @@ async function download(
   const digests = checksums
     .filter(({ algorithm }) => algorithm === 'sha256')
     .flatMap(({ hex }) => (isDigest(hex) ? [hex] : []))
-  // This node would fetch any URL of its own network for a client elsewhere.
+  // Prevent SSRF: a remote client could make this node fetch any URL in its network.
   if (digests.length === 0 && deps.clientOf(call).isRemote)
     throw new MeshError(
       'MESH0603',
@@ -143,7 +142,7 @@ async function download(
     }
     const { code, message } = failures[0] ?? { code: 'MESH0304', message: 'it was cancelled' }
     refusals.push(`${code}: ${message}`)
-    // The file that came may be the one for another system, which has the next hash.
+    // After a hash mismatch, try the next hash: the file may be for another system.
     if (code !== 'MESH0407') break
   }
   throw new GrpcError(STATUS.failedPrecondition, refusals.at(-1) ?? '')
@@ -174,7 +173,7 @@ async function hashOf(path: string, algorithm: string): Promise<string> {
   return hash.digest('hex')
 }
 
-/** How a request ends that has this one derivation. */
+/** Submits a request with the single derivation `source`, and waits for it to end. */
 async function build(
   { clock, random }: DownloadDeps,
   requests: Requests,

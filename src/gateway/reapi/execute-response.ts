@@ -17,7 +17,7 @@ import { anyMessage } from './messages.ts'
 import { asProperties } from './platform.ts'
 import * as proto from './fields.ts'
 
-/** How long the outputs of a failed action are looked for, and how often. */
+/** Timeout and retry interval for fetching the outputs of a failed action. */
 const KEPT_MS = 3_000
 const RETRY_MS = 100
 
@@ -25,7 +25,7 @@ export interface ResponseDeps extends Blobs {
   readonly clock: Clock
   /** Called with the blobs that a result names, and the tree of the mesh that has them. */
   onOutputs(tree: BlobRef, refs: readonly BlobRef[]): void
-  /** Brings entries into the store, with all that is below them. */
+  /** Downloads entries into the store, recursively. */
   obtainAll(entries: readonly Entry[], signal: AbortSignal): Promise<void>
 }
 
@@ -54,7 +54,7 @@ export async function responseOf(
   signal: AbortSignal,
 ): Promise<{ readonly bytes: Uint8Array; readonly result: Result }> {
   const { outputs, failure, attempt } = ending
-  // After CANCELLED a client would begin the action anew.
+  // Avoid CANCELLED, after which a client would restart the action.
   if (outputs === undefined && failure === undefined)
     throw new GrpcError(STATUS.failedPrecondition, `MESH0304: somebody has cancelled ${name}`)
   const outcome: Outcome =
@@ -86,7 +86,7 @@ async function succeeded(
   return { exitCode: 0, left }
 }
 
-/** A command that failed is an answer; all else is an error, with what the command has printed until then. */
+/** Converts a failure. A nonzero exit is a normal result; other failures get an error status and partial output. */
 async function failed(
   deps: Deps,
   failure: Failure,
@@ -106,7 +106,7 @@ async function failed(
   return { left, logTail, message }
 }
 
-/** What a failed build has left in its directory for outputs: `out` of the script, and `work` of the action. */
+/** Fetches the kept output directory of a failed build, with the script's `out` and the action's `work`. */
 async function keptOf(deps: Deps, kept: string | undefined, signal: AbortSignal): Promise<Tree> {
   const digest = kept === undefined ? undefined : parseCid(kept)?.digest
   if (digest === undefined || !(await isObtained(deps, digest, signal))) return []
@@ -114,7 +114,7 @@ async function keptOf(deps: Deps, kept: string | undefined, signal: AbortSignal)
   return out?.kind === 'dir' ? deps.roots.listing(out) : []
 }
 
-/** The mesh hears of what a node keeps a moment after it hears of the failure. */
+/** Fetches a kept tree with retries, because it is announced shortly after the failure is reported. */
 async function isObtained(deps: Deps, digest: Digest, signal: AbortSignal): Promise<boolean> {
   const untilMs = deps.clock.nowMs() + KEPT_MS
   for (;;) {
@@ -130,9 +130,8 @@ async function isObtained(deps: Deps, digest: Digest, signal: AbortSignal): Prom
 }
 
 /**
- * Clients try again after nearly every status, up to ten times and without a word to their user. The mesh has done so by
- * itself where that helps: all but a lost blob or machine is told by a status after which they do not. A client tells a test
- * that ran for too long from one that could not be run by DEADLINE_EXCEEDED.
+ * Maps a failure to a gRPC status. Clients silently retry most statuses up to ten times, but the mesh has already
+ * retried, so only a lost blob or node is retryable. DEADLINE_EXCEEDED identifies a test that timed out.
  */
 function statusOf({ code, message }: Failure): number {
   if (['MESH0501', 'MESH0505', 'MESH0506'].includes(code)) return STATUS.unavailable
@@ -154,7 +153,7 @@ export function errorResponse(error: unknown): Uint8Array {
   return encode(set(proto.EXECUTE_RESPONSE.status, statusMessage(status, message)))
 }
 
-/** Clients upload what is named here, and try again. */
+/** Returns the response that lists missing blobs. Clients upload them and retry. */
 function missingResponse(refs: readonly BlobRef[]): Uint8Array {
   const violations = refs.map(({ digest, size }) =>
     encode(

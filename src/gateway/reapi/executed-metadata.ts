@@ -1,4 +1,4 @@
-/** Where and when an action ran, as `ExecutedActionMetadata`: clients tell the times of tests and builds by it. */
+/** Encodes where and when an action ran as `ExecutedActionMetadata`, from which clients report durations. */
 import { encode, set } from '../grpc/protobuf.ts'
 import type { Ending } from '../../jobs/port.ts'
 import * as proto from './fields.ts'
@@ -13,7 +13,7 @@ export function metadataOf(
   const { fetch = 0, upload = 0, build = endedMs - startedMs - fetch - upload } = attempt.phases
   const builtMs = endedMs - upload
   const readyMs = builtMs - build
-  // An attempt may have waited at its machine for a processor first.
+  // Count back from the end, because the attempt may first have been queued on its worker.
   const beganMs = readyMs - fetch
   return encode(
     set(proto.EXECUTED_ACTION_METADATA.worker, node ?? ''),

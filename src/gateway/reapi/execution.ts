@@ -1,10 +1,9 @@
 /**
- * Actions that clients of the Remote Execution API have run: each is a job of the mesh. A client that loses its connection
- * finds its operation again; one that does not come back ends it.
+ * Runs Remote Execution API actions as jobs. A client that loses its connection can reattach to its operation; if it
+ * does not, the operation is cancelled.
  *
- * The name of an operation is the id of its request. If the request is that of an invocation, the name is the id of the part,
- * a slash, and the name of the job. `CACHE:` comes first if the result is for a named cache, since WaitExecution has no
- * instance name.
+ * An operation is named by its request ID or, in an invocation's shared request, by `PART/JOB`. The prefix `CACHE:`
+ * names the cache that gets the result, since WaitExecution has no instance name.
  */
 import assert from 'node:assert/strict'
 import { BoundedMap } from '../../base/bounded-map.ts'
@@ -40,13 +39,13 @@ import type { OpenCache } from '../cache/open-cache.ts'
 import { CacheName } from '../../wire/caches/caches.ts'
 import * as proto from './fields.ts'
 
-/** A client hears of its action at least this often: some give up a connection that is silent. */
+/** Maximum interval between status updates. Some clients drop a silent connection. */
 const TELL_MS = 20_000
-/** An action that nobody waits for any more is ended after this: a client that lost its connection comes back sooner. */
+/** Grace period for a disconnected client to reattach before its action is cancelled. */
 const LEFT_MS = 10_000
-/** The same where it has given up the call itself: on ^C, or at a time limit of its own, after which it asks anew. */
+/** Grace period if the client cancelled the call itself: on ^C, or at its own timeout, after which it retries. */
 const GIVEN_UP_MS = 1_000
-/** Under way; and those that have ended, for clients that lost their connection meanwhile. */
+/** Maximum numbers of running operations, and of finished ones that are kept for reconnecting clients. */
 const OPERATIONS_MAX = 10_000
 const ENDED_MAX = 1_000
 
@@ -55,14 +54,14 @@ export interface ExecutionDeps extends ResponseDeps {
   readonly executed: Pick<ExecutedResults, 'add' | 'find'>
   /** The id of this node, if it is an endpoint. */
   readonly endpointId: string | undefined
-  /** A client that has lost its connection may wait for its operation at another endpoint. */
+  /** Shares watcher counts between endpoints, since a client may reattach to its operation at another one. */
   readonly watchers: {
     share(countOf: (operation: string) => number): void
     areElsewhere(operation: string): Promise<boolean>
   }
-  /** What builds are for that do not say it. */
+  /** Default system for actions that specify none. */
   readonly system: string
-  /** Changes whenever a result that was a cache hit may be none any more. */
+  /** Returns a stamp that changes whenever a cached result may have been invalidated. */
   readonly cacheStamp: () => Promise<string>
 }
 
@@ -72,30 +71,30 @@ export interface Client {
   readonly requests: Requests
   readonly headers: Call['headers']
   readonly connection: Connection
-  /** The client may be on another machine. */
+  /** Whether the client may be on another machine. */
   readonly isRemote: boolean
-  /** Undefined for an instance name that is no cache. */
+  /** Opens the named cache for an instance name; undefined if there is no such cache. */
   readonly cacheNamed: (instance: string) => Promise<OpenCache | undefined>
 }
 
 interface Operation {
   readonly speaker: Speaker
-  /** Final once the mesh has the job, and not told before. */
+  /** The operation's name. It is final, and sent to the client, only once the job has been submitted. */
   name: string
   readonly caller: Caller
   readonly invocation: Invocation | undefined
-  /** The user of its request. */
+  /** The user who owns the operation's request. */
   readonly user: string
   readonly action: BlobRef
   /** The named cache that gets the result. */
   cache?: OpenCache | undefined
   stage: (typeof proto.EXECUTION_STAGE)[keyof typeof proto.EXECUTION_STAGE]
   response: Uint8Array | undefined
-  /** Clients that wait for it. */
+  /** Number of clients that are waiting for the operation. */
   watchers: number
   leaving: Timer | undefined
   readonly abort: AbortController
-  /** Woken at each change. */
+  /** Callbacks that run at each change. */
   readonly listeners: Set<() => void>
 }
 
@@ -103,11 +102,11 @@ interface Finished {
   readonly action: ActionDerivation
   readonly ending: Ending
   readonly queuedMs: number
-  /** Whether the job is known to be that of the action. Anybody may submit a derivation that claims to be one. */
+  /** Whether this node derived the job from the action. Any user can submit a derivation that claims an action. */
   readonly isDerivedHere: boolean
 }
 
-/** What is known of actions whose clients write text in one way. */
+/** The converters for clients of one text encoding. */
 interface Speaker {
   readonly text: ClientText
   readonly roots: InputRoots
@@ -121,7 +120,7 @@ export class Executions {
   readonly #invocations: Invocations
   readonly #images = new ActionImages()
   readonly #operations = new Map<string, Operation>()
-  /** Names of those that have ended, the first one first. */
+  /** Names of finished operations, oldest first. */
   readonly #ended = new BoundedMap<string, true>(ENDED_MAX, (name) => this.#operations.delete(name))
 
   constructor(deps: ExecutionDeps) {
@@ -137,13 +136,13 @@ export class Executions {
     deps.watchers.share((name) => this.#operations.get(name)?.watchers ?? 0)
   }
 
-  /** A lookup keeps its invocation active. Returns the function that counts it as a hit. */
+  /** Records a cache lookup, which keeps its invocation active. Returns a function that counts it as a hit. */
   lookedUp({ user, headers, connection }: Client): () => void {
     const invocation = this.#invocations.of(user, callerOf(headers), connection)
     return () => invocation?.countHit()
   }
 
-  /** Throws RESOURCE_EXHAUSTED. */
+  /** Starts an operation for an Execute request. Throws RESOURCE_EXHAUSTED if too many are running. */
   begin(request: Message, client: Client): Operation {
     const { user, requests, headers, connection } = client
     const { random, clock } = this.#deps
@@ -163,7 +162,7 @@ export class Executions {
         operation.cache = await writableCache(client, request.get(INSTANCE))
         const isFresh = request.get(proto.EXECUTE_REQUEST.skipCacheLookup)
         const action = await this.#derive(operation, requests, {
-          // A request runs a name once, and a client may send an action again.
+          // Make the name unique: a request runs each name once, but a client may resend an action.
           name: invocation === undefined ? caller.derivation : randomId(random, caller.job, 10),
           isFresh,
         })
@@ -189,8 +188,8 @@ export class Executions {
   }
 
   /**
-   * Also one of another endpoint, or from before a restart. The owner of the request decides whether another user may read
-   * it. Throws NOT_FOUND and MESH0603.
+   * Finds an operation, even one from another endpoint or from before a restart. The coordinator decides whether
+   * another user may read it. Throws NOT_FOUND or MESH0603.
    */
   async find(name: string, client: Client): Promise<Operation> {
     const { user, requests, headers, connection } = client
@@ -199,7 +198,7 @@ export class Executions {
     const { path, job, instance } = placeOf(name)
     const query = job === undefined ? '' : `?derivation=${encodeURIComponent(job)}`
     const answer = await requests.ask(`${path}/graph${query}`)
-    // After NOT_FOUND a client submits its action anew, and that waits for a root that is not reached.
+    // Report other errors as NOT_FOUND too: the client then resubmits, which waits for an unreachable root.
     const isUnknown = known === undefined && ![200, 403].includes(answer.status)
     const graph = isUnknown ? undefined : parseWith(GraphJson, answered(answer), 'graph')
     const derivation = graph?.derivations.find((one) => job === undefined || one.name === job)
@@ -290,7 +289,7 @@ export class Executions {
     return speaker
   }
 
-  /** Inputs that the client has uploaded to another endpoint are found missing one level of directories at a time. */
+  /** Converts the action to a derivation. Inputs at other endpoints are fetched one directory level per round. */
   async #derive(
     { action, speaker, caller, user, abort }: Operation,
     requests: Requests,
@@ -313,7 +312,7 @@ export class Executions {
       }
   }
 
-  /** Clients that wait for it are told that it was cancelled. Throws as `find` does. */
+  /** Cancels an operation and notifies its watchers. Throws the same errors as `find`. */
   async cancel(name: string, client: Client): Promise<void> {
     const { user, abort } = await this.find(name, client)
     const { id, job } = placeOf(name)
@@ -322,7 +321,7 @@ export class Executions {
     else await cancelJob(portOf(client.requests), id, job)
   }
 
-  /** What the operation is now, then what it becomes, up to its end. Only its own user keeps it alive, or ends it by leaving. */
+  /** Streams an operation's state until it ends. Only its own user's watches keep it from being cancelled. */
   async *watch(
     operation: Operation,
     signal: AbortSignal,
@@ -336,7 +335,7 @@ export class Executions {
     try {
       for (;;) {
         const changed = this.#change(operation, signal)
-        // Its name is told once the mesh has it: a client whose connection breaks before begins anew.
+        // Send the name only after submission. A client that disconnects earlier starts over.
         if (operation.stage !== proto.EXECUTION_STAGE.unknown) yield operationMessage(operation)
         if (operation.response !== undefined) return
         await changed
@@ -369,7 +368,7 @@ export class Executions {
     operation.leaving = timer
   }
 
-  /** Resolves when it has changed, when it is time to say something, or when nobody listens. */
+  /** Resolves when the operation changes, a keep-alive update is due, or the call is aborted. */
   #change({ listeners }: Operation, signal: AbortSignal): Promise<void> {
     return new Promise((resolve) => {
       const done = (): void => {
@@ -420,7 +419,7 @@ export class Executions {
     if (!isCacheable || output?.kind !== 'dir') return
     const result = { ...built, origin: originOf(derived, output, text) }
     await this.#deps.executed.add(cache, action.digest, result)
-    // The name of an image may stand for another tomorrow: the mesh knows the result by the image itself.
+    // Do not remember results of named images by action digest: the name may later refer to another image.
     if (!isDerivedHere || derivation.image !== undefined || derivation.vm?.kernel !== undefined)
       return
     if (derivation.run.cache === false) this.known.expireStamp()
@@ -429,7 +428,7 @@ export class Executions {
   }
 }
 
-/** A cache that cannot be opened fails no action. */
+/** Opens the instance's cache if the client may write to it. Errors are ignored, so that the action still runs. */
 async function writableCache(
   { cacheNamed }: Client,
   instance: string,
@@ -439,7 +438,7 @@ async function writableCache(
   return cache?.mayWrite === true ? cache : undefined
 }
 
-/** Where the job of an operation is. `job` is undefined if it has a request of its own. */
+/** Parses an operation's name. `job` is undefined if the action has a request of its own. */
 function placeOf(name: string): {
   instance: string
   id: string
@@ -466,7 +465,7 @@ export function operationMessage({ name, action, stage, response }: Operation): 
   )
 }
 
-/** Smaller numbers come first there, and greater ones here. */
+/** Converts the request's priority. Lower numbers run first in the API, and higher ones in mesh. */
 function priorityOf(request: Message): number {
   const priority =
     request.get(proto.EXECUTE_REQUEST.executionPolicy)?.get(proto.EXECUTION_POLICY.priority) ?? 0

@@ -1,4 +1,4 @@
-/** Directories as clients of the Remote Execution API describe them, made into trees of the mesh. Files are the same blobs. */
+/** Converts Remote Execution API directories to mesh trees. File blobs need no conversion. */
 import { MeshError } from '../../base/errors.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { plural } from '../../base/units.ts'
@@ -20,13 +20,13 @@ import { DIRECTORY_BYTES_MAX, missingOf, readStored } from './stored-blobs.ts'
 import { checkNodeProperties } from './node-properties.ts'
 import * as proto from './fields.ts'
 
-/** Directories that are known as trees: of a build most stay as they are from action to action. */
+/** Maximum number of cached conversions. Most directories are unchanged between the actions of a build. */
 const KNOWN_MAX = 50_000
 const AT_ONCE = 16
 
 export type DirEntry = Extract<Entry, { kind: 'dir' }>
 
-/** What an action needs and the store does not have: its client sends it again. */
+/** Thrown if the store lacks blobs that an action needs. The client then uploads them again. */
 export class MissingBlobs extends Error {
   readonly refs: readonly BlobRef[]
   constructor(refs: readonly BlobRef[]) {
@@ -37,7 +37,7 @@ export class MissingBlobs extends Error {
   }
 }
 
-/** Throws MESH0210 for names that no tree may have. */
+/** Encodes a tree. Throws MESH0210 for duplicate or invalid names. */
 function encoded(tree: Tree): Uint8Array<ArrayBuffer> {
   try {
     return encodeTree(tree)
@@ -60,7 +60,7 @@ interface Made {
 
 export class InputRoots {
   readonly #store: BlobStore
-  /** How the clients write that describe these directories. */
+  /** The text encoding of the clients that send these directories. */
   readonly text: ClientText
   readonly #known = new BoundedMap<Digest, Promise<Made>>(KNOWN_MAX)
 
@@ -69,14 +69,14 @@ export class InputRoots {
     this.text = text
   }
 
-  /** The tree of a directory and all below it. Throws MissingBlobs with all that is missing, MESH0210. */
+  /** Converts a directory recursively. Throws MissingBlobs with all missing blobs, or MESH0210. */
   async entryOf(root: BlobRef): Promise<DirEntry> {
     const { entry, missing } = await this.#make(root)
     if (missing.length > 0) throw new MissingBlobs(missing)
     return entry
   }
 
-  /** Blobs may have gone since a directory was looked at. */
+  /** Clears the conversion cache, whose blobs may have been evicted. */
   forget(): void {
     this.#known.clear()
   }
@@ -84,7 +84,7 @@ export class InputRoots {
   async put(tree: Tree): Promise<DirEntry> {
     const bytes = encoded(tree)
     const ref = refOfBytes(bytes)
-    // Most actions of a package work in the same directories.
+    // The tree is usually stored already, since the actions of a package share their directories.
     if ((await this.#store.sizeOf(ref.digest)) === undefined) await this.#store.put(bytes, ref)
     return { kind: 'dir', ...ref }
   }
@@ -95,7 +95,7 @@ export class InputRoots {
     return decodeTree(bytes)
   }
 
-  /** Clients never send the blob without bytes, and nodes that build fetch it as they fetch others. */
+  /** Stores the empty blob. Clients never upload it, but workers fetch it like any other. */
   async #putEmpty(): Promise<void> {
     if ((await this.#store.sizeOf(EMPTY_DIGEST)) === undefined)
       await this.#store.put(new Uint8Array())

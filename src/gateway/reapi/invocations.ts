@@ -17,9 +17,9 @@ import type { Caller } from './request-metadata.ts'
 
 /** An invocation without an unfinished action ends after this time without a call. It may be busy with local actions. */
 const QUIET_MS = 30_000
-/** The same when its connections are closed. recc makes a connection for each action. */
+/** Idle timeout of an invocation without connections. It is not zero, because recc reconnects for each action. */
 const DISCONNECTED_MS = 2_000
-/** Actions of further invocations get a request each. */
+/** Maximum number of active invocations. Beyond it, each action gets its own request. */
 const INVOCATIONS_MAX = 1_000
 
 interface Deps {
@@ -36,14 +36,14 @@ export interface Connection {
 export class Invocations {
   readonly #deps: Deps
   readonly #active = new Map<string, Invocation>()
-  /** One listener for each connection, however many invocations use it. */
+  /** Connections that already have a close listener, which all their invocations share. */
   readonly #watched = new WeakSet<Connection>()
 
   constructor(deps: Deps) {
     this.#deps = deps
   }
 
-  /** The invocation of a call, which stays active because of it. Undefined if the client names none. */
+  /** Returns a call's invocation and resets its idle timer. Undefined if the client names none. */
   of(user: string, { invocation: title }: Caller, connection: Connection): Invocation | undefined {
     if (title === undefined) return undefined
     const key = `${user}\n${title}`
@@ -69,7 +69,7 @@ export class Invocation implements Group {
   readonly title: string
   readonly share: Group['share']
   readonly #onEnd: () => void
-  /** A request has one priority, and either replaces cached results or does not. */
+  /** One queue per combination of priority and `replacesCached`, which are fixed for a request. */
   readonly #queues = new Map<string, JobQueue>()
   readonly #connections = new Set<Connection>()
   readonly #report: BuildReport = {
@@ -106,7 +106,7 @@ export class Invocation implements Group {
     return this.isResumed || this.#connections.size > 0
   }
 
-  /** The invocation does not end before this is disposed of. */
+  /** Keeps the invocation active until the result is disposed. */
   hold(): Disposable {
     this.#actionCount += 1
     this.#endLater()
@@ -118,7 +118,7 @@ export class Invocation implements Group {
     }
   }
 
-  /** `id` is that of a request which the invocation had before a restart of this node. */
+  /** Returns the queue for `kind`. `id` resumes a request from before a restart of this node. */
   queueFor(
     requests: Requests,
     kind: Pick<QueueOptions, 'priority' | 'replacesCached'>,
@@ -137,7 +137,7 @@ export class Invocation implements Group {
     return queue
   }
 
-  /** This node has answered from the results that it remembers. */
+  /** Counts a hit in this node's memory cache of results. */
   countHit(): void {
     this.#report.counts.localHit += 1
   }

@@ -1,7 +1,7 @@
 /**
- * Results of actions that were run or found for clients of this node, so that they hear of them without a request. A result
- * counts as long as the root's cache stamp stays the same, and all that it names is in the store. What a client has built
- * itself is for its own user alone.
+ * A memory cache of action results, so that this node can answer lookups without submitting a request. An entry is
+ * valid while the root's cache stamp is unchanged and its blobs are in the store. A result that a client uploads is
+ * visible only to that user.
  */
 import type { Clock } from '../../base/clock.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
@@ -10,13 +10,13 @@ import type { ClientText } from './client-text.ts'
 import { missingOf } from './stored-blobs.ts'
 import type { Origin } from '../cache/executed-results.ts'
 
-/** In memory, of all results together. */
+/** Memory limit of all cached results. */
 const RESULTS_BYTES_MAX = 64 * 1024 * 1024
-/** What a digest takes there. */
+/** Estimated memory per blob reference. */
 const REF_BYTES = 200
-/** Measured: the key, the origin and the objects of one result. */
+/** Measured memory overhead of one result. */
 const RESULT_OVERHEAD_BYTES = 900
-/** The root is asked for its cache stamp again after this. */
+/** How long the root's cache stamp is cached. */
 const STAMP_MS = 500
 
 export interface Result {
@@ -28,22 +28,22 @@ export interface Result {
 }
 
 interface Teller {
-  /** How the names in the result are written. */
+  /** The text encoding of the names in the result. */
   readonly text: ClientText
-  /** Who says so; the mesh where it is left out. */
+  /** The user who uploaded the result. Absent if the mesh built it. */
   readonly user?: string | undefined
 }
 
 interface Deps {
   readonly clock: Clock
   readonly store: BlobStore
-  /** Changes whenever a result that was a cache hit may be none any more. */
+  /** Returns a stamp that changes whenever a cached result may have been invalidated. */
   readonly cacheStamp: () => Promise<string>
 }
 
 export class KnownResults {
   readonly #deps: Deps
-  /** Those that were added first come first. */
+  /** Cached results, oldest first. */
   readonly #results = new Map<string, Result & { readonly stamp: Promise<string | undefined> }>()
   #bytes = 0
   #looked: { readonly atMs: number; readonly stamp: Promise<string | undefined> } | undefined
@@ -52,12 +52,12 @@ export class KnownResults {
     this.#deps = deps
   }
 
-  /** A result that has just replaced another has changed the stamp. */
+  /** Forces the stamp to be fetched again. Call after a result was replaced, which changes the stamp. */
   expireStamp(): void {
     this.#looked = undefined
   }
 
-  /** The client of a new result does not wait for the root's stamp; only a later lookup does. */
+  /** Caches a result without waiting for the root's stamp; lookups wait for it. */
   add(action: Digest, result: Result, { text, user }: Teller): void {
     const stamp = this.#stamp()
     const key = keyOf(action, { text, user })
@@ -100,7 +100,7 @@ export class KnownResults {
     this.#results.delete(key)
   }
 
-  /** Undefined while the mesh does not tell: then nothing is known of any result. */
+  /** Returns the root's cache stamp. If it is unavailable, returns undefined, and every lookup misses. */
   #stamp(): Promise<string | undefined> {
     const { clock, cacheStamp } = this.#deps
     const nowMs = clock.nowMs()

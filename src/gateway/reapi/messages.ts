@@ -14,7 +14,7 @@ export const INSTANCE = proto.EXECUTE_REQUEST.instanceName
 
 const EMPTY: BlobRef = { digest: EMPTY_DIGEST, size: 0 }
 
-/** Returns the request. Throws MESH0210 where it names another digest function, whose hashes may look the same. */
+/** Returns `request`, or throws MESH0210 if it names another digest function, whose hashes may look like SHA-256. */
 export function withSha256(
   request: Message,
   fields: { readonly digestFunction: Field<number> },
@@ -26,7 +26,7 @@ export function withSha256(
   throw new MeshError('MESH0210', `digest_function is ${name}; this server has SHA256 only`)
 }
 
-/** An absent digest means no bytes, as for an empty file. Throws MESH0210. */
+/** Converts a `Digest` message. An absent digest stands for the empty blob. Throws MESH0210. */
 export function refOf(digest: Message | undefined): BlobRef {
   const [hash, size] = [
     digest?.get(proto.DIGEST.hash) ?? '',

@@ -1,7 +1,7 @@
-/** The row of the table of roles (wire/trust/roles.ts) that each gRPC method needs. */
+/** The permission (wire/trust/roles.ts) that each gRPC method requires. */
 import type { OperationName } from '../../wire/trust/roles.ts'
 
-/** By the name of the method, without its service. A method that is not listed is not served. */
+/** Required permissions by method name, without the service. Unlisted methods are not served. */
 export const METHOD_RIGHTS: Readonly<Record<string, OperationName>> = {
   GetCapabilities: 'look',
   FindMissingBlobs: 'submit',
@@ -16,7 +16,7 @@ export const METHOD_RIGHTS: Readonly<Record<string, OperationName>> = {
   UpdateActionResult: 'submit',
   Execute: 'submit',
   FetchBlob: 'submit',
-  // For an operation of another user, the owner of its request decides.
+  // For another user's operation, the coordinator of its request decides.
   WaitExecution: 'own',
   GetOperation: 'own',
   CancelOperation: 'own',

@@ -1,10 +1,10 @@
-/** The blobs that a result names, those in its directories included. */
+/** Lists the blobs that an `ActionResult` references, including the contents of its directories. */
 import type { BlobRef } from '../../wire/core/digest.ts'
 import { Message } from '../grpc/protobuf.ts'
 import { refOf } from './messages.ts'
 import * as proto from './fields.ts'
 
-/** `read` gives the bytes of a blob, or throws where there is none. */
+/** Returns the referenced blobs. `read` must throw for a missing blob. */
 export async function blobsNamedBy(
   result: Message,
   read: (ref: BlobRef) => Promise<Uint8Array>,
@@ -34,7 +34,7 @@ export async function blobsNamedBy(
   return refs
 }
 
-/** A directory that is a blob of its own, with all that is below it. */
+/** Returns the blobs of a `Directory` and all its descendants. */
 async function blobsBelow(
   root: BlobRef,
   read: (ref: BlobRef) => Promise<Uint8Array>,

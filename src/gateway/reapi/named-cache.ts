@@ -13,7 +13,7 @@ interface Deps {
   readonly cache: OpenCache
 }
 
-/** The `ActionResult` that a writer of the cache has uploaded. A cache that cannot be asked has none. */
+/** Returns the `ActionResult` that was uploaded to the cache. Any failure is a miss. */
 export async function findResult(deps: Deps, action: Digest): Promise<Result | undefined> {
   const { store, cache } = deps
   const find = async (): Promise<Result | undefined> => {
@@ -25,7 +25,7 @@ export async function findResult(deps: Deps, action: Digest): Promise<Result | u
   return find().catch(() => undefined)
 }
 
-/** The blobs of the cache and no others, for one call of a client that has no other rights in the mesh. */
+/** Returns a view of only the cache's blobs, for one call of a client with no other permissions. */
 export function blobsOfCache(deps: Deps): ClientBlobs {
   const { store, cache } = deps
   const sizes = new Map<Digest, number | undefined>()

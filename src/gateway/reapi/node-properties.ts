@@ -1,12 +1,12 @@
-/** Times, modes and other properties of files: the trees of the mesh hold none, so an action that asks for one is refused. */
+/** Rejects actions that require file times, modes or other node properties, which mesh trees cannot store. */
 import { MeshError } from '../../base/errors.ts'
 import type { Message } from '../grpc/protobuf.ts'
 import * as proto from './fields.ts'
 
-/** Bazel marks the inputs that a persistent worker would keep. That asks nothing of a server without such workers. */
+/** Properties that can be ignored. Bazel uses this one to mark the inputs of persistent workers. */
 const HINTS: readonly string[] = ['bazel_tool_input']
 
-/** `mode` is the one that the action would find. Throws MESH0210. */
+/** Throws MESH0210 for unsupported properties. `mode` is the mode that the file will actually have. */
 export function checkNodeProperties(
   properties: Message | undefined,
   { name, mode }: { readonly name: string; readonly mode: number },

@@ -1,6 +1,6 @@
 /**
- * What the properties of a platform ask of a node. A property that nothing here understands is refused with those that
- * are: an action that waited for a node with it would wait for ever.
+ * Converts platform properties to a derivation's requirements. Unknown properties are rejected with a list of the known
+ * ones, since the action would otherwise wait forever for a matching node.
  */
 import { MeshError } from '../../base/errors.ts'
 import { shortened } from '../../base/shortened.ts'
@@ -29,7 +29,7 @@ const cpusRule: Rule = (wanted, value) => {
   return { ...wanted, needs: { ...wanted.needs, cpus: { min: cpus, max: cpus } } }
 }
 
-/** Numbers alone are megabytes where others have begun it, and bytes in the words of mesh. */
+/** Returns a rule that parses a size. `unit` applies to bare numbers, and follows each property's convention. */
 const sizeRule =
   (need: 'memoryBytes' | 'diskBytes', unit: 'B' | 'MB'): Rule =>
   (wanted, value) => {
@@ -57,13 +57,13 @@ const featuresRule: Rule = (wanted, value) => {
 const poolRule: Rule = (wanted, value) =>
   ['', 'default'].includes(value) ? wanted : featuresRule(wanted, value.toLowerCase())
 
-/** The action does not see it; its results are others than those of equal actions. */
+/** Separates cached results by silo key. The variable changes the job's key, but the action does not see it. */
 const siloRule: Rule = (wanted, value) => ({
   ...wanted,
   env: value === '' ? {} : { CACHE_SILO_KEY: value },
 })
 
-/** What no action has here. */
+/** Accepts only a false value, for options that mesh never supports. */
 const neverRule: Rule = (wanted, value) =>
   ['', 'false', '0'].includes(value.toLowerCase()) ? wanted : undefined
 
@@ -73,7 +73,7 @@ const isolationRule: Rule = (wanted, value) => {
   return ['', 'namespace', 'image'].includes(value) ? wanted : undefined
 }
 
-/** Only a virtual machine has a root. */
+/** Running as root requires a virtual machine. */
 const rootRule: Rule = (wanted, value) =>
   ['true', '1'].includes(value.toLowerCase())
     ? { ...wanted, vm: { isRoot: true } }
@@ -115,7 +115,7 @@ const isReuseHint = (name: string): boolean =>
     name,
   )
 
-/** A message that names keys of derivations, in the words of clients that have platforms. */
+/** Rewrites the derivation keys in an error message in terms of platform properties. */
 export const asProperties = (message: string): string =>
   message
     .replaceAll(/\bneeds\.(cpus|memory|disk|features)\b/g, 'the platform property $1')
@@ -141,7 +141,7 @@ function nameIn(platform: Message | undefined, key: string): string | undefined 
 
 const shown = (text: string): string => JSON.stringify(shortened(text, 200))
 
-/** Throws MESH0210. */
+/** Returns the requirements of a platform. Throws MESH0210 for an unknown property or invalid value. */
 export function wantedBy(platform: Message | undefined, system: string): Wanted {
   let wanted: Wanted = { system, needs: DEFAULT_NEEDS, network: false, env: {} }
   for (const property of platform?.get(proto.PLATFORM.properties) ?? []) {

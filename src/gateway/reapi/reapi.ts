@@ -1,4 +1,4 @@
-/** The Remote Execution API of a node: what Bazel and its kin speak. */
+/** The node's Remote Execution API server, for Bazel and compatible clients. */
 import assert from 'node:assert/strict'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import type { OpenCache } from '../cache/open-cache.ts'
@@ -22,19 +22,19 @@ import type { ClientText } from './client-text.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import * as proto from './fields.ts'
 
-/** Versions of the API: clients refuse a server that is for none of theirs. */
+/** The range of supported API versions. Clients reject a server whose range does not overlap theirs. */
 const LOW = encode(set(proto.SEM_VER.major, 2))
 const HIGH = encode(set(proto.SEM_VER.major, 2), set(proto.SEM_VER.minor, 3))
-/** Absolute targets of links are taken as they are. */
+/** The `SymlinkAbsolutePathStrategy` value that allows absolute link targets. */
 const SYMLINKS_ALLOWED = 2
 
 /** The caller of a method. */
 interface Admitted {
   /** Undefined for the holder of a token that is only for named caches. */
   readonly client: Client | undefined
-  /** Why its token cannot be verified now. It may be one that allows more. */
+  /** Why the caller's token cannot be verified right now. It might grant more permissions. */
   readonly unverified?: MeshError
-  /** A member gets undefined for an instance name that is no cache. Throws for a cache that the caller may not read. */
+  /** Opens a named cache; for a member, undefined if there is none. Throws if the caller may not read it. */
   readonly cacheNamed: (instance: string) => Promise<OpenCache | undefined>
 }
 
@@ -89,7 +89,7 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
         const bytes = built ?? (cache && (await findResult({ store, cache }, digest))?.bytes)
         cache?.count('bazel', bytes ? { hits: 1, readBytes: bytes.byteLength } : { misses: 1 })
         if (bytes !== undefined) return bytes
-        // The mesh may have it all the same, which is found out when the action is to run.
+        // The mesh's action cache may still have the result; Execute checks that.
         throw new GrpcError(STATUS.notFound, `the action cache has no result for ${digest}`)
       }),
     ],
@@ -105,7 +105,7 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
           request.get(proto.UPDATE_ACTION_RESULT_REQUEST.actionResult) ?? new Message(encode())
         const { client, cacheNamed } = admittedOf(call)
         const cache = await cacheNamed(request.get(INSTANCE))
-        // A member has uploaded its outputs to the store, and others have uploaded them to the cache.
+        // Members upload outputs to the store. Cache-only clients have already put them in the cache.
         const refs =
           client === undefined
             ? []
@@ -185,7 +185,7 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
   )
 }
 
-/** A result from the named cache's executed ones, or for a member from this node's memory. */
+/** Looks up an executed result in the named cache and then, for members, in this node's memory. */
 async function builtResult(
   { store, executed }: ReapiDeps,
   { known }: Executions,
@@ -210,7 +210,7 @@ async function builtResult(
   return (blob && (await readStored(store, blob))) ?? (await remembered())
 }
 
-/** A cache that is down must not fail a build. Wrong credentials do, so that they are noticed. */
+/** Ignores cache outages, which must not fail a build, but rethrows authentication and permission errors. */
 function unlessDenied(error: unknown): undefined {
   if (hasCode(error, 'MESH0603', 'MESH0607')) throw error
   return undefined

@@ -1,4 +1,4 @@
-/** What a client tells of itself and of an action beside it. */
+/** Parses the `RequestMetadata` header, in which a client describes itself and its action. */
 import type { IncomingHttpHeaders } from 'node:http2'
 import { DerivationName } from '../../wire/core/names.ts'
 import { Message } from '../grpc/protobuf.ts'
@@ -10,11 +10,14 @@ const HEADER = `${API}.requestmetadata-bin`
 const LABEL = /^\/\/.*$/s
 const HEADER_CHARS_MAX = 8 * 1024
 const NAME_CHARS_MAX = 256
-/** Names of these tools, to which their users may add something. */
+/** Matches the names of the BuildBox tools, to which users may add a suffix. */
 const BUILDBOX = /^(?:recc|trexe)\b/
-/** Its actions may run for days without a client, and an open request ends when this node is down for minutes. */
+/**
+ * trexe's actions are not grouped: they may run unattended for days, and an open request cannot survive an outage of
+ * this node of several minutes.
+ */
 const TREXE = /^trexe\b/
-/** Of a job's name, which has at most 128 characters with its unique ending. */
+/** Maximum length of a job name's prefix. With its unique suffix, the name must fit in 128 characters. */
 const JOB_CHARS_MAX = 116
 
 export interface Caller {
@@ -22,14 +25,14 @@ export interface Caller {
   readonly derivation: string
   /** The name of the request: `//app:main (CppCompile)`. */
   readonly request: string
-  /** How the name of a job begins in the request of an invocation: `app_main.CppCompile`. */
+  /** The prefix of the job's name in an invocation's request: `app_main.CppCompile`. */
   readonly job: string
-  /** The name of that request: the tool and its id of the invocation. Undefined if each action gets a request. */
+  /** The name of the invocation's request: tool and invocation ID. Undefined if each action gets its own request. */
   readonly invocation: string | undefined
   readonly text: ClientText
-  /** Bazel makes the directories that an action is to fill before it runs one, and its rules count on that. */
+  /** Whether output directories must exist before the action runs, as Bazel's rules expect. */
   readonly makesDirectories: boolean
-  /** The tools of BuildBox cancel an action that they no longer want; others hang up, as one may that comes back later. */
+  /** Whether the client cancels explicitly, as the BuildBox tools do. Other clients just disconnect. */
   readonly cancelsByCall: boolean
 }
 
@@ -41,7 +44,7 @@ export function callerOf(headers: IncomingHttpHeaders): Caller {
   const label = writing.read(target)
   const request = label === '' ? derivation : kind === undefined ? label : `${label} (${kind})`
   const place = label.replaceAll(/[^\w.+-]+/g, '_')
-  // The end of a label tells more than its beginning.
+  // Keep the end of a long label, which is its most specific part.
   const job = `${place}.${derivation}`.slice(-JOB_CHARS_MAX).replace(/^[_.-]+/, '')
   const isGrouped = invocation !== '' && !TREXE.test(tool)
   return {
@@ -60,7 +63,7 @@ const asName = (words: string): string =>
 
 const NOTHING = { tool: '', version: '', invocation: '', mnemonic: '', target: '' }
 
-/** Clients need not send it, and what they send is no reason to refuse an action. */
+/** Parses the metadata header. It is optional, so a missing or malformed one yields empty fields. */
 function metadataIn(headers: IncomingHttpHeaders): typeof NOTHING {
   const header = headers[HEADER]
   if (typeof header !== 'string' || header.length > HEADER_CHARS_MAX) return NOTHING
@@ -72,7 +75,7 @@ function metadataIn(headers: IncomingHttpHeaders): typeof NOTHING {
       version: tool?.get(proto.TOOL_DETAILS.toolVersion) ?? '',
       invocation: metadata.get(proto.REQUEST_METADATA.toolInvocationId),
       mnemonic: metadata.get(proto.REQUEST_METADATA.actionMnemonic),
-      // Please has its label in the place for the name of the action, where others have a digest.
+      // The Please build system puts the label in `action_id`, where other clients put a digest.
       target:
         metadata.get(proto.REQUEST_METADATA.targetId) ||
         (LABEL.exec(metadata.get(proto.REQUEST_METADATA.actionId))?.[0] ?? ''),

@@ -1,12 +1,12 @@
 /**
- * Names of blobs as clients of ByteStream write them: `[instance/]blobs/HASH/SIZE`, or `compressed-blobs/zstd/HASH/SIZE`,
- * for uploads behind `uploads/ID/`.
+ * Parses ByteStream resource names: `[instance/]blobs/HASH/SIZE` or `compressed-blobs/zstd/HASH/SIZE`, prefixed with
+ * `uploads/ID/` for uploads.
  */
 import type { BlobRef } from '../../wire/core/digest.ts'
 import { GrpcError, STATUS } from '../grpc/status.ts'
 import { parseRef } from './messages.ts'
 
-/** An instance may have any segments, and what follows the size is for people. */
+/** Pattern of the blob part. An arbitrary instance name may precede it, and ignored metadata may follow. */
 const BLOB = String.raw`(?:blobs|compressed-blobs\/([^/]+))\/([0-9a-f]{64})\/(\d{1,15})`
 const READ = new RegExp(String.raw`(?:^|\/)${BLOB}$`, 'i')
 const WRITE = new RegExp(String.raw`(?:^|\/)uploads\/[^/]+\/${BLOB}(?:\/|$)`, 'i')

@@ -1,11 +1,11 @@
-/** Blobs of clients of the Remote Execution API in the store of this node. The blob without bytes is in every store. */
+/** Store lookups for the Remote Execution API, in which the empty blob always exists. */
 import { nextTurn } from '../../io/async/map-limited.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { EMPTY_DIGEST, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 
-/** A listing of a directory. */
+/** Maximum size of a directory listing. */
 export const DIRECTORY_BYTES_MAX = 16 * 1024 * 1024
-/** So few that the index still has their records in memory when their sizes are compared. */
+/** Lookup batch size, small enough that the index records are still cached when the sizes are compared. */
 const ASKED_AT_ONCE = 256
 
 export async function isStored(
@@ -15,12 +15,12 @@ export async function isStored(
   return digest === EMPTY_DIGEST || (await store.sizeOf(digest)) === size
 }
 
-/** Those that are not here, without duplicates. For the others the question counts as a use, so the collector spares them. */
+/** Returns the distinct blobs that the store lacks. Marks the others as used, which delays their eviction. */
 export async function missingOf(
   store: Pick<BlobStore, 'sizeOf' | 'missing'>,
   refs: readonly BlobRef[],
 ): Promise<BlobRef[]> {
-  // In the order of the index, whose blocks are then unpacked once each.
+  // Sort in index order, so that each index block is decompressed only once.
   const asked = refs
     .filter(({ digest }) => digest !== EMPTY_DIGEST)
     .toSorted((a, b) => (a.digest < b.digest ? -1 : Number(a.digest > b.digest)))
@@ -29,7 +29,7 @@ export async function missingOf(
     if (from > 0) await nextTurn()
     const some = asked.slice(from, from + ASKED_AT_ONCE)
     for (const ref of await store.missing(some)) missing.set(ref.digest, ref)
-    // The store goes by the digest alone.
+    // `store.missing` checks only digests, so compare the sizes too.
     for (const ref of some)
       if (!missing.has(ref.digest) && !(await isStored(store, ref))) missing.set(ref.digest, ref)
   }
@@ -37,7 +37,7 @@ export async function missingOf(
   return [...new Set(refs.flatMap(({ digest }) => missing.get(digest) ?? []))]
 }
 
-/** The bytes of a message; undefined where it is not here. */
+/** Reads a stored message. Returns undefined if it is not in the store. */
 export async function readStored(
   store: Pick<BlobStore, 'read'>,
   { digest }: BlobRef,

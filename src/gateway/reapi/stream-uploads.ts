@@ -14,7 +14,7 @@ import { blobToWrite } from './resource-name.ts'
 import { isStored } from './stored-blobs.ts'
 import * as proto from './fields.ts'
 
-/** A smaller blob is sent again from its start. */
+/** Minimum size of a resumable upload. Smaller blobs are resent from the start. */
 const RESUMED_BYTES_MIN = 1024 * 1024
 
 interface Deps {
@@ -26,7 +26,7 @@ interface Deps {
   ) => Promise<{ readonly store: Pick<BlobStore, 'sizeOf' | 'missing' | 'put'> }>
 }
 
-/** Only the client that began an upload can continue it, since the blob is stored with that client's rights. */
+/** Returns an upload ID bound to the client's credentials, so that no other client can resume it. */
 const idOf = (call: Call, resource: string): string =>
   sha256(`${call.headers.authorization} ${resource}`)
 
@@ -45,7 +45,7 @@ export async function* write(
   const { instance, blob: ref, isCompressed } = blobToWrite(name)
   const { store } = await blobsOf(call, instance)
   if (await isStored(store, ref)) {
-    // By -1 a client is told that its compressed blob was here already.
+    // For a compressed upload, -1 means that the blob already exists.
     yield encode(set(proto.WRITE_RESPONSE.committedSize, isCompressed ? -1 : ref.size))
     return
   }
@@ -57,7 +57,7 @@ export async function* write(
     await uploads
       .receiveNamed({ id: idOf(call, name), ref, store }, body, startBytes)
       .catch((error: unknown) => {
-        // The client asks again where to continue. Another endpoint may have answered its last query.
+        // ABORTED makes the client query the offset again. Its last query may have gone to another endpoint.
         throw hasCode(error, 'MESH0604') ? new GrpcError(STATUS.aborted, messageOf(error)) : error
       })
   else if (startBytes !== 0)
@@ -65,7 +65,7 @@ export async function* write(
       STATUS.invalidArgument,
       `a small upload begins at byte 0, and this one at ${startBytes}`,
     )
-  // One piece is a small file: it needs no stream.
+  // A blob that fits in one message is stored without streaming.
   else
     await store.put(
       !isCompressed && first.get(proto.WRITE_REQUEST.finishWrite)
@@ -76,7 +76,7 @@ export async function* write(
   yield encode(set(proto.WRITE_RESPONSE.committedSize, isCompressed ? position.bytes : ref.size))
 }
 
-/** Advances `position`. Throws where the client ends before its last message, or does not go on where it was. */
+/** Yields an upload's data and advances `position`. Throws on an early end, or a wrong offset or resource name. */
 async function* dataOf(
   first: Message,
   next: () => Promise<Message | undefined>,

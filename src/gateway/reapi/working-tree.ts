@@ -1,32 +1,32 @@
 /**
- * The directories of an action of the Remote Execution API: its inputs as they lie where it works, with a directory for
- * each of its outputs, and the places to which its outputs go when it has ended.
+ * Builds the initial tree of a Remote Execution API action: its inputs, the parent directories of its outputs, and the
+ * directories that collect the outputs afterwards.
  */
 import { MeshError } from '../../base/errors.ts'
 import type { TreeEntry } from '../../wire/core/tree.ts'
 import type { DirEntry, InputRoots } from './input-roots.ts'
 
-/** A directory that is real, with those in it; an output has none. */
+/** A tree of directories that must exist. An output is a leaf. */
 type Places = Map<string, Places>
 
-/** The segments of a path in the action. Throws MESH0210 for one that leads out of it. */
+/** Splits a relative path. Throws MESH0210 if it is absolute or contains `..`. */
 export function segmentsOf(path: string): string[] {
   const segments = path.split('/').filter((segment) => segment !== '' && segment !== '.')
   if (!path.startsWith('/') && !segments.includes('..')) return segments
   throw new MeshError('MESH0210', `the path ${JSON.stringify(path)} leads out of the action`)
 }
 
-/** Outputs of one directory, which the script keeps together. */
+/** A group of outputs with the same parent directory, which the action script collects together. */
 export interface Place {
-  /** Below the working directory, as are the paths; empty for that itself. */
+  /** The parent directory, relative to the working directory; empty for the working directory itself. */
   readonly parent: string
-  /** An empty path is the working directory, which has a place to itself. */
+  /** Output paths, relative to the working directory. The empty path gets a group of its own. */
   readonly paths: readonly string[]
-  /** They lie in another output, or hold the others: moving them would change that. */
+  /** Whether the outputs are copied instead of moved, because they overlap with other outputs. */
   readonly isCopied: boolean
 }
 
-/** Each place is named by its number, so a result has two trees however deep its outputs lie. */
+/** Groups outputs by parent. Groups are stored by index, so a result has two levels however deep its outputs are. */
 export function placesOf(outputs: readonly string[]): Place[] {
   const all = new Set(outputs.map((output) => segmentsOf(output).join('/')))
   const hasWhole = all.delete('')
@@ -42,8 +42,8 @@ export function placesOf(outputs: readonly string[]): Place[] {
 }
 
 /**
- * What the action starts with (action-script.ts). `outputs` are paths below `directory`; those in `made` are
- * directories from the beginning.
+ * Returns the tree that action-script.ts starts with. `outputs` are relative to `directory`, and those in `made` are
+ * created as directories.
  */
 export async function workingTree(
   roots: InputRoots,

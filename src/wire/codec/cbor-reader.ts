@@ -4,10 +4,10 @@
  */
 import { ODD, type Words } from './cbor-writer.ts'
 
-/** Lists and maps in each other of a value without a schema. */
+/** Maximum nesting depth of a value without a schema. */
 const DEPTH_MAX = 32
 const SHORT_BYTES_MAX = 64
-/** Short texts that are remembered; a power of two. */
+/** Size of the cache of short strings; a power of two. */
 const TEXTS_MAX = 4096
 
 const [UNSIGNED, NEGATIVE, BYTES, TEXT, LIST, MAP] = [0, 1, 2, 3, 4, 5]
@@ -22,9 +22,9 @@ export class CborReader {
   #buffer = NOTHING
   #view: DataView = NO_VIEW
   #at = 0
-  /** Writing the value that was read last gives the same bytes; a coder that adds or drops a part says otherwise. */
+  /** Whether re-encoding the last value would give the same bytes. Coders that add or drop fields clear it. */
   isExact = true
-  /** Short texts that were read last, by a hash of their bytes. */
+  /** Cache of recently read short strings, indexed by a hash of their bytes. */
   readonly #texts: string[] = Array.from({ length: TEXTS_MAX }, () => '')
 
   /** Where the next byte is read. */
@@ -32,16 +32,16 @@ export class CborReader {
     return this.#at
   }
 
-  /** Reads all the bytes as `read` does; undefined where they are left to the plain way. */
+  /** Decodes all of `bytes` with `read`. Returns undefined if the caller must fall back to the slow path. */
   decode<T>(bytes: Uint8Array, read: (from: CborReader) => T): T | undefined {
-    // Reading a part may decode something else.
+    // Save the state, because `read` may call `decode` recursively.
     const buffer = this.#buffer
     const view = this.#view
     const at = this.#at
     this.#buffer = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength)
     this.#view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength)
     this.#at = 0
-    // A nested call must not clear the mark of the outer one.
+    // A nested call must not reset the outer call's `isExact`.
     if (buffer === NOTHING) this.isExact = true
     try {
       const value = read(this)
@@ -98,7 +98,7 @@ export class CborReader {
     return values
   }
 
-  /** Whether the next value is null, which is taken then. */
+  /** Consumes the next value if it is null, and returns whether it was. */
   takeNull(): boolean {
     if (this.#buffer[this.#at] !== NULL) return false
     this.#at += 1
@@ -123,14 +123,14 @@ export class CborReader {
     return (first ?? 0) >> 5 === NEGATIVE ? -1 - this.#head(NEGATIVE) : this.#head(UNSIGNED)
   }
 
-  /** A copy: messages are not kept for their parts. */
+  /** Reads a byte string as a copy, so that it does not keep the whole message alive. */
   bytes(): Uint8Array<ArrayBuffer> {
     const start = this.#take(BYTES)
     const { buffer, byteOffset } = this.#view
     return new Uint8Array(new Uint8Array(buffer, byteOffset + start, this.#at - start))
   }
 
-  /** So many bytes as hex. */
+  /** Reads a byte string of exactly `byteLength` bytes as hex. */
   hex(byteLength: number): string {
     const start = this.#take(BYTES)
     if (this.#at - start !== byteLength) throw ODD
@@ -143,10 +143,10 @@ export class CborReader {
     return end - start <= SHORT_BYTES_MAX ? this.#shortText(start, end) : this.#anyText(start, end)
   }
 
-  /** Most names come again in each message: the one that is there already is found sooner than another is made. */
+  /** Decodes a short string through the cache. Most names recur, and a lookup is faster than an allocation. */
   #shortText(start: number, end: number): string {
     const buffer = this.#buffer
-    // Ids differ in their last letters.
+    // Hash only the last bytes, where IDs differ.
     let hash = end - start
     for (let at = Math.max(start, end - 6); at < end; at++)
       hash = (Math.imul(hash, 31) + (buffer[at] ?? 0)) | 0
@@ -158,33 +158,33 @@ export class CborReader {
       if (at === end) return known
     }
     const text = this.#anyText(start, end)
-    // Text that is not ASCII has more bytes than letters.
+    // Cache only ASCII strings, which have one byte per character.
     if (text.length === end - start) this.#texts[place] = text
     return text
   }
 
   #anyText(start: number, end: number): string {
     const text = this.#buffer.toString('utf8', start, end)
-    // This character stands for bytes that are no UTF-8, if it was not in the text already.
+    // U+FFFD may indicate invalid UTF-8, so let the slow path decide.
     if (text.includes('\u{fffd}')) throw ODD
     return text
   }
 
-  /** The number of values that follow. Each takes a byte at least. */
+  /** Reads a list header and returns the number of elements, each of which needs at least one byte. */
   list(): number {
     const count = this.#head(LIST)
     if (count > this.#buffer.byteLength - this.#at) throw ODD
     return count
   }
 
-  /** The number of keys with values that follow. */
+  /** Reads a map header and returns the number of entries. */
   map(): number {
     const count = this.#head(MAP)
     if (2 * count > this.#buffer.byteLength - this.#at) throw ODD
     return count
   }
 
-  /** Whether these bytes come next, such as a key; they are taken then. */
+  /** Consumes the given bytes, such as an encoded key, if they come next. Returns whether they did. */
   takeWords({ byteLength, words }: Words): boolean {
     const start = this.#at
     if (start + byteLength > this.#buffer.length) return false
@@ -209,7 +209,7 @@ export class CborReader {
     copy.words[count] = last
   }
 
-  /** The place of the next key, which must come after the one at `before`; none is at -1. */
+  /** Checks that the next key sorts after the key at offset `before` (-1 for none), and returns its offset. */
   sortedAfter(before: number): number {
     const start = this.#at
     if (before === -1) return start
@@ -218,14 +218,14 @@ export class CborReader {
     this.#take(TEXT)
     const byteLength = this.#at - before
     this.#at = start
-    // Shorter keys come first, then those with smaller bytes: that is the order of the keys with their heads.
+    // Canonical order is by length and then by bytes, which equals the byte order of the encoded keys.
     let at = 0
     while (at < byteLength && buffer[start + at] === buffer[before + at]) at++
     if (at === byteLength || (buffer[start + at] ?? 0) < (buffer[before + at] ?? 0)) throw ODD
     return start
   }
 
-  /** The value of a key of the next map, which is not taken. */
+  /** Peeks at the value of `key` in the next map. */
   fieldAhead(key: Words): unknown {
     const start = this.#at
     for (let left = this.map(); left > 0; left--) {
@@ -240,7 +240,7 @@ export class CborReader {
     throw ODD
   }
 
-  /** Takes the next text or byte string, and returns where its bytes begin. */
+  /** Consumes the next text or byte string, and returns the offset of its content. */
   #take(major: number): number {
     const byteLength = this.#head(major)
     const start = this.#at
@@ -249,7 +249,7 @@ export class CborReader {
     return start
   }
 
-  /** The argument of the next head, which has to be of this type and as short as can be. */
+  /** Reads a head, which must have this major type and the shortest encoding, and returns its argument. */
   #head(major: number): number {
     const first = this.#buffer[this.#at++] ?? 0xff
     if (first >> 5 !== major) throw ODD

@@ -4,9 +4,9 @@
  */
 
 const FIRST_BYTES = 64 * 1024
-/** A larger buffer is given back after use. */
+/** A buffer that grew beyond this size is freed after use. */
 const KEPT_BYTES_MAX = 1024 * 1024
-/** Objects with the same keys in the same order are sorted once. Large maps, whose keys are data, are not remembered. */
+/** Limits of the cache of sorted key lists. Large maps, whose keys are data, are not cached. */
 const SHAPES_MAX = 2_000
 const SHAPE_KEYS_MAX = 40
 const SHAPE_CHARS_MAX = 600
@@ -26,16 +26,16 @@ const TEXT = 3
 const LIST = 4
 const MAP = 5
 
-/** Thrown for values and bytes that the fast way does not know. It is no error: the plain way decides. */
+/** Thrown when the fast path cannot handle a value or encoding. The caller then falls back to dag-cbor and zod. */
 export const ODD = new Error('left to the plain way')
 
-/** A few bytes as words of 32 bits, little-endian, which are copied and compared faster. The last word is filled up with anything. */
+/** A short byte string as little-endian 32-bit words, for fast copying and comparing. The padding is arbitrary. */
 export interface Words {
   byteLength: number
   readonly words: number[]
 }
 
-/** The name of a field, as it is written. */
+/** Returns the encoded form of a field name. */
 export function keyOf(name: string): Words {
   const key: Words = { byteLength: 0, words: [] }
   keyWriter.made(() => {
@@ -45,7 +45,7 @@ export function keyOf(name: string): Words {
   return key
 }
 
-/** The keys of an object in their own order, and in that of dag-cbor. */
+/** An object's keys in insertion order, and in dag-cbor's order. */
 interface Shape {
   readonly names: readonly string[]
   readonly sorted: readonly string[]
@@ -56,7 +56,7 @@ export class CborWriter {
   #view = new DataView(this.#buffer.buffer)
   #at = 0
   readonly #shapes = new Map<string, Shape>()
-  /** The shape that came last, by its number of keys: it is found without joining them. */
+  /** The most recent shape for each key count, which can be matched without joining the keys. */
   readonly #lastShapes = new Map<number, Shape>()
 
   /** Where the next byte is written. */
@@ -64,14 +64,14 @@ export class CborWriter {
     return this.#at
   }
 
-  /** Undefined for a value that is not plain: a class, a link, a `bigint`, or a number that dag-cbor writes otherwise. */
+  /** Encodes a value. Returns undefined for class instances, links, bigints and numbers with special encodings. */
   encode(value: unknown): Uint8Array<ArrayBuffer> | undefined {
     return this.made(() => this.value(value))
   }
 
-  /** A copy of the bytes that `write` writes; undefined where it throws ODD. */
+  /** Runs `write` and returns a copy of its bytes, or undefined if it throws ODD. */
   made(write: () => void, copy = ownCopy): Uint8Array<ArrayBuffer> | undefined {
-    // Writing a part may encode something else.
+    // Start at the current offset, because calls may be nested.
     const start = this.#at
     try {
       write()
@@ -99,7 +99,7 @@ export class CborWriter {
     return all && ends.map((end, at) => all.subarray(at === 0 ? 0 : ends[at - 1], end))
   }
 
-  /** Makes room for so many more bytes. */
+  /** Ensures capacity for `count` more bytes. */
   #reserve(count: number): void {
     if (this.#at + count > this.#buffer.length) this.#grow(count)
   }
@@ -168,7 +168,7 @@ export class CborWriter {
     }
   }
 
-  /** The lowest 32 bits; there is room for them. */
+  /** Writes the low 32 bits of `value`. The caller has reserved the space. */
   #word(value: number): void {
     this.#view.setUint32(this.#at, value >>> 0)
     this.#at += 4
@@ -180,7 +180,7 @@ export class CborWriter {
       else this.#head(NEGATIVE, -1 - value)
       return
     }
-    // Whole numbers of other sizes have rules of their own.
+    // Leave non-finite numbers, unsafe integers and -0 to the slow path.
     if (!Number.isFinite(value) || Number.isInteger(value)) throw ODD
     this.#reserve(9)
     this.#buffer[this.#at++] = 0xfb
@@ -237,17 +237,17 @@ export class CborWriter {
     this.#at += this.#buffer.write(value, this.#at)
   }
 
-  /** So many values follow. */
+  /** Writes a list header. */
   list(count: number): void {
     this.#head(LIST, count)
   }
 
-  /** So many keys follow, each before its value, in the order of `compareKeys`. */
+  /** Writes a map header. The entries must follow in `compareKeys` order. */
   map(count: number): void {
     this.#head(MAP, count)
   }
 
-  /** Bytes that were written before, such as a key. */
+  /** Writes already encoded bytes, such as a key. */
   words({ byteLength, words }: Words): void {
     this.#reserve(byteLength + 3)
     const view = this.#view
@@ -299,13 +299,13 @@ const ownCopy = (bytes: Uint8Array): Uint8Array<ArrayBuffer> => new Uint8Array(b
 
 const keyWriter = new CborWriter()
 
-/** In the order of dag-cbor: shorter keys first, then by their bytes. */
+/** Compares keys in dag-cbor's order: by length, then by bytes. */
 export function compareKeys(a: string, b: string): number {
   const difference = Buffer.byteLength(a) - Buffer.byteLength(b)
   return difference || Buffer.compare(Buffer.from(a), Buffer.from(b))
 }
 
-/** Whether it is an object literal, or one without a prototype. */
+/** Returns true for an object literal, or an object without a prototype. */
 export function isRecord(value: object): value is Readonly<Record<string, unknown>> {
   const prototype: unknown = Object.getPrototypeOf(value)
   return prototype === Object.prototype || prototype === null

@@ -16,8 +16,8 @@ import { coderOf } from './schema-coder.ts'
 /** The largest hashed object (tree, action, result) that is decoded. */
 export const OBJECT_BYTES_MAX = 4 * 1024 * 1024
 /**
- * Lists, maps and byte strings of one value. Each takes up to 250 times the memory of its bytes: without
- * this one frame would fill the heap. The largest messages have half as many.
+ * Maximum number of lists, maps and byte strings in one value. Each expands up to 250 times in memory, so one frame
+ * could otherwise fill the heap. The largest real messages have half as many.
  */
 const PARTS_MAX = 1024 * 1024
 /** Major types of CBOR. */
@@ -41,8 +41,8 @@ export function decodeCbor(bytes: Uint8Array, what: string): unknown {
 }
 
 /**
- * Throws MESH0210 for what takes far more memory and time than its bytes let expect. Looks at heads alone (RFC
- * 8949, 3), and ends where one is malformed.
+ * Throws MESH0210 for input that would be too costly to decode. Scans only the heads (RFC 8949, 3), and stops at a
+ * malformed one.
  */
 function checkParts(bytes: Uint8Array, what: string): void {
   const buffer = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength)
@@ -50,7 +50,7 @@ function checkParts(bytes: Uint8Array, what: string): void {
   for (let at = 0; at < buffer.byteLength;) {
     const [major, minor] = [(buffer[at] ?? 0) >> 5, (buffer[at] ?? 0) & 31]
     at += 1
-    // No length needs eight bytes.
+    // No valid length needs eight bytes, so treat such a count as infinite.
     const width = minor < 24 ? 0 : 1 << (minor - 24)
     if (minor > 27 || at + width > buffer.byteLength) return
     const count = width === 0 ? minor : width > 4 ? Infinity : buffer.readUIntBE(at, width)
@@ -67,15 +67,15 @@ function checkParts(bytes: Uint8Array, what: string): void {
   }
 }
 
-/** Encodes through the schema, so that what leaves has the declared form. */
+/** Validates a value against its schema and encodes it. */
 export function encodeObject<T>(schema: z.ZodType<T>, value: T): Uint8Array<ArrayBuffer> {
   const coder = coderOf(schema)
   return writer.made(() => coder.write(writer, value)) ?? encodeCbor(z.encode(schema, value))
 }
 
 /**
- * Like `encodeObject`, for bytes that are dropped soon. Few bytes are part of Node's pool of small buffers: memory of
- * their own costs as much as encoding them.
+ * Like `encodeObject`, for short-lived bytes. Small results use Node's buffer pool, because a separate allocation costs
+ * as much as the encoding.
  */
 export function encodeBriefly<T>(schema: z.ZodType<T>, value: T): Uint8Array<ArrayBuffer> {
   const coder = coderOf(schema)
@@ -103,14 +103,14 @@ export function decodeObject<T>(schema: z.ZodType<T>, bytes: Uint8Array, what: s
   return readFast(schema, bytes, what) ?? parseWith(schema, decodeCbor(bytes, what), what)
 }
 
-/** Undefined for what is not valid, not canonical, or has something that this version does not know. */
+/** Decodes on the fast path. Returns undefined for invalid or non-canonical input, or unknown fields. */
 function readFast<T>(schema: z.ZodType<T>, bytes: Uint8Array, what: string): T | undefined {
   if (bytes.byteLength > 2 * KEYS_MAX) checkParts(bytes, what)
   const value = reader.decode(bytes, coderOf(schema).read)
   return isRead(schema, value) ? value : undefined
 }
 
-/** A value that was read by its schema is one of its type. */
+/** Narrows a value that the schema's coder has read to the schema's type. */
 const isRead = <T>(_: z.ZodType<T>, value: unknown): value is T => value !== undefined
 
 /** Like `decodeObject` for hashed objects: also refuses every encoding but the canonical one. */

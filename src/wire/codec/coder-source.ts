@@ -7,7 +7,7 @@ import { ODD } from './cbor-writer.ts'
 export class CoderSource {
   readonly #names = new Map<unknown, string>([[ODD, 'ODD']])
 
-  /** The name by which the text refers to the value. */
+  /** Returns the identifier by which the generated code refers to `value`. */
   name(value: unknown): string {
     const name = this.#names.get(value) ?? `given${this.#names.size}`
     this.#names.set(value, name)

@@ -12,18 +12,18 @@ export interface FrameChannel {
   /** The authenticated peer at the other end. */
   readonly remotePeer: string
   /**
-   * Sends one frame. Resolves when more may be sent (the bytes left the buffer to below its high-water
-   * mark), rejects when the channel is closed. Callers await it before the next large frame.
+   * Sends one frame. Resolves when the send buffer is below its high-water mark, and rejects if the channel is closed.
+   * Await it before sending the next large frame.
    */
   send(frame: Uint8Array): Promise<void>
   /**
-   * The next frame, or undefined once the channel has ended for whatever reason. A peer that was killed
-   * looks like one that ended: what must be complete carries its own length. One reader at a time.
+   * Returns the next frame, or undefined once the channel has ended. A crashed peer looks like a clean close, so data
+   * that must be complete carries its own length. Only one reader at a time.
    */
   receive(): Promise<Uint8Array | undefined>
   /** Ends both directions at once; pending sends reject, pending receives give undefined. Idempotent. */
   close(): void
-  /** Closes the channel, and the connection under it with all other channels there: nothing comes from the peer any more. */
+  /** Closes the underlying connection with all its channels, for a peer that has gone silent. */
   hangUp?(): void
   /** Settles when the channel has ended. Never rejects. */
   readonly closed: Promise<void>

@@ -9,14 +9,14 @@ import * as z from 'zod'
 
 const FIRST = { jitless: false, abortEarly: true }
 
-/** Of one map. All of them are looked at, whatever is wrong with the first. */
+/** Maximum number of keys in one map. zod validates all keys, even after an error. */
 export const KEYS_MAX = 65_536
 
-/** Schemas that have been looked through, and elements that stop their lists. */
+/** Schemas that were already visited, and element schemas that were already patched to abort early. */
 const seen = new WeakSet<object>()
 const stopping = new WeakSet<object>()
 
-/** Like `safeParse`; its error has the first problem, and few others. */
+/** Like `safeParse`, but stops soon after the first issue. */
 export function parseFirst<T>(schema: z.core.$ZodType<T>, value: unknown): z.ZodSafeParseResult<T> {
   lookThrough(schema)
   return z.safeParse(schema, value, FIRST)
@@ -30,7 +30,7 @@ function lookThrough(part: unknown): void {
   for (const inner of Object.values(part instanceof z.ZodType ? part.def : part)) lookThrough(inner)
 }
 
-/** Whoever wants to hear of all problems still does. */
+/** Patches an element schema to abort its list at the first issue. Parses without `abortEarly` are unaffected. */
 function stopAt({ _zod: internals }: z.core.$ZodType): void {
   if (stopping.has(internals)) return
   stopping.add(internals)

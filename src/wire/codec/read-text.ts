@@ -5,21 +5,21 @@
 import type { CborReader } from './cbor-reader.ts'
 import type { Words } from './cbor-writer.ts'
 
-/** Longer texts are not remembered. */
+/** Maximum encoded size of a cached string. */
 const BYTES_MAX = 68
 
 export class ReadText implements Words {
-  /** Undefined until a text was read. */
+  /** The cached string; undefined until one has been read. */
   text: unknown
   byteLength = 0
   readonly words: number[] = []
 
-  /** Whether the next value is `text` again, which is taken then. */
+  /** Consumes the next value if it equals `text`, and returns whether it did. */
   isRepeated(from: CborReader): boolean {
     return this.text !== undefined && from.takeWords(this)
   }
 
-  /** The value has passed its checks, and is all that was read from `start` on. */
+  /** Caches a validated value, whose encoding was just read from offset `start`. */
   keep(from: CborReader, value: unknown, start: number): void {
     if (typeof value !== 'string' || from.at - start > BYTES_MAX) return
     this.text = value

@@ -1,22 +1,22 @@
-/** The checks of a schema beyond its kind, such as bounds and patterns, as JavaScript for schema-coder.ts. */
+/** Generates JavaScript for a schema's constraints, such as bounds and patterns, for schema-coder.ts. */
 import * as core from 'zod/v4/core'
 import type { CoderSource } from './coder-source.ts'
 
 type Schema = core.$ZodType
 
-/** Statements that throw ODD unless the variable `v` passes; undefined where a check is not known here. */
+/** Returns statements that throw ODD unless the variable `v` is valid, or undefined if a check is unsupported. */
 export function checksOf(source: CoderSource, schema: Schema): string | undefined {
   const { _zod: internals } = schema
   const { def, traits } = internals
   const checks = def.checks ?? []
-  // Some schemas are a check themselves: whole numbers, and custom ones.
+  // Integer and custom schemas are checks themselves.
   const all = traits.has('$ZodCheck') ? [schema, ...checks] : checks
   const conditions = all.map((check) => conditionOf(source, check))
   if (conditions.includes(undefined)) return undefined
   return conditions.map((condition) => `if (!(${condition})) throw ODD`).join(';')
 }
 
-/** Undefined for a check that may change the value, or is not always made. */
+/** Returns a check as an expression, or undefined if it is conditional or may change the value. */
 function conditionOf(source: CoderSource, check: core.$ZodCheck | Schema): string | undefined {
   if (check instanceof core.$ZodCustom && defOf(check).when === undefined)
     return `${source.name(defOf(check).fn)}(v)`
@@ -37,5 +37,4 @@ function conditionOf(source: CoderSource, check: core.$ZodCheck | Schema): strin
   return undefined
 }
 
-/** The definition of a check. */
 const defOf = <D>({ _zod: internals }: { readonly _zod: { readonly def: D } }): D => internals.def

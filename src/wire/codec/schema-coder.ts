@@ -1,7 +1,6 @@
 /**
- * Reads and writes values of a schema in one pass over their bytes: the same as dag-cbor and zod one after the other,
- * which cbor.ts falls back on. Each schema is compiled into two functions when they are first used, so that V8 sees
- * one kind of object at each place in the code.
+ * Encodes, decodes and validates in a single pass. It is equivalent to dag-cbor plus zod, which cbor.ts falls back to.
+ * Each schema is compiled into two functions on first use, so that the code is monomorphic for V8.
  */
 import * as z from 'zod'
 import type { CborReader } from './cbor-reader.ts'
@@ -15,7 +14,7 @@ import { WrittenTexts } from './written-texts.ts'
 
 type Schema = z.core.$ZodType
 
-/** Both check all that the schema asks for, and throw ODD for what is wrong or not known here. */
+/** A compiled schema. Both functions validate fully, and throw ODD for invalid or unsupported values. */
 export interface Coder {
   write: (to: CborWriter, value: unknown) => void
   read: (from: CborReader) => unknown
@@ -46,7 +45,7 @@ export function coderOf(schema: Schema): Coder {
   return coder
 }
 
-/** An object has a coder of its own: many schemas share it, and it may have itself as a part. */
+/** Returns the code for a schema. Objects are called and not inlined, because they may be shared or recursive. */
 function codeOf(source: CoderSource, schema: Schema): Code {
   return schema instanceof z.ZodObject ? call(source, coderOf(schema)) : ownCodeOf(source, schema)
 }
@@ -62,7 +61,7 @@ function ownCodeOf(source: CoderSource, schema: Schema): Code {
   const checks = checksOf(source, schema)
   const bare = checks === undefined ? undefined : bareCodeOf(source, schema)
   if (bare === undefined) return call(source, plainCoder(schema))
-  // The checks come last, since they expect a value of the kind.
+  // The checks come last, because they assume the right type.
   const code = { write: `${bare.write};${checks}`, read: `${bare.read};${checks}` }
   return isText(schema) ? remembering(source, code) : code
 }
@@ -70,7 +69,7 @@ function ownCodeOf(source: CoderSource, schema: Schema): Code {
 const isText = (schema: Schema): boolean =>
   schema instanceof z.ZodString || schema instanceof z.ZodLiteral || schema instanceof z.ZodEnum
 
-/** The statements run only for a text that this place has not written, or read, lately. */
+/** Wraps string code in a cache, so that it runs only for strings not recently seen at this position. */
 function remembering(source: CoderSource, { write, read }: Code): Code {
   const written = source.name(new WrittenTexts())
   const last = source.name(new ReadText())
@@ -81,7 +80,7 @@ function remembering(source: CoderSource, { write, read }: Code): Code {
   }
 }
 
-/** For kinds of schemas that are not known here. */
+/** The fallback coder, which uses zod, for schema types that cannot be compiled. */
 const plainCoder = (schema: Schema): Coder => ({
   write: (to, value) => to.value(z.encode(schema, value)),
   read(from) {
@@ -92,7 +91,7 @@ const plainCoder = (schema: Schema): Coder => ({
   },
 })
 
-/** Without what the schema asks for beyond its kind. Undefined for a kind that is not known here. */
+/** Returns the code for a schema's type without its checks, or undefined for an unsupported type. */
 function bareCodeOf(source: CoderSource, schema: Schema): Code | undefined {
   if (schema instanceof z.ZodString) return leaf('string', 'text')
   if (schema instanceof z.ZodNumber) return leaf('number', 'number')
@@ -113,10 +112,10 @@ function bareCodeOf(source: CoderSource, schema: Schema): Code | undefined {
   return undefined
 }
 
-/** Writes the value of an expression as a part of `v`. */
+/** Returns code that writes `expression`, a child of `v`. */
 const writing = (expression: string, { write }: Code): string =>
   `{const part = ${expression};{const v = part;${write}}}`
-/** Reads a part of `v`, and runs a statement that takes it as `v`. */
+/** Returns code that reads a child value into a new `v` and then runs `statement`. */
 const reading = ({ read }: Code, statement: string): string => `{let v;${read};${statement}}`
 
 const leaf = (type: string, method: keyof CborReader & keyof CborWriter): Code => ({
@@ -159,7 +158,7 @@ function record(
   source: CoderSource,
   { keyType, valueType, mode }: z.ZodRecord['def'],
 ): Code | undefined {
-  // Others name their keys, or change them.
+  // Only plain string keys are supported, not enumerated or transformed ones.
   const isPlain = keyType instanceof z.ZodString && checksOf(source, keyType) !== undefined
   if (!isPlain || mode === 'loose') return undefined
   const [key, value] = [codeOf(source, keyType), codeOf(source, valueType)]
@@ -198,7 +197,7 @@ function object(source: CoderSource, shape: Readonly<Record<string, Schema>>): C
       if (left > 0 && from.takeWords(${key})) {left--;${reading(code, `${variable} = v`)}}
       else {${missing}}`,
   )
-  // Values have their fields in the order of the schema. A literal is the fastest way to make the first ones.
+  // Create the fields in schema order. An object literal is fastest for the leading required ones.
   const firstOptional = fields.findIndex(({ mayMiss }) => mayMiss)
   const first = firstOptional === -1 ? fields : fields.slice(0, firstOptional)
   const literal = first.map(({ quoted, variable }) => `${quoted}: ${variable}`)
@@ -210,7 +209,7 @@ function object(source: CoderSource, shape: Readonly<Record<string, Schema>>): C
       "if (typeof v !== 'object' || v === null) throw ODD",
       'let count = 0',
       ...taken,
-      // Once the fields are read, V8 knows the prototype without asking for it.
+      // Check the prototype after the field reads, when V8 already knows it.
       mustHaveFields(source),
       'to.map(count)',
       ...written,
@@ -226,7 +225,7 @@ function object(source: CoderSource, shape: Readonly<Record<string, Schema>>): C
   }
 }
 
-/** The statements for a field that is not among the bytes. */
+/** Returns the code to run when a field is absent from the input. */
 function missingOf(source: CoderSource, schema: Schema, variable: string): string {
   if (schema instanceof z.ZodDefault)
     return `from.isExact = false;${variable} = ${source.name(schema.def)}.defaultValue`
@@ -235,7 +234,7 @@ function missingOf(source: CoderSource, schema: Schema, variable: string): strin
   return internals.optin === undefined ? '' : 'throw ODD'
 }
 
-/** Undefined where an option does not name its values. */
+/** Returns the code for a discriminated union, or undefined if an option has no fixed discriminator values. */
 function union(
   source: CoderSource,
   { discriminator, options }: z.ZodDiscriminatedUnion['def'],

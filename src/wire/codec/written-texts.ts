@@ -4,9 +4,9 @@
  */
 import type { CborWriter, Words } from './cbor-writer.ts'
 
-/** Texts that are remembered; a power of two. A text replaces the one that has its slot. */
+/** Size of the direct-mapped cache; a power of two. */
 const SLOTS = 8
-/** Longer texts are not remembered. */
+/** Maximum length of a cached string. */
 const CHARS_MAX = 64
 
 interface Written extends Words {
@@ -16,7 +16,7 @@ interface Written extends Words {
 export class WrittenTexts {
   readonly #slots: (Written | undefined)[] = Array.from({ length: SLOTS })
 
-  /** Writes the value as it was written before; false if it is not remembered. */
+  /** Writes the cached encoding of `value`. Returns false on a cache miss. */
   repeat(to: CborWriter, value: unknown): boolean {
     if (!isShortText(value)) return false
     const written = this.#slots[slotOf(value)]
@@ -25,7 +25,7 @@ export class WrittenTexts {
     return true
   }
 
-  /** The value has passed its checks, and is all that was written from `start` on. */
+  /** Caches a validated value, whose encoding was just written from offset `start`. */
   keep(to: CborWriter, value: unknown, start: number): void {
     if (!isShortText(value)) return
     const written = (this.#slots[slotOf(value)] ??= { text: value, byteLength: 0, words: [] })
