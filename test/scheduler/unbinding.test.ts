@@ -1,4 +1,4 @@
-/** A request keeps to a userland as long as a node offers it, or something is made with it; after that any other will do. */
+/** Tests that a request is unbound from a userland that no node offers and that none of its results use. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { whyView, reasonOf } from '../../src/scheduler/explain/views.ts'
@@ -9,10 +9,10 @@ import { missing, World, type WorldNode } from './world.ts'
 
 const debian = environment({ base: 'debian' })
 const fedora = environment({ base: 'fedora' })
-/** The next sweep has come by then. */
+/** Maximum time until the next sweep. */
 const SWEEP_MS = 5_000
 
-/** What it runs is for somebody else, and it takes nothing new. */
+/** Drains the node and hands back its running attempts. */
 function drain(node: WorldNode): void {
   node.state = 'draining'
   node.tell()
@@ -22,7 +22,7 @@ function drain(node: WorldNode): void {
 const countOf = (world: World, type: string): number =>
   world.facts.filter((fact) => fact.type === type).length
 
-test('unbinding: what a drained node below a relay gave back goes to another userland', () => {
+test('unbinding: a job returned by a drained node below a relay moves to another userland', () => {
   const world = new TreeWorld()
   const root = world.node('root')
   const middle = world.node('middle', { parent: root })
@@ -38,7 +38,7 @@ test('unbinding: what a drained node below a relay gave back goes to another use
   assert.deepEqual([old.names, next.names], [[], ['a']])
 })
 
-test('unbinding: a request does not start over while its userland is away below a relay', () => {
+test("unbinding: a request does not restart while its userland's node is briefly offline below a relay", () => {
   const world = new TreeWorld()
   const root = world.node('root')
   const middle = world.node('middle', { parent: root })
@@ -51,12 +51,12 @@ test('unbinding: a request does not start over while its userland is away below 
   old.disconnect()
   world.pass(60_000)
   assert.deepEqual(next.names, [])
-  // The relay tells of a machine for ten minutes after it has left.
+  // The relay keeps reporting a machine for ten minutes after it has left.
   world.pass(10 * 60_000)
   assert.deepEqual(next.names, ['a'])
 })
 
-test('unbinding: what an input has no way to goes to another userland', () => {
+test('unbinding: a job moves to another userland if its node cannot reach an input', () => {
   const world = new World()
   const one = world.node('n1', { environments: [debian], isOpen: false })
   world.submit('r', [derivation('a', { sources: ['x'] })])
@@ -72,7 +72,7 @@ test('unbinding: what an input has no way to goes to another userland', () => {
   assert.deepEqual([one.names, two.names], [[], ['a']])
 })
 
-test('unbinding: a vote that counts no more binds nobody, one that counts does', () => {
+test('unbinding: a valid vote keeps a request bound, but a revoked vote does not', () => {
   const world = new World()
   const [bad, good, late] = [
     world.node('bad', { environments: [debian] }),
@@ -96,7 +96,7 @@ test('unbinding: a vote that counts no more binds nobody, one that counts does',
   assert.deepEqual(names(), ['a', 'a', 'a'])
 })
 
-test('unbinding: what waited with an output of the old userland waits for the new one', () => {
+test('unbinding: a job queued with an input from the old userland waits for the rebuilt input', () => {
   const world = new World()
   const one = world.node('n1', { environments: [debian], cpus: 1 })
   const request = world.submit('r', [
@@ -119,7 +119,7 @@ test('unbinding: what waited with an output of the old userland waits for the ne
   assert.notEqual(outputs, undefined)
 })
 
-test('unbinding: after a revocation all that waits is queued anew, not only what begins again', () => {
+test('unbinding: a revocation requeues all waiting jobs, not only the invalidated jobs', () => {
   const world = new World()
   const bad = world.node('bad', { environments: [debian] })
   const request = world.submit('r', [derivation('a'), derivation('c', { cpus: 8 })])
@@ -135,7 +135,7 @@ test('unbinding: after a revocation all that waits is queued anew, not only what
   assert.deepEqual(good.names, ['c'])
 })
 
-test('unbinding: a node that refuses one job after the other leaves the request bound', () => {
+test('unbinding: a request stays bound when its node refuses one job after another', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   world.submit('r', [derivation('a'), derivation('b'), derivation('c')])
@@ -146,7 +146,7 @@ test('unbinding: a node that refuses one job after the other leaves the request 
   assert.deepEqual([countOf(world, 'granted'), countOf(world, 'bound')], [3, 1])
 })
 
-test('unbinding: objects for another system do not hold a userland', () => {
+test('unbinding: results for another system do not prevent unbinding', () => {
   const world = new World()
   const [x86, arm] = [debian, environment({ base: 'debian', system: 'aarch64-linux' })]
   const other = world.node('x', { environments: [x86] })
@@ -165,7 +165,7 @@ test('unbinding: objects for another system do not hold a userland', () => {
   ])
 })
 
-test('unbinding: until then nobody is told to start over, and who would not wait does not fail', () => {
+test('unbinding: before the sweep unbinds a request, no rebind is suggested and no-wait does not fail', () => {
   const world = new World()
   const one = world.node('n1', { environments: [debian] })
   world.submit('r', [derivation('a')], { noWait: true })
@@ -185,7 +185,7 @@ test('unbinding: until then nobody is told to start over, and who would not wait
   assert.deepEqual(two.names, ['a'])
 })
 
-test('unbinding: a restart of the owner changes nothing of it, and older journals do without', () => {
+test('unbinding: the new binding survives a coordinator restart, also with an old journal', () => {
   for (const isOld of [false, true]) {
     const world = new World()
     const one = world.node('n1', { environments: [debian] })
@@ -209,7 +209,7 @@ test('unbinding: a restart of the owner changes nothing of it, and older journal
   }
 })
 
-test('unbinding: a job that does not wait begins again with another userland after a recovery', () => {
+test('unbinding: a no-wait request restarts on another userland after recovery', () => {
   const world = new World()
   const one = world.node('n1', { environments: [{ ...fedora, tools: { flex: null } }] })
   world.restart()

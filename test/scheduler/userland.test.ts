@@ -24,7 +24,7 @@ test('scheduler: a request stays with the userland of its first grant', () => {
   assert.equal(world.facts.filter((fact) => fact.type === 'bound').length, 1)
 })
 
-test('scheduler: a request whose userland has gone says so', () => {
+test("scheduler: the wait reason says when a request's userland is gone", () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1, environments: [debian] })
   world.submit('r', [derivation('a'), derivation('b'), derivation('c')])
@@ -42,7 +42,7 @@ test('scheduler: a request whose userland has gone says so', () => {
   assert.match(reason?.text ?? '', /userland/)
 })
 
-test('scheduler: a request of which nothing is made yet is bound to no userland that is lost', () => {
+test('scheduler: a request without results is unbound from a lost userland', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1, environments: [debian] })
   world.submit('r', [derivation('a'), derivation('b')])
@@ -54,7 +54,7 @@ test('scheduler: a request of which nothing is made yet is bound to no userland 
   assert.equal(world.request('r').state, 'done')
 })
 
-test('scheduler: a request of which nothing is left is bound to no userland any more', () => {
+test('scheduler: a request whose outputs are all lost is unbound from its userland', () => {
   const world = new World()
   const node = world.node('n1', { environments: [debian] })
   world.submit('r', [derivation('a'), derivation('b', { after: ['a'] })])
@@ -88,7 +88,7 @@ test('scheduler: two requests bound to different userlands do not share a run', 
   assert.deepEqual(bases, [debian.base, fedora.base])
 })
 
-test('scheduler: a stored result of another userland is not taken by a request that is bound', () => {
+test('scheduler: a bound request does not use a cached result from another userland', () => {
   const world = new World()
   const one = world.node('n1', { environments: [debian] })
   world.submit('r1', [derivation('a')])
@@ -108,7 +108,7 @@ test('scheduler: a stored result of another userland is not taken by a request t
   assert.equal(world.step('r2', 'a').cached, false)
 })
 
-test('scheduler: a stored result binds the request that takes it', () => {
+test("scheduler: a cache hit binds the request to the result's userland", () => {
   const world = new World()
   const one = world.node('n1', { environments: [debian] })
   world.submit('r1', [derivation('a')])
@@ -121,7 +121,7 @@ test('scheduler: a stored result binds the request that takes it', () => {
   assert.deepEqual([one.names, two.names], [['b'], []])
 })
 
-test('scheduler: who joins a run is bound to its userland', () => {
+test("scheduler: a request that joins a running job is bound to that job's userland", () => {
   const world = new World()
   const one = world.node('n1', { cpus: 1, environments: [debian] })
   world.submit('r1', [derivation('a')])
@@ -134,14 +134,14 @@ test('scheduler: who joins a run is bound to its userland', () => {
 })
 
 for (const kind of ['run', 'result'] as const)
-  test(`scheduler: a ${kind} that comes back is not taken by a request that is bound to another userland`, () => {
+  test(`scheduler: a reappearing ${kind} is not used by a request bound to another userland`, () => {
     const world = new World()
     const one = world.node('n1', { environments: [debian] })
     world.submit('r1', [derivation('a')])
     one.take()
     one.down()
     world.pass(12_000)
-    // A second request comes to wait at the job, the first one goes, and only then the second is bound.
+    // r2 joins the job, r1 is cancelled, and only then is r2 bound.
     world.submit('r2', [derivation('x'), derivation('a')])
     const { job } = world.step('r1', 'a')
     assert.equal(world.step('r2', 'a').job, job)
@@ -157,7 +157,7 @@ for (const kind of ['run', 'result'] as const)
     assert.equal(world.request('r2').state, 'done')
   })
 
-test('scheduler: a tool that is asked for is probed first, and is part of the binding', () => {
+test('scheduler: a declared tool is probed before the grant, and becomes part of the binding', () => {
   const world = new World()
   const bare = environment({ base: 'debian' })
   const node = world.node('n1', { environments: [bare] })
@@ -178,8 +178,8 @@ test('scheduler: a tool that is asked for is probed first, and is part of the bi
   assert.deepEqual([node.names, other.names], [['b'], []])
 })
 
-test('scheduler: a machine that differs in one tool of the request takes none of its jobs', () => {
-  // Else one job might take flex there, another m4 here, and no machine be left for the third that needs both.
+test("scheduler: a node with another version of a request's tool gets none of the request's jobs", () => {
+  // Otherwise flex and m4 could be bound on different machines, leaving none for a job that needs both.
   const world = new World()
   const node = world.node('n1', {
     cpus: 1,
@@ -206,7 +206,7 @@ test('scheduler: a machine that differs in one tool of the request takes none of
   assert.deepEqual(same.names, ['plain'])
 })
 
-test('scheduler: the bindings of all who wait for a job hold for its run', () => {
+test('scheduler: a shared run satisfies the bindings of all its waiters', () => {
   const world = new World()
   const node = world.node('n1', {
     environments: [{ ...debian, tools: { flex: sha('1'), m4: sha('1') } }],
@@ -234,7 +234,7 @@ test('scheduler: the bindings of all who wait for a job hold for its run', () =>
   assert.deepEqual([world.request('r1').state, world.request('r2').state], ['done', 'done'])
 })
 
-test('scheduler: requests whose userlands grow apart while one run serves both keep it, and part when it is lost', () => {
+test('scheduler: requests whose bindings diverge keep their shared run, and split when it is lost', () => {
   const world = new World()
   const node = (name: string, flex: string) =>
     world.node(name, { cpus: 2, environments: [{ ...debian, tools: { flex: sha(flex) } }] })
@@ -261,7 +261,7 @@ test('scheduler: requests whose userlands grow apart while one run serves both k
   )
 })
 
-test('scheduler: a waiting job whose waiters were bound to different userlands is parted', () => {
+test('scheduler: a waiting job is split when its waiters are bound to different userlands', () => {
   const world = new World()
   const tools = (flex: string) => [{ ...debian, tools: { flex: sha(flex) } }]
   for (const flex of ['1', '2'])
@@ -284,7 +284,7 @@ test('scheduler: a waiting job whose waiters were bound to different userlands i
   )
 })
 
-test('scheduler: a fetch has no userland: all share it', () => {
+test('scheduler: a fetch is shared by all requests and binds no userland', () => {
   const world = new World()
   const one = world.node('n1', { environments: [debian] })
   world.submit('r1', [derivation('x')])
@@ -297,7 +297,7 @@ test('scheduler: a fetch has no userland: all share it', () => {
   assert.equal(world.request('r2').bindings.size, 0)
 })
 
-test('scheduler: all who wait for a run are bound before any of their other jobs move', () => {
+test('scheduler: all waiters of a run are bound before any of their other jobs is placed', () => {
   const world = new World()
   const big = 20 * 2 ** 30
   world.node('big', { memoryBytes: 2 ** 36, environments: [debian] }).down()
@@ -328,7 +328,7 @@ test('scheduler: all who wait for a run are bound before any of their other jobs
   }
 })
 
-test('scheduler: requests that are bound to different userlands during a look-up each get their stored result', () => {
+test('scheduler: requests bound to different userlands during a lookup each get their own cache hit', () => {
   const world = new World()
   const nodes = [debian, fedora].map((each, at) => world.node(`n${at}`, { environments: [each] }))
   for (const [at, node] of nodes.entries()) {
@@ -351,7 +351,7 @@ test('scheduler: requests that are bound to different userlands during a look-up
   assert.equal(world.grantCount, grants)
 })
 
-test('scheduler: a tool that is named like a member of every object is a tool like others', () => {
+test('scheduler: a tool may be named like an Object.prototype property', () => {
   const world = new World()
   const node = world.node('n1', { environments: [debian] })
   world.submit('r', [{ ...derivation('a', { tools: ['constructor'] }), builder: '/bin/toString' }])
@@ -363,7 +363,7 @@ test('scheduler: a tool that is named like a member of every object is a tool li
   assert.equal(world.request('r').state, 'done')
 })
 
-test('scheduler: a stored result goes to those of the waiters that it fits', () => {
+test('scheduler: a cache hit goes only to waiters with a compatible binding', () => {
   const world = new World()
   const one = world.node('n1', { environments: [debian] })
   world.submit('before', [derivation('common')])
@@ -388,7 +388,7 @@ test('scheduler: a stored result goes to those of the waiters that it fits', () 
   assert.deepEqual(two.names, ['own', 'common'])
 })
 
-test('scheduler: two jobs of one key that have come to fit each other share a run', () => {
+test('scheduler: two jobs with the same key share a run once their bindings are compatible', () => {
   const world = new World()
   const big = { args: ['common'], memoryBytes: 20 * 2 ** 30 }
   const large = world.node('large', { memoryBytes: 2 ** 36, environments: [debian] })
@@ -398,7 +398,7 @@ test('scheduler: two jobs of one key that have come to fit each other share a ru
   const two = world.node('n2', { cpus: 1, environments: [fedora] })
   world.submit('r2', [derivation('x'), derivation('c2', big)])
   two.take()
-  // c1 waits at the job of c2, which is bound to fedora; c3 is bound to debian and waits at its own.
+  // c1 shares the job of c2, which is bound to fedora. c3 is bound to debian and has its own job.
   world.submit('r1', [derivation('c1', big), derivation('y')])
   const one = world.node('n1', { cpus: 1, environments: [debian] })
   assert.deepEqual([two.names, one.names], [['x'], ['y']])
@@ -429,7 +429,7 @@ test('scheduler: the first job of a request goes to a userland that can build th
   assert.equal(startsOver(world), 0)
 })
 
-/** The result of `a` is stored, made on a small node; only a large one, which has another userland, can build big jobs. */
+/** Caches `a` from a small node, and adds a large node with another userland. */
 function builtOnSmall(): { readonly world: World; readonly large: WorldNode } {
   const world = new World()
   const small = world.node('small', { cpus: 2, environments: [debian] })
@@ -440,7 +440,7 @@ function builtOnSmall(): { readonly world: World; readonly large: WorldNode } {
   return { world, large }
 }
 
-test('scheduler: a stored result is not used where its userland cannot build the rest', () => {
+test('scheduler: a cached result is not used if its userland cannot build the rest of the request', () => {
   const { world, large } = builtOnSmall()
   const request = world.submit('r', [derivation('a'), derivation('b', { after: ['a'], cpus: 8 })])
   large.take()
@@ -472,7 +472,7 @@ test('scheduler: a request does not start over when no userland can build all of
   assert.deepEqual(both.names, ['b'])
 })
 
-test('scheduler: a stored result that a waiting job could not use goes to a step that can', () => {
+test('scheduler: a cached result that one waiter cannot use is still a hit for a later request', () => {
   const { world, large } = builtOnSmall()
   large.state = 'draining'
   large.tell()
@@ -484,7 +484,7 @@ test('scheduler: a stored result that a waiting job could not use goes to a step
   assert.deepEqual([picky.state, world.grantCount], ['active', grants])
 })
 
-test('scheduler: stored results are used while the nodes that made them come back', () => {
+test('scheduler: cached results stay usable while their builder is reconnecting', () => {
   const world = new World()
   const one = world.node('n1', { environments: [{ ...debian, tools: { flex: sha('1') } }] })
   world.submit('before', [derivation('a')])

@@ -1,4 +1,4 @@
-/** Builds that several different nodes make, and that are compared. */
+/** Tests verified jobs, which run on several nodes whose outputs are compared. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { EXIT } from '../../src/base/errors.ts'
@@ -23,14 +23,14 @@ const failureOf = (world: World, request: string, name: string) => {
 const exitOf = (world: World, request: string): number =>
   requestView(world.scheduler, world.request(request), 'root', world.moment).exit
 
-/** The nodes that run something. */
+/** Returns the nodes that are running a job. */
 const busy = (world: World): WorldNode[] =>
   world.nodes.filter((node) => {
     if (node.isConnected) node.take()
     return node.names.length > 0
   })
 
-test('verify: two nodes build it at the same time, and one result is committed when both agree', () => {
+test('verify: two nodes build the job concurrently, and one result is committed if they agree', () => {
   const world = new World()
   const [one, two] = [world.node('n1'), world.node('n2')]
   world.submit('r', [twice('a')])
@@ -78,7 +78,7 @@ test('verify: different outputs fail the job with exit code 3, and both are kept
   )
 })
 
-test('verify: of three votes the first that differs ends the job, and the third run is stopped', () => {
+test('verify: the first mismatch among three votes fails the job and stops the third run', () => {
   const world = new World()
   const nodes = [world.node('n1'), world.node('n2'), world.node('n3')]
   world.submit('r', [twice('a', 3)])
@@ -92,7 +92,7 @@ test('verify: of three votes the first that differs ends the job, and the third 
   for (const node of nodes) assert.equal(node.entry.allocated.cpus, 0)
 })
 
-test('verify: what waits goes before a second build, which then has its turn in the queue, on another node', () => {
+test('verify: a second build queues behind waiting jobs, and runs on another node', () => {
   const world = new World()
   const one = world.node('n1', { cpus: 1 })
   world.submit('r', [twice('a')])
@@ -109,7 +109,7 @@ test('verify: what waits goes before a second build, which then has its turn in 
   assert.equal(world.request('r').state, 'done')
 })
 
-test('verify: a node that comes and that nothing else wants helps while the first build runs', () => {
+test('verify: an idle node that joins starts the second build while the first still runs', () => {
   const world = new World()
   const one = world.node('n1')
   world.submit('r', [twice('a')])
@@ -119,7 +119,7 @@ test('verify: a node that comes and that nothing else wants helps while the firs
   assert.deepEqual(two.names, ['a'])
 })
 
-test('verify: one node alone never builds it twice; the reason says what is missing', () => {
+test('verify: a node never votes twice, and the wait reason says that another node is needed', () => {
   const world = new World()
   const one = world.node('n1')
   world.submit('r', [twice('a')])
@@ -136,7 +136,7 @@ test('verify: one node alone never builds it twice; the reason says what is miss
   assert.equal(world.request('r').state, 'done')
 })
 
-test('verify: with --no-wait too few nodes are a failure at once, with the reason', () => {
+test('verify: --no-wait fails immediately if there are too few nodes', () => {
   const world = new World()
   world.node('n1')
   world.submit('r', [twice('a')], { noWait: true })
@@ -145,7 +145,7 @@ test('verify: with --no-wait too few nodes are a failure at once, with the reaso
   assert.match(failure.message, /verify = 2: 2 different nodes are to build it; .* only n1 can/)
 })
 
-test('verify: with --no-wait they are a failure also where the one node has a stored result', () => {
+test('verify: --no-wait fails with too few nodes even if one result is cached', () => {
   const world = new World()
   const one = world.node('n1')
   world.submit('first', [derivation('a')])
@@ -157,7 +157,7 @@ test('verify: with --no-wait they are a failure also where the one node has a st
   assert.match(failure.message, /to build it, n1 has; .* only n1 can/)
 })
 
-test('verify: a node of another machine is preferred, also when it is busy; of one machine they will do', () => {
+test('verify: the second build waits for another machine, and uses the same machine only as a fallback', () => {
   const world = new World()
   const one = world.node('n1', { loopback: 'm1' })
   const near = world.node('n2', { loopback: 'm1' })
@@ -168,7 +168,7 @@ test('verify: a node of another machine is preferred, also when it is busy; of o
   const [first] = busy(world)
   assert(first !== undefined)
   first.build()
-  // The one of the other machine is given something to do.
+  // Keep the other machine's node busy.
   one.state = near.state = 'draining'
   one.sync()
   near.sync()
@@ -196,7 +196,7 @@ test('verify: a node of another machine is preferred, also when it is busy; of o
   assert.deepEqual(busy(world), [one, near], 'no other machine is there')
 })
 
-test('verify: all builds are made in one environment', () => {
+test('verify: all builds use the same environment', () => {
   const world = new World()
   const one = world.node('n1')
   const other = world.node('n2', { environments: [environment({ base: 'b' })] })
@@ -216,7 +216,7 @@ test('verify: all builds are made in one environment', () => {
   assert.equal(other.entry.attempts.size + one.entry.attempts.size, 0)
 })
 
-test('verify: a build that is lost is made again by another, and votes are not', () => {
+test('verify: a lost build is retried on a node that has not voted, and existing votes are kept', () => {
   const world = new World()
   const [one, two] = [world.node('n1'), world.node('n2')]
   world.submit('r', [twice('a')])
@@ -238,7 +238,7 @@ test('verify: a build that is lost is made again by another, and votes are not',
   )
 })
 
-test('verify: a result that comes late is a vote as long as votes are wanted', () => {
+test('verify: a late result counts as a vote if more votes are needed', () => {
   const world = new World()
   const one = world.node('n1')
   world.submit('r', [twice('a')])
@@ -256,7 +256,7 @@ test('verify: a result that comes late is a vote as long as votes are wanted', (
   assert.equal(world.grantCount, 2)
 })
 
-test('verify: a restart of the owner keeps the votes', () => {
+test('verify: votes survive a coordinator restart', () => {
   const world = new World()
   const [one, two] = [world.node('n1'), world.node('n2')]
   world.submit('r', [twice('a')])
@@ -279,7 +279,7 @@ test('verify: a restart of the owner keeps the votes', () => {
   assert.equal(world.step('r', 'a').agreed, 2)
 })
 
-test('verify: a draining node gives its vote and gets no other', () => {
+test("verify: a draining node's running build still counts as a vote", () => {
   const world = new World()
   const [one, two] = [world.node('n1'), world.node('n2')]
   world.submit('r', [twice('a')])
@@ -310,7 +310,7 @@ test('verify: a build that fails where another succeeded is not reproducible', (
   assert.equal(facts(world, 'diverged')[0]?.votes[1]?.outputs, null)
 })
 
-test('verify: a failure that is told of one who has built it is none of its votes, and another has its turn', () => {
+test('verify: a failure attributed to a node that has already voted is no vote, and the build is retried', () => {
   const world = new World()
   const [one, two] = [world.node('n1'), world.node('n2')]
   world.submit('r', [twice('a')])
@@ -337,7 +337,7 @@ test('verify: a failure that is told of one who has built it is none of its vote
   assert(third.isConnected)
 })
 
-test('verify: a build that fails first fails as ever, and is not built on', () => {
+test('verify: if the first build fails, the job fails normally and the other builds stop', () => {
   const world = new World()
   const [one, two] = [world.node('n1'), world.node('n2')]
   world.submit('r', [twice('a')])
@@ -348,7 +348,7 @@ test('verify: a build that fails first fails as ever, and is not built on', () =
   assert.deepEqual(two.names, [])
 })
 
-test('verify: a limit that only one node ran into is no difference, but the others are named', () => {
+test('verify: a timeout on one node is no divergence, and the error names the nodes that succeeded', () => {
   const world = new World()
   const [one, two] = [world.node('n1'), world.node('n2')]
   world.submit('r', [derivation('a', { run: { verify: 2, timeoutMs: 1_000 } })])
@@ -369,7 +369,7 @@ test('verify: a limit that only one node ran into is no difference, but the othe
   assert.deepEqual(facts(world, 'diverged'), [])
 })
 
-test('verify: who asked for one build takes the first vote, and nothing of a difference', () => {
+test('verify: a request without verification takes the first vote and ignores a later mismatch', () => {
   const world = new World()
   const [one, two] = [world.node('n1'), world.node('n2')]
   world.submit('many', [twice('a')])
@@ -384,7 +384,7 @@ test('verify: who asked for one build takes the first vote, and nothing of a dif
   assert.equal(failureOf(world, 'many', 'a').code, 'MESH0405')
 })
 
-test('verify: who asks for more joins a run, and raises what it takes', () => {
+test('verify: a request that joins a running job raises the number of required votes', () => {
   const world = new World()
   const [one, two, three] = [world.node('n1'), world.node('n2'), world.node('n3')]
   world.submit('few', [derivation('a')])
@@ -405,7 +405,7 @@ test('verify: who asks for more joins a run, and raises what it takes', () => {
   assert.equal([...world.cache.values()].flat().length, 1)
 })
 
-test('verify: a stored result counts for the one who made it; what agreed before is not built again', () => {
+test("verify: a cached result counts as its builder's vote, and earlier agreements are reused", () => {
   const world = new World()
   const one = world.node('n1')
   world.submit('first', [derivation('a')])
@@ -430,7 +430,7 @@ test('verify: a stored result counts for the one who made it; what agreed before
   assert.equal(world.step('fourth', 'a').agreed, 3)
 })
 
-test('verify: a stored result that another node does not confirm is a difference', () => {
+test('verify: a cached result that another node does not reproduce fails verification', () => {
   const world = new World()
   const one = world.node('n1')
   world.submit('first', [derivation('a')])
@@ -444,7 +444,7 @@ test('verify: a stored result that another node does not confirm is a difference
   assert.equal(world.request('first').state, 'done')
 })
 
-test('verify: an agreement that is contradicted does not count any more', () => {
+test('verify: an agreement is discarded when a later build contradicts it', () => {
   const world = new World()
   const [one, two] = [world.node('n1'), world.node('n2')]
   world.submit('two', [twice('a')])
@@ -461,7 +461,7 @@ test('verify: an agreement that is contradicted does not count any more', () => 
   assert.equal(world.request('two').state, 'done')
 })
 
-test('verify: a source is fetched once, whatever is asked', () => {
+test('verify: a fetch runs once regardless of run.verify', () => {
   const world = new World()
   world.node('n1')
   world.node('n2')
@@ -471,7 +471,7 @@ test('verify: a source is fetched once, whatever is asked', () => {
   assert.equal(world.grantCount, 1)
 })
 
-test('verify: a request that is cancelled stops all builds; votes go with it', () => {
+test('verify: cancelling a request stops all builds and discards the votes', () => {
   const world = new World()
   const [one, two] = [world.node('n1'), world.node('n2')]
   world.submit('r', [twice('a')])
@@ -483,7 +483,7 @@ test('verify: a request that is cancelled stops all builds; votes go with it', (
   assert.equal(world.scheduler.state.openJobs.size, 0)
 })
 
-test('verify: inputs that are lost are built again, then all votes are', () => {
+test('verify: a lost input is rebuilt, and voting then restarts', () => {
   const world = new World()
   const [one, two] = [world.node('n1'), world.node('n2')]
   world.submit('r', [derivation('a'), derivation('b', { after: ['a'], run: { verify: 2 } })])
@@ -499,7 +499,7 @@ test('verify: inputs that are lost are built again, then all votes are', () => {
   assert.equal(world.step('r', 'b').agreed, 2)
 })
 
-test('verify: a late result that differs is listed, and changes nothing', () => {
+test('verify: a differing late result is recorded as a divergence, and the request stays done', () => {
   const world = new World()
   const one = world.node('n1')
   world.submit('r', [derivation('a')])

@@ -1,4 +1,4 @@
-/** Jobs in virtual machines: where they run, and for which kernel their results count. */
+/** Tests the placement of VM jobs, and how the guest kernel affects caching. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { inVirtualMachine, type Derivation } from '../../src/wire/jobs/derivation.ts'
@@ -23,7 +23,7 @@ const why = (world: World, name: string): string =>
     world.scheduler.explainer.why(world.step('r', name), 'waiting', world.moment, undefined),
   )
 
-test('vm: its jobs run nowhere else, and other jobs never run in one', () => {
+test('vm: VM jobs run only in VM environments, and other jobs never do', () => {
   const world = new World()
   const boxes = world.node('boxes', { environments: [sandbox] })
   world.submit('r', [guest('a')])
@@ -40,7 +40,7 @@ test('vm: its jobs run nowhere else, and other jobs never run in one', () => {
   )
 })
 
-test('vm: a job whose vm an older node has dropped runs nowhere', () => {
+test('vm: a job whose vm field was dropped by an older node does not run', () => {
   const world = new World()
   world.node('n1', { environments: [sandbox, guests()] })
   assert.equal(
@@ -58,7 +58,7 @@ test('vm: a node without a kernel takes only jobs that bring one', () => {
   assert.match(why(world, 'own'), /name an image with a kernel in needs.kernel/)
 })
 
-test('vm: an accelerated node is preferred to a faster one that emulates', () => {
+test('vm: a node with hardware acceleration is preferred to a faster node without it', () => {
   const world = new World()
   const emulated = world.node('a', { speed: 2, environments: [guests({ isAccelerated: false })] })
   const accelerated = world.node('b', { speed: 1, environments: [guests()] })
@@ -67,7 +67,7 @@ test('vm: an accelerated node is preferred to a faster one that emulates', () =>
   assert.deepEqual([emulated.names, accelerated.names], [[], ['a']])
 })
 
-test('vm: root and the kernel are part of the key', () => {
+test('vm: the root flag and the kernel are part of the cache key', () => {
   const world = new World()
   const node = world.node('n1', { environments: [sandbox, guests()] })
   const grantsFor = (name: string, one: Derivation): number => {
@@ -104,7 +104,7 @@ test('vm: a lease names the same kernel when it is sent again', () => {
   assert.equal(node.grantOf('a').action.vm?.ownKernel, OLD)
 })
 
-test('vm: a relay passes a lease to a node with its kernel', () => {
+test("vm: a relay forwards a lease to a node that has the lease's kernel", () => {
   const world = new TreeWorld()
   const root = world.node('root')
   const middle = world.node('middle', { parent: root })

@@ -1,6 +1,6 @@
 /**
- * A small world around one scheduler: a clock that is stepped, a journal in memory, a result cache, and
- * nodes that do what they are told. Everything happens at once unless a test says otherwise.
+ * A test harness for one scheduler: a manual clock, an in-memory journal and action cache, and fake nodes. Everything
+ * is synchronous by default.
  */
 import assert from 'node:assert/strict'
 import { decodeObject, encodeObject } from '../../src/wire/codec/cbor.ts'
@@ -41,28 +41,28 @@ import {
 import { certify } from '../wire/trust/samples.ts'
 
 export class World {
-  /** Who has a blob, besides those that the requests name. */
+  /** Providers of each blob, in addition to the nodes named in requests. */
   readonly providers = new Map<Digest, string[]>()
-  /** Of the finished jobs those that are audited; holds from the next start of the owner on. */
+  /** Fraction of finished jobs to audit. Takes effect at the next restart. */
   auditShare = 0
   scheduler = this.#newScheduler()
   /** The journal. */
   readonly facts: Fact[] = []
   readonly cache = new Map<Digest, ActionResult[]>()
   nowMs = 1_000
-  /** False holds the syncs back: nothing that hangs on newer facts leaves. */
+  /** If false, the journal is not synced, which holds back messages that depend on new records. */
   isSyncing = true
   syncedSeq = 0
   readonly nodes: WorldNode[] = []
-  /** False keeps look-ups in the cache open until `answer`. */
+  /** If false, cache lookups stay pending until `answer` is called. */
   isAnswering = true
-  /** Copies that were begun and have not ended. */
+  /** Copies in progress. */
   readonly copies: Copy[] = []
-  /** False keeps those who are asked from answering. */
+  /** If false, queries to blob holders stay pending. */
   isChecking = true
-  /** Who says that it has a blob when it is asked, by digest. */
+  /** Peers that confirm having each blob when queried. */
   readonly holders = new Map<Digest, Set<string>>()
-  /** Who does not answer when asked. */
+  /** Peers that do not respond to blob queries. */
   readonly silent = new Set<string>()
   readonly #checks: Extract<Effect, { type: 'check' }>[] = []
   readonly #lookups: Extract<Effect, { type: 'lookup' }>[] = []
@@ -117,7 +117,7 @@ export class World {
     this.apply({ type: 'checked', attempt, held, answered })
   }
 
-  /** Ends a copy, by default the oldest, as its store says. */
+  /** Completes a copy, by default the oldest. A `message` makes the copy fail. */
   copied(message?: string, copy = this.copies[0], lost: readonly Digest[] = []): void {
     assert(copy !== undefined, 'a copy is under way')
     this.copies.splice(this.copies.indexOf(copy), 1)
@@ -130,7 +130,7 @@ export class World {
     })
   }
 
-  /** Answers the look-ups that are open, or those for the named derivations. */
+  /** Completes the pending cache lookups of the named derivations, or all if none are named. */
   answer(...names: readonly string[]): void {
     const isMeant = (job: string): boolean =>
       names.length === 0 ||
@@ -166,7 +166,7 @@ export class World {
     return step
   }
 
-  /** Lets the time pass in steps of `beatMs` at most, with every deadline met; connected nodes say that they are alive. */
+  /** Advances the clock in steps of at most `beatMs`, firing deadlines and heartbeats. */
   pass(ms: number, beatMs = 1_000): void {
     const endMs = this.nowMs + ms
     let nextBeatMs = this.nowMs
@@ -190,7 +190,7 @@ export class World {
     return node
   }
 
-  /** All connected nodes take what they are granted, and build it, until nothing moves. */
+  /** Builds granted jobs on all connected nodes until none are left. */
   buildAll(): void {
     for (let moved = true; moved;) {
       moved = false
@@ -206,8 +206,8 @@ export class World {
   }
 
   /**
-   * The owner is killed and started again: only what was synced is left, and nobody is connected. `remembers`: the file
-   * with the nodes that it knew is still there.
+   * Simulates a coordinator crash and restart: unsynced records are lost and all nodes disconnect. With `remembers`,
+   * the list of known nodes survives.
    */
   restart({ remembers = true } = {}): void {
     for (const node of this.nodes) node.isConnected = false
@@ -220,29 +220,29 @@ export class World {
     this.apply({ type: 'remembered', nodes })
   }
 
-  /** How often something was granted. */
+  /** Total number of grants. */
   get grantCount(): number {
     return this.facts.filter((fact) => fact.type === 'granted').length
   }
 }
 
-/** What a node tells of an attempt besides how it ended. */
+/** The measurements in the report of a finished attempt. */
 export type Told = Partial<Pick<FinishedAttempt, 'usage' | 'measured' | 'phases'>>
 
 export interface NodeOptions {
-  /** As it measured; undefined for one that does not. */
+  /** The speed that the node reports, if any. */
   readonly speed?: number
   readonly cpus?: number
   readonly memoryBytes?: number
   readonly environments?: readonly Environment[]
   readonly roles?: readonly Role[]
-  /** False: others cannot dial it. */
+  /** Whether other nodes can dial the node. */
   readonly isOpen?: boolean
-  /** Equal for nodes of one machine. */
+  /** Identifier shared by all nodes on one machine. */
   readonly loopback?: string
-  /** Of its certificate; undefined for a node without one. */
+  /** Certificate tags; undefined for a node without a certificate. */
   readonly tags?: readonly string[]
-  /** Of its hello. */
+  /** Protocol features announced in the handshake. */
   readonly features?: readonly string[]
 }
 
@@ -255,14 +255,14 @@ export class WorldNode {
   state: SyncMessage['state'] = 'ready'
   speed: number | undefined
   policy: SyncMessage['policy']
-  /** What all that it runs waits for. */
+  /** Wait reason that is reported for every running attempt. */
   waitsFor: string | undefined
   ahead: SyncMessage['ahead']
   hostFiles: SyncMessage['hostFiles']
-  /** Processors that its attempts use, as it was told last. */
+  /** Last received CPU allotment of each attempt. */
   readonly allotments = new Map<string, number>()
   isConnected = false
-  /** True: its messages do not arrive. */
+  /** If true, the node's messages are dropped. */
   isSilent = false
   isStuck = false
   readonly roles: readonly Role[]
@@ -307,7 +307,7 @@ export class WorldNode {
     return [...this.running.keys()]
   }
 
-  /** Names of the derivations that it runs. */
+  /** Names of the running derivations. */
   get names(): string[] {
     return [...this.running.values()].map(({ name }) => name)
   }
@@ -340,7 +340,7 @@ export class WorldNode {
     this.world.apply({ type: 'node-down', peerId: this.peerId, note: 'connection lost' })
   }
 
-  /** The process dies and another one connects. */
+  /** Simulates a crash and restart of the node. */
   restart(): void {
     this.down()
     this.#boot += 1
@@ -390,7 +390,7 @@ export class WorldNode {
     return results
   }
 
-  /** Receives the desired state and does it, then says so. */
+  /** Receives and applies the desired state, then reports any changes. */
   take(): void {
     const desired = this.receive()
     if (desired === undefined) return
@@ -417,7 +417,7 @@ export class WorldNode {
     this.take()
   }
 
-  /** The next message to it, unread. */
+  /** Returns the next desired state without applying it. */
   receive(): Desired | undefined {
     const desired = this.world.scheduler.desiredOf(
       this.peerId,
@@ -448,7 +448,7 @@ export class WorldNode {
     return attempt
   }
 
-  /** The attempt (the only one by default) succeeds. `made` replaces the outputs that hang on the action. */
+  /** Finishes an attempt successfully. `made` overrides the outputs. */
   build(attempt = this.#only(), made?: string | Entry, told?: Told): void {
     const grant = this.running.get(attempt)
     assert(grant !== undefined, `${attempt} runs on ${this.name}`)
@@ -459,7 +459,7 @@ export class WorldNode {
     this.tell()
   }
 
-  /** The attempt (the only one by default) ends otherwise. */
+  /** Finishes an attempt with the given outcome. */
   finish(outcome: AttemptOutcome, attempt = this.#only(), told?: Told): void {
     this.running.delete(attempt)
     this.#end(attempt, outcome, told)
@@ -499,7 +499,7 @@ export const broken: AttemptOutcome = {
   message: 'it broke',
 }
 
-/** The inputs that `grant` takes from the outputs of others are gone. */
+/** Returns an outcome that reports the named inputs of `grant` as missing. */
 export function missing(grant: Grant, ...variables: readonly string[]): AttemptOutcome {
   const inputs: Digest[] = []
   for (const [path, entry] of grant.action.inputs)

@@ -1,11 +1,11 @@
 /**
- * One connection between a worker and the owner. Messages keep their order, may come twice, come late
- * while the network is cut, and are lost when it breaks. Each end learns of the break in its own time.
+ * A simulated connection between a worker and the coordinator. Messages stay in order, but may be duplicated, delayed,
+ * or lost when the connection breaks. Each end notices a break independently.
  */
 import type { Dice } from './dice.ts'
 import type { SimClock } from './sim-clock.ts'
 
-/** A silent connection is given up by both ends after this. */
+/** Idle timeout of a connection. */
 export const SILENCE_MS = 12_000
 
 export class Connection {
@@ -38,12 +38,12 @@ export class Connection {
       })
   }
 
-  /** Nothing gets through for this long. */
+  /** Delays all messages for `ms`. */
   stall(ms: number): void {
     this.#stalledUntilMs = Math.max(this.#stalledUntilMs, this.#clock.nowMs() + ms)
   }
 
-  /** What is under way is lost. */
+  /** Closes the connection and drops messages in flight. */
   break(): void {
     this.isOpen = false
   }

@@ -1,6 +1,6 @@
 /** Repeatable randomness: everything that a simulation chooses comes from one seed. */
 
-/** SplitMix32: small, fast and good enough for choosing. */
+/** A SplitMix32 random number generator. */
 export class Dice {
   #state: number
 
@@ -8,7 +8,7 @@ export class Dice {
     this.#state = Math.imul(seed, 0x9e3779b1) ^ 0x5bd1e995
   }
 
-  /** In [0, 1). */
+  /** Returns a number in [0, 1). */
   fraction(): number {
     this.#state = (this.#state + 0x9e3779b9) | 0
     let mixed = this.#state ^ (this.#state >>> 16)
@@ -18,7 +18,7 @@ export class Dice {
     return ((mixed ^ (mixed >>> 15)) >>> 0) / 2 ** 32
   }
 
-  /** An integer of `from` to `to`, both included. */
+  /** Returns an integer between `from` and `to`, inclusive. */
   between(from: number, to: number): number {
     return from + Math.floor(this.fraction() * (to - from + 1))
   }

@@ -1,4 +1,4 @@
-/** What must hold in a simulation: after every event, in every message, over the whole history, and at the end. */
+/** Invariants of the simulation, checked after each event, on each message, and at the end. */
 import type { Digest } from '../../src/wire/core/digest.ts'
 import type { Fact } from '../../src/wire/work/journal-records.ts'
 import type { Userland } from '../../src/wire/jobs/environment.ts'
@@ -17,10 +17,10 @@ import { STORING_MS_MAX } from '../../src/scheduler/plan/copies.ts'
 import { Scheduler } from '../../src/scheduler/scheduler.ts'
 import type { Simulation } from './simulation.ts'
 
-/** The most builds that a derivation of a simulation is to have. */
+/** Maximum number of verification builds of a simulated derivation. */
 const VOTES_MAX = 3
 
-/** What the facts on the disk say has happened. */
+/** Ids of the requests and attempts that appear in synced journal records. */
 export class DurableIndex {
   readonly accepted = new Set<string>()
   readonly granted = new Set<string>()
@@ -36,7 +36,7 @@ export class DurableIndex {
   }
 }
 
-/** After every event: at most one live attempt of a job, and reservations that are right and fit. */
+/** Checks, after each event, the number of live attempts per job and the allocations of each node. */
 export function checkState(sim: Simulation, scheduler: Scheduler): void {
   for (const jobs of scheduler.state.openJobs.values())
     for (const job of jobs) checkJob(sim, scheduler, job)
@@ -62,7 +62,7 @@ export function checkState(sim: Simulation, scheduler: Scheduler): void {
   }
 }
 
-/** The table of leases has each live attempt under its holder, and nothing else. */
+/** Checks that the lease table lists exactly the live attempts, each under its node. */
 function checkLeases(sim: Simulation, { openJobs, leases }: Scheduler['state']): void {
   let extra = 0
   for (const held of leases.values()) extra += held.size
@@ -79,7 +79,7 @@ function checkLeases(sim: Simulation, { openJobs, leases }: Scheduler['state']):
   sim.check(extra === 0, `${extra} attempts are listed as leases, and have none`)
 }
 
-/** Nothing that somebody still waits for rests on the word of a node that is revoked. What was fetched does not. */
+/** Checks that no active request uses a revoked node's result. Fetches are exempt. */
 function checkTrust(sim: Simulation, { requests, nodeFacts }: Scheduler['state']): void {
   if (nodeFacts.revoked.size === 0) return
   for (const { state, steps, wire } of requests.values())
@@ -93,7 +93,7 @@ function checkTrust(sim: Simulation, { requests, nodeFacts }: Scheduler['state']
         )
 }
 
-/** The blobs of all that was asked for and is made. */
+/** Returns the digests of the request's finished, wanted outputs. */
 export function wantedBlobs(request: Request): Digest[] {
   const digests: Digest[] = []
   for (const { isWanted, outputs } of request.steps.values())
@@ -103,8 +103,8 @@ export function wantedBlobs(request: Request): Digest[] {
 }
 
 /**
- * Since when all of each request is made: it is done once two stores have what was asked for, or when
- * there is no other store, or after a bound; and nobody claims more copies than there are.
+ * Checks that a fully built request finishes once it has two replicas, no other store exists, or a timeout passes, and
+ * that replicas are never overcounted.
  */
 export class StoringWatch {
   readonly #sim: Simulation
@@ -114,7 +114,7 @@ export class StoringWatch {
     this.#sim = sim
   }
 
-  /** After every event. */
+  /** Runs the check; called after each event. */
   look(scheduler: Scheduler): void {
     const nowMs = this.#sim.clock.nowMs()
     for (const {
@@ -170,7 +170,7 @@ export class StoringWatch {
 
 function checkJob(sim: Simulation, scheduler: Scheduler, job: Job): void {
   const live = job.attempts.filter(isLive)
-  // Who asked for several builds may have left since they were begun.
+  // The request that wanted verification may have left since the builds started.
   sim.check(
     live.length <= (sim.isCompared ? VOTES_MAX : 1),
     `${job.id} has ${live.length} live attempts`,
@@ -220,7 +220,7 @@ function checkJob(sim: Simulation, scheduler: Scheduler, job: Job): void {
 const namesOf = ({ derivation }: Step): string =>
   [...(derivation.run.credentials ?? [])].toSorted().join()
 
-/** What is for one request alone was built for it, by a job of its own. */
+/** Checks that each private step was built for its own request, and was not a cache hit. */
 export function checkSecrets(sim: Simulation, request: Request): void {
   for (const { phase, derivation, cached, action, job, earlier } of request.steps.values())
     if (phase === 'done' && isPrivate(derivation))
@@ -233,7 +233,7 @@ export function checkSecrets(sim: Simulation, request: Request): void {
       )
 }
 
-/** Nothing that hangs on a fact leaves before the fact is on the disk. */
+/** Checks that a message depends only on synced journal records. */
 export function checkDesired(sim: Simulation, desired: Desired, durable: DurableIndex): void {
   sim.check(
     sim.useEpoch(desired.epoch),
@@ -250,11 +250,11 @@ export function checkDesired(sim: Simulation, desired: Desired, durable: Durable
     sim.check(durable.ended.has(attempt), `cancellation of ${attempt} left before it was durable`)
 }
 
-/** No step gets other outputs without a notice. */
+/** Checks that a step's outputs never change without a notice. */
 export function checkHistory(sim: Simulation, facts: readonly Fact[]): void {
   const pins = new Map<string, string>()
   for (const [at, fact] of facts.entries()) {
-    // What was said when it began anew is told there.
+    // A `distrusted` record serves as the notice for its steps.
     if (fact.type === 'distrusted' && fact.isRebuilt)
       for (const { name } of fact.derivations) pins.delete(`${fact.request} ${name}`)
     if (fact.type === 'retried' && fact.rebind)
@@ -274,7 +274,7 @@ export function checkHistory(sim: Simulation, facts: readonly Fact[]): void {
   }
 }
 
-/** The counts that a request in parts keeps are those of its steps. */
+/** Checks an open request's counters against its steps. */
 export function checkTally(sim: Simulation, request: Request, { sums, unfinished }: InParts): void {
   const steps = [...request.steps.values()]
   const countOf = (is: (step: Step) => boolean): number => steps.filter(is).length
@@ -289,7 +289,7 @@ export function checkTally(sim: Simulation, request: Request, { sums, unfinished
   sim.check(kept === counted, `${request.wire.id} keeps the counts ${kept}, and has ${counted}`)
 }
 
-/** A request never has results of two userlands of one system, except in independent steps. */
+/** Checks that a request never mixes two userlands of one system, except in independent steps. */
 export function checkUserlands(sim: Simulation, request: Request): void {
   const seen = new Map<string, Userland>()
   for (const step of request.steps.values()) {
@@ -313,7 +313,7 @@ export function checkUserlands(sim: Simulation, request: Request): void {
   }
 }
 
-/** The state that facts alone lead to is the one that was lived. */
+/** Checks that replaying the journal reproduces the live state. */
 export function checkReplay(
   sim: Pick<Simulation, 'check'>,
   scheduler: Scheduler,
@@ -323,7 +323,7 @@ export function checkReplay(
   const replayed = new Scheduler({ selfId: '', providersOf: () => [] })
   for (const fact of facts) replayed.replay(fact)
   const [lived, anew] = [durableState(scheduler), durableState(replayed)]
-  // It has fewer facts.
+  // A compacted journal has fewer records.
   if (isCompacted) for (const lines of [lived, anew]) delete lines['factSeq']
   for (const [name, value] of Object.entries(lived))
     sim.check(value === anew[name], `${name} is ${value} as lived, and ${anew[name]} as replayed`)
@@ -378,9 +378,9 @@ function durableState(scheduler: Scheduler): Record<string, string> {
       ])
   }
   for (const [id, job] of state.jobs) {
-    // A slot is durable from its grant on.
+    // A slot is durable only once it has been granted.
     if (job.slot !== undefined && job.attempts.length === 0) continue
-    // Whether it was looked up already is not durable.
+    // The lookup phase is not durable.
     const phase = job.phase === 'lookup' ? 'waiting' : job.phase
     const attempts = job.attempts.map((attempt) => [
       attempt.id,
@@ -404,7 +404,7 @@ function durableState(scheduler: Scheduler): Record<string, string> {
   return lines
 }
 
-/** JSON with sorted keys: their order is not part of a value. */
+/** Serializes to JSON with sorted keys. */
 function stable(value: unknown): string {
   return JSON.stringify(value, (_, inner: unknown) =>
     typeof inner === 'object' && inner !== null && !Array.isArray(inner)
@@ -413,7 +413,7 @@ function stable(value: unknown): string {
   )
 }
 
-/** Whether nothing is waited for but the time when nodes that have left are forgotten. */
+/** Reports whether the only pending deadlines are for forgetting offline nodes. */
 export function isQuiet(scheduler: Scheduler | undefined, nowMs: number): boolean {
   if (scheduler === undefined) return true
   const { revoked } = scheduler.state.nodeFacts

@@ -1,7 +1,7 @@
 /**
- * `npm run sim -- --seeds N [--seed S] [--nodes N] [--shape SHAPE] [--mood MOOD] [--hasty] [--parts] [--direct] [--restores] [--failovers] [--trace]`: N
- * runs, from seed S on; ends at the first broken invariant, with its seed and the end of its trace. From 500 nodes on it
- * is one farm without trouble, `--height` levels high.
+ * `npm run sim -- --seeds N [--seed S]` runs N simulations starting at seed S; see `USAGE` for other options. Stops at
+ * the first broken invariant, and prints the seed and the end of the trace. With 500 nodes or more, simulates a
+ * fault-free farm of `--height` levels.
  */
 import { parseArgs } from 'node:util'
 import { runFarm } from './tree/farm.ts'
@@ -9,7 +9,7 @@ import { SHAPES } from './tree/topology.ts'
 import { TreeSimulation, type Mood } from './tree/tree-simulation.ts'
 import { BrokenInvariant, Simulation } from './simulation.ts'
 
-/** `owner`: one owner and its workers, whose blobs are lost. The others are trees; `any` is all of them. */
+/** `owner` is a single coordinator with workers and blob loss. `SHAPES` are trees, and `any` runs all shapes. */
 const CHOICES = ['any', 'owner', ...SHAPES] as const
 const MOODS: readonly Mood[] = ['none', 'gentle', 'rough']
 const FARM_NODES_MIN = 500
@@ -51,7 +51,6 @@ if (!areCounts || shape === undefined || (values.mood !== undefined && mood === 
   process.exit(2)
 }
 
-/** Figures of all runs together. */
 const totals: Record<string, number> = {}
 
 function add(report: object): void {
@@ -61,7 +60,7 @@ function add(report: object): void {
   }
 }
 
-/** What is run under one seed. */
+/** Runs the selected simulations for one seed. */
 function run(number: number, onTrace: (line: string) => void): void {
   if (nodes >= FARM_NODES_MIN) {
     add(runFarm({ seed: number, nodeCount: nodes, height, jobCount: jobs }))

@@ -1,4 +1,4 @@
-/** Nobody waits longer for a node than their request allows, whoever else waits for the same job. */
+/** Checks that no step waits for a node beyond its request's limit, even if its job is shared. */
 import type { Scheduler } from '../../src/scheduler/scheduler.ts'
 import { holdOfStep, type Step } from '../../src/scheduler/state/model.ts'
 import { SWEEP_MS } from '../../src/scheduler/plan/sweep.ts'
@@ -9,27 +9,27 @@ interface World {
   check(holds: boolean, message: string): void
 }
 
-/** What is over is seen with the next sweep. */
+/** An expired wait is detected only by the next sweep. */
 const LATE_MS_MAX = SWEEP_MS + 1_000
-/** For so long after a start of its owner a node may come back that can build it. */
+/** Time after a coordinator start during which no-wait requests still wait for nodes to reconnect. */
 const RETURNING_MS_MAX = 31_000
 
 export class PatienceWatch {
   readonly #sim: World
-  /** Since when each step has waited without a break. */
+  /** Start of each step's current wait. */
   readonly #sinceMs = new Map<Step, number>()
 
   constructor(sim: World) {
     this.#sim = sim
   }
 
-  /** Steps of the request are run again. */
+  /** Resets the wait times of a retried request. */
   beginAnew(requestId: string): void {
     for (const step of this.#sinceMs.keys())
       if (step.request.wire.id === requestId) this.#sinceMs.delete(step)
   }
 
-  /** After every event. */
+  /** Runs the check; called after each event. */
   look(scheduler: Scheduler): void {
     const nowMs = this.#sim.clock.nowMs()
     for (const { wire, state, steps } of scheduler.state.requests.values()) {

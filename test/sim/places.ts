@@ -1,4 +1,4 @@
-/** Where each blob is in a simulation: at which workers, and at which it ever was. */
+/** Tracks the current and past holders of each blob in a simulation. */
 import type { Digest } from '../../src/wire/core/digest.ts'
 
 export class Places {
@@ -11,7 +11,7 @@ export class Places {
       places.set(digest, (places.get(digest) ?? new Set()).add(peerId))
   }
 
-  /** Some mirror has it for good. */
+  /** Makes the blob permanently available, as if on a mirror. */
   addEverywhere(digest: Digest): void {
     this.#everywhere.add(digest)
   }
@@ -20,12 +20,12 @@ export class Places {
     return this.#everywhere.has(digest) || this.#now.get(digest)?.has(peerId) === true
   }
 
-  /** Whether the peer had it at some time. */
+  /** Reports whether the peer has ever held the blob. */
   had(digest: Digest, peerId: string): boolean {
     return this.#ever.get(digest)?.has(peerId) === true
   }
 
-  /** The machine goes by another id from now on, and has what it had. */
+  /** Moves a machine's blobs to its new peer id. */
   rename(from: string, to: string): void {
     for (const places of [this.#now, this.#ever])
       for (const peers of places.values()) if (peers.delete(from)) peers.add(to)
@@ -35,7 +35,7 @@ export class Places {
     return !this.#everywhere.has(digest) && (this.#now.get(digest)?.size ?? 0) === 0
   }
 
-  /** Takes it from everybody; false when nobody had it. */
+  /** Removes the blob from all holders. Returns false if there were none. */
   lose(digest: Digest): boolean {
     return this.#now.delete(digest)
   }

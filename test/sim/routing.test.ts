@@ -1,6 +1,6 @@
 /**
- * Finding blobs in a mesh of 300 nodes, 60 of which keep the index by rendezvous hashing: the finder and
- * the announcer of every node as they are, tables as they are, messages counted. Everything comes from SEED.
+ * Counts the messages needed to locate blobs among 300 nodes, 60 of which hold a rendezvous-hashed index. Uses the
+ * production finder, announcer and tables.
  */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
@@ -26,7 +26,7 @@ const BIG = 100_000
 
 interface Node {
   readonly name: string
-  /** What it really has. */
+  /** The blobs that the node actually holds. */
   readonly blobs: Set<Digest>
   readonly announcer: Announcer
   readonly finder: BlobLookups
@@ -39,7 +39,7 @@ class World {
   readonly tables = new Map<string, ProviderTable>()
   readonly away = new Set<string>()
   directory: BlobDirectory
-  /** Messages, digests in announcements, and asks for blobs where there were none. */
+  /** `announced` counts digests; `wasted` counts requests to nodes that lacked the blob. */
   counts = { announcements: 0, announced: 0, questions: 0, wasted: 0 }
 
   constructor() {
@@ -101,7 +101,7 @@ class World {
     node.announcer.add(digest, size, kind)
   }
 
-  /** Lets time pass; everything that is due at one moment goes out together. */
+  /** Advances the clock. Messages that are due at the same time are sent together. */
   async pass(ms: number): Promise<void> {
     const untilMs = this.clock.nowMs() + ms
     while (this.clock.step(untilMs)) {
@@ -111,13 +111,13 @@ class World {
     }
   }
 
-  /** Those named, in order. */
+  /** Returns the names of the providers that a lookup yields, in order. */
   async named(node: Node, ref: BlobRef): Promise<string[]> {
     const { peers, providers } = await node.finder.locate([ref], { signal: never })
     return providers.flatMap(([, indexes]) => indexes.map((at) => peers[at]?.name ?? '?'))
   }
 
-  /** Looks it up and asks for it, as a fetcher does; gives who had it. */
+  /** Looks up and requests the blob as a fetcher does. Returns the provider that had it. */
   async fetch(node: Node, ref: BlobRef): Promise<string | undefined> {
     for (const name of await this.named(node, ref)) {
       const provider = this.nodes.find((one) => one.name === name)
@@ -154,7 +154,7 @@ test('routing: an index by rendezvous hashing over 300 nodes', { timeout: 120_00
   const placements = blobs.length * REPLICAS
 
   await t.test(
-    'each record is at its three index nodes, for two messages per node and index',
+    'each record reaches its three index nodes, with at most two messages for each',
     async () => {
       await world.pass(5_000)
       const { announcements, announced } = world.reset()
@@ -171,7 +171,7 @@ test('routing: an index by rendezvous hashing over 300 nodes', { timeout: 120_00
     },
   )
 
-  await t.test('a look-up is one message', async () => {
+  await t.test('a lookup takes one message', async () => {
     for (let time = 0; time < 600; time++) {
       const { owner, ref } = dice.pick(blobs)
       assert.equal(await world.fetch(dice.pick(nodes), ref), owner.name)
@@ -198,7 +198,7 @@ test('routing: an index by rendezvous hashing over 300 nodes', { timeout: 120_00
   })
 
   await t.test(
-    'an index node that lost its memory is doubted, and told again within half an hour',
+    'lookups fall back from an index node that lost its table, which is refilled within half an hour',
     async () => {
       const lost = at(directory.indexNodes, 0)
       world.tables.delete(lost)
@@ -214,14 +214,14 @@ test('routing: an index by rendezvous hashing over 300 nodes', { timeout: 120_00
     },
   )
 
-  await t.test('records are leases: renewed together, and gone with their node', async () => {
+  await t.test('records are renewed in batches, and expire when their node leaves', async () => {
     const gone = at(nodes, 150)
     gone.announcer[Symbol.dispose]()
     world.reset()
     await world.pass(ANNOUNCED_MS)
     const { announcements, announced } = world.reset()
     assert.equal(announced, 0)
-    // Four renewals in a lease, and one more for those that fall on its edge.
+    // Four renewals per lease, plus one that may fall on the boundary.
     assert(announcements <= 5 * placements, `${announcements} messages`)
     for (const { owner, ref } of blobs.slice(1_400, 1_600))
       assert.equal(
@@ -231,7 +231,7 @@ test('routing: an index by rendezvous hashing over 300 nodes', { timeout: 120_00
     world.reset()
   })
 
-  await t.test('a record that is wrong costs one wasted ask, and is then forgotten', async () => {
+  await t.test('a stale record costs one wasted request, and is then removed', async () => {
     const stale = blobs.slice(0, 200)
     for (const { owner, ref } of stale) {
       owner.blobs.delete(ref.digest)
@@ -244,25 +244,28 @@ test('routing: an index by rendezvous hashing over 300 nodes', { timeout: 120_00
     assert.equal(world.reset().wasted, 0)
   })
 
-  await t.test('an index node that comes or goes moves its own share of the records', async () => {
-    const use = async (names: readonly string[]): Promise<number> => {
-      world.directory = rendezvous(names)
-      for (const { announcer } of nodes) announcer.use(world.directory)
-      await world.pass(5_000)
-      return world.reset().announced
-    }
-    const share = placements / INDEX_NODES
-    const joined = at(nodes, INDEX_NODES).name
-    const movedIn = await use([...directory.indexNodes, joined])
-    assert(movedIn > 0.5 * share && movedIn < 1.5 * share, `${movedIn} of ${placements} moved`)
-    const movedOut = await use(directory.indexNodes)
-    assert(movedOut > 0.5 * share && movedOut < 1.5 * share, `${movedOut} of ${placements} moved`)
-    for (let time = 0; time < 200; time++) {
-      const { owner, ref } = at(blobs, dice.between(1_600, blobs.length - 1))
-      assert.equal(await world.fetch(dice.pick(nodes), ref), owner.name)
-    }
-    assert.equal(world.reset().questions, 200)
-  })
+  await t.test(
+    "adding or removing an index node moves only that node's share of the records",
+    async () => {
+      const use = async (names: readonly string[]): Promise<number> => {
+        world.directory = rendezvous(names)
+        for (const { announcer } of nodes) announcer.use(world.directory)
+        await world.pass(5_000)
+        return world.reset().announced
+      }
+      const share = placements / INDEX_NODES
+      const joined = at(nodes, INDEX_NODES).name
+      const movedIn = await use([...directory.indexNodes, joined])
+      assert(movedIn > 0.5 * share && movedIn < 1.5 * share, `${movedIn} of ${placements} moved`)
+      const movedOut = await use(directory.indexNodes)
+      assert(movedOut > 0.5 * share && movedOut < 1.5 * share, `${movedOut} of ${placements} moved`)
+      for (let time = 0; time < 200; time++) {
+        const { owner, ref } = at(blobs, dice.between(1_600, blobs.length - 1))
+        assert.equal(await world.fetch(dice.pick(nodes), ref), owner.name)
+      }
+      assert.equal(world.reset().questions, 200)
+    },
+  )
 
   await t.test('a tree of 10,000 files costs at most 0.05 look-ups per blob', async () => {
     const owner = at(nodes, 200)
@@ -289,7 +292,7 @@ test('routing: an index by rendezvous hashing over 300 nodes', { timeout: 120_00
   })
 
   await t.test(
-    'a digest that does not exist costs a bounded number of messages, wherever it is wanted',
+    'repeated lookups of a nonexistent digest cost a bounded number of messages',
     async () => {
       const nothing = { digest: sha256('nothing'), size: BIG }
       for (let second = 0; second < 600; second++) {

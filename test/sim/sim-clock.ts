@@ -1,4 +1,4 @@
-/** Virtual time: events in the order of their times, equal times in the order of their making. */
+/** A virtual clock. Timers fire in time order, and ties in creation order. */
 import type { Clock, Timer } from '../../src/base/clock.ts'
 
 interface Scheduled {
@@ -42,7 +42,7 @@ export class SimClock implements Clock {
     }
   }
 
-  /** Fires the next event; false when there is none up to `untilMs`, and then it is that late. */
+  /** Fires the next event. If none is due by `untilMs`, advances to that time and returns false. */
   step(untilMs: number): boolean {
     for (;;) {
       const [next] = this.#heap

@@ -1,6 +1,6 @@
 /**
- * The owner of a simulation: the scheduler with a driver and a disk like those of a node. A crash loses
- * what is not on the disk yet; a write under way may or may not have made it.
+ * The simulated coordinator: the scheduler with a fake driver and disk. A crash loses unwritten records, and a write in
+ * progress may or may not survive.
  */
 import type { Timer } from '../../src/base/clock.ts'
 import type { Digest } from '../../src/wire/core/digest.ts'
@@ -21,10 +21,10 @@ import type { Orders, SimWorker } from './sim-worker.ts'
 import { checkRunsOnce } from './sim-slots.ts'
 import { pack } from '../../src/node/coordinator/driver/pack.ts'
 
-/** What survives a crash. */
+/** The state that survives a crash. */
 export class Disk {
   readonly facts: Fact[] = []
-  /** Nodes that the last life knew. */
+  /** Nodes known before the last crash. */
   seen: readonly Seen[] = []
   readonly cache = new Map<Digest, Map<Digest, ActionResult>>()
   readonly index = new DurableIndex()
@@ -48,12 +48,12 @@ export class Disk {
   }
 }
 
-/** A compaction begins after so many events. */
+/** Number of events between compactions. */
 const COMPACT_EVERY = 300
 const ARCHIVE_EVERY = 7
 
 interface Compaction {
-  /** Facts that `isNeeded` judges. */
+  /** Number of leading journal records that `isNeeded` filters. */
   readonly count: number
   readonly isNeeded: (fact: Fact) => boolean
   readonly learnt: readonly Fact[]
@@ -76,7 +76,7 @@ interface Batch {
 export class SimOwner {
   readonly scheduler: Scheduler
   readonly #sim: Simulation
-  /** Who has what, as far as this life was told. */
+  /** Blob providers learned since the last start. */
   readonly #providers = new Map<Digest, Set<string>>()
   readonly #storing: StoringWatch
   readonly #patience: PatienceWatch
@@ -114,8 +114,7 @@ export class SimOwner {
     return { nowMs: this.#sim.clock.nowMs(), wallMs: this.#sim.clock.wallMs(), ownBlobBytes: 0 }
   }
 
-  /** Facts that were applied, whether they are on the disk or not. */
-  /** What a journal has that was compacted in the middle of this life, while facts were appended. */
+  /** The journal as it would be after a compaction that ran concurrently with appends. */
   get compactedFacts(): Fact[] {
     const { count, isNeeded, learnt } = this.#compaction
     const all = this.allFacts
@@ -192,7 +191,7 @@ export class SimOwner {
     this.apply({ type: 'sync', peerId: worker.peerId, message, results })
   }
 
-  /** The connection is closed at the same time. */
+  /** Applies the revocation and closes the node's connection. */
   revoke(revocation: Revocation): void {
     this.#ports.get(revocation.node.peerId)?.connection.break()
     this.#ports.delete(revocation.node.peerId)
@@ -295,7 +294,7 @@ export class SimOwner {
     this.#providers.set(digest, (this.#providers.get(digest) ?? new Set()).add(peerId))
   }
 
-  /** Big outputs take their time, some longer than a request waits. */
+  /** Simulates a copy. Some copies take longer than a request waits for replicas. */
   #copy({ id, entries, to }: Copy): void {
     const { clock, dice, places } = this.#sim
     const tookMs = dice.chance(0.05) ? dice.between(5_000, 90_000) : dice.between(5, 2_000)

@@ -25,7 +25,7 @@ export function directPlans(dice: Dice): Plan[] {
 }
 
 export class SimSlot {
-  /** By name: the running job, and finished ones whose report has not been answered. */
+  /** The running job and unacknowledged finished jobs, by name. */
   readonly jobs = new Map<string, ReportedJob>()
   readonly #sim: Simulation
   readonly #worker: SimWorker
@@ -52,7 +52,7 @@ export class SimSlot {
     return !this.#isOpen && this.jobs.size === 0
   }
 
-  /** False if the job bounces. */
+  /** Starts a job. Returns false if the slot is closed or busy. */
   start(slot: Attempt, job: Derivation): boolean {
     if (!this.#isOpen || this.#idleUntilMs === Infinity) return false
     const { clock, dice } = this.#sim
@@ -101,7 +101,7 @@ export class SimSession {
     this.#wire = wire
   }
 
-  /** The client acts on the update of its last turn, also while the root is away. */
+  /** Runs the client loop. The client acts on its last update even while the root is down. */
   run(): void {
     const { owner, clock, dice } = this.#sim
     for (const job of this.#wire.graph.derivations)
@@ -126,7 +126,7 @@ export class SimSession {
       }
   }
 
-  /** False once the request has closed. */
+  /** Exchanges state with the coordinator. Returns false once the request has closed. */
   #exchange(owner: SimOwner): boolean {
     const { id, session = '' } = this.#wire
     const { requests, attempts } = owner.scheduler.state
@@ -152,7 +152,7 @@ export class SimSession {
   }
 }
 
-/** No action has a lease of its own while a live slot has started it. */
+/** Checks that an action started in a live slot is not also granted under its own lease. */
 export function checkRunsOnce(sim: Simulation, { scheduler: { state } }: SimOwner): void {
   for (const [peerId, leases] of state.leases)
     for (const { id } of leases)

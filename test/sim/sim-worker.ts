@@ -1,8 +1,8 @@
 /**
- * A worker of a simulation: holds attempts, ends them as their derivations say, keeps outcomes until they
- * are acknowledged, loses everything when it is killed. It speaks sync and desired as a node does.
+ * A simulated worker that speaks the sync/desired protocol. It keeps outcomes until they are acknowledged, and loses
+ * all attempts when killed.
  *
- * The second argument of a derivation says what its build does: see `Behaviour`.
+ * A derivation's second argument selects the `Behaviour` of its build.
  */
 import type { Timer } from '../../src/base/clock.ts'
 import type { Action } from '../../src/wire/jobs/action.ts'
@@ -26,14 +26,17 @@ import type { Simulation } from './simulation.ts'
 import { SimSlot } from './sim-slots.ts'
 import { SLOT_VARIABLE } from '../../src/wire/work/slot-leases.ts'
 
-/** ok: outputs hang on the action. constant: always the same outputs. random: other outputs each time. broken: the node fails it now and then. slow: longer than small limits. */
+/**
+ * ok: outputs depend on the action. constant: fixed outputs. random: different outputs each time. broken: occasional
+ * infrastructure failures. slow: exceeds short timeouts.
+ */
 const BEHAVIOURS = ['ok', 'constant', 'random', 'fail', 'broken', 'slow'] as const
 export type Behaviour = (typeof BEHAVIOURS)[number]
 export const SLOW_MS = 9_000
 const ROLES: readonly Role[] = ['worker']
 const STORE: readonly Role[] = ['store']
 
-/** A lease as it travels. */
+/** A lease as sent to a simulated worker. */
 export interface SimLease {
   readonly attempt: string
   readonly job: string
@@ -51,7 +54,7 @@ export interface SimLease {
   readonly credentials: readonly string[]
 }
 
-/** A desired state as it travels. */
+/** A desired state as sent to a simulated worker. */
 export interface Orders {
   readonly seq: number
   readonly epoch: number
@@ -65,7 +68,7 @@ export interface Orders {
 
 interface Run {
   readonly lease: SimLease
-  /** Processors that it uses now. */
+  /** Current CPU allotment. */
   cpus: number
   phase: RunningAttempt['phase']
   limits: Limits
@@ -78,23 +81,23 @@ export interface Machine {
   readonly name: string
   readonly cpus: number
   readonly memoryBytes: number
-  /** With all its tools; what is not probed yet is left out of what it tells. */
+  /** The environment with all tools. The worker reports only tools that have been probed. */
   readonly environment: Environment
   readonly isStore: boolean
-  /** Others can dial it; its record may say otherwise. */
+  /** Whether the machine can really be dialed; `saysOpen` is what it advertises. */
   readonly isOpen: boolean
   readonly saysOpen: boolean
 }
 
 export class SimWorker {
   readonly machine: Machine
-  /** Its ids, the present one last. */
+  /** All peer ids that the worker has had; the last is current. */
   readonly peerIds: string[]
   readonly #sim: Simulation
   readonly running = new Map<string, Run>()
   readonly finished = new Map<string, FinishedAttempt>()
   readonly #results = new Map<string, ActionResult>()
-  /** Attempts whose outcome was acknowledged: they must never come back. */
+  /** Acknowledged attempts, which must never be granted again. */
   readonly #acked = new Set<string>()
   readonly #probed = new Set<string>()
   state: 'ready' | 'draining' = 'ready'
@@ -122,7 +125,7 @@ export class SimWorker {
     return this.peerIds.at(-1) ?? ''
   }
 
-  // ---- life
+  // ---- life cycle
 
   start(environment = this.machine.environment): void {
     if (this.isUp) return
@@ -134,7 +137,6 @@ export class SimWorker {
     this.#beat(this.#boot)
   }
 
-  /** The process is killed. */
   kill(): void {
     if (!this.isUp) return
     this.isUp = false
@@ -145,7 +147,7 @@ export class SimWorker {
     this.#loseConnection()
   }
 
-  /** Its key does not count any more: it joins with a new one. */
+  /** Kills the worker and gives it a new identity, as after a revocation. */
   takeNewKey(): void {
     this.kill()
     const before = this.peerId
@@ -196,7 +198,7 @@ export class SimWorker {
     })
   }
 
-  /** The connection is gone for this end; the owner learns it later. */
+  /** Drops the connection at the worker. The coordinator notices later. */
   #loseConnection(): void {
     const { connection } = this
     if (connection === undefined) return
@@ -210,7 +212,7 @@ export class SimWorker {
     if (this.isUp) this.#dialSoon()
   }
 
-  /** Something between the two breaks it. */
+  /** Simulates a network failure. */
   cutConnection(): void {
     this.#loseConnection()
   }
@@ -263,7 +265,7 @@ export class SimWorker {
     return { ...this.#userland, tools: Object.fromEntries(tools) }
   }
 
-  // ---- orders
+  // ---- desired state
 
   receive(connection: Connection, orders: Orders): void {
     if (!this.isUp || this.connection !== connection) return
@@ -289,7 +291,7 @@ export class SimWorker {
     for (const attempt of orders.cancel) {
       if (!this.running.has(attempt)) continue
       hasChanged = true
-      // A killed process takes its time to go.
+      // A killed process takes some time to exit.
       clock.setTimer(dice.between(1, 300), () => this.#end(attempt, { kind: 'cancelled' }))
     }
     for (const attempt of orders.ack) {
@@ -329,7 +331,7 @@ export class SimWorker {
       cpus += other.cpus
       memoryBytes += other.lease.memoryBytes
     }
-    // What was granted before its processors became fewer goes on.
+    // Compare with the whole machine, because attempts keep running when the offered CPUs shrink.
     this.#sim.check(
       cpus <= this.machine.cpus && memoryBytes <= this.machine.memoryBytes,
       `${this.machine.name} runs ${cpus} cpus and ${memoryBytes} bytes at once, it has ${this.machine.cpus} and ${this.machine.memoryBytes}`,
@@ -397,7 +399,7 @@ export class SimWorker {
     this.#watch(run)
   }
 
-  /** Mostly short; some outlive the leases of a node that is cut off. */
+  /** Returns a random build duration. Most are short, but some outlast a disconnected node's lease. */
   #durationMs(): number {
     const { dice } = this.#sim
     const longest = dice.fraction()
@@ -408,7 +410,7 @@ export class SimWorker {
         : dice.between(50, 2_500)
   }
 
-  /** Ends it at its limit, which may be raised while it runs. */
+  /** Enforces the run's timeout, which may be raised meanwhile. */
   #watch(run: Run): void {
     const { timeoutMs } = run.limits
     const leftMs = run.startedAtMs + timeoutMs - this.#sim.clock.nowMs()

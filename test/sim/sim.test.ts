@@ -1,17 +1,17 @@
-/** The seeded simulation, as much of it as an ordinary test run has time for. `npm run sim` runs more. */
+/** Runs a few seeds of the simulation. `npm run sim` runs more. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { Simulation, type SimOptions, type SimReport } from './simulation.ts'
 
-/** Each of these broke an invariant once, with six nodes. */
+/** Regression seeds for six nodes. */
 const REGRESSIONS: readonly number[] = [
-  // A fetch that no node can run waited for the binding of its request to end, which does not matter to it.
+  // A fetch that no node could run waited for its request to be unbound, although fetches ignore bindings.
   662_216_881,
-  // Processors that a run had been given were not taken back once it had ended at its owner.
+  // An attempt's extra CPUs were not reclaimed after the coordinator had ended the attempt.
   236_647_300,
-  // After a restart such a run was counted with what it was granted first.
+  // After a restart, an ended attempt was counted with its initial CPU grant.
   5_001_188,
-  // The end of a job's patience was waited for after the job.
+  // A wait limit's deadline outlived its job.
   7_000_159,
 ]
 
@@ -23,7 +23,7 @@ function runSeeds(first: number, count: number, options: Omit<SimOptions, 'seed'
 
 test('simulation: all invariants hold for 30 seeds with 8 nodes', () => {
   const reports = runSeeds(1, 30, { nodeCount: 8 })
-  // That nothing is found must not come from nothing happening.
+  // Guard against a vacuous pass.
   const total = (of: (report: SimReport) => number): number =>
     reports.reduce((sum, report) => sum + of(report), 0)
   assert(total(({ crashes }) => crashes) > 30)
@@ -37,18 +37,18 @@ test('simulation: all invariants hold in meshes of 1, 2 and 20 nodes', () => {
   for (const nodeCount of [1, 2, 20]) runSeeds(1_000, 4, { nodeCount })
 })
 
-test('simulation: all invariants hold with every fact and sync encoded', () => {
+test('simulation: all invariants hold when journal records and messages are serialized', () => {
   runSeeds(2_000, 3, { nodeCount: 4, isEncoded: true })
 })
 
-test('simulation: all invariants hold where several nodes build the same and are compared', () => {
+test('simulation: all invariants hold with verified jobs', () => {
   runSeeds(3_000, 5, { nodeCount: 8, isCompared: true })
   runSeeds(3_100, 3, { nodeCount: 4, isCompared: true, isEncoded: true })
 })
 
-test('simulation: nobody waits longer for a node than their request allows', () => {
+test("simulation: no job waits for a node beyond its request's limit", () => {
   runSeeds(4_000, 30, { nodeCount: 6, isHasty: true })
-  // Waiters of one job that no node suited any more went to jobs of their own, where their time began anew.
+  // Regression: splitting a shared job reset the wait times of its waiters.
   new Simulation({ seed: 85, nodeCount: 6, isHasty: true }).run()
 })
 
@@ -65,13 +65,13 @@ test('simulation: all invariants hold where builds send their jobs to slots', ()
   runSeeds(6_119, 1, { nodeCount: 4, isDirect: true })
 })
 
-test('simulation: seeds that once broke an invariant do so no more', () => {
+test('simulation: all invariants hold for the regression seeds', () => {
   for (const seed of REGRESSIONS) new Simulation({ seed, nodeCount: 6 }).run()
-  // A stored result was refused for lack of programs that no node for the job has.
+  // A cached result was rejected for lacking tools that no eligible node had.
   new Simulation({ seed: 500_021_110, nodeCount: 9 }).run()
 })
 
-test('simulation: the same seed gives the same run, another seed another', () => {
+test('simulation: a run is determined by its seed', () => {
   const [first, again, other] = [7, 7, 8].map((seed) =>
     new Simulation({ seed, nodeCount: 8 }).run(),
   )

@@ -1,7 +1,6 @@
 /**
- * A whole mesh in virtual time: clients, one owner, workers and the network between them. One seed is one
- * run: the same seed gives the same trace. First things go wrong, then they stop going wrong, and then
- * every accepted request must have come to its end and nothing be left.
+ * A deterministic simulation of clients, one coordinator, workers and their network. After a phase with injected faults
+ * and a fault-free phase, every accepted request must have ended and no state may leak.
  */
 import { createHash } from 'node:crypto'
 import type { z } from 'zod'
@@ -38,26 +37,26 @@ import type { RequestWire } from '../../src/wire/work/journal-records.ts'
 import { directPlans, SimSession } from './sim-slots.ts'
 import { graphOf } from '../../src/scheduler/state/make-request.ts'
 
-/** Requests come, and things go wrong, until then. */
+/** Duration of the phase with new requests and injected faults. */
 const ROUGH_MS = 60_000
-/** In peace all must end within this. */
+/** Time allowed for all requests to end after faults stop. */
 const PEACE_MS_MAX = 600_000
-/** And then nothing be left after this. */
+/** Time allowed for cleanup after all requests have ended. */
 const QUIET_MS = 40_000
-/** And replicas be made within this; a copy may take that long. */
+/** Time allowed for repairing replicas, including slow copies. */
 const REPAIR_MS_MAX = 200_000
 const EVENTS_MAX = 1_000_000
 
 export interface SimOptions {
   readonly seed: number
   readonly nodeCount: number
-  /** Facts and messages go through their encodings, as they do between processes. Slow. */
+  /** Whether journal records and messages are serialized and parsed, which is slow. */
   readonly isEncoded?: boolean
   /** Called with every line of the trace. */
   readonly onTrace?: (line: string) => void
-  /** Many derivations are to be built by several nodes; all machines are alike then. */
+  /** Whether many derivations are verified on several nodes. All machines are then identical. */
   readonly isCompared?: boolean
-  /** Many requests wait for a node for some seconds, or not at all. */
+  /** Whether many requests use no-wait or a wait limit of a few seconds. */
   readonly isHasty?: boolean
   /** Half of the requests are submitted in parts. */
   readonly isInParts?: boolean
@@ -73,7 +72,7 @@ export interface SimReport {
   readonly facts: number
   readonly directJobs: number
   readonly crashes: number
-  /** Copies that were made, and inputs that were somewhere and could not be got to a node. */
+  /** Number of completed copies. `unreached` counts inputs that existed but could not reach a node. */
   readonly copies: number
   readonly unreached: number
 }
@@ -83,7 +82,7 @@ export class BrokenInvariant extends Error {}
 
 interface Client {
   readonly plan: Plan
-  /** What it has not had accepted yet, in order: the request, or its parts. */
+  /** The request or its parts that have not been accepted yet, in order. */
   readonly unsent: RequestWire[]
   isAccepted: boolean
   hasCancelled: boolean
@@ -101,19 +100,18 @@ export class Simulation {
   readonly #epochs = new Map<number, SimOwner | undefined>()
   readonly places = new Places()
   readonly #made: Digest[] = []
-  /** What each action was built with. */
+  /** The system and userland that each action was built with. */
   readonly userlands = new Map<
     Digest,
     { readonly system: string; readonly userland: Userland | null }
   >()
   readonly #builds = new Map<string, readonly string[]>()
-  /** Whether anything goes wrong in this run at all. */
   readonly isCompared: boolean
   readonly isEventful: boolean
-  /** Whether it may go wrong now. */
+  /** Whether faults are currently being injected. */
   isRough: boolean
   owner: SimOwner | undefined
-  /** What every owner knows when it starts. */
+  /** Revocations that the coordinator receives at each start. */
   readonly revocations: Revocation[] = []
   copies = 0
   unreached = 0
@@ -180,7 +178,7 @@ export class Simulation {
     }
   }
 
-  /** The value as it arrives. */
+  /** Round-trips the value through its encoding if `isEncoded` is set. */
   overWire<T>(schema: z.ZodType<T>, value: T): T {
     return this.#options.isEncoded === true
       ? decodeObject(schema, encodeObject(schema, value), 'simulated')
@@ -208,7 +206,7 @@ export class Simulation {
     return worker
   }
 
-  /** Gets the blob to the worker, from another or by way of a store, if there is a way; true when it has it then. */
+  /** Transfers the blob to the worker, directly or through a store. Returns false if there is no route. */
   bring(digest: Digest, worker: SimWorker): boolean {
     if (this.places.has(digest, worker.peerId)) return true
     const isThere = (other: SimWorker): boolean => other.isUp && other.connection !== undefined
@@ -223,7 +221,7 @@ export class Simulation {
     return canCome
   }
 
-  /** Whether the epoch is the present owner's alone. */
+  /** Records the use of an epoch. Returns false if an earlier coordinator process used it. */
   useEpoch(epoch: number): boolean {
     if (!this.#epochs.has(epoch)) this.#epochs.set(epoch, this.owner)
     return this.#epochs.get(epoch) === this.owner
@@ -237,7 +235,7 @@ export class Simulation {
       this.places.add(blob.digest, worker.peerId)
       this.#made.push(blob.digest)
     }
-    // Who uses a secret builds for themselves.
+    // Jobs with credentials are built once per request.
     if (lease.credentials.length > 0) return
     const build = `${lease.jobKey} with ${JSON.stringify(lease.userland)}`
     // A request that starts over cancels its attempts, also one that is about to end: that result is not kept.
@@ -262,7 +260,7 @@ export class Simulation {
       const { owner } = this
       owner?.submit(wire, () => {
         clock.setTimer(dice.between(1, 60), () => {
-          // An answer that is under way when the owner dies is lost with its connection.
+          // A response in flight is lost if the coordinator crashes.
           if (owner.isAlive && client.unsent[0] === wire) this.#accepted(client)
         })
       })
@@ -294,7 +292,7 @@ export class Simulation {
     this.clock.setTimer(3_000, () => this.#reportUntilClosed(client))
   }
 
-  /** Again and again, until it is seen to have an effect. */
+  /** Repeats the cancellation until the request has ended. */
   #cancel(client: Client): void {
     client.hasCancelled = true
     const { id } = client.plan.wire
@@ -304,7 +302,7 @@ export class Simulation {
     this.clock.setTimer(2_000, () => this.#cancel(client))
   }
 
-  // ---- trouble
+  // ---- fault injection
 
   #troubleSoon(meanMs: number): void {
     this.clock.setTimer(this.dice.between(1, 2 * meanMs), () => {
@@ -373,7 +371,7 @@ export class Simulation {
     this.clock.setTimer(this.dice.between(100, 25_000), () => worker.start(next))
   }
 
-  /** Somebody has found out that it cannot be trusted, maybe for some time. */
+  /** Revokes the worker, possibly retroactively. */
   #revoke(worker: SimWorker): void {
     const { peerId, machine } = worker
     this.trace(`revoke ${machine.name}`)
@@ -404,13 +402,13 @@ export class Simulation {
 
   #loseBlobs(): void {
     for (let count = this.dice.between(1, 3); count > 0 && this.#made.length > 0; count -= 1) {
-      // What was made last is what is needed next.
+      // Prefer the newest blob, which is likely to be needed next.
       const digest = this.dice.chance(0.5) ? this.#made.at(-1) : this.dice.pick(this.#made)
       if (digest !== undefined && this.places.lose(digest)) this.trace(`lose ${digest.slice(0, 8)}`)
     }
   }
 
-  /** Somebody cannot get an output of a request that is done. */
+  /** Reports an output of a finished request as lost. */
   #askLost(): void {
     const done = [...(this.owner?.scheduler.state.finished ?? [])].filter(
       ({ state }) => state === 'done',
@@ -424,7 +422,7 @@ export class Simulation {
     })
   }
 
-  /** Somebody does not wait for what they asked for, and takes no copy of it. */
+  /** Simulates a client that leaves without downloading its outputs. */
   #leave(): void {
     const { wire } = this.dice.pick(this.#clients).plan
     this.owner?.apply({ type: 'left', request: wire.id })
@@ -443,13 +441,13 @@ export class Simulation {
         worker.start()
       })
     }
-    // What no machine has would wait for a day.
+    // Cancel unsatisfiable requests, which would wait for a day.
     for (const client of this.#clients)
       if (client.plan.isImpossible && !client.plan.wire.noWait)
         this.clock.setTimer(5_000, () => this.#cancel(client))
   }
 
-  // ---- ends
+  // ---- final checks
 
   #areAllEnded(): boolean {
     const requests = this.owner?.scheduler.state.requests
@@ -507,7 +505,7 @@ export class Simulation {
     }
   }
 
-  /** A failure must have its true reason. */
+  /** Checks that the step's error code matches a real cause. */
   #checkReason(client: Client, step: Step): void {
     const code = step.failure?.code ?? ''
     const behaviour = behaviourOfStep(step)
@@ -556,7 +554,7 @@ export class Simulation {
       `these jobs are open: ${[...state.openJobs.keys()].join()}`,
     )
     const unrepaired = this.#unrepaired()
-    // The end of a quarantine comes whether anybody waits for it or not.
+    // A quarantine keeps a deadline pending even when no job waits.
     const isAnyQuarantined = [...nodes.values()].some(({ state: taken }) => taken === 'quarantined')
     this.check(unrepaired === undefined, `${unrepaired} is done with too few replicas`)
     this.check(
@@ -572,7 +570,7 @@ export class Simulation {
     return finished.filter(({ state }) => state === 'done')
   }
 
-  /** A request that is done and not on two stores, though there are two and its outputs are still somewhere. */
+  /** Returns the id of a finished request that is under-replicated although it could be repaired. */
   #unrepaired(): string | undefined {
     return this.#done.find((request) => {
       const { takesCopy, replicasAtEnd, inParts } = request

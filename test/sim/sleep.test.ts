@@ -1,4 +1,4 @@
-/** Machines that sleep by themselves, under loads of all kinds: every job is built, and no machine goes off and on with the load. */
+/** Tests automatic machine sleep under random loads: every job is built, and no machine flaps. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { independentTasks, submitAt } from '../../bench/farm/job-stream.ts'
@@ -10,7 +10,7 @@ const MINUTE_MS = 60_000
 const WORK_MS_MAX = 12 * 60 * MINUTE_MS
 const SEEDS = Number(process.env['MESH_SLEEP_SEEDS'] ?? 4)
 
-/** Some builds, at random or in a beat, on some machines. */
+/** Simulates random or periodic builds on a random farm. */
 async function run(seed: number): Promise<void> {
   const dice = new Dice(seed)
   const machines = Array.from({ length: dice.between(1, 6) }, () => ({
@@ -30,7 +30,7 @@ async function run(seed: number): Promise<void> {
   for (let build = 0; build < 15; build += 1) {
     const count = dice.pick([1, 1, 3, 40])
     const wantedMs = dice.pick([1_000, 10_000, MINUTE_MS, 10 * MINUTE_MS])
-    // A job that waits for a day has failed.
+    // Limit the total work, because a job fails after waiting for a day.
     const ms = (workMs + count * wantedMs) / power > WORK_MS_MAX ? 1_000 : wantedMs
     jobCount += count
     workMs += count * ms
@@ -38,7 +38,7 @@ async function run(seed: number): Promise<void> {
     submitAt(farm, atMs, tasks, { user: 'ann/local', salt: `build ${build}` })
     atMs += beatMs ?? dice.between(1, 90) * MINUTE_MS
   }
-  // By then a single machine would have done all of it.
+  // Enough time for a single machine to do all the work.
   const enoughMs = atMs - startMs + (2 * workMs) / power + 4 * 60 * MINUTE_MS
   await sleeping.live(enoughMs, breathe)
   assert.equal(started.size, jobCount, `seed ${seed}: some jobs wait for ever`)

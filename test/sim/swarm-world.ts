@@ -1,8 +1,6 @@
 /**
- * Many nodes that want one blob at once, on a simulated network: each has one link with a rate for either
- * direction, frames of all its transfers take turns on it, and everything takes the latency of the way.
- *
- * What the nodes decide is `SwarmCore` itself; the world only carries. One seed is one run.
+ * A deterministic simulation of many nodes that download one blob. Each node has a rate-limited duplex link with
+ * latency, on which its transfers are interleaved. All decisions are made by the production `SwarmCore`.
  */
 import assert from 'node:assert/strict'
 import { ChunkSet } from '../../src/store/swarm/chunk-set.ts'
@@ -10,7 +8,7 @@ import { SwarmCore, type SwarmEffect } from '../../src/store/swarm/swarm-core.ts
 import { Dice } from './dice.ts'
 
 const FRAME_BYTES = 64 * 1024
-/** Whom the tracker names to one that comes. */
+/** Maximum number of peers that the tracker returns to a new node. */
 const TRACKED_MAX = 16
 
 export interface SwarmPlan {
@@ -20,13 +18,13 @@ export interface SwarmPlan {
   readonly chunkBytes?: number
   readonly bytesPerMs?: number
   readonly latencyMs?: number
-  /** They come one after the other within this time. */
+  /** Time span over which the nodes arrive. */
   readonly arrivalMs?: number
-  /** What each node has at first, besides the origin, which has all. */
+  /** Returns a node's initial chunks. The origin always has all chunks. */
   readonly holds?: (node: number) => Iterable<number>
-  /** Called at each millisecond of the run; may kill. */
+  /** Called every simulated millisecond; may kill nodes. */
   readonly onTick?: (world: SwarmWorld, nowMs: number) => void
-  /** Nodes that nobody but the origin can reach. */
+  /** Selects the nodes that only the origin can reach. */
   readonly isHidden?: (node: number) => boolean
   readonly hasOrigin?: boolean
 }
@@ -41,9 +39,9 @@ interface Transfer {
 class SimNode {
   readonly id: number
   readonly core: SwarmCore
-  /** By neighbour, each in the order in which it asked. */
+  /** Queue of pending uploads for each peer. */
   readonly uploads = new Map<number, Transfer[]>()
-  /** Bytes of a chunk that came, by asked neighbour and ask. */
+  /** Progress of the current chunk, by peer and request id. */
   readonly arrived = new Map<string, { chunk: number; bytes: number; left: number }>()
   isAlive = true
   isUplinkBusy = false
@@ -52,7 +50,7 @@ class SimNode {
   receivedBytes = 0
   doneAtMs: number | undefined
   wakeAtMs = Infinity
-  /** Chunks in the order in which they came. */
+  /** Chunks in arrival order. */
   readonly order: number[] = []
 
   constructor(id: number, core: SwarmCore) {
@@ -64,7 +62,7 @@ class SimNode {
 export class SwarmWorld {
   readonly nodes: SimNode[] = []
   readonly sizeBytes: number
-  /** What one link takes for the blob: nobody can be faster. */
+  /** Time to transfer the blob over one link, which is a lower bound. */
   readonly idealMs: number
   readonly dice: Dice
   nowMs = 0
@@ -79,7 +77,7 @@ export class SwarmWorld {
     this.#plan = plan
     this.dice = new Dice(plan.seed)
     const { chunks = 256, chunkBytes = 256 * 1024, bytesPerMs = 12_500, latencyMs = 5 } = plan
-    // As FastCDC cuts: from a quarter of the usual to four times of it, most near it.
+    // Chunk lengths cluster around the average, as with FastCDC.
     this.#lengths = Array.from({ length: chunks }, () =>
       Math.round(chunkBytes * (0.4 + 0.6 * (this.dice.fraction() + this.dice.fraction()))),
     )
@@ -101,12 +99,12 @@ export class SwarmWorld {
     return this.#node(0)
   }
 
-  /** The nodes that wanted the blob and live. */
+  /** The live nodes other than the origin. */
   get wanting(): SimNode[] {
     return this.nodes.filter(({ id, isAlive }) => id > 0 && isAlive)
   }
 
-  /** Runs until all that live are done, or `limitMs` has passed. */
+  /** Runs until all live nodes are done, or `limitMs` has passed. */
   run(limitMs = 20 * this.idealMs): void {
     const { nodes, arrivalMs = 100, onTick, hasOrigin = true } = this.#plan
     if (!hasOrigin) this.kill(this.origin)
@@ -140,7 +138,7 @@ export class SwarmWorld {
   kill(node: SimNode): void {
     node.isAlive = false
     node.uploads.clear()
-    // A connection that ends is seen by its other end.
+    // Peers notice the closed connections.
     for (const other of this.nodes)
       this.#after(this.#latencyMs, () => {
         other.core.remove(String(node.id), this.nowMs)
@@ -174,7 +172,7 @@ export class SwarmWorld {
     const isTaken =
       node.isAlive &&
       (node.core.hasMember(id) || node.core.addMember(id, has, undefined, this.nowMs))
-    // The first bits are the answer; the one that came takes them for the acceptance.
+    // The joining node treats the first bitmap as acceptance.
     this.#after(this.#latencyMs, () => {
       if (!isTaken) from.core.refused(String(node.id), this.nowMs)
       else if (!from.core.addMember(String(node.id), new ChunkSet(size), toldCount, this.nowMs))
@@ -263,7 +261,7 @@ export class SwarmWorld {
       })
   }
 
-  /** Sends the next frame when the link is free: each transfer in turn. */
+  /** Sends the next frame when the link is free, round-robin over peers. */
   #upload(node: SimNode): void {
     if (node.isUplinkBusy || !node.isAlive) return
     const [turn] = node.uploads

@@ -1,4 +1,4 @@
-/** Swarms on a simulated network: what the origin sends, how long it takes, who dies, and that nobody is stuck. */
+/** Tests swarms on a simulated network: origin egress, completion time and node failures. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { Dice } from './dice.ts'
@@ -8,9 +8,9 @@ const CHUNKS = 256
 
 interface Outcome {
   readonly world: SwarmWorld
-  /** What the origin sent, in blobs. */
+  /** Bytes sent by the origin, as a multiple of the blob size. */
   readonly egress: number
-  /** When the last one was done, against the time that one link takes for the blob. */
+  /** Finish time of the last node, as a multiple of the single-link transfer time. */
   readonly slowest: number
   readonly stuck: number[]
 }
@@ -28,7 +28,7 @@ function run(plan: SwarmPlan): Outcome {
 }
 
 const crowds = new Map<number, Outcome>()
-/** Sixteen at once, as several tests look at them. */
+/** Returns a memoized run with 16 nodes, which several tests share. */
 function crowdOf(seed: number): Outcome {
   const crowd = crowds.get(seed) ?? run({ seed, nodes: 16 })
   crowds.set(seed, crowd)
@@ -52,21 +52,21 @@ for (const [nodes, seeds] of [
   [2, [1, 2]],
   [64, [1]],
 ] as const)
-  test(`swarm: ${nodes} at once cost the origin one blob, and little more time than one`, () => {
+  test(`swarm: with ${nodes} downloaders, the origin sends about one copy and all finish in near-ideal time`, () => {
     for (const seed of seeds) check({ seed, nodes }, { egress: 1.1, slowest: 1.5 })
   })
 
-test('swarm: 16 at once cost the origin one blob, and little more time than one', () => {
+test('swarm: with 16 downloaders, the origin sends about one copy and all finish in near-ideal time', () => {
   for (const seed of [1, 2])
     check({ seed, nodes: 16 }, { egress: 1.1, slowest: 1.5 }, crowdOf(seed))
 })
 
-test('swarm: one that is late gets it from the others', () => {
+test('swarm: late arrivals download from their peers', () => {
   for (const seed of [1, 2])
     check({ seed, nodes: 16, arrivalMs: 8_000 }, { egress: 1.1, slowest: 3 })
 })
 
-test('swarm: with a quarter killed midway the others are done, for little more', () => {
+test('swarm: if a quarter of the nodes die midway, the rest finish with little overhead', () => {
   for (const seed of [1, 2]) {
     const dice = new Dice(seed)
     const nodes = 16
@@ -98,7 +98,7 @@ test('swarm: the origin may leave when it has sent each chunk once', () => {
         seed,
         nodes: 16,
         onTick(running) {
-          // Cheap as long as it is not the whole.
+          // Skip the costly check until the origin has sent a full copy.
           if (!running.origin.isAlive || running.origin.sentBytes < running.sizeBytes) return
           const shared = new Set(running.wanting.flatMap(({ core }) => [...core.have]))
           if (shared.size === CHUNKS) running.kill(running.origin)
@@ -110,36 +110,36 @@ test('swarm: the origin may leave when it has sent each chunk once', () => {
   }
 })
 
-test('swarm: when all lack the same chunk the origin sends it once, and nobody else can', () => {
+test('swarm: a chunk that all peers lack is fetched from the origin and then shared', () => {
   const holds = (): number[] =>
     Array.from({ length: CHUNKS }, (_, at) => at).filter((at) => at !== 77)
   for (const seed of [1, 2, 3]) {
     const { world } = check({ seed, nodes: 16, holds }, { egress: 0.03, slowest: 1 })
     assert(world.wanting.every(({ order }) => order.join() === '77'))
-    // Without an origin nobody ends, and nobody sends anything in vain.
+    // Without an origin, no node finishes and no bytes are sent.
     const orphans = run({ seed, nodes: 16, holds, hasOrigin: false })
     assert.equal(orphans.stuck.length, 16)
     assert(orphans.world.nodes.every(({ sentBytes }) => sentBytes === 0))
   }
 })
 
-test('swarm: those that hold different halves need no origin', () => {
+test('swarm: nodes with complementary halves need no origin', () => {
   const holds = (node: number): number[] =>
     Array.from({ length: CHUNKS / 2 }, (_, at) => 2 * at + (node % 2))
   const { stuck } = run({ seed: 5, nodes: 8, holds, hasOrigin: false })
   assert.deepEqual(stuck, [])
 })
 
-test('swarm: those that reach nobody but the origin get it from there', () => {
+test('swarm: nodes that cannot reach each other download from the origin', () => {
   for (const seed of [1, 2]) {
     const { stuck, slowest, egress } = run({ seed, nodes: 2, isHidden: () => true })
     assert.deepEqual(stuck, [])
-    // Each gets its half at once, then after a while all of it.
+    // Each node fetches its half immediately, and the other half after a timeout.
     assert(egress > 1.9 && slowest < 4, `${egress} blobs, ${slowest}`)
   }
 })
 
-test('swarm: those that never reached each other do not wait long for a small blob', () => {
+test('swarm: nodes that cannot reach each other do not wait long for a small blob', () => {
   for (const seed of [1, 2]) {
     const { world } = run({ seed, nodes: 2, chunks: 32, isHidden: () => true })
     for (const { doneAtMs = Infinity } of world.wanting)
@@ -147,7 +147,7 @@ test('swarm: those that never reached each other do not wait long for a small bl
   }
 })
 
-test('swarm: no two want the chunks in the same order, nor in that of the blob', () => {
+test('swarm: each node fetches chunks in its own random order', () => {
   const { world } = crowdOf(1)
   for (const { order, id } of world.wanting) {
     const ascending = order.filter((chunk, at) => at > 0 && chunk === (order[at - 1] ?? 0) + 1)
@@ -157,7 +157,7 @@ test('swarm: no two want the chunks in the same order, nor in that of the blob',
   assert.equal(firsts.size, 16)
 })
 
-test('swarm: what is sent twice or in vain is little', () => {
+test('swarm: at most 5% of the received bytes are redundant', () => {
   for (const seed of [1, 2]) {
     const { world } = crowdOf(seed)
     const received = world.wanting.reduce((sum, node) => sum + node.receivedBytes, 0)

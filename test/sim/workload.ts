@@ -1,4 +1,4 @@
-/** Random machines, graphs and requests. What differs between two requests is what differs in practice: a changed source, other needs, other limits. */
+/** Generates random machines, graphs and requests. Requests differ as in practice: by sources, needs and limits. */
 import { dependenciesOf, type Derivation, type RunLimits } from '../../src/wire/jobs/derivation.ts'
 import type { Environment } from '../../src/wire/jobs/environment.ts'
 import type { RequestWire } from '../../src/wire/work/journal-records.ts'
@@ -21,12 +21,12 @@ const PROFILES: readonly EnvironmentOptions[] = [
 ]
 const CPUS_MAX = 4
 const MEMORY_MAX = 16 * GIB
-/** What no machine has. */
+/** More memory than any machine has. */
 const MEMORY_IMPOSSIBLE = 900 * GIB
 
 /**
- * Each userland has one machine that is large enough for everything. In a calm mesh they differ in their
- * base alone: else two requests may build one job twice, when one tool that it does not use parts them.
+ * Returns random machines, including one per userland that fits every job. With `isCalm`, userlands differ only in
+ * their base, because a differing unused tool could cause a job to be built twice.
  */
 export function makeMachines(dice: Dice, count: number, isCalm: boolean): Machine[] {
   const profiles = isCalm ? PROFILES.filter(({ tools }) => tools?.['flex'] === '1') : PROFILES
@@ -38,7 +38,7 @@ export function makeMachines(dice: Dice, count: number, isCalm: boolean): Machin
       cpus: isLarge ? CPUS_MAX : dice.between(1, CPUS_MAX),
       memoryBytes: isLarge ? MEMORY_MAX : dice.between(2, 8) * GIB,
       environment: environment(profile),
-      // The first is a store that all can dial: without it some would never get what they need.
+      // The first machine is a dialable store, so that every blob has a route.
       isStore: at === 0 || dice.chance(0.4),
       isOpen: at === 0 || dice.chance(0.7),
       saysOpen: at === 0 || dice.chance(0.9),
@@ -46,7 +46,7 @@ export function makeMachines(dice: Dice, count: number, isCalm: boolean): Machin
   })
 }
 
-/** Machines of one userland, each large enough for everything: any of them may be asked to build the same. */
+/** Returns machines of one userland that can each run every job. */
 export function makeEqualMachines(dice: Dice, count: number): Machine[] {
   return makeMachines(dice, count, false).map((machine) => ({
     ...machine,
@@ -56,7 +56,7 @@ export function makeEqualMachines(dice: Dice, count: number): Machine[] {
   }))
 }
 
-/** What a machine may be changed to; one of those that will be there in the end. */
+/** Returns a random environment that some machine will still have at the end of the run. */
 export function otherEnvironment(dice: Dice, machineCount: number): Environment {
   return environment(dice.pick(PROFILES.slice(0, machineCount)))
 }
@@ -65,7 +65,7 @@ export interface Plan {
   readonly wire: RequestWire
   readonly atMs: number
   readonly cancelAtMs: number | undefined
-  /** Asks for what no machine has. */
+  /** Whether the request needs more than any machine has. */
   readonly isImpossible: boolean
 }
 
@@ -83,11 +83,11 @@ export interface WorkloadOptions {
   readonly requestCount: number
   readonly fromMs: number
   readonly toMs: number
-  /** Without cancels and failures. */
+  /** Whether to omit cancellations and failures. */
   readonly isCalm: boolean
-  /** Many derivations are to be built by several nodes. */
+  /** Whether many derivations are verified on several nodes. */
   readonly isCompared?: boolean
-  /** Many requests wait for a node for some seconds, or not at all. */
+  /** Whether many requests use no-wait or a wait limit of a few seconds. */
   readonly isHasty?: boolean
 }
 
@@ -119,7 +119,7 @@ export function makePlans(dice: Dice, options: WorkloadOptions): Plan[] {
         !options.isCalm && dice.chance(0.15) ? atMs + dice.between(10, 15_000) : undefined,
       wire: requestWire(`request-${at}`, graph, {
         wanted: [...wanted],
-        // In a calm mesh nothing is given up half-way.
+        // Calm runs never abandon a job.
         keepGoing: options.isCalm || dice.chance(0.4),
         noWait: isImpossible ? options.isCalm || dice.chance(0.7) : dice.chance(0.1),
         ...(options.isHasty === true && dice.chance(0.5)
@@ -133,7 +133,7 @@ export function makePlans(dice: Dice, options: WorkloadOptions): Plan[] {
   })
 }
 
-/** No machine has what the derivation asks for. */
+/** Reports whether the derivation needs more memory than any machine has. */
 export const isBeyondAll = ({ needs }: Derivation): boolean =>
   needs.memoryBytes === MEMORY_IMPOSSIBLE
 
@@ -190,7 +190,7 @@ function makeDerivation(
   })
 }
 
-/** Two requests for one key may name the same secrets, others, or none, and want it cached or not. */
+/** Returns random credential and cache settings, so that requests with the same job key differ in them. */
 function makeSecrets(dice: Dice): Pick<RunLimits, 'credentials' | 'cache'> {
   return {
     credentials: dice.pick([['token'], ['token'], ['token', 'key']]),
@@ -198,7 +198,7 @@ function makeSecrets(dice: Dice): Pick<RunLimits, 'credentials' | 'cache'> {
   }
 }
 
-/** The request as parts of an open one: each has one derivation with all that it needs, so that parts overlap. */
+/** Splits a request into overlapping parts, each with one derivation and its dependencies. */
 export function partsOf(wire: RequestWire): RequestWire[] {
   const { derivations } = wire.graph
   return derivations.map(({ name }) => {

@@ -248,7 +248,7 @@ test('action cache: a revocation hides the results since its date, at every repl
   }
 })
 
-test('action cache: eviction goes by last use', async () => {
+test('action cache: evicts the least recently used results', async () => {
   using mesh = newMesh()
   await using root = await mesh.root()
   for (const name of ['used', 'idle', 'young']) {

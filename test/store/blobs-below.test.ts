@@ -5,7 +5,7 @@ import { blobsBelow } from '../../src/store/blobs-below.ts'
 import { openMemoryBlobStore } from '../../src/store/memory-blob-store.ts'
 import { encodeTree } from '../../src/wire/core/tree.ts'
 
-test('blobs-below: each blob once, also where a file has the bytes of a listing', async () => {
+test('blobs-below: lists each blob once, even if a file has the same bytes as a tree', async () => {
   const store = openMemoryBlobStore()
   const inside = await store.put(Buffer.from('inside'))
   const file = { kind: 'file', ...inside, executable: false } as const

@@ -14,7 +14,7 @@ const blocked = (name: string): BlobSource => ({
   isBlocked: async () => true,
 })
 
-test('hedge: blocked sources are all asked while the clock stands still, and one may answer', async () => {
+test('hedge: all blocked sources are tried without a hedging delay', async () => {
   const health = new SourceHealth({ random })
   const answer = await firstAnswer(
     { clock: new StepClock(), health },

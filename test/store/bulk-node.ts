@@ -12,7 +12,7 @@ import { log, temporaryDirectory } from './support.ts'
 
 export type BulkKind = 'reachable' | 'nat' | 'impostor'
 
-/** The nodes of these tests are known by their names, which are no valid ids in a record. */
+/** A placeholder, because the test nodes' names are not valid peer ids. */
 const PEER_ID = `12D3KooW${'a'.repeat(44)}`
 
 export async function openBulkNode(

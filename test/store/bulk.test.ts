@@ -22,7 +22,7 @@ const TEXT = Buffer.from(Buffer.from(bytesOf(2 * MIB, 6)).toString('hex'))
 /** The blob has random bytes, text that compresses, and equal chunks. */
 const WHOLE = Buffer.concat([bytesOf(8 * MIB, 5), TEXT, Buffer.alloc(6 * MIB)])
 const REF = refOf(WHOLE)
-/** The frames on the libp2p link stay below this when they carry no blob. */
+/** Upper bound on libp2p traffic when the link carries no blob data. */
 const CONTROL_BYTES = 64 * 1024
 
 async function fetchFrom(node: MeshNode, ...holders: MeshNode[]): Promise<void> {
@@ -53,7 +53,7 @@ for (const [title, bulk] of [
   ['cannot be dialled either', 'nat'],
   ['shows another certificate than its record has', 'impostor'],
 ] as const)
-  test(`bulk: the libp2p link serves when the origin ${title}`, async () => {
+  test(`bulk: falls back to the libp2p link when the origin ${title}`, async () => {
     await using mesh = new SwarmMesh()
     const origin = await mesh.add('origin', bulk === undefined ? {} : { bulk })
     await origin.store.put(WHOLE)
@@ -71,13 +71,13 @@ test('bulk: nodes serve the verified ranges of partial blobs to each other', asy
   const readers = await Promise.all(
     ['a', 'b', 'c'].map((name) => mesh.add(name, { bulk: 'reachable' })),
   )
-  // A reader has no file for a complete blob, so all that it serves by its thread comes from the partial one.
+  // Readers get no file for complete blobs, so anything that they serve in bulk comes from partial blobs.
   for (const reader of readers) reader.fileContent = () => undefined
   await Promise.all(readers.map((reader) => fetchFrom(reader, origin)))
   assert(readers.some((reader) => reader.servedBytes > 0))
 })
 
-test('bulk: a peer that sends a wrong chunk is banned, and another source gives the blob', async () => {
+test('bulk: a peer that sends a corrupt chunk is banned, and the blob is fetched elsewhere', async () => {
   await using mesh = new SwarmMesh()
   const clock = new StepClock()
   const liar = await mesh.add('liar', { bulk: 'reachable' })
@@ -97,7 +97,7 @@ test('bulk: a peer that sends a wrong chunk is banned, and another source gives 
   assert(!reader.health.isBanned(mirror, clock.nowMs()))
 })
 
-test('bulk: a download goes on when its thread dies', async () => {
+test('bulk: a download continues when its thread dies', async () => {
   await using mesh = new SwarmMesh()
   const origin = await mesh.add('origin', { bulk: 'reachable' })
   const reader = await mesh.add('reader', { bulk: 'reachable' })
@@ -109,7 +109,7 @@ test('bulk: a download goes on when its thread dies', async () => {
   await fetchFrom(reader, origin)
 })
 
-test('bulk: a connection whose peer falls silent fails its requests, long before it would be idle', async () => {
+test('bulk: requests to an unresponsive peer fail long before the idle timeout', async () => {
   using directory = temporaryDirectory()
   const clock = systemClock()
   const tls = await openTlsIdentity(
@@ -141,7 +141,7 @@ test('bulk: a connection whose peer falls silent fails its requests, long before
   })
 })
 
-test('bulk: frames are the same however the stream is cut, and an oversized one is refused', () => {
+test('bulk: frames parse identically however the stream is split, and an oversized frame is rejected', () => {
   const frames = [
     frameOf(FRAME.data, 1, TEXT.subarray(0, 40)),
     frameOf(FRAME.cancel, 2),

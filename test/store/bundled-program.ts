@@ -1,4 +1,4 @@
-/** Programs that tests of the store start and kill many times: bundled, each start costs a fifth of the processor time. */
+/** Bundles programs that store tests start many times. A bundle starts in a fifth of the CPU time. */
 import { symlinkSync } from 'node:fs'
 import { join } from 'node:path'
 import { build, stop } from 'esbuild'
@@ -8,7 +8,7 @@ const ROOT = join(import.meta.dirname, '../..')
 const BANNER = `import { createRequire as $createRequire } from 'node:module'
 const require = $createRequire(import.meta.url)`
 
-/** Bundles `test/store/NAME.ts` into the directory, and gives the path of the bundle. */
+/** Bundles `test/store/NAME.ts` into the directory, and returns the bundle's path. */
 export async function bundledProgram(name: string, directory: string): Promise<string> {
   const outfile = join(directory, `${name}.mjs`)
   await build({

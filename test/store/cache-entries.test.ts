@@ -41,7 +41,7 @@ async function open(clock = new StepClock()) {
   return { table, has, [Symbol.asyncDispose]: () => stack.disposeAsync() }
 }
 
-test('cache entries: replicas that took writes in any order agree after reading each other', async () => {
+test('cache entries: replicas converge whatever the order of writes', async () => {
   const writes = fc.array(
     fc.record({
       key: fc.constantFrom('a', 'b', 'c'),
@@ -76,7 +76,7 @@ test('cache entries: replicas that took writes in any order agree after reading 
   await fc.assert(agree, { numRuns: 20 })
 })
 
-test('cache entries: the log is read in pages, and from its start by a reader of a lost log', async () => {
+test('cache entries: the log is paginated, and restarts from the beginning for a cursor past its head', async () => {
   await using here = await open()
   const { table } = here
   await table.merge(
@@ -92,7 +92,7 @@ test('cache entries: the log is read in pages, and from its start by a reader of
   assert.equal((await table.changes(table.head + 1, 10)).entries.length, 3)
 })
 
-test('cache entries: trimming evicts by last use and by age, and frees only values that no entry has', async () => {
+test('cache entries: trimming evicts by last use and age, and frees only unreferenced values', async () => {
   const clock = new StepClock()
   await using here = await open(clock)
   const { table, has } = here
@@ -115,7 +115,7 @@ test('cache entries: trimming evicts by last use and by age, and frees only valu
   assert.deepEqual(await table.unusedValues(undefined, 10), [sha256('own'), sha256('d')].toSorted())
 })
 
-test('cache entries: a cleared writer does not come back from a replica that missed the clearing', async () => {
+test('cache entries: a stale replica cannot bring back the entries of a cleared writer', async () => {
   await using here = await open()
   const { table, has } = here
   const before = [entry('a', 'bad'), entry('b', 'good', { writer: 'anna/local' })]

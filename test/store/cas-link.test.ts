@@ -1,4 +1,4 @@
-/** `/mesh/cas/1` between two ends in memory: honest, busy, lying, silent and dead ones. */
+/** Tests `/mesh/cas/1` over in-memory channels, with correct, busy, faulty and dead peers. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { systemClock, type Clock } from '../../src/base/clock.ts'
@@ -27,7 +27,7 @@ function pair(
   return { asker, answerer, askerChannel, answererChannel, [Symbol.dispose]: () => asker.close() }
 }
 
-/** An asker against frames written by hand. */
+/** Opens a link whose remote end is driven with raw frames. */
 async function against(clock: Clock): Promise<{
   link: CasLink
   remote: MemoryChannel
@@ -65,7 +65,7 @@ test('cas-link: fetches blobs of any size, from any offset, in both directions',
   }
 })
 
-test('cas-link: text goes compressed to a peer that reads that', async () => {
+test('cas-link: text is compressed only for peers that support compression', async () => {
   const store = openMemoryBlobStore()
   const words = text('int main(void) { return 0; }\n'.repeat(100_000))
   const ref = await store.put(words)
@@ -84,7 +84,7 @@ test('cas-link: text goes compressed to a peer that reads that', async () => {
   channel.close()
 })
 
-test('cas-link: tells what is there, and what is not', async () => {
+test('cas-link: reports which blobs are present and readable', async () => {
   const store = openMemoryBlobStore()
   const secret = await store.put(text('secret'))
   const refs = []
@@ -102,7 +102,7 @@ test('cas-link: tells what is there, and what is not', async () => {
   for (const { ref, bytes } of got) assert.deepEqual(refOf(bytes), ref)
   assert.equal(await fetchAll(link.asker, secret), undefined)
   assert.equal(await fetchAll(link.asker, refOf(text('absent'))), undefined)
-  // Of another size it is another blob.
+  // A reference with the wrong size is a miss.
   assert.equal(await fetchAll(link.asker, { ...(refs[1] ?? assert.fail()), size: 3 }), undefined)
 })
 
@@ -138,7 +138,7 @@ test('cas-link: a small blob does not wait behind a big one', async () => {
   assert(smallAt !== undefined && smallAt <= 8 * 1024 * 1024, `after ${smallAt} bytes`)
 })
 
-test('cas-link: an urgent blob waits for a few frames, however much of a big one is asked for', async () => {
+test('cas-link: an urgent blob waits only a few frames, however much of a big blob is requested', async () => {
   const store = openMemoryBlobStore()
   const big = await store.put(bytesOf(16_000_000))
   const small = await store.put(text('urgent'))
@@ -154,7 +154,7 @@ test('cas-link: an urgent blob waits for a few frames, however much of a big one
     decodeCasFrame((await remote.receive()) ?? assert.fail())
   for (let frames = 0; frames < 5; frames++) await next()
   get(60, small, 0, small.size)
-  // What is read ahead, and what the channel holds.
+  // Frames that are read ahead or buffered in the channel.
   const aheadMax = 2 + Math.ceil((1024 * 1024) / (128 * 1024))
   const waited: number[] = []
   for (let isThere = false; !isThere;) {
@@ -173,7 +173,7 @@ test('cas-link: an urgent blob waits for a few frames, however much of a big one
   channel.close()
 })
 
-test('cas-link: a reader that stops holds up nobody and no memory', async () => {
+test('cas-link: a stalled reader blocks no other request and buffers little data', async () => {
   const store = openMemoryBlobStore()
   const big = await store.put(bytesOf(16_000_000))
   const small = await store.put(text('other'))
@@ -188,7 +188,7 @@ test('cas-link: a reader that stops holds up nobody and no memory', async () => 
   assert.equal((await readAll(pieces))?.byteLength, 16_000_000)
 })
 
-test('cas-link: cancelling stops the bytes', async () => {
+test('cas-link: cancelling a fetch stops the transfer', async () => {
   const store = openMemoryBlobStore()
   const big = await store.put(bytesOf(16_000_000))
   using link = pair({ store })
@@ -198,7 +198,7 @@ test('cas-link: cancelling stops the bytes', async () => {
   await assert.rejects(readAll(pieces), /enough/)
   for (const _ of Array.from({ length: 100 })) await turnOver()
   assert(link.answererChannel.sent.bytes < 5 * 1024 * 1024)
-  // Leaving the loop is cancelling too, and gives all room back: sixty times more than there is.
+  // Leaving the loop also cancels and releases the fetch's window. A leak would stall these rounds.
   for (let round = 0; round < 60; round++)
     for await (const _ of (await link.asker.source.fetch(big, { offsetBytes: 0, signal: never })) ??
       [])
@@ -206,7 +206,7 @@ test('cas-link: cancelling stops the bytes', async () => {
   assert((await fetchAll(link.asker, big))?.byteLength === 16_000_000)
 })
 
-test('cas-link: an evicted blob ends its request only', async () => {
+test('cas-link: evicting a blob fails only the request for that blob', async () => {
   const store = openMemoryBlobStore()
   const big = await store.put(bytesOf(20_000_000))
   const small = await store.put(text('stays'))
@@ -220,7 +220,7 @@ test('cas-link: an evicted blob ends its request only', async () => {
   assert.deepEqual(await fetchAll(link.asker, small), text('stays'))
 })
 
-test('cas-link: an offer is fetched from here', async () => {
+test('cas-link: the receiver of an offer fetches the blobs over the same link', async () => {
   const store = openMemoryBlobStore()
   const other = openMemoryBlobStore()
   const refs = [await store.put(bytesOf(100)), await store.put(bytesOf(3_000_000))]
@@ -247,7 +247,7 @@ test('cas-link: an offer is fetched from here', async () => {
   await assert.rejects(link.asker.offer(refs, { signal: never }), { reason: 'failed' })
 })
 
-test('cas-link: a peer that dies fails what is open, and what comes later', async () => {
+test('cas-link: a dead peer fails pending and later requests', async () => {
   const store = openMemoryBlobStore()
   const big = await store.put(bytesOf(20_000_000))
   using link = pair({ store })
@@ -262,7 +262,7 @@ test('cas-link: a peer that dies fails what is open, and what comes later', asyn
   await link.answerer.closed
 })
 
-test('cas-link: whoever asked a link that has ended may still abort', async () => {
+test('cas-link: aborting a request on a closed link causes no unhandled rejection', async () => {
   const link = pair({ store: openMemoryBlobStore() })
   link[Symbol.dispose]()
   await link.asker.closed
@@ -270,12 +270,11 @@ test('cas-link: whoever asked a link that has ended may still abort', async () =
   const { signal } = leaving
   const { digest } = refOf(text('x'))
   await assert.rejects(async () => link.asker.source.has?.([digest], { signal }), /closed/)
-  // A rejection that nobody handles would end the process.
   leaving.abort(new Error('enough'))
   await turnOver()
 })
 
-test('cas-link: a silent peer stalls requests, not for ever', async () => {
+test('cas-link: requests to an unresponsive peer time out', async () => {
   const clock = new StepClock()
   const { link } = await against(clock)
   const ref = refOf(text('x'))
@@ -291,7 +290,7 @@ test('cas-link: a silent peer stalls requests, not for ever', async () => {
   assert(clock.nowMs() <= 20_000)
 })
 
-test('cas-link: what was not asked for is refused', async () => {
+test('cas-link: data that does not match the request is rejected', async () => {
   const ref = refOf(bytesOf(1000))
   const lies = [
     { item: 0, offset: 1, isLast: false, bytes: bytesOf(10) },
@@ -307,7 +306,7 @@ test('cas-link: what was not asked for is refused', async () => {
     assert(get?.type === 'get')
     await remote.send(encodeData([{ id: get.id, ...lie }]))
     await assert.rejects(fetching, { name: 'SourceError', reason: 'wrong' })
-    // The link lives on.
+    // The link is still usable.
     const again = fetchAll(link, ref)
     for (let message = await next(); ; message = await next())
       if (message?.type === 'get') {
@@ -321,7 +320,7 @@ test('cas-link: what was not asked for is refused', async () => {
   }
 })
 
-test('cas-link: frames that are none end the link', async () => {
+test('cas-link: a malformed frame closes the link', async () => {
   const frames = [
     Buffer.alloc(0),
     Buffer.of(4, 0xff),
@@ -337,12 +336,12 @@ test('cas-link: frames that are none end the link', async () => {
     await link.closed
   }
   const { link, remote } = await against(systemClock())
-  await remote.send(Buffer.of(200, 1, 2, 3)) // of a later version: ignored
+  await remote.send(Buffer.of(200, 1, 2, 3)) // an unknown frame type is ignored
   await remote.send(encodeCasMessage({ type: 'ping', id: 7 }))
   link.close()
 })
 
-test('cas-link: a peer that asks without end and reads nothing is cut off', async () => {
+test('cas-link: a peer that floods requests without reading is disconnected', async () => {
   const [channel, remote] = memoryChannels()
   const link = openCasLink({ channel, clock: systemClock(), log }, { store: openMemoryBlobStore() })
   remote.send(encodeCasMessage({ type: 'hello', v: 1, features: [] }))
@@ -356,7 +355,7 @@ test('cas-link: a peer that asks without end and reads nothing is cut off', asyn
   await link.closed
 })
 
-test('cas-link: many at once share the room', async () => {
+test('cas-link: many concurrent fetches all complete', async () => {
   const store = openMemoryBlobStore()
   const refs = []
   for (let at = 0; at < 40; at++) refs.push(await store.put(bytesOf(1_200_000, at)))

@@ -1,4 +1,4 @@
-/** Shared by the tests of chunks and partial blobs: lists of bytes at hand, and workers that tell what they did. */
+/** Helpers for the tests of chunks and partial blobs. */
 import { Chunker } from '../../src/formats/fastcdc.ts'
 import { inlineFileWorkers, type FileWorkers } from '../../src/files/threads/file-workers.ts'
 import type { JobName } from '../../src/files/threads/jobs.ts'
@@ -14,11 +14,11 @@ export function chunkListOf(bytes: Uint8Array): ChunkList {
 
 export interface WatchedWorkers extends FileWorkers {
   readonly started: JobName[]
-  /** Every job waits for it before each step. */
+  /** Awaited before each step of every job. */
   gate: Promise<void>
 }
 
-/** Workers of this thread. */
+/** Returns inline file workers that record the jobs they start. */
 export function watchedWorkers(): WatchedWorkers {
   const workers = inlineFileWorkers()
   return {

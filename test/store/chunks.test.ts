@@ -1,4 +1,4 @@
-/** The chunk index: lists of blobs, places of chunks, and what becomes of both when blobs come and go. */
+/** Tests the chunk index: chunk lists and chunk locations as blobs are added and evicted. */
 import assert from 'node:assert/strict'
 import { spawnSync } from 'node:child_process'
 import { chmodSync, rmSync, truncateSync, writeFileSync } from 'node:fs'
@@ -24,7 +24,7 @@ import { chunkListOf, until, watchedWorkers, type WatchedWorkers } from './chunk
 import { log, temporaryDirectory, turnOver } from './support.ts'
 
 const BIG = bytesOf(CHUNKED_BYTES_MIN + 1_000_000, 3)
-/** The same with something put in. */
+/** `BIG` with a few bytes inserted. */
 const NEXT = Buffer.concat([
   BIG.subarray(0, 2_000_000),
   Buffer.from('more'),
@@ -50,7 +50,7 @@ async function openLab(options: { readonly chunksMax?: number } = {}): Promise<L
   return { store, index, workers, path, [Symbol.asyncDispose]: () => all.disposeAsync() }
 }
 
-test('chunk-index: makes the list of a stored blob, in a thread or here, and always the same', async () => {
+test('chunk-index: computes the same chunk list inline and in a thread, and caches it', async () => {
   const expected = chunkListOf(BIG)
   assert(expected.chunks.length > 10)
   await using lab = await openLab()
@@ -83,7 +83,7 @@ test('chunk-index: small and absent blobs have no list', async () => {
   assert.equal(lab.workers.started.length, 0)
 })
 
-test('chunk-index: who asks at the same time waits for the same list', async () => {
+test('chunk-index: concurrent requests for a list share one computation', async () => {
   await using lab = await openLab()
   const { digest } = await lab.store.put(BIG)
   const lists = await Promise.all(Array.from({ length: 8 }, () => lab.index.listOf(digest)))
@@ -91,7 +91,7 @@ test('chunk-index: who asks at the same time waits for the same list', async () 
   assert.equal(lab.workers.started.length, 1)
 })
 
-test('chunk-index: makes two lists at once, and has no list for whom it would keep waiting', async () => {
+test('chunk-index: computes two lists at a time, and returns no list when its queue is full', async () => {
   await using lab = await openLab()
   const blobs = await Promise.all(
     Array.from({ length: 4 }, (_, seed) =>
@@ -102,7 +102,7 @@ test('chunk-index: makes two lists at once, and has no list for whom it would ke
   lab.workers.gate = gate.promise
   const lists = blobs.map(({ digest }) => lab.index.listOf(digest))
   await until(() => lab.workers.started.length === 2)
-  // As many as may wait: the rest of the places is taken by what is not even here.
+  // Fill the rest of the queue with requests for absent blobs.
   const slow = Promise.withResolvers<number | undefined>()
   lab.store.sizeOf = () => slow.promise
   const absent = Array.from({ length: 60 }, (_, at) => lab.index.listOf(sha256(`absent ${at}`)))
@@ -118,7 +118,7 @@ test('chunk-index: makes two lists at once, and has no list for whom it would ke
     assert.equal(list?.digest, blobs[at]?.digest)
 })
 
-test('chunk-index: a new blob is chunked in the background, so that the next version finds it', async () => {
+test('chunk-index: a new blob is chunked in the background, so that a similar blob can reuse its chunks', async () => {
   await using lab = await openLab()
   const ref = await lab.store.put(BIG)
   lab.index.add(ref)
@@ -160,7 +160,7 @@ test('chunk-index: the queue of new blobs drops the oldest when it is full', asy
   assert(!asked.includes(sha256('small')))
 })
 
-test('chunk-index: chunks of an evicted blob are not found, and found again when it is back', async () => {
+test("chunk-index: an evicted blob's chunks are not located until the blob is stored again", async () => {
   await using lab = await openLab()
   const ref = await lab.store.put(BIG)
   const list = await lab.index.listOf(ref.digest)
@@ -178,7 +178,7 @@ test('chunk-index: chunks of an evicted blob are not found, and found again when
   assert.equal(lab.workers.started.length, 1, 'its list was kept')
 })
 
-test('chunk-index: is bounded, forgets the oldest list, and keeps what a newer blob has', async () => {
+test('chunk-index: at the size limit, evicts the oldest list but keeps chunks shared with newer blobs', async () => {
   const [chunks, nextChunks] = [chunkListOf(BIG).chunks, chunkListOf(NEXT).chunks]
   await using lab = await openLab({ chunksMax: chunks.length + nextChunks.length - 1 })
   const { digest } = await lab.store.put(BIG)
@@ -191,12 +191,12 @@ test('chunk-index: is bounded, forgets the oldest list, and keeps what a newer b
   const own = chunks.filter((chunk) => nextChunks.every((other) => other.digest !== chunk.digest))
   assert(own.length > 0)
   for (const chunk of own) assert.equal(await lab.index.locate(chunk.digest), undefined)
-  // It can be made again, and pushes the other out.
+  // Recomputing the first list evicts the second.
   assert.deepEqual((await lab.index.listOf(digest))?.chunks, chunks)
   assert.equal(lab.index.chunkCount, chunks.length)
 })
 
-test('chunk-index: knows after a restart what it knew, and begins anew when that is damaged', async () => {
+test('chunk-index: survives a restart, and starts empty if its database is corrupt', async () => {
   using directory = temporaryDirectory()
   await using store = openMemoryBlobStore()
   const { digest } = await store.put(BIG)
@@ -229,7 +229,7 @@ test('chunk-index: knows after a restart what it knew, and begins anew when that
   assert.deepEqual(await index.listOf(digest), chunkListOf(BIG))
 })
 
-test('chunk-index: a blob that is cut off or goes while it is read gives no list', async () => {
+test('chunk-index: a blob that is truncated or deleted during chunking gets no list', async () => {
   await using lab = await openLab()
   const { digest } = await lab.store.put(BIG)
   const path = await lab.store.pathOf(digest, false)
@@ -254,7 +254,7 @@ test('chunk-index: a blob that is cut off or goes while it is read gives no list
   assert.equal(await evicted, undefined)
 })
 
-test('chunk-index: ends at once, whatever it does', async () => {
+test('chunk-index: closing rejects pending requests', async () => {
   const lab = await openLab()
   const { digest } = await lab.store.put(BIG)
   const gate = Promise.withResolvers<void>()
@@ -268,7 +268,7 @@ test('chunk-index: ends at once, whatever it does', async () => {
   await assert.rejects(asked)
 })
 
-test('chunk-index: the list of a blob is served beside it over HTTP', async (context) => {
+test("chunk-index: a blob's chunk list is served over HTTP at DIGEST.chunks", async (context) => {
   await using lab = await openLab()
   const { digest } = await lab.store.put(BIG)
   const small = await lab.store.put(bytesOf(10))
@@ -320,7 +320,7 @@ test('chunk-index: the list of a blob is served beside it over HTTP', async (con
 })
 
 test(
-  'chunk-index: a full disk costs nothing but the memory of it',
+  'chunk-index: on a full disk, lists are still computed but not saved',
   { timeout: 60_000 },
   async (context) => {
     using directory = temporaryDirectory()
@@ -352,7 +352,7 @@ test(
         index.add({ digest, size: BIG.byteLength })
         await until(async () => (await index.locate(first)) !== undefined)
       }
-      // What was written after the failure is there again.
+      // Entries written after the failure survive a restart.
       await using index = await open()
       assert.deepEqual(await index.listOf(digest), chunkListOf(BIG))
       assert.equal((await index.locate(first))?.blob, digest)

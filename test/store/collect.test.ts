@@ -1,4 +1,4 @@
-/** Garbage collection in a store of files: what goes, what stays, when, and what it says. */
+/** Tests garbage collection in the file-based blob store. */
 import assert from 'node:assert/strict'
 import { existsSync, readdirSync } from 'node:fs'
 import { join } from 'node:path'
@@ -14,16 +14,16 @@ import { log, StepClock, temporaryDirectory, turnOver } from './support.ts'
 const HOUR_MS = 60 * 60_000
 const SIZE = 1_000
 
-/** A store with time and a disk of its own. */
+/** Opens a store with a fake clock and fake disk statistics. */
 async function openStore(limits: SpaceLimits & { readonly directory?: string } = {}): Promise<
   AsyncDisposable & {
     readonly store: FsBlobStore
     readonly clock: StepClock
     readonly directory: string
     readonly disk: { totalBytes: number; freeBytes: number }
-    /** Half a minute later, when the store has looked at the disk and decided. */
+    /** Advances 30 s and waits for the store's periodic disk check. */
     readonly checked: () => Promise<void>
-    /** Puts a blob that is like no other. */
+    /** Stores a unique blob. */
     readonly put: (size?: number) => Promise<BlobRef>
     readonly has: (...refs: readonly BlobRef[]) => Promise<boolean[]>
   }
@@ -54,7 +54,7 @@ async function openStore(limits: SpaceLimits & { readonly directory?: string } =
     directory,
     disk,
     async checked() {
-      // What is under way ends first, or the check would join it.
+      // Wait for any running collection, or the check would be merged into it.
       await idle()
       const before = measured.count
       clock.step(30_000)
@@ -74,7 +74,7 @@ const all = { freeBytes: Infinity, takesRecent: false }
 const fileOf = (ref: BlobRef) => ({ ...ref, kind: 'file' as const })
 const pinOf = (ref: BlobRef, kind: 'file' | 'dir') => ({ ...ref, kind, label: '', atWall: '' })
 
-test('collect: the least recently used go first, and reading is use', async () => {
+test('collect: evicts the least recently used blobs, and reads count as use', async () => {
   await using lab = await openStore()
   const { store, clock } = lab
   const refs: BlobRef[] = []
@@ -97,7 +97,7 @@ test('collect: the least recently used go first, and reading is use', async () =
   assert.deepEqual(readdirSync(join(lab.directory, 'trash')), [])
 })
 
-test('collect: a dry run says the same and removes nothing', async () => {
+test('collect: a dry run reports the same plan and removes nothing', async () => {
   await using lab = await openStore()
   const refs = [await lab.put(), await lab.put()]
   lab.clock.step(2 * HOUR_MS)
@@ -110,7 +110,7 @@ test('collect: a dry run says the same and removes nothing', async () => {
   assert.equal(lab.store.space().freeableBytes, 0)
 })
 
-test('collect: pins, leases and use keep, trees with all that is in them', async () => {
+test('collect: pinned, leased and in-use blobs are kept, including the contents of trees', async () => {
   await using lab = await openStore()
   const { store, clock } = lab
   const names = ['leaf', 'other', 'leased', 'used', 'loose', 'late'] as const
@@ -146,7 +146,7 @@ test('collect: pins, leases and use keep, trees with all that is in them', async
   assert.deepEqual(store.stats(), { count: 0, bytes: 0 })
 })
 
-test('collect: what is kept while it goes on stays', async () => {
+test('collect: blobs that are pinned, leased or read during a collection are kept', async () => {
   await using lab = await openStore()
   const { store, clock } = lab
   const refs = await Promise.all(Array.from({ length: 600 }, () => lab.put(10)))
@@ -154,7 +154,7 @@ test('collect: what is kept while it goes on stays', async () => {
   clock.step(2 * HOUR_MS)
   let told = 0
   store.onGone(() => {
-    // Everything is marked by now, and the first batch is going.
+    // The mark phase is over, and the first batch is being removed.
     if (told++ > 0) return
     store.leases.hold('a', late.slice(0, 10).map(fileOf), HOUR_MS)
     for (const ref of late.slice(10, 20)) store.pins.add(pinOf(ref, 'file'))
@@ -169,7 +169,7 @@ test('collect: what is kept while it goes on stays', async () => {
   assert.equal(store.stats().count, 30)
 })
 
-test('collect: who cares is told before the files go, and an error keeps them', async () => {
+test("collect: listeners run before files are removed, and a listener's error keeps the files", async () => {
   await using lab = await openStore()
   const { store, clock, directory } = lab
   const refs = [await lab.put(), await lab.put()]
@@ -194,7 +194,7 @@ test('collect: who cares is told before the files go, and an error keeps them', 
   assert.deepEqual(gone.toSorted(), refs.map(({ digest }) => digest).toSorted())
 })
 
-test('collect: a blob that is put again while it goes is there', async () => {
+test('collect: a blob that is stored again during its eviction survives', async () => {
   await using lab = await openStore()
   const { store, clock } = lab
   const bytes = bytesOf(300_000)
@@ -203,19 +203,19 @@ test('collect: a blob that is put again while it goes is there', async () => {
   const reader = await store.open(ref.digest)
   clock.step(2 * HOUR_MS)
   store.onGone(async () => {
-    // T7: an upload of just this blob under way.
+    // Upload the blob that is being evicted.
     await store.put(inPieces(bytes), ref)
   })
   const { evicted } = await store.collect(all)
   assert.equal(evicted.count, 1)
   assert.deepEqual(await readAll(await store.open(ref.digest)), bytes)
-  // Who had it open reads on.
+  // An open reader is unaffected.
   assert.deepEqual(await readAll(reader), bytes)
   assert.deepEqual(store.stats(), { count: 1, bytes: 300_000 })
   assert.deepEqual(readdirSync(join(lab.directory, 'tmp')), [])
 })
 
-test('collect: a put over the high water has it done, down to the low water', async () => {
+test('collect: a put above the high watermark triggers eviction down to the low watermark', async () => {
   await using lab = await openStore({ quotaBytes: 100 * SIZE })
   const { store, clock } = lab
   for (let at = 0; at < 90; at++) {
@@ -230,7 +230,7 @@ test('collect: a put over the high water has it done, down to the low water', as
   assert.equal(store.space().state, 'ok')
 })
 
-test('collect: after a start holders of leases are waited for, unless there is no time', async () => {
+test('collect: after startup, eviction waits for lease holders unless space runs out', async () => {
   using directory = temporaryDirectory()
   const limits = { directory: directory.path, quotaBytes: 100 * SIZE }
   {
@@ -251,7 +251,7 @@ test('collect: after a start holders of leases are waited for, unless there is n
   assert(lab.store.stats().count < 90)
 })
 
-test('collect: a put that does not fit waits for room, or is refused before its bytes come', async () => {
+test('collect: a put that does not fit waits for eviction, or is rejected before its data is read', async () => {
   await using lab = await openStore({ quotaBytes: 100 * SIZE })
   const { store, clock } = lab
   const old = await lab.put(50 * SIZE)
@@ -270,14 +270,14 @@ test('collect: a put that does not fit waits for room, or is refused before its 
     return 'code' in error && error.code === 'MESH0503'
   })
   assert.equal(isAsked, false)
-  // Of one that comes without a size, no more than fits is taken.
+  // A stream of unknown size is aborted when it no longer fits.
   await assert.rejects(store.put(inPieces(bytesOf(60 * SIZE, 78), SIZE)), { code: 'MESH0503' })
   assert.deepEqual(readdirSync(join(lab.directory, 'tmp')), [])
   assert.equal(store.space().reservedBytes, 0)
   assert.deepEqual(store.stats(), { count: 1, bytes: 60 * SIZE })
 })
 
-test('collect: nothing is removed for what could never fit', async () => {
+test('collect: a reservation that can never fit evicts nothing', async () => {
   await using lab = await openStore({ quotaBytes: 100 * SIZE })
   const { store, clock } = lab
   await lab.put()
@@ -289,7 +289,7 @@ test('collect: nothing is removed for what could never fit', async () => {
   assert.equal(store.stats().count, 1)
 })
 
-test('collect: what others have on the disk is no room either, until they remove it', async () => {
+test('collect: disk space used by other programs is unavailable until they free it', async () => {
   await using lab = await openStore()
   const { store, clock, disk } = lab
   disk.freeBytes = 50 * SIZE
@@ -304,7 +304,7 @@ test('collect: what others have on the disk is no room either, until they remove
   assert.equal(store.stats().count, 1)
 })
 
-test('collect: reservations count, and end', async () => {
+test('collect: reservations count against the quota until they are released', async () => {
   await using lab = await openStore({ quotaBytes: 100 * SIZE })
   const { store } = lab
   const reservation = await store.reserve(70 * SIZE)
@@ -317,18 +317,18 @@ test('collect: reservations count, and end', async () => {
   await lab.put(40 * SIZE)
 })
 
-test('collect: full is a state that begins when nothing helps, and ends well below', async () => {
+test('collect: the store becomes full when nothing can be evicted, and recovers with hysteresis', async () => {
   await using lab = await openStore({ quotaBytes: 100 * SIZE })
   const { store, clock } = lab
   const states: string[] = []
   using _ = store.onSpace(({ state }) => void states.push(state))
-  // After a start the holders of leases are waited for.
+  // Skip the startup grace period for lease holders.
   clock.step(10 * 60_000)
   const kept = await Promise.all(Array.from({ length: 92 }, () => lab.put()))
   store.leases.hold('owner', kept.map(fileOf), 100 * HOUR_MS)
   await lab.checked()
   assert.equal(store.space().state, 'full')
-  // Just below the high water it is full still.
+  // Just below the high watermark, the store is still full.
   await store.delete(kept[0]?.digest ?? assert.fail())
   await store.delete(kept[1]?.digest ?? assert.fail())
   await store.delete(kept[2]?.digest ?? assert.fail())
@@ -341,7 +341,7 @@ test('collect: full is a state that begins when nothing helps, and ends well bel
   assert.deepEqual(states, ['full', 'ok'])
 })
 
-test('collect: for the floor of the disk what was used lately goes too, but not what was just made', async () => {
+test('collect: below the free space floor, recently used blobs are evicted too, but new blobs are not', async () => {
   await using lab = await openStore({ floorBytes: 100 * SIZE })
   const { store, clock, disk } = lab
   const idle = await lab.put()
@@ -349,7 +349,7 @@ test('collect: for the floor of the disk what was used lately goes too, but not 
   const recent = await lab.put()
   clock.step(10 * 60_000)
   const fresh = await lab.put()
-  // Removing frees nothing on this disk, as when other names of the files exist.
+  // Eviction frees no space on this fake disk, as if the files had other hard links.
   disk.freeBytes = 99 * SIZE
   await lab.checked()
   assert.equal(store.space().state, 'full')
@@ -363,7 +363,7 @@ test('collect: for the floor of the disk what was used lately goes too, but not 
   assert.deepEqual(await lab.has(fresh), [true])
 })
 
-test('collect: the floor is by default 5 % or 10 GiB, of small disks a quarter', async () => {
+test('collect: the default floor is the larger of 5% and 10 GiB, but at most a quarter of the disk', async () => {
   const gib = 1024 ** 3
   for (const [totalBytes, floorBytes, floorShare] of [
     [1000 * gib, 50 * gib, undefined],
@@ -384,7 +384,7 @@ test('collect: the floor is by default 5 % or 10 GiB, of small disks a quarter',
   }
 })
 
-test('collect: usage tells classes, executables, partial blobs and trash apart', async () => {
+test('collect: usage is broken down by class, executables, partial blobs and trash', async () => {
   await using lab = await openStore()
   const { store, clock } = lab
   const [pinned, leased] = [await lab.put(), await lab.put(2 * SIZE)]
@@ -426,7 +426,7 @@ test('collect: executables and pins are counted again after a restart', async ()
   assert.equal((await lab.store.collect(all)).classes.pinned.count, 1)
 })
 
-test('collect: a wall clock that jumps makes nothing old, and nothing used for ever', async () => {
+test('collect: wall clock jumps neither age blobs nor protect them forever', async () => {
   using directory = temporaryDirectory()
   class JumpingClock extends StepClock {
     jumpMs = 0
@@ -443,7 +443,7 @@ test('collect: a wall clock that jumps makes nothing old, and nothing used for e
     ref = await store.put(bytesOf(SIZE))
     wrong.jumpMs = 1000 * 24 * HOUR_MS
     assert.equal((await store.collect(all)).evicted.count, 0)
-    // Now the next process starts in the wrong time.
+    // The next store is opened while the clock is still wrong.
   }
   {
     await using store = await open(wrong)

@@ -1,11 +1,9 @@
 /**
- * A process that may be killed at any step: it does what a store does in its life, and calls of the file system
- * and of the index are counted. Before every so many of them it stops itself, until it is told to go on. Says what is
- * certain.
+ * Exercises a store for the crash test. Counts file system and index calls as steps, stops itself with SIGSTOP at a
+ * fixed interval, and prints completed operations.
  *
- * Arguments: directory of the store, number of steps between two stops or 0, number for what is stored. Lines on stdout:
- * `put HEX SIZE`, `gone HEX`, `pinned HEX`, `unpinning HEX`, `unpinned HEX`, `removing`, `stop STEP` before it stops, and
- * `end STEPS`.
+ * Arguments: store directory, steps between stops (0 for none), content seed. Lines on stdout: `put HEX SIZE`, `gone
+ * HEX`, `pinned HEX`, `unpinning HEX`, `unpinned HEX`, `removing`, `stop STEP` before a stop, and `end STEPS`.
  */
 import fs from 'node:fs'
 import { syncBuiltinESMExports } from 'node:module'
@@ -22,12 +20,12 @@ function step(): void {
   process.kill(process.pid, 'SIGSTOP')
 }
 
-/** Every call of node:fs that changes something or makes it last. */
+/** The functions of node:fs that modify or sync files. */
 const CHANGING = [
   ...['rename', 'unlink', 'rm', 'mkdir', 'write', 'writev', 'fsync', 'fdatasync', 'copyFile'],
   ...['writeFile', 'chmod', 'fchmod', 'utimes', 'futimes', 'link', 'ftruncate'],
 ]
-/** Counts before the call and, of a chained batch, before it is written. */
+/** Wraps a method to count a step before each call, and before the write of a chained batch. */
 function countCalls(target: object, key: string): void {
   const original: unknown = Reflect.get(target, key)
   if (typeof original !== 'function') throw new Error(`there is no ${key}`)
@@ -49,7 +47,7 @@ for (const name of CHANGING) {
 syncBuiltinESMExports()
 for (const key of ['batch', 'put']) countCalls(Level.prototype, key)
 
-// Loaded after the calls were replaced.
+// Import these modules only after patching.
 const { StepClock } = await import('./support.ts')
 const { openFsBlobStore } = await import('../../src/store/fs-blob-store.ts')
 
@@ -78,7 +76,7 @@ const seed = Number(process.argv[4])
   say(`pinned ${pinned.digest}`)
   const big = await put(2, 700_000, true)
   await store.pathOf(big.digest, true)
-  // A checkpoint, and all that was put grows old.
+  // Trigger a checkpoint, and age the stored blobs.
   clock.step(60_000)
   const output = `${directory}/output`
   fs.writeFileSync(output, Buffer.alloc(100_000, `${seed} file`))

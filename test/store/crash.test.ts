@@ -1,4 +1,4 @@
-/** A store whose process is killed at any step of what it does: opened again, it has what it said and nothing wrong (T5). */
+/** Tests that a store killed at any step keeps all acknowledged blobs and serves no corrupt data. */
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -12,14 +12,14 @@ import { isDigest } from '../../src/wire/core/digest.ts'
 import { refOf } from '../contract/blob-store.ts'
 import { log, temporaryDirectory, turnOver } from './support.ts'
 
-/** Every step is tried with this variable set, a seventh of them without. */
+/** Every seventh step is tested, or all steps if MESH_TEST_ALL_STEPS is set. */
 const STRIDE = process.env['MESH_TEST_ALL_STEPS'] === undefined ? 7 : 1
 
 const STEPS = join(import.meta.dirname, 'crash-steps.ts')
 
 /**
- * Runs the steps. Every `stride` of them the whole process stands still, and what `onStop` finds on the disk is what a
- * kill at this moment leaves. Gives the lines of the process.
+ * Runs crash-steps.ts and returns its output lines. Every `stride` steps the process is stopped, so that `onStop` sees
+ * the disk as a kill would leave it.
  */
 async function runSteps(
   directory: string,
@@ -52,7 +52,7 @@ async function runSteps(
   return said
 }
 
-/** All threads of it: one that writes to the disk finishes that first. */
+/** Reports whether all threads have stopped. A thread finishes its current disk write first. */
 function isStopped(pid: number | undefined): boolean {
   const tasks = `/proc/${pid}/task`
   return readdirSync(tasks).every((task) =>
@@ -65,7 +65,7 @@ const filesIn = (directory: string): string[] =>
     .filter((entry) => entry.isFile())
     .map(({ name }) => name)
 
-/** What the lines promise holds after the store was opened again. */
+/** Reopens the store and checks it against the operations acknowledged in `lines`. */
 async function check(directory: string, lines: readonly string[], where: string): Promise<void> {
   const present = new Map<string, number>()
   const pinned = new Set<string>()
@@ -75,16 +75,16 @@ async function check(directory: string, lines: readonly string[], where: string)
     if (word === 'put') present.set(digest, Number(size))
     if (word === 'gone') present.delete(digest)
     if (word === 'pinned') pinned.add(digest)
-    // From here on it may be there or not, and after `unpinned` it is not.
+    // Between `unpinning` and `unpinned`, the pin may or may not exist.
     if (word === 'unpinning') pinned.delete(digest)
     if (word === 'unpinned') unpinned.add(digest)
   }
   await using store = await openFsBlobStore({ clock: systemClock(), log }, { directory })
-  // Before it has looked at everything it knows what it was told to keep, unless that was just going ...
+  // Acknowledged blobs are known before recovery finishes, unless an eviction was in progress.
   if (lines.at(-1) !== 'removing')
     for (const digest of present.keys())
       assert(isDigest(digest) && (await store.has(digest)), `${where}: ${digest} is not known`)
-  // ... and gives out no wrong byte.
+  // No corrupt data is served during recovery.
   for (const digest of filesIn(join(directory, 'blob'))) {
     assert(isDigest(digest), where)
     const bytes = await store.read(digest, 1_000_000)
@@ -111,12 +111,12 @@ async function check(directory: string, lines: readonly string[], where: string)
   assert.deepEqual(readdirSync(join(directory, 'tmp')), [], where)
   const { executables } = await store.usage()
   assert.equal(executables.count, filesIn(join(directory, 'exec')).length, where)
-  // The trash goes in the background.
+  // The trash is emptied in the background.
   while (filesIn(join(directory, 'trash')).length > 0) await turnOver()
 }
 
 test(
-  'fs-blob-store: killed at any step it keeps what it said and serves nothing wrong',
+  'fs-blob-store: a kill at any step loses no acknowledged blob and exposes no corrupt data',
   { timeout: 600_000 },
   async () => {
     using directory = temporaryDirectory()
@@ -125,10 +125,10 @@ test(
     let count = 0
     const lines = await runSteps(whole, STRIDE, 0, async (step, said) => {
       count++
-      // The first step makes it.
+      // The directory does not exist before the first step.
       if (existsSync(whole)) cpSync(whole, killed, { recursive: true, preserveTimestamps: true })
       await check(killed, said, `killed at step ${step}`)
-      // The store goes on where it was stopped.
+      // The recovered store must be usable.
       if (STRIDE === 1)
         await check(killed, await runSteps(killed, 0, step, () => {}), `after step ${step}`)
       rmSync(killed, { recursive: true })

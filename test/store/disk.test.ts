@@ -1,4 +1,4 @@
-/** Free space: in the unit that the system counts it in. */
+/** Tests the calculation of free disk space. */
 import assert from 'node:assert/strict'
 import { readFileSync } from 'node:fs'
 import { glob } from 'node:fs/promises'
@@ -6,8 +6,8 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { spaceOf } from '../../src/io/fs/disk-space.ts'
 
-test('disk: blocks are counted in fragments, whatever the size of transfers', () => {
-  // As virtiofs tells it: transfers of 1 MiB, 25 blocks of 4 KiB.
+test('disk: block counts are multiplied by the fragment size, not the transfer size', () => {
+  // Values as on virtiofs: a transfer size of 1 MiB, and 25 free blocks of 4 KiB.
   const counts = { blocks: 100, bavail: 25, bsize: 1024 * 1024 }
   assert.deepEqual(spaceOf({ ...counts, frsize: 4096 }), {
     totalBytes: 409_600,
@@ -16,7 +16,7 @@ test('disk: blocks are counted in fragments, whatever the size of transfers', ()
   assert.equal(spaceOf({ ...counts, frsize: 0 }).freeBytes, 25 * 1024 * 1024)
 })
 
-test('disk: free space is asked for in one place', async () => {
+test('disk: only disk-space.ts calls statfs', async () => {
   const source = join(import.meta.dirname, '../../src')
   const askers: string[] = []
   for await (const name of glob('**/*.ts', { cwd: source }))

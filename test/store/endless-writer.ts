@@ -1,7 +1,7 @@
 /**
- * A process that puts blobs until it is killed, and says which are stored.
+ * Stores blobs until it is killed, and prints `HEX SIZE` for each.
  *
- * Arguments: directory of the store, number of the first blob. Lines on stdout: `HEX SIZE`.
+ * Arguments: store directory, number of the first blob.
  */
 import { pino } from 'pino'
 import { systemClock } from '../../src/base/clock.ts'

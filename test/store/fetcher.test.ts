@@ -1,4 +1,4 @@
-/** Fetching from sources that lie, die, stall and dawdle: what ends up in the store is right, or the error says why. */
+/** Tests fetching from corrupt, failing, stalled and slow sources. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { systemClock, type Clock } from '../../src/base/clock.ts'
@@ -16,7 +16,7 @@ import { log, memoryChannels, never, random, StepClock, temporaryDirectory } fro
 import { join } from 'node:path'
 import { mkdirSync, writeFileSync } from 'node:fs'
 
-/** A source out of a function; counts what it was asked. */
+/** A source backed by a function, which records its requests. */
 class FakeSource implements BlobSource {
   readonly name: string
   readonly kind: 'peer' | 'mirror'
@@ -81,7 +81,7 @@ const NONE = { local: 0, peer: 0, mirror: 0 }
 const good = (name: string, kind: 'peer' | 'mirror' = 'peer') =>
   new FakeSource(name, (_, offsetBytes) => pieces(BYTES, offsetBytes), { kind })
 const without = (name: string) => new FakeSource(name, () => undefined)
-/** Right length; wrong from byte `from` on. */
+/** Returns a source that corrupts the byte at offset `from`. */
 const lying = (name: string, from = 0) =>
   new FakeSource(name, (_, offsetBytes) => {
     const wrong = Buffer.from(BYTES)
@@ -108,7 +108,7 @@ function setUp(options: { mirrors?: readonly BlobSource[]; locate?: Locate; cloc
   return { store, fetcher: openFetcher(deps, { mirrors }) }
 }
 
-test('fetcher: asks its own store, then hints, then who is located, then mirrors', async () => {
+test('fetcher: tries the local store, then hints, then located peers, then mirrors', async () => {
   const mirror = good('mirror', 'mirror')
   let located = 0
   const { store, fetcher } = setUp({
@@ -138,7 +138,7 @@ test('fetcher: asks its own store, then hints, then who is located, then mirrors
   assert.deepEqual([located, mirror.asked.length], [1, 1])
 })
 
-test('fetcher: says what each source said when none has it', async () => {
+test("fetcher: if no source has the blob, the error lists each source's response", async () => {
   const { fetcher } = setUp({
     mirrors: [
       new FakeSource(
@@ -179,7 +179,7 @@ test('fetcher: an empty file needs no source, alone and in a tree', async () => 
   }
 })
 
-test('fetcher: wrong bytes of the right length are kept nowhere, their source is banned', async () => {
+test('fetcher: corrupt data is discarded, and its source is banned with backoff', async () => {
   for (const from of [0, 299_000]) {
     const clock = new StepClock()
     const { store, fetcher } = setUp({ clock })
@@ -205,7 +205,7 @@ test('fetcher: wrong bytes of the right length are kept nowhere, their source is
   }
 })
 
-test('fetcher: a source that dies midway is continued by the next at the same byte', async () => {
+test('fetcher: when a source fails midway, the next source resumes at the same offset', async () => {
   const { store, fetcher } = setUp()
   const second = good('second')
   await fetcher.fetch(REF, { hints: [dying('first', 120_000), second], signal: never })
@@ -214,7 +214,7 @@ test('fetcher: a source that dies midway is continued by the next at the same by
   assert.equal(fetcher.totals.peer, 300_000)
 })
 
-test('fetcher: a lone source that breaks off is asked for the rest', async () => {
+test('fetcher: an interrupted download resumes from the only source', async () => {
   const { fetcher } = setUp()
   let limit = 0
   const flaky = new FakeSource('flaky', (_, offsetBytes) => {
@@ -232,10 +232,10 @@ test('fetcher: a lone source that breaks off is asked for the rest', async () =>
   )
 })
 
-test('fetcher: of two that gave one blob together, the one that lied is found', async () => {
+test('fetcher: recovers when one of two sources that contributed to a blob sent corrupt data', async () => {
   const { store, fetcher } = setUp()
   const honest = good('honest')
-  // The honest one dies first and the liar continues: only from the whole can be seen who it was.
+  // The good source fails and the corrupt source resumes, so the digest alone does not show which is at fault.
   const mixed = new FakeSource('breaks once', (_, offsetBytes) =>
     mixed.asked.length === 1 ? dyingPieces(offsetBytes) : pieces(BYTES, offsetBytes),
   )
@@ -249,20 +249,20 @@ test('fetcher: of two that gave one blob together, the one that lied is found', 
   assert.equal(store.stats().count, 1)
 })
 
-test('fetcher: a silent source gets company after a quarter of a second', async () => {
+test('fetcher: a request to an unresponsive source is hedged after 250 ms', async () => {
   const clock = new StepClock()
   const { fetcher } = setUp({ clock, mirrors: [good('mirror', 'mirror')] })
   const silent = dead('dead')
   await clock.run(fetcher.fetch(REF, { hints: [silent], signal: never }))
   assert(clock.nowMs() >= 250 && clock.nowMs() <= 350, `${clock.nowMs()} ms`)
-  // Next time it is the last to be asked.
+  // The unresponsive source is now tried last.
   const other = refOf(text('other'))
   const mirror = new FakeSource('other mirror', () => pieces(text('other')), { kind: 'mirror' })
   await fetcher.fetch(other, { hints: [silent, mirror], signal: never })
   assert.equal(silent.asked.length, 1)
 })
 
-test('fetcher: a blob whose only source is silent is brought by another before that one fails', async () => {
+test('fetcher: if the only source is unresponsive, a relay is used before the timeout', async () => {
   const clock = new StepClock()
   const { fetcher } = setUp({ clock })
   const [laptop, store] = [dead('laptop'), good('store')]
@@ -284,7 +284,7 @@ test('fetcher: a blob whose only source is silent is brought by another before t
   assert.equal(laptop.asked.length, 1, 'what else is wanted comes from there at once')
 })
 
-test('fetcher: a slow source is left when another is there, and kept when none is', async () => {
+test('fetcher: a slow source is abandoned only if another source is available', async () => {
   const clock = new StepClock()
   const crawling = () =>
     new FakeSource('slow', (_, offsetBytes) =>
@@ -297,7 +297,7 @@ test('fetcher: a slow source is left when another is there, and kept when none i
     )
   const fast = good('fast')
   const both = setUp({ clock })
-  // Its first piece comes late too: with another one the hedge alone would do.
+  // This source's first piece is late too, so with a second source hedging alone would avoid it.
   const slow = crawling()
   await clock.run(both.fetcher.fetch(REF, { hints: [slow], signal: never }), 250)
   assert(slow.asked.length >= 1)
@@ -320,7 +320,7 @@ test('fetcher: a slow source is left when another is there, and kept when none i
 test('fetcher: a source whose rate is not known is tried when the rest would take long', async () => {
   const clock = new StepClock()
   const bytes = bytesOf(6_000_000)
-  /** Gives so many bytes in 50 ms. */
+  /** Returns a source that sends `byteCount` bytes every 50 ms. */
   const steady = (name: string, byteCount: number) =>
     new FakeSource(name, (_, offsetBytes) =>
       (async function* () {
@@ -334,7 +334,7 @@ test('fetcher: a source whose rate is not known is tried when the rest would tak
   const { fetcher } = setUp({ clock, mirrors: [steady('100 kB/s', 5_000), fast] })
   await clock.run(fetcher.fetch(refOf(bytes), { signal: never }))
   assert(clock.nowMs() < 2_000, `${clock.nowMs()} ms`)
-  // Of two that are equally slow, as over one line, only one gives most of it.
+  // With two equally slow sources, as on a shared link, most of the blob is downloaded only once.
   const level = [steady('one', 25_000), steady('two', 25_000)]
   const alike = setUp({ clock, mirrors: level })
   await clock.run(alike.fetcher.fetch(refOf(bytes), { signal: never }))
@@ -345,7 +345,7 @@ test('fetcher: a source whose rate is not known is tried when the rest would tak
   assert(alike.fetcher.totals.mirror < 7_500_000, `${alike.fetcher.totals.mirror} bytes`)
 })
 
-test('fetcher: eight who want one blob ask once', async () => {
+test('fetcher: eight concurrent fetches of a blob make one request', async () => {
   const { fetcher } = setUp()
   const origin = good('origin')
   const results = await Promise.all(
@@ -355,7 +355,7 @@ test('fetcher: eight who want one blob ask once', async () => {
   assert.equal(results.filter(({ peer }) => peer > 0).length, 1)
 })
 
-test('fetcher: who waits for another tries with its own sources when that one fails', async () => {
+test('fetcher: when a shared fetch fails, a waiting caller retries with its own sources', async () => {
   const { fetcher } = setUp()
   const starter = new AbortController()
   const first = fetcher.fetch(REF, { hints: [dead('dead')], signal: starter.signal })
@@ -387,7 +387,7 @@ test('fetcher: a peer gets 32 requests for mid-sized blobs at a time, and no mor
   assert.equal(most, 32)
 })
 
-test('fetcher: small blobs travel in batches, absent and wrong ones are looked for elsewhere', async () => {
+test('fetcher: small blobs are fetched in batches, and missing or corrupt blobs from other sources', async () => {
   const mirror = new FakeSource(
     'mirror',
     (ref) => pieces(contents.get(ref.digest) ?? assert.fail()),
@@ -432,7 +432,7 @@ test('fetcher: small blobs travel in batches, absent and wrong ones are looked f
   assert.equal(liar.asked.length, 0)
 })
 
-test('fetcher: two who want the same batch get it once', async () => {
+test('fetcher: concurrent fetches of the same batch download it once', async () => {
   const { fetcher } = setUp()
   const contents = new Map(
     Array.from({ length: 500 }, (_, at) => text(`shared ${at}`)).map((bytes) => [
@@ -453,7 +453,7 @@ test('fetcher: two who want the same batch get it once', async () => {
   )
 })
 
-test('fetcher: abort leaves at once and frees everything', async () => {
+test('fetcher: an abort rejects immediately and releases all resources', async () => {
   const { fetcher } = setUp()
   for (let round = 0; round < 20; round++) {
     const controller = new AbortController()
@@ -464,7 +464,7 @@ test('fetcher: abort leaves at once and frees everything', async () => {
   assert((await fetcher.fetch(REF, { hints: [good('good')], signal: never })).peer > 0)
 })
 
-test('fetcher: a full disk is told as such, and no source is blamed', async () => {
+test('fetcher: a full disk fails with MESH0503, without a retry', async () => {
   const store = openMemoryBlobStore({ bytesMax: 100_000 })
   const fetcher = openFetcher({ store, clock: systemClock(), log, random })
   const source = good('good')
@@ -472,7 +472,7 @@ test('fetcher: a full disk is told as such, and no source is blamed', async () =
   assert.equal(source.asked.length, 1)
 })
 
-test('fetcher: a reference with a wrong size blames nobody', async () => {
+test('fetcher: a reference with the wrong size fails with the actual size', async () => {
   const { store, fetcher } = setUp()
   await store.put(BYTES)
   await assert.rejects(fetcher.fetch({ ...REF, size: 5 }, { signal: never }), {
@@ -481,7 +481,7 @@ test('fetcher: a reference with a wrong size blames nobody', async () => {
   })
 })
 
-/** Both ends of a link in memory, and a store behind the far one. */
+/** Returns a source that reads from `store` over an in-memory link. */
 function remote(store: BlobStore): { source: BlobSource; frames: () => number; kill: () => void } {
   const [near, far] = memoryChannels()
   const link = openCasLink({ channel: near, clock: systemClock(), log }, {})
@@ -496,7 +496,7 @@ async function ingestInto(store: BlobStore, path: string): Promise<Entry> {
   )
 }
 
-test('fetcher: a tree of three thousand files takes few messages, and a second time only what is missing', async () => {
+test('fetcher: a tree of 3,000 files takes few messages, and a refetch requests only missing blobs', async () => {
   using directory = temporaryDirectory()
   for (let dir = 0; dir < 30; dir++) {
     mkdirSync(join(directory.path, `d${dir}`))
@@ -517,7 +517,7 @@ test('fetcher: a tree of three thousand files takes few messages, and a second t
   assert(frames() - before <= 3)
 })
 
-test('fetcher: many trees take as many batches as the deepest has levels', async () => {
+test('fetcher: many trees are fetched with one batch per level', async () => {
   const origin = openMemoryBlobStore()
   const directoryOf = async (name: string, entry: TreeEntry['entry']) =>
     ({ kind: 'dir', ...(await origin.put(encodeTree([{ name, entry }]))) }) as const
@@ -539,7 +539,7 @@ test('fetcher: many trees take as many batches as the deepest has levels', async
   assert.deepEqual([peer.batches, peer.asked.length], [3, 0])
 })
 
-test('fetcher: a directory is fetched whole although a file before it has the bytes of its listing', async () => {
+test("fetcher: a directory's contents are fetched even if an earlier file has the same bytes as its tree", async () => {
   const origin = openMemoryBlobStore()
   const inside = { kind: 'file', ...(await origin.put(text('inside'))), executable: false } as const
   const listing = await origin.put(encodeTree([{ name: 'a', entry: inside }]))
@@ -574,7 +574,7 @@ test('fetcher: a peer that is killed in the middle of a tree is replaced', async
   assert.deepEqual(store.stats(), origin.stats())
 })
 
-test('fetcher: a tree that is none is refused', async () => {
+test('fetcher: a malformed, oversized or too deep tree is rejected', async () => {
   const { store, fetcher } = setUp()
   const bytes = text('no tree')
   await store.put(bytes)
@@ -585,7 +585,7 @@ test('fetcher: a tree that is none is refused', async () => {
     fetcher.fetchTrees([{ kind: 'dir', digest: sha256('x'), size: 2 ** 40 }], { signal: never }),
     (error: Error) => 'code' in error && (error.code === 'MESH0210' || error.code === 'MESH0501'),
   )
-  // Deeper than any tree may be.
+  // Exceed the maximum tree depth.
   let child: TreeEntry[] = []
   for (let depth = 0; depth < 130; depth++) {
     const ref = await store.put(encodeTree(child))
@@ -596,7 +596,7 @@ test('fetcher: a tree that is none is refused', async () => {
   })
 })
 
-test('fetcher: a directory that the store loses again and again is given up', async () => {
+test('fetcher: gives up on a tree that the store keeps losing', async () => {
   const listing = encodeTree([])
   const ref = refOf(listing)
   const { store, fetcher } = setUp()
@@ -609,7 +609,7 @@ test('fetcher: a directory that the store loses again and again is given up', as
   assert.equal(source.asked.length, 4)
 })
 
-test('fetcher: a directory of 50 files is not looked through again until blobs leave the store', async (t) => {
+test('fetcher: a complete directory of 50 files is not checked again until blobs are evicted', async (t) => {
   const store = openMemoryBlobStore()
   const clock = systemClock()
   const complete = new CompleteTrees(clock)

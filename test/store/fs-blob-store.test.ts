@@ -1,4 +1,4 @@
-/** The file store: the contract, and what only files can get wrong. */
+/** Tests the file-based blob store: the common contract, and file-specific failures. */
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -45,7 +45,7 @@ blobStoreContract('fs-blob-store', async () => {
   })
 })
 
-test('fs-blob-store: only outputs that are large, or many, are worth a thread', async () => {
+test('fs-blob-store: a worker thread is used only for large outputs or many files', async () => {
   using directory = temporaryDirectory()
   const workers = watchedWorkers()
   await using store = await openFsBlobStore(
@@ -84,7 +84,7 @@ test('fs-blob-store: keeps blobs as read-only files in the layout of a mirror', 
   assert.equal(existsSync(executable), false)
 })
 
-test('fs-blob-store: is there again after a restart, without reading blobs', async () => {
+test('fs-blob-store: blobs survive a restart without being rehashed', async () => {
   using directory = temporaryDirectory()
   const big = bytesOf(1_000_000)
   {
@@ -124,7 +124,7 @@ test('fs-blob-store: throws a corrupt index away', async () => {
   assert(await store.has(refOf(text('kept')).digest))
 })
 
-test('fs-blob-store: a truncated or vanished file is no blob', async () => {
+test('fs-blob-store: a truncated or deleted file counts as a missing blob', async () => {
   using directory = temporaryDirectory()
   await using store = await open(directory.path)
   for (const size of [100, 100_000]) {
@@ -160,7 +160,7 @@ test('fs-blob-store: refuses a store of a newer format, and one that is in use',
   })
 })
 
-test('fs-blob-store: an empty file gives the blob that is there, and is gone', async () => {
+test('fs-blob-store: moving in an empty file removes it and reuses the existing empty blob', async () => {
   using directory = temporaryDirectory()
   await using store = await open(join(directory.path, 'store'))
   const moved = join(directory.path, 'log')
@@ -178,7 +178,7 @@ test('fs-blob-store: an empty file gives the blob that is there, and is gone', a
   assert(await store.has(refOf(text('')).digest), 'one that went is stored again')
 })
 
-test('fs-blob-store: a moved file becomes the blob itself, unless it has another name', async () => {
+test('fs-blob-store: a moved file is renamed into the store, or copied if it has other hard links', async () => {
   using directory = temporaryDirectory()
   await using store = await open(join(directory.path, 'store'))
   const path = join(directory.path, 'output')
@@ -195,16 +195,15 @@ test('fs-blob-store: a moved file becomes the blob itself, unless it has another
   assert.equal(existsSync(path), false)
 })
 
-/** Names for which the path is asked once. */
+/** Number of hard links made per `pathOf` call. */
 const ASKED_EVERY = 100
 
-test('fs-blob-store: a path can be linked, however many names there are', async () => {
+test('fs-blob-store: a blob can be hard-linked any number of times', async () => {
   using directory = temporaryDirectory()
   await using store = await open(join(directory.path, 'store'))
   const { digest } = await store.put(text('popular'))
   const inodes = new Set<number>()
-  // T10: with more than 32,000 names a file is replaced, since ext4 allows 65,000 for one inode. Most of the names are
-  // given without asking the store for its path again.
+  // The store replaces a file that has over 32,000 links, because ext4 allows 65,000 per inode.
   for (const [executable, count] of [
     [false, 33_000],
     [true, 33_000],
@@ -225,7 +224,7 @@ test('fs-blob-store: a path can be linked, however many names there are', async 
   assert.deepEqual((await store.usage()).executables, { count: 1, bytes: 7 })
 })
 
-test('fs-blob-store: checkpoints sync what is new, on time and at the end', async () => {
+test('fs-blob-store: checkpoints are written periodically and on close', async () => {
   using directory = temporaryDirectory()
   const clock = new StepClock()
   const store = await openFsBlobStore({ clock, log }, { directory: directory.path })
@@ -245,7 +244,7 @@ test('fs-blob-store: checkpoints sync what is new, on time and at the end', asyn
   assert.equal(checkpoint().clean, true)
 })
 
-test('fs-blob-store: after a crash hashes what is newer than the checkpoint, and only that', async () => {
+test('fs-blob-store: after a crash, only blobs newer than the checkpoint are rehashed', async () => {
   using directory = temporaryDirectory()
   const [before, after] = ['before', 'after'].map((name) => join(directory.path, name))
   assert(before !== undefined && after !== undefined)
@@ -260,7 +259,7 @@ test('fs-blob-store: after a crash hashes what is newer than the checkpoint, and
     await using store = await open(before)
     await store.put(bytesOf(1000, 2))
     await store.put(bytesOf(1000, 3))
-    // What a power cut at this moment leaves, of which some contents did not reach the disk.
+    // Simulate a power cut in which some file contents did not reach the disk.
     cpSync(before, after, { recursive: true })
   }
   for (const { digest } of [old, fresh]) {
@@ -278,14 +277,14 @@ test('fs-blob-store: after a crash hashes what is newer than the checkpoint, and
   assert.deepEqual(readdirSync(join(after, 'tmp')), [])
 })
 
-test('fs-blob-store: what was put is in the index on the disk', async () => {
+test('fs-blob-store: a completed put is in the on-disk index', async () => {
   using directory = temporaryDirectory()
   const [before, after] = ['before', 'after'].map((name) => join(directory.path, name))
   assert(before !== undefined && after !== undefined)
   const refs = Array.from({ length: 500 }, (_, at) => refOf(text(`blob ${at}`)))
   await using store = await open(before)
   await Promise.all(refs.map((_, at) => store.put(text(`blob ${at}`))))
-  // As a kill at this moment leaves it; without the files, so that it is not found by them.
+  // Copy the index as a kill would leave it, without the blob files from which it could be rebuilt.
   cpSync(join(before, 'index'), join(after, 'index'), { recursive: true })
   const { index } = await openBlobIndex({ log }, { directory: join(after, 'index') })
   assert.equal(refs.filter(({ digest }) => index.find(digest) === undefined).length, 0)
@@ -293,7 +292,7 @@ test('fs-blob-store: what was put is in the index on the disk', async () => {
   await index.close()
 })
 
-/** What is listed; each has the bytes of its digest. */
+/** Lists all blobs, and verifies each against its digest. */
 async function listWhole(store: FsBlobStore): Promise<BlobRef[]> {
   const refs: BlobRef[] = []
   for await (const { digest, size } of store.list()) {
@@ -332,9 +331,9 @@ test(
       }
       await using store = await open(directory.path)
       for (const { digest } of await listWhole(store)) stored.delete(digest)
-      // What it told to be stored is there: only a power cut may take it.
+      // Every acknowledged blob is present; only a power cut may lose one.
       assert.deepEqual([...stored], [])
-      // A file that got its name but not its place in the index is found meanwhile.
+      // Recovery finds files that were renamed into place but not yet indexed.
       await store.recovered
       const refs = await listWhole(store)
       const bytes = refs.reduce((sum, { size }) => sum + size, 0)
@@ -361,7 +360,7 @@ test('fs-blob-store: a foreign file among the blobs is left alone', async () => 
   assert.equal(store.stats().count, 1)
 })
 
-test('fs-blob-store: poured bytes stay as they are until they were taken', async () => {
+test('fs-blob-store: pour does not reuse a buffer before its consumer has finished', async () => {
   using directory = temporaryDirectory()
   await using store = await open(directory.path)
   const bytes = bytesOf(3_000_000)
@@ -402,7 +401,7 @@ test('fs-blob-store: an empty output keeps its mode, and leaves the empty blob a
   assert.equal(inodes.size, 1)
 })
 
-test('fs-blob-store: the index gives a record that it has read before as it was written last', async () => {
+test('fs-blob-store: the index never returns a stale cached record', async () => {
   using directory = temporaryDirectory()
   const { index } = await openBlobIndex({ log }, { directory: directory.path })
   const { digest } = refOf(text('a'))

@@ -1,4 +1,4 @@
-/** A disk that is really full: a small tmpfs, mounted where that is allowed (T8). */
+/** Tests the store on a really full disk: a small tmpfs, if mounting is permitted. */
 import assert from 'node:assert/strict'
 import { spawnSync } from 'node:child_process'
 import { readdirSync, rmSync, statfsSync, writeFileSync } from 'node:fs'
@@ -14,7 +14,7 @@ import { log, StepClock, temporaryDirectory } from './support.ts'
 
 const HOUR_MS = 60 * 60_000
 
-/** Runs on a disk of so many bytes; says why it does not where nothing can be mounted. */
+/** Defines a test that runs on a tmpfs of `sizeBytes`, and is skipped if the mount fails. */
 function onSmallDisk(sizeBytes: number, what: string, run: (path: string) => Promise<void>): void {
   test(what, async (context) => {
     using directory = temporaryDirectory()
@@ -32,7 +32,7 @@ function onSmallDisk(sizeBytes: number, what: string, run: (path: string) => Pro
   })
 }
 
-/** Takes all room but this. */
+/** Fills the disk until only `leftBytes` are free. */
 function fillUp(path: string, leftBytes: number): void {
   const { freeBytes } = spaceOf(statfsSync(path))
   writeFileSync(join(path, 'filler'), Buffer.alloc(freeBytes - leftBytes))
@@ -58,7 +58,7 @@ onSmallDisk(
   async (directory) => {
     const clock = new StepClock()
     await using store = await openFsBlobStore(
-      // The store never learns how little room there is.
+      // Report far more free space than there is.
       { clock, log, measureDisk: async () => ({ totalBytes: 1e12, freeBytes: 1e12 }) },
       { directory, floorBytes: 0 },
     )
@@ -72,7 +72,7 @@ onSmallDisk(
     const isHere = (refs: readonly BlobRef[]): Promise<boolean[]> =>
       Promise.all(refs.map(({ digest }) => store.has(digest)))
     assert.equal((await isHere(idle)).filter(Boolean).length, 1)
-    // A stream comes once: it fails, and the next one finds room.
+    // A stream cannot be replayed, so the first put fails. The second uses the space that was freed.
     const stream = bytesOf(4e6, 5)
     await assert.rejects(store.put(inPieces(stream), refOf(stream)), { code: 'MESH0503' })
     await store.put(inPieces(stream), refOf(stream))
@@ -96,7 +96,7 @@ onSmallDisk(40e6, 'full-disk: the index goes on when there is room again', async
     await index.sync()
   }
   await fill(1_000)
-  // Enough for the log, not for the table that is made of it: after that LevelDB refuses for ever.
+  // Leave enough space for LevelDB's log but not for its compaction, after which LevelDB rejects all writes.
   fillUp(directory, 5e6)
   await assert.rejects(fill(200_000), { code: 'MESH0503' })
   await assert.rejects(fill(1), { code: 'MESH0503' })

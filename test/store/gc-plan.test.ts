@@ -1,4 +1,4 @@
-/** The plan of garbage collection against a plain model of it: sort by last use, and take until there is enough. */
+/** Tests the garbage collection plan against a simple LRU model. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
@@ -38,7 +38,7 @@ function planOf(blobs: readonly Blob[], freeBytes: number, takesRecent: boolean)
   return planGc(tally, freeBytes)
 }
 
-/** What the second pass removes, in the order in which it meets the blobs. */
+/** Returns the blobs that the sweep pass would remove, in scan order. */
 function removed(blobs: readonly Blob[], plan: GcPlan): Blob[] {
   let partBytes = plan.partBytes
   return blobs.filter((blob) => {
@@ -62,7 +62,7 @@ const blob = fc.record({
   isLeased: fc.boolean(),
 })
 
-test('gc-plan: frees what is asked for if it can, the oldest first, and never what is kept', () => {
+test('gc-plan: frees the requested bytes if possible, oldest first, and never evicts protected blobs', () => {
   fc.assert(
     fc.property(
       fc.array(blob, { maxLength: 60 }),
@@ -76,14 +76,14 @@ test('gc-plan: frees what is asked for if it can, the oldest first, and never wh
             !one.isPinned && !one.isLeased && one.ageMs >= (takesRecent ? BUSY_MS : RECENT_MS),
         )
         assert(gone.every((one) => may.includes(one)))
-        // Enough, or all; and what could not be freed is told.
+        // Either enough bytes are freed, or all candidates are evicted and the shortfall is reported.
         assert.equal(plan.shortBytes, Math.max(0, freeBytes - bytes(may)))
         assert(bytes(gone) >= freeBytes - plan.shortBytes)
         if (plan.shortBytes > 0) assert.equal(gone.length, may.length)
-        // No more than needed: without the biggest of the youngest there is not enough.
+        // The excess is at most the size of one evicted blob.
         if (freeBytes > 0 && gone.length > 0 && plan.shortBytes === 0)
           assert(bytes(gone) - freeBytes <= Math.max(...gone.map(({ sizeBytes }) => sizeBytes)))
-        // Nobody stays that was used clearly before somebody who goes.
+        // No surviving candidate is in an older time bucket than an evicted blob.
         const youngest = Math.max(...gone.map((one) => bucketOf(usedAt(one), nowMs)))
         for (const one of may)
           if (!gone.includes(one)) assert(bucketOf(usedAt(one), nowMs) >= youngest)
@@ -110,7 +110,7 @@ test('gc-plan: every blob is in one class, and the classes add up', () => {
   )
 })
 
-test('gc-plan: with no end to what is asked for all goes that may', () => {
+test('gc-plan: an unlimited target evicts every evictable blob', () => {
   const ages = [0, BUSY_MS, RECENT_MS, RECENT_MS + 1, 400 * DAY_MS]
   const blobs = ages.map((ageMs) => ({ sizeBytes: 0, ageMs, isPinned: false, isLeased: false }))
   assert.equal(removed(blobs, planOf(blobs, Infinity, false)).length, 3)
@@ -119,7 +119,7 @@ test('gc-plan: with no end to what is asked for all goes that may', () => {
   assert.equal(planOf(blobs, Infinity, true).shortBytes, 0)
 })
 
-test('gc-plan: a blob from the future is in use', () => {
+test('gc-plan: a blob with a future access time counts as recently used', () => {
   const future = { sizeBytes: 1, ageMs: -DAY_MS, isPinned: false, isLeased: false }
   const plan = planOf([future], Infinity, true)
   assert.deepEqual([plan.classes.recent.count, plan.evict.count], [1, 0])

@@ -1,4 +1,4 @@
-/** Blobs over HTTP: our own routes, and servers that do what servers do. */
+/** Tests the HTTP blob routes, and the HTTP source against misbehaving servers. */
 import assert from 'node:assert/strict'
 import type { RequestListener } from 'node:http'
 import { test, type TestContext } from 'node:test'
@@ -41,7 +41,7 @@ const fetchAll = async (
   offsetBytes = 0,
 ): Promise<Buffer | undefined> => readAll(await from.fetch(ref, { offsetBytes, signal: never }))
 
-test('http-routes: answers as a mirror does', async (context) => {
+test('http-routes: serves blobs like a mirror', async (context) => {
   const store = openMemoryBlobStore()
   const bytes = bytesOf(200_000)
   const { digest } = await store.put(bytes)
@@ -125,7 +125,7 @@ function size(value: number): Buffer {
   return bytes
 }
 
-test('http-routes: gives many small blobs at once', async (context) => {
+test('http-routes: serves many small blobs in one batch', async (context) => {
   const store = openMemoryBlobStore()
   const small = await store.put(text('small'))
   const empty = await store.put(text(''))
@@ -154,7 +154,7 @@ test('http-routes: gives many small blobs at once', async (context) => {
   }
 })
 
-test('http-routes: who reads zstd gets whole blobs compressed, where that makes them smaller', async (context) => {
+test('http-routes: compresses whole blobs with zstd if the client accepts it and it saves bytes', async (context) => {
   const store = openMemoryBlobStore()
   const words = text('int main(void) { return 0; }\n'.repeat(10_000))
   const [program, archive] = [await store.put(words), await store.put(bytesOf(300_000))]
@@ -184,7 +184,7 @@ test('http-routes: who reads zstd gets whole blobs compressed, where that makes 
   assert.match(zstdDecompressSync(batch.bytes).toString('latin1'), /one$/)
 })
 
-test('http-routes: a reader that leaves does not disturb others', async (context) => {
+test('http-routes: a client that disconnects does not affect other clients', async (context) => {
   const store = openMemoryBlobStore()
   const bytes = bytesOf(20_000_000)
   const ref = await store.put(bytes)
@@ -299,7 +299,7 @@ test('http-source: resumes on servers that ignore ranges or compress unasked', a
     )
 })
 
-test('http-source: a server that sends no parts is asked for one once', async (context) => {
+test('http-source: a server that ignores Range gets no second bounded range request', async (context) => {
   const bytes = bytesOf(500_000)
   const ref = refOf(bytes)
   let asked = 0
@@ -316,7 +316,7 @@ test('http-source: a server that sends no parts is asked for one once', async (c
   assert.deepEqual(await fetchAll(from, ref, 1000), bytes.subarray(1000))
 })
 
-test('http-source: short, long and strange answers are failures of the source', async (context) => {
+test('http-source: truncated, oversized and malformed responses are source errors', async (context) => {
   const bytes = bytesOf(100_000)
   const ref = refOf(bytes)
   const servers: Record<string, RequestListener> = {
@@ -357,7 +357,7 @@ test('http-source: short, long and strange answers are failures of the source', 
   await assert.rejects(fetchAll(source(context, 'http://127.0.0.1:1'), ref), { reason: 'failed' })
 })
 
-test('http-source: a server that says "too many requests" is asked again when it says', async (context) => {
+test('http-source: a 429 response is retried according to Retry-After', async (context) => {
   const bytes = text('a blob')
   const clock = new StepClock()
   const askedAtMs: number[] = []
@@ -372,12 +372,12 @@ test('http-source: a server that says "too many requests" is asked again when it
   assert.deepEqual(await clock.run(fetchAll(busy, refOf(bytes))), Buffer.from(bytes))
   const waits = askedAtMs.slice(1).map((atMs, index) => atMs - (askedAtMs[index] ?? 0))
   assert.deepEqual(waits, [7_000, 1_000, 2_000])
-  // Nobody waits for an hour.
+  // A Retry-After of an hour fails immediately.
   const closed = source(context, `${url}/closed`, 'mirror', clock)
   await assert.rejects(fetchAll(closed, refOf(bytes)), /answered 429/)
 })
 
-test('http-source: a mirror may have moved', async (context) => {
+test('http-source: follows redirects from mirrors but not from peers', async (context) => {
   const store = openMemoryBlobStore()
   const bytes = bytesOf(100_000)
   const ref = await store.put(bytes)
@@ -393,7 +393,7 @@ test('http-source: a mirror may have moved', async (context) => {
   await assert.rejects(fetchAll(source(context, moved, 'peer'), ref), { message: /answered 301/ })
 })
 
-test('http-source: what is too long for a chunk list is a failure of the source', async (context) => {
+test('http-source: an oversized chunk list is a source error', async (context) => {
   const url = await serve(context, (_, response) => {
     response.writeHead(200, { 'content-encoding': 'gzip' })
     response.end(gzipSync(Buffer.alloc(64 * 1024 * 1024)))
@@ -406,7 +406,7 @@ test('http-source: what is too long for a chunk list is a failure of the source'
   })
 })
 
-test('http-source: a server that falls silent is given up', async (context) => {
+test('http-source: a stalled server times out', async (context) => {
   const bytes = bytesOf(100_000)
   const silent = await serve(context, () => undefined)
   const halfway = await serve(context, (_, response) => {
@@ -425,7 +425,7 @@ test('http-source: a server that falls silent is given up', async (context) => {
   }
 })
 
-test('http-source: abort ends a request with its own reason', async (context) => {
+test('http-source: an aborted request rejects with the abort reason', async (context) => {
   const url = await serve(context, () => undefined)
   const controller = new AbortController()
   const fetching = source(context, url).fetch(refOf(text('x')), {

@@ -1,4 +1,4 @@
-/** What a full node leaves to others: what they want kept goes here, what this node needs itself stays. */
+/** Tests that a full node can drop blobs that it keeps only for other nodes. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
@@ -12,7 +12,7 @@ import { log, StepClock, temporaryDirectory } from './support.ts'
 const HOUR_MS = 60 * 60_000
 const file = (ref: BlobRef): KeptEntry => ({ ...ref, kind: 'file' })
 
-test('leave-to-others: what is in use, pinned or part of such stays; the rest goes at once', async () => {
+test('leave-to-others: blobs are removed immediately unless they or their tree are in use or pinned', async () => {
   using directory = temporaryDirectory()
   const clock = new StepClock()
   await using store = await openFsBlobStore({ clock, log }, { directory: directory.path })
@@ -52,7 +52,7 @@ test('leave-to-others: what is in use, pinned or part of such stays; the rest go
   assert.deepEqual(await store.keptForOthers(10), [])
 })
 
-test('leave-to-others: the set of the holder stays what it is, and what comes back may go again', async () => {
+test('leave-to-others: the lease is unchanged, but no longer protects a blob that is stored again', async () => {
   using directory = temporaryDirectory()
   const clock = new StepClock()
   await using store = await openFsBlobStore(

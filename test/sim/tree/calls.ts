@@ -1,4 +1,4 @@
-/** Calls over one link of a simulated tree: each has one answer, or none within its time. */
+/** Calls with timeouts over one link of a simulated tree. */
 import type { Answer, Call } from './messages.ts'
 import type { LinkEnd } from './network.ts'
 import type { TreeWorld } from './world.ts'

@@ -1,7 +1,7 @@
 /**
- * Drives the scheduler of one life of a simulated node, as `src/node/coordinator/driver/driver.ts` does: effects gather
- * while a write is under way, and what hangs on a fact leaves when that is on the disk. A crash loses what
- * is not there yet; a write under way may or may not have made it.
+ * Drives a simulated node's scheduler like `src/node/coordinator/driver/driver.ts`: effects are batched during a write
+ * and released once their records are synced. A crash loses unwritten records, and a write in progress may or may not
+ * survive.
  */
 import type { Timer } from '../../../src/base/clock.ts'
 import type { Digest } from '../../../src/wire/core/digest.ts'
@@ -14,7 +14,7 @@ import { seenBy } from '../../scheduler/samples.ts'
 import type { Machine } from './machine.ts'
 import type { TreeWorld } from './world.ts'
 
-/** Effects that are not the driver's own. */
+/** Effects that the driver delegates to its caller. */
 export type Outward = Extract<Effect, { type: 'desired' | 'uplink' | 'lookup' | 'copy' | 'check' }>
 
 interface Batch {
@@ -27,7 +27,7 @@ export class Driver {
   readonly #world: TreeWorld
   readonly #machine: Machine
   readonly #onEffect: (effect: Outward) => void
-  /** Who has what, as far as this life was told. */
+  /** Blob providers learned since the last start. */
   readonly #providers = new Map<Digest, Set<string>>()
   #batch: Batch = { effects: [], waiting: [] }
   #writing: readonly Effect[] = []
@@ -63,7 +63,7 @@ export class Driver {
     }
   }
 
-  /** Facts that were applied, whether they are on the disk or not. */
+  /** All applied journal records, synced or not. */
   get allFacts(): Fact[] {
     return [...this.#machine.disk.facts, ...factsOf([...this.#writing, ...this.#batch.effects])]
   }
@@ -74,7 +74,7 @@ export class Driver {
     this.#world.afterEvent(this.#machine, this.scheduler)
   }
 
-  /** Takes in what a node says; results count only as far as their builder is who should have built them. */
+  /** Applies a child's report, accepting only results from the expected builder. */
   sync(peerId: string, message: SyncMessage): void {
     const results = new Map<string, ActionResult>()
     const known = this.scheduler.nodes.get(peerId)?.finished

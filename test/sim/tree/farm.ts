@@ -1,10 +1,10 @@
-/** A farm of thousands of equal nodes in a tree, with as much work as they can do: for scale, without trouble. */
+/** A fault-free scale simulation: thousands of identical nodes in a tree, under full load. */
 import { derivation, requestWire } from '../../scheduler/samples.ts'
 import type { Plan } from '../workload.ts'
 import { makeFarm } from './topology.ts'
 import { TreeSimulation, type TreeReport } from './tree-simulation.ts'
 
-/** Requests that come within the first seconds, each of a root, many jobs after it, and one that needs some of them. */
+/** Number of requests. Each has one first job, many dependents, and a last job that needs some of them. */
 const REQUESTS = 10
 const INPUTS_OF_LAST = 50
 

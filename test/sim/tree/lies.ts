@@ -1,10 +1,10 @@
-/** What a lying node says to its parent: old messages again, and outcomes of attempts that it never had. */
+/** Simulates a dishonest node, which replays old messages and forges outcomes of other nodes' attempts. */
 import type { FinishedAttempt, SyncMessage } from '../../../src/wire/work/work-messages.ts'
 import { sha } from '../../scheduler/samples.ts'
 import type { Machine } from './machine.ts'
 import type { TreeWorld } from './world.ts'
 
-/** In every outcome that is made up: it must never become that of an attempt. */
+/** Marker in every forged outcome. No attempt may end with it. */
 export const LIE = 'this is a lie'
 
 export class Liar {
@@ -17,7 +17,7 @@ export class Liar {
     this.#machine = machine
   }
 
-  /** What is said instead of the truth, or beside it. */
+  /** Returns the message to send, which may be replayed or have a forged outcome added. */
   say(message: SyncMessage): SyncMessage {
     const { dice, isRough } = this.#world
     if (!isRough) return message

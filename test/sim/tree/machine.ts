@@ -1,4 +1,4 @@
-/** A machine of a simulated tree: what it is, what is on its disk, and the life of the daemon that it runs now, if any. */
+/** A machine of a simulated tree: its specification, disk and current daemon process. */
 import type { Digest } from '../../../src/wire/core/digest.ts'
 import type { Environment } from '../../../src/wire/jobs/environment.ts'
 import { Fact, type RequestWire } from '../../../src/wire/work/journal-records.ts'
@@ -11,12 +11,12 @@ import type { TreeWorld } from './world.ts'
 
 export interface MachineSpec {
   readonly name: string
-  /** Names of its parents, the preferred one first. */
+  /** Parent names in order of preference. */
   readonly parents: readonly string[]
-  /** Undefined for one that builds nothing. */
+  /** Undefined for a machine without a worker. */
   readonly builds: Building | undefined
   readonly isStore: boolean
-  /** False for one behind NAT: it only dials out. */
+  /** False for a machine behind NAT. */
   readonly isDialable: boolean
 }
 
@@ -24,21 +24,21 @@ export interface Building {
   readonly cpus: number
   readonly memoryBytes: number
   readonly environment: Environment
-  /** Builds take this many times longer. */
+  /** Factor applied to build durations. */
   readonly slowness: number
-  /** It says what is not so. */
+  /** Whether the worker sends forged reports. */
   readonly isLiar: boolean
 }
 
-/** What survives a crash. */
+/** The state that survives a crash. */
 export class Disk {
   readonly facts: Fact[] = []
-  /** Nodes that the last life knew. */
+  /** Nodes known before the last crash. */
   seen: readonly Seen[] = []
   readonly outbox = new Map<string, RequestWire>()
-  /** Stored results, by key of the job and action. */
+  /** The action cache, by job key and action digest. */
   readonly results = new Map<Digest, Map<Digest, SignedResult>>()
-  /** What the facts say was accepted, granted and ended. */
+  /** Ids of the requests and attempts in `facts`, by record type. */
   readonly accepted = new Set<string>()
   readonly granted = new Set<string>()
   readonly ended = new Set<string>()
@@ -53,7 +53,6 @@ export class Disk {
     }
   }
 
-  /** A backup. */
   copy(): Disk {
     const copy = new Disk()
     copy.facts.push(...this.facts)
@@ -79,13 +78,12 @@ export class Disk {
 export class Machine {
   readonly name: string
   readonly spec: MachineSpec
-  /** Its key is on its disk. */
+  /** Changes when the disk, which holds the key, is lost. */
   peerId: string
   disk = new Disk()
   process: TreeProcess | undefined
-  /** Its wall clock is wrong by so much. */
   wallSkewMs = 0
-  /** Processors that it gives now. */
+  /** Number of CPUs currently offered. */
   cpus: number
   isDraining = false
   #identity = 1
@@ -119,12 +117,12 @@ export class Machine {
     return String((this.#boots += 1))
   }
 
-  /** Which life it lives now. */
+  /** Id of the current process run. */
   get boot(): string {
     return String(this.#boots)
   }
 
-  /** The disk is gone and with it who the node was. */
+  /** Wipes the disk, which gives the node a new identity. */
   loseDisk(): void {
     this.disk = new Disk()
     this.#identity += 1

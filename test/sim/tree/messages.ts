@@ -1,17 +1,17 @@
-/** What travels between the nodes of a simulated tree: the messages of `/mesh/work/1`, with the few calls that matter here. */
+/** The messages and calls of `/mesh/work/1` that the tree simulation uses. */
 import type { Below } from '../../../src/scheduler/state/members.ts'
 import type { Digest } from '../../../src/wire/core/digest.ts'
 import type { RequestWire } from '../../../src/wire/work/journal-records.ts'
 import type { SignedResult } from '../../../src/wire/jobs/result.ts'
 import type { DesiredMessage, SyncMessage } from '../../../src/wire/work/work-messages.ts'
 
-/** What a child asks. */
+/** A request from a child to its parent. */
 export type Question =
   | { readonly method: 'submit'; readonly request: RequestWire; readonly hops: number }
   | {
       readonly method: 'cancel'
       readonly request: string
-      /** Who says so: a user, or a node that answers for the request itself. */
+      /** Origin of the cancellation: a user, or a node that has become the request's coordinator. */
       readonly by: 'user' | 'node'
       readonly hops: number
     }
@@ -19,7 +19,7 @@ export type Question =
 
 export type Call = Question | { readonly method: 'below'; readonly below: Below }
 
-/** `results` is empty for calls that ask for none. */
+/** A response to a call. `results` is empty except for the `results` method. */
 export type Answer =
   | { readonly ok: true; readonly results: readonly SignedResult[] }
   | { readonly ok: false; readonly reason: string }

@@ -1,15 +1,14 @@
 /**
- * The network of a simulated tree: links that keep their order, as TCP does, and break at any point. Two
- * machines may be cut off from each other in one direction or both; what is sent meanwhile waits, or is lost
- * with its link. Each end learns of the end of a link in its own time.
+ * The network of a simulated tree. Links are ordered like TCP and can break at any time. During a one-way or two-way
+ * partition, messages are delayed or lost with their link. Each end notices a break independently.
  */
 import type { Machine } from './machine.ts'
 import type { Message } from './messages.ts'
 import type { TreeWorld } from './world.ts'
 
-/** As in `src/node/links/peer-link.ts`: a peer that says nothing for so long is gone. */
+/** Idle timeout of a link, as in `src/node/links/peer-link.ts`. */
 const SILENCE_MS = 30_000
-/** As in `src/node/links/parents.ts`: how long a dial may take. */
+/** Dial timeout, as in `src/node/links/parents.ts`. */
 const DIAL_MS_MAX = 15_000
 
 export interface EndHandlers {
@@ -22,7 +21,7 @@ export class LinkEnd {
   readonly #link: Link
   readonly owner: Machine
   readonly remote: Machine
-  /** Who the remote is: it may come back as somebody else. */
+  /** The remote's peer id at connection time. The machine may later get a new identity. */
   readonly remoteId: string
   handlers: EndHandlers | undefined
   isOpen = true
@@ -40,14 +39,14 @@ export class LinkEnd {
     if (this.isOpen) this.#link.put(this, message)
   }
 
-  /** This end goes; the other one hears of it after what was sent before. */
+  /** Closes this end. The other end is notified after all earlier messages. */
   close(reason: string): void {
     if (!this.isOpen) return
     this.#link.put(this, undefined)
     this.shut(reason)
   }
 
-  /** It is over for this end. */
+  /** Closes this end without notifying the other end. */
   shut(reason: string): void {
     if (!this.isOpen) return
     this.isOpen = false
@@ -56,7 +55,7 @@ export class LinkEnd {
   }
 }
 
-/** Undefined is the last word. */
+/** A queued message; undefined marks the end of the stream. */
 type Sent = Message | undefined
 
 class Link {
@@ -97,7 +96,7 @@ class Link {
     clock.setTimer(atMs - nowMs, () => this.#deliver(from))
   }
 
-  /** One message; none while the way is cut. */
+  /** Delivers one message, unless the path is partitioned. */
   #deliver(from: LinkEnd): void {
     const to = this.other(from)
     const queue = this.#queues.get(from)
@@ -105,7 +104,7 @@ class Link {
     if (this.#network.isCut(from.owner, to.owner)) return
     const sent = queue.shift()
     if (!to.isOpen) {
-      // A host that is up answers that it knows no such connection.
+      // A running host responds with a connection reset.
       if (to.owner.process === undefined) this.watch(from)
       else from.shut('connection reset')
       return
@@ -118,21 +117,21 @@ class Link {
     }
   }
 
-  /** The way is there again: what has waited goes on. */
+  /** Delivers the queued messages after a partition heals. */
   resume(): void {
     for (const [from, queue] of this.#queues)
       for (let count = queue.length; count > 0; count -= 1)
         this.#world.clock.setTimer(this.#network.latencyMs(), () => this.#deliver(from))
   }
 
-  /** What is under way is lost, and each end learns of it in its own time. */
+  /** Drops messages in flight. Each end notices the break independently. */
   break(): void {
     this.#isBroken = true
     this.#queues.clear()
     for (const end of this.ends) this.lose(end)
   }
 
-  /** Its other end is gone. */
+  /** Makes `end` notice, by a reset or a timeout, that its peer is gone. */
   lose(end: LinkEnd): void {
     const ms = this.#network.noticeMs()
     if (ms === undefined) this.watch(end)
@@ -143,7 +142,7 @@ class Link {
     if (!this.child.isOpen && !this.parent.isOpen) this.#network.forget(this)
   }
 
-  /** Gives the link up once nothing was heard for too long. */
+  /** Closes `end` when the idle timeout expires. */
   watch(end: LinkEnd): void {
     if (this.#watched.has(end) || !end.isOpen) return
     this.#watched.add(end)
@@ -165,11 +164,11 @@ class Link {
 export class Network {
   readonly #world: TreeWorld
   readonly #links = new Set<Link>()
-  /** Directed pairs of machines that nothing gets through. */
+  /** Ordered pairs of partitioned machines. */
   readonly #cuts = new Set<string>()
-  /** Every message takes as long; drawn for each where it is left out. */
+  /** Latency of all messages; random per message if undefined. */
   readonly #fixedLatencyMs: number | undefined
-  /** Whether whoever loses a link hears of it at once. */
+  /** Whether a broken link is always noticed immediately. */
   readonly #isFrank: boolean
   messageCount = 0
   readonly #heardBy = new Map<Machine, number>()
@@ -183,7 +182,7 @@ export class Network {
     this.#fixedLatencyMs = options.fixedLatencyMs
   }
 
-  /** How soon an end hears that its link is gone; undefined where only the silence tells. */
+  /** Returns the delay until an end notices a break, or undefined if only the idle timeout reveals it. */
   noticeMs(): number | undefined {
     const { dice } = this.#world
     return this.#isFrank || dice.chance(0.6) ? dice.between(1, 50) : undefined
@@ -199,7 +198,7 @@ export class Network {
     this.messageCount += 1
     this.#heardBy.set(machine, (this.#heardBy.get(machine) ?? 0) + 1)
   }
-  /** Messages that the machine has received. */
+  /** Returns the number of messages that the machine has received. */
   heardBy(machine: Machine): number {
     return this.#heardBy.get(machine) ?? 0
   }
@@ -208,7 +207,7 @@ export class Network {
     return this.#cuts.size > 0 && this.#cuts.has(`${from.name} ${to.name}`)
   }
 
-  /** Nothing gets from one to the other, until `heal`. */
+  /** Blocks messages in one direction until `heal`. */
   cut(from: Machine, to: Machine): void {
     this.#cuts.add(`${from.name} ${to.name}`)
     for (const link of this.#between(from, to)) for (const end of link.ends) link.watch(end)
@@ -231,7 +230,7 @@ export class Network {
     )
   }
 
-  /** Breaks one of the links that there are. */
+  /** Breaks a random link. */
   breakOne(): void {
     const links = [...this.#links]
     if (links.length === 0) return
@@ -244,7 +243,7 @@ export class Network {
     this.#links.delete(link)
   }
 
-  /** Connects to a machine; `done` is told the own end, or why there is none. */
+  /** Connects to a machine. `done` receives the local end or an error message. */
   dial(from: Machine, to: Machine, done: (end: LinkEnd | string) => void): void {
     const { clock } = this.#world
     const { process } = from
@@ -265,7 +264,7 @@ export class Network {
     })
   }
 
-  /** Its ends go without a word; the others hear of it at once, or find out. */
+  /** Drops a crashed machine's links. Peers notice by a reset or a timeout. */
   died(machine: Machine): void {
     for (const link of [...this.#links])
       for (const end of link.ends) {

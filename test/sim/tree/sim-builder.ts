@@ -1,6 +1,6 @@
 /**
- * What builds on a simulated machine: holds attempts, ends them as their derivations say, and keeps outcomes
- * until they are acknowledged. It takes and says what `src/build/worker.ts` does, and dies with its daemon.
+ * A simulated worker with the protocol of `src/build/worker.ts`. It keeps outcomes until they are acknowledged, and
+ * dies with its daemon.
  */
 import type { Timer } from '../../../src/base/clock.ts'
 import { decodeAction, type Action } from '../../../src/wire/jobs/action.ts'
@@ -28,7 +28,7 @@ interface Run {
   readonly digest: Digest
   phase: RunningAttempt['phase']
   limits: Limits
-  /** Processors that it has now. */
+  /** Current CPU allotment. */
   cpus: number
   startedAtMs: number
   timers: Timer[]
@@ -41,7 +41,7 @@ export class SimBuilder {
   readonly #onChange: () => void
   readonly running = new Map<string, Run>()
   readonly finished = new Map<string, FinishedAttempt>()
-  /** Attempts whose outcome was acknowledged: they must never come back. */
+  /** Acknowledged attempts, which must never be granted again. */
   readonly #acked = new Set<string>()
   readonly #probed = new Set<string>()
   #isDead = false
@@ -100,7 +100,7 @@ export class SimBuilder {
       if (run !== undefined) run.limits = now
     }
     for (const attempt of cancel)
-      // A killed process takes its time to go.
+      // A killed process takes some time to exit.
       this.#world.clock.setTimer(this.#world.dice.between(1, 300), () =>
         this.#end(attempt, { kind: 'cancelled' }),
       )
@@ -182,7 +182,7 @@ export class SimBuilder {
     this.#watch(run)
   }
 
-  /** Mostly short; some outlive the leases of a node that is cut off. */
+  /** Returns a random build duration. Most are short, but some outlast a disconnected node's lease. */
   #durationMs(): number {
     const { dice } = this.#world
     const longest = dice.fraction()
@@ -195,7 +195,7 @@ export class SimBuilder {
     return Math.round(ms * this.#building.slowness)
   }
 
-  /** Ends it at its limit, which may be raised while it runs. */
+  /** Enforces the run's timeout, which may be raised meanwhile. */
   #watch(run: Run): void {
     const { timeoutMs } = run.limits
     const leftMs = run.startedAtMs + timeoutMs - this.#world.clock.nowMs()
@@ -220,7 +220,7 @@ export class SimBuilder {
     )
     const result: ActionResult = {
       v: 1,
-      // A lie about what it built; a lie about what came out nobody can tell from the truth.
+      // Forge the action digest, because forged outputs would be undetectable.
       action: isLie ? sha('another action') : digest,
       jobKey: lease.jobKey,
       attempt: lease.attempt,

@@ -1,4 +1,4 @@
-/** The children of a simulated node, and its own worker: what `src/node/coordinator/children/children.ts` does, in virtual time. */
+/** Simulates `src/node/coordinator/children/children.ts`: a node's children and its local worker. */
 import { desiredMessage } from '../../../src/node/coordinator/children/desired-message.ts'
 import { FEATURE_REFUSE, FEATURE_TREE } from '../../../src/wire/work/work-messages.ts'
 import type { Driver } from './driver.ts'
@@ -18,7 +18,7 @@ interface Port {
 }
 
 export interface ChildrenHandlers {
-  /** Nodes below came, went or moved. */
+  /** Called when descendants join, leave or move. */
   onBelow(): void
   onCall(call: Question, answer: (answer: Answer) => void): void
 }
@@ -46,7 +46,7 @@ export class SimChildren {
       this.builder = new SimBuilder(world, machine, builds, () => this.#ownChanged())
   }
 
-  // ---- the own worker
+  // ---- the local worker
 
   startOwn(boot: string): void {
     const { record } = this.#machine
@@ -144,7 +144,7 @@ export class SimChildren {
     }
   }
 
-  /** The desired state of the node may have changed. */
+  /** Schedules sending the desired state to a child or the local worker. */
   tell(peerId: string): void {
     if (peerId === this.#machine.peerId) {
       this.#tellOwn()

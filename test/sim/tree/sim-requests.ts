@@ -1,4 +1,4 @@
-/** Who answers for a request: what `src/node/coordinator/tree-coordinator.ts` decides, in virtual time. */
+/** Simulates how `src/node/coordinator/tree-coordinator.ts` chooses a request's coordinator. */
 import { programsIn } from '../../../src/node/coordinator/queries/dry-run.ts'
 import type { RequestWire } from '../../../src/wire/work/journal-records.ts'
 import type { Driver } from './driver.ts'
@@ -7,7 +7,7 @@ import type { Answer, Question } from './messages.ts'
 import type { SimUplink } from './sim-uplink.ts'
 import type { TreeWorld } from './world.ts'
 
-/** As there. */
+/** Same value as in tree-coordinator.ts. */
 const ANSWER_MS = 15_000
 const HOPS_MAX = 16
 
@@ -21,7 +21,7 @@ export class SimRequests {
   readonly #driver: Driver
   readonly #uplink: SimUplink | undefined
   #isForwarding = false
-  /** Requests that a parent may have taken over although its answer was not heard. */
+  /** Requests that a parent may have accepted although no response arrived. */
   readonly #offered = new Set<string>()
 
   constructor(world: TreeWorld, machine: Machine, driver: Driver, uplink: SimUplink | undefined) {
@@ -35,7 +35,7 @@ export class SimRequests {
     return this.#driver.scheduler.state.requests.has(id)
   }
 
-  /** Cut off from all parents, with somebody who builds. */
+  /** Whether the node has lost all parents and has a connected worker. */
   get #isHead(): boolean {
     if (this.#uplink?.isCutOff !== true) return false
     for (const { connected, environments } of this.#driver.scheduler.nodes.values())
@@ -51,7 +51,7 @@ export class SimRequests {
     return this.#driver.scheduler.couldBuild(request)
   }
 
-  /** A user asks this node. */
+  /** Handles a user's submission. */
   submit(request: RequestWire, onAccepted: () => void): void {
     if (this.#answersFor(request)) {
       this.#accept(request, onAccepted)
@@ -77,7 +77,7 @@ export class SimRequests {
     })
   }
 
-  /** A child hands a request over. */
+  /** Handles a request forwarded by a child. */
   handOver(request: RequestWire, hops: number, answer: (answer: Answer) => void): void {
     if (this.#answersFor(request)) this.#accept(request, () => answer(DONE))
     else if (hops >= HOPS_MAX) answer({ ok: false, reason: 'too many hops' })
@@ -90,7 +90,7 @@ export class SimRequests {
     )
   }
 
-  /** Sends all that waits, one by one. */
+  /** Forwards the requests in the outbox one at a time. */
   forward(): void {
     if (this.#isForwarding) return
     const { outbox } = this.#machine.disk
@@ -108,7 +108,7 @@ export class SimRequests {
     })
   }
 
-  /** There is a parent, or another way to the root. */
+  /** Handles a new parent or a new path to the root. */
   onWay(): void {
     for (const id of this.#offered) {
       if (!this.owns(id)) continue

@@ -1,4 +1,4 @@
-/** The way up of a simulated node: what `src/node/coordinator/uplink/uplink.ts` does, in virtual time. */
+/** Simulates `src/node/coordinator/uplink/uplink.ts`: a node's connection to its parent. */
 import type { Timer } from '../../../src/base/clock.ts'
 import { ParentRounds } from '../../../src/node/links/parent-rounds.ts'
 import {
@@ -28,7 +28,7 @@ interface Session {
 }
 
 export interface UplinkHandlers {
-  /** A new parent, or another way to the root. */
+  /** Called when the node has a new parent or a new path to the root. */
   onWay(): void
 }
 
@@ -39,7 +39,7 @@ export class SimUplink {
   readonly #handlers: UplinkHandlers
   #liar: Liar | undefined
   readonly #rounds: ParentRounds
-  /** By name of the parent: why it was not reached, or lost. */
+  /** Last connection error, by parent name. */
   readonly #errors = new Map<string, string>()
   #session: Session | undefined
   #lostAtMs: number
@@ -62,18 +62,18 @@ export class SimUplink {
   get parentId(): string | undefined {
     return this.#session?.end.remoteId
   }
-  /** Nobody above has been reached for a while. */
+  /** Whether no parent has been reachable for `CUT_OFF_MS`. */
   get isCutOff(): boolean {
     return !this.isUp && this.#world.clock.nowMs() - this.#lostAtMs >= CUT_OFF_MS
   }
 
-  /** All of its parents are below it. */
+  /** Whether all configured parents are descendants of this node. */
   get isTop(): boolean {
     const { parents } = this.#machine.spec
     return !this.isUp && parents.every((name) => isLoop(this.#errors.get(name) ?? null))
   }
 
-  // ---- which parent
+  // ---- choosing a parent
 
   dial(): void {
     const { at, delayMs } = this.#rounds.next(this.#world.random)
@@ -133,15 +133,15 @@ export class SimUplink {
     this.#handlers.onWay()
   }
 
-  // ---- what is said
+  // ---- sending
 
-  /** A heartbeat is due. */
+  /** Sends a heartbeat. */
   beat(): void {
     this.#session?.state.beat()
     this.request()
   }
 
-  /** What the parent should hear may have changed. */
+  /** Schedules a report to the parent, subject to pacing. */
   request(): void {
     const session = this.#session
     if (session === undefined) return
@@ -153,7 +153,7 @@ export class SimUplink {
       this.#paced = clock.setTimer(waitMs, () => this.#sync(session))
   }
 
-  /** At the end of this turn, however often it is asked for in it. */
+  /** Sends one coalesced report at the end of this event loop turn. */
   #sync(session: Session): void {
     if (session.isSyncAsked) return
     session.isSyncAsked = true
@@ -167,7 +167,7 @@ export class SimUplink {
     })
   }
 
-  /** Nodes below came, went or moved. */
+  /** Schedules a report of changed descendants. */
   belowChanged(): void {
     if (this.#session === undefined || this.#belowTimer !== undefined) return
     this.#belowTimer = this.#world.clock.setTimer(BELOW_PACE_MS, () => {
@@ -189,13 +189,13 @@ export class SimUplink {
     })
   }
 
-  /** Asks the parent; without one there is no answer. */
+  /** Calls the parent, or fails immediately if there is none. */
   call(call: Call, limitMs: number, done: (answer: Answer) => void): void {
     if (this.#session === undefined) done({ ok: false, reason: 'the root cannot be reached' })
     else this.#session.calls.call(call, limitMs, done)
   }
 
-  // ---- what is heard
+  // ---- receiving
 
   #receive(session: Session, message: Message): void {
     if (!this.#driver.isAlive) return
@@ -226,7 +226,7 @@ export class SimUplink {
   }
 }
 
-/** As it arrives: of the same kind as it left. */
+/** Round-trips a message through its encoding, preserving its type. */
 export function overWire<T extends WorkMessage & Message>(
   world: TreeWorld,
   message: T,

@@ -10,11 +10,11 @@ export type Shape = (typeof SHAPES)[number]
 
 export interface TopologyOptions {
   readonly shape: Shape
-  /** Nodes that build; those between come on top. */
+  /** Number of workers, not counting relays. */
   readonly workerCount: number
-  /** Nothing is lost in this run: who passes on builds nothing, since it may be restarted. */
+  /** Whether no build may be lost. Relays then run no builds, because they may be restarted. */
   readonly isGentle: boolean
-  /** With some that lie. */
+  /** Whether some workers send forged reports. */
   readonly hasLiars: boolean
   readonly isCalm: boolean
 }
@@ -30,7 +30,7 @@ export function makeTopology(dice: Dice, options: TopologyOptions): MachineSpec[
   }
 }
 
-/** Levels of middle nodes below the root, the workers below them; the root may have some of its own. */
+/** Returns a root, one or more levels of relays, and workers. */
 function makeTree(dice: Dice, options: TopologyOptions): MachineSpec[] {
   const specs = [inner('root', [], dice, options)]
   const height = dice.between(2, 4)
@@ -49,7 +49,7 @@ function makeTree(dice: Dice, options: TopologyOptions): MachineSpec[] {
   return [...specs, ...workers(dice, options, above, all)]
 }
 
-/** Every node of the ring has the next one, and some of the others, as parents: nobody is the root by its settings. */
+/** Returns a ring without a configured root: each node's parents are its successor and some other ring nodes. */
 function makeRing(dice: Dice, options: TopologyOptions): MachineSpec[] {
   const names = Array.from({ length: dice.between(2, 4) }, (_, at) => `ring-${at}`)
   const specs = names.map((name, at) => {
@@ -60,7 +60,7 @@ function makeRing(dice: Dice, options: TopologyOptions): MachineSpec[] {
   return [...specs, ...workers(dice, options, names)]
 }
 
-/** One of the level above, and sometimes others to turn to. */
+/** Picks a parent from the level above, and sometimes fallback parents. */
 function parentsOf(dice: Dice, above: readonly string[], all: readonly string[]): string[] {
   const parents = new Set([dice.pick(above)])
   if (dice.chance(0.4)) parents.add(dice.pick(above))
@@ -102,7 +102,7 @@ function workers(
 ): MachineSpec[] {
   return makeMachines(dice, workerCount, isCalm).map((machine, at) => ({
     name: machine.name,
-    // Every middle has somebody below it, as far as there are enough.
+    // Round-robin, so that every relay has a worker if there are enough.
     parents: [
       ...new Set([above[at % above.length] ?? 'root', ...parentsOf(dice, above, all).slice(1)]),
     ],
@@ -113,13 +113,13 @@ function workers(
       memoryBytes: machine.memoryBytes,
       environment: machine.environment,
       slowness: dice.chance(0.2) ? 4 : 1,
-      // The first ones have what all requests need: they are honest.
+      // The first three workers, which can run all requests, are always honest.
       isLiar: hasLiars && at >= 3 && dice.chance(0.3),
     },
   }))
 }
 
-/** A farm of `count` equal builders below middles of at most `fanOut` children each, `height` levels below the root. */
+/** Returns a balanced tree with `count` identical workers, `height` levels below the root. */
 export function makeFarm(count: number, height: number): MachineSpec[] {
   const specs: MachineSpec[] = [farmNode('root', undefined, false)]
   const fanOut = Math.max(2, Math.ceil(count ** (1 / height)))

@@ -1,4 +1,4 @@
-/** What must hold in a simulated tree: after every event at the node that it happened at, in every message, and at the end. */
+/** Invariants of the tree simulation, checked after each event, on each message, and at the end. */
 import type { Digest } from '../../../src/wire/core/digest.ts'
 import type { ActionResult } from '../../../src/wire/jobs/result.ts'
 import type { DesiredMessage, Lease } from '../../../src/wire/work/work-messages.ts'
@@ -9,7 +9,7 @@ import { behaviourOf, SLOW_MS } from '../sim-worker.ts'
 import type { Machine } from './machine.ts'
 import type { TreeSimulation } from './tree-simulation.ts'
 
-/** After every event: jobs and their attempts agree, and reservations are what is live, and fit. */
+/** Checks that jobs agree with their attempts, and that allocations match live attempts and fit their nodes. */
 export function checkNode(sim: TreeSimulation, machine: Machine, scheduler: Scheduler): void {
   for (const jobs of scheduler.state.openJobs.values())
     for (const job of jobs) {
@@ -46,7 +46,7 @@ function checkReservations(sim: TreeSimulation, machine: Machine, node: NodeEntr
   )
   const builds = sim.machineBy(node.peerId)?.spec.builds
   if (builds === undefined || builds.isLiar) return
-  // What was granted to a subtree runs somewhere in it, also when its node is alone for a while.
+  // A relay's grants run anywhere in its subtree, even while it temporarily has no children.
   if (node.peerId !== machine.peerId && sim.isParent(node.record.name)) return
   sim.check(
     allocated.cpus <= builds.cpus && allocated.memoryBytes <= builds.memoryBytes,
@@ -55,15 +55,15 @@ function checkReservations(sim: TreeSimulation, machine: Machine, node: NodeEntr
   )
 }
 
-/** What is known of the whole run, whatever single nodes have forgotten. */
+/** A global history of the run, which survives node crashes. */
 export class History {
   readonly #sim: TreeSimulation
   readonly #isCalm: boolean
-  /** By granter and epoch: which life of it. */
+  /** Boot id by granting node and epoch. */
   readonly #lives = new Map<string, string>()
-  /** Where each attempt was begun. */
+  /** The nodes that started each attempt. */
   readonly #begun = new Map<string, Set<string>>()
-  /** What was committed where, by owner and action. */
+  /** Committed results by coordinator and action. */
   readonly #commits = new Map<string, ActionResult>()
   readonly #builds = new Map<string, number>()
   buildCount = 0
@@ -79,13 +79,13 @@ export class History {
     this.#peaks.delete(machine.name)
   }
 
-  /** The node has forgotten which epochs it used, and which results it took. */
+  /** Forgets the epochs and results of a node that was restored from backup. */
   onRestore({ peerId }: Machine): void {
     for (const known of [this.#lives, this.#commits])
       for (const key of known.keys()) if (key.startsWith(`${peerId} `)) known.delete(key)
   }
 
-  /** Nothing that hangs on a fact leaves before the fact is on the disk, and no two lives grant under one epoch. */
+  /** Checks that a message depends only on synced records, and that no two process runs share an epoch. */
   onDesired(granter: Machine, peerId: string, message: DesiredMessage): void {
     const { disk, boot } = granter
     const epoch = `${granter.peerId} ${message.epoch}`
@@ -112,14 +112,14 @@ export class History {
       )
   }
 
-  /** Leases nest: what a node is told as the end of its lease is not after that of whoever passes it on. */
+  /** Checks that a relayed lease ends no later than the relay's own lease. */
   #checkNesting(
     granter: Machine,
     untilMs: number | undefined,
     { grants, leaseMs = 0 }: DesiredMessage,
   ): void {
     const { attempts } = granter.process?.driver.scheduler.state ?? {}
-    // The receiver counts from when it sent what this answers, which was earlier.
+    // An upper bound: the receiver counts from when it sent its report.
     const endMs = this.#sim.clock.nowMs() + leaseMs
     for (const { attempt } of grants)
       this.#sim.check(
@@ -142,7 +142,7 @@ export class History {
     return others.length === 0 ? undefined : this.#sim.dice.pick(others)[0]
   }
 
-  /** A machine never does more at once than it has. */
+  /** Checks that the machine is not overcommitted. */
   onTaken(machine: Machine): void {
     const { builds } = machine.spec
     if (builds === undefined || builds.isLiar) return
@@ -161,7 +161,7 @@ export class History {
 
   onBuilt(machine: Machine, lease: Lease, _result: ActionResult): void {
     this.buildCount += 1
-    // Who uses a secret builds for themselves.
+    // Jobs with credentials are built once per request.
     if (lease.credentials !== undefined) return
     const build = `${lease.jobKey} with ${JSON.stringify(lease.userland)}`
     const count = (this.#builds.get(build) ?? 0) + 1
@@ -174,7 +174,7 @@ export class History {
     )
   }
 
-  /** One owner never takes two different results of one action as its own. */
+  /** Checks that a coordinator never commits two different results for one action. */
   onCommit(machine: Machine, result: ActionResult): void {
     const key = `${machine.peerId} ${result.action}`
     const before = this.#commits.get(key)
@@ -204,7 +204,7 @@ function isRandom(scheduler: Scheduler, key: Digest): boolean {
 interface Expected {
   readonly isImpossible: boolean
   readonly hasCancelled: boolean
-  /** Two nodes answered for it, since the one could not hear of the other. */
+  /** Whether a partition gave the request two coordinators. */
   readonly hasDouble: boolean
 }
 
@@ -241,7 +241,7 @@ export function checkEnd(sim: TreeSimulation, request: Request, expected: Expect
   }
 }
 
-/** A failure must have its true reason. */
+/** Checks that the step's error code matches a real cause. */
 function checkReason(
   sim: TreeSimulation,
   step: Step,
@@ -268,13 +268,13 @@ function checkReason(
 }
 
 interface Rest {
-  /** Jobs wait here for good reason. */
+  /** Whether jobs are expected to be waiting at this node. */
   readonly isWaiting: boolean
-  /** Nobody above it is a root by its settings: what was granted by nodes that are gone is kept for them. */
+  /** Whether the node has no configured root above it, so that it keeps leases from vanished coordinators. */
   readonly isHeadless: boolean
 }
 
-/** At rest nothing runs, nothing is kept, and no level has a reservation or a lease left. */
+/** Checks that an idle node has no attempts, outcomes, reservations or leases left. */
 export function checkRest(
   sim: TreeSimulation,
   machine: Machine,

@@ -1,4 +1,4 @@
-/** One life of the daemon of a simulated machine: scheduler and journal, children, own worker, way up. */
+/** One process run of a simulated daemon: scheduler, journal, children, local worker and uplink. */
 import type { Digest } from '../../../src/wire/core/digest.ts'
 import type { Effect } from '../../../src/scheduler/state/events.ts'
 import { HEARTBEAT_MS } from '../../../src/wire/work/work-messages.ts'
@@ -21,7 +21,7 @@ export class TreeProcess {
   readonly uplink: SimUplink | undefined
   readonly requests: SimRequests
   readonly boot: string
-  /** It takes children. */
+  /** Whether the node accepts connections from children. */
   isReady = false
   readonly #world: TreeWorld
   readonly #machine: Machine
@@ -44,7 +44,7 @@ export class TreeProcess {
 
   start(): void {
     this.driver.start()
-    // Nothing is begun before the new epoch is on the disk.
+    // Start only after the new epoch is on disk.
     this.driver.whenSynced(() => {
       this.children.startOwn(this.boot)
       this.isReady = true
@@ -135,7 +135,7 @@ export class TreeProcess {
     this.driver.apply({ type: 'looked-up', job, results })
   }
 
-  /** Big outputs take their time, some longer than a request waits. */
+  /** Simulates a copy. Some copies take longer than a request waits for replicas. */
   #copy({ copy: { id, entries, to } }: Extract<Effect, { type: 'copy' }>): void {
     const { clock, dice } = this.#world
     const tookMs = dice.chance(0.05) ? dice.between(5_000, 90_000) : dice.between(5, 2_000)
@@ -153,7 +153,7 @@ export class TreeProcess {
     })
   }
 
-  /** Whoever should have it has it. */
+  /** Simulates a query in which every expected holder confirms the blob. */
   #check({ attempt, asks }: Extract<Effect, { type: 'check' }>): void {
     this.#world.clock.setTimer(this.#world.dice.between(5, 3_000), () => {
       const held = new Map<Digest, readonly string[]>()

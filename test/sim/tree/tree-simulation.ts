@@ -1,7 +1,6 @@
 /**
- * A whole mesh of any height in virtual time: clients at any node, nodes with their schedulers, journals,
- * workers and links, and the network between them. One seed is one run. First things go wrong, then they
- * stop going wrong, and then every accepted request must have come to its end and nothing be left anywhere.
+ * A deterministic simulation of a multi-level mesh: clients, schedulers, journals, workers and links. After a phase
+ * with injected faults and a fault-free phase, every accepted request must have ended and no state may leak.
  */
 import { createHash } from 'node:crypto'
 import type { z } from 'zod'
@@ -31,36 +30,36 @@ import type { TreeWorld } from './world.ts'
 import { requirementOf } from '../../../src/scheduler/match/requirements.ts'
 
 const ROUGH_MS = 60_000
-/** In peace all must end within this. */
+/** Time allowed for all requests to end after faults stop. */
 const PEACE_MS_MAX = 900_000
-/** And then nothing be left after this. */
+/** Time allowed for cleanup after all requests have ended. */
 const QUIET_MS = 60_000
-/** The same of a farm, in which nothing goes wrong: it need not last. */
+/** Shorter phases for farms, which have no faults. */
 const FARM_ROUGH_MS = 26_000
 const FARM_QUIET_MS = 12_000
-/** Replicas are made in the background. */
+/** Time allowed for background replication. */
 const REPAIR_MS_MAX = 200_000
 const EVENTS_MAX = 3_000_000
-/** In a large farm the state of a node is looked at after every so many events. */
+/** Number of events between invariant checks in a farm. */
 const LOOK_EVERY = 500
 
-/** `none`: nothing goes wrong. `gentle`: only what must not cost a single build. `rough`: everything. */
+/** Fault level. `none`: no faults. `gentle`: only faults that must not lose a build. `rough`: all faults. */
 export type Mood = 'none' | 'gentle' | 'rough'
 
 export interface TreeOptions {
   readonly seed: number
   readonly workerCount: number
-  /** Drawn from the seed where they are left out. */
+  /** Shape and mood are drawn from the seed if omitted. */
   readonly shape?: Shape | undefined
   readonly mood?: Mood | undefined
   readonly isEncoded?: boolean
-  /** Many requests wait for a node for some seconds, or not at all. */
+  /** Whether many requests use no-wait or a wait limit of a few seconds. */
   readonly isHasty?: boolean
-  /** The root and one other node are restored from backups. For the mood `rough`. */
+  /** Whether the root and one other node are restored from backups. Requires the mood `rough`. */
   readonly hasRestores?: boolean
-  /** Another root takes over, three times. For the mood `rough`. */
+  /** Whether the root fails over three times. Requires the mood `rough`. */
   readonly hasFailovers?: boolean
-  /** What there is and what is asked for, instead of what the seed gives. Invariants are looked at now and then only. */
+  /** Fixed machines and requests instead of random ones. Invariants are then checked only periodically. */
   readonly farm?: { readonly specs: readonly MachineSpec[]; readonly plans: readonly Plan[] }
   readonly onTrace?: (line: string) => void
 }
@@ -71,16 +70,16 @@ export interface TreeReport {
   readonly mood: Mood
   readonly events: number
   readonly messages: number
-  /** That the first machine, which is the root where there is one, has received. */
+  /** Number of messages received by the first machine, which is the root if there is one. */
   readonly rootMessages: number
   readonly virtualMs: number
   readonly crashes: number
   readonly requests: { done: number; failed: number; cancelled: number }
   readonly builds: number
   readonly rebuilds: number
-  /** Requests that a node with parents answered for. */
+  /** Number of requests coordinated by a non-root node. */
   readonly heads: number
-  /** Nodes with requests that wait for what has left them. */
+  /** Number of nodes whose requests wait for workers that moved to other parents. */
   readonly stranded: number
 }
 
@@ -118,7 +117,7 @@ export class TreeSimulation implements TreeWorld {
   #applied = 0
   readonly #patience = new PatienceWatch(this)
   readonly #stranded = new Set<Machine>()
-  /** Requests that ended so long ago, by the steps of others, that their owner has forgotten them. */
+  /** Finished requests that their coordinator has evicted. */
   readonly #evicted = new Set<string>()
 
   constructor(options: TreeOptions) {
@@ -159,7 +158,7 @@ export class TreeSimulation implements TreeWorld {
       isAccepted: false,
       hasCancelled: false,
     }))
-    // Who of a ring lets go changes when one of them is restarted: then two may answer for the same.
+    // A restart can change a ring's head, so that two nodes coordinate the same request.
     this.history = new History(this, isCalm && (this.mood === 'none' || this.shape !== 'ring'))
   }
 
@@ -170,7 +169,6 @@ export class TreeSimulation implements TreeWorld {
     return machine
   }
 
-  /** Whether others have it as their parent. */
   isParent(name: string): boolean {
     return this.#parents.has(name)
   }
@@ -217,7 +215,7 @@ export class TreeSimulation implements TreeWorld {
         this.#events < EVENTS_MAX || this.#options.farm !== undefined,
         `${EVENTS_MAX} events and no end`,
       )
-      // Looking costs more than a step does.
+      // `isOver` costs more than a step, so call it rarely.
       looks += 1
       if (looks % Math.max(50, this.machines.length) === 0 && isOver()) return
     }
@@ -266,7 +264,7 @@ export class TreeSimulation implements TreeWorld {
     return this.dice.chance(0.02) ? this.dice.between(100, 2_000) : this.dice.between(1, 8)
   }
 
-  /** The body stands for the result; only the builder can have made one. */
+  /** Returns a fake signed result, whose body is an index into `#signed`. */
   sign(result: ActionResult): SignedResult {
     const number = this.#signed.push(result) - 1
     return {
@@ -348,7 +346,7 @@ export class TreeSimulation implements TreeWorld {
       const { process } = client.entry
       process?.requests.submit(wire, () => {
         clock.setTimer(dice.between(1, 20), () => {
-          // An answer that is under way when the node dies is lost.
+          // A response in flight is lost if the node crashes.
           if (client.entry.process === process) client.isAccepted = true
         })
       })
@@ -362,7 +360,7 @@ export class TreeSimulation implements TreeWorld {
     })
   }
 
-  /** Again and again, until it is seen to have an effect. */
+  /** Repeats the cancellation until the request has ended. */
   #cancel(client: Client): void {
     client.hasCancelled = true
     if (client.isAccepted && this.#isEnded(client)) return
@@ -371,7 +369,7 @@ export class TreeSimulation implements TreeWorld {
     this.clock.setTimer(2_000, () => this.#cancel(client))
   }
 
-  /** A machine lost its disk: what only it knew is asked for again. */
+  /** Resubmits the requests that were lost with a machine's disk. */
   forgot(machine: Machine, known: (id: string) => boolean): void {
     for (const client of this.clients) {
       if (!known(client.plan.wire.id)) continue
@@ -381,7 +379,7 @@ export class TreeSimulation implements TreeWorld {
     }
   }
 
-  /** Who is above it and has nobody above. */
+  /** Returns the machine's topmost ancestor. */
   #topOf(machine: Machine): Machine {
     let top = machine
     for (let hops = 0; hops < this.machines.length; hops += 1) {
@@ -394,7 +392,7 @@ export class TreeSimulation implements TreeWorld {
     return top
   }
 
-  // ---- trouble and peace
+  // ---- fault injection
 
   #troubleSoon(meanMs: number): void {
     this.clock.setTimer(this.dice.between(1, 2 * meanMs), () => {
@@ -404,7 +402,7 @@ export class TreeSimulation implements TreeWorld {
     })
   }
 
-  /** One thing at a time, with time to get over it. */
+  /** Injects one gentle fault at a time, with time to recover in between. */
   #gentleTroubleSoon(): void {
     this.clock.setTimer(this.dice.between(12_000, 20_000), () => {
       if (this.clock.nowMs() >= ROUGH_MS) return
@@ -421,7 +419,7 @@ export class TreeSimulation implements TreeWorld {
       machine.isDraining = false
       machine.cpus = machine.spec.builds?.cpus ?? 0
       this.clock.setTimer(this.dice.between(1, 1_000), () => this.start(machine))
-      // Whoever drained something ends that.
+      // Lift all drains.
       this.clock.setTimer(2_000, () =>
         machine.process?.driver.apply({
           type: 'lever',
@@ -430,15 +428,15 @@ export class TreeSimulation implements TreeWorld {
         }),
       )
     }
-    // What no machine has would wait for a day.
+    // Cancel unsatisfiable requests, which would wait for a day.
     for (const client of this.clients)
       if (client.plan.isImpossible && !client.plan.wire.noWait)
         this.clock.setTimer(5_000, () => this.#cancel(client))
   }
 
-  // ---- ends
+  // ---- final checks
 
-  /** All that own it: two where the word that one had it was lost and the other was cut off. */
+  /** Returns the request's coordinators. There are two if a partition lost the hand-over's acknowledgement. */
   ownersOf(id: string): Owned[] {
     return this.machines.flatMap((machine) => {
       const request = machine.process?.driver.scheduler.state.requests.get(id)
@@ -455,8 +453,8 @@ export class TreeSimulation implements TreeWorld {
   }
 
   /**
-   * Whoever answered for it while it was cut off has lost the nodes that could have built it to other parents:
-   * it waits for them. So does a ring whose nodes are no longer below each other.
+   * Reports whether a non-root coordinator cannot finish the request, because all suitable workers have moved to other
+   * parents.
    */
   #isStranded({ machine, request }: Owned): boolean {
     const open = [...request.steps.values()].filter(({ phase }) => phase === 'open')
@@ -470,9 +468,9 @@ export class TreeSimulation implements TreeWorld {
     })
   }
 
-  /** The workers at and below it, as each of them is seen by its own node. */
+  /** Returns the local worker entries of the machine and its descendants. */
   #below(machine: Machine, seen = new Set<Machine>()): NodeEntry[] {
-    // Rings come about, and are left again.
+    // The topology may temporarily contain cycles.
     if (seen.has(machine)) return []
     seen.add(machine)
     const { process } = machine

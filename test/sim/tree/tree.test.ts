@@ -1,4 +1,4 @@
-/** Seeds of whole trees, as many as an ordinary test run has time for. `npm run sim` runs more. */
+/** Runs a few seeds of the tree simulation. `npm run sim` runs more. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { derivedId } from '../../../src/base/random.ts'
@@ -9,90 +9,87 @@ import { runFarm } from './farm.ts'
 import { makeFarm, type Shape } from './topology.ts'
 import { TreeSimulation, type Mood, type TreeOptions, type TreeReport } from './tree-simulation.ts'
 
-/** Each of these broke an invariant once; what was wrong then is said above it. */
+/** Regression seeds, each with the bug that it exposed. */
 const REGRESSIONS: readonly (readonly [
   seed: number,
   shape: Shape,
   mood: Mood,
   workerCount: number,
 ])[] = [
-  // Programs that a job declares were not asked for below the first level.
+  // A job's declared tools were not probed below the first level.
   [1, 'flat', 'none', 3],
-  // Of a ring of three nobody let go: whoever saw it did not say so to the others.
+  // A cycle of three nodes was never broken, because the node that detected it did not report it.
   [3, 'ring', 'none', 3],
-  // After a restart of the root a stored result was not used, as its builder was not back yet.
+  // After a root restart, a cached result was not used because its builder had not yet reconnected.
   [13, 'flat', 'gentle', 4],
-  // A job that does not wait failed while the nodes of a restarted middle were on their way back.
+  // A no-wait job failed while the children of a restarted relay were reconnecting.
   [31, 'tree', 'gentle', 4],
-  // And while one node was away from a middle that was there.
+  // A no-wait job failed while one child of a running relay was offline.
   [65, 'tree', 'gentle', 4],
-  // A leaf that was cut off answered for what only others could build.
+  // A partitioned leaf coordinated a request that only other nodes could build.
   [23, 'flat', 'gentle', 4],
-  // Who is below whom was forgotten when word of a move came by two ways, and the ring was never left for good.
+  // A move reported along two paths erased the ancestry, so a cycle kept forming again.
   [43, 'ring', 'rough', 5],
-  // The head of a ring cancelled its own request: its word to those above came back to it.
+  // A ring's head cancelled its own request, because its upstream cancellation looped back.
   [30, 'ring', 'rough', 5],
-  // Two told of one attempt, and its reservation went to and fro between them.
+  // Two children reported the same attempt, and its reservation bounced between them.
   [39, 'ring', 'gentle', 5],
-  // A new life of a node was given what an earlier one had begun below it.
+  // A restarted relay was granted a lease that was already running below it.
   [75, 'tree', 'rough', 5],
-  // Leases were passed on after their end.
+  // Expired leases were forwarded.
   [33, 'tree', 'rough', 5],
-  // Processors were added that others had by then.
+  // An attempt was given extra CPUs that were already in use.
   [1080, 'tree', 'rough', 3],
-  // What was given up on a silent node still ran there when the next was begun.
+  // An abandoned attempt on a silent node was still running when the next attempt started.
   [1110, 'tree', 'rough', 8],
-  // A drain went round a ring and was inherited for ever.
+  // A drain circulated in a ring forever.
   [1080, 'ring', 'rough', 3],
-  // A job kept away from the node that had failed it, for a subtree that could not run it.
+  // A job avoided the node where it had failed, in favor of a subtree that could not run it.
   [2010, 'tree', 'rough', 6],
   [1283, 'ring', 'rough', 6],
-  // A whole subtree was put in quarantine for one node of it.
+  // A whole subtree was quarantined because of one node.
   [1101, 'ring', 'rough', 8],
 ]
 
-/** The same of sweeps, in which the seed gives shape and mood as well; each with six workers. */
+/** Regression seeds that also determine the shape and mood. Each runs with six workers. */
 const SWEPT: readonly number[] = [
-  // A subtree that had left made a userland seem to have a program of another of its machines.
+  // After a subtree left, one machine's tool was attributed to another machine's userland.
   7_101_936,
-  // Room of a run that was taken back was given away before its machine had ended it.
+  // A preempted attempt's capacity was reused before its worker had stopped the attempt.
   5_000_624,
-  // What is left of a lease was counted from the last event, not from the message that passed it on.
+  // A lease's remaining time was counted from the last event instead of from the forwarding message.
   5_001_388,
-  // A node that came back by way of another one was counted with what it ran before and what it runs now.
+  // A node that reconnected through another parent was charged for both its old and its current attempts.
   251,
-  // An attempt was begun on two nodes.
+  // An attempt started on two nodes.
   777_030,
-  // A job that does not wait failed while a node two levels down was recovering.
+  // A no-wait job failed while a node two levels down was recovering.
   2_000_411,
-  // A node further below told how an attempt ended that its holder ran itself.
+  // A descendant reported the outcome of an attempt that the lease holder was running itself.
   8_000_266,
-  // A request waited for a userland of a node that was away and had never said what it has.
+  // A request waited for the userland of an offline node that had never reported its tools.
   8_000_272,
-  // A leaf that was cut off answered for a request before its worker had said which programs it lacks.
-  9_000_416,
-  9_000_604, 9_000_672,
+  // A partitioned leaf coordinated a request before its worker had reported missing tools.
+  9_000_416, 9_000_604, 9_000_672,
   // Nodes that could have built the rest had gone to other parents.
   10_000_585,
-  // Leases that had ended took room when a connection that had stood still delivered them.
+  // Expired leases occupied capacity when a stalled connection finally delivered them.
   12_000_221,
-  // A request started over again and again with stored results of a userland that could not build the rest.
+  // A request kept restarting with cached results from a userland that could not build its other jobs.
   12_000_273,
-  // A step waited at a job whose other waiters could not use the stored result, though it could itself.
+  // A step that could use a cached result waited on a shared job whose other waiters could not.
   21_004_978,
-  // Stored results were refused while the nodes that had made them were on their way back.
+  // Cached results were rejected while their builders were reconnecting.
   22_001_391, 22_003_382,
-  // A job that does not wait failed though its request was about to start over with another userland.
-  21_004_181,
-  31_001_265,
-  // After a restart the owner did not know which machine below a relay ran an attempt, and believed another one.
-  21_003_596,
-  22_002_864,
-  // An attempt that was given up took no room on the machine that came back with it.
+  // A no-wait job failed although its request was about to restart on another userland.
+  21_004_181, 31_001_265,
+  // A restarted coordinator accepted an attempt's outcome from the wrong machine below a relay.
+  21_003_596, 22_002_864,
+  // An abandoned attempt occupied no capacity on a machine that reconnected still running it.
   22_002_785,
 ]
 
-/** Jobs of others that may be granted between the acceptance of a user's only job and its grant. */
+/** Maximum number of other users' jobs granted between the acceptance and the grant of a user's only job. */
 const PASSED_MAX = 4
 
 function plan(name: string, derivations: Derivation[], user: string, atMs: number): Plan {
@@ -112,14 +109,14 @@ const total = (reports: readonly TreeReport[], of: (report: TreeReport) => numbe
 for (const shape of ['flat', 'tree', 'ring'] as const) {
   test(`tree: all invariants hold for 8 rough seeds of the shape ${shape}`, () => {
     const reports = runSeeds(1, 8, { shape, mood: 'rough', workerCount: 5 })
-    // That nothing is found must not come from nothing happening.
+    // Guard against a vacuous pass.
     assert(total(reports, ({ crashes }) => crashes) > 26)
     assert(total(reports, ({ requests }) => requests.done) > 8)
     assert(total(reports, ({ requests }) => requests.failed) > 2)
     assert(total(reports, ({ heads }) => heads) > 1)
   })
 
-  // Who is the head of a ring may change when one of it is restarted: then two may answer for the same.
+  // A restart can change a ring's head, so that two nodes coordinate the same request.
   for (const mood of shape === 'ring' ? (['none'] as const) : (['none', 'gentle'] as const)) {
     test(`tree: nothing is built twice with 5 seeds of the shape ${shape}, mood ${mood}`, () => {
       const reports = runSeeds(1, 5, { shape, mood, workerCount: 4 })
@@ -132,7 +129,7 @@ for (const shape of ['flat', 'tree', 'ring'] as const) {
   }
 }
 
-test('tree: all invariants hold with every fact and message encoded', () => {
+test('tree: all invariants hold when journal records and messages are serialized', () => {
   runSeeds(2_000, 3, { workerCount: 3, isEncoded: true })
 })
 
@@ -140,7 +137,7 @@ test('tree: all invariants hold in trees of one and of twelve workers', () => {
   for (const workerCount of [1, 12]) runSeeds(3_000, 3, { shape: 'tree', workerCount })
 })
 
-test('tree: nobody waits longer for a node than their request allows', () => {
+test("tree: no job waits for a node beyond its request's limit", () => {
   runSeeds(4_000, 12, { workerCount: 5, isHasty: true })
 })
 
@@ -160,13 +157,13 @@ test('tree: all invariants hold when another root takes over', () => {
   assert(total(reports, ({ requests }) => requests.done) > 8)
 })
 
-test('tree: seeds that once broke an invariant do so no more', () => {
+test('tree: all invariants hold for the regression seeds', () => {
   for (const [seed, shape, mood, workerCount] of REGRESSIONS)
     new TreeSimulation({ seed, shape, mood, workerCount }).run()
   for (const seed of SWEPT) new TreeSimulation({ seed, workerCount: 6 }).run()
 })
 
-test('tree: the same seed gives the same run, another seed another', () => {
+test('tree: a run is determined by its seed', () => {
   const [first, again, other] = [7, 7, 8].map((seed) =>
     new TreeSimulation({ seed, shape: 'tree', mood: 'rough', workerCount: 5 }).run(),
   )
@@ -174,7 +171,7 @@ test('tree: the same seed gives the same run, another seed another', () => {
   assert.notEqual(first?.traceHash, other?.traceHash)
 })
 
-/** How many jobs of a user with 300 are granted between the acceptance of another user's only job and its grant. */
+/** Returns how many of one user's 300 jobs overtake another user's only job. */
 function passedIn(seed: number): number {
   const flood = Array.from({ length: 300 }, (_, at) => derivation(`flood-${at}`))
   const plans = [
@@ -200,14 +197,13 @@ function passedIn(seed: number): number {
   return lines.slice(accepted, granted).filter((line) => line.includes(' granted ')).length
 }
 
-test('tree: a user with one job is not passed by those of another who floods the queue', () => {
-  // Jobs are granted while its result is looked up; from then on the next free place is its. Now and then a slow write
-  // of the journal holds the look-up back.
+test('tree: a user who floods the queue does not starve a user with one job', () => {
+  // Other jobs are granted during the single job's cache lookup. A slow journal write can delay the lookup, so take the median.
   const passed = [1, 2, 3].map(passedIn).toSorted((a, b) => a - b)
   assert(passed[1] !== undefined && passed[1] <= PASSED_MAX, `granted before it: ${passed.join()}`)
 })
 
-test('tree: 300 nodes below 36 others get 600 jobs done', () => {
+test('tree: 300 workers below 36 relays finish 600 jobs', () => {
   const report = runFarm({ seed: 1, nodeCount: 300, height: 3, jobCount: 600 })
   assert.equal(report.requests.done, 10)
   assert.equal(report.rebuilds, 0)

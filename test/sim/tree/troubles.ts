@@ -1,14 +1,14 @@
-/** What goes wrong in a simulated tree. */
+/** Fault injection for the tree simulation. */
 import type { Machine } from './machine.ts'
 import type { TreeSimulation } from './tree-simulation.ts'
 
-/** What is drained in a simulation. */
+/** Selector of the nodes that simulations drain. */
 export const DRAINED = 'n1*'
 
-/** Short enough for everybody to find each other again before anything is given up. */
+/** Maximum downtime in a gentle fault, short enough for nodes to reconnect before any timeout. */
 const GENTLE_AWAY_MS = 2_500
 
-/** One thing goes wrong that must not cost a build: nobody who builds is lost, and nobody is away for long. */
+/** Injects one fault that must not lose a build: a short non-worker restart, a broken link or a clock jump. */
 export function gentleTrouble(sim: TreeSimulation): void {
   const { dice, network } = sim
   const inner = dice.pick(sim.machines.filter(({ spec }) => spec.builds === undefined))
@@ -50,7 +50,7 @@ function restart(sim: TreeSimulation, machine: Machine, awayMs: number): void {
   sim.clock.setTimer(awayMs, () => sim.start(machine))
 }
 
-/** An hour forwards or backwards: nothing may hang on it. */
+/** Moves the machine's wall clock an hour forwards or backwards. */
 function jumpClock(sim: TreeSimulation, machine: Machine): void {
   sim.trace(() => `clock of ${machine.name} jumps`)
   machine.wallSkewMs += sim.dice.pick([-3_600_000, 3_600_000])
@@ -68,7 +68,7 @@ function cut(sim: TreeSimulation, a: Machine, b: Machine, ms: number, isBoth: bo
   })
 }
 
-/** Some of the machines are cut off from the others, as a branch office is. */
+/** Partitions a random subset of the machines from the rest. */
 function isolate(sim: TreeSimulation, ms: number): void {
   const { dice, clock, network, machines } = sim
   const inside = machines.filter(() => dice.chance(0.4))
@@ -82,7 +82,7 @@ function isolate(sim: TreeSimulation, ms: number): void {
   })
 }
 
-/** It comes back as another node: who it was is lost with the disk. */
+/** Wipes the machine's disk and restarts it with a new identity. */
 function loseDisk(sim: TreeSimulation, machine: Machine): void {
   if (machine.process === undefined || !sim.dice.chance(0.5)) return
   const { requests } = machine.process.driver.scheduler.state
@@ -94,7 +94,7 @@ function loseDisk(sim: TreeSimulation, machine: Machine): void {
   sim.clock.setTimer(sim.dice.between(1_000, 20_000), () => sim.start(machine))
 }
 
-/** A backup is made of a node, which is started twice more and then restored from it. Its clock may be set back. */
+/** Backs up a node, restarts it twice, then restores the backup. Its clock may be set back. */
 export function restore(sim: TreeSimulation, machine: Machine): void {
   const { dice, clock } = sim
   const { peerId } = machine
@@ -116,8 +116,8 @@ export function restore(sim: TreeSimulation, machine: Machine): void {
 }
 
 /**
- * Another root takes over, with the journal and the known nodes but without the action cache, and with its own clock. The
- * former leader may have been cut off first, and has then gone on for a while without hearing anybody.
+ * Fails over to a root that has the journal and the known nodes, but no action cache and another clock. The old leader
+ * may first keep running for a while in a partition.
  */
 export function failOver(sim: TreeSimulation, root: Machine): void {
   const { dice, clock } = sim

@@ -1,4 +1,4 @@
-/** What the parts of a simulated tree see of the whole. */
+/** The interface through which simulated components access the tree simulation. */
 import type { z } from 'zod'
 import type { Scheduler } from '../../../src/scheduler/scheduler.ts'
 import type { Fact } from '../../../src/wire/work/journal-records.ts'
@@ -13,34 +13,34 @@ import type { Network } from './network.ts'
 export interface TreeWorld {
   readonly clock: SimClock
   readonly dice: Dice
-  /** The same dice, for code of the product that asks for bytes. */
+  /** `dice` as a source of random bytes for production code. */
   readonly random: Random
   readonly network: Network
-  /** Whether things may go wrong now. */
+  /** Whether faults are currently being injected. */
   readonly isRough: boolean
   machineOf(name: string): Machine
-  /** Whoever has that id now, or had it before it lost its disk. */
+  /** Returns the machine that has the peer id, or had it before losing its disk. */
   machineBy(peerId: string): Machine | undefined
-  /** The value as it arrives. */
+  /** Round-trips the value through its encoding, if the simulation serializes messages. */
   overWire<T>(schema: z.ZodType<T>, value: T): T
-  /** How long a write of the journal takes. */
+  /** Returns a random journal write latency. */
   writeMs(): number
   sign(result: ActionResult): SignedResult
-  /** Undefined for what nobody signed. */
+  /** Returns the result behind a signature, or undefined if `sign` did not produce it. */
   resultOf(signed: SignedResult): ActionResult | undefined
   check(holds: boolean, message: string | (() => string)): void
-  /** An attempt that was begun, on other machines alone. */
+  /** Returns a random attempt that was started only on other machines. */
   someAttemptOfOthers(machine: Machine): string | undefined
   trace(line: () => string): void
 
   afterEvent(machine: Machine, scheduler: Scheduler): void
   onFact(machine: Machine, fact: Fact): void
   onCommit(machine: Machine, result: ActionResult): void
-  /** A message is about to leave the granter. */
+  /** Called before a parent sends a desired state. */
   onDesired(granter: Machine, peerId: string, message: DesiredMessage): void
-  /** A worker begins and ends an attempt. */
+  /** Called when a worker starts an attempt. */
   onBegin(machine: Machine, lease: Lease): void
-  /** All of one message was done. */
+  /** Called after a worker has applied a desired state. */
   onTaken(machine: Machine): void
   onBuilt(machine: Machine, lease: Lease, result: ActionResult): void
 }

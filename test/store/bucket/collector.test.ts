@@ -16,7 +16,7 @@ async function fill(node: BucketNode, count: number): Promise<void> {
   for (let at = 0; at < count; at++) await node.save(blob())
 }
 
-test('collector: the oldest results go, and pins and results in use stay', async () => {
+test('collector: evicts the oldest results, and keeps pins and results in use', async () => {
   await using node = await openNode(memoryObjects(new Map()), QUOTA)
   const [pinned, used] = [await node.pin(blob()), blob()]
   const [unused] = await node.save(blob())
@@ -29,7 +29,7 @@ test('collector: the oldest results go, and pins and results in use stay', async
   assert.equal(unused && (await node.read(unused)), undefined)
 })
 
-test('collector: a pin or a file that cannot fit displaces nothing', async () => {
+test('collector: a pin or file that can never fit evicts nothing', async () => {
   const all = new Map<string, Buffer>()
   await using node = await openNode(memoryObjects(all), QUOTA)
   await fill(node, 3)
@@ -39,7 +39,7 @@ test('collector: a pin or a file that cannot fit displaces nothing', async () =>
   assert.deepEqual([[...all.keys()], node.writer.tooLarge?.sizeBytes], [before, QUOTA - 1_000])
 })
 
-test('collector: a hold that comes after the collector has looked moves to another pack', async () => {
+test('collector: a blob that is pinned while its pack is being deleted moves to another pack', async () => {
   const all = new Map<string, Buffer>()
   const bytes = blob()
   await using writer = await openNode(memoryObjects(all), 10 * QUOTA)
@@ -56,7 +56,7 @@ test('collector: a hold that comes after the collector has looked moves to anoth
   assert.deepEqual(await fresh.read(ref), bytes)
 })
 
-test('collector: a hold that cannot be read keeps all packs of pins', async () => {
+test('collector: an unreadable hold protects all packs with pinned blobs', async () => {
   const all = new Map<string, Buffer>()
   await using writer = await openNode(memoryObjects(all), QUOTA)
   const ref = await writer.pin(blob())
@@ -87,7 +87,7 @@ test('collector: no pin is lost while three nodes write, collect and fail at ran
         try {
           await node.save(blob(), shared[draw(4)] ?? own)
           if (draw(2) === 0) continue
-          // The pack of the pin that is removed here is the oldest one, and the next pin wants it again.
+          // Unpinning makes the oldest pack collectable just before the next pin needs it again.
           pins.delete(sha256(own))
           for (const key of all.keys()) if (key.startsWith(`holds/${sha256(own)}`)) all.delete(key)
           pins.set(sha256(own), await node.pin(own))

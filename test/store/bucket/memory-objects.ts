@@ -50,7 +50,7 @@ export function memoryObjects(
 }
 
 let wallMs = 1_000
-/** The wall clock moves at each reading, so that packs sort in the order of their making. */
+/** A wall clock that advances on each read, so that packs sort in creation order. */
 export const clock = Object.assign(new ManualClock(), { wallMs: () => wallMs++ })
 
 export interface BucketNode extends AsyncDisposable {

@@ -14,7 +14,7 @@ import { memoryObjects, openNode } from './memory-objects.ts'
 
 const QUOTA = 2 ** 30
 
-test('packs: the bytes of version 1 stay as they are', () => {
+test('packs: the version 1 encoding is stable', () => {
   const { digest, size } = refOfBytes(Buffer.from('text'))
   const entry = {
     ...{ key: digest, blob: { digest, size }, cache: 'abcdefgh2345', writer: 'ci', version: 1 },
@@ -29,7 +29,7 @@ test('packs: the bytes of version 1 stay as they are', () => {
   )
 })
 
-test('packs: many small blobs are one object, and one read for another node', async () => {
+test('packs: many small blobs are written as one object and read in one block', async () => {
   const all = new Map<string, Buffer>()
   await using writer = await openNode(memoryObjects(all), QUOTA)
   const blobs = Array.from({ length: 2_000 }, () => randomBytes(500))
@@ -46,7 +46,7 @@ test('packs: many small blobs are one object, and one read for another node', as
   assert.equal(readCount, 2, 'the head, and one block')
 })
 
-test('packs: a damaged blob is never given, and is written again', async () => {
+test('packs: a corrupt blob is never returned, and can be written again', async () => {
   for (const bytes of [randomBytes(100), randomBytes(PIECE_BYTES + 100)]) {
     const all = new Map<string, Buffer>()
     await using node = await openNode(memoryObjects(all), QUOTA)
@@ -59,7 +59,7 @@ test('packs: a damaged blob is never given, and is written again', async () => {
   }
 })
 
-test('packs: a cut pack, a pack of another version and foreign objects harm no other', async () => {
+test('packs: truncated packs, unknown versions and foreign objects do not affect other packs', async () => {
   const all = new Map<string, Buffer>([['packs/notes.txt', Buffer.from('of a person')]])
   await using writer = await openNode(memoryObjects(all), QUOTA)
   const blobs = [randomBytes(100), randomBytes(100), randomBytes(100)]

@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import { BucketQuota } from '../../../src/store/bucket/bucket-quota.ts'
 import { QUOTA_BYTES_DEFAULT } from '../../../src/wire/blobs/bucket.ts'
 
-test('bucket quota: a root that has just started can raise it, but not lower or confirm it', () => {
+test('bucket quota: a freshly started root can raise the quota, but not lower or confirm it', () => {
   const quota = new BucketQuota(3)
   quota.update({ bytes: 3, isComplete: false })
   assert.match(quota.findObjection(3) ?? '', /until the root has compared/)
@@ -15,7 +15,7 @@ test('bucket quota: a root that has just started can raise it, but not lower or 
   assert.deepEqual([quota.bytes, quota.findObjection(100)], [3, undefined])
 })
 
-test('bucket quota: with the default or an older root, a bucket is kept at its size but not cut down', () => {
+test('bucket quota: with the default quota or an older root, a much larger bucket is not shrunk', () => {
   const bytes = QUOTA_BYTES_DEFAULT
   for (const [answer, advice] of [
     [{ bytes, isComplete: true }, /never cut to the default of 100 GiB/],
