@@ -14,7 +14,7 @@ test('bounded-queue: items come out in the order in which they went in', async (
   assert.deepEqual([await queue.shift(), await queue.shift(), queue.length], [3, 5, 0])
 })
 
-test('bounded-queue: a reader that waits gets the next item at once, without taking room', async () => {
+test('bounded-queue: a waiting reader gets the next item without using capacity', async () => {
   const queue = new BoundedQueue<string>({ lengthMax: 0 })
   const next = queue.shift()
   assert.equal(queue.push('a'), true)
@@ -22,7 +22,7 @@ test('bounded-queue: a reader that waits gets the next item at once, without tak
   assert.equal(await next, 'a')
 })
 
-test('bounded-queue: a closed queue gives what it has, then ends', async () => {
+test('bounded-queue: a closed queue yields its remaining items, then ends', async () => {
   const queue = new BoundedQueue<number>({ lengthMax: 2 })
   queue.push(1)
   queue.close()
@@ -41,7 +41,7 @@ test('bounded-queue: closing wakes the reader', async () => {
   assert.equal(await next, undefined)
 })
 
-test('bounded-queue: a second reader is a bug', () => {
+test('bounded-queue: a second concurrent reader throws', () => {
   const queue = new BoundedQueue<number>({ lengthMax: 2 })
   void queue.shift()
   assert.throws(() => queue.shift(), /one reader at a time/)

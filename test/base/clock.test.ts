@@ -16,7 +16,7 @@ async function settled(promise: Promise<unknown>): Promise<string> {
   }
 }
 
-test('clock: a sleep ends when its time has come', async () => {
+test('clock: sleep resolves after its delay', async () => {
   const clock = new SimClock()
   const nap = sleep(clock, 100)
   clock.step(clock.nowMs() + 99)
@@ -46,7 +46,7 @@ test('clock: a deadline aborts with its reason, unless it is disposed of before'
   assert.equal(met.signal.aborted, false)
 })
 
-test('clock: a process that stood still gives the other side half of a limit again', () => {
+test('clock: a suspended process extends an expired timeout by half its length', () => {
   for (const limitOf of [deadline, silenceLimit]) {
     const clock = new ManualClock()
     using limit = limitOf(clock, 5_000, () => new Error('too late'))
@@ -69,13 +69,13 @@ test('clock: a deadline passes on the abort of its parent', () => {
   assert.equal(later.signal.reason, reason)
 })
 
-test('clock: the time of the machine is in whole milliseconds and does not go back', () => {
+test('clock: the system clock is monotonic and has whole milliseconds', () => {
   const clock = systemClock()
   const [first, second] = [clock.nowMs(), clock.nowMs()]
   assert(Number.isInteger(first) && Number.isInteger(clock.wallMs()) && second >= first)
 })
 
-test('sim-clock: events fire in the order of their times, equal ones in that of their making', () => {
+test('sim-clock: timers fire in time order, and ties in creation order', () => {
   const clock = new SimClock()
   const fired: number[] = []
   for (const delayMs of [30, 10, 20, 10, 0, 30, 25])

@@ -1,9 +1,9 @@
-/** Why a connection failed, with each address told once. */
+/** Connection error messages, which should name each address once. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { connectReason, withoutAddress } from '../../src/base/connect-reason.ts'
 
-test('connect-reason: an address that stands before the reason is not told again', () => {
+test('connect-reason: the dialled address is removed from the reason', () => {
   const told = 'connection error 10.0.0.7:7421: connect ECONNREFUSED 10.0.0.7:7421'
   assert.equal(connectReason(new Error(told), '/ip4/10.0.0.7/tcp/7421'), 'connect ECONNREFUSED')
   assert.equal(
@@ -17,7 +17,7 @@ test('connect-reason: an address that stands before the reason is not told again
     ),
     'connect ENETUNREACH',
   )
-  // What a name stands for is not known otherwise.
+  // Keep the IP address if a host name was dialled.
   assert.equal(
     connectReason(new Error(told), '/dns4/root.lan/tcp/7421'),
     'connect ECONNREFUSED 10.0.0.7:7421',
@@ -25,7 +25,7 @@ test('connect-reason: an address that stands before the reason is not told again
   assert.equal(connectReason(new Error('no answer within 5 s'), 'x'), 'no answer within 5 s')
 })
 
-test('connect-reason: a message may begin with the address, with or without its peer id', () => {
+test('connect-reason: a leading address is stripped, with or without its peer ID', () => {
   const address = '/ip4/10.0.0.7/tcp/7421/p2p/12D3KooW'
   for (const begin of [`${address}: `, '/ip4/10.0.0.7/tcp/7421: ', ''])
     assert.equal(withoutAddress(`${begin}connect: no`, address), 'connect: no')

@@ -23,12 +23,12 @@ test('errors: every entry has a short title, an explanation in sentences and a k
     assert(title.length <= 70 && !title.endsWith('.'), `${code}: ${title}`)
     assert(/^(?:[A-Z`]|mesh ).*\.$/s.test(explain), `${code}: ${explain}`)
     assert(exits.has(exit) && exit !== EXIT.ok, `${code}: exit ${exit}`)
-    // A script may repeat what ends with "temporary"; it must then be worth it.
+    // Scripts may retry on the "temporary" exit code, so the error must be retryable.
     if (exit === EXIT.temporary) assert(retryable, code)
   }
 })
 
-test('errors: codes never change their exit', () => {
+test('errors: the exit code of each error code is stable', () => {
   const expected = {
     MESH0101: 69,
     MESH0301: 4,
@@ -44,7 +44,7 @@ test('errors: codes never change their exit', () => {
     assert.equal(isErrorCode(code) ? ERRORS[code].exit : undefined, exit, code)
 })
 
-test('errors: a place is told once', () => {
+test('errors: the location is not repeated if the message contains it', () => {
   assert.equal(placed({ message: 'a' }), 'a')
   assert.equal(placed({ message: 'a', where: 'x' }), 'x: a')
   assert.equal(placed({ message: 'x: a', where: 'x' }), 'x: a')
@@ -52,7 +52,7 @@ test('errors: a place is told once', () => {
   assert.equal(placed({ message: 'no xy', where: 'x' }), 'x: no xy')
 })
 
-test('errors: a mesh error carries code, place, hints and cause', () => {
+test('errors: a MeshError carries its code, location, hints and cause', () => {
   const cause = new Error('below')
   const error = new MeshError('MESH0503', 'no room', { where: 'n1', hints: ['make room'], cause })
   assert.deepEqual(
@@ -62,18 +62,18 @@ test('errors: a mesh error carries code, place, hints and cause', () => {
   assert.equal('cause' in new MeshError('MESH0001', 'x'), false)
 })
 
-test('errors: names of the prototype are no codes', () => {
+test('errors: Object.prototype property names are not error codes', () => {
   for (const text of ['constructor', '__proto__', 'toString', 'MESH9999', ''])
     assert.equal(isErrorCode(text), false)
 })
 
-test('errors: codes of the system are recognised on errors only', () => {
+test('errors: hasCode matches only the code property of an Error', () => {
   assert.equal(hasCode(Object.assign(new Error('x'), { code: 'ENOENT' }), 'EACCES', 'ENOENT'), true)
   assert.equal(hasCode({ code: 'ENOENT' }, 'ENOENT'), false)
   assert.equal(hasCode(new Error('ENOENT'), 'ENOENT'), false)
 })
 
-test('errors: anything thrown has a text', () => {
+test('errors: messageOf handles any thrown value', () => {
   assert.equal(messageOf(new AggregateError([new Error('a'), 'b'])), 'a; b')
   assert.deepEqual(
     [messageOf('x'), messageOf(undefined), messageOf(new Error('e'))],

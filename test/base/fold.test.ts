@@ -7,7 +7,7 @@ import { helpOf } from '../../src/client/invocation/command.ts'
 import { nodeHelp } from '../../src/node/program/commands/node-help.ts'
 import { joinHelp } from '../../src/node/program/join/join-line.ts'
 
-test('fold: a column continues where it begins, or below what leaves it no room', () => {
+test('fold: a column wraps at its own indent, or moves to the next line if space is short', () => {
   const lines = [
     '  -o, --out PATH  where to write it; nothing may be there yet',
     'mesh run -o a.o -- gcc -c a.c  a.c and its headers go in',
@@ -25,7 +25,7 @@ test('fold: a column continues where it begins, or below what leaves it no room'
   assert.deepEqual(fold(lines, undefined), lines)
 })
 
-test('fold: no line of any help is wider than a usual terminal, and no word of it is lost', () => {
+test('fold: all help texts fit 80 columns without losing words', () => {
   const texts = [...COMMANDS.map(helpOf), nodeHelp().split('\n'), joinHelp().split('\n')]
   const wordsOf = (lines: readonly string[]): string[] => lines.join(' ').split(/ +/)
   for (const text of texts) {

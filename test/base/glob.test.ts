@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import fc from 'fast-check'
 import { matchesGlob } from '../../src/base/glob.ts'
 
-test('glob: stars take any text, question marks one character, all else itself', () => {
+test('glob: * matches any text, ? one character, and other characters are literal', () => {
   for (const [pattern, text] of [
     ['', ''],
     ['*', ''],
@@ -29,7 +29,7 @@ test('glob: stars take any text, question marks one character, all else itself',
     assert.equal(matchesGlob(pattern, text), false, `${pattern} ${text}`)
 })
 
-test('glob: agrees with a regular expression, and is not slow where that is', () => {
+test('glob: agrees with a regular expression, without exponential backtracking', () => {
   const word = fc.string({ unit: fc.constantFrom('a', 'b', '*', '?'), maxLength: 8 })
   const text = fc.string({ unit: fc.constantFrom('a', 'b'), maxLength: 8 })
   fc.assert(

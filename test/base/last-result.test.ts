@@ -1,4 +1,4 @@
-/** A result that is made again only for other arguments. */
+/** Memoization of a function's most recent call. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { withLastResult } from '../../src/base/last-result.ts'

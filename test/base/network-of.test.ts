@@ -1,4 +1,4 @@
-/** Addresses of one owner. */
+/** Grouping of IP addresses into networks for rate limiting. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { networkOf } from '../../src/base/network-of.ts'

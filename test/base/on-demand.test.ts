@@ -1,4 +1,4 @@
-/** What is opened on demand is opened once, and a failure is not its last word. */
+/** Lazy initialization that caches success and retries after failure. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { onDemand } from '../../src/base/on-demand.ts'

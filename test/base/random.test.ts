@@ -1,4 +1,4 @@
-/** Ids: their form, their spread, their repeatability; and the waits that are made from randomness. */
+/** Random and derived IDs, and jittered backoff. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { backoffMs } from '../../src/base/backoff.ts'
@@ -17,7 +17,7 @@ function counting(): Random {
   return { bytes: (count) => Uint8Array.from({ length: count }, () => next++ % 256) }
 }
 
-test('random: ids have the form that the wire asks for', () => {
+test('random: generated IDs match the wire schemas', () => {
   const random = systemRandom()
   for (let at = 0; at < 200; at += 1) {
     assert(RequestId.safeParse(randomId(random, 'r')).success)
@@ -26,7 +26,7 @@ test('random: ids have the form that the wire asks for', () => {
   }
 })
 
-test('random: bytes of the system are as many as asked for, and none comes twice', () => {
+test('random: system randomness returns the requested length and does not repeat', () => {
   const random = systemRandom()
   const seen = new Set<string>()
   for (let at = 0; at < 3_000; at += 1) {
@@ -46,7 +46,7 @@ test('random: each symbol of an id is equally likely', () => {
   assert.deepEqual(new Set(counts.values()), new Set([24]))
 })
 
-test('random: a derived id is the same for the same text, and another for another', () => {
+test('random: derived IDs are deterministic and differ for different inputs', () => {
   assert.equal(derivedId('j', 'r-1/a'), 'j-h6n4wrfx6e4p')
   const ids = new Set(Array.from({ length: 5_000 }, (_, at) => derivedId('j', String(at))))
   assert.equal(ids.size, 5_000)

@@ -1,9 +1,9 @@
-/** How often something happens. */
+/** Event rates over a sliding window. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { Rate } from '../../src/base/rate.ts'
 
-test('rate: is the mean of the last ten seconds, and of less while there is no more', () => {
+test('rate: averages over the last ten seconds, or over the elapsed time if shorter', () => {
   const rate = new Rate()
   assert.equal(rate.perSecond(5_000), 0)
   rate.add(100_000, 6)

@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import fc from 'fast-check'
 import { RecentNumbers } from '../../src/base/recent-numbers.ts'
 
-test('recent-numbers: the last ones, in their order and sorted', () => {
+test('recent-numbers: keeps the last values, both in insertion order and sorted', () => {
   fc.assert(
     fc.property(fc.array(fc.nat(9), { maxLength: 30, size: 'max' }), (values) => {
       const recent = new RecentNumbers(5)

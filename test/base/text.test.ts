@@ -1,4 +1,4 @@
-/** What people save, as text: one meaning in all encodings that say what they are. */
+/** Decoding of user-edited text files. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { findMistaken, visible } from '../../src/base/odd-characters.ts'
@@ -26,7 +26,7 @@ test('text: byte-order marks, UTF-16 and Windows line ends change nothing', () =
   assert.deepEqual(readText(Buffer.from('a\rb\n')), { text: 'a\rb\n' })
 })
 
-test('text: what is no Unicode is refused with its line and byte', () => {
+test('text: invalid Unicode is rejected with its line and byte', () => {
   const wrong: readonly (readonly [Buffer, string])[] = [
     [Buffer.from('a\nb\n\nb\xf6se\n', 'latin1'), 'line 4 is not UTF-8: byte 0xf6'],
     [Buffer.from([0xef, 0xbf, 0xbd, 0x0a, 0x80]), 'line 2 is not UTF-8: byte 0x80'],
@@ -43,7 +43,7 @@ test('text: what is no Unicode is refused with its line and byte', () => {
   })
 })
 
-test('odd-characters: those outside of strings and comments are named', () => {
+test('odd-characters: typographic characters outside strings and comments are reported', () => {
   const lines: readonly (readonly [string, number | undefined, RegExp])[] = [
     ['mesh =\u00a01', 7, /no-break space \(U\+00A0\)/],
     ['a = “x”', 5, /typographic quote \(“\)/],
@@ -57,7 +57,7 @@ test('odd-characters: those outside of strings and comments are named', () => {
   }
 })
 
-test('odd-characters: a name shows what nobody sees', () => {
+test('odd-characters: invisible characters in a name are escaped', () => {
   const names = { out: 'out', 'a b': 'a b', 'out\r': '"out\\r"', 'a\u00a0': '"a\\u00a0"', '': '""' }
   for (const [name, shown] of Object.entries(names)) assert.equal(visible(name), shown)
 })

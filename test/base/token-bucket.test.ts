@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import fc from 'fast-check'
 import { TokenBuckets } from '../../src/base/token-bucket.ts'
 
-test('token-bucket: a burst at once, then one after the other, each key by itself', () => {
+test('token-bucket: each key gets a burst and is then limited to the rate', () => {
   const buckets = new TokenBuckets({ perSecond: 10, burst: 3 })
   assert.deepEqual(
     [1, 2, 3, 4].map(() => buckets.take('a', 0)),
@@ -14,14 +14,14 @@ test('token-bucket: a burst at once, then one after the other, each key by itsel
   assert.equal(buckets.take('a', 50), 50)
   assert.equal(buckets.take('a', 100), 0)
   assert.equal(buckets.take('a', 100), 100)
-  // No more gathers than the burst, however long nothing is asked for.
+  // Idle time accumulates no more than the burst.
   assert.deepEqual(
     [1, 2, 3, 4].map(() => buckets.take('a', 3600_000)),
     [0, 0, 0, 100],
   )
 })
 
-test('token-bucket: what costs more than there is is paid for afterwards', () => {
+test('token-bucket: overspending creates a debt that delays later use', () => {
   const buckets = new TokenBuckets({ perSecond: 100, burst: 50 })
   assert.equal(buckets.waitMs('a', 0), 0)
   buckets.spend('a', 49, 0)
@@ -35,7 +35,7 @@ test('token-bucket: what costs more than there is is paid for afterwards', () =>
   assert.equal(buckets.waitMs('a', 1010), 10, 'no more is given back than there was')
 })
 
-test('token-bucket: whoever waits as told never has more than the burst and the rate', () => {
+test('token-bucket: a caller that honours waitMs stays within burst plus rate', () => {
   const step = fc.record({
     cost: fc.double({ min: 0, max: 300, noNaN: true }),
     laterMs: fc.nat(50),
@@ -47,7 +47,7 @@ test('token-bucket: whoever waits as told never has more than the burst and the 
       let had = 0
       for (const { cost, laterMs } of steps) {
         nowMs += laterMs + buckets.waitMs('a', nowMs + laterMs)
-        // The last one may be too much: it is what the next one waits for.
+        // Check before spending, since the latest cost may overdraw the bucket.
         assert(had <= 100 + (nowMs / 1000) * 200 + 1e-6, `${had} after ${nowMs} ms`)
         buckets.spend('a', cost, nowMs)
         had += cost

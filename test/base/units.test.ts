@@ -1,4 +1,4 @@
-/** Sizes and durations: exact where they are written, readable where they are shown. */
+/** Parsing and formatting of sizes and durations. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
@@ -10,7 +10,7 @@ import {
   parseSize,
 } from '../../src/base/units.ts'
 
-test('units: sizes', () => {
+test('units: parseSize accepts common spellings and rejects malformed sizes', () => {
   const good: [string, number][] = [
     ['0 B', 0],
     ['1 B', 1],
@@ -48,7 +48,7 @@ test('units: sizes', () => {
     assert.equal(parseSize(text), undefined, JSON.stringify(text))
 })
 
-test('units: durations', () => {
+test('units: parseDuration accepts common spellings and rejects malformed durations', () => {
   const good: [string, number][] = [
     ['500ms', 500],
     ['90s', 90_000],
@@ -86,7 +86,7 @@ test('units: durations', () => {
     assert.equal(parseDuration(text), undefined, JSON.stringify(text))
 })
 
-test('units: what is written in whole units is read back', () => {
+test('units: whole numbers of units are parsed exactly', () => {
   fc.assert(
     fc.property(
       fc.nat(100_000),
@@ -103,7 +103,7 @@ test('units: what is written in whole units is read back', () => {
   )
 })
 
-test('units: nothing that is read throws, whatever the text', () => {
+test('units: the parsers never throw', () => {
   fc.assert(
     fc.property(fc.string(), (text) => {
       parseSize(text)
@@ -112,7 +112,7 @@ test('units: nothing that is read throws, whatever the text', () => {
   )
 })
 
-test('units: shown sizes have at most three digits before the unit or one behind the point', () => {
+test('units: formatSize picks a unit and shows at most one decimal', () => {
   const shown: [number, string][] = [
     [0, '0 B'],
     [1023, '1023 B'],
@@ -130,7 +130,7 @@ test('units: shown sizes have at most three digits before the unit or one behind
   )
 })
 
-test('units: shown durations', () => {
+test('units: formatDuration rounds to at most two units', () => {
   const shown: [number, string][] = [
     [0, '0s'],
     [30, '0.1s'],
@@ -146,9 +146,9 @@ test('units: shown durations', () => {
   for (const [ms, text] of shown) assert.equal(formatDuration(ms), text)
 })
 
-test('units: limits are shown as they were set', () => {
+test('units: formatLimit reproduces the configured duration', () => {
   for (const limit of ['0.5s', '30s', '5m', '1m30s', '1h', '1h30m', '24h', '48h', '7d', '30d'])
     assert.equal(formatLimit(parseDuration(limit) ?? NaN), limit)
-  // What is left of a day that has just begun.
+  // Just under a day rounds to 24h.
   assert.equal(formatLimit(86_399_200), '24h')
 })

@@ -1,4 +1,4 @@
-/** Hours of the week in local time: over midnight, over the changes of the clock, and when they end. */
+/** Weekly time windows in local time, across midnight and daylight saving changes. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
@@ -17,7 +17,7 @@ const NIGHT: TimeWindow = { days: [4], from: 1320, to: 360 }
 const berlin = localTimeIn('Europe/Berlin')
 const at = (iso: string): number => Date.parse(iso)
 
-test('windows: a day of the office, from its first minute to the one before its end', () => {
+test('windows: a window includes its start minute and excludes its end minute', () => {
   assert.equal(holdsAt(OFFICE, { day: 0, minute: 539 }), false)
   assert.equal(holdsAt(OFFICE, { day: 0, minute: 540 }), true)
   assert.equal(holdsAt(OFFICE, { day: 4, minute: 1079 }), true)
@@ -25,7 +25,7 @@ test('windows: a day of the office, from its first minute to the one before its 
   assert.equal(holdsAt(OFFICE, { day: 5, minute: 600 }), false)
 })
 
-test('windows: a night begins on its day and ends on the next one', () => {
+test('windows: an overnight window starts on its listed day and ends on the next', () => {
   assert.equal(holdsAt(NIGHT, { day: 4, minute: 1320 }), true)
   assert.equal(holdsAt(NIGHT, { day: 5, minute: 359 }), true)
   assert.equal(holdsAt(NIGHT, { day: 5, minute: 360 }), false)
@@ -33,13 +33,13 @@ test('windows: a night begins on its day and ends on the next one', () => {
   assert.equal(holdsAt({ ...NIGHT, days: [6] }, { day: 0, minute: 0 }), true, 'sunday to monday')
 })
 
-test('windows: local time is that of the zone, in summer and in winter', () => {
+test('windows: local time follows the time zone in summer and winter', () => {
   assert.deepEqual(berlin(at('2026-01-05T08:00:00Z')), { day: 0, minute: 540 })
   assert.deepEqual(berlin(at('2026-07-06T07:00:00Z')), { day: 0, minute: 540 })
   assert.deepEqual(berlin(at('2026-01-05T23:00:00Z')), { day: 1, minute: 0 })
 })
 
-test('windows: they move with summer time, and tell their ends by the clock on the wall', () => {
+test('windows: window boundaries follow daylight saving time', () => {
   // The clock goes from 02:00 to 03:00 on 29 March 2026, and back on 25 October.
   for (const [now, end] of [
     ['2026-03-27T16:00:00Z', '2026-03-27T17:00:00Z'],
@@ -58,7 +58,7 @@ test('windows: they move with summer time, and tell their ends by the clock on t
   )
 })
 
-test('windows: one in the hour that is skipped does not hold, and one in the hour that comes twice lasts two', () => {
+test('windows: a window in the skipped DST hour never applies, and lasts two hours in the repeated one', () => {
   const early: TimeWindow = { days: [6], from: 120, to: 180 }
   const minutesIn = (day: string): number => {
     let held = 0
@@ -71,7 +71,7 @@ test('windows: one in the hour that is skipped does not hold, and one in the hou
   assert.equal(minutesIn('2026-11-01'), 60)
 })
 
-test('windows: of several the first that holds counts, and one that always holds never ends', () => {
+test('windows: the first matching window wins, and an all-week window never ends', () => {
   const all: TimeWindow = { days: [0, 1, 2, 3, 4, 5, 6], from: 0, to: 1440 }
   assert.equal(windowAt([OFFICE, all], { day: 0, minute: 600 }), 0)
   assert.equal(windowAt([OFFICE, all], { day: 0, minute: 0 }), 1)
@@ -79,7 +79,7 @@ test('windows: of several the first that holds counts, and one that always holds
   assert.equal(nextChangeMs([all], at('2026-01-05T08:00:00Z'), berlin), undefined)
 })
 
-test('windows: until the moment that is told, and not at it, the same window holds', () => {
+test('windows: the active window changes exactly at nextChangeMs', () => {
   const windows = fc.array(
     fc.record({
       days: fc.subarray([0, 1, 2, 3, 4, 5, 6] as const, { minLength: 1 }),
@@ -104,7 +104,7 @@ test('windows: until the moment that is told, and not at it, the same window hol
   )
 })
 
-test('windows: without a time zone the time is that of the process, whatever its clock shows', () => {
+test('windows: the default time zone is that of the process', () => {
   const here = localTimeIn()
   const named = localTimeIn(Intl.DateTimeFormat().resolvedOptions().timeZone)
   const hourMs = 3_600_000
@@ -113,7 +113,7 @@ test('windows: without a time zone the time is that of the process, whatever its
     assert.deepEqual(here(wallMs), named(wallMs))
 })
 
-test('hours: as people write them, and one text for the same ones', () => {
+test('hours: common spellings are parsed and normalized', () => {
   const textOf = (written: string): string | undefined => {
     const hours = parseHours(written)
     return hours && hoursText(hours)

@@ -1,4 +1,4 @@
-/** The last item of a stream, known as such when it is passed on. */
+/** Marking the last item of an async stream. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { withLast } from '../../src/base/with-last.ts'
@@ -10,7 +10,7 @@ async function all<T>(items: AsyncIterable<T>): Promise<T[]> {
 }
 const turn = () => new Promise((resolve) => void setImmediate(resolve))
 
-test('with last: the end of a stream that ends at once is told with its last item', async () => {
+test('with last: the last item is marked if the stream ends right after it', async () => {
   async function* items() {
     yield 'a'
     await turn()
@@ -24,7 +24,7 @@ test('with last: the end of a stream that ends at once is told with its last ite
   assert.deepEqual(await all(withLast((async function* () {})())), [])
 })
 
-test('with last: a stream that fails later gives what it had before, and is closed when it is left', async () => {
+test('with last: items before an error are delivered, and an early break closes the source', async () => {
   let isClosed = false
   async function* items() {
     try {

@@ -1,4 +1,4 @@
-/** A node's own checks, run as real processes. */
+/** Operator-defined acceptance checks, run as real processes. */
 import assert from 'node:assert/strict'
 import { chmod, mkdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -29,7 +29,7 @@ const resolved = resolveDerivation(derivation('kernel'), () => undefined)
 assert(resolved !== undefined)
 const action = makeAction(resolved, { system: LINUX }, sha256('userland'))
 
-/** Writes the scripts, and gives the checks that run them and an attempt to ask about. */
+/** Writes the scripts and runs them as the checks for one attempt. */
 async function ask(
   scripts: readonly (string | undefined)[],
   { limitMs = 20_000, signal = new AbortController().signal } = {},
@@ -70,12 +70,12 @@ async function ask(
   return checks.ask(lease, action, { directory, signal })
 }
 
-test('checks: exit 0 accepts, and what it printed does not matter', async () => {
+test('checks: exit status 0 accepts the job regardless of output', async () => {
   assert.equal(await ask(['echo whatever; exit 0', 'true']), undefined)
   assert.equal(notes.at(-1), '')
 })
 
-test('checks: the exit status says what is refused, the first line why', async () => {
+test('checks: the exit status sets the scope of a refusal, and the first line its reason', async () => {
   assert.deepEqual(await ask(['echo "no license left"; echo more; exit 1']), {
     kind: 'refused',
     scope: 'job',
@@ -90,27 +90,27 @@ test('checks: the exit status says what is refused, the first line why', async (
   )
 })
 
-test('checks: later ones are not asked after a refusal', async () => {
+test('checks: a refusal skips the remaining checks', async () => {
   const mark = join(builds.directory, 'asked')
   await ask(['exit 1', `touch ${mark}`])
   await assert.rejects(() => chmod(mark, 0o600), { code: 'ENOENT' })
 })
 
-test('checks: are told of the job in their environment', async () => {
+test('checks: job details are passed in environment variables', async () => {
   const told = await ask([
     'echo "$MESH_NAME $MESH_SYSTEM $MESH_CPUS $MESH_MEMORY $MESH_DISK $MESH_JOB $MESH_NODE $MESH_ISOLATION"; exit 1',
   ])
   assert.equal(told?.reason, `kernel ${LINUX} 3 ${2 ** 30} 5 j-222222222222 ci-1 namespace`)
 })
 
-test('checks: one that is missing refuses all, and the node says so', async () => {
+test('checks: a missing program refuses all jobs and is reported', async () => {
   const refused = await ask([undefined])
   assert.equal(refused?.scope, 'all')
   assert.match(refused?.reason ?? '', /cannot be run: .*there is no such program/)
   assert.match(notes.at(-1) ?? '', /^check .* cannot be run/)
 })
 
-test('checks: one that hangs is killed with its children, and refuses all', async () => {
+test('checks: a hanging check is killed with its children and refuses all jobs', async () => {
   const sleep = uniqueSleep()
   const refused = await ask([`sleep ${sleep}`], { limitMs: 300 })
   assert.equal(refused?.scope, 'all')
@@ -118,7 +118,7 @@ test('checks: one that hangs is killed with its children, and refuses all', asyn
   assert.deepEqual(await processesWith(sleep), [])
 })
 
-test('checks: one that floods, or ends otherwise, refuses all', async () => {
+test('checks: excessive output or an unknown exit status refuses all jobs', async () => {
   assert.match((await ask(['yes | head -c 100000; exit 0']))?.reason ?? '', /more than 4096 bytes/)
   const other = await ask(['exit 9'])
   assert.equal(other?.scope, 'all')
@@ -136,7 +136,7 @@ test('checks: an attempt that is cancelled does not wait for its check', async (
   assert.deepEqual(await processesWith(sleep), [])
 })
 
-test('checks: what is printed is bounded and harmless', () => {
+test('checks: the reason is truncated and sanitized, and retry-after is capped', () => {
   assert.deepEqual(readAnswer('\n  busy \u001b[31m today\n'), {
     reason: 'busy  [31m today',
     forMs: REFUSAL_MS_DEFAULT,

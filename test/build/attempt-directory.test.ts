@@ -7,7 +7,7 @@ import { test } from 'node:test'
 import { takeOwnership } from '../../src/build/attempt/attempt-directory.ts'
 import { removeTree } from '../../src/files/threads/remove-job.ts'
 
-test('attempt-directory: removing follows no link, and needs no permission', async () => {
+test('attempt-directory: removal does not follow symlinks and ignores missing permissions', async () => {
   const top = await mkdtemp(join(tmpdir(), 'mesh-remove-'))
   const outside = join(top, 'outside')
   await mkdir(outside)

@@ -1,4 +1,4 @@
-/** Logs are closed by a line of mesh, behind whole records whatever their writer left. */
+/** Closing an attempt's log: incomplete records are dropped and a final status line is added. */
 import assert from 'node:assert/strict'
 import { appendFile, mkdtemp, readFile, rm, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
@@ -44,20 +44,20 @@ test('attempt-log: a torn record is cut off, whole ones stay', async () => {
   }
 })
 
-test('attempt-log: zeros that a full disk left are no records', async () => {
+test('attempt-log: trailing zeros from a full disk are dropped', async () => {
   const path = join(directory, 'zeros')
   await writeFile(path, Buffer.concat([record('stdout', 'one\n'), Buffer.alloc(5000)]))
   await closeLog(path, 'why', { atMs: 7, isWhole: false })
   assert.deepEqual(await textsOf(path), ['stdout one\n', 'mesh why\n'])
 })
 
-test('attempt-log: there is a log also of what never began', async () => {
+test('attempt-log: an attempt that never started still gets a log', async () => {
   const path = join(directory, 'never')
   await closeLog(path, 'why', { atMs: 0, isWhole: true })
   assert.deepEqual(await textsOf(path), ['mesh why\n'])
 })
 
-test('attempt-log: the tail is the end of what was printed, whatever its pieces', async () => {
+test('attempt-log: the tail is correct for any record sizes', async () => {
   let count = 0
   await fc.assert(
     fc.asyncProperty(
@@ -93,7 +93,7 @@ test('attempt-log: the tail is the end of what was printed, whatever its pieces'
   assert.equal(await tailOf(join(directory, 'absent'), 8192), '')
 })
 
-test('attempt-log: the tail of what came byte by byte is as long', async () => {
+test('attempt-log: the tail has its full length with one-byte records', async () => {
   const path = join(directory, 'bytes')
   const printed = Array.from({ length: 20_000 }, (_, at) => `${at % 10}`)
   await writeFile(path, Buffer.concat(printed.map((text) => record('stdout', text))))

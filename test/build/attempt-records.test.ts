@@ -1,4 +1,4 @@
-/** What a node keeps of its attempts: for how long, how much, and through restarts. */
+/** Retention of attempt records by age and size, and across restarts. */
 import assert from 'node:assert/strict'
 import { appendFile, mkdir, mkdtemp, readFile, rm, symlink } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
@@ -18,7 +18,7 @@ import { ManualClock } from '../node/manual-clock.ts'
 
 const DAY_MS = 24 * 3600 * 1000
 
-/** What the store is asked to hold. */
+/** Records the blobs that the store is asked to retain. */
 class Held implements Holder {
   readonly digests = new Set<Digest>()
   change(_holder: string, { add, remove }: Parameters<Holder['change']>[1]): boolean {
@@ -33,7 +33,7 @@ let clock: ManualClock
 let held: Held
 let warnings: number
 
-/** Each with a directory of its own. Hooks of the file would be those of all files that run in one process. */
+/** Gives each test its own directory. File-level hooks would apply to all files that run in the process. */
 function test(name: string, body: (context: TestContext) => Promise<void>): void {
   void nodeTest(name, async (context) => {
     directory = await mkdtemp(join(tmpdir(), 'mesh-records-'))
@@ -87,7 +87,7 @@ function recordOf(
   }
 }
 
-test('attempt-records: a log is held for its time, and then it is known why it went', async () => {
+test('attempt-records: a log expires after the retention time, and the reason is reported', async () => {
   const records = await open()
   const record = recordOf(1)
   records.add(record)
@@ -102,7 +102,7 @@ test('attempt-records: a log is held for its time, and then it is known why it w
   await records.flush()
 })
 
-test('attempt-records: the oldest go first when there are too many bytes', async () => {
+test('attempt-records: the oldest logs are evicted above the size limit', async () => {
   const records = await open({ keepBytes: 1_000 })
   const all = [1, 2, 3, 4].map((n) => recordOf(n, { sizeBytes: 300 }))
   for (const record of all) records.add(record)
@@ -117,7 +117,7 @@ test('attempt-records: the oldest go first when there are too many bytes', async
   await records.flush()
 })
 
-test('attempt-records: one blob of two attempts is held until both are gone', async () => {
+test('attempt-records: a log blob shared by two attempts is retained until both expire', async () => {
   const records = await open()
   records.add(recordOf(1, { content: 'same' }))
   clock.step(DAY_MS)
@@ -132,7 +132,7 @@ test('attempt-records: one blob of two attempts is held until both are gone', as
   await records.flush()
 })
 
-test('attempt-records: a restart forgets nothing, but for a line that was torn', async () => {
+test('attempt-records: records survive a restart, except for a truncated line', async () => {
   const before = await open()
   const kept = { digest: sha256(Buffer.from('tree')), size: 10, treeBytes: 5_000 }
   const first = recordOf(1, { kept })

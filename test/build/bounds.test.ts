@@ -1,4 +1,4 @@
-/** What a build may not have too much of, besides time, output and memory: each limit kills all of it and is named. */
+/** Build limits other than time, output and memory. Exceeding one kills the whole build and names the limit. */
 import assert from 'node:assert/strict'
 import { test, type TestContext } from 'node:test'
 import { describeLimit, diskLimitOf } from '../../src/build/executor/limit-failure.ts'
@@ -7,7 +7,7 @@ import { SEALED_METHODS, Builds, processesWith, uniqueSleep, until } from './bui
 const MIB = 2 ** 20
 const LIMITS = { timeoutMs: 60_000, maxSilentMs: 60_000, maxLogBytes: MIB }
 
-/** On the strongest walls of this machine, and without any. */
+/** Runs a test with the strongest available sandbox, and with none. */
 function check(what: string, body: (builds: Builds, context: TestContext) => Promise<void>): void {
   for (const walls of ['sealed', 'plain'] as const)
     test(`bounds: ${what} (${walls})`, async (context) => {
@@ -16,7 +16,7 @@ function check(what: string, body: (builds: Builds, context: TestContext) => Pro
     })
 }
 
-/** Where a plain build and a sealed one both find their output. */
+/** An environment whose output path works with and without a sandbox. */
 const env = { PATH: '/usr/bin:/bin', out: '/build/out/out' }
 
 check(
@@ -169,7 +169,7 @@ check('such a line counts also as the last words of a build that ends well', asy
   assert.deepEqual(outcome.end, { kind: 'limit', limit: 'fatal', line: 'Kernel panic' })
 })
 
-test('bounds: a limit is named with its value', () => {
+test('bounds: the error message names the exceeded limit and its value', () => {
   const limits = { timeoutMs: 1500, maxSilentMs: 2000, maxLogBytes: 4096 }
   const texts = (['timeout', 'silent', 'log', 'output', 'disk', 'processes'] as const).map(
     (limit) => describeLimit({ kind: 'limit', limit, value: 3 * MIB }, limits),
@@ -191,7 +191,7 @@ test('bounds: a limit is named with its value', () => {
   )
 })
 
-test('bounds: a build that did not say how much disk it needs leaves the store what that wants, or half', () => {
+test('bounds: the default disk limit is the free space above the floor, but at least half of the free space', () => {
   const space = { freeBytes: 100, floorBytes: 20 }
   assert.equal(diskLimitOf(7, space), 7)
   assert.equal(diskLimitOf(0, space), 80)

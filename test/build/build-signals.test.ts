@@ -1,4 +1,4 @@
-/** What is left of a sealed build is looked for, unless the kernel has said that nothing is. */
+/** Leftover processes of a sandboxed build are killed, unless the kernel has confirmed that there are none. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { BuildGroup } from '../../src/build/cgroups/build-group.ts'
@@ -6,7 +6,7 @@ import { kernelControlFiles } from '../../src/build/cgroups/control-files.ts'
 import { BuildSignals } from '../../src/build/running/build-signals.ts'
 import { ManualClock } from '../node/manual-clock.ts'
 
-test('build signals: a build whose end nobody reported is killed by its control group', async () => {
+test('build signals: a build that was not reaped is killed through its cgroup', async () => {
   for (const isReaped of [true, false]) {
     const group = new BuildGroup(kernelControlFiles, {})
     group.kill = async () => 3

@@ -1,4 +1,4 @@
-/** The looks at a running build: the slow one at its directories does not hold up the quick one at its processes. */
+/** Polling of a running build: the slow directory scan must not delay the process limit check. */
 import assert from 'node:assert/strict'
 import { mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -16,7 +16,7 @@ function watched(directory: string) {
   mkdirSync(join(directory, 'out'))
   const limits = () => ({ processesMax: 60, maxOutputBytes: 1000 })
   new BuildWatch({ clock, group }, directory, limits, (end) => ends.push(end)).start()
-  /** A look at the directories that has begun does not end meanwhile. */
+  /** Advances the clock synchronously, so that a running directory scan cannot finish. */
   const pass = (seconds: number): void => {
     const untilMs = clock.nowMs() + 1000 * seconds
     while (clock.step(untilMs));
@@ -24,7 +24,7 @@ function watched(directory: string) {
   return { group, ends, pass }
 }
 
-test('build-watch: a refused process is found within a second, however slow the directories are', async () => {
+test('build-watch: hitting the process limit is detected within a second, even during a slow directory scan', async () => {
   using directory = temporaryDirectory()
   const { group, ends, pass } = watched(directory.path)
   pass(6)
@@ -36,7 +36,7 @@ test('build-watch: a refused process is found within a second, however slow the 
   assert.equal(ends.length, 1)
 })
 
-test('build-watch: directories that took five seconds are read again after fifty', async () => {
+test('build-watch: a directory scan that took five seconds is repeated after fifty', async () => {
   using directory = temporaryDirectory()
   const { ends, pass } = watched(directory.path)
   pass(6)

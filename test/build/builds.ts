@@ -110,7 +110,7 @@ export class Builds implements AsyncDisposable {
   }
 }
 
-/** What a RunningBuild needs of its executor, in a data directory. */
+/** Opens the sandbox dependencies of a `RunningBuild` in a data directory. */
 export async function openWalls(data: string, forbid: SandboxForbid = [], clock = systemClock()) {
   const directory = await prepareDirectory(data)
   const layout = readHostLayout(directory)
@@ -154,7 +154,7 @@ export async function until(
   condition: () => Promise<boolean> | boolean,
 ): Promise<void> {
   const deadline = performance.now() + 20_000
-  // Some conditions look at all processes of the machine.
+  // Back off, since some conditions scan all processes.
   for (let pauseMs = 10; !(await condition()); pauseMs = Math.min(pauseMs * 1.2, 100)) {
     assert(performance.now() < deadline, `never came true: ${what}`)
     await delay(pauseMs)
@@ -188,7 +188,7 @@ let marks = 0
 /** A duration for `sleep` that no other process on this machine has, to find its process by. */
 export const uniqueSleep = (): string => `${100_000 + process.pid}.${++marks}`
 
-/** The reason to skip a test of this sandbox, where builds got another. */
+/** Returns the skip reason for a test whose sandbox method is unavailable. */
 export function whyNot(
   method: Builds['sandbox']['method'],
   { sandbox }: Pick<Builds, 'sandbox'>,

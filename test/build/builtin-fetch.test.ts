@@ -1,4 +1,4 @@
-/** Sources over HTTP: the bytes that curl would keep, by the ways that curl would go. */
+/** The built-in HTTP fetcher, which should match curl in content encoding and proxy handling. */
 import assert from 'node:assert/strict'
 import { readFile } from 'node:fs/promises'
 import type { RequestListener } from 'node:http'
@@ -36,7 +36,7 @@ function setEnvironment(context: TestContext, variables: Readonly<Record<string,
   }
 }
 
-test('builtin-fetch: an archive that is said to be encoded stays as it is sent', async (context) => {
+test('builtin-fetch: an archive served with Content-Encoding is not decompressed', async (context) => {
   const asked: (string | undefined)[] = []
   const answers: Readonly<Record<string, RequestListener>> = {
     '/moved': (_, response) => void response.writeHead(302, { location: '/a.tar.gz' }).end(),
@@ -53,7 +53,7 @@ test('builtin-fetch: an archive that is said to be encoded stays as it is sent',
   )
   assert.deepEqual((await fetched(`${url}/moved`, sha256(archive))).bytes, archive)
   assert.deepEqual(asked, ['identity'])
-  // Who declares what is inside gets that.
+  // The content is decompressed if the declared digest is that of the decoded bytes.
   assert.deepEqual((await fetched(`${url}/a.tar.gz`, sha256(text))).bytes, text)
   assert.deepEqual((await fetched(`${url}/text`, sha256(text))).bytes, text)
   assert.deepEqual((await fetched(`${url}/lie`, sha256(text))).bytes, text)
@@ -64,7 +64,7 @@ test('builtin-fetch: an archive that is said to be encoded stays as it is sent',
   })
 })
 
-test('builtin-fetch: sources come by the proxy of the environment, but for this machine and no_proxy', async (context) => {
+test('builtin-fetch: http_proxy is used, except for loopback and no_proxy hosts', async (context) => {
   const seen: string[] = []
   const proxy = await serve(context, (request, response) => {
     seen.push(request.url ?? '')
@@ -79,7 +79,7 @@ test('builtin-fetch: sources come by the proxy of the environment, but for this 
   assert.equal(seen.length, 1)
 })
 
-test('builtin-fetch: a silent server waits until the others were asked, and has more time then', async (context) => {
+test('builtin-fetch: an unresponsive server is retried last, with a longer timeout', async (context) => {
   const clock = new StepClock()
   using place = temporaryDirectory()
   const path = join(place.path, 'source')
@@ -109,7 +109,7 @@ test('builtin-fetch: a silent server waits until the others were asked, and has 
   }
 })
 
-test('builtin-fetch: the password of a mirror is in no line and no message', async (context) => {
+test("builtin-fetch: a mirror's password is redacted in logs and errors", async (context) => {
   const url = await serve(context, (_, response) => void response.writeHead(404).end())
   using place = temporaryDirectory()
   const lines: string[] = []

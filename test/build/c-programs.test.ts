@@ -13,7 +13,7 @@ import { directoryWith } from '../support/directory-with.ts'
 import { lacks } from '../support/needs.ts'
 
 // The tests of packages compile everything with gcc, for both architectures.
-test('C: clang has no warning', { skip: lacks('clang') }, () => {
+test('C: all sources compile without clang warnings', { skip: lacks('clang') }, () => {
   const sources = [
     ...[HELPER, LAUNCHER, GUEST_INIT, TRACER].map((program) => `build/${program.sources[0]}`),
     ...SMALL_PARTS.map(({ name }) => `${name}.c`),
@@ -31,14 +31,10 @@ test('C: the helper that a daemon compiles is hardened', { skip: lacks('cc') }, 
   assert(!elf.includes('INTERP'))
 })
 
-test(
-  'C: a warning fails a package, with the message of the compiler',
-  { skip: lacks('cc') },
-  () => {
-    const source = 'int main(void) { int idle; }\n'
-    const dist = directoryWith(
-      Object.fromEntries(SMALL_PARTS.map(({ name }) => [`${name}.c`, source])),
-    )
-    assert.throws(() => compileSmallParts(dist, process.arch, 'cc'), /unused variable/)
-  },
-)
+test('C: a compiler warning fails packaging and is shown', { skip: lacks('cc') }, () => {
+  const source = 'int main(void) { int idle; }\n'
+  const dist = directoryWith(
+    Object.fromEntries(SMALL_PARTS.map(({ name }) => [`${name}.c`, source])),
+  )
+  assert.throws(() => compileSmallParts(dist, process.arch, 'cc'), /unused variable/)
+})

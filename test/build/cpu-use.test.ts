@@ -1,4 +1,4 @@
-/** How busy a build is, also where it is not the first thread of a program that starts others. */
+/** Measuring a build's CPU usage, including children started by non-main threads. */
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
 import { test } from 'node:test'
@@ -12,7 +12,7 @@ import { until } from './builds.ts'
 import { startedByThreads } from './threaded-program.ts'
 import { openByReading } from './fake-cgroups.ts'
 
-test('cpu use: children that other threads started are seen', async () => {
+test('cpu use: children started by non-main threads are counted', async () => {
   const { pid } = spawn(process.execPath, ['-e', startedByThreads(2, 'while :; do :; done')])
   assert(pid !== undefined)
   try {
@@ -27,7 +27,7 @@ test('cpu use: children that other threads started are seen', async () => {
   }
 })
 
-test('cpu use: what a control group counts is taken instead of the times of processes', () => {
+test('cpu use: cgroup accounting takes precedence over process times', () => {
   const clock = new ManualClock()
   let countedMs = 5000
   const use = new CpuUse(clock, process.pid, () => countedMs)
@@ -37,7 +37,7 @@ test('cpu use: what a control group counts is taken instead of the times of proc
   assert.equal(use.read()?.cpus, 3.5)
 })
 
-test('cpu use: both versions of control groups count', () => {
+test('cpu use: both cgroup v1 and v2 counters are read', () => {
   const counted = (file: string, text: string): number | undefined => {
     const files: ControlFiles = {
       ...kernelControlFiles,
@@ -50,7 +50,7 @@ test('cpu use: both versions of control groups count', () => {
   assert.equal(counted('cpu.shares', '1024\n'), undefined)
 })
 
-test('cpu use: a control group that serves another build counts from there', () => {
+test('cpu use: a reused cgroup starts counting from zero', () => {
   let microseconds = 7000
   const files: ControlFiles = {
     ...kernelControlFiles,

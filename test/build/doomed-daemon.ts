@@ -6,7 +6,7 @@ import { openExecutor } from '../../src/build/executor/open-executor.ts'
 import { EXECUTOR, placeHelper } from '../support/programs.ts'
 
 const [directory = '', mark = '', by = '', manner = ''] = process.argv.slice(2)
-/** Out of its session, without its environment, and with nobody above it. */
+/** Starts orphaned processes in a new session with an empty environment. */
 const flee = `(env -i setsid sh -c 'sleep 0.2; sleep ${mark} & sleep ${mark} & wait' > /dev/null 2>&1 &); echo begin; env -i sleep 1000`
 const stay = `(setsid sleep ${mark} &); echo begin; sleep ${mark}`
 placeHelper(directory)

@@ -1,11 +1,11 @@
-/** What an attempt ends with, from how its build ended. */
+/** Mapping a build's exit to the outcome of its attempt. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { outcomeOfEnd } from '../../src/build/attempt/ends.ts'
 import type { MemoryUse } from '../../src/build/cgroups/memory-meter.ts'
 import { DESIRED } from '../fuzz/samples.ts'
 
-test('ends: a build that hides the end of a process for want of memory has failed', () => {
+test('ends: an OOM kill fails the build even if it exits with 0', () => {
   const [lease] = DESIRED.grants
   assert(lease !== undefined)
   const of = { lease, limits: lease.limits, node: 'n1', signal: new AbortController().signal }
@@ -17,7 +17,7 @@ test('ends: a build that hides the end of a process for want of memory has faile
   assert.deepEqual(ended(0, 'cgroup'), ['MESH0404', 137])
   assert.deepEqual(ended(2, 'cgroup'), ['MESH0404', 2])
   assert.equal(ended(0, 'cgroup', false), undefined)
-  // Without a control group it may have been a process of somebody else.
+  // Without a cgroup, the killed process may not have belonged to the build.
   assert.equal(ended(0, 'sampled'), undefined)
   assert.deepEqual(ended(2, 'sampled'), ['MESH0404', 2])
 })

@@ -54,7 +54,7 @@ for (const method of SEALED_METHODS) {
       assert.equal((await builds.run(script, { devices: [device] })).stdout, 'opened\n2\n')
     })
 
-    /** Runs shell lines of which none may work; each that does says so. */
+    /** Asserts that each of the shell commands fails. */
     const nothingOf = async (
       lines: readonly string[],
       more: Parameters<Builds['run']>[1] = {},

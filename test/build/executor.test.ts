@@ -1,4 +1,4 @@
-/** The executor process and its daemon: plain builds, deaths on either side, and full disks. */
+/** The executor: unsandboxed builds, crashes of the executor or daemon, and full disks. */
 import assert from 'node:assert/strict'
 import { execFileSync, spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -25,7 +25,7 @@ import {
   whyNot,
 } from './builds.ts'
 
-test('executor: a plain build runs in a directory of the node', async () => {
+test('executor: an unsandboxed build runs in a directory on the host', async () => {
   await using builds = await Builds.open(SEALED_METHODS)
   assert.equal(builds.sandbox.method, 'none')
   assert.equal(builds.sandbox.reasons.length, 3)
@@ -54,12 +54,12 @@ test('executor: a plain build runs in a directory of the node', async () => {
   assert.equal(await readFile(join(store, 'tree/file'), 'utf8'), 'file')
 })
 
-test('executor: a plain build has the usual number of open files, as a sealed one has', async () => {
+test('executor: an unsandboxed build gets the same open file limit as a sandboxed one', async () => {
   await using builds = await Builds.open(SEALED_METHODS)
   assert.equal(await builds.output('ulimit -Sn'), '1024\n')
 })
 
-test('executor: the ends of plain builds', async () => {
+test('executor: exit codes, signals and start failures of unsandboxed builds are reported', async () => {
   await using builds = await Builds.open(SEALED_METHODS)
   const end = async (...argv: string[]): Promise<unknown> => (await builds.run(argv)).outcome.end
   assert.deepEqual(await end('sh', '-c', 'exit 127'), { kind: 'exited', code: 127 })
@@ -77,7 +77,7 @@ test('executor: the ends of plain builds', async () => {
   )
 })
 
-test('executor: all processes of a plain build die with it, those that left its group too', async () => {
+test('executor: all processes of an unsandboxed build are killed, even after setsid', async () => {
   await using builds = await Builds.open(SEALED_METHODS)
   const mark = uniqueSleep()
   const { outcome } = await builds.run(
@@ -92,7 +92,7 @@ test('executor: all processes of a plain build die with it, those that left its 
   assert.deepEqual(await processesWith(mark), [])
 })
 
-test('executor: one that is killed while it starts is started again', async () => {
+test('executor: an executor process killed during startup is restarted', async () => {
   const directory = await mkdtemp(join(tmpdir(), 'mesh-executor-'))
   try {
     const log = { warn() {}, info() {} }
@@ -132,7 +132,7 @@ for (const isolation of ['host', 'namespace'] as const)
     },
   )
 
-test('executor: a spawner that is killed while it starts sealed builds leaves none', async (context) => {
+test('executor: killing the spawner while it starts sandboxed builds leaves no processes', async (context) => {
   await using builds = await Builds.open()
   if (builds.sandbox.method !== 'helper') return context.skip(whyNot('helper', builds))
   const mark = uniqueSleep()
@@ -145,7 +145,7 @@ test('executor: a spawner that is killed while it starts sealed builds leaves no
     // The sweeper has to end as well.
     const children = childrenOf(spawner)
     process.kill(spawner, 'SIGKILL')
-    // This process ends nothing meanwhile, as if it had been killed as well.
+    // Wait synchronously, so that this process cannot clean up, as if it had been killed too.
     const waitForAll = `for pid; do while grep -qs '^State:.[^Z]' /proc/$pid/status; do sleep 0.01; done; done`
     execFileSync('/bin/sh', ['-c', waitForAll, 'sh', ...children.map(String)], { timeout: 20_000 })
     for (const { build } of started) build.cancel()
@@ -154,7 +154,7 @@ test('executor: a spawner that is killed while it starts sealed builds leaves no
   assert.deepEqual(await processesWith(mark), [])
 })
 
-test('executor: a killed executor process is replaced, and its plain builds die', async () => {
+test('executor: a killed executor process is replaced, and its unsandboxed builds die', async () => {
   await using builds = await Builds.open(SEALED_METHODS, 'process')
   const mark = uniqueSleep()
   const { build } = await builds.start(`(setsid sleep ${mark} &); echo begin; sleep ${mark}`)
@@ -168,7 +168,7 @@ test('executor: a killed executor process is replaced, and its plain builds die'
   assert(end.kind === 'infrastructure')
   assert.match(end.message, /SIGKILL/)
   assert.deepEqual(await processesWith(mark), [])
-  // Started while there is no process: it waits for the next one.
+  // A build started while the executor is down waits for its replacement.
   assert.equal(await builds.output('echo again'), 'again\n')
 })
 
@@ -202,7 +202,7 @@ for (const [victim, by] of [
       }
       daemon.kill('SIGKILL')
       if (victim !== 'daemon') {
-        // Nobody was there for the plain ones: the next executor of this data directory kills them.
+        // Unsandboxed builds survive until the next executor of this data directory kills them.
         await using next = await openExecutor(
           { clock: systemClock(), log: { info() {}, warn() {} } },
           { directory, program: EXECUTOR },
@@ -226,7 +226,7 @@ test('executor: stopping ends running builds as cancelled', async () => {
   assert.equal((await outcome).end.kind, 'infrastructure')
 })
 
-test('executor: a full disk is a failure of the infrastructure, with the log up to there', async (context) => {
+test('executor: a full disk is an infrastructure failure and keeps the log so far', async (context) => {
   await using builds = await Builds.open()
   const directory = join(builds.directory, 'small')
   await mkdir(directory)
@@ -251,7 +251,7 @@ test('executor: a full disk is a failure of the infrastructure, with the log up 
   }
 })
 
-test('executor: one attempt runs once', async () => {
+test('executor: starting a running attempt again is rejected', async () => {
   await using builds = await Builds.open()
   const first = await builds.start('sleep 1000', { attempt: 'a-same' })
   const second = await builds.start('true', { attempt: 'a-same' })

@@ -1,4 +1,4 @@
-/** Inputs of leases that wait for a processor, which are brought before their builds begin. */
+/** Prefetching the inputs of leases that are waiting for a CPU. */
 import assert from 'node:assert/strict'
 import { once } from 'node:events'
 import { test } from 'node:test'
@@ -67,7 +67,7 @@ function expecting(obtain: Obtain) {
   }
 }
 
-test('expected-inputs: each is brought and laid out once, and one that cannot be had stops no other', async () => {
+test('expected-inputs: each input is fetched and materialized once, and a missing one blocks no others', async () => {
   const asked: Entry[] = []
   const { expected, laid } = expecting(async (entries) => {
     asked.push(...entries)
@@ -84,7 +84,7 @@ test('expected-inputs: each is brought and laid out once, and one that cannot be
   assert.deepEqual(laid, ['one', 'two'].map(fileEntry))
 })
 
-test('expected-inputs: a lease that waits no more is left out, and the end of the node ends it', async () => {
+test('expected-inputs: withdrawn leases are skipped, and stop aborts the prefetch', async () => {
   const asked: Entry[] = []
   const { expected } = expecting(async (entries, { signal }) => {
     asked.push(...entries)

@@ -1,7 +1,7 @@
 /**
- * Control groups of version 2 in memory, with the rules of the kernel that matter to who uses them: files
- * come with the controllers that the parent gives, a group with processes gives its children none but those of threads,
- * which makes the children useless, and none is removed while something is in it.
+ * An in-memory cgroup v2 with the kernel's rules: files appear with the controllers that the parent enables; a cgroup
+ * with processes can enable only threaded controllers, which invalidates its children; and a non-empty cgroup cannot be
+ * removed.
  */
 import type { ControlFiles } from '../../src/build/cgroups/control-files.ts'
 import { liveStatOf } from '../../src/proc/process-stat.ts'
@@ -19,7 +19,7 @@ const OF_CONTROLLER: Readonly<Record<string, Readonly<Record<string, string>>>> 
   cpu: { 'cpu.weight': '100\n', 'cpu.max': 'max 100000\n' },
 }
 
-/** Controllers that also count single threads. */
+/** The threaded controllers. */
 const OF_THREADS = ['pids', 'cpu']
 
 interface Group {
@@ -36,8 +36,8 @@ export class FakeCgroups implements ControlFiles {
   readonly #isOld: boolean
 
   /**
-   * `own` is the group of the process that asks, as /proc/self/cgroup tells it. `isOld`: as before Linux 5.14,
-   * without `cgroup.kill`; its processes are real ones, which leave when they end.
+   * `own` is the caller's cgroup, as in /proc/self/cgroup. `isOld` simulates Linux before 5.14, without `cgroup.kill`,
+   * and tracks real processes until they exit.
    */
   constructor(
     own: string,
@@ -49,7 +49,7 @@ export class FakeCgroups implements ControlFiles {
     this.#groups.set('', { values: new Map(), given: new Set(), pids: new Set() })
   }
 
-  /** Makes a group as somebody else would, with all controllers down to it. */
+  /** Creates a cgroup as a service manager would, with all controllers enabled down to it. */
   prepare(path: string, { pids }: { readonly pids: readonly number[] }): void {
     let at = ''
     for (const name of path.split('/').filter((word) => word !== '')) {
@@ -148,12 +148,12 @@ export class FakeCgroups implements ControlFiles {
       .map((child) => child.slice(at.length + 1))
   }
 
-  /** What a file of a group says, without its mount. */
+  /** Reads a cgroup file by its path relative to the mount point. */
   value(path: string): string | undefined {
     return this.read(`${MOUNT}${path}`)
   }
 
-  /** "domain invalid": below a group with processes that gives controllers. */
+  /** Returns whether the cgroup is "domain invalid": an ancestor has both processes and enabled controllers. */
   #isInvalid(at: string): boolean {
     if (at === '' || parentOf(at) === '') return false
     const { given, pids } = this.#of(parentOf(at))

@@ -1,4 +1,4 @@
-/** Objects from binary caches that break off, lie, or have lost an archive. */
+/** Fetching NARs from binary caches that disconnect, serve corrupt data or lack the archive. */
 import assert from 'node:assert/strict'
 import { once } from 'node:events'
 import { createServer, type RequestListener } from 'node:http'
@@ -52,7 +52,7 @@ const infoAt = (url: string, more: Partial<NarInfo> = {}): NarInfo => ({
 })
 
 for (const knowsRanges of [true, false])
-  test(`fetch-nar: it goes on where the connection broke (ranges: ${knowsRanges})`, async () => {
+  test(`fetch-nar: an interrupted download resumes (ranges: ${knowsRanges})`, async () => {
     const asked: (string | undefined)[] = []
     await using cache = await serve((request, response) => {
       const { range } = request.headers
@@ -68,7 +68,7 @@ for (const knowsRanges of [true, false])
     )
   })
 
-test('fetch-nar: another cache has the same archive', async () => {
+test('fetch-nar: a corrupt or missing archive is fetched from another cache', async () => {
   await using good = await serve((request, response) => {
     const info = infoAt('', { url: 'other/place.nar?x=1' })
     response.end(request.url?.endsWith('.narinfo') === true ? printNarInfo(info) : archive)

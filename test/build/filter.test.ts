@@ -1,4 +1,4 @@
-/** The system calls that a sealed build is refused, on each ABI that the machine runs. */
+/** The system calls that the seccomp filter denies, on each ABI that the machine supports. */
 import assert from 'node:assert/strict'
 import { join } from 'node:path'
 import { test } from 'node:test'
@@ -56,7 +56,7 @@ const EXPECTED_I386 = {
 
 for (const network of [false, true])
   test(
-    `filter: a sealed build ${network ? 'with' : 'without'} network is refused what no build needs`,
+    `filter: dangerous system calls are denied to a sandboxed build ${network ? 'with' : 'without'} network`,
     { skip: lacks('cc') },
     async (context) => {
       await using builds = await Builds.open()
@@ -86,7 +86,7 @@ for (const network of [false, true])
     },
   )
 
-test('filter: what builds do every day goes on: archives, modes, copies with their attributes, sockets', async (context) => {
+test('filter: tar, chmod, cp -a and Unix sockets still work', async (context) => {
   await using builds = await Builds.open()
   if (builds.sandbox.isFiltered !== true)
     return context.skip(lacks('cc') || `no filter here: ${builds.sandbox.method}`)

@@ -1,6 +1,6 @@
 /*
- * Makes system calls that a sealed build must be refused, by number, and prints the answer of each. Outside of a
- * sandbox they are obeyed: one mounts an empty file system over /tmp.
+ * Makes the system calls that the sandbox must deny, and prints each result. Do not run this outside a sandbox: one
+ * call mounts an empty file system over /tmp.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -21,14 +21,14 @@ static void tell(const char *name, long answer)
 }
 
 #if defined(__x86_64__)
-/* A kernel without 32-bit programs ends who makes one of their calls. */
+/* A kernel without 32-bit support raises a signal on a 32-bit system call. */
 static sigjmp_buf no_i386;
 static void skip_i386(int signal)
 {
 	siglongjmp(no_i386, signal);
 }
 
-/* The same kernel by the door of 32-bit programs: pointers must be below 4 GiB, numbers are others. */
+/* Makes a call through the i386 ABI, which has its own call numbers and needs pointers below 4 GiB. */
 static void tell_i386(const char *name, int number, long a, long b, long c)
 {
 	long answer;
@@ -93,7 +93,7 @@ int main(void)
 		tell_i386("i386 mount", 21, 0, 0, 0);
 	}
 #endif
-	/* From here on its signals are for its parent. */
+	/* Must be last: once traced, this process stops on every signal. */
 	tell("ptrace", syscall(SYS_ptrace, 0, 0, 0, 0));
 	return 0;
 }

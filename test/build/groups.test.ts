@@ -1,4 +1,4 @@
-/** Control groups of builds: where they are made, on both versions of the interface, and what they do. */
+/** Placement and enforcement of build cgroups, on cgroup v1 and v2. */
 import assert from 'node:assert/strict'
 import { spawn, type ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
@@ -19,7 +19,7 @@ import { liveStatOf } from '../../src/proc/process-stat.ts'
 import { until } from './builds.ts'
 import { FakeCgroups } from './fake-cgroups.ts'
 
-/** 13 is a program that the daemon tries, and 14 what that has started; 6 and 7 are somebody's shell and its program. */
+/** Parent PIDs. 13 is a probe started by the daemon and 14 its child; 6 and 7 are an unrelated shell and its child. */
 const PARENTS: Readonly<Record<number, number>> = { 14: 13, 13: 11, 12: 11, 11: 1, 7: 6, 6: 1 }
 const OWNER = {
   ...{ self: 12, daemon: 11, name: 'mesh-x' },
@@ -28,7 +28,7 @@ const OWNER = {
 const ALL = ['memory', 'processes', 'cpu', 'freeze', 'kill']
 const SERVICE = '/system.slice/mesh-node.service'
 
-test('groups: a daemon alone in a delegated group moves into a leaf, for a group with processes divides nothing', () => {
+test('groups: a daemon alone in a delegated cgroup moves into a leaf to enable controllers', () => {
   const files = new FakeCgroups(SERVICE)
   files.prepare(SERVICE, { pids: [11, 12] })
   const { of, reasons } = findPlaces(files, OWNER)
@@ -39,7 +39,7 @@ test('groups: a daemon alone in a delegated group moves into a leaf, for a group
   assert.deepEqual(files.pidsIn(`${SERVICE}/mesh-daemon`), [11, 12])
 })
 
-test('groups: what the daemon has started moves into the leaf with it', () => {
+test("groups: the daemon's descendants move into the leaf with it", () => {
   for (const owner of [OWNER, { ...OWNER, self: 11, daemon: 1 }]) {
     const files = new FakeCgroups(SERVICE)
     files.prepare(SERVICE, { pids: [11, 12, 13, 14] })
@@ -49,7 +49,7 @@ test('groups: what the daemon has started moves into the leaf with it', () => {
   }
 })
 
-test('groups: an executor that is started again finds the leaf and makes none below it', () => {
+test('groups: a restarted executor reuses the leaf instead of nesting another', () => {
   const files = new FakeCgroups(`${SERVICE}/mesh-daemon`)
   files.prepare(`${SERVICE}/mesh-daemon`, { pids: [11, 12] })
   const { of } = findPlaces(files, OWNER)
@@ -57,7 +57,7 @@ test('groups: an executor that is started again finds the leaf and makes none be
   assert.deepEqual(files.pidsIn(`${SERVICE}/mesh-daemon`), [11, 12])
 })
 
-test('groups: among strangers nobody is moved, and the group is made beside them', () => {
+test('groups: if unrelated processes share the cgroup, a sibling is created and no process is moved', () => {
   const session = '/user.slice/user-1000.slice/session-2.scope'
   const files = new FakeCgroups(session)
   files.prepare(session, { pids: [7, 11, 12] })
@@ -76,7 +76,7 @@ test('groups: among strangers nobody is moved, and the group is made beside them
   closed.write(`${within.of.kill?.path}/cgroup.procs`, '12')
 })
 
-test('groups: what may not be written is done without, and each control says why', () => {
+test('groups: unavailable controllers are skipped, each with a reason', () => {
   const files = new FakeCgroups(SERVICE, { readOnly: () => true })
   files.prepare(SERVICE, { pids: [11, 12] })
   const { of, reasons } = findPlaces(files, OWNER)
@@ -89,7 +89,7 @@ test('groups: what may not be written is done without, and each control says why
   assert.deepEqual([...new Set(told)], [`${CONTROLS.join(', ')}: no cgroups are mounted`])
 })
 
-test('groups: limits, shares and quotas of version 2', async () => {
+test('groups: limits, weights and quotas are written to the cgroup v2 files', async () => {
   const files = new FakeCgroups(SERVICE)
   files.prepare(SERVICE, { pids: [process.pid, process.ppid] })
   const directory = mkdtempSync(join(tmpdir(), 'mesh-groups-'))
@@ -125,7 +125,7 @@ test('groups: limits, shares and quotas of version 2', async () => {
   )
 })
 
-test('groups: before Linux 5.14 the processes of a group of version 2 are killed one by one', async () => {
+test('groups: without cgroup.kill (before Linux 5.14), processes are killed one by one', async () => {
   const files = new FakeCgroups(SERVICE, { isOld: true })
   files.prepare(SERVICE, { pids: [process.pid, process.ppid] })
   const directory = mkdtempSync(join(tmpdir(), 'mesh-groups-'))
@@ -147,7 +147,7 @@ test('groups: before Linux 5.14 the processes of a group of version 2 are killed
   }
 })
 
-test('groups: what an executor left is killed by the next one of the same data directory, and by no other', async () => {
+test('groups: leftover processes are killed only by the next executor of the same data directory', async () => {
   const files = new FakeCgroups(SERVICE)
   files.prepare(SERVICE, { pids: [process.pid, process.ppid] })
   const directories = [0, 1].map(() => mkdtempSync(join(tmpdir(), 'mesh-groups-')))
@@ -159,7 +159,7 @@ test('groups: what an executor left is killed by the next one of the same data d
   for (const path of directories) rmSync(path, { recursive: true })
 })
 
-test('groups: of a dead executor of another directory the groups without processes are removed', async () => {
+test("groups: empty cgroups of another data directory's dead executor are removed", async () => {
   const files = new FakeCgroups(SERVICE)
   files.prepare(SERVICE, { pids: [process.pid, process.ppid] })
   const directory = mkdtempSync(join(tmpdir(), 'mesh-groups-'))
@@ -174,7 +174,7 @@ test('groups: of a dead executor of another directory the groups without process
   assert.deepEqual([left, files.killed], [[busy, `${busy}/build-b`], []])
 })
 
-/** The kernel's files, as if only one version of control groups were mounted. */
+/** Returns the real cgroup files, as if only one cgroup version were mounted. */
 function onlyVersion(version: 1 | 2): ControlFiles {
   return {
     ...kernelControlFiles,
@@ -194,7 +194,7 @@ const found = {
   2: findHere(2),
 } as const
 
-/** What this machine lets be done with one version. */
+/** Returns the controls that this machine supports with one cgroup version. */
 function findHere(version: 1 | 2): readonly Control[] {
   const directory = mkdtempSync(join(tmpdir(), 'mesh-groups-'))
   const groups = openGroups(directory, onlyVersion(version))
@@ -203,7 +203,7 @@ function findHere(version: 1 | 2): readonly Control[] {
   return CONTROLS.filter((control) => groups.places.of[control] !== undefined)
 }
 
-/** On each version that has it here; machines have a control in one of them. */
+/** Defines a test for each cgroup version that provides the needed controls here. */
 function check(
   what: string,
   needs: readonly Control[],
@@ -213,16 +213,16 @@ function check(
     needs.every((control) => found[version].includes(control)),
   )
   for (const version of versions)
-    test(`groups of the kernel, version ${version}: ${what}`, async () => {
+    test(`real cgroups v${version}: ${what}`, async () => {
       await using bench = new Bench(version)
       await body(bench, version)
     })
   if (versions.length === 0)
-    test(`groups of the kernel: ${what}`, (context) =>
+    test(`real cgroups: ${what}`, (context) =>
       context.skip(`no control groups for ${needs.join(' and ')} can be made here`))
 }
 
-/** Groups of a data directory, a build in them, and what it started. */
+/** Fixture with a data directory's cgroups and the processes started in them. */
 class Bench implements AsyncDisposable {
   readonly clock = systemClock()
   readonly directory = mkdtempSync(join(tmpdir(), 'mesh-groups-'))
@@ -241,7 +241,7 @@ class Bench implements AsyncDisposable {
     })
   }
 
-  /** A shell that does as it is told once it is in the group. */
+  /** Starts a shell that runs `script` after it has been added to the cgroup. */
   async shell(script: string, group: ReturnType<Bench['open']>): Promise<ChildProcess> {
     const child = spawn('/bin/sh', ['-c', `read line; ${script}`], {
       stdio: ['pipe', 'pipe', 'pipe'],
@@ -307,7 +307,7 @@ check('frozen it does nothing, and goes on', ['freeze', 'kill'], async (bench, v
       : readFileSync(join(group.at.freeze?.path ?? '', 'freezer.state'), 'utf8')
   await until('it is frozen', () => /^(?:FROZEN|frozen 1)$/m.test(stateOf()))
   const before = ticks()
-  // Another process has run for longer than a tick meanwhile.
+  // Spin for longer than a tick, during which the frozen process must use no CPU.
   const begin = process.cpuUsage().user
   while (process.cpuUsage().user - begin < 100_000) continue
   assert.equal(ticks(), before)
@@ -344,7 +344,7 @@ check('a hard limit of processors holds, a share does not', ['cpu', 'kill'], asy
   await group.remove(bench.clock)
 })
 
-/** Of processor time, a hundredth of a second each. */
+/** Returns a process's CPU time in ticks of 10 ms. */
 function ticksOf(pid: number | undefined): number {
   const text = readFileSync(`/proc/${pid}/stat`, 'utf8').split(' ')
   return Number(text[13]) + Number(text[14])

@@ -10,7 +10,7 @@ import { EnvironmentJson, fingerprintOf } from '../../src/wire/jobs/environment.
 
 const none = { method: 'none', reasons: [], program: '' } as const
 
-test('host-environment: two probes agree, and the second reads no file again', async () => {
+test('host-environment: two probes agree, and the second uses cached hashes', async () => {
   await using root = await temporary()
   const first = await openHostEnvironment({ directory: root.path, sandbox: none })
   const cache = await readFile(join(root.path, 'file-hashes.json'), 'utf8')
@@ -34,7 +34,7 @@ test('host-environment: two probes agree, and the second reads no file again', a
   assert.deepEqual(third.environments, first.environments)
 })
 
-test('host-environment: environments have the form of the wire', async () => {
+test('host-environment: environments match the wire schema', async () => {
   await using root = await temporary()
   const host = await openHostEnvironment({
     directory: root.path,
@@ -51,7 +51,7 @@ test('host-environment: environments have the form of the wire', async () => {
   }
   assert.equal(await host.probeTool('no-such-program'), null)
   await assert.rejects(host.probeTool('../sh'))
-  // At once, as two granters' messages may ask.
+  // Probe concurrently, as messages from two coordinators may.
   const digests = await Promise.all(['cat', 'ls', 'cp', 'mv'].map((name) => host.probeTool(name)))
   assert.equal(new Set(digests).size, 4)
 })
@@ -61,7 +61,7 @@ async function temporary(): Promise<AsyncDisposable & { path: string }> {
   return { path, [Symbol.asyncDispose]: () => rm(path, { recursive: true }) }
 }
 
-test('host-environment: a file that is put, replaced or removed shows in the time of its directory', async () => {
+test('host-environment: adding, replacing or removing a file changes the directory timestamps', async () => {
   await using root = await temporary()
   const program = join(root.path, 'cc')
   const places = [root.path, '/absent']
@@ -75,7 +75,7 @@ test('host-environment: a file that is put, replaced or removed shows in the tim
     () => rm(program),
   ]
   for (const step of steps) {
-    // So that no file system is too coarse to tell.
+    // Reset the timestamps, in case the file system's resolution is coarse.
     await utimes(root.path, 1, 1)
     const before = timesOf(places)
     await step()

@@ -1,4 +1,4 @@
-/** Builds that have an image as their root: what they see of it, and that nothing of it changes. */
+/** Builds with an image as their root file system: what they see, and that the image stays unchanged. */
 import assert from 'node:assert/strict'
 import { globSync } from 'node:fs'
 import { chmod, copyFile, mkdir, mkdtemp, readFile, symlink, writeFile } from 'node:fs/promises'
@@ -67,31 +67,27 @@ async function inImage(script: string, layers: readonly string[], is32Bit = fals
   return builds.run(['/bin/sh', '-c', script], { isolation: 'image', image })
 }
 
-test('image: this machine can enter images, or says why not', { skip: lacks('cc') }, () => {
+test('image: this machine supports image builds', { skip: lacks('cc') }, () => {
   assert.equal(builds.sandbox.imageProblem, undefined)
 })
 
-test(
-  'image: the build sees the image and nothing of the host, and owns all of it',
-  { skip },
-  async () => {
-    const base = await busybox('seen', { 'etc/issue': 'of the image\n' })
-    const ran = await inImage(
-      'id -u; cat /etc/issue; ls /; ls /usr 2>&1; stat -c %u /etc/issue /bin/busybox; cat /etc/hosts',
-      [base],
-    )
-    assert.deepEqual(ran.outcome.end, { kind: 'exited', code: 0 }, ran.stderr)
-    const lines = ran.stdout.trim().split('\n')
-    assert.equal(lines[0], '1000')
-    assert.equal(lines[1], 'of the image')
-    assert.deepEqual(lines.slice(2, 8), ['bin', 'build', 'dev', 'etc', 'proc', 'tmp'])
-    assert.match(ran.stdout, /\/usr: No such file/)
-    assert.match(ran.stdout, /^1000\n1000$/m)
-    assert.match(ran.stdout, /localhost mesh/)
-  },
-)
+test("image: the build sees only the image's files, and owns them", { skip }, async () => {
+  const base = await busybox('seen', { 'etc/issue': 'of the image\n' })
+  const ran = await inImage(
+    'id -u; cat /etc/issue; ls /; ls /usr 2>&1; stat -c %u /etc/issue /bin/busybox; cat /etc/hosts',
+    [base],
+  )
+  assert.deepEqual(ran.outcome.end, { kind: 'exited', code: 0 }, ran.stderr)
+  const lines = ran.stdout.trim().split('\n')
+  assert.equal(lines[0], '1000')
+  assert.equal(lines[1], 'of the image')
+  assert.deepEqual(lines.slice(2, 8), ['bin', 'build', 'dev', 'etc', 'proc', 'tmp'])
+  assert.match(ran.stdout, /\/usr: No such file/)
+  assert.match(ran.stdout, /^1000\n1000$/m)
+  assert.match(ran.stdout, /localhost mesh/)
+})
 
-test('image: what a build changes is its own, and gone with it', { skip }, async () => {
+test("image: a build's changes affect neither the image nor later builds", { skip }, async () => {
   const base = await busybox('changed', { 'etc/issue': 'as it was\n' })
   const script =
     'echo other > /etc/issue && rm /bin/touch && mkdir /opt && echo x > /opt/made && chmod 700 /etc && cat /etc/issue'
@@ -102,11 +98,11 @@ test('image: what a build changes is its own, and gone with it', { skip }, async
   const second = await inImage('cat /etc/issue; ls -d /bin/touch /opt', [base])
   assert.match(second.stdout, /as it was\n\/bin\/touch/)
   assert.match(second.stderr, /\/opt: No such file/)
-  // The kernel's own directory in there belongs to nobody who may list it.
+  // The overlayfs work directory is unreadable, so it needs `removeTree`.
   await removeTree(first.directory)
 })
 
-test('image: of a build in memory, only the outputs reach the disk', { skip }, async () => {
+test('image: an in-memory build writes only its outputs to disk', { skip }, async () => {
   const base = await busybox('in-memory', { 'src/a.c': 'int a;\n' })
   // More than the tmpfs of another build's root holds.
   const script = `set -e
@@ -135,9 +131,12 @@ test('image: the build may change files that are read-only in the store', { skip
   assert.equal(await readFile(join(base, 'etc/passwd'), 'utf8'), 'as it was\n')
 })
 
-test('image: the build may change what it lacked and was given', { skip }, async () => {
-  const base = await busybox('without-etc')
-  const script = `set -e
+test(
+  'image: the build can modify the /etc files generated for an image that lacks them',
+  { skip },
+  async () => {
+    const base = await busybox('without-etc')
+    const script = `set -e
     for file in passwd group hosts; do
       echo new-line >> /etc/$file
       sed -i s/new-line/changed/ /etc/$file
@@ -145,16 +144,17 @@ test('image: the build may change what it lacked and was given', { skip }, async
     touch /etc/made
     rm /etc/group
     cat /etc/passwd /etc/hosts`
-  const ran = await inImage(script, [base])
-  assert.deepEqual(ran.outcome.end, { kind: 'exited', code: 0 }, ran.stderr)
-  assert.match(ran.stdout, /^build:x:1000[\s\S]*^changed$[\s\S]*localhost mesh[\s\S]*^changed$/m)
-  const next = await inImage('cat /etc/passwd /etc/group /etc/hosts', [base])
-  assert.deepEqual(next.outcome.end, { kind: 'exited', code: 0 }, next.stderr)
-  assert.doesNotMatch(next.stdout, /changed/)
-})
+    const ran = await inImage(script, [base])
+    assert.deepEqual(ran.outcome.end, { kind: 'exited', code: 0 }, ran.stderr)
+    assert.match(ran.stdout, /^build:x:1000[\s\S]*^changed$[\s\S]*localhost mesh[\s\S]*^changed$/m)
+    const next = await inImage('cat /etc/passwd /etc/group /etc/hosts', [base])
+    assert.deepEqual(next.outcome.end, { kind: 'exited', code: 0 }, next.stderr)
+    assert.doesNotMatch(next.stdout, /changed/)
+  },
+)
 
 test(
-  'image: credentials are in memory there too, whatever the image has in their place',
+  'image: credentials are mounted even if the image has a symlink at their path',
   { skip },
   async () => {
     const base = await busybox('given', {
@@ -181,51 +181,43 @@ test(
   },
 )
 
-test(
-  'image: an upper layer hides what is below it, and they are seen as one',
-  { skip },
-  async () => {
-    const base = await busybox('below', { 'etc/issue': 'base\n', 'etc/only-base': 'b\n' })
-    const top = await layer('above', { 'etc/issue': 'top\n', 'etc/only-top': 't\n' })
-    const ran = await inImage('cat /etc/issue /etc/only-base /etc/only-top', [top, base])
-    assert.equal(ran.stdout, 'top\nb\nt\n', ran.stderr)
-  },
-)
+test('image: layers are merged, with upper layers taking precedence', { skip }, async () => {
+  const base = await busybox('below', { 'etc/issue': 'base\n', 'etc/only-base': 'b\n' })
+  const top = await layer('above', { 'etc/issue': 'top\n', 'etc/only-top': 't\n' })
+  const ran = await inImage('cat /etc/issue /etc/only-base /etc/only-top', [top, base])
+  assert.equal(ran.stdout, 'top\nb\nt\n', ran.stderr)
+})
 
-test(
-  'image: what an image has where the build needs something else makes room',
-  { skip },
-  async () => {
-    const base = await busybox('odd', {
-      tmp: '->/var/nowhere',
-      'etc/hosts': '->/etc/elsewhere',
-      'etc/passwd': 'root:x:0:0:of the image:/:/bin/sh\n',
-      'dev/null': 'a file, and no device\n',
-      'var/tmp/left': 'x',
-    })
-    const ran = await inImage(
-      'cat /etc/passwd; cat /etc/hosts; echo y > /tmp/mine; echo z > /var/tmp/mine; echo gone > /dev/null; ls /var/tmp',
-      [base],
-    )
-    assert.deepEqual(ran.outcome.end, { kind: 'exited', code: 0 }, ran.stderr)
-    assert.match(ran.stdout, /of the image/)
-    assert.match(ran.stdout, /localhost mesh/)
-    assert.match(ran.stdout, /left\nmine/)
+test('image: image files at paths that the sandbox needs are replaced', { skip }, async () => {
+  const base = await busybox('odd', {
+    tmp: '->/var/nowhere',
+    'etc/hosts': '->/etc/elsewhere',
+    'etc/passwd': 'root:x:0:0:of the image:/:/bin/sh\n',
+    'dev/null': 'a file, and no device\n',
+    'var/tmp/left': 'x',
+  })
+  const ran = await inImage(
+    'cat /etc/passwd; cat /etc/hosts; echo y > /tmp/mine; echo z > /var/tmp/mine; echo gone > /dev/null; ls /var/tmp',
+    [base],
+  )
+  assert.deepEqual(ran.outcome.end, { kind: 'exited', code: 0 }, ran.stderr)
+  assert.match(ran.stdout, /of the image/)
+  assert.match(ran.stdout, /localhost mesh/)
+  assert.match(ran.stdout, /left\nmine/)
 
-    const wrong = await busybox('wrong', { 'etc/hosts/in-the-way': 'x' })
-    const refused = await inImage('true', [wrong])
-    assert.equal(refused.outcome.end.kind, 'infrastructure')
-    assert.match(JSON.stringify(refused.outcome.end), /has a directory at \/etc\/hosts/)
-  },
-)
+  const wrong = await busybox('wrong', { 'etc/hosts/in-the-way': 'x' })
+  const refused = await inImage('true', [wrong])
+  assert.equal(refused.outcome.end.kind, 'infrastructure')
+  assert.match(JSON.stringify(refused.outcome.end), /has a directory at \/etc\/hosts/)
+})
 
-test('image: a 32-bit image is told of a 32-bit kernel', { skip }, async () => {
+test('image: uname reports a 32-bit machine in a 32-bit image', { skip }, async () => {
   if (systemOfKernel() !== 'x86_64-linux') return
   const ran = await inImage('uname -m', [await busybox('narrow')], true)
   assert.equal(ran.stdout, 'i686\n', ran.stderr)
 })
 
-test('image: foreign programs run by an emulator that only their build knows of', async (context) => {
+test('image: foreign programs run through an emulator registered only for their build', async (context) => {
   const emulated = (await probeSystems()).filter(({ how }) => how === 'emulated')
   if (emulated.length === 0) {
     context.skip(lacks('qemu-aarch64-static') || 'no system is emulated here')
@@ -279,7 +271,7 @@ test('image: the emulator’s registration cannot be changed by the build', { sk
   )
 })
 
-test('image: weaker sandboxes say that they have none', async () => {
+test('image: weaker sandboxes report that they do not support images', async () => {
   await using weak = await Builds.open(['helper'])
   if (weak.sandbox.method === 'none') return
   assert.match(weak.sandbox.imageProblem ?? '', /has no images/)

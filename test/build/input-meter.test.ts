@@ -1,10 +1,10 @@
-/** What a worker says of inputs that take long. */
+/** Progress reports for slow input downloads. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { InputMeter } from '../../src/build/attempt/input-meter.ts'
 import { ManualClock } from '../node/manual-clock.ts'
 
-test('inputs: it is told how many bytes have come once that takes long', () => {
+test('inputs: download progress is reported only after a delay', () => {
   const clock = new ManualClock()
   const meter = new InputMeter(clock)
   meter.missing(1000)

@@ -1,4 +1,4 @@
-/** How the inputs of an action are asked for. */
+/** Batching of the fetches for an action's inputs. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { MeshError } from '../../src/base/errors.ts'
@@ -51,13 +51,13 @@ function asking(held: Record<string, number[]>, lost: readonly string[] = []) {
   return { done, calls, movedBytes: () => movedBytes }
 }
 
-test('inputs: those that the same peers have are asked for together', async () => {
+test('inputs: inputs with the same holders are fetched in one batch', async () => {
   const { done, calls } = asking({ a: [0], b: [1], c: [0], d1: [0], d2: [], d3: [], e: [], f: [] })
   await done
   assert.deepEqual(calls, ['a,c,d1 from w0', 'b from w1', 'd2 from ', 'd3 from ', 'e,f from '])
 })
 
-test('inputs: only those that cannot be had count as missing, and the others are brought', async () => {
+test('inputs: only unavailable inputs are reported missing, and the rest are fetched', async () => {
   const { done, movedBytes } = asking({ a: [0], b: [0], c: [0], e: [0] }, ['b', 'e'])
   await assert.rejects(done, (error) => {
     assert(error instanceof MissingInputs)

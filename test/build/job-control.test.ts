@@ -1,4 +1,4 @@
-/** Real make and ninja under the jobserver of their build, in every kind of walls: more and fewer jobs while they run. */
+/** Real make and ninja under a build's jobserver, in each sandbox, with the job limit changing as they run. */
 import assert from 'node:assert/strict'
 import { existsSync, readdirSync } from 'node:fs'
 import { writeFile } from 'node:fs/promises'
@@ -17,8 +17,8 @@ import {
 } from './parallel-work.ts'
 
 /**
- * Ends of jobs within which a build of 6 comes down to 2. How soon that is (bench/jobs.bench.ts) hangs on what
- * else the machine does; a tool whose tokens nobody takes would run all of its 2000 jobs.
+ * Number of finished jobs within which parallelism must drop from 6 to 2. The real figure depends on machine load
+ * (bench/jobs.bench.ts); a tool that never lost tokens would run all 2000 jobs.
  */
 const ENDS_MAX = 400
 const SHOW =
@@ -58,7 +58,7 @@ async function growAndShrink(builds: Builds, tool: WorkTool): Promise<void> {
 
 for (const kind of ['plain', ...SEALED_METHODS] as const) {
   test(
-    `job control: make of this machine gets more and fewer jobs while it runs (${kind})`,
+    `job control: the system make follows changes to the job limit (${kind})`,
     { skip: lacks('make') },
     async (context) => {
       await using builds = await Builds.open(forbidden(kind))
@@ -71,7 +71,7 @@ for (const kind of ['plain', ...SEALED_METHODS] as const) {
 for (const tool of ['newer make', 'newer ninja'] as const)
   for (const kind of ['plain', 'helper'] as const)
     test(
-      `job control: ${tool} gets more and fewer jobs while it runs (${kind})`,
+      `job control: ${tool} follows changes to the job limit (${kind})`,
       { skip: lacks('a newer make and ninja') },
       async () => {
         await using builds = await Builds.open(forbidden(kind))
@@ -80,7 +80,7 @@ for (const tool of ['newer make', 'newer ninja'] as const)
     )
 
 test(
-  'job control: a build is told by the way that the make in its PATH understands',
+  "job control: the jobserver style matches the make in the build's PATH",
   { skip: lacks('make') },
   async (context) => {
     await using builds = await Builds.open()
@@ -103,14 +103,14 @@ test(
   },
 )
 
-test('job control: what a derivation says of MAKEFLAGS stands', async () => {
+test("job control: a derivation's own MAKEFLAGS is not overridden", async () => {
   await using builds = await Builds.open()
   const env = { PATH: '/usr/bin:/bin', MAKEFLAGS: '-k', NIX_BUILD_CORES: '99' }
   const shown = await builds.output('echo "$MAKEFLAGS $NIX_BUILD_CORES"', { jobs: 3, env })
   assert.equal(shown, '-k 99\n')
 })
 
-test('job control: nothing of the environment of the daemon reaches a build', async () => {
+test("job control: the daemon's environment does not leak into builds", async () => {
   const kept = process.env['MAKEFLAGS']
   process.env['MAKEFLAGS'] = '-j --jobserver-auth=fifo:/nowhere'
   process.env['BUILDSOCKET'] = '/nowhere'
@@ -126,7 +126,7 @@ test('job control: nothing of the environment of the daemon reaches a build', as
 })
 
 test(
-  'job control: what a killed build had is the other one’s, and nothing of it stays',
+  "job control: a killed build's jobserver is removed and its tokens can be reassigned",
   { skip: lacks('make') },
   async () => {
     await using builds = await Builds.open()
@@ -143,7 +143,7 @@ test(
     await first.build.outcome
     assert(!existsSync(join(first.directory, 'control', 'buildsocket')))
     assert(!existsSync(join(first.directory, 'control', 'jobserver')))
-    // What the dead one was granted is the node's to grant again.
+    // The killed build's tokens can be granted again.
     second.build.setJobs(8)
     await until('it runs eight at once', () => work.running === 8)
     second.build.cancel()
@@ -160,7 +160,7 @@ test(
     const { script } = parallelWork('make', { jobs: 2000, seconds: 0.1 })
     const busy = await builds.start(script, { jobs: 2, jobsMost: 10 })
     const work = new WorkEvents(busy.directory)
-    // Two of its own, and all of the other's five tokens but the one that shows when it wants them back.
+    // Its own two, plus four of the idle build's five tokens. The last is kept to detect new demand.
     await until('it runs six at once', () => work.running === 6)
     assert.equal(mostAtOnce(work.read()), 6)
     for (const { build } of [idle, busy]) build.cancel()
@@ -173,7 +173,7 @@ test(
   { skip: lacks('make') },
   async () => {
     await using builds = await Builds.open(SEALED_METHODS)
-    // The build itself goes on after that: the tokens of one that is over are nobody's.
+    // The build must keep running afterwards, since a finished build has no tokens to lend.
     const spin = 'touch "started-$$"; while [ ! -e ended ]; do :; done; exec sleep 1000'
     const program = [process.execPath, '-e', startedByThreads(6, spin)]
     const threaded = await builds.start(program, { jobs: 6 })
@@ -193,7 +193,7 @@ test(
   },
 )
 
-test('job control: a build that runs more jobs than it was given is told so in its log, once', async () => {
+test('job control: a build that exceeds its CPU allotment gets one note in its log', async () => {
   await using builds = await Builds.open()
   const spin = 'for i in 1 2 3 4 5 6; do (while :; do :; done) & done; wait'
   const { build, directory } = await builds.start(spin, { jobs: 1 })
@@ -209,7 +209,7 @@ test('job control: a build that runs more jobs than it was given is told so in i
 })
 
 test(
-  'job control: BUILDSOCKET is reached from within, and told each number',
+  'job control: BUILDSOCKET works inside the sandbox and reports each new limit',
   { skip: lacks('perl') },
   async () => {
     await using builds = await Builds.open()

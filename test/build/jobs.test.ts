@@ -1,10 +1,10 @@
-/** The number of processors that a running build is told, in every kind of sandbox. */
+/** The file from which a running build reads its CPU count, in each sandbox. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { JOBS_FILE } from '../../src/build/executor/executor-protocol.ts'
 import { SEALED_METHODS, Builds, readRun, type SealedMethod, whyNot } from './builds.ts'
 
-/** Prints the number whenever it is another, until it is 3. */
+/** Prints the CPU count on each change, until it is 3. */
 const WATCH = `last=
 while :; do
   read now < "$MESH_JOBS_FILE" || exit 9
@@ -19,7 +19,7 @@ function others(method: SealedMethod): SealedMethod[] {
 }
 
 for (const kind of ['plain', ...SEALED_METHODS] as const) {
-  test(`jobs: a running build reads its number as it changes (${kind})`, async (context) => {
+  test(`jobs: a running build sees changes to its CPU count (${kind})`, async (context) => {
     await using builds = await Builds.open(kind === 'plain' ? SEALED_METHODS : others(kind))
     if (kind !== 'plain' && builds.sandbox.method !== kind) {
       context.skip(whyNot(kind, builds))
@@ -27,7 +27,7 @@ for (const kind of ['plain', ...SEALED_METHODS] as const) {
     }
     const { build, directory } = await builds.start(WATCH, { env, jobs: 8 })
     const sizes: number[] = []
-    // Each line is one record, so that a growth of the log is a number read.
+    // Each line is one log record, so each growth of the log means that a new count was read.
     build.onLog((sizeBytes) => {
       if (sizeBytes === sizes.at(-1)) return
       sizes.push(sizeBytes)
@@ -40,7 +40,7 @@ for (const kind of ['plain', ...SEALED_METHODS] as const) {
   })
 }
 
-test('jobs: a build cannot change its own number', async (context) => {
+test('jobs: a build cannot change its own CPU count', async (context) => {
   await using builds = await Builds.open()
   if (builds.sandbox.method === 'none') {
     context.skip('it takes walls to keep a build from writing')
@@ -51,7 +51,7 @@ rm -f "$MESH_JOBS_FILE" 2>/dev/null; cat "$MESH_JOBS_FILE"`
   assert.equal(await builds.output(script, { env, jobs: 4 }), '4\n')
 })
 
-test('jobs: a number that changes before the build has begun is the one that it begins with', async () => {
+test('jobs: the CPU count can be changed while the build is starting', async () => {
   await using builds = await Builds.open()
   const { build, directory } = await builds.start('cat "$MESH_JOBS_FILE"; sleep 0.1', {
     env,
@@ -59,11 +59,11 @@ test('jobs: a number that changes before the build has begun is the one that it 
   })
   build.setJobs(2)
   const { stdout } = await readRun(await build.outcome, directory)
-  // It is told at once or while it starts; a build may have looked in between.
+  // The build may read the file before or after the update.
   assert.match(stdout, /^[28]\n$/)
 })
 
-test('jobs: a build that is told of no number has no such file', async () => {
+test('jobs: a build without a CPU count has no control directory', async () => {
   await using builds = await Builds.open()
   const { build } = await builds.start('[ ! -e /build/control ]')
   build.setJobs(7)

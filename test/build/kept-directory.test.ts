@@ -26,7 +26,7 @@ const ACTION: Action = {
   network: false,
 }
 
-test('kept-directory: an empty mount point is not taken for its input, and a changed input stays', async () => {
+test('kept-directory: the rerun script fetches inputs over empty mount points and keeps edited inputs', async () => {
   using place = temporaryDirectory()
   mkdirSync(join(place.path, 'work/a.d'), { recursive: true })
   mkdirSync(join(place.path, 'out/out'), { recursive: true })

@@ -1,4 +1,4 @@
-/** The line that closes a log says why, for every kind of end. */
+/** The final log line, which states how an attempt ended. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { lastLine } from '../../src/build/logs/last-line.ts'
@@ -53,7 +53,7 @@ for (const [outcome, line] of ENDS)
     assert.equal(lastLine(outcome), line)
   })
 
-test('last-line: who gave it up, and never more than one line', () => {
+test('last-line: the line includes the cancellation reason, and is bounded and has no newlines', () => {
   assert.equal(
     lastLine({ kind: 'cancelled' }, 'ann gave it up'),
     'cancelled: ann gave it up (MESH0304)',

@@ -1,4 +1,4 @@
-/** A node's own division of its processors among the builds that run. */
+/** Dividing a node's CPUs among its running builds. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
@@ -9,29 +9,29 @@ const builds = (...allotted: number[]) =>
 const told = (slots: number | undefined, ...allotted: number[]): (number | 'paused')[] =>
   shareOut(slots, builds(...allotted)).map(({ jobs, isPaused }) => (isPaused ? 'paused' : jobs))
 
-test('local share: with enough for all, each has what it is allotted', () => {
+test('local share: with enough CPUs, each build gets its allotment', () => {
   assert.deepEqual(told(undefined, 4, 2, 8), [4, 2, 8])
   assert.deepEqual(told(14, 4, 2, 8), [4, 2, 8])
 })
 
-test('local share: those with the most give first', () => {
+test('local share: the largest allotments shrink first', () => {
   assert.deepEqual(told(8, 4, 2, 8), [3, 2, 3])
   assert.deepEqual(told(3, 4, 2, 8), [1, 1, 1])
 })
 
-test('local share: with too few the ones started last are paused, and come back in their order', () => {
+test('local share: with fewer CPUs than builds, the newest builds are paused and resume in order', () => {
   assert.deepEqual(told(2, 4, 2, 8), [1, 1, 'paused'])
   assert.deepEqual(told(1, 4, 2, 8), [1, 'paused', 'paused'])
   assert.deepEqual(told(0, 4, 2, 8), ['paused', 'paused', 'paused'])
   assert.deepEqual(told(2, 4, 2, 8), [1, 1, 'paused'])
 })
 
-test('local share: a limit that changes nothing changes nothing', () => {
+test('local share: a limit that covers all builds has no effect', () => {
   assert.deepEqual(told(2.9, 2), [2])
   assert.deepEqual(told(0), [])
 })
 
-test('local share: the sum is within the slots, nobody is told of less than one or more than allotted', () => {
+test('local share: shares fit the CPU limit and lie between one and the allotment', () => {
   fc.assert(
     fc.property(
       fc.nat(40),
@@ -44,7 +44,7 @@ test('local share: the sum is within the slots, nobody is told of less than one 
           assert.equal(attempt, `a-${at}`)
           assert.ok(jobs >= 1 && jobs <= Math.max(1, cpus[at] ?? 0))
         }
-        // No slot is left while somebody could use it, and none is paused before one that was started later.
+        // No CPU is idle while a build could use it, and builds are paused newest first.
         const wanted = cpus.reduce((sum, one) => sum + Math.max(1, one), 0)
         assert.equal(
           running.reduce((sum, { jobs }) => sum + jobs, 0),

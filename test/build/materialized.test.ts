@@ -1,4 +1,4 @@
-/** Trees as paths of the host: shared with the store, never writable through it, and bounded. */
+/** Materializing trees on disk: linked to the store, unable to modify it, and bounded in size. */
 import assert from 'node:assert/strict'
 import fs, {
   lstatSync,
@@ -77,7 +77,7 @@ async function directoryEntry(
   return entry
 }
 
-test('materialised: trimmed, only what somebody uses stays', async () => {
+test('materialised: trim keeps only trees that are in use', async () => {
   await using world = await setUp()
   const [used, unused] = [
     await directoryEntry(world, (path) => writeFileSync(join(path, 'a'), 'used'), 'one'),
@@ -91,7 +91,7 @@ test('materialised: trimmed, only what somebody uses stays', async () => {
   assert.equal(statSync(left.path, { throwIfNoEntry: false }), undefined)
 })
 
-test('materialised: a tree is made of links to the store, once', async () => {
+test('materialised: a tree is built once, from hard links to the store', async () => {
   await using world = await setUp()
   const entry = await directoryEntry(world, (path) => {
     mkdirSync(join(path, 'd'))
@@ -116,7 +116,7 @@ test('materialised: a tree is made of links to the store, once', async () => {
   )
   assert.equal(statSync(first.path).mtimeMs, 1000)
   assert.equal(readlinkSync(join(first.path, 'link')), 'd/file')
-  // All empty files of all builds would be one inode.
+  // Empty files are not linked, or all builds would share one inode for them.
   const empty = lstatSync(join(first.path, 'empty'))
   assert.deepEqual([empty.size, empty.nlink, empty.mode & 0o777], [0, 1, 0o444])
   first.release()
@@ -124,7 +124,7 @@ test('materialised: a tree is made of links to the store, once', async () => {
   assert.equal((await world.trees.acquire(entry)).path, second.path)
 })
 
-test('materialised: files are those of the store', async () => {
+test('materialised: a single file is served from the store', async () => {
   await using world = await setUp()
   const ref = await world.store.put(Buffer.from('x'))
   const file = await world.trees.acquire({ kind: 'file', ...ref, executable: true })
@@ -136,7 +136,7 @@ test('materialised: files are those of the store', async () => {
   )
 })
 
-test('materialised: what is missing is named, and nothing half-made is left', async () => {
+test('materialised: a missing blob fails with MESH0501 and leaves no partial tree', async () => {
   await using world = await setUp()
   const entry = await directoryEntry(world, (path) => {
     writeFileSync(join(path, 'a'), 'here')
@@ -149,7 +149,7 @@ test('materialised: what is missing is named, and nothing half-made is left', as
   assert.equal(readFileSync(join((await world.trees.acquire(entry)).path, 'b'), 'utf8'), 'evicted')
 })
 
-test('materialised: unused trees go when there is no room, used ones stay', async () => {
+test('materialised: only unused trees are evicted at the size limit', async () => {
   await using world = await setUp({ entriesMax: 10 })
   const entries = []
   for (let at = 0; at < 4; at++)
@@ -169,7 +169,7 @@ test('materialised: unused trees go when there is no room, used ones stay', asyn
   assert.equal(readFileSync(join(used.path, '0'), 'utf8'), '0')
 })
 
-test('materialised: copies for unsealed builds share nothing', async () => {
+test('materialised: copies for non-hermetic builds share no files with the store', async () => {
   await using world = await setUp()
   const entry = await directoryEntry(world, (path) => {
     writeFileSync(join(path, 'file'), 'content')
@@ -190,7 +190,7 @@ test('materialised: copies for unsealed builds share nothing', async () => {
   await assert.rejects(world.trees.copyOut(entry, join(world.path, 'copy')), /EEXIST/)
 })
 
-test('materialised: more links than the file system allows', async (t) => {
+test('materialised: a file is copied when its hard link limit is reached', async (t) => {
   await using world = await setUp()
   // Smaller files with equal bytes are copies anyway.
   const popular = Buffer.alloc(2 * 1024 * 1024, 'popular')
@@ -225,7 +225,7 @@ test('materialised: more links than the file system allows', async (t) => {
   assert.equal(statSync(join(tree.path, 'c')).ino, copy.ino)
 })
 
-test('materialised: a file that is evicted under the links is asked for again', async () => {
+test('materialised: a file evicted during linking is looked up again', async () => {
   await using world = await setUp()
   const ref = await world.store.put(Buffer.from('moves'))
   const bytes = encodeTree([{ name: 'f', entry: { kind: 'file', ...ref, executable: false } }])
@@ -247,7 +247,7 @@ test('materialised: a file that is evicted under the links is asked for again', 
   assert.equal(readFileSync(join((await trees.acquire(entry)).path, 'f'), 'utf8'), 'moves')
 })
 
-test('materialised: deep and wide trees are whole, linked and copied', async () => {
+test('materialised: deep and wide trees are linked and copied completely', async () => {
   await using world = await setUp()
   const entry = await directoryEntry(world, (path) => {
     for (let at = 0; at < 50; at++) {
@@ -269,9 +269,9 @@ test('materialised: deep and wide trees are whole, linked and copied', async () 
   }
 })
 
-test('materialised: what an earlier process left is gone', async () => {
+test('materialised: trees left by an earlier process are removed', async () => {
   await using world = await setUp()
-  // It removes what was there before it, in the background.
+  // Dispose first, since the instance cleans up old trees in the background.
   await world.trees[Symbol.asyncDispose]()
   mkdirSync(join(world.path, 'trees/tree', sha256('old')))
   writeFileSync(join(world.path, 'trees/tmp/1'), '')
@@ -285,7 +285,7 @@ test('materialised: what an earlier process left is gone', async () => {
   assert.notEqual(empty.path.includes(EMPTY_DIGEST), true)
 })
 
-test('materialized: a writable tree takes a large directory from one that is not in use', async () => {
+test('materialized: a writable tree reuses a large directory from an idle tree', async () => {
   const writableBy = { uid: process.geteuid?.() ?? 0, gid: process.getegid?.() ?? 0 }
   await using world = await setUp({ writableBy })
   const { store, trees } = world
@@ -318,7 +318,7 @@ test('materialized: a writable tree takes a large directory from one that is not
   const [first, again] = [await acquire('a'), await acquire('a')]
   first.release()
   again.release()
-  // Its source is equal to a file in the directory that it takes.
+  // This tree's `source` file equals a file in the reused directory.
   const second = await acquire('cc')
   assert.equal(second.inode, first.inode)
   const beside = await acquire('a')
@@ -342,7 +342,7 @@ function describeTree(top: string, name = '', inodes = new Map<number, string>()
 }
 
 for (const how of ['layer', 'writable'] as const)
-  test(`a patched tree equals a new one, and a tree in use stays as it is: ${how}`, async () => {
+  test(`a patched tree equals a fresh one, and a tree in use is not patched: ${how}`, async () => {
     const writableBy = outerIds()
     await using world = await setUp({ writableBy })
     const { store, trees } = world
@@ -382,7 +382,7 @@ for (const how of ['layer', 'writable'] as const)
     assert(readdirSync(join(world.path, 'trees/tree')).length < 10, 'most trees were patched')
   })
 
-test('a large directory that was patched is not taken for its old contents', async () => {
+test('a patched large directory is not reused for its old contents', async () => {
   await using world = await setUp({ writableBy: outerIds() })
   const dirOf = async (tree: Tree) => ({
     kind: 'dir' as const,

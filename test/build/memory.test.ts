@@ -1,4 +1,4 @@
-/** What builds are seen to have of memory and disk, and how the kernel's end for want of it is told. */
+/** Measuring the memory and disk usage of builds, and reporting OOM kills. */
 import assert from 'node:assert/strict'
 import { spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
@@ -18,7 +18,7 @@ import { startedByThreads } from './threaded-program.ts'
 
 const MIB = 2 ** 20
 
-/** Holds `mib` of memory for a moment, in two processes if told so. */
+/** Returns a command that briefly holds `mib` MiB of memory. */
 const hold = (mib: number): string =>
   `perl -e 'my $x = "a" x (${mib} * 1024 * 1024); select undef, undef, undef, 0.7; print length $x'`
 
@@ -36,20 +36,20 @@ test('memory: all processes of a build count together', async () => {
   const { outcome } = await builds.run(`${hold(60)} & ${hold(60)} & wait`)
   const { memory, usage } = outcome
   assert(memory !== undefined)
-  // A string that is made takes its size twice for a moment.
+  // Building the string briefly takes twice its size.
   assert(memory.peakBytes > 110 * MIB && memory.peakBytes < 300 * MIB, `${memory.peakBytes}`)
   assert.equal(memory.isOut, false)
   if (builds.sandbox.method === 'helper') assert(usage.maxRssBytes < memory.peakBytes)
 })
 
-test('memory: plain builds are measured, too', async () => {
+test('memory: unsandboxed builds are measured too', async () => {
   await using builds = await Builds.open(SEALED_METHODS)
-  // Without walls it begins before it is in its group: what it takes first may be missed.
+  // An unsandboxed build starts before it joins its cgroup, so early allocations may be missed.
   const { outcome } = await builds.run(`sleep 0.2; ${hold(60)}`)
   assert((outcome.memory?.peakBytes ?? 0) > 55 * MIB)
 })
 
-test('memory: without a control group, processes that any thread has started count', async () => {
+test('memory: without a cgroup, children of every thread are counted', async () => {
   const holder = `exec perl -e 'my $x = "a" x (100 * 1024 * 1024); sleep 1000'`
   const { pid } = spawn(process.execPath, ['-e', startedByThreads(2, holder)])
   assert(pid !== undefined)
@@ -60,7 +60,7 @@ test('memory: without a control group, processes that any thread has started cou
   }
 })
 
-test('memory: without a control group, the node ends a build that has too much', async () => {
+test('memory: without a cgroup, the node kills a build that exceeds its limit', async () => {
   const { pid, kill } = spawnHolder()
   const ended: string[] = []
   const meter = new MemoryMeter(systemClock(), new BuildGroup(kernelControlFiles, {}), {
@@ -78,7 +78,7 @@ test('memory: without a control group, the node ends a build that has too much',
   assert.deepEqual([isOut, peakBytes > 64 * MIB, ended], [true, true, ['it']])
 })
 
-test('memory: a file that is mapped is no memory', async () => {
+test('memory: mapped files are not counted', async () => {
   using place = temporaryDirectory()
   const file = join(place.path, 'big')
   await writeFile(file, Buffer.alloc(100 * MIB, 'a'))
@@ -95,7 +95,7 @@ test('memory: a file that is mapped is no memory', async () => {
   }
 })
 
-test('memory: where all builds together have too much, the largest ends', () => {
+test('memory: the largest build is killed when the total exceeds the limit', () => {
   const ended: string[] = []
   const build = (name: string) => ({ limitBytes: Infinity, exceed: () => void ended.push(name) })
   const [small, large, later] = [build('small'), build('large'), build('later')]
@@ -110,7 +110,7 @@ test('memory: where all builds together have too much, the largest ends', () => 
   assert.deepEqual(ended, ['large'])
 })
 
-test('memory: files that were read and written are no memory', async (context) => {
+test('memory: the page cache is not counted', async (context) => {
   await using builds = await Builds.open()
   const { outcome } = await builds.run(
     'head -c 100000000 /dev/zero > big && cat big > /dev/null && sleep 0.6',
@@ -120,7 +120,7 @@ test('memory: files that were read and written are no memory', async (context) =
   assert((outcome.diskBytes ?? 0) >= 100_000_000)
 })
 
-test('memory: beyond its limit the kernel ends it, and that is told', async (context) => {
+test('memory: a build over its limit is OOM-killed, and this is reported', async (context) => {
   await using builds = await Builds.open()
   if (builds.executor.controls.of.memory === undefined) {
     context.skip(
@@ -136,7 +136,7 @@ test('memory: beyond its limit the kernel ends it, and that is told', async (con
   const beyond = await builds.run(`${hold(400)} || exit 7`, limited)
   assert.equal(beyond.outcome.memory?.isOut, true)
   assert.notDeepEqual(beyond.outcome.end, { kind: 'exited', code: 0 })
-  // Groups of others may go while it looks, of which it complains.
+  // Ignore find's errors about other cgroups that disappear during the search.
   const ours = ['/sys/fs/cgroup', '-name', `build-a-${process.pid}x*`]
   await until('its groups are gone', () => spawnSync('find', ours).stdout.byteLength === 0)
 })

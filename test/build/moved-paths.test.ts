@@ -1,9 +1,9 @@
-/** Which parts of a word are paths of a build. */
+/** Finding /build paths inside command arguments. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { aroundBuildRoot } from '../../src/build/attempt/moved-paths.ts'
 
-test('moved-paths: paths of the build are found in lists, scripts and options, and no others', () => {
+test('moved-paths: /build paths are found in lists, scripts and options, but not inside other paths', () => {
   for (const [word, moved] of [
     ['/build', '@'],
     ['/build/other', '@/other'],

@@ -1,4 +1,4 @@
-/** What a killed executor left is found and ended, and no stranger is. */
+/** Processes left by a killed executor are killed, and unrelated processes are not. */
 import assert from 'node:assert/strict'
 import { spawn, type ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
@@ -31,7 +31,7 @@ function openDesk(t: TestContext): {
   return {
     directory,
     async start(script) {
-      // Like a plain build: a session of its own, here with nothing in its environment.
+      // Like an unsandboxed build: its own session, and here an empty environment.
       const child = spawn('/bin/sh', ['-c', `echo up; ${script}`], {
         stdio: ['ignore', 'pipe', 'ignore'],
         env: {},
@@ -59,7 +59,7 @@ function changeRecord(directory: string, change: Record<string, unknown>): void 
   writeFileSync(path, JSON.stringify({ ...JSON.parse(readFileSync(path, 'utf8')), ...change }))
 }
 
-test('orphans: the first process and all that hangs on it are ended without an environment to know them by', async (t) => {
+test("orphans: a build's process tree is killed even if its environment is empty", async (t) => {
   const { directory, start } = openDesk(t)
   const mark = uniqueSleep()
   const first = await start(`sleep ${mark} & (sleep ${mark} &) ; setsid sleep ${mark} & wait`)
@@ -70,7 +70,7 @@ test('orphans: the first process and all that hangs on it are ended without an e
   assert.deepEqual(readBuildRecords(directory), [])
 })
 
-test('orphans: a stranger with the same number is left alone', async (t) => {
+test('orphans: an unrelated process that reused the PID is not killed', async (t) => {
   const { directory, start } = openDesk(t)
   const mark = uniqueSleep()
   const stranger = await start(`sleep ${mark}`)
@@ -91,13 +91,13 @@ test('orphans: a stranger with the same number is left alone', async (t) => {
     assert.notEqual(liveStatOf(stranger.pid), undefined)
     assert.equal((await processesWith(mark)).length >= 1, true)
   }
-  // The very same record, as it was written, does end it.
+  // The unmodified record does kill the process.
   record(directory, stranger.pid)
   await endAllOrphans(clock, directory)
   await until('it is gone', () => liveStatOf(stranger.pid) === undefined)
 })
 
-test('orphans: somebody who looks into an attempt is no process of it', async (t) => {
+test("orphans: an unrelated process working in an attempt's directory is not killed", async (t) => {
   const { directory, start } = openDesk(t)
   const attempt = join(directory, 'a-1')
   mkdirSync(attempt)
@@ -108,7 +108,7 @@ test('orphans: somebody who looks into an attempt is no process of it', async (t
   assert.notEqual(liveStatOf(visitor.pid), undefined)
 })
 
-test('orphans: a record that was cut off is thrown away', async (t) => {
+test('orphans: truncated records are discarded', async (t) => {
   const { directory } = openDesk(t)
   const running = join(directory, 'sandbox', 'running')
   mkdirSync(running, { recursive: true })
@@ -118,7 +118,7 @@ test('orphans: a record that was cut off is thrown away', async (t) => {
   assert.deepEqual(readdirSync(running), [])
 })
 
-test('orphans: builds that cleared their environment, left their session and lost their parents die with their executor', async (t) => {
+test('orphans: daemonized processes with an empty environment are killed through their cgroup', async (t) => {
   const directory = mkdtempSync(join(tmpdir(), 'mesh-orphans-'))
   const mark = uniqueSleep()
   const daemon = spawn(

@@ -52,7 +52,7 @@ for (const [what, writes, texts, expected] of [
     assert.deepEqual(taken(order, 0), expected)
   })
 
-test('output-order: an unfinished line is not cut by the other stream, but not held for long', () => {
+test('output-order: a partial line is buffered briefly so that the other stream does not split it', () => {
   const order = new OutputOrder()
   pushAll(order, 'oe', { o: 'name: ', e: 'warning\n' })
   assert.deepEqual(taken(order, 1_000), ['e warning\n'])
@@ -66,7 +66,7 @@ test('output-order: an unfinished line is not cut by the other stream, but not h
   assert.deepEqual(taken(order, 1_301, true), ['o y'])
 })
 
-test('output-order: writes of an unfinished line count for that line', () => {
+test('output-order: partial writes keep their lines in order', () => {
   const order = new OutputOrder()
   pushAll(order, 'oe', { o: 'out ', e: 'err ' })
   assert.deepEqual(taken(order, 0), [])
@@ -74,7 +74,7 @@ test('output-order: writes of an unfinished line count for that line', () => {
   assert.deepEqual(taken(order, 1), ['o out 1\n', 'e err 1\n', 'o out 2\n', 'e err 2\n'])
 })
 
-test('output-order: 500 lines, written in turns without a pause, are logged in their order', async () => {
+test('output-order: 500 lines alternating between stdout and stderr are logged in order', async () => {
   const ran = await builds.run(
     'i=0; while [ $i -lt 500 ]; do echo $i; i=$((i+1)); echo $i >&2; i=$((i+1)); done',
   )
@@ -83,7 +83,7 @@ test('output-order: 500 lines, written in turns without a pause, are logged in t
   assert.deepEqual(lines, expected)
 })
 
-test('output-order: lines that were written in halves are whole', async () => {
+test('output-order: lines written in two parts are not interleaved', async () => {
   const ran = await builds.run(
     'for i in 1 2 3; do printf "out "; printf "err " >&2; echo $i; echo $i >&2; done',
   )

@@ -39,7 +39,7 @@ export function parallelWork(
   }
 }
 
-/** What the jobs of a build in `directory` have written down. */
+/** Reads the start and end events that a build's jobs have logged. */
 export class WorkEvents {
   readonly #path: string
 
@@ -59,7 +59,7 @@ export class WorkEvents {
   }
 }
 
-/** Where the events begin from which on never more than `limit` ran at once. */
+/** Returns the event index from which at most `limit` jobs ran at once. */
 export function lastOver(events: string, limit: number): number {
   let running = 0
   let from = 0
@@ -72,7 +72,7 @@ export function lastOver(events: string, limit: number): number {
 
 const runningAt = (events: string): number => count(events, 's') - count(events, 'e')
 
-/** The most that ran at once from the event at `from` on. */
+/** Returns the peak number of concurrent jobs from event `from` on. */
 export function mostAtOnce(events: string, from = 0): number {
   let running = runningAt(events.slice(0, from))
   let most = running

@@ -1,4 +1,4 @@
-/** A build that stands still where there is no freezer: by signals, and with its limits of time standing still, too. */
+/** Pausing a build with signals where there is no cgroup freezer. Its timeouts are paused too. */
 import assert from 'node:assert/strict'
 import { readFileSync } from 'node:fs'
 import { mkdir, mkdtemp, writeFile } from 'node:fs/promises'
@@ -14,12 +14,12 @@ import { openWalls, readRun } from './builds.ts'
 import { removeTree } from '../../src/files/threads/remove-job.ts'
 import { lacks } from '../support/needs.ts'
 
-/** What an ended build has left is found by its attempt, which no other test at work may have. */
+/** Must be unique across concurrent tests, since leftover processes are found by attempt ID. */
 const ATTEMPT = `a-${process.pid}`
 const MINUTES_10 = 600_000
 const ROUNDS = `until [ -e go ]; do echo round of ${ATTEMPT}; sleep 0.02; done`
 
-/** The system's, moved on by a test. */
+/** The system clock with an adjustable offset. */
 class MovedClock implements Clock {
   readonly #system = systemClock()
   aheadMs = 0
@@ -32,7 +32,7 @@ interface Trial {
   readonly build: RunningBuild
   readonly clock: MovedClock
   readonly directory: string
-  /** Bytes of its log. */
+  /** Size of the build's log in bytes. */
   logged: number
 }
 
@@ -102,7 +102,7 @@ const commandOf = (pid: number): string | undefined =>
 
 for (const isolation of ['host', 'namespace'] as const)
   test(
-    `pause: a ${isolation} build stands still, no limit ends it, and it goes on`,
+    `pause: a paused ${isolation} build does not time out, and resumes`,
     { timeout: 60_000 },
     async (t) => {
       const result = await trial(isolation, async (one) => {
@@ -125,16 +125,12 @@ for (const isolation of ['host', 'namespace'] as const)
   )
 
 for (const isolation of ['host', 'namespace'] as const)
-  test(
-    `pause: a ${isolation} build that stands still can be ended`,
-    { timeout: 60_000 },
-    async (t) => {
-      const result = await trial(isolation, async (one) => {
-        await untilGrown(one)
-        one.build.freeze(true)
-        one.build.cancel()
-        assert.deepEqual((await one.build.outcome).end, { kind: 'cancelled' })
-      })
-      if (result === 'no sandbox') t.skip(lacks('cc') || 'this machine lets no sandbox be made')
-    },
-  )
+  test(`pause: a paused ${isolation} build can be cancelled`, { timeout: 60_000 }, async (t) => {
+    const result = await trial(isolation, async (one) => {
+      await untilGrown(one)
+      one.build.freeze(true)
+      one.build.cancel()
+      assert.deepEqual((await one.build.outcome).end, { kind: 'cancelled' })
+    })
+    if (result === 'no sandbox') t.skip(lacks('cc') || 'this machine lets no sandbox be made')
+  })

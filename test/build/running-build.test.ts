@@ -1,4 +1,4 @@
-/** What a build in the executor process does where something around it fails. */
+/** Failure handling in `RunningBuild`. */
 import assert from 'node:assert/strict'
 import { mkdir, mkdtemp, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
@@ -16,9 +16,9 @@ import { lacks } from '../support/needs.ts'
 import { placeHelper } from '../support/programs.ts'
 import { openWalls, SEALED_METHODS, whyNot } from './builds.ts'
 
-/** What an ended build has left is found by its attempt, which no other test at work may have. */
+/** Must be unique across concurrent tests, since leftover processes are found by attempt ID. */
 const ATTEMPT = `a-${process.pid}`
-/** Of a machine that has no control groups. */
+/** Simulates a machine without cgroups. */
 const noGroups: ExecutorGroups = {
   places: { of: {}, reasons: [] },
   processesMax: 100,
@@ -30,7 +30,7 @@ const noGroups: ExecutorGroups = {
 
 for (const isolation of ['host', 'namespace'] as const)
   test(
-    `running-build: a ${isolation} build that cannot be written down ends at once`,
+    `running-build: a ${isolation} build fails immediately if its record cannot be written`,
     { timeout: 60_000 },
     async (t) => {
       const data = await mkdtemp(join(tmpdir(), 'mesh-running-'))
@@ -78,7 +78,7 @@ for (const method of SEALED_METHODS)
     )
     if (walls.sandbox.method !== method) return t.skip(whyNot(method, walls))
     const early: number[][] = []
-    /** That of a daemon which gets no CPU for a while, as on a busy machine. */
+    /** Simulates a daemon that is slow to add a process to the cgroup, as on a busy machine. */
     class LateGroup extends BuildGroup {
       override add(pid: number): void {
         Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 300)

@@ -1,4 +1,4 @@
-/** Finding a sandbox, and the helper against specifications that no executor writes. */
+/** Sandbox selection, and the helper's handling of invalid specifications. */
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -30,7 +30,7 @@ before(async () => {
 })
 after(() => removeTree(directory))
 
-test('sandbox: each method that was not taken has its reason, and nothing is left behind', async () => {
+test('sandbox: each rejected method has a reason, and the probe leaves no files', async () => {
   const none = await probe(directory, ['helper', 'bwrap', 'unshare'])
   assert.deepEqual(none, {
     method: 'none',
@@ -42,7 +42,7 @@ test('sandbox: each method that was not taken has its reason, and nothing is lef
     assert.match(name, /^(?:[0-9a-f]{64}-\w+|root|(?:nix-|guix-)?etc)$/)
 })
 
-test('sandbox: two that probe at once take the same helper', async () => {
+test('sandbox: concurrent probes choose the same helper', async () => {
   const fresh = join(directory, 'fresh')
   const [one, two] = await Promise.all([probe(fresh), probe(fresh)])
   assert.deepEqual(one, two)
@@ -102,7 +102,7 @@ test('sandbox: the helper refuses malformed specifications', async (context) => 
   }
 })
 
-test('sandbox: as root without a capability, as in a container, the helper says which one it needs', async (context) => {
+test('sandbox: the helper names the capability that root lacks in a container', async (context) => {
   if (choice.method !== 'helper')
     return context.skip(lacks('cc') || `no helper: ${choice.reasons.join('; ')}`)
   if (process.geteuid?.() !== 0) return context.skip('only root has capabilities to lose')
@@ -117,7 +117,7 @@ test('sandbox: as root without a capability, as in a container, the helper says 
   }
 })
 
-test('sandbox: the helper places no mount through a link, and mounts no other kind than told', async (context) => {
+test('sandbox: the helper refuses to mount through a symlink or to mount the wrong file type', async (context) => {
   if (choice.method !== 'helper')
     return context.skip(lacks('cc') || `no helper: ${choice.reasons.join('; ')}`)
   const root = join(directory, 'root2')
@@ -138,7 +138,7 @@ test('sandbox: the helper places no mount through a link, and mounts no other ki
   assert.deepEqual((await readdir(directory)).includes('escaped'), false)
 })
 
-test('sandbox: reports are read whatever order they come in', () => {
+test('sandbox: report lines are parsed in any order', () => {
   const usage = { cpuMs: 0, maxRssBytes: 0, begun: false }
   assert.deepEqual(parseReport('exited 3\nusage 12 4096\n'), {
     ...usage,
@@ -156,7 +156,7 @@ test('sandbox: reports are read whatever order they come in', () => {
   assert.deepEqual(parseReport('').end, undefined)
 })
 
-test('sandbox: lines survive any cutting into pieces', () => {
+test('sandbox: lines are decoded correctly for any chunk size', () => {
   fc.assert(
     fc.property(
       fc.array(fc.string().map((line) => line.replaceAll('\n', ' '))),

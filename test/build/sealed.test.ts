@@ -1,4 +1,4 @@
-/** What a sealed build is promised, on each sandbox method that this machine has. */
+/** The guarantees of a hermetic build, with each available sandbox method. */
 import assert from 'node:assert/strict'
 import { existsSync } from 'node:fs'
 import { chmod, lstat, mkdir, readFile, symlink, writeFile } from 'node:fs/promises'
@@ -28,7 +28,7 @@ for (const method of SEALED_METHODS) {
     after(() => builds[Symbol.asyncDispose]())
 
     const check = (what: string, body: (context: TestContext) => Promise<void>): void => {
-      test(`sealed by ${method}: ${what}`, async (context) => {
+      test(`sandboxed by ${method}: ${what}`, async (context) => {
         if (builds.sandbox.method !== method) {
           context.skip(whyNot(method, builds))
           return
@@ -59,7 +59,7 @@ function contract(
     const expected = existsSync('/usr/share/fontconfig') ? '/etc/fonts/fonts.conf\n' : ''
     assert.equal(await builds().output(script), expected)
     if (!existsSync('/usr/bin/dpkg-buildflags')) return
-    // Without its settings it gives packages no flags at all, and says nothing.
+    // Without its configuration, dpkg-buildflags silently prints no flags.
     const flags = "dpkg-buildflags --get CFLAGS; dpkg-query -f '${Package}' -W dpkg"
     assert.match(await builds().output(flags), /^-g -O2 .*\ndpkg$/)
   })
@@ -321,7 +321,7 @@ function contract(
     const limits = { timeoutMs: 60_000, maxSilentMs: 60_000, maxLogBytes: 4096 }
     const timeout = await builds().run(script, { limits: { ...limits, timeoutMs: 300 } })
     assert.deepEqual(timeout.outcome.end, { kind: 'limit', limit: 'timeout' })
-    // From its first word on: a sandbox may take longer than that to begin.
+    // Set the limit after the first output, since sandbox startup may take longer than the limit.
     const quiet = await builds().start(`echo begin; ${script}`, { limits })
     await new Promise<void>((resolve) => quiet.build.onLog(() => resolve()))
     quiet.build.setLimits({ ...limits, maxSilentMs: 300 })
@@ -398,7 +398,7 @@ function contract(
     )
   })
 
-  // bubblewrap looks through all mounts for each of them.
+  // bubblewrap scans all mounts for each input, so it gets fewer.
   const inputCount = method === 'helper' ? 1500 : 500
   check(`${inputCount} inputs are set up in a moment`, async (context) => {
     const blob = join(builds().directory, 'many')
@@ -446,7 +446,7 @@ function contract(
   )
 }
 
-/** Each of these commands fails in one build, and not because it is not there. */
+/** Asserts that each command fails in the sandbox, for a reason other than "not found". */
 async function allRefused(
   builds: Builds,
   attacks: readonly string[],

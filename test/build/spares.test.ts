@@ -1,4 +1,4 @@
-/** Parts that serve one build after the other: a build cannot tell them from new ones. */
+/** Sandbox resources that are reused between builds must be indistinguishable from new ones. */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import {
@@ -34,7 +34,7 @@ const untilShared = (builds: Builds, more = {}): Promise<void> =>
     async () => (await builds.output(`${IS_SHARED}:`, more)) !== '',
   )
 
-test('spares: a part that nobody takes is discarded, and so is one too many', async () => {
+test('spares: idle and excess resources are discarded', async () => {
   const clock = new ManualClock()
   const discarded: number[] = []
   const spares = new Spares<number>(
@@ -54,7 +54,7 @@ test('spares: a part that nobody takes is discarded, and so is one too many', as
   assert.equal(discarded.at(-1), 100)
 })
 
-test('spares: a build gets neither tokens nor the number of the one before', async (context) => {
+test("spares: a reused jobserver has none of the previous build's tokens or job count", async (context) => {
   await using builds = await Builds.open()
   if (builds.sandbox.method === 'none') return context.skip(builds.sandbox.reasons.join('; '))
   const show = `exec 7<>/build/control/jobserver; stat -c %i /build/control; cat /build/control/jobs
@@ -68,7 +68,7 @@ test('spares: a build gets neither tokens nor the number of the one before', asy
   assert.equal(first[4], 'kept')
 })
 
-test('spares: control groups serve a build with equal limits, unless one was reached', async (context) => {
+test('spares: cgroups are reused for equal limits, unless a limit was hit', async (context) => {
   await using builds = await Builds.open()
   const { isSecure, reasons } = builds.executor.controls
   if (!isSecure) return context.skip(reasons.join('; ') || 'needs root')
@@ -99,7 +99,7 @@ test('spares: control groups serve a build with equal limits, unless one was rea
   assert(!opened.some((path) => path?.includes('/build-') && path.endsWith('(deleted)')))
 })
 
-test('spares: a network serves the next build unless a packet was sent in it', async (context) => {
+test('spares: a network namespace is reused unless a packet was sent in it', async (context) => {
   await using builds = await Builds.open()
   if (!builds.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
   const counts = `awk '$1 == "lo:" { print $3 }' /proc/net/dev; awk '$1 == "Ip:" { n = $13 } END { print n }' /proc/net/snmp`
@@ -115,7 +115,7 @@ test('spares: a network serves the next build unless a packet was sent in it', a
   assert.notEqual(await builds.output('readlink /proc/self/ns/net'), own)
 })
 
-test('spares: builds share a root for a while, and the spawner lets go of it', async (context) => {
+test('spares: builds share a root file system until the spawner releases it', async (context) => {
   await using builds = await Builds.open()
   if (!builds.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
   const madeAt = (more = {}): Promise<string> => builds.output('stat -c %z /etc/passwd', more)
@@ -132,7 +132,7 @@ test('spares: builds share a root for a while, and the spawner lets go of it', a
   assert.notEqual(await madeAt(), shared)
 })
 
-test('spares: a shared root looks as one that is made for a single build', async (context) => {
+test('spares: a shared root looks the same as a dedicated one', async (context) => {
   await using sharing = await Builds.open()
   if (!sharing.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
   await using plain = await Builds.open([], 'process')
@@ -168,7 +168,7 @@ test('spares: a build with an overlay shares a root, and no later build sees its
   assert.equal(await builds.output('ls /build/out'), '')
 })
 
-test('spares: a build with more mounts than it can take along makes its whole root', async (context) => {
+test('spares: a build with too many mounts for a shared root gets its own', async (context) => {
   await using builds = await Builds.open()
   if (!builds.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
   const source = { kind: 'file', hostPath: import.meta.filename } as const
@@ -179,7 +179,7 @@ test('spares: a build with more mounts than it can take along makes its whole ro
   assert.equal(await builds.output(`${IS_SHARED}ls /build/in | wc -l`, withInputs(513)), '513\n')
 })
 
-test('spares: a place that cannot be taken into a shared root is mounted without it, or named', async (context) => {
+test('spares: an input that a shared root cannot mount falls back to a dedicated root, or is reported', async (context) => {
   await using builds = await Builds.open()
   if (!builds.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
   const hostPath = join(builds.directory, 'unbindable')
@@ -198,7 +198,7 @@ test('spares: a place that cannot be taken into a shared root is mounted without
   }
 })
 
-test('spares: the sweeper gets no mounts that hold memory or secrets, and builds go on without it', async (context) => {
+test('spares: the sweeper gets no tmpfs or secret mounts, and builds survive its death', async (context) => {
   await using builds = await Builds.open()
   if (!builds.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
   await builds.output(':')
@@ -226,7 +226,7 @@ test('spares: the sweeper gets no mounts that hold memory or secrets, and builds
   assert.equal(await builds.output('echo built'), 'built\n')
 })
 
-test('spares: a build without a monitor has the same processes, rights and figures as one with it', async (context) => {
+test('spares: a build has the same processes, privileges and usage with or without a monitor', async (context) => {
   await using direct = await Builds.open()
   if (!direct.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
   await using monitored = await Builds.open([], 'process')
@@ -264,7 +264,7 @@ test('spares: a build gets an input from a file system that was mounted a moment
   }
 })
 
-test('spares: a directory serves the next build only as it was made', async (context) => {
+test('spares: a directory is reused only if it is unmodified', async (context) => {
   await using builds = await Builds.open()
   if (builds.sandbox.method === 'none') return context.skip(builds.sandbox.reasons.join('; '))
   const clock = new ManualClock()
@@ -274,7 +274,7 @@ test('spares: a directory serves the next build only as it was made', async (con
     writeFileSync(join(builds.directory, 'now'), 'now')
     return statSync(join(builds.directory, 'now')).ctimeMs
   }
-  /** When work, home and tmp were changed last, as the build finds them. */
+  /** Runs a build and returns the ctimes that it sees for work, home and tmp. */
   const run = async (script: string): Promise<string[]> => {
     const directory = join(builds.directory, `attempt-${count++}`)
     directories.make(directory, { isSealed: true })
@@ -312,7 +312,7 @@ test('spares: a directory serves the next build only as it was made', async (con
   )
 })
 
-test('spares: what a build puts into a directory of an earlier attempt counts as its disk use', async () => {
+test('spares: files written into a reused directory count as disk usage', async () => {
   using place = temporaryDirectory()
   for (const name of ['work', 'tmp']) mkdirSync(join(place.path, name))
   const out = join(place.path, 'out')
@@ -325,7 +325,7 @@ test('spares: what a build puts into a directory of an earlier attempt counts as
   const before = await readDiskUse(place.path, how)
   mkdirSync(join(place.path, 'tmp/deep'))
   writeFileSync(join(place.path, 'tmp/deep/file'), Buffer.alloc(MIB, 1))
-  // A build can set the time of the last modification, and that hides nothing.
+  // Resetting the mtime must not hide the files.
   utimesSync(join(place.path, 'tmp'), 1, 1)
   assert((await readDiskUse(place.path, how)).bytes - before.bytes >= MIB)
 })
@@ -341,7 +341,7 @@ test('spares: directories are cleared together, when the next attempt begins or 
   const first = end('a')
   begin('b')
   await first
-  // So soon after that, the next ones wait for each other.
+  // Cleanups that follow so soon are batched.
   const later = [end('b')]
   clock.step(50)
   begin('c')

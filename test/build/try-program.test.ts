@@ -1,4 +1,4 @@
-/** Trials of programs that were written a moment ago. */
+/** Running probe programs that have just been written. */
 import assert from 'node:assert/strict'
 import { chmodSync, closeSync, copyFileSync, mkdtempSync, openSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'

@@ -1,4 +1,4 @@
-/** A node that is started under the umask of a hardened machine builds as any other. */
+/** Builds must work when the node is started with umask 077. */
 import assert from 'node:assert/strict'
 import { statSync } from 'node:fs'
 import { join } from 'node:path'
@@ -19,13 +19,13 @@ after(async () => {
   process.umask(usual)
 })
 
-test('umask: a build reaches its jobserver, sealed or plain', async () => {
+test('umask: builds get umask 022 and can open their jobserver', async () => {
   const script = 'umask; : <> /build/control/jobserver'
   assert.equal(await builds.output(script, JOBS), '0022\n')
   assert.equal(await builds.output('umask', { ...JOBS, isolation: 'host' }), '0022\n')
 })
 
-test('umask: the files of /etc that builds see can be read by them', async () => {
+test('umask: the generated /etc files are world-readable', async () => {
   const { etc } = readHostLayout(join(builds.directory, 'sandbox'))
   for (const { from } of etc) assert.equal(statSync(from).mode & 0o777, 0o644, from)
 })

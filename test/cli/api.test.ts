@@ -1,4 +1,4 @@
-/** `@buildmesh/mesh/api`: what generators make is a derivation file. */
+/** `@buildmesh/mesh/api`: generators must produce a valid derivation file. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { cid, defineGraph, files, path, source } from '../../src/cli/api.ts'
@@ -70,7 +70,7 @@ test('api: derivations, sources and outputs become the JSON form', () => {
   assert.ok(GraphDescription.safeParse(graph).success)
 })
 
-test('api: a generator may wait; a name cannot be defined twice', async () => {
+test('api: generators may be async, and duplicate names are rejected', async () => {
   const graph = await defineGraph(async (g) => {
     await Promise.resolve()
     g.derivation('a', { builder: 'x' })
@@ -87,7 +87,7 @@ test('api: a generator may wait; a name cannot be defined twice', async () => {
   assert.throws(
     () =>
       defineGraph((g) => {
-        // As a generator in JavaScript may say it.
+        // A typo that an untyped JavaScript generator could make.
         g.derivation('a', { builder: '/x', inputs: { x: Reflect.get(g, 'outt') } })
       }),
     /^Error: the input "x" of the derivation "a" is undefined/,

@@ -48,7 +48,7 @@ const forget: Handler = (request, response) =>
     .resume()
     .once('end', () => response.writeHead(request.method === 'PUT' ? 200 : 404).end())
 
-test('cache go: requests are read however the pipe cuts them, also after a body that nobody read', async () => {
+test('cache go: requests are parsed for any chunk size, even after an unread body', async () => {
   const value = randomBytes(100)
   const put = (ID: number): string =>
     `{"ID":${ID},"Command":"put","ActionID":"AQI=","BodySize":100}\n\n"${value.toString('base64')}"\n`
@@ -96,7 +96,7 @@ test('cache go: lookups overlap, and a download that is damaged or cut off is a 
   assert.match(await go.close(), /^mesh cache go main: a damaged download counts as a miss: .*\n$/)
 })
 
-test('cache go: a cache that keeps failing is left alone, and the reason is told once', async () => {
+test('cache go: a repeatedly failing cache is disabled, with one warning', async () => {
   await using server = await serve((_, response) =>
     response.writeHead(404, { 'mesh-miss': 'no keeper answers' }).end(),
   )
@@ -112,7 +112,7 @@ test('cache go: a cache that keeps failing is left alone, and the reason is told
   assert.deepEqual(server.asked, ['GET', 'GET', 'GET'])
 })
 
-test('cache go: bad settings fail no build', async () => {
+test('cache go: invalid settings do not fail the build', async () => {
   using place = new Workplace({ MESH_GO_CACHE_SIZE: 'lots' })
   place.env['TMPDIR'] = place.directory
   using go = new GoCommand(place.env, 'main', '--url', 'ftp://cache')
@@ -125,7 +125,7 @@ test('cache go: bad settings fail no build', async () => {
   assert.deepEqual([existsSync(path), globSync('mesh-go-*', { cwd: place.directory })], [false, []])
 })
 
-test('cache go: what does not fit on the disk goes to a temporary directory', async (t) => {
+test('cache go: objects go to a temporary directory when the disk is full', async (t) => {
   await using server = await serve(forget)
   using place = new Workplace({ MESH_CACHE_URL: server.url })
   using small = mountTmpfs(join(place.directory, '.cache'), 'size=1m')
@@ -139,7 +139,7 @@ test('cache go: what does not fit on the disk goes to a temporary directory', as
   assert.deepEqual(server.asked, ['PUT'])
 })
 
-test('cache go: the directory is bounded, keeps what is used, and spares the files of a running go', async () => {
+test("cache go: eviction bounds the directory but keeps recent entries and a running build's files", async () => {
   await using server = await serve(forget)
   using place = new Workplace({ MESH_CACHE_URL: server.url, MESH_GO_CACHE_SIZE: '1M' })
   const directory = join(place.directory, '.cache/mesh/go')
@@ -172,7 +172,7 @@ test('cache go: the directory is bounded, keeps what is used, and spares the fil
   await after.put('used', 'by every build')
 })
 
-/** With a clock that the test steps. */
+/** Opens a remote cache with a manual clock. */
 function remoteAt(url: string): { remote: RemoteCache; clock: ManualClock; told: string[] } {
   const clock = new ManualClock()
   const told: string[] = []
@@ -196,7 +196,7 @@ test('cache go: a cache that hangs costs one timeout', async () => {
   )
 })
 
-test('cache go: slow uploads are given up a while after the build', async () => {
+test('cache go: uploads still pending 30 s after the build are abandoned', async () => {
   const held: ServerResponse[] = []
   await using server = await serve(
     (request, response) => void request.resume().once('end', () => held.push(response)),

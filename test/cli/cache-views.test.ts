@@ -43,7 +43,7 @@ const DETAIL: CacheDetail = {
   problems: ['e1 is offline'],
 }
 
-test('cache: show draws quantities, and leaves a gap where nobody asked', () => {
+test('cache: show draws bars and charts, with gaps for periods without lookups', () => {
   const options = { style: { colour: false, unicode: true }, width: 80, nowWallMs: 43_200_000 }
   assert.equal(
     cacheLines(DETAIL, options).join('\n'),
@@ -85,7 +85,7 @@ test('cache: a hit rate is 100 only without a miss, and 0 only without a hit', (
   assert.deepEqual(rates, [null, 99, 1, 100, 0])
 })
 
-test('cache: a command line that could do more than was meant is refused', async () => {
+test('cache: invalid or dangerously ambiguous arguments are rejected', async () => {
   using place = new Workplace()
   for (const [line, message] of Object.entries({
     'cache rm main --by ci': /takes no --by/,
@@ -112,7 +112,7 @@ test('cache: a command line that could do more than was meant is refused', async
   }
 })
 
-test('cache: setup takes an endpoint that is online, and a shell gives its lines the token', async () => {
+test('cache: setup picks an online endpoint and reads the token from the environment', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace({ MESH_SOCKET: daemon.socket })
   daemon.answers.set('GET /api/caches/ID', () => DETAIL)

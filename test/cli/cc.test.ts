@@ -1,4 +1,4 @@
-/** `mesh cc` at a daemon that fails it: the compiler of this machine does the work. */
+/** `mesh cc` falls back to the local compiler when the daemon is unusable. */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { chmodSync, existsSync, readFileSync } from 'node:fs'
@@ -10,11 +10,11 @@ import { MESH } from '../support/programs.ts'
 import { FakeDaemon } from './fake-daemon.ts'
 import { Workplace } from './mesh-process.ts'
 
-/** Sources of a few lines are taken for trials of scripts. */
+/** Padding, since very short sources are treated as configure probes. */
 const LONG = `/* ${'a'.repeat(1024)} */\n`
 
 test(
-  'cc: a daemon that goes away is waited for as long as it takes to start again',
+  'cc: after losing the daemon, it waits 3 s and then compiles locally',
   { skip: lacks('gcc') },
   async () => {
     await using daemon = await FakeDaemon.start()
@@ -34,22 +34,26 @@ test(
   },
 )
 
-test('cc: no source waits for machines that are drained', { skip: lacks('gcc') }, async () => {
-  await using daemon = await FakeDaemon.start()
-  daemon.hold = { class: 'drain', text: 'w1: a new disk' }
-  using place = new Workplace({ MESH_SOCKET: daemon.socket })
-  place.write('a.c', `int a;\n${LONG}`)
-  const { code, stderr } = await place.start('cc', 'gcc', '-c', 'a.c').ended
-  assert.match(stderr, /^mesh cc: compiled here: no worker takes jobs now; /)
-  assert.equal(code, 0)
-  assert.deepEqual(
-    [...daemon.requests.values()].map(({ view }) => view.state),
-    ['cancelled'],
-  )
-})
+test(
+  'cc: a source is compiled locally if all workers are drained',
+  { skip: lacks('gcc') },
+  async () => {
+    await using daemon = await FakeDaemon.start()
+    daemon.hold = { class: 'drain', text: 'w1: a new disk' }
+    using place = new Workplace({ MESH_SOCKET: daemon.socket })
+    place.write('a.c', `int a;\n${LONG}`)
+    const { code, stderr } = await place.start('cc', 'gcc', '-c', 'a.c').ended
+    assert.match(stderr, /^mesh cc: compiled here: no worker takes jobs now; /)
+    assert.equal(code, 0)
+    assert.deepEqual(
+      [...daemon.requests.values()].map(({ view }) => view.state),
+      ['cancelled'],
+    )
+  },
+)
 
 test(
-  'cc: scripts that try the compiler see nothing of the mesh',
+  'cc: configure probes compile without any message from mesh',
   { skip: lacks('gcc') },
   async () => {
     using place = new Workplace({ MESH_SOCKET: '/nonexistent' })
@@ -59,7 +63,7 @@ test(
   },
 )
 
-test('cc: a cache behind it is left out', { skip: lacks('gcc') }, async () => {
+test('cc: a ccache wrapper in the command is skipped', { skip: lacks('gcc') }, async () => {
   using place = new Workplace({ MESH_CC_LOCAL: '1' })
   place.write('a.c', 'int a;\n')
   const ccache = place.write('ccache', '#!/bin/sh\nexit 9\n', 0o755)
@@ -68,7 +72,7 @@ test('cc: a cache behind it is left out', { skip: lacks('gcc') }, async () => {
   assert(existsSync(join(place.directory, 'a.o')))
 })
 
-test('cc: a setting that cannot be read is named', async () => {
+test('cc: the error for an invalid setting names the variable', async () => {
   using place = new Workplace({ MESH_CC_CACHE_SIZE: 'much' })
   const { code, stderr } = await place.mesh('cc', 'gcc', '-c', 'a.c')
   assert.equal(code, 2)
@@ -76,7 +80,7 @@ test('cc: a setting that cannot be read is named', async () => {
 })
 
 test(
-  'cc: where nothing can be added, the compiler writes into the object that is there',
+  'cc: an existing object in a read-only directory is overwritten in place',
   { skip: lacks('gcc') },
   async (t) => {
     using place = new Workplace({ MESH_CC_LOCAL: '1' })
@@ -95,7 +99,7 @@ test(
   },
 )
 
-test('cc: words that are not UTF-8 reach the compiler as they are', { skip: lacks('gcc') }, () => {
+test('cc: non-UTF-8 arguments reach the compiler unchanged', { skip: lacks('gcc') }, () => {
   using place = new Workplace({ MESH_SOCKET: '/nonexistent' })
   const script = `name=$(printf 'l\\344t') && echo 'char name[] = NAME;' >"$name.c" &&
     "${MESH}" cc gcc "-DNAME=\\"$name\\"" -c "$name.c" -o a.o`
@@ -103,7 +107,7 @@ test('cc: words that are not UTF-8 reach the compiler as they are', { skip: lack
   assert(readFileSync(join(place.directory, 'a.o')).includes(Buffer.from('l\xe4t\0', 'latin1')))
 })
 
-test('cc: a tool that takes mesh alone for the compiler, or for what stands before it, is told what to do', async () => {
+test('cc: using mesh without cc as a compiler launcher prints advice', async () => {
   using place = new Workplace({ MESH_SOCKET: '/nonexistent' })
   for (const words of [
     ['/usr/bin/cc', 'gcc', '-c', 'a.c'],

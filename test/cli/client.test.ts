@@ -1,4 +1,4 @@
-/** Transfers between a client and its daemon: they may last for hours, but not in silence, and go on after a break. */
+/** Transfers between the client and its daemon: they time out only when idle, and resume after a disconnect. */
 import assert from 'node:assert/strict'
 import { randomBytes } from 'node:crypto'
 import { once } from 'node:events'
@@ -43,7 +43,7 @@ async function clientOf(
   return { client, clock }
 }
 
-test('client: the connection that found the daemon carries the first request, unless it has ended', async (t) => {
+test('client: the discovery connection is reused for the first request unless it has closed', async (t) => {
   using place = temporaryDirectory()
   const path = join(place.path, 'socket')
   let connections = 0
@@ -69,13 +69,13 @@ test('client: the connection that found the daemon carries the first request, un
   }
 })
 
-test('client: an upload may last as long as bytes move', async (t) => {
+test('client: an upload does not time out while it makes progress', async (t) => {
   const body = new Uint8Array(3_000_000)
   let bytes = 0
   const { client, clock } = await clientOf(t, async (request, response) => {
     for await (const piece of request) {
       bytes += Buffer.from(piece).byteLength
-      // The last ones are in the buffers of the socket, and the client has nothing more to do.
+      // Stop the clock near the end: the last bytes sit in socket buffers, so the client sees no progress.
       if (bytes < body.byteLength - 1_000_000) clock.step(30_000)
       for (let turn = 0; turn < 10; turn++) await turnOver()
     }
@@ -86,7 +86,7 @@ test('client: an upload may last as long as bytes move', async (t) => {
   assert(clock.nowMs() > 10 * 60_000)
 })
 
-test('client: a daemon that is silent for two minutes hangs', async (t) => {
+test('client: a request times out after two minutes of silence', async (t) => {
   const { client, clock } = await clientOf(t, () => clock.step(119_000))
   const asked = client.json(BatchAnswer, '/api/status')
   await assert.rejects(clock.run(asked, 1_000), {
@@ -106,7 +106,7 @@ const bytesOf = async (request: IncomingMessage): Promise<Buffer> => {
   return Buffer.concat(pieces)
 }
 
-test('client: an upload that broke goes on where it stopped', async (t) => {
+test('client: an interrupted upload resumes where it stopped', async (t) => {
   const arrived: Buffer[] = []
   const ranges: (string | undefined)[] = []
   let isBroken = false
@@ -135,7 +135,7 @@ test('client: an upload that broke goes on where it stopped', async (t) => {
   assert.match(ranges[3] ?? '', /^bytes 1\d{6}-11999999\/12000000$/)
 })
 
-test('client: a daemon of a version that keeps nothing of a broken upload gets the whole blob', async (t) => {
+test('client: an older daemon without resumable uploads gets the whole blob', async (t) => {
   const { client } = await clientOf(t, async (request, response) => {
     const bytes = await bytesOf(request)
     if (sha256(bytes) === REF.digest) response.end('{"stored":1}')
@@ -147,7 +147,7 @@ test('client: a daemon of a version that keeps nothing of a broken upload gets t
   await uploadBlob(client, REF, open)
 })
 
-test('client: a request that is not accepted for long is told of', async (t) => {
+test('client: a slow submission prints a notice and eventually times out', async (t) => {
   const asked = Promise.withResolvers<string>()
   const { client, clock } = await clientOf(t, ({ url }) => asked.resolve(url ?? ''))
   const said: string[] = []

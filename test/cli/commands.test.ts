@@ -1,4 +1,4 @@
-/** The commands end to end: bin/mesh as a process, against a daemon in little. */
+/** End-to-end tests of the commands: bin/mesh as a process, against a fake daemon. */
 import assert from 'node:assert/strict'
 import {
   chmodSync,
@@ -26,7 +26,7 @@ import { MESH } from '../support/programs.ts'
 import { StepClock } from '../store/support.ts'
 import { lacks } from '../support/needs.ts'
 
-/** Of util-linux: runs a command on a terminal. */
+/** script(1) from util-linux, which runs a command on a pseudo-terminal. */
 const PTY_TOOL = 'script'
 
 const HELLO = `mesh = 1
@@ -48,7 +48,7 @@ function helloPlace(): Workplace {
   return place
 }
 
-test('submit: builds, lays the output out, and tells what was done', async () => {
+test('submit: builds the graph, writes the outputs and prints a summary', async () => {
   await using daemon = await FakeDaemon.start()
   using place = helloPlace()
   const ended = await place.mesh('submit', 'hello.mesh.toml', ...here(daemon))
@@ -61,7 +61,7 @@ test('submit: builds, lays the output out, and tells what was done', async () =>
   assert.match(ended.stderr, /\n {2}moved {6}.*\n/)
 })
 
-test('submit: --json is the last line and holds the contract; the second time all is cached', async () => {
+test('submit: --json prints the documented fields, and a second run is fully cached', async () => {
   await using daemon = await FakeDaemon.start()
   using place = helloPlace()
   const args = [
@@ -190,7 +190,7 @@ test('submit: folds the log of a failure under GitHub Actions', async () => {
   assert.match(stderr, /^::group::log of bad\n {3}\| ::error::x\n::endgroup::$/m)
 })
 
-test('submit: --detach prints only the id; logs -f, jobs and get take it from there', async () => {
+test('submit: --detach prints only the ID, which logs -f, jobs and get accept', async () => {
   await using daemon = await FakeDaemon.start()
   using place = helloPlace()
   daemon.hold = { class: 'unsatisfiable', text: 'no node has it' }
@@ -250,7 +250,7 @@ src = { path = "tree", writable = true }
   assert.equal(readFileSync(join(place.directory, 'tree/lib/one.c'), 'utf8'), 'one\n')
 })
 
-test('submit: a variable in an argument of a builder that is no shell is pointed out', async () => {
+test('submit: warns about a variable in an argument of a non-shell builder', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   place.write('a.mesh.toml', 'mesh = 1\n[derivation.a]\nbuilder = "touch"\nargs = ["$out"]\n')
@@ -261,7 +261,7 @@ test('submit: a variable in an argument of a builder that is no shell is pointed
   )
 })
 
-test('submit: a variable in env, which nothing expands, is pointed out with the path that it stands for', async () => {
+test('submit: warns about an unexpanded variable in env and suggests the path', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   const write = (value: string): string =>
@@ -289,7 +289,7 @@ when = [{ host = "riscv64-linux", env = { CC = '${value}' } }]
   )
 })
 
-test('submit: placing an input asks nothing new of nodes, and is the same in all variants', async () => {
+test('submit: placed inputs need no new node support, and must agree across variants', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   place.write('Makefile', '')
@@ -304,7 +304,7 @@ test('submit: placing an input asks nothing new of nodes, and is the same in all
 })
 
 test(
-  'submit: a makefile that make will not find is pointed out',
+  'submit: warns about a Makefile input that is not placed',
   { skip: lacks('make') },
   async () => {
     await using daemon = await FakeDaemon.start()
@@ -331,7 +331,7 @@ test('run: a directory that was not sent is named when the command fails', async
   assert.match(stderr, /the directory sub was not sent: mesh run -i 'sub' -- ls …/)
 })
 
-test('submit: a file name without a dot is refused as an input that is not placed', async () => {
+test('submit: an unplaced input named like a file is rejected with a hint', async () => {
   using place = new Workplace()
   place.write(
     'a.mesh.toml',
@@ -342,7 +342,7 @@ test('submit: a file name without a dot is refused as an input that is not place
   assert.match(ended.stderr, /any file name with placed = true/)
 })
 
-test('wait: follows a detached request to its outputs and exit status; ^C leaves it alone', async () => {
+test('wait: follows a detached request to its outputs and exit status; ^C does not cancel it', async () => {
   await using daemon = await FakeDaemon.start()
   using place = helloPlace()
   daemon.hold = { class: 'unsatisfiable', text: 'no node has it' }
@@ -368,7 +368,7 @@ test('wait: follows a detached request to its outputs and exit status; ^C leaves
   assert.equal(JSON.parse(again.stdout).state, 'done')
 })
 
-test('wait: ends with 1 when the request has failed', async () => {
+test('wait: exits with 1 if the request failed', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   place.write(
@@ -384,7 +384,7 @@ test('wait: ends with 1 when the request has failed', async () => {
   assert.match(ended.stderr, /error\[MESH0401\]: bad on ci-a: exit 3/)
 })
 
-test('submit: ^C cancels in order and exits with 8', async () => {
+test('submit: ^C cancels the request and exits with 8', async () => {
   await using daemon = await FakeDaemon.start()
   using place = helloPlace()
   daemon.hold = { class: 'unsatisfiable', text: 'no node has it' }
@@ -415,7 +415,7 @@ test('run: ^C does not wait for the command to end', { timeout: 60_000 }, async 
   assert.equal(code, 130, stderr)
 })
 
-test('submit: a lost connection to the daemon is bridged', async () => {
+test('submit: reconnects after losing the connection to the daemon', async () => {
   await using daemon = await FakeDaemon.start()
   daemon.breakEvents = true
   using place = helloPlace()
@@ -425,7 +425,7 @@ test('submit: a lost connection to the daemon is bridged', async () => {
   assert.equal(ended.stderr.match(/✔ done {3}hello/g)?.length, 1)
 })
 
-test('submit: a daemon that restarts is waited for', { timeout: 60_000 }, async () => {
+test('submit: waits for a restarting daemon', { timeout: 60_000 }, async () => {
   await using daemon = await FakeDaemon.start()
   using place = helloPlace()
   daemon.hold = { class: 'unsatisfiable', text: 'no node has it' }
@@ -534,7 +534,7 @@ test('graph: a syntax error in a generator is shown with its line', async () => 
   )
 })
 
-test('any command: a daemon that is starting is waited for', async () => {
+test('any command: waits for a daemon that is starting', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   const data = join(place.directory, 'data')
@@ -554,7 +554,7 @@ test('any command: a daemon that is starting is waited for', async () => {
   assert.equal(await clock.run(found, 1_000), daemon.socket)
 })
 
-test('any command: the socket for a group is open before the own one, and not taken for that', async () => {
+test("any command: waits for a starting daemon's private socket instead of using the group socket", async () => {
   await using own = await FakeDaemon.start()
   await using shared = await FakeDaemon.start()
   using place = new Workplace()
@@ -570,7 +570,7 @@ test('any command: the socket for a group is open before the own one, and not ta
   assert.equal(await clock.run(found, 1_000), own.socket)
 })
 
-test('submit: a generator in TypeScript, with the API of the mesh that runs it', async () => {
+test("submit: a TypeScript generator can import the running mesh's API", async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   place.write('src/a.h', '#define A 1\n')
@@ -632,7 +632,7 @@ test('run: stdout, stderr and the exit code are those of the command, also from 
     )
 })
 
-test('run: what a command prints is sent once, and shown while it runs', async () => {
+test('run: output is streamed live and transferred only once', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   const script = 'echo begun; until [ -e "$0" ]; do sleep 0.05; done; echo ended'
@@ -648,12 +648,12 @@ test('run: what a command prints is sent once, and shown while it runs', async (
   assert.equal(daemon.logBytes, 2 * LOG_RECORD_HEAD_BYTES + shown.length)
 })
 
-// The second reason may end at any moment, and is told after some seconds.
+// A drain may end at any moment, so it is reported only after a few seconds.
 for (const hold of [
   { class: 'unsatisfiable', text: 'no node matches' },
   { class: 'drain', text: 'all nodes are drained' },
 ] as const)
-  test(`run: why it waits is said without a terminal as well (${hold.class})`, async () => {
+  test(`run: the reason for waiting is printed even without a terminal (${hold.class})`, async () => {
     await using daemon = await FakeDaemon.start()
     using place = new Workplace()
     daemon.hold = hold
@@ -670,18 +670,18 @@ for (const hold of [
     assert.equal(stderr, `mesh: waiting: ${hold.text}\n`)
   })
 
-test('run: an option of the command is told from one of mesh', async () => {
+test('run: a command option given without -- prints a hint', async () => {
   using place = new Workplace()
   const { code, stderr } = await place.mesh('run', 'gcc', '--version')
   assert.equal(code, 2)
   assert.match(stderr, /follow --: mesh run -- COMMAND --version/)
 })
 
-test('submit: a source directory is taken without the outputs that go into it', async () => {
+test('submit: the output directory is excluded from a source directory that contains it', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   place.write('src/a.c', 'int a;\n')
-  // Of the same name, and no output.
+  // A directory with the same name as the output directory, which must be kept.
   place.write('src/lib/out/b.c', 'int b;\n')
   for (const filter of ['', ', include = ["**"]'])
     for (const said of [false, true]) {
@@ -698,14 +698,14 @@ test('submit: a source directory is taken without the outputs that go into it', 
     }
 })
 
-test('token: a pass takes no option that would seem to restrict it', async () => {
+test('token: pass rejects --role, which would not restrict it', async () => {
   using place = new Workplace()
   const { code, stderr } = await place.mesh('token', 'pass', '--role', 'client')
   assert.equal(code, 2)
   assert.match(stderr, /takes no --role: a pass has all your permissions/)
 })
 
-test('run: a command with too many words is refused in words', async () => {
+test('run: too many arguments give a clear error', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   const words = Array.from({ length: 10_000 }, () => 'x')
@@ -714,7 +714,7 @@ test('run: a command with too many words is refused in words', async () => {
   assert.match(stderr, /^error\[MESH0211\]: the command has 10001 words, the limit is 9996\n/)
 })
 
-test('put, run and submit leave out the sockets of a source tree, and say so', async () => {
+test('put, run and submit skip sockets in a source tree, with a warning', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   place.write('src/a.c', 'int a;\n')
@@ -737,7 +737,7 @@ test('put, run and submit leave out the sockets of a source tree, and say so', a
       assert(submitted.stderr.includes(said))
       assert.equal(readFileSync(join(place.directory, 'result/a'), 'utf8'), 'a.c\n')
     }
-    // What is named itself is no litter.
+    // A socket that is named explicitly is an error.
     assert.match((await place.mesh('put', path, ...here(daemon))).stderr, /MESH0207.* is a socket/)
   } finally {
     server.close()
@@ -774,7 +774,7 @@ test('run: inputs and outputs stay at their relative paths', async () => {
     )
 })
 
-test('run: its help names the exit status of each way to fail before the command runs', async () => {
+test('run: the help lists the exit status of each failure before the command starts', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   const { stdout: help } = await place.mesh('run', '--help')
@@ -790,7 +790,7 @@ test('run: its help names the exit status of each way to fail before the command
   }
 })
 
-test('run: all inputs have one time, which a zip archive can have', async () => {
+test('run: all inputs have a fixed timestamp that zip can represent', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   place.write('src/a', 'a\n')
@@ -810,7 +810,7 @@ test('run: all inputs have one time, which a zip archive can have', async () => 
   assert.equal(stdout, '1980-01-02\n'.repeat(4), stderr)
 })
 
-test('run: a log that is known to be empty is not asked for', async () => {
+test('run: a log known to be empty is not downloaded', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   const again = async (...command: string[]): Promise<[string, number]> => {
@@ -823,7 +823,7 @@ test('run: a log that is known to be empty is not asked for', async () => {
   assert.deepEqual(await again('echo', 'a'), ['a\n', 1])
 })
 
-test('run: a file that was written and not asked for is named with the option that brings it', async () => {
+test('run: undeclared output files are listed with the -o options that would fetch them', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   place.write('src/a', 'a\n')
@@ -894,7 +894,7 @@ const verdict = (
   permanent = true,
 ) => ({ requirement, want, have, ok, permanent })
 
-test('why: the matrix of requirements and nodes', async () => {
+test('why: prints a matrix of requirements and nodes', async () => {
   await using daemon = await FakeDaemon.start()
   using place = helloPlace()
   daemon.hold = { class: 'unsatisfiable', text: 'no node matches' }
@@ -961,7 +961,7 @@ test('why: the matrix of requirements and nodes', async () => {
   assert.equal((await place.mesh('cancel', id, ...here(daemon))).stdout, `${id} is cancelled\n`)
 })
 
-test('nodes, status, jobs: tables', async () => {
+test('nodes, status, jobs: each prints a table', async () => {
   await using daemon = await FakeDaemon.start()
   using place = helloPlace()
   const digest = sha256('')
@@ -1043,7 +1043,7 @@ test('nodes, status, jobs: tables', async () => {
   )
 })
 
-test('logs: with times and streams', async () => {
+test('logs: -t and --json include timestamps and stream names', async () => {
   await using daemon = await FakeDaemon.start()
   using place = helloPlace()
   await place.mesh('submit', 'hello.mesh.toml', ...here(daemon))
@@ -1058,7 +1058,7 @@ test('logs: with times and streams', async () => {
   )
 })
 
-test('errors: of the daemon, of newer daemons, and under --json', async () => {
+test('errors: daemon errors are shown as text or JSON, including unknown codes', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   const none = await place.mesh('jobs', 'r-none', '--json', ...here(daemon))
@@ -1075,7 +1075,7 @@ test('errors: of the daemon, of newer daemons, and under --json', async () => {
   assert.equal(newer.stderr, 'error[MESH9999]: from the future\n  help: wait\n')
 })
 
-test('errors: no daemon, a stale node.json, a socket that may not be used', async () => {
+test('errors: a missing daemon, stale node.json or missing socket is reported', async () => {
   using place = new Workplace()
   const absent = await place.mesh('status', '--json')
   assert.equal(absent.code, 69)
@@ -1109,7 +1109,7 @@ test('errors: a socket without permission is MESH0102', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   chmodSync(daemon.socket, 0)
-  // Root may use every socket unless it gives this power up.
+  // Root bypasses socket permissions unless it drops these capabilities.
   if (process.getuid?.() === 0)
     place.launcher = ['setpriv', '--bounding-set=-dac_override,-dac_read_search']
   const ended = await place.mesh('status', '--socket', daemon.socket)
@@ -1117,7 +1117,7 @@ test('errors: a socket without permission is MESH0102', async () => {
   assert.match(ended.stderr, /error\[MESH0102\]/)
 })
 
-test('usage: unknown flags name the two nearest, unknown commands the nearest', async () => {
+test('usage: unknown flags and commands get suggestions', async () => {
   using place = new Workplace()
   const flag = await place.mesh('submit', '--keep-gonig', 'x')
   assert.equal(flag.code, 2)

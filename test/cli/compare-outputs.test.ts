@@ -39,7 +39,7 @@ class Blobs implements Reader {
 
 const link = (target: string): Entry => ({ kind: 'symlink', target })
 
-test('compare: every kind of difference is named at its path, in order, and what is alike is not read', async () => {
+test('compare: each kind of difference is reported in path order, and equal subtrees are not read', async () => {
   const blobs = new Blobs()
   const same = blobs.dir({ deep: blobs.dir({ file: blobs.file('same') }) })
   const first = {
@@ -89,7 +89,7 @@ test('compare: every kind of difference is named at its path, in order, and what
   assert.ok(same.kind === 'dir' && !blobs.reads.includes(same.digest))
 })
 
-test('compare: outputs that only one of the two has, and none that differ', async () => {
+test('compare: equal outputs have no differences, and an extra output is reported', async () => {
   const blobs = new Blobs()
   const out = blobs.file('x')
   assert.deepEqual(await compareOutputs(blobs, { out }, { out }), { differences: [], count: 0 })
@@ -100,7 +100,7 @@ test('compare: outputs that only one of the two has, and none that differ', asyn
   )
 })
 
-test('compare: of many differences the first are told, and all are counted', async () => {
+test('compare: only the first differences are listed, but all are counted', async () => {
   const blobs = new Blobs()
   const many = (mark: string): Entry =>
     blobs.dir(
@@ -114,7 +114,7 @@ test('compare: of many differences the first are told, and all are counted', asy
   assert.equal(blobs.reads.length, 2 + 2 * DIFFERENCES_SHOWN_MAX)
 })
 
-test('compare: the lines name nodes, paths, offsets and bytes', async () => {
+test('compare: the report shows nodes, paths, offsets and bytes', async () => {
   const blobs = new Blobs()
   const comparison = await compareOutputs(
     blobs,

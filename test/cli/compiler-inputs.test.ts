@@ -1,4 +1,4 @@
-/** The files that a generator gives a compile, held against those that the compiler names. */
+/** Compares the inputs that a generator computes for a compile with the compiler's own list. */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { symlinkSync } from 'node:fs'
@@ -53,14 +53,14 @@ test(
   },
 )
 
-test('compiler inputs: a branch that is not taken counts, as far as its files exist', () => {
+test('compiler inputs: existing headers in inactive #if branches are included', () => {
   assert.deepEqual(inputsOf(['cc', '-c', 'src/branches.c']).files, {
     'src/branches.c': { path: join(top, 'src/branches.c') },
     'src/util.h': { path: join(top, 'src/util.h') },
   })
 })
 
-test('compiler inputs: each candidate is sent, so the compiler chooses as it would here', () => {
+test('compiler inputs: all candidate headers are sent, so the compiler picks as it would locally', () => {
   const project = directoryWith({
     'a.c': '#include "config.h"\n',
     'computed.c': '#define S(x) #x\n#if __has_include(S(sub/extra.h))\n#endif\n',
@@ -80,7 +80,7 @@ test('compiler inputs: each candidate is sent, so the compiler chooses as it wou
   assert(namesOf('cc -Iinclude computed.c').includes('include/sub/extra.h'))
 })
 
-test('compiler inputs: a header that a job cannot have is named in a warning', () => {
+test('compiler inputs: a header unavailable to the job causes a warning', () => {
   const project = new ProjectFiles(join(top, 'src'))
   project.of(['cc', 'branches.c'])
   assert.equal(project.warnings.size, 0)
@@ -94,7 +94,7 @@ test('compiler inputs: a header that a job cannot have is named in a warning', (
   )
 })
 
-test('compiler inputs: a relative top and a command without a source are refused', () => {
+test('compiler inputs: a relative project root and a command without a source are rejected', () => {
   assert.throws(() => compilerInputs('src'), /absolute path, not "src"/)
   assert.throws(() => inputsOf(['cc', '-c', 'main.c']), /"cc -c main.c" names no source/)
 })

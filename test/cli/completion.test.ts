@@ -1,4 +1,4 @@
-/** What `mesh completion words` answers, and the scripts that ask it, read by real shells. */
+/** `mesh completion words`, and the completion scripts in real shells. */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { test } from 'node:test'
@@ -8,7 +8,7 @@ import { lacks } from '../support/needs.ts'
 import { FakeDaemon } from './fake-daemon.ts'
 import { Workplace } from './mesh-process.ts'
 
-test('completion: the table of commands says what may stand at each place', () => {
+test('completion: candidates for each position come from the command table', () => {
   const choicesAfter = (line: string): readonly string[] =>
     expectedAfter({ commands: COMMANDS, synonyms: SYNONYMS }, line.split(' ')).choices
   for (const [line, choices] of Object.entries({
@@ -39,7 +39,7 @@ test('completion: the table of commands says what may stand at each place', () =
   assert.ok(choicesAfter('help ').includes('submit'))
 })
 
-test('completion: names come from the node that the line names, with what they stand for', async () => {
+test('completion: names and descriptions come from the node given on the command line', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace({ HOME: daemon.directory })
   place.write(
@@ -58,11 +58,11 @@ test('completion: names come from the node that the line names, with what they s
   assert.equal(await answer('jobs --state=done,f'), 'words\n--state=done,failed\t\n')
   assert.equal(await answer('graph '), 'files\n')
   assert.match(await answer('graph --data ~ r-'), /^words\nr-/)
-  // A node that is not there takes nothing from the rest.
+  // Static candidates still work without a daemon.
   assert.equal(await answer('--data /nowhere nodes f'), 'words\nforget\t\n')
 })
 
-/** Runs `session` after the script of the shell, with a `mesh` that offers two words and tells what it was asked. */
+/** Runs `session` after the completion script, with a fake `mesh` that offers two words and echoes its arguments. */
 async function sessionIn(shell: string, session: string): Promise<string[]> {
   using place = new Workplace()
   const { stdout: script } = await place.mesh('completion', shell)
@@ -73,7 +73,7 @@ async function sessionIn(shell: string, session: string): Promise<string[]> {
 }
 
 test(
-  'completion: bash joins what it has split, and lists what words stand for without writing that',
+  'completion: bash rejoins split words, and shows descriptions without inserting them',
   { skip: lacks('bash') },
   async () => {
     const session = `eval "$script"
@@ -87,7 +87,7 @@ for COMP_TYPE in 9 63; do _mesh mesh j-; printf '%s\\n' "\${COMPREPLY[@]}"; done
   },
 )
 
-test('completion: fish completes the same', { skip: lacks('fish') }, async () => {
+test('completion: fish gets candidates with descriptions', { skip: lacks('fish') }, async () => {
   assert.deepEqual(
     await sessionIn('fish', `echo $script | source; complete -C 'mesh logs --at='`),
     ['--at=j-one\tlib $(echo), done', '--at=j-two\tlogs|--at='],
@@ -95,10 +95,10 @@ test('completion: fish completes the same', { skip: lacks('fish') }, async () =>
 })
 
 test(
-  'completion: zsh shows what words stand for, and writes the words',
+  'completion: zsh shows descriptions and inserts only the words',
   { skip: lacks('zsh') },
   async () => {
-    // In the place of the line editor, which needs a terminal.
+    // Stub the line editor, which needs a terminal.
     const session = `autoload -U compinit; compinit -D -u
 eval "$script"
 compadd() { print -l -- $listed $found; }

@@ -1,4 +1,4 @@
-/** `mesh dashboard` with a browser that the test stands in for. */
+/** `mesh dashboard` with a fake browser. */
 import assert from 'node:assert/strict'
 import { chmod, mkdir, readFile, stat, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -11,7 +11,7 @@ import { until } from '../../scripts/cluster.ts'
 import { ask, contextOf, startNode } from '../node/nodes-here.ts'
 import { temporaryDirectory } from '../store/support.ts'
 
-test('dashboard: the browser is given a file of its user alone, which leads to the page that was named', async (t) => {
+test('dashboard: the browser opens a private file that redirects to the requested page', async (t) => {
   const node = await startNode(t, 'root')
   using place = temporaryDirectory()
   const bin = join(place.path, 'bin')
@@ -42,7 +42,7 @@ test('dashboard: the browser is given a file of its user alone, which leads to t
   const opened = await until('the browser', () =>
     readFile(join(place.path, 'opened'), 'utf8').catch(() => undefined),
   )
-  // Whoever reads the arguments of all processes learns nothing by it.
+  // Passing a file keeps the login secret out of the process list.
   const file = fileURLToPath(opened.trim())
   assert.equal((await stat(file)).mode & 0o777, 0o600)
   assert((await readFile(file, 'utf8')).includes(`url=${link}"`))

@@ -1,4 +1,4 @@
-/** Pages that are made from tables of the code, and examples in pages that are read by it. */
+/** Checks generated documentation against the code, and parses the examples in the docs. */
 import assert from 'node:assert/strict'
 import { globSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -21,7 +21,7 @@ for (const [name, make] of [
   ['cli.md', cliMarkdown],
   ['errors.md', errorsMarkdown],
 ] as const)
-  test(`docs: ${name} is what the code says (UPDATE_DOCS=1 writes it)`, () => {
+  test(`docs: ${name} matches the code (UPDATE_DOCS=1 regenerates it)`, () => {
     const path = join(DOCS, name)
     if (process.env['UPDATE_DOCS'] === '1') writeFileSync(path, make())
     assert.equal(readFileSync(path, 'utf8'), make())
@@ -40,7 +40,7 @@ function permissionTable(): string {
   return [line(['', ...ROLES]), rule, ...rows.map(line)].join('\n')
 }
 
-test('docs: the permissions in security.md are those of the code (UPDATE_DOCS=1 writes them)', () => {
+test('docs: the permissions in security.md match the code (UPDATE_DOCS=1 regenerates them)', () => {
   const path = join(DOCS, 'security.md')
   const page = readFileSync(path, 'utf8')
   const made = page.replace(
@@ -89,7 +89,7 @@ test('docs: each command is in one group of the overview, and no synonym hides a
   }
 })
 
-/** The words of which a command takes one first; undefined where something else may stand there. */
+/** Returns a command's subcommands, or undefined if its first operand can be something else. */
 function verbsOf({ operands }: CommandSpec): readonly string[] | undefined {
   const verbs = operands
     .replaceAll(/\[[^\]]*\]/g, '')
@@ -98,7 +98,7 @@ function verbsOf({ operands }: CommandSpec): readonly string[] | undefined {
   return verbs.every((verb) => verb !== undefined) ? verbs : undefined
 }
 
-test('docs: each command that a page, a help or a hint names is there', () => {
+test('docs: every command mentioned in docs, help or hints exists', () => {
   const root = join(DOCS, '..')
   const named = /(?<=[`>"]|: )mesh ([a-z][a-z-]*)(?: ([a-z]+)\b)?(?= [A-Z$-]|[`'"<])/g
   let verbs = 0

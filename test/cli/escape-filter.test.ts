@@ -1,4 +1,4 @@
-/** What a terminal would obey does not reach it, however it is cut; all other bytes do. */
+/** Terminal control sequences are filtered for any chunking, and all other bytes pass through. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
@@ -52,7 +52,7 @@ for (const [what, text, terminal, plain] of CASES)
     assert.equal(filtered(PLAIN, single), plain)
   })
 
-test('escape-filter: nothing but colours and erasing is ever left for a terminal', () => {
+test('escape-filter: only colour and erase sequences reach a terminal', () => {
   const nasty = fc.array(
     fc.constantFrom(
       '\x1b',
@@ -87,7 +87,7 @@ test('escape-filter: nothing but colours and erasing is ever left for a terminal
   )
 })
 
-test('escape-filter: bytes that are no text come through unharmed where no terminal is', () => {
+test('escape-filter: binary output is unchanged when not writing to a terminal', () => {
   fc.assert(
     fc.property(fc.uint8Array({ maxLength: 200 }), (data) => {
       const clean = data.map((byte) => (byte === 0x1b ? 0 : byte))

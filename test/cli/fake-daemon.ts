@@ -1,7 +1,4 @@
-/**
- * A daemon in little: the API of wire/api/api.ts on a unix socket, with a store in memory and builds that
- * really run, one after the other, as plain processes on this machine.
- */
+/** A fake daemon: serves the API on a Unix socket with an in-memory store, and runs builds one at a time as local processes. */
 import { spawn } from 'node:child_process'
 import {
   lstatSync,
@@ -75,7 +72,7 @@ interface FakeJob {
   log: Buffer
 }
 
-/** Of inputs, which have one time for all on real machines too. */
+/** Gives inputs a fixed timestamp, as real workers do. */
 function setTimes(path: string): void {
   if (lstatSync(path).isDirectory())
     for (const name of readdirSync(path)) setTimes(join(path, name))
@@ -86,16 +83,16 @@ export class FakeDaemon implements AsyncDisposable {
   readonly directory = mkdtempSync(join(tmpdir(), 'mesh-cli-'))
   readonly socket = join(this.directory, 'node.sock')
   readonly blobs = new Map<Digest, Buffer>()
-  /** Requests whose client takes no copy after all. */
+  /** Requests whose client has detached without downloading the outputs. */
   readonly left: string[] = []
   readonly requests = new Map<string, FakeRequest>()
-  /** Bytes of blobs that were uploaded, by the way they came. */
+  /** Uploads, counted by method. */
   readonly uploads = { batches: 0, singles: 0 }
   /** Bytes of logs that were sent. */
   logBytes = 0
   /** How often a log was asked for. */
   logReads = 0
-  /** Requests wait in this state of mind until it is lifted. */
+  /** If set, requests wait with this reason until `release` is called. */
   hold: { class: 'unsatisfiable' | 'drain'; text: string } | undefined
   nodes: NodeView[] = []
   why: Why | undefined
@@ -105,19 +102,19 @@ export class FakeDaemon implements AsyncDisposable {
   lastQuery = ''
   /** The value of the last secret that was set. */
   lastSecret = ''
-  /** The dry run that is answered instead of one that is made up. */
+  /** Overrides the generated dry-run response. */
   dryRun: DryRun | undefined
-  /** What is said of a request that was accepted; undefined: this daemon cannot tell. */
+  /** The forecast for an accepted request; undefined simulates a daemon without forecasts. */
   outlook: DryRun | undefined
-  /** What was submitted last. */
+  /** The most recent submission. */
   submission: Submission | undefined
-  /** Answers with this problem document, once, to the next request but the one that `mesh cc` makes on the side. */
+  /** An error response for the next request, not counting `/api/cache-stamp`. */
   problem: { status: number; body: unknown } | undefined
-  /** By routes such as `GET /api/jobs`: what gives or throws the answer in place of this daemon. */
+  /** Handlers that override the default responses, by route such as `GET /api/jobs`. */
   readonly answers = new Map<string, () => unknown>()
   /** Breaks every stream of events once, after its first event. */
   breakEvents = false
-  /** Cancelled jobs go on, and their logs with them. */
+  /** If set, cancelled jobs keep running and logging. */
   endsLater = false
   readonly #cache = new Map<Digest, Stored>()
   readonly #broken = new Set<string>()
@@ -158,7 +155,7 @@ export class FakeDaemon implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    // What was held begins no build in a directory that is being removed.
+    // Keep held requests from starting builds in the directory that is being removed.
     for (const request of this.requests.values()) request.ended = true
     this.release()
     await this.stop()
@@ -596,7 +593,7 @@ export class FakeDaemon implements AsyncDisposable {
         try {
           process.kill(-child.pid, 'SIGKILL')
         } catch {
-          // It has ended by itself.
+          // The process has already exited.
         }
     })
     for (const stream of ['stdout', 'stderr'] as const)
@@ -667,7 +664,7 @@ export class FakeDaemon implements AsyncDisposable {
     return request.view
   }
 
-  /** Level-triggered, like the real one: what differs from what was sent last is sent. */
+  /** Streams events. Level-triggered like the real daemon: only changes are sent. */
   #events(request: FakeRequest, response: ServerResponse): void {
     response.writeHead(200, { 'content-type': 'application/x-ndjson' })
     const sent = new Map<string, string>()
@@ -742,7 +739,7 @@ export class FakeDaemon implements AsyncDisposable {
   }
 }
 
-/** What a list was asked for; states are alternatives, names patterns. */
+/** Parses a list query. Each filter is a comma-separated list of glob patterns. */
 function filterOf(query: URLSearchParams): {
   isWanted: (name: string, value: string) => boolean
   limit: number | undefined
@@ -757,7 +754,7 @@ function filterOf(query: URLSearchParams): {
   }
 }
 
-/** The view after a lever. */
+/** Returns the view after an operator action such as boost or hold. */
 function pulled<T extends JobView | RequestView>(view: T, lever: string, body: Buffer): T {
   const order: unknown = JSON.parse(String(body))
   switch (lever) {

@@ -1,4 +1,4 @@
-/** Generators as people write them: the forms of their exports, their imports, their faults, and what they print. */
+/** Graph generators: export forms, imports, errors and console output. */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { test } from 'node:test'
@@ -31,13 +31,13 @@ for (const [form, exported] of Object.entries({
 }))
   test(`generators: ${form}`, async () => assert.deepEqual(await read(exporting(exported)), GRAPH))
 
-test('generators: CommonJS, by each of its extensions', async () => {
+test('generators: CommonJS works with .js, .cjs and .cts', async () => {
   const text = `module.exports = require('@buildmesh/mesh/api').defineGraph((graph) => ${ADD})`
   for (const name of ['graph.js', 'graph.cjs', 'graph.cts'])
     assert.deepEqual(await read({ [name]: text }), GRAPH, name)
 })
 
-test('generators: TypeScript is imported by each of its usual names', async () => {
+test('generators: TypeScript imports resolve with or without an extension', async () => {
   const text = `const graph: object = ${JSON.stringify(GRAPH)}\nexport default graph`
   for (const [specifier, file] of [
     ['./lib.ts', 'lib.ts'],
@@ -54,7 +54,7 @@ test('generators: TypeScript is imported by each of its usual names', async () =
   })
 })
 
-test('generators: an error is told with the places in the generator, and no others', async () => {
+test("generators: an error's stack shows only frames in the generator", async () => {
   const adding = (input: string): string =>
     `defineGraph((graph) => graph.derivation('a', { builder: 'x', inputs: { b: ${input} } }))`
   for (const [exported, said] of [
@@ -73,7 +73,7 @@ test('generators: an error is told with the places in the generator, and no othe
     })
 })
 
-test('generators: one that prints and leaves a timer spoils neither the JSON nor the end', async () => {
+test('generators: console output and leftover timers affect neither --json nor exit', async () => {
   using place = new Workplace()
   const noisy = `(console.log('hello'), setInterval(() => {}, 1000), ${JSON.stringify(GRAPH)})`
   place.write('graph.ts', exporting(noisy)['graph.ts'])
@@ -92,7 +92,7 @@ test('generators: a derivation that is added too late is an error, not a smaller
   assert.equal(code, 2)
 })
 
-test('generators: the end of the process takes nothing from a reader that is slow', () => {
+test('generators: output to a slow reader is flushed before exit', () => {
   // The pipe is full before mesh writes to it.
   const line = '(head -c 65536 /dev/zero; "$0" version) | (sleep 3; tail -c +65537)'
   assert.match(

@@ -1,4 +1,4 @@
-/** The side of the go command in the GOCACHEPROG protocol, with a real `mesh cache go` on the other. */
+/** Plays the go command in the GOCACHEPROG protocol, against a real `mesh cache go`. */
 import assert from 'node:assert/strict'
 import { spawn, type ChildProcessWithoutNullStreams } from 'node:child_process'
 import { once } from 'node:events'
@@ -22,7 +22,7 @@ type Answer = z.infer<typeof Answer>
 const idOf = (bytes: Uint8Array | string): string =>
   Buffer.from(sha256(bytes), 'hex').toString('base64')
 
-/** Actions are named by any text, whose sha256 is their id. */
+/** A GOCACHEPROG client. An action's ID is the sha256 of its name. */
 export class GoCommand implements Disposable {
   readonly #child: ChildProcessWithoutNullStreams
   readonly #ended: Promise<unknown[]>
@@ -52,7 +52,7 @@ export class GoCommand implements Disposable {
     ])
   }
 
-  /** The path that go is given. */
+  /** Stores a value and returns its path on disk. */
   async put(action: string, value: Buffer | string): Promise<string> {
     const request = { Command: 'put', ActionID: idOf(action), OutputID: idOf(value) }
     const { DiskPath, Err } = await this.ask(request, Buffer.from(value))

@@ -1,4 +1,4 @@
-/** Credentials as a build finds them, and where they are found by nobody else, on each sandbox method that this machine has. */
+/** Credentials are visible to their build and nowhere else, with each available sandbox method. */
 import assert from 'node:assert/strict'
 import { randomBytes } from 'node:crypto'
 import { readdirSync, readFileSync } from 'node:fs'
@@ -45,7 +45,7 @@ function processesThatShow(text: string): number[] {
         readFileSync(`/proc/${pid}/${name}`).includes(text),
       )
     } catch {
-      return false // it has ended
+      return false // the process has exited
     }
   })
 }
@@ -134,7 +134,7 @@ for (const method of [...SEALED_METHODS, 'none'] as const)
       assert(!readdirSync(directory).includes('credentials'))
     })
 
-    // Without walls there is no memory to be had for them.
+    // Without a sandbox there is no tmpfs for the credentials.
     const checkSealed = method === 'none' ? (): void => {} : check
     checkSealed('they are in memory, and the build cannot change them', async () => {
       assert.equal(await builds.output('stat -f -c %T "$CREDENTIALS_DIRECTORY"', both), 'tmpfs\n')

@@ -1,4 +1,4 @@
-/** Secrets in the output of a build: replaced wherever it is cut, and nothing else is. */
+/** Redaction of secrets in build output, however the output is chunked. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
@@ -11,7 +11,7 @@ const bytesOf = (text: string): Buffer => Buffer.from(text, 'latin1')
 const tracesOf = (...values: readonly string[]): SecretPatterns =>
   new SecretPatterns(values.map(bytesOf))
 
-/** All that comes out for these pieces. */
+/** Returns the filter's output for the given chunks. */
 function filtered(traces: SecretPatterns, pieces: readonly string[]): string {
   const filter = new SecretFilter(traces)
   const given = pieces.map((piece) => filter.push(bytesOf(piece)))
@@ -20,7 +20,7 @@ function filtered(traces: SecretPatterns, pieces: readonly string[]): string {
 
 const PEM = `-----BEGIN KEY-----\n${'MIIEvQ+/'.repeat(8)}\nshort\n${'abcDEF12'.repeat(8)}\n-----END KEY-----\n`
 
-test('secret-filter: a value, its longer lines and its base64 are replaced, their line ends stay', () => {
+test('secret-filter: a secret, its long lines and its base64 are masked, keeping line endings', () => {
   const traces = tracesOf('npm_Ab3\n', PEM)
   const wrapped = bytesOf(PEM)
     .toString('base64')
@@ -40,7 +40,7 @@ test('secret-filter: a value, its longer lines and its base64 are replaced, thei
   assert.match(filtered(traces, [wrapped]), /^(?:\*{3}\n)+$/)
 })
 
-test('secret-filter: a value is replaced in the base64 of any text that has it, and in messages', () => {
+test('secret-filter: a secret is masked inside longer base64 text and in messages', () => {
   const value = 'Tok3n-ABCDEFGHIJKLMNOPQRSTUVWXYZ012'
   for (const text of [`${value}\n`, `u:${value}`, `us:${value}`, `usr:${value}!`])
     assert.match(
@@ -51,7 +51,7 @@ test('secret-filter: a value is replaced in the base64 of any text that has it, 
   assert.equal(withoutSecrets(`it created: ${value}`, credentials), 'it created: ***')
 })
 
-test('secret-filter: what cannot be part of a secret is given out at once', () => {
+test('secret-filter: output that cannot be part of a secret is not buffered', () => {
   const filter = new SecretFilter(tracesOf('password'))
   for (const [piece, given] of [
     ['hello pas', 'hello '],
@@ -67,7 +67,7 @@ test('secret-filter: what cannot be part of a secret is given out at once', () =
   assert(!filter.isHolding)
 })
 
-test('secret-filter: secrets that overlap are one, and none shows a part of the other', () => {
+test('secret-filter: overlapping secrets get a single mask', () => {
   const traces = tracesOf('abcd1234', '1234wxyz', 'abcd')
   for (const pieces of [
     ['_abcd1234wxyz_'],
@@ -77,7 +77,7 @@ test('secret-filter: secrets that overlap are one, and none shows a part of the 
     assert.equal(filtered(traces, pieces), '_***_')
 })
 
-/** Few letters, so that secrets overlap, repeat and nearly begin; none is part of a mask. */
+/** A small alphabet without `*`, so that secrets often overlap, repeat and partly match. */
 const letters = fc.constantFrom('a', 'b', '\n', '\r', '\0', 'ÿ')
 const value = fc.string({ unit: letters, minLength: 1, maxLength: 24 })
 const output = (values: readonly string[]) =>
@@ -102,13 +102,13 @@ const cut = (text: string, cuts: readonly number[]): string[] => {
   places.sort((a, b) => a - b)
   return places.slice(1).map((end, at) => text.slice(places[at], end))
 }
-/** As people would look for it in a log. */
+/** Returns whether the secret or its base64 appears in the output. */
 const isShown = (shown: string, one: string): boolean => {
   const whole = one.replace(/[\r\n]+$/, '')
   const encoded = bytesOf(one).toString('base64')
   return (whole !== '' && shown.includes(whole)) || shown.includes(encoded)
 }
-/** What is in none of the traces, by a look at every place for every one of them. */
+/** Brute-force reference: returns the text with every occurrence of every secret pattern removed. */
 const restOf = (values: readonly string[], text: string): string => {
   const isSecret = Array.from(text, () => false)
   const wanted = values.flatMap((one) => {
@@ -134,7 +134,7 @@ const restOf = (values: readonly string[], text: string): string => {
     .join('')
 }
 
-test('secret-filter: no secret is shown, wherever the output is cut, and nothing else is lost', () => {
+test('secret-filter: any chunking hides all secrets and keeps all other output', () => {
   fc.assert(
     fc.property(scene, ({ values, text, cuts }) => {
       const shown = filtered(tracesOf(...values), cut(text, cuts))
@@ -145,7 +145,7 @@ test('secret-filter: no secret is shown, wherever the output is cut, and nothing
   )
 })
 
-test('secret-filter: a secret that comes slowly is never shown whole, and nothing else is lost or moved', () => {
+test('secret-filter: a slowly printed secret is never shown whole, and other output keeps its order', () => {
   fc.assert(
     fc.property(scene, fc.array(fc.nat(1_000)), ({ values, text, cuts }, waits) => {
       const clock = new ManualClock()
@@ -168,7 +168,7 @@ test('secret-filter: a secret that comes slowly is never shown whole, and nothin
   )
 })
 
-/** Whether all of `part` is in `text`, in its order. */
+/** Returns whether `part` is a subsequence of `text`. */
 function isPartOf(part: string, text: string): boolean {
   let at = 0
   for (const letter of text) if (letter === part[at]) at += 1

@@ -1,4 +1,4 @@
-/** A worker and the secrets of its leases: whom it asks, and that nothing of them is left. */
+/** How a worker obtains the credentials of its leases, and removes all traces of them. */
 import assert from 'node:assert/strict'
 import { mkdir } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -215,7 +215,7 @@ for (const method of [...SEALED_METHODS, 'none'] as const) {
       assert.equal((await scene.ended(given)).kind, 'cancelled')
       assert.deepEqual(filesWith(TOKEN, scene.directory), [])
 
-      // What its daemon would have cleared away, had it lived.
+      // Simulate a build whose daemon died before it could clean up.
       const directory = join(scene.directory, 'build', 'a-killed')
       await mkdir(directory)
       const { build } = await builds.start(`sleep ${mark}`, {
@@ -235,7 +235,7 @@ for (const method of [...SEALED_METHODS, 'none'] as const) {
   )
 }
 
-test('worker: without a way to get credentials, or without one of them, nothing is begun', async () => {
+test('worker: a build does not start if any of its credentials is unavailable', async () => {
   const others: readonly [GiveCredentials | undefined, RegExp][] = [
     [undefined, /^upload uses credentials \(npm-token\), and n1 has no way to get any$/],
     [async () => [], /^n1 was not given the credential npm-token for upload$/],
@@ -250,7 +250,7 @@ test('worker: without a way to get credentials, or without one of them, nothing 
   }
 })
 
-test('worker: a shell in the place of a build has none of its secrets', async (context) => {
+test("worker: a debug shell does not get the build's credentials", async (context) => {
   await using scene = await open(give)
   if (scene.builds.sandbox.method !== 'helper') return context.skip(whyNot('helper', scene.builds))
   const input = await scene.openShell('cat $CREDENTIALS_DIRECTORY/npm-token')

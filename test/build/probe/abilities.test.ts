@@ -1,4 +1,4 @@
-/** What the machine lets a process do, tried; and what stands in the way, in its exact words (T90). */
+/** Probes of the machine's capabilities, which report the exact error when one is missing. */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { readdir, readFile } from 'node:fs/promises'
@@ -14,7 +14,7 @@ import { lacks } from '../../support/needs.ts'
 import { makeRoot, put } from './roots.ts'
 
 test(
-  'abilities: each is told with what showed it, or with the error',
+  'abilities: each probe reports its evidence or its error',
   { skip: lacks('unshare') },
   async () => {
     const unshare = findTool('unshare')
@@ -35,18 +35,22 @@ test(
   },
 )
 
-test('kvm: no device, and one that is none', { skip: lacks('perl') }, async () => {
-  await using root = await makeRoot({ 'dev/kvm': '' })
-  const absent = join(root.path, 'no-kvm')
-  const none = { ok: false, why: `there is no ${absent}` }
-  assert.deepEqual(await probeKvm({ device: absent }), { host: none, sandbox: none })
-  const device = join(root.path, 'dev/kvm')
-  const { host: plain } = await probeKvm({ device })
-  assert.equal(plain.ok, false)
-  assert.match(plain.why, /: KVM_GET_API_VERSION: Inappropriate ioctl for device$/)
-})
+test(
+  'kvm: a missing device and a regular file are both rejected',
+  { skip: lacks('perl') },
+  async () => {
+    await using root = await makeRoot({ 'dev/kvm': '' })
+    const absent = join(root.path, 'no-kvm')
+    const none = { ok: false, why: `there is no ${absent}` }
+    assert.deepEqual(await probeKvm({ device: absent }), { host: none, sandbox: none })
+    const device = join(root.path, 'dev/kvm')
+    const { host: plain } = await probeKvm({ device })
+    assert.equal(plain.ok, false)
+    assert.match(plain.why, /: KVM_GET_API_VERSION: Inappropriate ioctl for device$/)
+  },
+)
 
-test('kvm: a device that is there but may not be opened is not claimed', async (t) => {
+test('kvm: a device that cannot be opened is not offered', async (t) => {
   if (process.geteuid?.() !== 0) {
     t.skip('not root: no other user to try it as')
     return
@@ -58,7 +62,7 @@ test('kvm: a device that is there but may not be opened is not claimed', async (
   assert.match(sandbox.why, /open: Permission denied$/)
 })
 
-test('cgroups: none, and controllers that groups are not given', async () => {
+test('cgroups: missing mounts and unavailable controllers are reported', async () => {
   await using bare = await makeRoot()
   const none = await probeCgroups(bare.path)
   assert.equal(none.version, 'none')
@@ -81,7 +85,7 @@ test('cgroups: none, and controllers that groups are not given', async () => {
   assert.deepEqual(await readdir(join(v2.path, 'sys/fs/cgroup/user.slice')), ['mesh'])
 })
 
-test('cgroups: a container that sees less than its own path; both versions side by side', async () => {
+test('cgroups: container mounts and mixed v1 and v2 hierarchies are handled', async () => {
   await using root = await makeRoot({
     'proc/self/cgroup': '4:memory:/docker/abc\n3:cpu,cpuacct:/\n0::/\n',
     'proc/self/mountinfo': [
@@ -103,7 +107,7 @@ test('cgroups: a container that sees less than its own path; both versions side 
   assert.equal(controllers.pids.why, 'v2: cgroups here have no pids.max')
 })
 
-test('cgroups: of this machine, and no group is left', async () => {
+test('cgroups: probing this machine leaves no cgroup behind', async () => {
   const { controllers } = await probeCgroups()
   for (const { ok, why } of Object.values(controllers)) {
     const directory = ok ? why.slice(why.indexOf(' in ') + 4) : undefined
@@ -113,7 +117,7 @@ test('cgroups: of this machine, and no group is left', async () => {
   }
 })
 
-test('engines: one whose daemon does not answer is no engine', async () => {
+test('engines: a container engine whose daemon does not respond is unusable', async () => {
   await using root = await makeRoot({
     docker: '#!/bin/sh\necho "Cannot connect to the daemon" >&2; exit 1\n',
     podman: '#!/bin/sh\necho 4.3.1\n',
@@ -128,7 +132,7 @@ test('engines: one whose daemon does not answer is no engine', async () => {
   ])
 })
 
-test('hardware: processors of different makers, and a disk whose directory is not there yet', async () => {
+test("hardware: x86, ARM and RISC-V CPUs are parsed, and a missing directory's disk is measured", async () => {
   const cases = [
     ['model name\t: Xeon\nflags\t\t: fpu vmx\n', 'Xeon', ['fpu', 'vmx']],
     ['Processor\t: ARMv7\nFeatures\t: neon vfpv4 \n', 'ARMv7', ['neon', 'vfpv4']],

@@ -1,4 +1,4 @@
-/** Programs of a node's operator that tell facts of its machine. */
+/** Operator-supplied programs that report custom machine facts. */
 import assert from 'node:assert/strict'
 import { chmod, readdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -11,7 +11,7 @@ import {
 } from '../../../src/build/probe/custom-facts.ts'
 import { Builds, processesWith, uniqueSleep } from '../builds.ts'
 
-test('custom-facts: lines', () => {
+test('custom-facts: facts and features are parsed, and invalid lines are reported', () => {
   const { facts, features, problems } = parseFacts(
     '/f',
     '# a comment\n\nlicence=yes\n  gpu=RTX 4090 = fast \nfeature kvm2\r\nfeature  big\nName=x\nfeature a b\nsecure=1\n',
@@ -51,7 +51,7 @@ test('custom-facts: values may be quoted as in /etc/os-release', () => {
   assert.deepEqual(features, ['os-debian'])
 })
 
-test('custom-facts: a value cannot order a terminal about, nor be endless; so many and no more', () => {
+test('custom-facts: control characters are stripped, and value length and count are limited', () => {
   const { facts } = parseFacts('/f', `a=\u001b[31mred\u0007\nb=${'x'.repeat(5000)}\n`)
   assert.deepEqual(
     facts.map(({ value }) => value.length),
@@ -86,7 +86,7 @@ async function ask(scripts: readonly string[], limitMs = 20_000): Promise<Custom
   })
 }
 
-test('custom-facts: real programs; the first that tells a fact is believed', async () => {
+test('custom-facts: if two programs report the same fact, the first wins', async () => {
   const told = await ask(['echo gpu=a; echo feature x', 'echo gpu=b; echo disk=nvme; echo no >&2'])
   assert.deepEqual(
     told.facts.map(({ name, value }) => [name, value]),
@@ -99,7 +99,7 @@ test('custom-facts: real programs; the first that tells a fact is believed', asy
   assert.deepEqual(await readdir(join(builds.directory, 'facts')), [])
 })
 
-test('custom-facts: one that fails, floods or hangs tells nothing, and is ended', async () => {
+test('custom-facts: a failing, flooding or hanging program is killed and its output ignored', async () => {
   const sleep = uniqueSleep()
   const told = await ask(
     [
@@ -121,7 +121,7 @@ test('custom-facts: one that fails, floods or hangs tells nothing, and is ended'
   assert.deepEqual(await processesWith(sleep), [])
 })
 
-test('custom-facts: one that Windows saved, and one that prints another code page, say so', async () => {
+test('custom-facts: CRLF scripts and non-UTF-8 output get specific errors', async () => {
   const told = await ask(['true', String.raw`printf 'a=1\n#\366\n'`, String.raw`printf 'b=1\r\n'`])
   assert.deepEqual(
     told.problems.map((problem) => problem.replace(/.*facts-(\d)\.sh /, '$1 ')),
@@ -138,7 +138,7 @@ test('custom-facts: one that Windows saved, and one that prints another code pag
   assert.match(problems[0] ?? '', /it has Windows line ends: save it with those of Unix/)
 })
 
-test('custom-facts: one that is not there', async () => {
+test('custom-facts: a missing program is reported', async () => {
   const told = await askFacts(builds.executor, {
     paths: ['/no/such/program'],
     directory: join(builds.directory, 'facts'),

@@ -1,4 +1,4 @@
-/** How kernels are told of emulators, and what they tell of them. */
+/** Writing and reading binfmt_misc registrations. */
 import assert from 'node:assert/strict'
 import { readFile } from 'node:fs/promises'
 import { test } from 'node:test'
@@ -12,7 +12,7 @@ import { ELF_KINDS } from '../../../src/build/probe/trial-program.ts'
 import { lacks } from '../../support/needs.ts'
 import { makeRoot, programOf } from './roots.ts'
 
-test('emulators: the line for the kernel, as binfmt_misc.rst has it', () => {
+test('emulators: the registration line follows binfmt_misc.rst', () => {
   assert.equal(
     registrationOf('aarch64-linux', { path: '/usr/bin/qemu-aarch64-static', flags: 'F' }),
     String.raw`:mesh-aarch64-linux:M::\x7f\x45\x4c\x46\x02\x01\x01\x00\x00\x00\x00\x00\x00\x00\x00\x00\x02\x00\xb7\x00:\xff\xff\xff\xff\xff\xff\xff\x00\xff\xff\xff\xff\xff\xff\xff\xff\xfe\xff\xff\xff:/usr/bin/qemu-aarch64-static:F`,
@@ -21,7 +21,7 @@ test('emulators: the line for the kernel, as binfmt_misc.rst has it', () => {
   assert.throws(() => registrationOf('i686-linux', { path: '/a:b', flags: 'F' }), /colon/)
 })
 
-test('emulators: formats are those of the distribution', async (t) => {
+test("emulators: magic numbers match the distribution's binfmt.d files", async (t) => {
   const names: Readonly<Record<string, string>> = {
     'aarch64-linux': 'aarch64',
     'armv7l-linux': 'arm',
@@ -41,7 +41,7 @@ test('emulators: formats are those of the distribution', async (t) => {
     t.skip(lacks('qemu-aarch64-static') || 'there is no /usr/lib/binfmt.d/qemu-*.conf')
 })
 
-test('emulators: each format takes the programs of its system, and no others', () => {
+test("emulators: each format matches only its own system's binaries", () => {
   const registered = [...QEMU_FORMATS].map(([name, { magic, mask }]) => ({
     name,
     interpreter: '/x',
@@ -51,7 +51,7 @@ test('emulators: each format takes the programs of its system, and no others', (
   }))
   for (const system of ELF_KINDS.keys()) {
     assert.equal(registeredFor(registered, programOf(system))?.name, system)
-    // Static programs with resolvers of the C library say that they are for Linux; shared ones are another type.
+    // Static binaries with ifunc resolvers have the Linux OS ABI, and PIE binaries another ELF type.
     const other = programOf(system)
     other[7] = 3
     other[other[5] === 2 ? 17 : 16] = 3
@@ -60,7 +60,7 @@ test('emulators: each format takes the programs of its system, and no others', (
   assert.equal(registeredFor(registered, Buffer.from('#!/bin/sh\n')), undefined)
 })
 
-test('emulators: only registrations that are switched on, and can be understood, count', async () => {
+test('emulators: disabled and unsupported registrations are ignored', async () => {
   const entry = (head: string, offset = 0): string =>
     `${head}\ninterpreter /usr/bin/qemu\nflags: F\noffset ${offset}\nmagic 7f454c46\nmask ffffffff\n`
   await using root = await makeRoot({

@@ -1,4 +1,4 @@
-/** How much of the machine its control groups leave: version 1, version 2, nested, in containers (T90). */
+/** CPU and memory limits from cgroups: v1, v2, nested and in containers. */
 import assert from 'node:assert/strict'
 import { availableParallelism, totalmem } from 'node:os'
 import { test } from 'node:test'

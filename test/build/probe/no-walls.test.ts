@@ -1,4 +1,4 @@
-/** What a node says where its builds have no walls: most users of one machine see that first. */
+/** The notice that a node shows when no sandbox is available. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { noWallsNotice } from '../../../src/build/probe/no-walls.ts'
@@ -8,7 +8,7 @@ const none = {
   reasons: ['helper: permission denied', 'bwrap: not installed'],
 } as const
 
-test('no walls: the setting that keeps them from users is named, with its cure', () => {
+test('no sandbox: the notice names the blocking sysctl and how to change it', () => {
   const settings: Record<string, string> = {
     'kernel.apparmor_restrict_unprivileged_userns': '1',
     'user.max_user_namespaces': '95000',
@@ -17,11 +17,11 @@ test('no walls: the setting that keeps them from users is named, with its cure',
   const told = noWallsNotice(none, { isRoot: false, read })
   assert.match(told ?? '', /apparmor_restrict_unprivileged_userns is 1/)
   assert.match(told ?? '', /sudo sysctl -w kernel\.apparmor_restrict_unprivileged_userns=0/)
-  // Root has other obstacles.
+  // That sysctl does not restrict root.
   assert.match(noWallsNotice(none, { isRoot: true, read }) ?? '', /: helper: permission denied; /)
 })
 
-test('no walls: nothing is said where they are there, or not wanted', () => {
+test('no sandbox: there is no notice if a sandbox works or is disabled', () => {
   assert.equal(noWallsNotice({ method: 'helper', reasons: [] }), undefined)
   assert.equal(noWallsNotice({ method: 'none', reasons: ['helper: not allowed here'] }), undefined)
 })

@@ -1,4 +1,4 @@
-/** What is offered of what was found: the configuration may restrict, and cannot claim (R10, T34, T37). */
+/** Deriving a worker's offer from probe results. The configuration can restrict the offer but not extend it. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { imageEnvironments } from '../../../src/build/inputs/image-root.ts'
@@ -48,14 +48,14 @@ const features = ({ environments }: Offered): Record<string, string> =>
     ]),
   )
 
-test('offered: nothing, where builds could not run what they make', () => {
+test('offered: no environments are offered if the build directory forbids execution', () => {
   const buildPlace = { ok: false, why: 'programs do not run in /data: Permission denied' }
   const { environments, obstacle } = offer({}, { facts: { ...FACTS, buildPlace } })
   assert.deepEqual(environments, [])
   assert.match(obstacle ?? '', /no builds are run here: programs do not run in \/data/)
 })
 
-test('offered: another node with the same processors is pointed out, until they are divided', () => {
+test('offered: another node on the machine causes a notice unless --cpus is set', () => {
   const facts = { ...FACTS, otherNodes: ['/srv/one', '/srv/two'] }
   assert.match(
     offer({}, { facts }).notices.join(),
@@ -64,7 +64,7 @@ test('offered: another node with the same processors is pointed out, until they 
   assert.deepEqual(offer({ cpus: 1 }, { facts }).notices, [])
 })
 
-test('offered: what was found, where nothing is declared', () => {
+test('offered: the probed values are offered by default', () => {
   const found = offer()
   assert.deepEqual(found.cpus, FACTS.cpus)
   assert.deepEqual(found.memoryBytes, FACTS.memoryBytes)
@@ -81,7 +81,7 @@ test('offered: what was found, where nothing is declared', () => {
     assert.deepEqual(EnvironmentJson.parse(environment), environment)
 })
 
-test('offered: less may be declared, and more is capped and told (T34)', () => {
+test('offered: lower configured limits apply, and higher ones are capped with a notice', () => {
   const less = offer({ cpus: 2, memoryBytes: 2 ** 30 })
   assert.deepEqual(less.cpus, {
     value: 2,
@@ -99,7 +99,7 @@ test('offered: less may be declared, and more is capped and told (T34)', () => {
   ])
 })
 
-test('offered: systems may be left out, and none can be added', () => {
+test('offered: worker.systems can remove systems but not add any', () => {
   const found = offer({ systems: ['x86_64-linux', 's390x-linux', 'vax-linux'] })
   assert.deepEqual(Object.keys(features(found)), [
     'x86_64-linux host',
@@ -116,7 +116,7 @@ test('offered: systems may be left out, and none can be added', () => {
   ])
 })
 
-test('offered: names of its own everywhere; names of the probes only where they hold', () => {
+test('offered: custom features apply everywhere, and probed features only where they work', () => {
   const withKvm = offer({ features: ['big', '-native', 'kvm'] })
   assert.deepEqual(features(withKvm), {
     'x86_64-linux host': 'big kvm',
@@ -140,7 +140,7 @@ test('offered: names of its own everywhere; names of the probes only where they 
   ])
 })
 
-test('offered: a 32-bit userland under a 64-bit kernel has jobs for 32 bits alone, images aside (T37)', () => {
+test('offered: a 32-bit userland on a 64-bit kernel offers 32-bit host environments', () => {
   const facts = { ...FACTS, userland: { ...FACTS.userland, system: 'i686-linux' } }
   assert.deepEqual(features(offer({ systems: ['i686-linux'] }, { facts })), {
     'i686-linux host': 'kvm native',
@@ -158,7 +158,7 @@ test('offered: a userland that is itself emulated is not native', () => {
   assert.equal(features(offer({}, { facts }))['aarch64-linux host'], '')
 })
 
-test('offered: facts of programs are features, and their mistakes are told', () => {
+test('offered: custom facts become features, and their errors become notices', () => {
   const custom = parseFacts('/etc/mesh/gpu', 'gpu=RTX4090\nfeature vcs\nnonsense\n')
   const found = offer({ features: ['-vcs'] }, { custom })
   assert.equal(features(found)['aarch64-linux image'], 'gpu-rtx4090 secure store-builds')

@@ -35,7 +35,7 @@ test('other-nodes: an executor of another data directory is another node', () =>
   }
 })
 
-test('other-nodes: an idle node is found by its spawner, and builds below that are no nodes', () => {
+test('other-nodes: an idle node is found by its spawner, whose builds are not counted as nodes', () => {
   const place = mkdtempSync(join(tmpdir(), 'mesh-proc-'))
   try {
     const proc = join(place, 'proc')
@@ -62,7 +62,7 @@ test('other-nodes: an idle node is found by its spawner, and builds below that a
   }
 })
 
-test('other-nodes: what was started for a look at the machine is no other node', async () => {
+test("other-nodes: the probe's own executor is not counted as another node", async () => {
   const place = mkdtempSync(join(tmpdir(), 'mesh-look-'))
   const program = join(place, 'executor-process.js')
   writeFileSync(program, 'echo runs; read line')

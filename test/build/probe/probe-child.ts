@@ -1,4 +1,4 @@
-/** Prints what a process finds out that is held back in some way; systems.test.ts starts it. */
+/** Prints probe results. systems.test.ts runs this in restricted environments. */
 import { probeAbilities } from '../../../src/build/probe/abilities.ts'
 import { probeAllSystems } from '../../../src/build/probe/systems.ts'
 

@@ -1,4 +1,4 @@
-/** What is found on a machine of eight processors that runs programs of others too, and may not use its kvm in a sandbox. */
+/** Probe results of an 8-CPU machine with emulators, whose KVM is unavailable in the sandbox. */
 import { probed } from '../../../src/build/probe/known.ts'
 import type { OfferFacts } from '../../../src/build/probe/machine-facts.ts'
 

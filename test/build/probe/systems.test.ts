@@ -1,4 +1,4 @@
-/** Whose programs run here: real trials, and what stands in their way (R10, T37, T90). */
+/** Probing which systems' binaries run on this machine, using real test programs. */
 import assert from 'node:assert/strict'
 import { execFile } from 'node:child_process'
 import { chmod, readdir, writeFile } from 'node:fs/promises'
@@ -18,7 +18,7 @@ import { ELF_KINDS } from '../../../src/build/probe/trial-program.ts'
 import { lacks } from '../../support/needs.ts'
 import { makeRoot, programOf } from './roots.ts'
 
-test('systems: trial programs are files of their systems', () => {
+test('systems: each test program is a static ELF executable for its system', () => {
   for (const system of ELF_KINDS.keys()) {
     const elf = parseElf(programOf(system))
     assert.equal(elf?.system, system)
@@ -27,7 +27,7 @@ test('systems: trial programs are files of their systems', () => {
   }
 })
 
-test('systems: the machine runs its own programs, and nothing is left behind', async () => {
+test('systems: the native system is found, and the probe leaves no files', async () => {
   await using root = await makeRoot()
   const found = await probeSystems({ directory: root.path })
   assert.equal(found[0]?.how, 'native')
@@ -35,19 +35,19 @@ test('systems: the machine runs its own programs, and nothing is left behind', a
   assert.deepEqual(await readdir(root.path), [])
 })
 
-test('systems: names that kernels give themselves', () => {
+test('systems: uname machine names map to system names', () => {
   assert.equal(systemOfKernel('x86_64'), 'x86_64-linux')
   assert.equal(systemOfKernel('i586'), 'i686-linux')
   assert.equal(systemOfKernel('armv8l'), 'armv7l-linux')
   assert.equal(systemOfKernel('ppc64le'), 'powerpc64le-linux')
 })
 
-/** Of a system that this machine does not run by itself. */
+/** A system that this machine cannot run natively. */
 const FOREIGN = systemOfKernel() === 's390x-linux' ? 'aarch64-linux' : 's390x-linux'
 const EMULATOR = FOREIGN === 's390x-linux' ? 'qemu-s390x-static' : 'qemu-aarch64-static'
 
 test(
-  'systems: an emulator that is installed runs foreign programs without a registration for all',
+  'systems: an installed emulator works without a global binfmt registration',
   { skip: lacks('qemu-aarch64-static', 'unshare') },
   async (t) => {
     const [emulator, unshare] = [findTool(EMULATOR), findTool('unshare')]
@@ -55,7 +55,7 @@ test(
     const found = await probeAllSystems()
     const foreign = found.runnable.find(({ system }) => system === FOREIGN)
     const why = found.others.find(({ system }) => system === FOREIGN)?.why
-    // Kernels before 6.7 register for all machines' users or for nobody.
+    // Kernels before 6.7 support only global registrations.
     if (foreign === undefined && /mount: .*(?:permission|permitted)/.test(why ?? '')) {
       t.skip(`this kernel has no private registrations: ${why}`)
       return
@@ -68,7 +68,7 @@ test(
   },
 )
 
-test('systems: without emulators only the machine is left, and each other one says why', async () => {
+test('systems: without emulators, each foreign system is rejected with a reason', async () => {
   await using empty = await makeRoot()
   const { runnable, others } = await probeAllSystems({
     root: empty.path,
@@ -78,14 +78,14 @@ test('systems: without emulators only the machine is left, and each other one sa
   assert.equal(runnable.length + others.length, ELF_KINDS.size)
   const why = others.find(({ system }) => system === FOREIGN)?.why
   assert.equal(why, 'neither registered with the kernel nor is qemu-user-static installed')
-  // Programs of 32 bits, where the kernel has them turned off, are not read by a shell.
+  // A 32-bit binary that the kernel rejects must not be run as a shell script.
   assert.deepEqual(
     others.filter((other) => /trial|syntax/i.test(other.why)),
     [],
   )
 })
 
-test('systems: registered, but the interpreter is missing: no claim, and the reason', async () => {
+test('systems: a registration with a missing interpreter is rejected with a reason', async () => {
   await using root = await makeRoot({
     'proc/sys/fs/binfmt_misc/status': 'enabled\n',
     'proc/sys/fs/binfmt_misc/register': '',
@@ -105,11 +105,11 @@ mask ${'ff'.repeat(20)}
 })
 
 test(
-  'systems: a program that ends as a trial should but runs none of it is no emulator',
+  "systems: a fake emulator that only mimics the test program's exit is rejected",
   { skip: lacks('unshare') },
   async () => {
     await using root = await makeRoot()
-    // Started for the trial it is given arguments, which the trial does not have.
+    // As an emulator it receives arguments, which the real test program does not.
     const liar = join(root.path, EMULATOR)
     await writeFile(liar, programOf(systemOfKernel()))
     await chmod(liar, 0o755)
@@ -120,7 +120,7 @@ test(
 )
 
 test(
-  'systems: where user namespaces are forbidden nothing foreign is claimed',
+  'systems: private emulator registrations are not offered without user namespaces',
   { skip: lacks('unshare') },
   async (t) => {
     const unshare = findTool('unshare')
@@ -149,14 +149,14 @@ test(
   },
 )
 
-/** Registers in a namespace of its own, as a machine would for all, and starts the rest of its words. */
+/** Simulates a global registration in a private namespace, then runs the remaining arguments. */
 const REGISTERED = `mount -t binfmt_misc binfmt_misc /proc/sys/fs/binfmt_misc || exit 3
 printf %s "$1" > /proc/sys/fs/binfmt_misc/register || exit 3
 shift
 exec "$@"`
 
 test(
-  'systems: what the kernel has registered counts where it is found from inside of any root',
+  'systems: a global registration is used only if it works inside any root',
   { skip: lacks('qemu-aarch64-static', 'unshare') },
   async (t) => {
     const [emulator, unshare] = [findTool(EMULATOR), findTool('unshare')]

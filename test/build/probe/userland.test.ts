@@ -1,4 +1,4 @@
-/** What a root file system is for, found by looking (R10, R11, T37, T92). */
+/** Detecting the system and distribution of a root file system. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { parseOsRelease, readUserland, resolveIn } from '../../../src/build/probe/userland.ts'
@@ -72,7 +72,7 @@ for (const { what, files, system, label } of CASES)
     assert.equal(found.platform.label, label)
   })
 
-test('userland: no link leads out of the root', async () => {
+test('userland: symlinks cannot escape the root', async () => {
   await using root = await makeRoot({
     'bin/sh': { link: '../../../../../../../../bin/sh' },
     'a/up': { link: '../../..' },

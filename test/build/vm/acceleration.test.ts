@@ -19,7 +19,7 @@ test('vm: accelerated guests get no nested virtualisation, and stay on the chose
   }
 })
 
-test('vm: of two types of CPUs, guests get the allowed ones with more capacity', () => {
+test('vm: on big.LITTLE machines, guests get the allowed CPU type with more total capacity', () => {
   const files = [400, 400, 400, 400, 1024, 1024].flatMap((capacity, cpu) => [
     [`sys/devices/system/cpu/cpu${cpu}/cpu_capacity`, `${capacity}\n`],
     [`sys/devices/system/cpu/cpu${cpu}/regs/identification/midr_el1`, `0x${capacity}\n`],

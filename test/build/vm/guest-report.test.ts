@@ -1,4 +1,4 @@
-/** Whose fault the end of a virtual machine is, and what a guest can make its worker believe. */
+/** Attributing VM failures to the job or the worker, and distrusting what a guest reports. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import type { BuildEnd } from '../../../src/build/executor/executor.ts'
@@ -52,7 +52,7 @@ test('guest-report: a job cannot make its worker look broken', () => {
   assert.deepEqual(outcome('guest begun, broke hung', { end: timeout }).end, timeout)
 })
 
-test('guest-report: numbers of a guest are bounded', () => {
+test('guest-report: exit codes and memory figures from a guest are clamped', () => {
   assert.deepEqual(outcome('guest exited 99999, done').end, { kind: 'exited', code: 255 })
   for (const code of ['NaN', '-1', '1e3', ''])
     assert.deepEqual(outcome(`guest exited ${code}, done`).end, {
@@ -68,7 +68,7 @@ test('guest-report: numbers of a guest are bounded', () => {
   assert.equal(memoryOf('guest peak 999999999999')?.peakBytes, 1000)
 })
 
-test('guest-report: a kill for memory elsewhere on a host without cgroups fails no build', () => {
+test('guest-report: an unrelated OOM kill on a host without cgroups does not fail the build', () => {
   const usage = { wallMs: 1, cpuMs: 1, maxRssBytes: 9 }
   const launcher = {
     end: EXITED,

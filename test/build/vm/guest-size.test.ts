@@ -13,7 +13,7 @@ test('guest-size: a build that declares nothing gets its share of the worker, up
   assert.equal(shapeOf({ jobs: 384 }, LARGE).cpus, 255)
 })
 
-test('guest-size: declared and reserved memory fit beside the kernel, in few sizes', () => {
+test('guest-size: guest memory covers the build and the kernel, rounded to a few sizes', () => {
   const sizes = new Set<number>()
   for (let mib = 1; mib <= 16_384; mib++) {
     const { memoryBytes } = shapeOf({ memoryLimitBytes: mib * MIB }, LARGE)

@@ -57,7 +57,7 @@ static void write_channel(enum channel channel, const unsigned char *bytes, size
 	while (count > 0) sum += bytes[--count];
 }
 
-/* It is on the heap, so that the sanitizer sees each access beside it. */
+/* Heap-allocated, so that the sanitizer catches out-of-bounds accesses. */
 static struct memory {
 	struct vring_desc table[4];
 	struct { uint16_t flags, index, ring[4]; } available;

@@ -66,7 +66,7 @@ describe('vm: a hostile guest', { skip: lacks('cc') }, () => {
     symlinkSync(join(top, 'secret'), join(top, 'share/secret'))
   })
 
-  test('outputs are unpacked alike wherever the stream is cut', () => {
+  test('outputs are unpacked identically for any chunk size', () => {
     for (const piece of [1, 7, 17, 4096]) {
       const program4755 = record(KIND.file, 'tool', { mode: 0o4755, position: 8195 })
       const link = record(KIND.link, 'link', { rest: '/etc/passwd' })
@@ -82,7 +82,7 @@ describe('vm: a hostile guest', { skip: lacks('cc') }, () => {
     }
   })
 
-  test('no record leads out of the outputs', () => {
+  test('no record can write outside the output directory', () => {
     const link = record(KIND.link, 'x', { rest: join(top, 'outside') })
     const cases = {
       'a parent': [OUT, record(KIND.directory, '..')],
@@ -130,7 +130,7 @@ describe('vm: a hostile guest', { skip: lacks('cc') }, () => {
     assert.equal(ask(['call']), '1')
   })
 
-  test('the share can be read, and neither written nor left', () => {
+  test('the shared directory is read-only and cannot be escaped', () => {
     assert.equal(ask(['walk', 'dir', 'file']), 'text')
     assert.equal(ask(['walk', '..', 'secret']), 'Invalid argument')
     assert.equal(ask(['walk', 'dir/../../secret']), 'Invalid argument')
@@ -139,7 +139,7 @@ describe('vm: a hostile guest', { skip: lacks('cc') }, () => {
     assert.equal(ask(['walk', 'x'.repeat(300)]), 'File name too long')
   })
 
-  test('damaged requests are answered or end the guest, and touch no other memory', () => {
+  test('corrupt requests get a response or stop the guest, without memory errors', () => {
     const [answered = 0, refused = 0] = ask(['fuzz', '1', '100000']).split(' ').map(Number)
     assert(answered > 50_000 && refused > 5_000, `${answered} answered, ${refused} refused`)
   })

@@ -37,7 +37,7 @@ test('kernels: the running version comes first, then the newest that has modules
   assert.equal((await findKernel(root, '6.1.0-9'))?.image, 'boot/vmlinuz-6.1.0-9')
 })
 
-test('kernels: the layouts of Fedora, Alpine and a kernel without modules', async () => {
+test('kernels: Fedora, Alpine and module-less layouts are recognized', async () => {
   const found = async (files: Record<string, string>) =>
     Object.values((await findKernel(directoryWith(files))) ?? {})
   assert.deepEqual(await found({ 'usr/lib/modules/6.8/vmlinuz': ARM }), [
@@ -61,7 +61,7 @@ test('kernels: the layouts of Fedora, Alpine and a kernel without modules', asyn
   await assert.rejects(found({ 'boot/vmlinuz': 'text' }), BadKernel)
 })
 
-test('kernels: no link leads to a file of the worker', async () => {
+test("kernels: symlinks cannot reach the worker's files", async () => {
   const host = directoryWith({ 'boot/vmlinuz-1': X86, 'modules/1/secret.ko': 'secret' })
   const tree = directoryWith({ 'lib/README': '' })
   symlinkSync(join(host, 'boot'), join(tree, 'boot'))
@@ -73,7 +73,7 @@ test('kernels: no link leads to a file of the worker', async () => {
   assert.equal(await readUnpacked(join(host, 'boot'), '../modules/1/secret.ko'), undefined)
 })
 
-test('kernels: modules come from the lists of depmod, compressed or not, and within limits', async () => {
+test("kernels: modules are found through depmod's lists and decompressed within a size limit", async () => {
   const directory = directoryWith({
     'modules.dep': 'kernel/a-b.ko.zst: kernel/c.ko.gz\nkernel/c.ko.gz: kernel/a-b.ko.zst\n',
     'modules.alias': 'alias fs-ab a_b\nalias pci:v1* c\n',
@@ -96,7 +96,7 @@ test('kernels: modules come from the lists of depmod, compressed or not, and wit
 })
 
 test(
-  'kernels: without those lists the modules tell their order themselves',
+  "kernels: without depmod's lists, the load order is read from the modules",
   { skip: lacks('a kernel for guests') },
   async () => {
     const { modules = '' } = (await findKernel(GUEST_KERNEL)) ?? {}
@@ -107,7 +107,7 @@ test(
   },
 )
 
-test('kernels: lists that would stall the worker are refused', async () => {
+test('kernels: oversized module lists are rejected', async () => {
   const listed = (dependencies: string, aliases: string) =>
     readModules(directoryWith({ 'modules.dep': dependencies, 'modules.alias': aliases }), signal)
   await assert.rejects(listed('a:\n'.repeat(1_000_000), ''), /more than 20000 modules/)
@@ -116,7 +116,7 @@ test('kernels: lists that would stall the worker are refused', async () => {
   assert.equal(repeated.get('a')?.aliases.length, 50_000)
 })
 
-test('kernels: a machine without one is told the package', async () => {
+test('kernels: if no kernel is found, the error names the package to install', async () => {
   const [own] = await findVmParts([directoryWith({ README: '' })])
   assert.match(own?.lack ?? '', /there is no kernel in \S+\/boot: apt install .*linux-image-cloud-/)
 })

@@ -9,7 +9,7 @@ import { until } from '../builds.ts'
 
 const { signal: never } = new AbortController()
 
-test('shared-directories: one is made once, and the unused one that was taken longest ago goes', async () => {
+test('shared-directories: each directory is created once, and the least recently used idle one is evicted', async () => {
   const top = directoryWith({})
   const shared = new SharedDirectories<string>(top, 'd', 2)
   const made: string[] = []
@@ -25,7 +25,7 @@ test('shared-directories: one is made once, and the unused one that was taken lo
   assert.deepEqual(readdirSync(top), [])
 })
 
-test('shared-directories: the making ends with its last waiter, and a failure is not kept', async () => {
+test('shared-directories: creation is aborted when its last waiter leaves, and failures are not cached', async () => {
   const top = directoryWith({})
   const shared = new SharedDirectories<unknown>(top, 'd', 2)
   const begun = Promise.withResolvers<AbortSignal>()

@@ -1,4 +1,4 @@
-/** Where the cache misses of a build run, and how their races end. */
+/** Whether cache misses compile locally or remotely, and how races between the two end. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { CompileTimes } from '../../../src/compile/build/compile-times.ts'
@@ -41,7 +41,7 @@ function openBuild(given: Partial<MeshState> = {}, stored = new Map<string, Buff
       ({ where }) => ended.push(where),
       () => ended.push('error'),
     )
-  /** The numbers of compiles that have been sent, and started here. */
+  /** Advances the clock and returns the numbers of remote and local compiles started. */
   const after = async (ms = 0) => {
     await nextTurn()
     const untilMs = clock.nowMs() + ms

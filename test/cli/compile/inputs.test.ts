@@ -1,4 +1,4 @@
-/** The header scanner finds the usual spellings of includes, and says where it cannot work a name out. */
+/** The header scanner finds common forms of includes, and reports those that it cannot resolve. */
 import assert from 'node:assert/strict'
 import { mkdirSync, realpathSync, rmSync, statSync, utimesSync, writeFileSync } from 'node:fs'
 import { dirname, join, relative } from 'node:path'
@@ -71,7 +71,7 @@ for (const [name, source, options = ''] of [
     assert.deepEqual([names, isUnsure], [['a.c', 'b.h'], false])
   })
 
-test('cc inputs: names that take a preprocessor are never guessed', () => {
+test('cc inputs: includes that need the preprocessor are flagged, not guessed', () => {
   const scanned = (source: string) => {
     const place = project({ 'a.c': source })
     return scan(new FileIndex(systemClock()), place.top)
@@ -88,9 +88,9 @@ test('cc inputs: names that take a preprocessor are never guessed', () => {
   assert.throws(() => scanned('#include "/proc/self/cmdline"'), /it reads \/proc\/self/)
 })
 
-test('cc inputs: an index that trusts what it remembers still sees each change', async () => {
+test('cc inputs: a cached index detects edited and added headers', async () => {
   const place = project({ 'a.c': '#include <b.h>', 'one/x': '', 'two/b.h': 'int a;' })
-  // An hour later no entry is recent enough to be read again for that reason.
+  // Move the clock an hour ahead, so that no file is reread merely for being recent.
   const clock = systemClock()
   const index = new FileIndex({ ...clock, wallMs: () => clock.wallMs() + 3_600_000 })
   const look = async () => {
@@ -110,7 +110,7 @@ test('cc inputs: an index that trusts what it remembers still sees each change',
   assert.deepEqual((await look()).names, ['a.c', 'one/b.h', 'three/b.h', 'two/b.h'])
 })
 
-test('cc inputs: a used index finds what a new one finds, after each change of the search path', async () => {
+test('cc inputs: a reused index agrees with a fresh one after each change in the search path', async () => {
   const headers = [...Array.from({ length: 40 }, (_, at) => `h${at}.h`), 'sub/s.h']
   const place = project({
     'a.c': headers.map((name) => `#include <${name}>\n`).join(''),
@@ -137,7 +137,7 @@ test('cc inputs: a used index finds what a new one finds, after each change of t
   await check('a new directory')
 })
 
-test('cc inputs: a file that has just changed is read again, even with the same identity', async () => {
+test('cc inputs: a recently changed file is reread even if its stat data is unchanged', async () => {
   const place = project({ 'a.c': 'int a;' })
   const path = join(place.top, 'a.c')
   const index = new FileIndex({ ...systemClock(), wallMs: () => statSync(path).ctimeMs })

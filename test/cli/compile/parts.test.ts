@@ -26,7 +26,7 @@ import { lacks } from '../../support/needs.ts'
 
 for (const compiler of ['gcc', 'clang'] as const)
   test(
-    `cc: a moved dependency file is the one that ${compiler} writes there`,
+    `cc: a relocated dependency file equals the one that ${compiler} would write`,
     { skip: lacks(compiler) },
     () => {
       const top = realpathSync(directoryWith({}))
@@ -54,7 +54,7 @@ for (const compiler of ['gcc', 'clang'] as const)
     },
   )
 
-test('cc: the local cache drops what is damaged, and keeps what was used last', async () => {
+test('cc: the local cache drops corrupt entries and keeps recently used ones', async () => {
   const directory = directoryWith({})
   const clock = systemClock()
   const deps = {
@@ -92,7 +92,7 @@ test('cc: an entry that a crash left partial is a miss, and the next result repl
   }
 })
 
-test('cc: remembered listings are those of a new encoding', () => {
+test('cc: cached directory listings equal freshly encoded ones', () => {
   const listings = new Listings()
   const file = { kind: 'file', digest: sha256('a'), size: 1, executable: false } as const
   const link = { kind: 'symlink', target: 'a' } as const
@@ -116,7 +116,7 @@ test('cc: remembered listings are those of a new encoding', () => {
   }
 })
 
-test('cc: local compiles wait for a CPU, and an interrupted one gives up its place', async () => {
+test('cc: local compiles queue for a CPU, and an aborted one leaves the queue', async () => {
   const cpus = new LocalCpus({ total: 1, runnable: () => 0 })
   const first = await cpus.acquire()
   const caller = new AbortController()
@@ -131,7 +131,7 @@ test('cc: local compiles wait for a CPU, and an interrupted one gives up its pla
   assert.equal(isThirdRunning, true)
 })
 
-test('mesh with: a job count of the user is kept', () => {
+test("mesh with: the user's -j takes precedence", () => {
   assert.deepEqual([jobCountFor(0, 4), jobCountFor(20, 4), jobCountFor(5_000, 4)], [4, 44, 128])
   assert.equal(withJobCount(['make'], { MAKEFLAGS: '-k' }, 9).env['MAKEFLAGS'], '-k -j9')
   assert.equal(withJobCount(['make'], { MAKEFLAGS: '-kj3' }, 9).env['MAKEFLAGS'], '-kj3')

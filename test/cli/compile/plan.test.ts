@@ -1,4 +1,4 @@
-/** A plan that guesses from earlier compiles is found to be outdated after any change. */
+/** A speculative plan based on earlier compiles must be detected as stale after any change. */
 import assert from 'node:assert/strict'
 import { realpathSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -20,7 +20,7 @@ test(
       directoryWith({ 'a.c': '#include "a.h"\n#include "b.h"\n', 'a.h': '' }),
     )
     let nowMs = 1
-    // An hour later no file is recent enough to be read again for that reason.
+    // Move the clock an hour ahead, so that no file is reread merely for being recent.
     const clock = { ...systemClock(), nowMs: () => nowMs, wallMs: () => Date.now() + 3_600_000 }
     const env = { PATH: process.env['PATH'], MESH_CC_CACHE: directoryWith({}) }
     const settings = settingsOf(env)
