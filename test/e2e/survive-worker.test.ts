@@ -7,7 +7,7 @@ import { processesWith } from '../build/builds.ts'
 import { lacks } from '../support/needs.ts'
 import { freePort, openMesh, submitted, tcp, until, type Daemon } from './meshes.ts'
 
-/** Each part sleeps in a sealed build, so long on w1 alone; the whole needs all of them. */
+/** A graph of four parts that sleep for `sleeps` seconds on w1 only, and one job that needs them all. */
 const graph = (sleeps: readonly string[]): string => `mesh = 1
 ${sleeps
   .map(
@@ -25,7 +25,7 @@ ${sleeps.map((_, at) => `inputs.p${at} = { output = "part-${at}" }`).join('\n')}
 `
 
 test(
-  'survive-worker: a killed worker is replaced and works again when it is back',
+  "survive-worker: a killed worker's jobs run elsewhere, and it gets jobs again after a restart",
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -82,7 +82,6 @@ test(
   },
 )
 
-/** The small process that spawns the builds of a daemon. */
 /** The process that starts the builds of a daemon. */
 function spawnerOf({ pid }: Pick<Daemon, 'pid'>): number {
   const spawner = childrenOf(pid).find((child) =>
@@ -94,7 +93,7 @@ function spawnerOf({ pid }: Pick<Daemon, 'pid'>): number {
 
 for (const isolation of ['auto', 'host'])
   test(
-    `survive-worker: a killed spawner is replaced, and its builds are gone, with isolation ${isolation}`,
+    `survive-worker: a killed spawner is restarted and its builds are killed, with isolation ${isolation}`,
     { skip: lacks('cc'), timeout: 120_000 },
     async (t) => {
       await using mesh = await openMesh(t)
@@ -125,7 +124,7 @@ sealed = ${isolation === 'auto'}
       await until('the first attempt to be lost', async () =>
         (await desk.job('nap')).attempts[0]?.state === 'lost' ? true : undefined,
       )
-      // Now the daemon with it: only the next start can clean up after plain builds.
+      // Kill the daemon too, so that only its next start can clean up unsandboxed builds.
       await until('the second attempt', async () =>
         (await desk.job('nap')).attempts[1]?.state === 'building' ? running() : undefined,
       )
@@ -136,7 +135,7 @@ sealed = ${isolation === 'auto'}
       assert.equal(ended.code, 0, ended.stderr)
       assert.equal(desk.read('result/nap'), 'slept\n')
       const { attempts } = await desk.job('nap')
-      // Owner and worker began anew together: the second attempt was of the worker's earlier life.
+      // Coordinator and worker restarted together, so the second attempt is lost as well.
       assert.deepEqual(
         attempts.map(({ state }) => state),
         ['lost', 'lost', 'done'],

@@ -1,7 +1,7 @@
 /**
- * Real daemons that want one big blob at once: who gets it although a quarter of them, or the origin, is killed midway.
- * What the origin sends hangs on how soon the others hear of each other, which on a busy machine is late:
- * `test/sim/swarm.test.ts` holds it to its limits on a simulated clock, `npm run bench -- swarm` measures it on slow links.
+ * Real daemons download one large blob concurrently while some of them, or the origin, are killed. The origin's egress
+ * depends on timing, so `test/sim/swarm.test.ts` checks it on a simulated clock, and `npm run bench -- swarm` measures
+ * it on slow links.
  */
 import assert from 'node:assert/strict'
 import { randomBytes } from 'node:crypto'
@@ -14,7 +14,7 @@ import type { Entry } from '../../src/wire/core/tree.ts'
 import { openMesh, until, type Daemon, type Mesh } from './meshes.ts'
 
 const BLOB_BYTES = 8 * 1024 * 1024
-/** Enough where nobody counts what is sent. */
+/** Blob size for tests that do not measure traffic. */
 const SMALL_BYTES = 6 * 1024 * 1024
 const PEERS = 8
 const DOOMED = PEERS / 4
@@ -55,7 +55,7 @@ class Farm {
     return { kind: 'file', digest: sha256(bytes), size, executable: false }
   }
 
-  /** What the origin sends from now on, in blobs. */
+  /** Returns a function that reads the origin's egress since now, in multiples of the blob size. */
   async egress(): Promise<() => Promise<number>> {
     const sent = (): Promise<number> =>
       metric(this.origin, 'mesh_transfer_bytes', 'direction="sent"')
@@ -69,38 +69,41 @@ function assertHas(peer: Daemon, { digest }: BlobEntry): void {
   assert.equal(sha256(readFileSync(path)), digest, peer.name)
 }
 
-test('swarm', async (swarm) => {
+test('swarm: daemons share the download of a large blob', async (swarm) => {
   const farm = await Farm.open(swarm)
   const { origin, peers } = farm
   const doomed = peers.slice(0, DOOMED)
   const others = peers.slice(DOOMED)
 
-  await swarm.test('eight daemons get a blob at once', async () => {
+  await swarm.test('eight daemons download the same blob concurrently', async () => {
     const entry = await farm.newBlob()
     await Promise.all(peers.map((peer) => fetchInto(peer, entry)))
     for (const peer of peers) assertHas(peer, entry)
   })
 
-  await swarm.test('with a quarter killed midway all others get the blob', async () => {
-    const entry = await farm.newBlob()
-    const egress = await farm.egress()
-    const fetching = Promise.allSettled(peers.map((peer) => fetchInto(peer, entry)))
-    await until('half a copy to be out', async () => ((await egress()) > 0.5 ? true : undefined))
-    await Promise.all(doomed.map((peer) => peer.kill()))
-    const ended = (await fetching).slice(doomed.length)
-    assert.deepEqual(
-      ended.map(({ status }) => status),
-      ended.map(() => 'fulfilled'),
-    )
-    for (const peer of others) assertHas(peer, entry)
-  })
+  await swarm.test(
+    'the remaining daemons finish the download when a quarter are killed midway',
+    async () => {
+      const entry = await farm.newBlob()
+      const egress = await farm.egress()
+      const fetching = Promise.allSettled(peers.map((peer) => fetchInto(peer, entry)))
+      await until('half a copy to be out', async () => ((await egress()) > 0.5 ? true : undefined))
+      await Promise.all(doomed.map((peer) => peer.kill()))
+      const ended = (await fetching).slice(doomed.length)
+      assert.deepEqual(
+        ended.map(({ status }) => status),
+        ended.map(() => 'fulfilled'),
+      )
+      for (const peer of others) assertHas(peer, entry)
+    },
+  )
 
   await swarm.test(
-    'the origin is killed when one daemon has the blob, and the others get it from each other',
+    'the other daemons finish the download if the origin is killed once one daemon has the blob',
     async () => {
       const entry = await farm.newBlob(SMALL_BYTES)
       const fetching = others.map((peer) => fetchInto(peer, entry))
-      // Whoever has all of it is proof that each chunk is out.
+      // Once one daemon has the whole blob, the origin is no longer needed.
       await Promise.race(fetching)
       await origin.kill()
       await Promise.all(fetching)

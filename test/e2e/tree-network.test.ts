@@ -1,7 +1,6 @@
 /**
- * A tree of height 3 over a network of its own, with a leaf behind a NAT: a real library is built while the
- * root is killed, a middle node is killed, and a subtree is parted from the rest. What comes out is what an
- * undisturbed mesh makes.
+ * Builds a real library on a three-level tree of nodes with one leaf behind a NAT, while the root and a relay are
+ * killed and a subtree is partitioned. The outputs must equal those of an undisturbed mesh.
  */
 import assert from 'node:assert/strict'
 import { join } from 'node:path'
@@ -15,7 +14,7 @@ import { lacks } from '../support/needs.ts'
 import { openMesh, until, type Daemon, type Mesh } from './meshes.ts'
 
 const GRAPH = join(import.meta.dirname, '../../examples/leveldb/graph.ts')
-/** Longer than a lease, so that the root gives up what the parted subtree runs. */
+/** A job that outlasts its lease, so that the root gives up on it during the partition. */
 const ALONE = `mesh = 1
 [derivation.alone]
 builder = "/bin/sh"
@@ -82,7 +81,7 @@ class Network {
   }
 }
 
-/** One part of LevelDB, 13 units: a few for each thing that goes wrong. More of them would show the same. */
+/** 13 compilation units of LevelDB, which is a few for each injected fault. */
 const PARTS = leveldbSteps()
   .map(({ name }) => name)
   .filter((name) => name.startsWith('leveldb-util-'))
@@ -97,7 +96,7 @@ const Running = z.object({ running: z.array(z.unknown()) })
 const Built = z.object({ outputs: z.record(z.string(), z.unknown()) })
 
 test(
-  'tree-network: outputs are those of an undisturbed run whatever is killed and parted meanwhile',
+  'tree-network: outputs match an undisturbed run despite killed nodes and a partition',
   { skip: lacks('ip', 'nft'), timeout: 420_000 },
   async (t) => {
     const lan = lanFor(t)

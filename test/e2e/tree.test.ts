@@ -1,4 +1,4 @@
-/** Trees of real daemons: work goes down any number of levels, and on when a node in the middle is gone. */
+/** Trees of real daemons: leases pass through any number of relays, and jobs survive the loss of a relay. */
 import assert from 'node:assert/strict'
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -7,7 +7,7 @@ import { lastJson } from '../../scripts/cluster.ts'
 import { DryRun } from '../../src/wire/api/api.ts'
 import { freePort, openMesh, submitted, tcp, until, type Daemon } from './meshes.ts'
 
-/** Plain processes, so that a test can hold them back with files of the host. */
+/** A graph of unsandboxed jobs, each of which waits for a file that the test creates. */
 const HELD = (directory: string, names: readonly string[]): string => `mesh = 1
 [defaults]
 sealed = false
@@ -34,7 +34,7 @@ function runsOf(place: string): string[] {
 }
 
 test(
-  'tree: a leaf two levels below the root builds, and everybody sees it',
+  'tree: a worker behind two relays runs jobs and is visible to all nodes',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -78,7 +78,7 @@ test(
 )
 
 test(
-  'tree: what runs below a killed middle node is adopted by way of another parent',
+  'tree: jobs below a killed relay are adopted through another parent',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -108,7 +108,7 @@ test(
 )
 
 test(
-  'tree: a killed root, and a killed middle node, come back and find what runs',
+  'tree: a root and a relay recover their running jobs after being killed',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -126,7 +126,7 @@ test(
         isProcess: true,
       })
     const middle = await startMiddle()
-    // Two of them: a machine offers no more processors than it has.
+    // Use two workers, because a node cannot offer more CPUs than the machine has.
     const leaf = await mesh.start({ ...WORKER, name: 'leaf', cpus: 2, parents: [middle] })
     await mesh.start({ ...WORKER, name: 'other', cpus: 1, parents: [middle] })
     const desk = mesh.desk(leaf)
@@ -146,14 +146,14 @@ test(
     const ended = await following.ended
     assert.equal(ended.code, 0, ended.stderr)
     assert.deepEqual(runsOf(place), ['all', 'one', 'three', 'two'], 'nothing was run twice')
-    // A lease of `all`, which begins when both are back, may have been given back before somebody had room.
+    // `all` starts after the restarts, and its lease may have been returned for lack of capacity.
     for (const { name, attempts } of await desk.jobs())
       if (name !== 'all') assert.equal(attempts.length, 1, name)
   },
 )
 
 test(
-  'tree: a subtree without its root builds what it leases and what is submitted in it',
+  'tree: a subtree that lost its root finishes leased jobs and runs new submissions',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -190,7 +190,7 @@ test(
     const first = await leased.ended
     assert.equal(first.code, 0, first.stderr)
     assert.deepEqual(runsOf(place), ['all', 'all', 'here', 'leased'])
-    // What was built below while the root was away is known by its digest, soon also to it.
+    // The root eventually learns the results that were built while it was offline.
     await until('the root to know the results', async () => {
       const planned = await other.mesh('submit', 'here.mesh.toml', '--dry-run', '--json')
       const { derivations } = DryRun.parse(lastJson(planned))
@@ -202,7 +202,7 @@ test(
 )
 
 test(
-  'tree: two nodes that are each other’s parents settle, and both serve',
+  'tree: two nodes that are each other’s parents detect the loop and keep working',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)

@@ -1,6 +1,6 @@
 /**
- * What only a node has whose HTTP side nobody reaches is found by its bare name all the same. On one machine this
- * cannot be seen: HTTP over loopback always works there.
+ * Blobs are found by CID even if their only holder's HTTP port is unreachable. This needs network namespaces, because
+ * HTTP over loopback always works.
  */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
@@ -13,7 +13,7 @@ async function finds(desk: Desk, cid: string, text: string): Promise<void> {
 }
 
 test(
-  'unreachable-http: a blob is found by its name over the link, and by way of a store',
+  'unreachable-http: a blob is fetched by CID over libp2p, directly or through a store node',
   { timeout: 120_000 },
   async (t) => {
     const star = starFor(t, 2)
@@ -50,7 +50,7 @@ test(
     }
     await finds(atRoot, await put(atFirst, 'from a worker\n'), 'from a worker\n')
     await finds(atFirst, await put(atRoot, 'from the root\n'), 'from the root\n')
-    // Big enough to be told of: nobody would know whom to ask for a small one.
+    // The blob must be large, because small blobs are not announced.
     const big = 'from one that cannot be reached\n'.repeat(100_000)
     const cid = await put(atFirst, big)
     await until('others to be told of it', async () =>

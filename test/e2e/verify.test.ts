@@ -1,4 +1,4 @@
-/** Real nodes build one thing and compare: what is reproducible passes, what is not fails and is shown. */
+/** Reproducibility checks with real nodes: equal outputs pass, and differences fail and are shown. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { z } from 'zod'
@@ -38,7 +38,7 @@ const Diff = z.object({
 })
 
 test(
-  'verify: two nodes agree, or the submit ends with 3 and the diff names the file',
+  'verify: equal outputs from two nodes pass, and different ones exit with 3 and name the file',
   { timeout: 180_000 },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -104,7 +104,7 @@ test(
       'half',
     )
     const [first] = submitted(half).failures
-    // Who fails first ends it as ever; who fails after another succeeded is not reproducible.
+    // A failure of the first attempt is ordinary. A failure after a success means not reproducible.
     assert.deepEqual(
       [half.code, first?.code],
       half.code === 3 ? [3, 'MESH0405'] : [1, 'MESH0401'],
@@ -121,7 +121,7 @@ test(
 )
 
 test(
-  'audit: idle nodes build finished jobs again, and what differs is listed',
+  'audit: idle nodes rebuild finished jobs, and differing outputs are listed',
   { timeout: 180_000 },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -165,7 +165,7 @@ test(
 )
 
 test(
-  'verify: two nodes below one node in the middle build it, each once',
+  'verify: two workers behind the same relay each build the job once',
   { timeout: 180_000 },
   async (t) => {
     await using mesh = await openMesh(t)

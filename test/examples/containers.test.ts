@@ -1,4 +1,4 @@
-/** The files for containers, against what the node takes, needs and does. No container is started. */
+/** Checks the Compose and Kubernetes files against the node's settings and requirements. No container is started. */
 import assert from 'node:assert/strict'
 import { readFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
@@ -17,12 +17,12 @@ const IO: ConfigIo = {
   isTty: false,
   readFile: () => undefined,
 }
-/** After its builds a node hands back what did not end, and stops: `src/node/program/commands/ending.ts`. */
+/** Time that a node needs to stop after its drain deadline (`src/node/program/commands/ending.ts`). */
 const END_MS_MAX = 15_000
 
 const read = (path: string): string => readFileSync(join(ROOT, 'contrib', path), 'utf8')
 
-/** The nodes that a file starts, each from the words behind `key` and the variables that follow them. */
+/** Parses the configuration of each node in a file, from the arguments under `key` and the variables after them. */
 function nodesOf(text: string, key: string): Config[] {
   const lists = [...text.matchAll(new RegExp(`^ +${key}:\\s+\\[(--[^\\]]+)\\]`, 'gm'))]
   const nodes = lists.map(({ 1: list = '', index }, at) => {
@@ -44,21 +44,21 @@ function nodesOf(text: string, key: string): Config[] {
   return nodes
 }
 
-test('containers: compose gives a node the time that its builds may take to end', () => {
+test('containers: the Compose grace period covers the drain deadline', () => {
   const text = read('container/compose.yaml')
   const graces = [...text.matchAll(/^ +stop_grace_period: (\w+)$/gm)]
   for (const [at, { drainDeadlineMs }] of nodesOf(text, 'command').entries())
     assert((parseDuration(graces[at]?.[1] ?? '') ?? 0) >= drainDeadlineMs + END_MS_MAX)
 })
 
-test('containers: Kubernetes gives a node the time that its builds may take to end', () => {
+test('containers: the Kubernetes grace period covers the drain deadline', () => {
   const text = read('kubernetes/mesh.yaml')
   const graces = [...text.matchAll(/^ +terminationGracePeriodSeconds: (\d+)$/gm)]
   for (const [at, { drainDeadlineMs }] of nodesOf(text, 'args').entries())
     assert(1000 * Number(graces[at]?.[1]) >= drainDeadlineMs + END_MS_MAX)
 })
 
-test('containers: other nodes, and Kubernetes, reach each node over HTTP', () => {
+test('containers: each node listens for HTTP on all interfaces, at the port of the health probes', () => {
   const nodes = [
     ...nodesOf(read('container/compose.yaml'), 'command'),
     ...nodesOf(read('kubernetes/mesh.yaml'), 'args'),
@@ -74,11 +74,11 @@ test('containers: other nodes, and Kubernetes, reach each node over HTTP', () =>
   )
 })
 
-test('containers: in Kubernetes the root has its keys for itself', () => {
+test("containers: Kubernetes does not make the root's keys group-readable", () => {
   const text = read('kubernetes/mesh.yaml')
   const [root] = nodesOf(text, 'args')
   const [, mount] = /volumeMounts: \[\{ name: data, mountPath: ([^ ]+) \}\]/.exec(text) ?? []
-  // The volume belongs to a group, which Kubernetes gives all that is in it unless it is told not to.
+  // By default, Kubernetes gives the volume's group access to all files in it.
   assert.equal(dirname(root?.data ?? ''), mount)
   assert.match(text, /^ +fsGroupChangePolicy: OnRootMismatch$/m)
 })
@@ -92,7 +92,7 @@ test('containers: the three roots of Kubernetes share a key and an etcd', () => 
   assert(text.includes(`name: root-key, mountPath: ${dirname(ha.keyFile ?? '')},`))
 })
 
-test('containers: in Kubernetes a worker leaves the node some memory, and its number to users', () => {
+test('containers: the Kubernetes worker leaves memory for the daemon and sets no replica count', () => {
   const text = read('kubernetes/mesh.yaml')
   const worker = text.slice(text.indexOf('kind: Deployment'))
   const [requested = 0, limit = 0] = [...worker.matchAll(/memory: (\d+Gi)/g)].map(
@@ -103,7 +103,7 @@ test('containers: in Kubernetes a worker leaves the node some memory, and its nu
   assert.doesNotMatch(worker, /^ +replicas:/m)
 })
 
-test('containers: workers have the rights that the sandbox says it needs', () => {
+test("containers: workers get the privileges that the sandbox's error messages name", () => {
   const source = ['mesh-sandbox.c', 'build-start.c']
     .map((name) => readFileSync(join(ROOT, 'src/build/sandbox', name), 'utf8'))
     .join('')

@@ -1,4 +1,4 @@
-/** The committed list of steps against the build files of the package whose sources it compiles. */
+/** Checks the example's list of steps against the gyp files of the package that it compiles. */
 import assert from 'node:assert/strict'
 import { existsSync, readFileSync } from 'node:fs'
 import { basename, join, resolve } from 'node:path'
@@ -32,7 +32,7 @@ test('leveldb example: the units are those of leveldb.gyp and snappy.gyp', () =>
   assert.equal(of('leveldb').length + of('snappy').length, 41)
 })
 
-test('leveldb example: each step has a valid name, its files exist, and it comes after what it uses', () => {
+test('leveldb example: each step has a valid name and existing files, and follows its dependencies', () => {
   const earlier = new Set<string>()
   for (const step of steps) {
     DerivationName.parse(step.name)

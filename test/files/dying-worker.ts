@@ -1,4 +1,4 @@
-/** A thread for files that dies as soon as it has to hash ranges. */
+/** A file worker thread that exits when it gets a `hash-ranges` job. */
 import { parentPort } from 'node:worker_threads'
 import type { Order } from '../../src/files/threads/messages.ts'
 

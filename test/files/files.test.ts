@@ -1,4 +1,4 @@
-/** Files in and out of trees: ingest and lay-out together, and what each refuses. */
+/** Round trips between files and trees, and the inputs that `ingest` and `materialize` reject. */
 import assert from 'node:assert/strict'
 import { spawnSync } from 'node:child_process'
 import {
@@ -63,7 +63,7 @@ function readFixed(blobs: readonly Uint8Array[]): ReadBlob {
   }
 }
 
-test('files: a tree comes out as it went in', async () => {
+test('files: a directory survives a round trip through ingest and materialize', async () => {
   using source = temporaryDirectory()
   using target = temporaryDirectory()
   mkdirSync(join(source.path, 'in/deep/er'), { recursive: true })
@@ -83,7 +83,7 @@ test('files: a tree comes out as it went in', async () => {
   assert.equal(readFileSync(join(target.path, 'out/deep/er/ünï ☃'), 'utf8'), 'name')
 })
 
-test('files: single files and links are entries too', async () => {
+test('files: a single file or symlink can be ingested and materialized', async () => {
   using directory = temporaryDirectory()
   writeFileSync(join(directory.path, 'file'), 'hello', { mode: 0o700 })
   symlinkSync('file', join(directory.path, 'link'))
@@ -97,7 +97,7 @@ test('files: single files and links are entries too', async () => {
   assert.equal(readlinkSync(join(directory.path, 'new-symlink')), 'file')
 })
 
-test('files: any tree of names comes out as it went in', async () => {
+test('files: trees with arbitrary names survive a round trip', async () => {
   const name = fc
     .string({ minLength: 1, maxLength: 40, unit: 'grapheme' })
     .filter((text) => !/[/\0]/.test(text) && text !== '.' && text !== '..' && text.isWellFormed())
@@ -142,7 +142,7 @@ test('files: excluded names are left out', async () => {
   )
 })
 
-test('files: pipes, sockets and devices are refused by path', async () => {
+test('files: pipes, sockets and devices are rejected with their path', async () => {
   using directory = temporaryDirectory()
   const socket = join(directory.path, 'socket')
   const server = createServer()
@@ -156,7 +156,7 @@ test('files: pipes, sockets and devices are refused by path', async () => {
   await assert.rejects(take(join(directory.path, 'nothing')), { code: 'MESH0205' })
 })
 
-test('files: a name that is not UTF-8 is refused with its directory', async () => {
+test('files: the error for a non-UTF-8 name includes its directory', async () => {
   using directory = temporaryDirectory()
   writeFileSync(Buffer.concat([Buffer.from(`${directory.path}/`), Buffer.of(0x61, 0xff)]), '')
   await assert.rejects(take(directory.path), (error: Error) => {
@@ -173,14 +173,14 @@ test('files: a file that changes while it is read is an error', async () => {
   const taking = take(path)
   appendFileSync(path, 'more')
   await assert.rejects(taking, { code: 'MESH0207', message: `${path} changed while it was read` })
-  // Also between its hashing and its sending.
+  // A change between hashing and sending is detected too.
   const { read, entry } = await take(path)
   writeFileSync(path, 'other')
   await assert.rejects(materialize(read, entry, join(directory.path, 'out')), { code: 'MESH0207' })
   assert.equal(existsSync(join(directory.path, 'out')), false)
 })
 
-test('files: lay-out replaces nothing and leaves nothing after a failure', async () => {
+test('files: materialize overwrites nothing and cleans up after a failure', async () => {
   using directory = temporaryDirectory()
   const out = join(directory.path, 'out')
   const entry: Entry = { kind: 'file', digest: sha256('right'), size: 5, executable: false }
@@ -205,7 +205,7 @@ test('files: lay-out replaces nothing and leaves nothing after a failure', async
   }
 })
 
-test('files: hostile trees touch nothing', async () => {
+test('files: malicious trees are rejected without creating any file', async () => {
   using directory = temporaryDirectory()
   const file = { kind: 'file', digest: digestBytes(EMPTY_DIGEST), size: 0, executable: false }
   const link = { kind: 'symlink', target: directory.path }
@@ -242,9 +242,9 @@ test('files: hostile trees touch nothing', async () => {
   }
 })
 
-test('files: a tree that contains itself by a forged digest ends', async () => {
+test('files: a tree that contains itself through a forged digest is rejected', async () => {
   using directory = temporaryDirectory()
-  // Whoever could make this would have broken sha256; a reader that lies is refused at the first level.
+  // A real cycle would need to break sha256, so the forged blob fails verification at the first level.
   const digest = sha256('x')
   const bytes = encodeCbor({
     v: 1,
@@ -265,13 +265,13 @@ test('files: a tree that contains itself by a forged digest ends', async () => {
   )
 })
 
-test('files: too deep a directory is refused', async () => {
+test('files: a directory that is nested too deeply is rejected', async () => {
   using directory = temporaryDirectory()
   mkdirSync(join(directory.path, ...Array.from({ length: 129 }, () => 'd')), { recursive: true })
   await assert.rejects(take(directory.path), { code: 'MESH0210' })
 })
 
-test('files: abort stops both ways', async () => {
+test('files: an abort stops both ingest and materialize', async () => {
   using directory = temporaryDirectory()
   const signal = AbortSignal.abort(new Error('enough'))
   await assert.rejects(take(directory.path, { signal }), /enough/)

@@ -1,4 +1,4 @@
-/** Directories as images: what is left out, and what is found by looking into a tree. */
+/** Directories as images: which entries are skipped, and how the system and label are detected. */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { chmodSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
@@ -60,7 +60,7 @@ async function read(
   }
 }
 
-test('image: system and label are found through links that are absolute inside of it', async () => {
+test('image: system and label are detected through absolute symlinks inside the image', async () => {
   const { entry, read: reader } = await read(rootOf('arm'))
   const image = await describeImage(reader, entry, undefined)
   assert.equal(image.system, 'aarch64-linux')
@@ -90,7 +90,7 @@ test('image: contents of /dev, /proc, /run, sockets and pipes are left out and c
   assert.equal(await inside.find('/etc/socket'), undefined)
 })
 
-test('image: an image without a program has no system unless somebody says it', async () => {
+test('image: an image without programs requires an explicit system', async () => {
   const root = join(directory, 'data')
   mkdirSync(root)
   writeFileSync(join(root, 'file'), 'x')
@@ -101,7 +101,7 @@ test('image: an image without a program has no system unless somebody says it', 
   )
 })
 
-test('image: what its programs are for is not to be talked away', async () => {
+test("image: a declared system that contradicts the image's programs is rejected", async () => {
   const { entry, read: readBlob } = await read(rootOf('disproved'))
   const systemFor = async (said: string): Promise<string> =>
     (await describeImage(readBlob, entry, said)).system
@@ -113,7 +113,7 @@ test('image: what its programs are for is not to be talked away', async () => {
   })
 })
 
-test('image: links that lead in a circle, out at the top, or to nothing end', async () => {
+test('image: path lookup handles cyclic, escaping and dangling symlinks', async () => {
   const root = join(directory, 'links')
   mkdirSync(join(root, 'a/b'), { recursive: true })
   symlinkSync('y', join(root, 'x'))
@@ -131,12 +131,12 @@ test('image: links that lead in a circle, out at the top, or to nothing end', as
   assert.equal(await inside.read('/a/b/up', 3), undefined)
 })
 
-test('image: what this user may not read is refused with the way out, or left out', () => {
+test('image: an unreadable file is rejected with a hint, or skipped on request', () => {
   const root = join(directory, 'secret')
   mkdirSync(root)
   writeFileSync(join(root, 'shadow'), 'x', { mode: 0o000 })
   chmodSync(directory, 0o755)
-  // Root may read everything: then somebody else looks.
+  // Root can read everything, so run the check as another user.
   const isRoot = process.getuid?.() === 0
   const told = execFileSync(process.execPath, [join(import.meta.dirname, 'unreadable.ts'), root], {
     encoding: 'utf8',
@@ -149,7 +149,7 @@ test('image: what this user may not read is refused with the way out, or left ou
   assert.deepEqual(counts, { unreadable: 1 })
 })
 
-test('image: a file whose bytes are not those of its digest tells nothing about the image', async () => {
+test('image: describing an image fails if a file does not match its digest', async () => {
   const { entry, read: intact } = await read(rootOf('damaged'))
   const damaged: ReadBlob = async function* (ref) {
     for await (const piece of intact(ref))

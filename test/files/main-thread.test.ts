@@ -1,4 +1,4 @@
-/** With workers, the main thread does no big piece of work with files at a time. */
+/** With worker threads, no large file operation blocks the main thread. */
 import assert from 'node:assert/strict'
 import crypto from 'node:crypto'
 import fs, { mkdirSync, mkdtempSync, rmSync, truncateSync, writeFileSync } from 'node:fs'
@@ -13,12 +13,12 @@ import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
 import { log } from '../store/support.ts'
 
 const MIB = 1024 * 1024
-/** What the main thread may read, write, copy or hash in one call: one byte more shows that a file is longer. */
+/** Maximum bytes that the main thread may process in one call. The extra byte detects a longer file. */
 const BYTES_PER_CALL_MAX = 64 * 1024 + 1
-/** Calls to the file system that block, between two turns of the event loop. */
+/** Maximum blocking file system calls per event loop turn. */
 const CALLS_PER_TURN_MAX = 2000
 
-/** Watches the calls of this thread; those of workers have functions of their own. */
+/** Instruments file and hash calls on the main thread. Worker threads are unaffected. */
 function watchCalls(context: TestContext): { bytesMax: number; callsMax: number } {
   const seen = { bytesMax: 0, callsMax: 0 }
   let calls = 0
@@ -86,7 +86,7 @@ function watchCalls(context: TestContext): { bytesMax: number; callsMax: number 
   return seen
 }
 
-test('files/workers: the main thread neither hashes nor writes what is big', async (context) => {
+test('files/workers: the main thread does not hash or write large files', async (context) => {
   const directory = mkdtempSync(join(tmpdir(), 'mesh-'))
   context.after(() => rmSync(directory, { recursive: true, force: true }))
   await using workers = openFileWorkers({ clock: systemClock(), log })

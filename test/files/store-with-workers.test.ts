@@ -1,4 +1,4 @@
-/** The file store does with worker threads what it does without. */
+/** The file store behaves the same with worker threads as without. */
 import assert from 'node:assert/strict'
 import { mkdirSync, readdirSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -35,7 +35,7 @@ for (const [name, open] of [
   ['file', openStore],
   ['memory', async () => openMemoryBlobStore()],
 ] as const)
-  test(`store-with-workers: a ${name} store takes a whole tree`, async () => {
+  test(`store-with-workers: a ${name} store ingests a whole tree`, async () => {
     using directory = temporaryDirectory()
     await using store = await open()
     const path = join(directory.path, 'out')

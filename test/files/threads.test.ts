@@ -1,4 +1,4 @@
-/** Jobs with files, in threads and without: the same results, errors and nothing left open. */
+/** File jobs give the same results and errors with and without threads, and leak no descriptors. */
 import assert from 'node:assert/strict'
 import { spawnSync } from 'node:child_process'
 import {
@@ -173,7 +173,7 @@ withWorkers('a directory is taken by moving what is only here', async ({ path, w
   }
   const places = new Map(taken.map(({ ref, path: file }) => [ref.digest, file]))
   assert.equal(places.get(sha256('own')), join(root, 'd/own'))
-  // Another name is left through which it can be written.
+  // A hard-linked file is copied, because it could be modified through its other name.
   assert.equal(places.get(sha256('shared')), join(temporary, '1'))
   assert.equal(statSync(join(path, 'elsewhere')).mode & 0o200, 0o200)
   assert(step.result.kind === 'dir')
@@ -218,7 +218,7 @@ withWorkers('directories are removed whatever is in them', async ({ path, worker
   assert.equal(existsSync(top), false)
 })
 
-test('files/threads: a long job lets others have their turn', async () => {
+test('files/threads: a long job does not block a short one', async () => {
   const path = mkdtempSync(join(tmpdir(), 'mesh-'))
   await using workers = openFileWorkers({ clock, log }, { threads: 1 })
   try {
@@ -238,7 +238,7 @@ test('files/threads: a long job lets others have their turn', async () => {
   }
 })
 
-test('files/threads: when a thread dies its jobs fail, and the next job has another', async () => {
+test('files/threads: a dead thread fails its jobs and is replaced', async () => {
   const warnings: string[] = []
   const program = join(import.meta.dirname, 'dying-worker.ts')
   await using workers = openFileWorkers(
@@ -251,7 +251,7 @@ test('files/threads: when a thread dies its jobs fail, and the next job has anot
   await runJob(workers, 'hash-file', program)
 })
 
-test('files/threads: one job too many is refused, and there is room after one', async () => {
+test('files/threads: jobs beyond the limit are rejected until one finishes', async () => {
   await using workers = openFileWorkers({ clock, log }, { jobsMax: 1 })
   const first = runJob(workers, 'hash-file', import.meta.filename)
   await assert.rejects(runJob(workers, 'hash-file', import.meta.filename), { code: 'MESH0505' })
@@ -259,14 +259,14 @@ test('files/threads: one job too many is refused, and there is room after one', 
   await runJob(workers, 'hash-file', import.meta.filename)
 })
 
-test('files/threads: the end of all fails what is under way', async () => {
+test('files/threads: closing the pool rejects running and later jobs', async () => {
   const workers = openFileWorkers({ clock, log })
   const job = runJob(workers, 'hash-file', import.meta.filename)
   await Promise.all([assert.rejects(job, { code: 'MESH0505' }), workers[Symbol.asyncDispose]()])
   await assert.rejects(runJob(workers, 'hash-file', import.meta.filename), { code: 'MESH0108' })
 })
 
-test('files/threads: a thread that was idle for a while ends, and the next job has another', async () => {
+test('files/threads: an idle thread exits, and the next job starts a new one', async () => {
   const stepped = new StepClock()
   const warnings: string[] = []
   await using workers = openFileWorkers({
@@ -276,7 +276,7 @@ test('files/threads: a thread that was idle for a while ends, and the next job h
   const threadCount = (): number => readdirSync('/proc/self/task').length
   await runJob(workers, 'hash-file', import.meta.filename)
   const count = threadCount()
-  // It was used since the last look.
+  // It takes two idle checks, because the thread was used before the first.
   stepped.step(15_000)
   stepped.step(15_000)
   while (threadCount() >= count) await turnOver()
@@ -284,7 +284,7 @@ test('files/threads: a thread that was idle for a while ends, and the next job h
   assert.deepEqual(warnings, [])
 })
 
-test('files/threads: no thread is started for a few megabytes, but one for more of them', async () => {
+test('files/threads: a thread is started only once there is enough work', async () => {
   const stepped = new StepClock()
   await using workers = openFileWorkers({ clock: stepped, log })
   let startCount = 0
@@ -302,7 +302,7 @@ test('files/threads: no thread is started for a few megabytes, but one for more 
   process.off('worker', count)
 })
 
-test('files/threads: idle threads keep no process alive', () => {
+test('files/threads: idle threads do not keep the process alive', () => {
   const module = join(import.meta.dirname, '../../src/files/threads/file-workers.ts')
   const clockModule = join(import.meta.dirname, '../../src/base/clock.ts')
   const program = `

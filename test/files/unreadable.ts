@@ -1,4 +1,4 @@
-/** Reads the directory of its argument as an image, strictly and not, and tells what came of it. */
+/** Reads a directory as an image, with and without skipping unreadable files, and prints the results. */
 import { MeshError } from '../../src/base/errors.ts'
 import { hashingSink } from '../../src/files/ingest.ts'
 import { LeftOut } from '../../src/files/image/left-out.ts'

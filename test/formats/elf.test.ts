@@ -19,7 +19,7 @@ const SYSTEMS = [
 ] as const
 
 for (const [system, machine, bits, isLittle] of SYSTEMS)
-  test(`elf: a program for ${system} is recognised, with all that it needs`, () => {
+  test(`elf: a program for ${system} is parsed with its interpreter and libraries`, () => {
     const elf = parseElf(
       elfFile({
         machine,
@@ -44,7 +44,7 @@ for (const [system, machine, bits, isLittle] of SYSTEMS)
     })
   })
 
-test('elf: the program that runs this test is one, its directory and this file are none', () => {
+test('elf: the node binary is parsed, and text files and directories are not', () => {
   const elf = readElf(process.execPath)
   assert.match(elf?.system ?? '', /-linux$/)
   assert.ok(elf?.needed.includes('libc.so.6'))
@@ -54,12 +54,12 @@ test('elf: the program that runs this test is one, its directory and this file a
   assert.equal(readElf('/nonexistent/program'), undefined)
 })
 
-test('elf: a static program needs nothing', () => {
+test('elf: a static program has no interpreter or libraries', () => {
   const elf = parseElf(elfFile({ machine: 62, bits: 64, isLittle: true }))
   assert.deepEqual([elf?.interpreter, elf?.needed, elf?.soname], [undefined, [], undefined])
 })
 
-test('elf: whatever is cut off or changed, nothing throws, from memory and from a file', () => {
+test('elf: truncated or corrupted input never throws, from memory or from a file', () => {
   const whole = elfFile({
     machine: 62,
     bits: 64,

@@ -1,4 +1,4 @@
-/** Cuts by content: against values that never change, and what cutting promises. */
+/** Content-defined chunking: golden values and properties. */
 import assert from 'node:assert/strict'
 import { readFile } from 'node:fs/promises'
 import { test } from 'node:test'
@@ -17,7 +17,7 @@ function chunksOf(bytes: Uint8Array, pieceBytes = bytes.byteLength + 1): readonl
   return chunker.finish()
 }
 
-/** What every list of chunks must be, whatever the bytes. */
+/** Asserts that the chunks cover the bytes, with correct digests and sizes within bounds. */
 function assertCovers(bytes: Uint8Array, chunks: readonly Chunk[]): void {
   let end = 0
   for (const [at, { digest, offset, length }] of chunks.entries()) {
@@ -32,7 +32,7 @@ function assertCovers(bytes: Uint8Array, chunks: readonly Chunk[]): void {
 
 const lengthsOf = (chunks: readonly Chunk[]): number[] => chunks.map(({ length }) => length)
 
-/** Bytes of which some parts repeat: random alone never reaches the longest chunk, nor equal ones. */
+/** Bytes with repeated parts. Purely random bytes never give maximum-size or duplicate chunks. */
 const anyBytes = fc
   .array(
     fc.record({
@@ -47,7 +47,7 @@ const anyBytes = fc
     ),
   )
 
-/** The bytes that the values on record were made of. */
+/** Generates the input of the golden values. */
 function recordedBytes(size: number, seed: number): Uint8Array {
   const bytes = new Uint8Array(size)
   let state = seed * 2654435761
@@ -58,7 +58,7 @@ function recordedBytes(size: number, seed: number): Uint8Array {
   return bytes
 }
 
-test('fastcdc: the table and the cuts never change', async () => {
+test('fastcdc: the gear table and chunk boundaries match the golden file', async () => {
   const text = await readFile(new URL('../fixtures/golden/fastcdc-v1.txt', import.meta.url), 'utf8')
   // sha256 of the table, big-endian; then lengths of the chunks of 8 MiB that look random, and of 3 MiB of zeros.
   const [table, random, zeros] = text.split('\n')
@@ -76,7 +76,7 @@ test('fastcdc: chunks cover the bytes, each of a size within bounds', () => {
   )
 })
 
-test('fastcdc: pieces of any size give the same cuts', () => {
+test('fastcdc: chunk boundaries do not depend on how the input is split', () => {
   const anyPieces = fc.array(fc.integer({ min: 1, max: 300_000 }), { minLength: 1, maxLength: 20 })
   fc.assert(
     fc.property(anyBytes, anyPieces, (bytes, pieceBytes) => {
@@ -96,7 +96,7 @@ test('fastcdc: pieces of any size give the same cuts', () => {
   assert(chunksOf(bytes).length > 2)
 })
 
-test('fastcdc: sizes around the bounds', () => {
+test('fastcdc: inputs near the minimum and maximum chunk size are chunked correctly', () => {
   assert.deepEqual(chunksOf(new Uint8Array()), [])
   for (const size of [
     1,
@@ -108,7 +108,7 @@ test('fastcdc: sizes around the bounds', () => {
     CHUNK_BYTES_MAX + 1,
   ]) {
     assertCovers(bytesOf(size), chunksOf(bytesOf(size)))
-    // Zeros have no cut of their own: each chunk is as long as may be.
+    // Zeros have no natural boundary, so each chunk has the maximum length.
     const zeros = lengthsOf(chunksOf(new Uint8Array(size), 100_000))
     assert.deepEqual(zeros, size <= CHUNK_BYTES_MAX ? [size] : [CHUNK_BYTES_MAX, 1])
   }
@@ -137,7 +137,7 @@ test('fastcdc: an insertion, a removal and a change each touch few chunks', () =
   )
 })
 
-test('fastcdc: lengths gather around a quarter of a MiB', () => {
+test('fastcdc: chunk sizes cluster around 256 KiB', () => {
   const lengths = lengthsOf(chunksOf(bytesOf(24 * MIB, 9)))
   const mean = (24 * MIB) / lengths.length
   assert(mean > 200_000 && mean < 350_000, `the mean is ${mean}`)
@@ -145,7 +145,7 @@ test('fastcdc: lengths gather around a quarter of a MiB', () => {
   assert(middling.length > 0.8 * lengths.length, `${middling.length} of ${lengths.length}`)
 })
 
-test('fastcdc: a cut that falls on the end of a piece is told with that piece', () => {
+test('fastcdc: a boundary at the very end of a buffer is reported for that buffer', () => {
   const bytes = bytesOf(2 * MIB, 11)
   const [first] = chunksOf(bytes)
   assert(first !== undefined)

@@ -73,7 +73,7 @@ function assertSamePositions(text: string): number {
   return seen.size
 }
 
-test('outline: awkward TOML and the examples have the positions that a full parser gives', () => {
+test('outline: positions in tricky TOML and in the examples match a full parser', () => {
   assert(assertSamePositions(AWKWARD) > 50)
   assertSamePositions(AWKWARD.replaceAll('\n', '\r\n'))
   const cwd = join(import.meta.dirname, '../../examples')
@@ -94,11 +94,11 @@ const { table } = fc.letrec<{ table: Record<string, unknown>; value: unknown }>(
   ),
 }))
 
-test('outline: any TOML has the positions that a full parser gives', () => {
+test('outline: positions in arbitrary TOML match a full parser', () => {
   fc.assert(fc.property(table, (value) => void assertSamePositions(stringify(value))))
 })
 
-test('outline: each value of any JSON is found where it is written', () => {
+test('outline: every value in arbitrary JSON is found at its position', () => {
   fc.assert(
     fc.property(table, (whole) => {
       const text = JSON.stringify(whole)
@@ -114,7 +114,7 @@ test('outline: each value of any JSON is found where it is written', () => {
   )
 })
 
-test('outline: it ends on any text', () => {
+test('outline: scanning terminates on arbitrary text', () => {
   fc.assert(
     fc.property(fc.array(word), fc.constantFrom('toml', 'json'), (words, format) => {
       const outline = new Outline(words.join(''), { format })

@@ -1,4 +1,4 @@
-/** Archives that are written, read by tar itself. */
+/** Checks the written archives with the system's tar. */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs'

@@ -1,4 +1,4 @@
-/** Streams of zstd with many frames, however they are cut. */
+/** Decompression of multi-frame zstd streams, split at arbitrary points. */
 import assert from 'node:assert/strict'
 import { randomBytes } from 'node:crypto'
 import { test } from 'node:test'
@@ -22,7 +22,7 @@ async function read(
 /** A frame without content, which readers skip. */
 const SKIPPED = Buffer.from('502a4d1804000000feedbeef', 'hex')
 
-test('unzstd: all frames are read, wherever one ends', async () => {
+test('unzstd: all frames are decoded, however the input is split', async () => {
   const parts = [Buffer.from('one'), randomBytes(200_000), Buffer.alloc(0), Buffer.alloc(300_000)]
   const frames = parts.flatMap((part) => [SKIPPED, zstdCompressSync(part)])
   const compressed = Buffer.concat([...frames, SKIPPED])
@@ -30,7 +30,7 @@ test('unzstd: all frames are read, wherever one ends', async () => {
     assert.deepEqual(await read(compressed, pieceBytes), Buffer.concat(parts))
 })
 
-test('unzstd: what is damaged, ends early or wants too much memory is refused', async () => {
+test('unzstd: corrupt or truncated input and oversized windows are rejected', async () => {
   const frame = zstdCompressSync(Buffer.from('some text'))
   await assert.rejects(read(frame.subarray(0, -1)), { code: 'Z_BUF_ERROR' })
   await assert.rejects(read(Buffer.concat([frame, frame.subarray(0, 5)])), { code: 'Z_BUF_ERROR' })

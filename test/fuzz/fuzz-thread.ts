@@ -1,6 +1,6 @@
 /**
- * Tries one target in a thread of its own, whose heap is limited: one that hangs or swells is seen from
- * outside, which knows by the shared counter where it was.
+ * Fuzzes one target in a thread with a limited heap. The parent detects hangs and memory exhaustion, and reads the
+ * failing iteration from a shared counter.
  */
 import { getHeapStatistics, setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
@@ -11,16 +11,16 @@ import { Finding, open, type Tried } from './fuzz.ts'
 import type { Target } from './target.ts'
 import { TARGETS } from './targets.ts'
 
-/** A decoder that needs longer for one input has to be looked at. */
+/** An input that takes a decoder longer than this is a finding. */
 const SLOW_MS = 250
-/** Of the slowest input so far: others may have had the processor, and garbage may have been collected. */
+/** Number of times a slow input is measured, to rule out CPU contention and garbage collection. */
 const SLOW_TRIES = 3
-/** Findings of one target, each of another kind, after which it is left. */
+/** A target is abandoned after this many distinct findings. */
 const FINDINGS_MAX = 10
 const STACK_LINES = 20
-/** Part of a run after which everything that is kept for good should be there. */
+/** Fraction of the run that counts as warm-up, after which memory use should be stable. */
 const WARM_PART = 0.3
-/** What may come on top of it. */
+/** Maximum memory growth after the warm-up. */
 const GROWTH_BYTES_MAX = 48 * 1024 * 1024
 
 const Plan = z.object({
@@ -28,7 +28,7 @@ const Plan = z.object({
   seed: z.int(),
   first: z.int(),
   iterations: z.int(),
-  /** After which a machine ends. */
+  /** Time limit for a state machine target. */
   limitMs: z.number(),
   counter: z.instanceof(SharedArrayBuffer),
 })
@@ -37,10 +37,10 @@ export type Plan = z.infer<typeof Plan>
 export interface Report {
   readonly iterations: number
   readonly ms: number
-  /** Inputs that were valid. */
+  /** Number of inputs that were accepted. */
   readonly taken: number
   readonly slowestMs: number
-  /** Of heap and buffers, between the time when it was warm and the end. */
+  /** Growth of heap and buffers since the warm-up. */
   readonly grownBytes: number
   readonly findings: readonly string[]
 }
@@ -48,7 +48,7 @@ export interface Report {
 setFlagsFromString('--expose-gc')
 const collect: () => void = runInNewContext('gc')
 
-/** What a first collection frees may hold on to more. */
+/** Returns the memory in use after several collections, since one does not free everything. */
 async function usedBytes(): Promise<number> {
   for (let times = 0; times < 3; times++) {
     collect()
@@ -125,7 +125,7 @@ class Run {
     }
   }
 
-  /** Refusals are most of what happens, and half of what one costs is the place that it came from. */
+  /** Reruns a finding with stack traces, which are otherwise off because they double the cost of a rejection. */
   async #placed(tried: Tried, iteration: number, finding: Finding): Promise<Finding> {
     if ('start' in this.#target) return finding
     Error.stackTraceLimit = STACK_LINES
@@ -139,7 +139,7 @@ class Run {
     }
   }
 
-  /** The first of each kind. */
+  /** Records the first finding of each kind. */
   #note(kind: string, text: string): void {
     if (!this.#findings.has(kind)) this.#findings.set(kind, text)
   }

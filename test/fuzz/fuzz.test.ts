@@ -10,12 +10,12 @@ const ITERATIONS = 100
 for (const target of TARGETS) {
   const { name, testIterations = ITERATIONS } = target
   if ('samples' in target)
-    test(`fuzz ${name}: what the inputs are made of is valid`, async () => {
+    test(`fuzz ${name}: the seed samples are valid`, async () => {
       assert(target.samples.length > 0)
       for (const sample of target.samples) await target.run(sample)
     })
   if (testIterations > 0)
-    test(`fuzz ${name}: any input is taken or refused`, async () => {
+    test(`fuzz ${name}: every input is accepted or cleanly rejected`, async () => {
       await using tried = await open(target)
       for (let iteration = 0; iteration < testIterations; iteration++)
         await tried.iterate(SEED, iteration)

@@ -1,22 +1,22 @@
-/** The loop: an iteration is its target, a seed and a number, and can be run again by itself. */
+/** The fuzzing loop. Each iteration is reproducible from its target, seed and number. */
 import { MeshError, messageOf } from '../../src/base/errors.ts'
 import { Dice } from '../sim/dice.ts'
 import { mutated } from './mutate.ts'
 import type { Decoder, Started, Target } from './target.ts'
 
-/** A message is for people and for logs. */
+/** Maximum length of an acceptable error message. */
 const MESSAGE_CHARS_MAX = 4_096
-/** Of the words of an error: what follows is often the input's own. */
+/** Length of the message prefix that identifies a kind of finding. The rest often quotes the input. */
 const KIND_CHARS_MAX = 40
-/** Of an input that is printed. */
+/** Maximum printed length of an input. */
 const INPUT_CHARS_MAX = 4_000
 
 export type Outcome = 'taken' | 'refused'
 
-/** Something that a decoder or a machine must not do, and how to have it do so again. */
+/** A bug found in a target, with the details needed to reproduce it. */
 export class Finding extends Error {
   override readonly name = 'Finding'
-  /** Equal for two that have one cause, as far as the place tells. */
+  /** Deduplication key, from the error message and its top stack frame. */
   readonly kind: string
 
   constructor(place: Place, input: Uint8Array | undefined, cause: unknown) {
@@ -46,7 +46,7 @@ export interface Place {
 
 /** A target that is ready to be tried. */
 export interface Tried extends AsyncDisposable {
-  /** Throws a Finding. Only targets that wait give a promise. */
+  /** Runs one iteration, and throws a Finding on a bug. Only asynchronous targets return a promise. */
   iterate(seed: number, iteration: number): Outcome | Promise<Outcome>
   /** How long the target itself took the last time. */
   readonly spentMs: number
@@ -117,14 +117,14 @@ function fail(place: Place, input: Uint8Array | undefined, error: unknown): neve
   throw new Finding(place, input, error)
 }
 
-/** Only a MeshError that says something, and not too much, is a refusal. */
+/** Treats an error as a clean rejection only if it is a MeshError with a non-empty, bounded message. */
 function refusalOf(error: unknown): Outcome | undefined {
   if (!(error instanceof MeshError)) return undefined
   const { length } = messageOf(error)
   return length > 0 && length <= MESSAGE_CHARS_MAX ? 'refused' : undefined
 }
 
-/** Neighbouring seeds and iterations have nothing in common. */
+/** Returns the random generator of one iteration. Adjacent seeds and iterations are uncorrelated. */
 function diceOf(seed: number, iteration: number): Dice {
   return new Dice(Math.imul(seed, 0x27d4eb2f) + iteration)
 }

@@ -1,4 +1,4 @@
-/** Messages that the decoder takes and nobody means well with, about what is really there. */
+/** Generates malicious messages that still decode, and that refer to existing state. */
 import assert from 'node:assert/strict'
 import { MeshError } from '../../src/base/errors.ts'
 import type { Dice } from '../sim/dice.ts'
@@ -7,7 +7,7 @@ import { mutated, type Form } from './mutate.ts'
 
 const TRIES = 8
 
-/** Mostly what `decode` takes: of a conversation that ends at its first word little is seen. */
+/** Returns mutated bytes that usually decode, so that a session gets past its first message. */
 export function hostileBytes(
   dice: Dice,
   samples: readonly Uint8Array[],
@@ -26,7 +26,7 @@ export function hostileBytes(
   }
 }
 
-/** The same as a value; undefined where chance would not have it. */
+/** Returns a mutated value that decodes, or undefined if no try succeeded. */
 export function hostileValue<T>(
   dice: Dice,
   samples: readonly Uint8Array[],
@@ -42,7 +42,7 @@ export function hostileValue<T>(
   return undefined
 }
 
-/** The bytes with names of samples exchanged for others, of the same length: for those of what there is. */
+/** Replaces the names in a sample with equally long names of existing objects. */
 export function renamed(
   bytes: Uint8Array,
   names: Readonly<Record<string, () => string>>,
@@ -57,7 +57,7 @@ export function renamed(
   return Buffer.from(text, 'latin1')
 }
 
-/** Gives everything its turns; what then has not ended never will. */
+/** Runs the event loop until `promise` settles, and fails if it never does. */
 export async function mustEnd<T>(what: string, promise: Promise<T>): Promise<T> {
   const state = { isOver: false }
   const over = (): void => {

@@ -1,8 +1,7 @@
 /**
- * `npm run fuzz -- [target...] [--iterations N] [--seed S] [--first I] [--minutes M] [--threads N]`: hostile
- * input for every decoder, as many times as said, and for every state machine, for as many minutes. Prints each
- * finding with what makes it happen again; ends with 1 where there is one. bench/results/fuzz.json keeps the last
- * full run of each target, written as each ends: a run of hours may be done in parts.
+ * `npm run fuzz -- [target...] [--iterations N] [--seed S] [--first I] [--minutes M] [--threads N]` fuzzes each decoder
+ * for N iterations and each state machine for M minutes. It prints how to reproduce each finding, and exits with 1 if
+ * there is any. bench/results/fuzz.json is updated after each full target, so long runs can be split.
  */
 import { parseArgs } from 'node:util'
 import { Worker } from 'node:worker_threads'
@@ -16,11 +15,11 @@ import { TARGETS } from './targets.ts'
 const USAGE =
   'usage: npm run fuzz -- [target...] [--iterations N] [--seed S] [--first I] [--minutes M] [--threads N]'
 const FULL_ITERATIONS = 1_000_000
-/** One iteration that takes longer will not end. */
+/** An iteration that takes longer than this counts as hung. */
 const STUCK_MS = 60_000
 const LOOK_MS = 5_000
 const HEAP_MIB_MAX = 1024
-/** As that of a process; a thread has more unless told. */
+/** The stack size of a main thread. Worker threads get more by default. */
 const STACK_MIB = 1
 
 const { values, positionals } = parseArgs({

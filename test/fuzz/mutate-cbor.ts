@@ -1,6 +1,6 @@
 /**
- * Changes of a dag-cbor value that leave it well-formed, so that they come past the decoder to the schema and
- * to what believes it: nodes dropped, repeated, exchanged, retyped, nested, made huge.
+ * Mutates dag-cbor values but keeps them well-formed, so that they reach the schema and the code behind it. Nodes are
+ * dropped, repeated, swapped, retyped, nested or enlarged.
  */
 import * as dagCbor from '@ipld/dag-cbor'
 import type { Dice } from '../sim/dice.ts'
@@ -57,21 +57,21 @@ const ODD_NUMBERS: readonly (number | bigint)[] = [
   Number.MIN_VALUE,
   2n ** 64n - 1n,
 ]
-/** Lengths that texts may just have: whoever puts something before one has to cut it, perhaps inside a character. */
+/** Common length limits. Code that prefixes such a string must truncate it, possibly inside a character. */
 const TEXT_LENGTHS = [64, 128, 256, 512, 1024, 4096]
-/** Nesting of which a decoder that calls itself runs out of stack. */
+/** A nesting depth that overflows the stack of a recursive decoder. */
 const DEEP = 20_000
-/** Something that is repeated to be much: so often, or until it has so many bytes. */
+/** Limits for repeating a value: count and total bytes. */
 const MANY = 2 ** 14
 const MANY_BYTES = 128 * 1024
 
-/** Values by kind, of all samples: what one message means well is hostile in another. */
+/** The values of all samples by kind, for splicing into other messages. */
 type Pool = Readonly<Record<Kind, readonly unknown[]>>
 
 const values = new WeakMap<Uint8Array, unknown>()
 const pools = new WeakMap<readonly Uint8Array[], Pool>()
 
-/** `bodyOf` gives the part of a sample that is dag-cbor. Undefined where it became what cannot be encoded. */
+/** Mutates the dag-cbor part of a sample, which `bodyOf` selects. Returns undefined if the result cannot be encoded. */
 export function mutateCbor(
   dice: Dice,
   sample: Uint8Array,
@@ -147,7 +147,7 @@ function changedWithin(dice: Dice, value: unknown, pool: Pool): unknown {
 
 function changed(dice: Dice, value: unknown, pool: Pool): unknown {
   const choice = dice.fraction()
-  // Most changes keep the kind, or little would come past the schema.
+  // Most mutations keep the type; otherwise few would pass the schema.
   if (choice < 0.1) return oddOf(dice, pool, dice.pick(KINDS))
   if (choice < 0.4) return oddOf(dice, pool, kindOf(value))
   if (choice < 0.42) return dice.chance(0.5) ? [value] : { [dice.pick(ODD_TEXTS)]: value }
@@ -160,7 +160,7 @@ function changed(dice: Dice, value: unknown, pool: Pool): unknown {
 
 const KINDS: readonly Kind[] = ['text', 'number', 'bytes', 'list', 'map', 'other']
 
-/** Another value of the kind: one that stands elsewhere, or one that is rarely thought of. */
+/** Returns a value of this kind from another sample, or an edge case. */
 function oddOf(dice: Dice, pool: Pool, kind: Kind): unknown {
   const known = pool[kind]
   if (known.length > 0 && dice.chance(0.6)) return dice.pick(known)
@@ -202,12 +202,12 @@ function changedNumber(dice: Dice, value: number): unknown {
 }
 
 function changedBytes(dice: Dice, value: Uint8Array, pool: Pool): Uint8Array {
-  // Messages carry others inside.
+  // A byte string may contain a nested message.
   if (value.byteLength > 64 && dice.chance(0.7))
     try {
       return dagCbor.encode(changedWithin(dice, dagCbor.decode(value), pool))
     } catch {
-      // It holds something else.
+      // The bytes are not dag-cbor.
     }
   const bytes = new Uint8Array(value)
   const at = dice.between(0, Math.max(0, bytes.length - 1))
@@ -262,7 +262,7 @@ function changedMap(dice: Dice, value: Map, pool: Pool): Map {
 const manyOf = (value: unknown): number =>
   Math.min(MANY, Math.ceil(MANY_BYTES / dagCbor.encode(value).byteLength))
 
-/** Lists or maps in each other, which an encoder would not make. */
+/** Returns lists or maps that are nested more deeply than an encoder could produce. */
 function deep(dice: Dice): Uint8Array {
   const unit = dice.pick(['81', 'a16161'])
   return Buffer.from(`${unit.repeat(dice.between(1, DEEP))}80`, 'hex')

@@ -8,7 +8,7 @@ type Field = readonly [no: number, value: bigint | Uint8Array]
 
 const NUMBERS = [0n, 1n, 2n, -1n, 2n ** 31n, -(2n ** 31n), 2n ** 53n - 1n, 2n ** 62n]
 
-/** Empty for bytes that are no message. */
+/** Parses the fields of a message. Returns an empty list for invalid bytes. */
 function fieldsOf(bytes: Uint8Array): Field[] {
   const reader = new BinaryReader(bytes)
   const fields: Field[] = []

@@ -52,7 +52,7 @@ const ODD_WORDS: readonly string[] = [
   '../..',
   '*',
 ]
-/** How often something is repeated where it is to be much, and how deep something is nested. */
+/** Count for extreme repetition and nesting. */
 const MANY = 5_000
 
 /** Words, numbers, and each other character by itself. */

@@ -1,31 +1,28 @@
 /**
- * Hostile bytes out of valid ones: bits and bytes changed, ends cut off and put on, ranges repeated, samples
- * spliced, lengths and numbers tampered with. What has a structure is also changed as such.
+ * Mutates valid samples: flips bits and bytes, truncates, appends, repeats, splices, and tampers with numbers.
+ * Structured formats are also mutated structurally.
  *
- * Every choice is the dice's, so that a seed gives the same bytes again.
+ * All choices come from `Dice`, so a seed reproduces the same bytes.
  */
 import type { Dice } from '../sim/dice.ts'
 import { mutateCbor } from './mutate-cbor.ts'
 import { mutateText } from './mutate-text.ts'
 
-/**
- * What samples are: `cbor` is one dag-cbor value behind `headBytes` others and before `tailBytes`; `text` is
- * TOML, JSON, a head of HTTP.
- */
+/** The format of samples. `cbor` is one value between `headBytes` and `tailBytes`; `text` is TOML, JSON or HTTP. */
 export type Form =
   | { readonly kind: 'bytes' }
   | { readonly kind: 'text' }
   | { readonly kind: 'cbor'; readonly headBytes?: number; readonly tailBytes?: number }
 
-/** Where decoders count, compare and allocate: on both sides of what so many bits hold. */
+/** Boundary values around powers of two. */
 const ODD_NUMBERS = [0, 5, 7, 8, 15, 16, 31, 32, 53, 63, 64].flatMap((bits) => [
   2n ** BigInt(bits) - 1n,
   BigInt.asUintN(64, 2n ** BigInt(bits)),
 ])
-/** What is put on or repeated is mostly short; now and then it is this long. */
+/** Length of an occasional long insertion or repetition. */
 const LONG_BYTES = 32 * 1024
 
-/** One of the samples, changed. Now and then nothing changes: valid bytes must go through as well. */
+/** Returns a mutated sample, or occasionally an unchanged one. */
 export function mutated(dice: Dice, samples: readonly Uint8Array[], form: Form): Uint8Array {
   const sample = dice.pick(samples)
   if (dice.chance(0.01)) return sample
@@ -53,7 +50,7 @@ function changedWithin(
   return Buffer.concat([head, changed, sample.subarray(sample.byteLength - tailBytes)])
 }
 
-/** One to a few changes. */
+/** Applies one or more byte-level mutations. */
 export function mutateBytes(
   dice: Dice,
   sample: Uint8Array,
@@ -97,7 +94,7 @@ function changedOnce(dice: Dice, bytes: Buffer, samples: readonly Uint8Array[]):
   }
 }
 
-/** A number of one to eight bytes in the place of others: an odd one, or a length that nearly fits. */
+/** Overwrites 1 to 8 bytes with a boundary value, or with roughly the remaining length. */
 function withNumber(dice: Dice, bytes: Buffer, at: number): Buffer {
   const width = dice.pick([1, 2, 4, 8])
   if (at + width > bytes.byteLength) return bytes

@@ -1,4 +1,4 @@
-/** One valid message of each kind, with everything in it that may be in it: what hostile ones are made of. */
+/** Seed samples for fuzzing: one valid message of each kind, with all optional fields. */
 import type { CasMessage } from '../../src/wire/blobs/cas-messages.ts'
 import { encodeCbor, encodeObject } from '../../src/wire/codec/cbor.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
@@ -28,7 +28,7 @@ const request = 'r-23456789abcd'
 const digest = sha256('blob')
 const node = { peerId: BUILDER.peerId, name: 'build-1' }
 const atWall = 1_700_000_000_000
-/** Of a class of jobs that need the same. */
+/** The key of a class of jobs with the same requirements. */
 export const CLASS = sha256('class').slice(0, 32)
 const userland = { base: sha256('base'), tools: { flex: sha256('flex'), m4: null } }
 const resources = { cpus: 4, memoryBytes: 2 ** 34, diskBytes: 2 ** 37 }
@@ -243,7 +243,7 @@ export const DESIRED: DesiredMessage = {
   claims: [{ attempt, cpus: 2, why: 'person' }],
 }
 
-/** Good for every question and order, where a node vouches for whoever passes it on. */
+/** A proof with all roles, valid for any call that a trusted node forwards. */
 export const proof = signProof(
   { ...PROOF, certificate: null, subject: null, roles: [...ROLES], notAfterWallMs: 8.64e15 },
   MEMBER,
@@ -251,7 +251,7 @@ export const proof = signProof(
 const entry = { kind: 'dir', digest, size: 2 } as const
 const image = { digest, size: 2, system: 'x86_64-linux', label: 'debian-12', from: node }
 
-/** `record` is that of any node in them. */
+/** Returns a sample of each call, with `record` for every node in them. */
 export const callsWith = (record: PeerRecord, wanted: RequestWire): readonly Call[] => [
   { method: 'submit', request: wanted, hops: 1 },
   { method: 'api', verb: 'POST', path: '/api/nodes/drain', body: '{}', proof, hops: 0 },
@@ -317,7 +317,7 @@ export const MESSAGES: readonly WorkMessage[] = [
   { type: 'abort', id: 1 },
 ]
 
-/** About one blob. */
+/** A sample of each blob protocol message. */
 export const CAS_MESSAGES: readonly CasMessage[] = [
   { type: 'hello', v: 1, features: ['swarm', 'chunks'] },
   { type: 'have', id: 1, digests: [digest, sha256('b')] },
@@ -338,7 +338,7 @@ export const CAS_MESSAGES: readonly CasMessage[] = [
 
 const lever = { request, derivation: 'hello', by: 'ann', atWall }
 
-/** The longest kinds; those that share their parts are left to the fuzzer. */
+/** Samples of the largest journal records. The fuzzer derives similar kinds from them. */
 export const FACTS: readonly Fact[] = [
   { type: 'epoch', epoch: 3 },
   { type: 'accepted', request: { ...REQUEST, audits: { job, vote } } },

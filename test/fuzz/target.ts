@@ -1,36 +1,36 @@
-/** What is fuzzed: whoever takes in bytes, or messages, that come from outside. */
+/** Types of fuzz targets: code that accepts untrusted bytes or messages. */
 import type { Dice } from '../sim/dice.ts'
 import type { Form } from './mutate.ts'
 
-/** Gives a value or throws a MeshError, whatever the bytes are. */
+/** A target that must return a value or throw a MeshError for any input. */
 export interface Decoder {
   readonly name: string
   readonly form: Form
-  /** Valid ones: hostile ones are made of them. */
+  /** Valid inputs to mutate. */
   readonly samples: readonly Uint8Array[]
-  /** What it gives is not looked at; who wants it checked does so and throws. */
+  /** Decodes the input. The result is ignored, so throw to report a wrong one. */
   readonly run: (bytes: Uint8Array) => unknown
-  /** Iterations in a run of the unit tests, where they are dearer than those of others. */
+  /** Iterations in the unit tests, for targets that are slower than usual. */
   readonly testIterations?: number
 }
 
-/** A state machine or a server. It throws what breaks a promise: nothing that is sent to it may make it do so. */
+/** A state machine or server target. It throws if an invariant is violated. */
 export interface Machine {
   readonly name: string
   readonly start: () => Promise<Started>
-  /** It keeps what it is told, up to limits of its own: that it grows is no finding. */
+  /** The target stores its input up to its own limits, so memory growth is not a finding. */
   readonly isStore?: true
   readonly testIterations?: number
 }
 
 export interface Started extends AsyncDisposable {
-  /** Sends it what the dice choose. */
+  /** Runs one iteration with random input. */
   readonly play: (dice: Dice) => Promise<void> | void
 }
 
 export type Target = Decoder | Machine
 
-/** A machine that begins anew each time. */
+/** Returns a state machine target that keeps no state between iterations. */
 export function machine(
   name: string,
   play: Started['play'],
@@ -42,7 +42,7 @@ export function machine(
 export const BYTES: Form = { kind: 'bytes' }
 export const TEXT: Form = { kind: 'text' }
 
-/** Of one dag-cbor value; `wrapped` has other bytes around it. */
+/** Returns the form of one dag-cbor value, optionally between other bytes. */
 export function cbor(
   wrapped: { readonly headBytes?: number; readonly tailBytes?: number } = {},
 ): Form {

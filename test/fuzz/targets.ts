@@ -1,7 +1,4 @@
-/**
- * All that is fuzzed. A new decoder is one more entry in a file of targets/: its name, valid samples, and what
- * takes the bytes.
- */
+/** All fuzz targets. To add a decoder, list its name, samples and function in a file under targets/. */
 import type { Target } from './target.ts'
 import { BLOBS } from './targets/blobs.ts'
 import { BULK } from './targets/bulk.ts'

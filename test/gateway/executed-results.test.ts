@@ -11,7 +11,7 @@ import { derivation } from '../scheduler/samples.ts'
 import { RESULT } from '../wire/samples.ts'
 import { openStore } from './reapi/real-store.ts'
 
-test('executed results: a hit needs the signed result, and a worker with the same files', async () => {
+test('executed results: a hit requires the signed result and a worker with the same host files', async () => {
   await using here = await openStore()
   const entries = new Map<string, CacheValue>()
   const written = Promise.withResolvers<void>()

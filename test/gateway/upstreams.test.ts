@@ -1,4 +1,4 @@
-/** What a node remembers of binary caches elsewhere, and for how long. */
+/** Hedging and caching of lookups in upstream binary caches. */
 import assert from 'node:assert/strict'
 import { generateKeyPairSync } from 'node:crypto'
 import { once } from 'node:events'
@@ -38,7 +38,7 @@ async function serve(t: TestContext, listener: RequestListener): Promise<string>
   return `http://127.0.0.1:${address.port}/`
 }
 
-test('upstreams: a cache that is silent is not waited for when the next one has the object', async (t) => {
+test('upstreams: a silent cache does not block a hit from the next cache', async (t) => {
   const { path, info, key } = described()
   let isWaiting = false
   const silent = await serve(t, (_, response) => {
@@ -55,7 +55,7 @@ test('upstreams: a cache that is silent is not waited for when the next one has 
   assert.equal(isWaiting, true)
 })
 
-test('upstreams: an object is asked for again when the answer may have changed', async (t) => {
+test('upstreams: cached hits and misses expire', async (t) => {
   const { path, info, key } = described()
   let has = false
   let questions = 0
@@ -84,7 +84,7 @@ test('upstreams: an object is asked for again when the answer may have changed',
   clock.step(200_000)
   assert.equal(await find(), undefined)
 
-  // It tells of what it does not send.
+  // The cache lists the object but fails to send it.
   has = true
   clock.step(31_000)
   assert.equal(await find(), path)

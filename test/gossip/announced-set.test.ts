@@ -1,4 +1,4 @@
-/** Announcements as a whole: whatever gets lost on the way, an index node ends up with what the node has. */
+/** An index node converges on a node's set of blobs, whichever announcements are lost. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
@@ -9,7 +9,7 @@ import { sha256, type Digest } from '../../src/wire/core/digest.ts'
 
 const digests = Array.from({ length: 12 }, (_, at) => sha256(`${at}`))
 
-/** What may become of an announcement; most arrive. */
+/** Possible fates of an announcement, weighted so that most arrive. */
 const ENDS = [
   ...Array.from({ length: 6 }, () => 'sent'),
   'unsent',
@@ -18,7 +18,7 @@ const ENDS = [
   'node restarts',
 ]
 
-/** Sends until there is nothing to say; gives the announcements. */
+/** Sends announcements until none is pending, and returns them. */
 function tell(set: AnnouncedSet, table: ProviderTable): Announcement[] {
   const sent: Announcement[] = []
   while (set.hasNews) {
@@ -34,7 +34,7 @@ function held(table: ProviderTable, of: readonly Digest[] = digests): Digest[] {
   return of.filter((digest) => table.of(digest, 0).includes('x'))
 }
 
-test('announced-set: an index node ends up with the set, whatever was lost before', () => {
+test('announced-set: the index converges on the set despite lost messages and restarts', () => {
   const step = fc.oneof(
     fc.record({ kind: fc.constantFrom('add', 'remove'), at: fc.nat(digests.length - 1) }),
     fc.record({
@@ -65,7 +65,7 @@ test('announced-set: an index node ends up with the set, whatever was lost befor
         }
       }
       tell(set, table)
-      // A last renewal tells it that the index node restarted meanwhile.
+      // A final renewal detects whether the index node has restarted.
       set.answered(table.announce('x', set.next(), 0))
       tell(set, table)
       assert.deepEqual(
@@ -73,7 +73,7 @@ test('announced-set: an index node ends up with the set, whatever was lost befor
         digests.filter((digest) => wanted.has(digest)),
       )
       assert.equal(table.announcedBy('x'), wanted.size)
-      // And it knows the set by the fingerprint that a restarted node gives it.
+      // The index recognizes a restarted node's set by its fingerprint.
       const again = new AnnouncedSet()
       for (const one of wanted) again.add(one)
       assert.equal(tell(again, table).length, 1)
@@ -82,7 +82,7 @@ test('announced-set: an index node ends up with the set, whatever was lost befor
   )
 })
 
-test('announced-set: after a restart of the node nothing is repeated that the index node still has', () => {
+test('announced-set: a restarted node does not resend digests that the index still has', () => {
   const table = new ProviderTable()
   const before = new AnnouncedSet()
   for (const digest of digests) before.add(digest)
@@ -97,7 +97,7 @@ test('announced-set: after a restart of the node nothing is repeated that the in
   assert.deepEqual(held(table), digests.slice(1))
 })
 
-test('announced-set: what was lost is told newest first, in messages of bounded size', () => {
+test('announced-set: a full resend goes newest first, in messages of bounded size', () => {
   const many = Array.from({ length: 2 * ANNOUNCEMENT_ITEMS_MAX + 1 }, (_, at) => sha256(`m${at}`))
   const table = new ProviderTable()
   const set = new AnnouncedSet()
@@ -117,7 +117,7 @@ test('announced-set: what was lost is told newest first, in messages of bounded 
   assert.equal(held(table, many).length, many.length)
 })
 
-test('announced-set: what comes and goes before it was told costs nothing', () => {
+test('announced-set: a digest added and removed before it is announced causes no message', () => {
   const table = new ProviderTable()
   const set = new AnnouncedSet()
   tell(set, table)

@@ -1,4 +1,4 @@
-/** What a node tells its index, over time: paced, bounded, and next to nothing when nothing changed. */
+/** Announcements over time: paced, bounded, and rare when nothing changes. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import {
@@ -59,7 +59,7 @@ class World implements Disposable {
     return this.table(indexNode).of(digest, this.clock.nowMs()).includes('x')
   }
 
-  /** Lets time pass in steps; gives what was sent. */
+  /** Advances the clock in steps, and returns the announcements sent meanwhile. */
   async pass(ms: number, stepMs = ANNOUNCE_PACE_MS): Promise<World['sent']> {
     const from = this.sent.length
     for (let left = ms; left > 0; left -= stepMs) {
@@ -105,7 +105,7 @@ test('announcer: announces roots and big blobs, not the small parts of trees', a
   )
 })
 
-test('announcer: what comes within a moment goes in one message', async () => {
+test('announcer: blobs added close together are announced in one message', async () => {
   using world = new World()
   world.use(singleIndex('p'))
   await world.pass(1_000)
@@ -120,7 +120,7 @@ test('announcer: what comes within a moment goes in one message', async () => {
   )
 })
 
-test('announcer: more blobs than are announced and a lost connection cost one message, an index that lost them 16 paced ones', async () => {
+test('announcer: with a full set, a reconnect costs one message and an emptied index 16 paced ones', async () => {
   using world = new World()
   const count = ANNOUNCED_MAX + 20_000
   for (let at = 0; at < count; at++) world.announcer.add(numbered(at), BIG, 'part')
@@ -159,7 +159,7 @@ test('announcer: more blobs than are announced and a lost connection cost one me
   )
 })
 
-test('announcer: beyond its bound the oldest are taken back', async () => {
+test('announcer: the oldest announcements are withdrawn at the limit', async () => {
   using world = new World()
   world.use(singleIndex('p'))
   for (let at = 0; at < ANNOUNCED_MAX; at++) world.announcer.add(numbered(at), BIG, 'part')
@@ -175,7 +175,7 @@ test('announcer: beyond its bound the oldest are taken back', async () => {
   )
 })
 
-test('announcer: records live as long as the node says so, for a few messages an hour', async () => {
+test('announcer: a few renewals an hour keep records alive, and they expire without them', async () => {
   using world = new World()
   const root = sha256('root')
   world.announcer.add(root, 1, 'root')
@@ -189,7 +189,7 @@ test('announcer: records live as long as the node says so, for a few messages an
   assert(!world.has('p', root))
 })
 
-test('announcer: an index node that cannot be reached is tried less and less, and at once when it is back', async () => {
+test('announcer: an unreachable index node is retried with backoff, and at once on reconnect', async () => {
   using world = new World()
   const root = sha256('root')
   world.away.add('p')
@@ -203,7 +203,7 @@ test('announcer: an index node that cannot be reached is tried less and less, an
   assert(world.has('p', root))
 })
 
-test('announcer: another parent is told everything, the old one nothing any more', async () => {
+test('announcer: a new parent gets all announcements, and the old one gets no more', async () => {
   using world = new World()
   const root = sha256('root')
   world.announcer.add(root, 1, 'root')
@@ -242,7 +242,7 @@ test('announcer: each record is at its three index nodes, and moves when they ch
   assert.equal(moved, expected)
 })
 
-test('announcer: who has added something may wait until the index knows it, but not for an index that is away', async () => {
+test('announcer: known() waits for the index to acknowledge, but not for an offline index', async () => {
   using world = new World()
   world.use(singleIndex('parent'))
   await world.pass(ANNOUNCE_PACE_MS)
@@ -262,7 +262,7 @@ test('announcer: who has added something may wait until the index knows it, but 
   await world.pass(120_000)
 })
 
-test('announcer: a blob now and then is told once a second, and at once for a caller that waits', async () => {
+test('announcer: occasional blobs are announced once a second, or at once if a caller waits', async () => {
   using world = new World()
   world.use(singleIndex('p'))
   await world.pass(1_000)

@@ -1,4 +1,4 @@
-/** Looking blobs up: how many messages it takes, what is remembered, and what a digest that nobody has costs. */
+/** Blob lookups: message counts, caching, and the cost of a digest that no node has. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { singleIndex, type BlobDirectory } from '../../src/gossip/directory.ts'
@@ -19,19 +19,19 @@ const peer = (name: string): PeerRecord => ({
   http: null,
 })
 
-/** An index that knows what it is told, and stores with what they have. */
+/** A fake index and fake store nodes. */
 class World implements Disposable {
   readonly clock = new StepClock()
   readonly providers = new Map<Digest, string[]>()
   readonly stores = new Map<string, Set<Digest>>()
-  /** Names of nodes that have it and are not connected. */
+  /** Offline providers, by digest. */
   readonly away = new Map<Digest, string[]>()
   /** Stores and index nodes that never answer. */
   readonly silent = new Set<string>()
   readonly questions: { readonly to: string; readonly question: Question }[] = []
   readonly haves: { readonly store: string; readonly count: number }[] = []
   readonly watched = new Set<Digest>()
-  /** An index node of an older version names stores as providers of what it does not know. */
+  /** Imitates an older index node, which lists the store nodes as providers of unknown blobs. */
   isOld = false
   directory: BlobDirectory = singleIndex('parent')
   readonly finder = new BlobLookups({
@@ -66,7 +66,7 @@ class World implements Disposable {
     return { peers: names.map(peer), providers, away, ...(apart ? { stores, watching } : {}) }
   }
 
-  /** Who is named for each. */
+  /** Returns the provider names for each blob. */
   async locate(refs: readonly BlobRef[], within?: BlobRef): Promise<string[][]> {
     const asked = this.finder.locate(refs, { within, signal: never })
     const { peers, providers } = await this.clock.run(asked)
@@ -85,7 +85,7 @@ async function hang(signal: AbortSignal): Promise<never> {
   )
 }
 
-test('finder: what the index has said unasked takes no question, for a while', async () => {
+test('finder: locations pushed by the index are used without a query until they expire', async () => {
   using world = new World()
   const [a, b] = [ref('a'), ref('b')]
   world.providers.set(a.digest, ['y'])
@@ -99,7 +99,7 @@ test('finder: what the index has said unasked takes no question, for a while', a
   assert.deepEqual(await world.locate([a]), [['y']])
 })
 
-test('finder: what is wanted in one moment goes in one question, each digest once', async () => {
+test('finder: concurrent lookups share one query, with duplicates removed', async () => {
   using world = new World()
   const [a, b] = [ref('a'), ref('b')]
   world.providers.set(a.digest, ['x', 'y']).set(b.digest, ['y'])
@@ -110,7 +110,7 @@ test('finder: what is wanted in one moment goes in one question, each digest onc
   assert.deepEqual(world.finder.counts, { questions: 1, haves: 0, digests: 2 })
 })
 
-test('finder: one that gives up waiting does not end the search of the others', async () => {
+test('finder: aborting one caller does not cancel a shared lookup', async () => {
   using world = new World()
   world.providers.set(ref('a').digest, ['x'])
   const controller = new AbortController()
@@ -122,7 +122,7 @@ test('finder: one that gives up waiting does not end the search of the others', 
   assert.equal(world.questions.length, 1)
 })
 
-test('finder: who has it and is away is told again while nobody is asked', async () => {
+test('finder: a cached miss still lists the offline providers', async () => {
   using world = new World()
   const a = ref('a')
   world.away.set(a.digest, ['w1'])
@@ -133,7 +133,7 @@ test('finder: who has it and is away is told again while nobody is asked', async
   assert.equal(world.questions.length, 1)
 })
 
-test('finder: a tree of 10,000 small files costs one question', async () => {
+test('finder: a tree of 10,000 small files needs one query', async () => {
   using world = new World()
   const root = ref('root', 5_000)
   const files = Array.from({ length: 10_000 }, (_, at) => ref(`f${at}`, 4_096))
@@ -144,7 +144,7 @@ test('finder: a tree of 10,000 small files costs one question', async () => {
   assert.deepEqual([questions, haves], [1, 0])
 })
 
-test('finder: parts of a tree that nobody is known to have are asked of stores, in batches', async () => {
+test('finder: store nodes are queried in batches for the files of a tree without providers', async () => {
   using world = new World()
   const files = Array.from({ length: 10_000 }, (_, at) => ref(`f${at}`, 4_096))
   for (let at = 0; at < 12; at++) world.stores.set(`s${at}`, new Set())
@@ -161,7 +161,7 @@ test('finder: parts of a tree that nobody is known to have are asked of stores, 
   assert((questions + haves) / files.length <= 0.05)
 })
 
-test('finder: big parts of a tree are asked for, and are where the tree is when nobody has them', async () => {
+test("finder: large files of a tree are looked up, and fall back to the tree's providers", async () => {
   using world = new World()
   const [root, known, unknown] = [ref('root', 10), ref('known'), ref('unknown')]
   world.providers.set(root.digest, ['w1']).set(known.digest, ['w2'])
@@ -173,7 +173,7 @@ test('finder: big parts of a tree are asked for, and are where the tree is when 
   assert.equal(world.questions.length, 1)
 })
 
-test('finder: a store that does not answer is named last, and left alone for a while', async () => {
+test('finder: an unresponsive store node is listed last and not queried for a while', async () => {
   using world = new World()
   world.stores.set('dead', new Set()).set('s', new Set([ref('a').digest]))
   world.silent.add('dead')
@@ -188,7 +188,7 @@ test('finder: a store that does not answer is named last, and left alone for a w
   assert.equal(world.haves.filter(({ store }) => store === 'dead').length, 2)
 })
 
-test('finder: an index that does not answer is no proof that nobody has it', async () => {
+test('finder: an index timeout is not cached as a miss', async () => {
   using world = new World()
   world.providers.set(ref('a').digest, ['x'])
   world.silent.add('parent')
@@ -197,7 +197,7 @@ test('finder: an index that does not answer is no proof that nobody has it', asy
   assert.deepEqual(await world.locate([ref('a')]), [['x']])
 })
 
-test('finder: an index of an older version is understood', async () => {
+test('finder: responses of an older index node are accepted', async () => {
   using world = new World()
   world.isOld = true
   world.stores.set('s', new Set())
@@ -205,7 +205,7 @@ test('finder: an index of an older version is understood', async () => {
   assert.equal(world.haves.length, 0)
 })
 
-/** Asks every second of an hour, and gives the messages that it took. */
+/** Looks a blob up every second for an hour, and returns the number of queries. */
 async function hourOf(world: World, wanted: BlobRef): Promise<number> {
   for (let second = 0; second < 3600; second++) {
     const asked = world.finder.locate([wanted], { signal: never })
@@ -216,7 +216,7 @@ async function hourOf(world: World, wanted: BlobRef): Promise<number> {
   return world.questions.length
 }
 
-test('finder: a digest that does not exist costs a handful of messages in an hour of asking', async () => {
+test('finder: looking up a nonexistent digest for an hour sends at most ten queries', async () => {
   using world = new World()
   world.stores.set('s', new Set())
   const questions = await hourOf(world, ref('nothing'))
@@ -224,13 +224,13 @@ test('finder: a digest that does not exist costs a handful of messages in an hou
   assert(world.haves.length <= questions)
 })
 
-test('finder: what is never announced, a small part of a tree, is asked for once a minute at most', async () => {
+test('finder: a missing blob too small to be announced is queried about once a minute', async () => {
   using world = new World()
   const questions = await hourOf(world, ref('nothing', 10))
   assert(questions > 50 && questions <= 65, `${questions} questions`)
 })
 
-test('finder: what nobody had is found at once when the index says that it appeared', async () => {
+test('finder: a notification from the index clears a cached miss', async () => {
   using world = new World()
   const wanted = ref('a')
   for (let time = 0; time < 5; time++) {
@@ -245,7 +245,7 @@ test('finder: what nobody had is found at once when the index says that it appea
   assert.deepEqual(await world.locate([wanted]), [['x']])
 })
 
-test('finder: what was found begins anew when it is lost', async () => {
+test('finder: finding a blob resets its backoff', async () => {
   using world = new World()
   const wanted = ref('a')
   for (let time = 0; time < 3; time++) {
@@ -257,7 +257,7 @@ test('finder: what was found begins anew when it is lost', async () => {
   }
 })
 
-test('finder: the word that it appeared may overtake the search', async () => {
+test('finder: a notification that arrives during a lookup is not lost', async () => {
   using world = new World()
   const wanted = ref('a')
   world.stores.set('slow', new Set())
@@ -271,7 +271,7 @@ test('finder: the word that it appeared may overtake the search', async () => {
   assert.deepEqual(await world.locate([wanted]), [['x']])
 })
 
-test('finder: a new connection to the index is worth a new question', async () => {
+test('finder: reconnecting to the index clears the cached misses', async () => {
   using world = new World()
   assert.deepEqual(await world.locate([ref('a')]), [[]])
   world.providers.set(ref('a').digest, ['x'])
@@ -279,7 +279,7 @@ test('finder: a new connection to the index is worth a new question', async () =
   assert.deepEqual(await world.locate([ref('a')]), [['x']])
 })
 
-test('finder: big searches watch only what was asked for before', async () => {
+test('finder: a large lookup watches only digests that were missed before', async () => {
   using world = new World()
   const many = Array.from({ length: 100 }, (_, at) => ref(`m${at}`))
   await world.locate(many)
@@ -289,7 +289,7 @@ test('finder: big searches watch only what was asked for before', async () => {
   assert.equal(world.watched.size, 100)
 })
 
-test('finder: those that keep a wrong record hear of it, in one message', async () => {
+test('finder: stale provider records are reported to the index in one message', async () => {
   using world = new World()
   for (let at = 0; at < 3_000; at++) world.finder.absent(sha256(`${at}`), 'x')
   assert.equal(world.questions.length, 0)
@@ -300,7 +300,7 @@ test('finder: those that keep a wrong record hear of it, in one message', async 
   assert.deepEqual([absent.length, absent.at(-1)], [1_024, [sha256('2999'), 'x']])
 })
 
-test('finder: the next index node of a digest is asked when one does not answer or does not know', async () => {
+test('finder: a lookup falls back to the next index node on a timeout or miss', async () => {
   using world = new World()
   world.directory = rendezvous(['i1', 'i2', 'i3', 'i4', 'i5'])
   const wanted = ref('a')

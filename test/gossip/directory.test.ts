@@ -15,11 +15,11 @@ function places(peerIds: readonly string[]): Map<Digest, readonly string[]> {
   return new Map(digests.map((digest) => [digest, directory.indexNodesOf(digest)]))
 }
 
-test('directory: a parent keeps everything', () => {
+test('directory: a single index maps every digest to the parent', () => {
   assert.deepEqual(singleIndex('p').indexNodesOf(sha256('a')), ['p'])
 })
 
-test('directory: every node ranks alike, whatever the order in which it heard of the others', () => {
+test('directory: the ranking does not depend on the order of the node list', () => {
   const reversed = rendezvous(nodes.toReversed())
   for (const [digest, indexNodes] of places(nodes))
     assert.deepEqual(reversed.indexNodesOf(digest), indexNodes)
@@ -28,7 +28,7 @@ test('directory: every node ranks alike, whatever the order in which it heard of
 })
 const PINNED = ['a', 'c', 'b']
 
-test('directory: each record has three places, and each node an even share of them', () => {
+test('directory: each record has three index nodes, and the load is even', () => {
   const counts = new Map<string, number>()
   const firsts = new Map<string, number>()
   for (const indexNodes of places(nodes).values()) {
@@ -52,7 +52,7 @@ test('directory: each record has three places, and each node an even share of th
   assert.deepEqual(rendezvous([]).indexNodesOf(sha256('a')), [])
 })
 
-test('directory: what a node that leaves had goes to the next in line of each record, and nothing else moves', () => {
+test('directory: when a node leaves, only its records move, each to its next-ranked node', () => {
   const [gone = '', ...rest] = nodes
   const before = places(nodes)
   const heirs = new Set<string>()

@@ -1,4 +1,4 @@
-/** Who has which blob: leases, bounds, and what a peer announces. */
+/** The table of blob providers: expiry, limits and announcements. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { PROVIDERS_PER_DIGEST_MAX, ProviderTable } from '../../src/gossip/provider-table.ts'
@@ -16,7 +16,7 @@ function fingerprint(...digests: Digest[]): Fingerprint {
   return set.value
 }
 
-test('set-digest: order does not matter, and what is taken out was never in', () => {
+test('set-digest: the fingerprint is independent of order, and a removal undoes an addition', () => {
   const set = new SetDigest()
   for (const digest of [c, b, a]) set.include(digest)
   assert.deepEqual(set.value, fingerprint(a, b, c))
@@ -26,7 +26,7 @@ test('set-digest: order does not matter, and what is taken out was never in', ()
   assert.deepEqual(fingerprint(a), { digest: a, count: 1 })
 })
 
-test('provider-table: names providers, newest first', () => {
+test('provider-table: lists providers newest first', () => {
   const table = new ProviderTable()
   table.add(a, 'x', 1)
   table.add(a, 'y', 2)
@@ -35,7 +35,7 @@ test('provider-table: names providers, newest first', () => {
   assert.deepEqual(table.of(b, 3), [])
 })
 
-test('provider-table: forgets a record, and all that a peer announced', () => {
+test('provider-table: one record or all records of a peer can be removed', () => {
   const table = new ProviderTable()
   for (const digest of [a, b]) table.add(digest, 'x', 1)
   table.announce('y', { from: null, added: [a, b], gone: [], to: fingerprint(a, b) }, 1)
@@ -44,14 +44,14 @@ test('provider-table: forgets a record, and all that a peer announced', () => {
   table.forgetPeer('y')
   assert.deepEqual([table.of(a, 1), table.of(b, 1), table.size], [[], ['x'], 1])
   assert.equal(table.announcedBy('y'), 0)
-  // The same node may come back, and what was concluded before it did is one record with what it says.
+  // A returning node's announcement merges with the record that was inferred earlier.
   table.add(c, 'y', 1)
   table.forgetPeer('y')
   table.announce('y', { from: null, added: [c], gone: [], to: fingerprint(c) }, 1)
   assert.deepEqual(table.of(c, 1), ['y'])
 })
 
-test('provider-table: a record ends with its lease', () => {
+test('provider-table: a record expires with its lease', () => {
   const table = new ProviderTable()
   table.add(a, 'x', 0)
   table.add(a, 'y', 10)
@@ -60,7 +60,7 @@ test('provider-table: a record ends with its lease', () => {
   assert.deepEqual([table.of(a, ANNOUNCED_MS + 10), table.size], [[], 0])
 })
 
-test('provider-table: one renewal is good for all that a peer announced', () => {
+test('provider-table: one renewal extends all records of a peer', () => {
   const table = new ProviderTable()
   const to = fingerprint(a, b)
   assert.deepEqual(table.announce('x', { from: null, added: [a, b], gone: [], to }, 0), to)
@@ -68,12 +68,12 @@ test('provider-table: one renewal is good for all that a peer announced', () => 
   assert.deepEqual(table.announce('x', { from: to, added: [], gone: [], to }, renewedAtMs), to)
   assert.deepEqual(table.of(a, renewedAtMs + ANNOUNCED_MS - 1), ['x'])
   assert.deepEqual(table.of(b, renewedAtMs + ANNOUNCED_MS), [])
-  // What ended is not believed any more, whatever fingerprint is shown.
+  // Expired records cannot be renewed, even with the right fingerprint.
   const late = renewedAtMs + ANNOUNCED_MS
   assert.equal(table.announce('x', { from: to, added: [], gone: [], to }, late), null)
 })
 
-test('provider-table: takes a change in only on top of what it starts from, and once', () => {
+test('provider-table: a delta applies only to its base fingerprint, and only once', () => {
   const table = new ProviderTable()
   const [one, two] = [fingerprint(a), fingerprint(b)]
   const change = { from: one, added: [b], gone: [a], to: two }
@@ -83,12 +83,12 @@ test('provider-table: takes a change in only on top of what it starts from, and 
   assert.deepEqual([table.of(a, 0), table.of(b, 0), table.announcedBy('x')], [[], ['x'], 1])
   assert.deepEqual(table.announce('x', { from: one, added: [c], gone: [], to: one }, 0), two)
   assert.deepEqual(table.of(c, 0), [])
-  // From nothing: what was announced before is gone.
+  // `from: null` replaces all earlier announcements.
   table.announce('x', { from: null, added: [c, c], gone: [], to: fingerprint(c) }, 0)
   assert.deepEqual([table.of(b, 0), table.of(c, 0), table.announcedBy('x')], [[], ['x'], 1])
 })
 
-test('provider-table: drops the oldest when full, and takes no more of a peer than a node announces', () => {
+test('provider-table: evicts the oldest records when full, and limits the records per peer', () => {
   const table = new ProviderTable({ digestsMax: 100 })
   for (let at = 0; at < 1000; at++) {
     table.add(sha256(`${at}`), 'x', at)
@@ -109,7 +109,7 @@ test('provider-table: drops the oldest when full, and takes no more of a peer th
   assert.equal(greedy.announcedBy('x'), ANNOUNCED_MAX)
 })
 
-test('provider-table: counts of a peer go down when its records are pushed out', () => {
+test("provider-table: evictions lower a peer's record count", () => {
   const table = new ProviderTable({ digestsMax: 2 })
   table.announce('x', { from: null, added: [a, b, c], gone: [], to: fingerprint(a, b, c) }, 0)
   assert.equal(table.announcedBy('x'), 2)
@@ -117,7 +117,7 @@ test('provider-table: counts of a peer go down when its records are pushed out',
   assert.equal(table.announcedBy('x'), 1)
 })
 
-test('provider-table: a peer that announces without end pushes out its own records alone', () => {
+test('provider-table: a flooding peer evicts only its own records', () => {
   const table = new ProviderTable({ digestsMax: 1_000 })
   const mine = Array.from({ length: 300 }, (_, at) => sha256(`of others ${at}`))
   for (const [at, digest] of mine.entries()) table.add(digest, `p${at % 5}`, 0)
@@ -125,7 +125,7 @@ test('provider-table: a peer that announces without end pushes out its own recor
   for (let round = 0; round < 20; round++) {
     const added = Array.from({ length: 400 }, (_, at) => sha256(`${round} ${at}`))
     const to = fingerprint(...added)
-    // Each time it begins anew, so that what it said before is dead, and still there.
+    // Each round starts from scratch, which leaves the earlier records dead but still in the table.
     table.announce('mallory', { from: null, added, gone: [], to }, round)
     last = added
   }

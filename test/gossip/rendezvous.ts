@@ -19,7 +19,7 @@ export function rendezvous(
   options: { readonly replicas?: number } = {},
 ): BlobDirectory {
   const replicas = options.replicas ?? REPLICAS
-  // Sorted, so that the rare equal weights are told apart alike everywhere.
+  // Sort, so that all nodes break ties the same way.
   const nodes = peerIds.toSorted().map((peerId) => ({ peerId, seed: seedOf(peerId) }))
   return {
     indexNodes: peerIds,

@@ -1,4 +1,4 @@
-/** Who is fetching which big blob. */
+/** Tracking of the peers that are downloading each large blob. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { systemRandom } from '../../src/base/random.ts'
@@ -7,7 +7,7 @@ import { sha256 } from '../../src/wire/core/digest.ts'
 
 const a = sha256('a')
 
-test('swarm-tracker: others are named, those that asked no more are not', () => {
+test('swarm-tracker: lists the other peers of a swarm until their entries expire', () => {
   const tracker = new SwarmTracker({ random: systemRandom() })
   tracker.join(a, 'x', 0)
   tracker.join(a, 'y', 10)
@@ -18,7 +18,7 @@ test('swarm-tracker: others are named, those that asked no more are not', () => 
   assert.deepEqual(tracker.others(a, 'z', PARTIAL_MS + 20), [])
 })
 
-test('swarm-tracker: who has it all, or is gone, has left', () => {
+test('swarm-tracker: a peer that finishes or disconnects leaves the swarm', () => {
   const tracker = new SwarmTracker({ random: systemRandom() })
   for (const peer of ['x', 'y', 'z'])
     for (const name of ['a', 'b']) tracker.join(sha256(name), peer, 0)
@@ -28,7 +28,7 @@ test('swarm-tracker: who has it all, or is gone, has left', () => {
   assert.deepEqual(tracker.others(sha256('b'), 'z', 0), ['x'])
 })
 
-test('swarm-tracker: a crowd is bounded, and each of it is named now and then', () => {
+test('swarm-tracker: returns a bounded random sample of peers, and limits the number of swarms', () => {
   const tracker = new SwarmTracker({ random: systemRandom() })
   const crowd = Array.from({ length: 40 }, (_, at) => `p${at}`)
   for (const peer of crowd) tracker.join(a, peer, 0)
@@ -47,7 +47,7 @@ test('swarm-tracker: a crowd is bounded, and each of it is named now and then', 
   assert(alive.at(-1))
 })
 
-test('swarm-tracker: who joins swarms without end leaves its own', () => {
+test('swarm-tracker: a peer that joins too many swarms evicts only its own entries', () => {
   const tracker = new SwarmTracker({ random: systemRandom() })
   tracker.join(a, 'x', 0)
   for (let at = 0; at < 20_000; at++) tracker.join(sha256(`${at}`), 'mallory', 0)

@@ -1,4 +1,4 @@
-/** "Tell me when": one word for each that waits, within bounds. */
+/** Bounded one-shot subscriptions for the appearance of a blob. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { WATCH_MS, Watches } from '../../src/gossip/watches.ts'
@@ -6,7 +6,7 @@ import { sha256 } from '../../src/wire/core/digest.ts'
 
 const [a, b] = [sha256('a'), sha256('b')]
 
-test('watches: each that waits is named once', () => {
+test('watches: each watching peer is returned once', () => {
   const watches = new Watches()
   assert(watches.add(a, 'x', 0) && watches.add(a, 'y', 0) && watches.add(a, 'x', 1))
   assert(watches.add(b, 'x', 1))
@@ -15,7 +15,7 @@ test('watches: each that waits is named once', () => {
   assert.deepEqual([...watches.digests()], [b])
 })
 
-test('watches: a wait ends with its peer, and with its time unless it is renewed', () => {
+test('watches: a watch ends when its peer disconnects or it is not renewed', () => {
   const watches = new Watches()
   for (const peer of ['x', 'y', 'z']) watches.add(a, peer, 0)
   watches.forgetPeer('y')
@@ -24,7 +24,7 @@ test('watches: a wait ends with its peer, and with its time unless it is renewed
   assert.equal(watches.size, 0)
 })
 
-test('watches: one peer cannot have more than its share, and what ended makes room', () => {
+test('watches: watches are limited per peer, and expired ones free capacity', () => {
   const watches = new Watches()
   const taken = Array.from({ length: 5_000 }, (_, at) => watches.add(sha256(`${at}`), 'x', at))
   assert.equal(taken.filter(Boolean).length, 4_096)

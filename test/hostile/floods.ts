@@ -1,6 +1,6 @@
 /**
- * What a hostile member can do all day, one thing each: for the test that nobody else suffers, and the bench that
- * says how much. Each goes on until its signal aborts, and begins anew when it is thrown out.
+ * Floods that a malicious member can send, for the isolation test and its benchmark. Each runs until it is aborted, and
+ * reconnects if it is disconnected.
  */
 import { connect } from 'node:net'
 import { setImmediate as turn } from 'node:timers/promises'
@@ -23,9 +23,9 @@ import type { HostileMember } from './hostile-member.ts'
 
 export type Flood = (member: HostileMember, signal: AbortSignal) => Promise<void>
 
-/** Frames that are on their way at a time. */
+/** Number of frames in flight. */
 const AHEAD = 64
-/** Dials that are on their way at a time. */
+/** Number of concurrent dials. */
 const DIALS = 8
 
 const again = async (signal: AbortSignal, once: () => Promise<unknown>): Promise<void> => {
@@ -38,7 +38,7 @@ const again = async (signal: AbortSignal, once: () => Promise<unknown>): Promise
 const side = (count: number, signal: AbortSignal, once: () => Promise<unknown>): Promise<unknown> =>
   Promise.all(Array.from({ length: count }, () => again(signal, once)))
 
-/** Sends frames on a link as fast as they are taken; what comes back is thrown away. */
+/** Returns a flood that sends frames as fast as possible and discards the responses. */
 const frames =
   (make: (member: HostileMember, at: number) => Uint8Array): Flood =>
   async (member, signal) => {
@@ -84,11 +84,11 @@ const PINGS = (() => {
   return Buffer.concat(Array.from({ length: 5000 }, () => ping))
 })()
 
-/** Lines that no log is usually made of. */
+/** Size of a worst-case log that consists of very short lines. */
 const LOG_BYTES = 64 * 1024 * 1024
 const PRINT = `yes | head -c ${LOG_BYTES}; : > "$out"`
 
-/** Where the log of its own job is, which prints as much as it may. */
+/** Runs a job with a huge log, and returns the log's location. */
 async function print(member: HostileMember, signal: AbortSignal): Promise<z.infer<typeof Target>> {
   const link = await member.openPeer()
   const submission = member.submit(PRINT)
@@ -109,7 +109,7 @@ const Target = z.object({
   isLive: z.boolean(),
 })
 
-/** The last ones keep whoever comes from the same address out for some seconds. */
+/** All floods. The last ones get their source address blocked for a few seconds. */
 export const FLOODS: Readonly<Record<string, Flood>> = {
   streams: async (member, signal) => {
     await side(4, signal, async () => {

@@ -1,7 +1,4 @@
-/**
- * A member of a mesh without manners: it has joined, shows a valid certificate, and says whatever it likes on as
- * many connections as it is left.
- */
+/** A malicious member: it has a valid certificate, and sends arbitrary messages on any number of connections. */
 import { noise } from '@chainsafe/libp2p-noise'
 import { generateKeyPairFromSeed } from '@libp2p/crypto/keys'
 import type { Connection, StreamMuxerFactory } from '@libp2p/interface'
@@ -48,7 +45,7 @@ type Submission = Extract<Call, { method: 'submit' }>
 export class HostileMember implements AsyncDisposable {
   readonly name: string
   readonly peerId: string
-  /** Of the root: a multiaddr with its peer id. */
+  /** The root's multiaddr, with its peer ID. */
   readonly address: string
   readonly identity: Identity
   readonly #certificate: Certificate
@@ -74,7 +71,7 @@ export class HostileMember implements AsyncDisposable {
     this.#stranger = has.stranger
   }
 
-  /** Joins with the words of `mesh token create`; tries again where its address is kept out for what it did before. */
+  /** Joins with a token from `mesh token create`, retrying while an earlier flood has the address blocked. */
   static async join(token: string): Promise<HostileMember> {
     const identity = newIdentity()
     const signal = AbortSignal.timeout(JOIN_MS)
@@ -105,13 +102,13 @@ export class HostileMember implements AsyncDisposable {
     return this.#node.dial(multiaddr(this.address), { force: true })
   }
 
-  /** The same with a muxer of its own; the caller stops the node. */
+  /** Connects to the root with a custom muxer. The caller stops the returned node. */
   async connectWith(muxer: StreamMuxerFactory): Promise<{ node: Libp2p; connection: Connection }> {
     const node = await dialer(this.identity, this.#certificate, muxer)
     return { node, connection: await node.dial(multiaddr(this.address)) }
   }
 
-  /** Comes as a stranger, and is sent away. */
+  /** Dials without a certificate, which the root rejects. */
   async knock(): Promise<void> {
     await this.#stranger.dial(multiaddr(this.address), { force: true }).catch(() => undefined)
   }
@@ -134,14 +131,14 @@ export class HostileMember implements AsyncDisposable {
     return channel
   }
 
-  /** The same with manners, for what has to be answered. */
+  /** Opens a well-behaved peer link, for calls that need a response. */
   async openPeer({
     roles = [],
     claimsAll = false,
     onDesired = () => undefined,
   }: {
     readonly roles?: readonly Role[]
-    /** Says that it has whatever it is asked for. */
+    /** Whether to claim to have every blob. */
     readonly claimsAll?: boolean
     readonly onDesired?: (message: DesiredMessage) => void
   } = {}): Promise<PeerLink> {
@@ -174,7 +171,7 @@ export class HostileMember implements AsyncDisposable {
     }
   }
 
-  /** A question or order of the API. */
+  /** Returns a signed API call. */
   ask(verb: 'GET' | 'POST', path: string, body = ''): Call {
     const proof = this.#prove(subjectOfCall({ verb, path, body }))
     return { method: 'api', verb, path, body, proof, hops: 0 }
@@ -200,7 +197,7 @@ export class HostileMember implements AsyncDisposable {
     })
   }
 
-  /** In its own name, whatever the request says. */
+  /** Signs a request as this member, whichever user it names. */
   sign(request: RequestWire): Submission {
     const proof = this.#prove(subjectOfRequest(request))
     return { method: 'submit', request: { ...request, proof } }
@@ -226,7 +223,7 @@ export class HostileMember implements AsyncDisposable {
   }
 }
 
-/** It does nothing for others, and has nothing, whatever it says. */
+/** Rejects all calls except `check`, to which it may falsely claim to have the blobs. */
 async function answerCall(call: Call, claimsAll: boolean): Promise<Uint8Array<ArrayBuffer>> {
   if (call.method !== 'check') throw new Error('no')
   const claimed = claimsAll ? call.entries : []

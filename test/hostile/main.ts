@@ -1,6 +1,6 @@
 /**
- * A hostile member in a process of its own: `main.ts TOKEN`. Each message names a flood, which it begins as somebody
- * new and goes on with until the next one; it says so when that one has joined.
+ * Runs a malicious member in its own process: `main.ts TOKEN`. Each IPC message names a flood, which replaces the
+ * previous one under a new identity. The name is echoed once that identity has joined.
  */
 import { once } from 'node:events'
 import { FLOODS } from './floods.ts'
@@ -19,7 +19,7 @@ async function begin(name: string): Promise<void> {
   const flooding = flood(member, signal).catch((error: unknown) => {
     if (!signal.aborted) throw error
   })
-  // What is on its way then ends with the connections.
+  // Traffic that is still in flight ends when the connections close.
   await Promise.race([flooding, once(signal, 'abort')])
 }
 

@@ -8,7 +8,7 @@ import { OUTSIDE } from '../../src/install/installation.ts'
 import { singleFile } from '../../src/install/single-file.ts'
 import { temporaryDirectory } from '../store/support.ts'
 
-test('single file: a file that is gone is an error for the reader, and for nobody else', async () => {
+test('single file: a source file that disappears fails the stream without crashing the process', async () => {
   using root = temporaryDirectory()
   for (const directory of ['.', ...OUTSIDE.map((name) => `node_modules/${name}`)]) {
     mkdirSync(join(root.path, directory), { recursive: true })

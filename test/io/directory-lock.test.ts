@@ -9,7 +9,7 @@ import { temporaryDirectory } from '../store/support.ts'
 
 const MODULE = new URL('../../src/io/fs/directory-lock.ts', import.meta.url).href
 
-test('directory-lock: who waits gives up after its patience, or gets it when the holder is killed', async (t) => {
+test('directory-lock: a waiter times out, or gets the lock when the holder is killed', async (t) => {
   using place = temporaryDirectory()
   const program = `await (await import('${MODULE}')).lockDirectory(null, '.', 1); console.log('held')`
   const holder = spawn(process.execPath, ['--input-type=module', '-e', program], {

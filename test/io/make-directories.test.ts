@@ -1,4 +1,4 @@
-/** Directories as a person names them, also where the kernel makes none. */
+/** Recursive creation of user-supplied directory paths. */
 import assert from 'node:assert/strict'
 import { mkdtempSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -6,7 +6,7 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { makeDirectories } from '../../src/io/fs/make-directories.ts'
 
-test('directories: all that are missing are made, what is there is left, a file in the way is refused', async () => {
+test('directories: missing parents are created, existing ones are kept, and a file in the way fails', async () => {
   const base = mkdtempSync(join(tmpdir(), 'mesh-mkdir-'))
   try {
     await makeDirectories(join(base, 'a/b/c'), 0o700)
@@ -20,6 +20,6 @@ test('directories: all that are missing are made, what is there is left, a file 
   }
 })
 
-test('directories: where the kernel says that there is no such thing, it ends', async () => {
+test('directories: a path under /proc fails with ENOENT instead of looping', async () => {
   await assert.rejects(makeDirectories('/proc/mesh-no-such/x'), { code: 'ENOENT' })
 })

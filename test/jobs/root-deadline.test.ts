@@ -7,7 +7,7 @@ import { ManualClock } from '../node/manual-clock.ts'
 
 const notice = (root: 'lost' | 'back') => ({ type: 'notice', at: '', text: '', root }) as const
 
-test('reapi: a root that is lost while an action runs is waited for five minutes at a time', () => {
+test('reapi: the five-minute deadline for a lost root restarts with each outage', () => {
   const clock = new ManualClock()
   const abort = new AbortController()
   using deadline = new RootDeadline(clock, abort, ROOT_PATIENCE)

@@ -70,7 +70,7 @@ for (const mayRunTwice of [true, false]) {
     assert.deepEqual([sent, returned], mayRunTwice ? [['a@w1', 'a@w2'], []] : [['a@w1'], ['a']])
   })
 
-  test(`session: after eight misses ${kind} ${mayRunTwice ? 'skips' : 'waits for'} its lookup`, async () => {
+  test(`session: after eight cache misses ${kind} ${mayRunTwice ? 'skips' : 'waits for'} its lookup`, async () => {
     const { sent, session, add, clear, end } = open(mayRunTwice, 'w1')
     for (const name of 'abcdefgh') {
       clear(name)
@@ -90,7 +90,7 @@ test('session: without a route to any slot, all jobs go back to the root', async
   assert.deepEqual(returned, ['b', 'a'])
 })
 
-test('session: cleared jobs pass those that await their lookup, and are sent once', async () => {
+test('session: jobs cleared by the root overtake those awaiting a cache lookup, and are sent once', async () => {
   const { sent, session, add, clear, end } = open(false, 'w1')
   for (const name of 'xyz') add(name)
   clear('a', 'b', 'c')

@@ -1,7 +1,4 @@
-/**
- * BUILDSOCKET, byte by byte: the protocol of build-control, and what the faults of its clients and of others
- * do to it.
- */
+/** The BUILDSOCKET protocol of build-control at the byte level, including misbehaving clients. */
 import assert from 'node:assert/strict'
 import { execFile } from 'node:child_process'
 import { mkdtemp, rm, stat } from 'node:fs/promises'
@@ -95,7 +92,7 @@ test('count socket: a token is a number and 24 hexadecimal digits', () => {
   assert.notEqual(makeToken(systemRandom()), TOKEN)
 })
 
-test('count socket: a client is told at once, and of each change, absolutely', async () => {
+test('count socket: a client receives the job count at once and after each change', async () => {
   await using place = await Place.open(4)
   const tool = place.tool().say(`${TOKEN}\r\n`)
   await tool.hears('4\r\n')
@@ -106,7 +103,7 @@ test('count socket: a client is told at once, and of each change, absolutely', a
   await tool.hears('4\r\n16\r\n2\r\n')
 })
 
-test('count socket: every client of a token is told, a hundred sub-makes and a late one', async () => {
+test('count socket: a hundred clients and a late one all receive the count', async () => {
   await using place = await Place.open(4)
   const tools = Array.from({ length: 100 }, () => place.tool().say(`${TOKEN}\r\n`))
   for (const tool of tools) await tool.hears('4\r\n')
@@ -115,7 +112,7 @@ test('count socket: every client of a token is told, a hundred sub-makes and a l
   await place.tool().say(`${TOKEN}\r\n`).hears('1\r\n')
 })
 
-test('count socket: the token of an earlier build is good for nothing', async () => {
+test('count socket: the token of an earlier build is rejected', async () => {
   await using place = await Place.open(4)
   const early = place.tool().say(`${TOKEN}\n`)
   await early.hears('4\r\n')
@@ -128,7 +125,7 @@ test('count socket: the token of an earlier build is good for nothing', async ()
   await place.tool().say(`${next}\n`).hears('4\r\n')
 })
 
-test('count socket: never 0, never less', async () => {
+test('count socket: the reported count is at least 1', async () => {
   await using place = await Place.open(0)
   const tool = place.tool().say(`${TOKEN}\n`)
   await tool.hears('1\r\n')
@@ -148,7 +145,7 @@ for (const [what, pieces] of [
   ['CR and LF apart', [`${TOKEN}\r`, '\n']],
   ['single bytes', `${TOKEN}\r\n`.split('')],
 ] as const)
-  test(`count socket: a token is understood with ${what}`, async () => {
+  test(`count socket: a token is accepted with ${what}`, async () => {
     await using place = await Place.open(7)
     const tool = place.tool()
     for (const piece of pieces)
@@ -166,13 +163,13 @@ for (const [what, said] of [
   ['no ASCII', 'ÿþýü\r\n'],
   ['a NUL', `${TOKEN}\0\r\n`],
 ] as const)
-  test(`count socket: ${what} is refused without a word`, async () => {
+  test(`count socket: ${what} is rejected without a response`, async () => {
     await using place = await Place.open()
     await place.tool().say(said).isRefused()
     assert.equal(place.server.clientCount, 0)
   })
 
-test('count socket: a megabyte of garbage is refused, and others hear nothing of it', async () => {
+test('count socket: a megabyte of garbage is rejected without affecting other clients', async () => {
   await using place = await Place.open(4)
   const good = place.tool().say(`${TOKEN}\r\n`)
   await good.hears('4\r\n')
@@ -184,7 +181,7 @@ test('count socket: a megabyte of garbage is refused, and others hear nothing of
   await good.hears('4\r\n5\r\n')
 })
 
-test('count socket: who says nothing is sent away after a while, who has said its token is not', async () => {
+test('count socket: only unauthenticated clients time out', async () => {
   await using place = await Place.open(4)
   const silent = place.tool().say('1-')
   const good = place.tool().say(`${TOKEN}\r\n`)
@@ -196,7 +193,7 @@ test('count socket: who says nothing is sent away after a while, who has said it
   await good.hears('4\r\n5\r\n')
 })
 
-test('count socket: a client that left after its first number comes back with the same token', async () => {
+test('count socket: a client can reconnect with the same token', async () => {
   await using place = await Place.open(4)
   for (const count of [4, 5]) {
     place.server.set(count)
@@ -207,25 +204,25 @@ test('count socket: a client that left after its first number comes back with th
   }
 })
 
-test('count socket: what clients say later is thrown away, and their end is seen', async () => {
+test('count socket: input after the token is discarded, and EOF is still detected', async () => {
   await using place = await Place.open(4)
   const talker = place.tool().say(`${TOKEN}\r\n`)
   await talker.hears('4\r\n')
   talker.say('y'.repeat(256 * 1024))
   place.server.set(6)
   await talker.hears('4\r\n6\r\n')
-  // Half of a connection closed is an end.
+  // A half-close counts as a disconnect.
   talker.socket.end()
   await until('it is gone', () => place.server.clientCount === 0)
 })
 
-test('count socket: a reset or a reader that reads nothing stalls nobody, and it hears the last number', async () => {
+test('count socket: a reset or stalled client blocks no other, and a stalled one gets the latest count', async () => {
   await using place = await Place.open(1)
   const [good, slow, reset] = [place.tool(), place.tool(), place.tool()]
   for (const tool of [good, slow, reset]) await tool.say(`${TOKEN}\r\n`).hears('1\r\n')
   slow.socket.pause()
   reset.socket.pause()
-  // More than the kernel holds for the slow one: each write takes near a kilobyte of it.
+  // Overflow the slow client's socket buffer, of which each write takes nearly a kilobyte.
   for (let count = 2; count <= 20_000; count++) {
     place.server.set(count)
     await setImmediate()
@@ -238,11 +235,11 @@ test('count socket: a reset or a reader that reads nothing stalls nobody, and it
   assert(slow.heard.length < good.heard.length, 'numbers waited for the slow one')
 })
 
-test('count socket: one client too many is sent away', async () => {
+test('count socket: clients beyond the limit are rejected', async () => {
   await using place = await Place.open(3)
   const tools: Tool[] = []
   while (tools.length < CLIENTS_MAX) {
-    // No more at a time than wait to be accepted.
+    // Connect in batches that fit in the listen backlog.
     for (let at = 0; at < 128; at++) tools.push(place.tool())
     await until('they are there', () => place.server.clientCount === tools.length)
   }
@@ -250,7 +247,7 @@ test('count socket: one client too many is sent away', async () => {
   await tools[0]?.say(`${TOKEN}\r\n`).hears('3\r\n')
 })
 
-test('count socket: once the build is over its token is good for nothing', async () => {
+test('count socket: closing the server disconnects clients and removes the socket', async () => {
   const place = await Place.open(4)
   const tool = place.tool().say(`${TOKEN}\r\n`)
   await tool.hears('4\r\n')
@@ -263,7 +260,7 @@ test('count socket: once the build is over its token is good for nothing', async
   late.socket.destroy()
 })
 
-test('count socket: it listens in a directory whose path is longer than an address', async () => {
+test('count socket: listens in a directory whose path exceeds the socket address limit', async () => {
   const long = 'l'.repeat(120)
   await using place = await Place.open(4, `mesh-${long}-`)
   // A client reaches it as a build does: by a short path to the same directory.

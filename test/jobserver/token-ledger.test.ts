@@ -1,4 +1,4 @@
-/** Who has how many tokens: never more out than granted, what lies idle is lent, and comes back. */
+/** Jobserver token accounting: the total never exceeds the grants, and idle tokens are lent and returned. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
@@ -7,7 +7,7 @@ import { TokenLedger, type TokenAccount } from '../../src/jobserver/token-ledger
 /** Builds as the ledger sees them: each uses as many tokens as it can get, up to its number of jobs. */
 class World {
   readonly ledger = new TokenLedger()
-  /** Jobs beside the first that each build would run. */
+  /** Number of tokens that each build wants: its parallel jobs minus one. */
   readonly appetite = new Map<string, number>()
   readonly used = new Map<string, number>()
 
@@ -28,7 +28,7 @@ class World {
     return account.placed - (this.used.get(account.id) ?? 0)
   }
 
-  /** Jobs end, as many as `ends` says of each, and their tokens are looked for first by whom they are owed. */
+  /** Ends `ends` jobs of each build, collects owed tokens, and hands out the free ones. */
   settle(ends = 0): void {
     for (const account of this.ledger.accounts) {
       const used = this.used.get(account.id) ?? 0
@@ -73,7 +73,7 @@ const Step = fc.oneof(
   fc.record({ kind: fc.constant('end' as const), count: fc.nat(3) }),
 )
 
-test('ledger: giving never puts out more than is granted, whatever happens', () => {
+test('ledger: no sequence of events hands out more tokens than are granted', () => {
   fc.assert(
     fc.property(fc.array(Step, { maxLength: 60 }), (steps) => {
       const world = new World()
@@ -97,7 +97,7 @@ test('ledger: giving never puts out more than is granted, whatever happens', () 
         assert(world.sum(({ wanted }) => wanted) <= world.ledger.grantedCount, 'promised too much')
         for (const { placed: out, wanted, granted, most } of world.ledger.accounts) {
           assert(out >= 0 && wanted >= 0)
-          // An order of the node may be below what is in use; that is owed, and not wanted.
+          // A grant may drop below the tokens in use. The excess is then owed.
           assert(wanted <= Math.max(granted, most, out), 'more than it can use')
         }
       }
@@ -105,7 +105,7 @@ test('ledger: giving never puts out more than is granted, whatever happens', () 
   )
 })
 
-test('ledger: once nothing changes, hungry builds have their grant and nothing that could be used lies idle', () => {
+test('ledger: in the steady state, busy builds have their grant and no usable token is idle', () => {
   const Build = fc.record({ granted: fc.nat(10), more: fc.nat(10), appetite: fc.nat(20) })
   fc.assert(
     fc.property(fc.array(Build, { minLength: 1, maxLength: 6 }), (builds) => {
@@ -121,7 +121,7 @@ test('ledger: once nothing changes, hungry builds have their grant and nothing t
         const appetite = world.appetite.get(account.id) ?? 0
         assert(account.placed >= Math.min(appetite, account.granted), `${account.id} lacks its own`)
       }
-      // One that lends keeps one free token to show that it wants them back; no more than that is idle.
+      // A lender keeps one free token, whose use signals that it needs the others back.
       const isWanting = accounts.some(({ id, placed, most }) => {
         const appetite = world.appetite.get(id) ?? 0
         return placed < Math.min(appetite, most)
@@ -133,7 +133,7 @@ test('ledger: once nothing changes, hungry builds have their grant and nothing t
   )
 })
 
-test('ledger: idle tokens are lent after two looks, and are back once their owner takes its last one', () => {
+test('ledger: idle tokens are lent after two samples, and return when the lender uses its last one', () => {
   const world = new World()
   world.open('idle', 7, 7, 0)
   world.open('busy', 1, 7, 20)
@@ -144,14 +144,14 @@ test('ledger: idle tokens are lent after two looks, and are back once their owne
   world.appetite.set('idle', 20)
   world.settle()
   world.sample()
-  // What the borrower uses is not taken away; it comes back as its jobs end.
+  // Borrowed tokens that are in use return only as the borrower's jobs end.
   assert.deepEqual([world.placed('idle'), world.placed('busy')], [1, 7])
   world.settle(3)
   world.settle(3)
   assert.deepEqual([world.placed('idle'), world.placed('busy')], [7, 1])
 })
 
-test('ledger: one that has no use for what it borrows is left alone for a while', () => {
+test('ledger: lending backs off from a build that does not use borrowed tokens', () => {
   const world = new World()
   world.open('idle', 7, 7, 0)
   world.open('serial', 0, 7, 0)
@@ -163,7 +163,7 @@ test('ledger: one that has no use for what it borrows is left alone for a while'
   assert(borrowed <= 3, `it held a token in ${borrowed} of 20 looks`)
 })
 
-test('ledger: a build that runs without its tokens, but keeps its processors busy, lends none', () => {
+test('ledger: a build that keeps its CPUs busy without using tokens lends none', () => {
   const ledger = new TokenLedger()
   ledger.open('own', 7, 7)
   ledger.open('busy', 1, 7)
@@ -180,7 +180,7 @@ test('ledger: a build that runs without its tokens, but keeps its processors bus
   }
 })
 
-test('ledger: what a dead build had and had borrowed is free for others at once', () => {
+test('ledger: closing a build frees its own and its borrowed tokens at once', () => {
   const world = new World()
   world.open('lender', 7, 7, 0)
   world.open('dying', 1, 7, 20)
@@ -191,7 +191,7 @@ test('ledger: what a dead build had and had borrowed is free for others at once'
   assert.equal(world.placed('lender'), 7)
 })
 
-test('ledger: what one is granted waits for what another still has', () => {
+test('ledger: a raised grant is filled only as another build returns tokens', () => {
   const world = new World()
   world.open('a', 5, 5, 20)
   world.open('b', 1, 7, 20)

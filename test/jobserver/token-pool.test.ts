@@ -36,7 +36,7 @@ class Pools implements AsyncDisposable {
     return fifo
   }
 
-  /** Takes tokens as jobs do, waiting for each in the kernel, and holds each for 0.1 s. */
+  /** Starts `count` fake jobs that each block for a token and hold it for 0.1 s, in a loop. */
   jobs(fifo: TokenFifo, count: number): void {
     const script = `exec 7<>"$1"; while head -c 1 <&7 >/dev/null; do sleep 0.1; printf + >&7; done`
     for (let at = 0; at < count; at++)
@@ -61,7 +61,7 @@ class Pools implements AsyncDisposable {
   }
 }
 
-test('pool: a build finds its tokens at once, and more as soon as it is granted more', async () => {
+test("pool: a build's FIFO reflects each change of its grant at once", async () => {
   await using pools = await Pools.open()
   const fifo = await pools.fifo('a')
   pools.pool.open('a', fifo, { tokens: 3 })
@@ -72,11 +72,11 @@ test('pool: a build finds its tokens at once, and more as soon as it is granted 
   assert.equal(fifo.count(100), 1)
 })
 
-test('pool: tokens of a busy build are taken back as its jobs end, and the loop goes on meanwhile', async () => {
+test("pool: a busy build's tokens are reclaimed as its jobs end, without blocking the event loop", async () => {
   await using pools = await Pools.open()
   const fifo = await pools.fifo('a')
   pools.pool.open('a', fifo, { tokens: 7 })
-  // Twice as many as there are tokens: somebody always waits for the next one.
+  // Start twice as many jobs as tokens, so that some job is always waiting.
   pools.jobs(fifo, 14)
   await until('all tokens are in use', () => fifo.count(100) === 0)
   const lag = monitorEventLoopDelay({ resolution: 1 })
@@ -84,13 +84,13 @@ test('pool: tokens of a busy build are taken back as its jobs end, and the loop 
   pools.pool.grant('a', 1)
   await until('all but one are back', () => pools.placed('a') === 1)
   lag.disable()
-  // The whole machine may be busy; a thread that waited in our place would show as seconds.
+  // The bound is loose for busy machines. A blocking read would take seconds.
   assert(lag.max / 1e6 < 1000, `the loop stood still for ${lag.max / 1e6} ms`)
   pools.pool.grant('a', 7)
   assert.equal(pools.placed('a'), 7)
 })
 
-test('pool: builds that owe are served in turn, though most never give anything back', async () => {
+test('pool: builds that never return owed tokens do not block reclaiming from others', async () => {
   await using pools = await Pools.open()
   const stuck = await Promise.all(['a', 'b', 'c', 'd', 'e'].map((id) => pools.fifo(id)))
   const busy = await pools.fifo('busy')
@@ -111,7 +111,7 @@ test('pool: builds that owe are served in turn, though most never give anything 
   }
 })
 
-test('pool: idle tokens are lent within half a second, and are back when their owner wants them', async () => {
+test('pool: idle tokens are lent, and return when the lender needs them', async () => {
   await using pools = await Pools.open()
   const [lender, borrower] = [await pools.fifo('lender'), await pools.fifo('borrower')]
   pools.pool.open('lender', lender, { tokens: 6 })
@@ -124,12 +124,12 @@ test('pool: idle tokens are lent within half a second, and are back when their o
   assert.equal(pools.placed('borrower'), 1)
 })
 
-test('pool: tokens that a client made up are dropped', async () => {
+test('pool: extra tokens that a client writes to the FIFO are dropped', async () => {
   await using pools = await Pools.open()
   const fifo = await pools.fifo('a')
   pools.pool.open('a', fifo, { tokens: 3 })
   fifo.put(140)
-  // Another look takes them away at once; the pool's own comes every two seconds.
+  // Wait for the pool's own check, which runs every two seconds.
   await until('they are gone', () => {
     const free = fifo.take(1000)
     fifo.put(free)
@@ -137,7 +137,7 @@ test('pool: tokens that a client made up are dropped', async () => {
   })
 })
 
-test('pool: what a build had is free for others when it is over, also while the thread waits for it', async () => {
+test('pool: closing a build frees its tokens, even while the pool is waiting to reclaim them', async () => {
   await using pools = await Pools.open()
   const [dying, other] = [await pools.fifo('dying'), await pools.fifo('other')]
   pools.pool.open('dying', dying, { tokens: 8 })

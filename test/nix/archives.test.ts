@@ -1,4 +1,4 @@
-/** Archives, references and closures of Nix stores, beside what Nix itself makes. */
+/** NAR archives, reference scanning and closures, compared with the output of Nix. */
 import assert from 'node:assert/strict'
 import {
   chmodSync,
@@ -32,7 +32,7 @@ import { sha256, type BlobRef, type Digest } from '../../src/wire/core/digest.ts
 const VECTORS = join(import.meta.dirname, 'vectors')
 const nar = readFileSync(join(VECTORS, 'nar/narfix.nar'))
 
-/** A place for blobs that both sides of an archive use. */
+/** Returns an in-memory blob store for reading and writing archives. */
 function memory() {
   const blobs = new Map<string, Uint8Array>()
   const put = (bytes: Uint8Array): BlobRef => {
@@ -68,7 +68,7 @@ async function whole(pieces: AsyncIterable<Uint8Array>): Promise<Buffer> {
   return Buffer.concat(parts)
 }
 
-test('an archive is read in pieces of any size, and written byte for byte', async () => {
+test('a NAR survives a round trip when read in chunks of any size', async () => {
   const { blobs, read, sink } = memory()
   const digest = sha256(nar)
   blobs.set(digest, nar)
@@ -78,7 +78,7 @@ test('an archive is read in pieces of any size, and written byte for byte', asyn
     assert.deepEqual(await readNar(inPieces(archive, size), sink), big)
 })
 
-test('the archive of files on the disk is that of Nix', async () => {
+test('the NAR of a directory matches that of nix-store --dump', async () => {
   const directory = mkdtempSync(join(tmpdir(), 'nar-'))
   try {
     // Sorted by bytes: by UTF-16 the last two would change places.
@@ -96,7 +96,7 @@ test('the archive of files on the disk is that of Nix', async () => {
     )
     const read = ({ digest }: BlobRef) => blobs.get(digest)?.open() ?? inPieces(nar, 1)
     const { sha256: found, sizeBytes } = await sumOf(entry, pourBy(read))
-    // Of `nix-store --dump`.
+    // Expected values from `nix-store --dump`.
     assert.deepEqual(
       [found, sizeBytes],
       ['a65162506a8445ec254afdbee46f1b573a3acaa70c0701826a12149ade2862f4', 1656],
@@ -106,7 +106,7 @@ test('the archive of files on the disk is that of Nix', async () => {
   }
 })
 
-test('the list of files tells where each is in the archive', async () => {
+test('a NAR listing has the offset of each file', async () => {
   const { read, sink } = memory()
   const file = async (text: string, executable: boolean): Promise<Entry> => ({
     kind: 'file',
@@ -150,7 +150,7 @@ test('the list of files tells where each is in the archive', async () => {
   })
 })
 
-test('what is no archive is refused', async () => {
+test('malformed NARs are rejected', async () => {
   const strings = (...texts: readonly string[]): Buffer => Buffer.concat(texts.map(narString))
   const file = ['(', 'type', 'regular', 'contents', '', ')']
   const entry = (name: string): string[] => ['entry', '(', 'name', name, 'node', ...file, ')']
@@ -173,14 +173,14 @@ test('what is no archive is refused', async () => {
     [strings('nix-archive-2'), /where "nix-archive-1" belongs/],
     [strings('nix-archive-1', '(', 'type', 'fifo', ')'), /"fifo"/],
     [padded, /not zero/],
-    // It has a name that no tree of the mesh can hold.
+    // This archive has a file name that a mesh tree cannot represent.
     [nar, /is not UTF-8/],
   ]
   for (const [bytes, message] of refused)
     await assert.rejects(readNar(inPieces(bytes, 1000), memory().sink), message)
 })
 
-test('references are found across borders, and nowhere else', () => {
+test('references are found across chunk boundaries, and partial hashes are not', () => {
   const hashes = [
     '8ajmb8c7is67rp94r0z0nnsq4y5g77hg',
     'q2ya35rd4js0r3vb06v635nh8f7dfn6q',
@@ -196,7 +196,7 @@ test('references are found across borders, and nowhere else', () => {
   }
 })
 
-test('a closure is one directory, and merges with others', async () => {
+test('a closure is encoded as one tree and can be merged with others', async () => {
   const { read, sink } = memory()
   const entry: Entry = { kind: 'file', ...(await sink.file(inPieces(nar, 99))), executable: false }
   const sum = await sumOf(entry, pourBy(read))

@@ -1,4 +1,4 @@
-/** What builders of Nix are told of the machine that they run on. */
+/** The host variables that Nix builders receive. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { filesOfBuilder } from '../../src/nix/builder-files.ts'
@@ -26,7 +26,7 @@ function variablesOf(hash: string, attributes: Readonly<Record<string, string>>)
   return filesOfBuilder(derivation, surroundings).env
 }
 
-test('builder files: a download is told the proxies that it asks for, and no other variable', () => {
+test('builder files: a fixed-output build gets the proxy variables it requests, and no other host variable', () => {
   process.env['NIX_TOKEN'] = 'secret'
   const asked = 'http_proxy ftp_proxy NIX_TOKEN'
   const structured = JSON.stringify({ impureEnvVars: asked.split(' ') })

@@ -29,7 +29,7 @@ const derivations = new Map(
   ]),
 )
 
-test('nix32: the text of bytes, and back', () => {
+test('nix32: bytes survive a round trip, and invalid text is rejected', () => {
   const bytes = Buffer.from(sha256('hello'), 'hex')
   const text = encodeNix32(bytes)
   assert.equal(text.length, 52)
@@ -39,7 +39,7 @@ test('nix32: the text of bytes, and back', () => {
   assert.equal(decodeNix32(text, 20), undefined, 'another length')
 })
 
-test('hashes are read in each spelling', () => {
+test('hashes are parsed in nix32, hex and SRI notation', () => {
   const hex = sha256('hello')
   const bytes = Buffer.from(hex, 'hex')
   for (const text of [
@@ -64,7 +64,7 @@ test('a derivation is read and printed byte for byte', () => {
   assert.equal(printDerivation(read), odd)
 })
 
-test('what is no derivation is refused with its place', () => {
+test('a malformed derivation is rejected with the position of the error', () => {
   const refused: [string, RegExp][] = [
     ['', /at byte 0 is "", expected is "Derive\("/],
     ['Derive([],[],[],"s","b",[],[]', /expected is "\)"/],
@@ -76,7 +76,7 @@ test('what is no derivation is refused with its place', () => {
     assert.throws(() => parseDerivation(text, 'file.drv'), message)
 })
 
-test('the paths of derivations and of their outputs follow from them', () => {
+test('the computed store paths of derivations and outputs match those of Nix', () => {
   const expected = JSON.parse(readFileSync(join(VECTORS, 'expected-outputs.json'), 'utf8'))
   const hashes = new DerivationHashes()
   const added = new Map<string, StoreDerivation>()
@@ -87,7 +87,7 @@ test('the paths of derivations and of their outputs follow from them', () => {
     added.set(path, derivation)
     for (const [input] of derivation.inputDerivations) add(input)
     hashes.add(path, derivation, text)
-    // It has checked that they follow from the derivation.
+    // `hashes.add` has verified the output paths.
     for (const { name, path: output } of derivation.outputs)
       assert.equal(output, expected[path.slice('/nix/store/'.length)][name], `${path} ${name}`)
   }
@@ -97,7 +97,7 @@ test('the paths of derivations and of their outputs follow from them', () => {
   assert.equal(new Set(merged.map((path) => added.get(path)?.outputs[0]?.path)).size, 1)
 })
 
-test('a changed derivation is refused', () => {
+test('a derivation whose content does not match its path is rejected', () => {
   const [path = '', text = ''] =
     [...derivations].find(([name]) => name.endsWith('-src.txt.drv')) ?? []
   const hashes = new DerivationHashes()
@@ -108,7 +108,7 @@ test('a changed derivation is refused', () => {
   })
 })
 
-test('the signature of a narinfo is that of Nix', () => {
+test('narinfo signatures match those of Nix', () => {
   const secret = readFileSync(join(VECTORS, 'secret.key'), 'utf8')
   const known = readFileSync(join(VECTORS, 'public.key'), 'utf8')
   for (const name of readdirSync(join(VECTORS, 'narinfo')).filter((each) =>
@@ -125,7 +125,7 @@ test('the signature of a narinfo is that of Nix', () => {
   }
 })
 
-test('a narinfo as caches write it', () => {
+test('narinfo parsing handles CRLF, unknown fields, defaults and several signatures', () => {
   const hash = 'sha256:1qi7qd378qa9xl74z4scs1xh9xmmk6jcl9ldyj6n7ax8pg2lcr17'
   const path = '/nix/store/8ajmb8c7is67rp94r0z0nnsq4y5g77hg-x'
   const info = parseNarInfo(
@@ -139,7 +139,7 @@ test('a narinfo as caches write it', () => {
   assert.equal(parseNarInfo(`StorePath: ${path}\nNarHash: ${hash}\nNarSize: 5\n`), undefined)
 })
 
-test('a narinfo of Guix is signed by the key that it names, up to its signature', () => {
+test('a Guix narinfo signature identifies its key and covers only the preceding lines', () => {
   const text = readFileSync(join(VECTORS, 'guix/narinfo.txt'), 'utf8')
   const key = '8d156f295d24b0d9a86fa5741a840ff2d24f60f7b6c4134814ad55625971b394'
   assert.equal(signerOfText(text), key)

@@ -12,7 +12,7 @@ import { sha256 } from '../../src/wire/core/digest.ts'
 
 const BASE = `${'0'.repeat(32)}-a`
 
-test('nar: an archive has its declared size, and contents for each file', async () => {
+test('nar: an archive with the wrong size or a file without contents is rejected', async () => {
   await using store = openMemoryBlobStore()
   const read = (words: readonly string[], moreBytes: number): Promise<unknown> => {
     const bytes = Buffer.concat(
@@ -26,7 +26,7 @@ test('nar: an archive has its declared size, and contents for each file', async 
   await assert.rejects(read([], 0), { code: 'MESH0210' })
 })
 
-test('narinfo: references are store objects, and long runs of spaces are read in one pass', () => {
+test('narinfo: references must be store paths, and long runs of spaces are parsed in one pass', () => {
   const referencesOf = (text: string) =>
     parseNarInfo(
       `StorePath: /nix/store/${BASE}\nURL: u\nNarHash: sha256:${sha256('')}\nNarSize: 8\nReferences: ${text}\n`,
@@ -35,7 +35,7 @@ test('narinfo: references are store objects, and long runs of spaces are read in
   assert.equal(referencesOf('../etc'), undefined)
 })
 
-test('drv: structured attributes that are no JSON object are refused with a code', () => {
+test('drv: structured attributes that are not a JSON object fail with MESH0201', () => {
   const given = {
     name: 'a',
     recipe: { kind: 'symlink', target: 'x' },

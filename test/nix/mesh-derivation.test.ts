@@ -48,7 +48,7 @@ test('mesh-derivation: a build may have many CPUs unless it is known to be seria
     )
 })
 
-test('download: the last URL of a Guix source has its hash in the base 32 of Nix', () => {
+test('download: the fallback URL of a Guix source contains its nix32 hash', () => {
   const url = 'https://ftp.gnu.org/gnu/hello/hello-2.10.tar.gz'
   const derivation = derivationOf(GUIX, { url: `"${url}"` }, 'builtin:download')
   // As the package definition of Guix has it.

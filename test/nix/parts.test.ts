@@ -11,7 +11,7 @@ import type { FindObjects, FoundObject } from '../../src/nix/object-plan.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 import { openNix } from '../e2e/nix/nix.ts'
 
-test('parts: each takes only what was built before it', async (t) => {
+test('parts: each part of a large graph depends only on earlier parts', async (t) => {
   const directory = mkdtempSync(join(tmpdir(), 'parts-'))
   t.after(() => rmSync(directory, { recursive: true, force: true }))
   const nix = openNix(t, directory)
@@ -38,7 +38,7 @@ test('parts: each takes only what was built before it', async (t) => {
     laterCounts.push(laterCount)
     const names = part.graph.derivations.map(({ name }) => name)
     parts.push(names)
-    // Nothing is taken from another part but by its content.
+    // Outputs of other parts are referenced only by content.
     for (const { inputs } of part.graph.derivations)
       for (const input of Object.values(inputs))
         if (input.kind === 'output') assert(names.includes(input.derivation))

@@ -18,7 +18,7 @@ export const WITH_GUESTS = ['--vm', '--vm-kernel', GUEST_KERNEL]
 /** An emulated boot takes 10 s of a CPU, which it may have to share with many tests. */
 export const BOOT_MS = 600_000
 
-/** Waits for the trial of that system on the node, and fails with its reason where it did not work. */
+/** Waits for the node's test boot of `system`, and fails with the reason if it did not work. */
 export async function untilGuests(
   desk: Desk,
   name: string,
@@ -39,7 +39,7 @@ export async function untilGuests(
   return tried
 }
 
-/** Makes the image `{ path = "box" }` at the desk, which has nothing but busybox. */
+/** Creates the image `{ path = "box" }`, which contains only busybox, in the client's directory. */
 export function makeBox({ directory }: Desk): void {
   mkdirSync(join(directory, 'box/usr/bin'), { recursive: true })
   symlinkSync('usr/bin', join(directory, 'box/bin'))
@@ -71,7 +71,7 @@ export async function build(desk: Desk, ...derivations: readonly string[]) {
   return submitted(ended)
 }
 
-/** Fails unless all are built. */
+/** Builds the derivations and asserts that none fails. */
 export async function built(desk: Desk, ...derivations: readonly string[]) {
   const told = await build(desk, ...derivations)
   assert.deepEqual(told.failures, [])

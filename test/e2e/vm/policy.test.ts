@@ -18,7 +18,7 @@ async function assertConfined(desk: Desk): Promise<void> {
 }
 
 test(
-  'vm policy: members by name and by tag, also while the root is away',
+  'vm policy: members are confined to VMs by name or tag, even while the root is offline',
   { timeout: 180_000 },
   async (t) => {
     await using mesh = await openMesh(t)

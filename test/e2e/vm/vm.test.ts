@@ -20,7 +20,7 @@ import {
   WITH_GUESTS,
 } from './guests.ts'
 
-/** Writes down all that a build could put into its outputs of where it runs. */
+/** Script that records everything about its environment that could leak into a build's outputs. */
 const SURVEY = `
 mkdir $out; cd $out
 env | grep -v '^MESH_JOB=\\|^BUILDTOKEN=\\|^BUILDSOCKET=' | sort > variables
@@ -32,7 +32,7 @@ chmod u+s linked 2> refused || true
 echo mine > /usr/bin/new`
 
 test(
-  'vm: builds in the guests of one snapshot',
+  'vm: builds run in guests restored from one snapshot',
   { skip: lacksGuests, timeout: 2 * BOOT_MS },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -54,7 +54,7 @@ test(
     )
 
     await t.test(
-      'a derivation gives the same bytes as in its image, under another key',
+      'a derivation gives the same outputs in a VM as in a sandbox, under a different cache key',
       async () => {
         desk.write('tree/tool', '#!/bin/sh\n', 0o755)
         desk.write('tree/sub/text', 'text\n')
@@ -78,27 +78,30 @@ test(
       },
     )
 
-    await t.test('root has the guest for itself, and can change nothing of the host', async () => {
-      const script = `
+    await t.test(
+      'a build that runs as root controls its guest but cannot modify the host',
+      async () => {
+        const script = `
       id -u > $out; uname -r >> $out; ls /sys/class/net >> $out
       mkdir /share; mount -t virtiofs mesh /share; mount -o remount,rw /share
       for file in $given /share/layers/0/usr/bin/busybox /share/new; do (echo x >> $file) 2>/dev/null || echo refused >> $out; done
       truncate -s 1M disk; losetup -f disk; cat /sys/block/loop0/size >> $out`
-      await built(
-        desk,
-        scripted(
-          'root',
-          script,
-          IN_BOX,
-          IN_VM,
-          AS_ROOT,
-          'inputs.given = { path = "tree/sub/text" }',
-        ),
-      )
-      assert.match(desk.read('result/root'), /^0\n.*-cloud-amd64\nlo\n(?:refused\n){3}2048\n$/)
-    })
+        await built(
+          desk,
+          scripted(
+            'root',
+            script,
+            IN_BOX,
+            IN_VM,
+            AS_ROOT,
+            'inputs.given = { path = "tree/sub/text" }',
+          ),
+        )
+        assert.match(desk.read('result/root'), /^0\n.*-cloud-amd64\nlo\n(?:refused\n){3}2048\n$/)
+      },
+    )
 
-    await t.test('each guest has random numbers of its own', async () => {
+    await t.test('each guest gets different random numbers', async () => {
       const script =
         'head -c 16 /dev/urandom | od -x > $out; cat /proc/sys/kernel/random/boot_id >> $out'
       await built(
@@ -110,25 +113,28 @@ test(
       assert.notEqual(a[2], b[2])
     })
 
-    await t.test('a panic, a full disk and an endless log fail their builds alone', async () => {
-      const { failures } = await build(
-        desk,
-        scripted('panic', 'echo c > /proc/sysrq-trigger', IN_BOX, IN_VM, AS_ROOT),
-        scripted('full', 'cat /dev/zero > big', IN_BOX, IN_VM, 'needs.disk = "8 MiB"'),
-        scripted('loud', 'yes', IN_BOX, IN_VM, 'run.max-log = "64 KiB"'),
-      )
-      assert.deepEqual(
-        failures.map(({ name, code, message }) => `${name} ${code} ${message}`).toSorted(),
-        [
-          'full MESH0402 took more of the disk than needs.disk (8 MiB) and was killed',
-          'loud MESH0402 printed more than run.max-log (64 KiB) and was killed',
-          'panic MESH0409 its virtual machine had a kernel panic; the log ends with its console',
-        ],
-      )
-      assert.match((await desk.mesh('logs', 'panic')).stdout, /Kernel panic - not syncing: sysrq/)
-      assert.equal((await desk.job('panic')).attempts.length, 1)
-      await untilClean(desk, worker)
-    })
+    await t.test(
+      'a kernel panic, a full disk and an endless log fail only their own builds',
+      async () => {
+        const { failures } = await build(
+          desk,
+          scripted('panic', 'echo c > /proc/sysrq-trigger', IN_BOX, IN_VM, AS_ROOT),
+          scripted('full', 'cat /dev/zero > big', IN_BOX, IN_VM, 'needs.disk = "8 MiB"'),
+          scripted('loud', 'yes', IN_BOX, IN_VM, 'run.max-log = "64 KiB"'),
+        )
+        assert.deepEqual(
+          failures.map(({ name, code, message }) => `${name} ${code} ${message}`).toSorted(),
+          [
+            'full MESH0402 took more of the disk than needs.disk (8 MiB) and was killed',
+            'loud MESH0402 printed more than run.max-log (64 KiB) and was killed',
+            'panic MESH0409 its virtual machine had a kernel panic; the log ends with its console',
+          ],
+        )
+        assert.match((await desk.mesh('logs', 'panic')).stdout, /Kernel panic - not syncing: sysrq/)
+        assert.equal((await desk.job('panic')).attempts.length, 1)
+        await untilClean(desk, worker)
+      },
+    )
 
     await t.test(
       'a build that fails keeps its exit code, its log and its directories',

@@ -1,4 +1,4 @@
-/** Whoever exchanges blobs with a peer that says anything about them. */
+/** Fuzzes blob exchange with a malicious peer. */
 import assert from 'node:assert/strict'
 import { MeshError } from '../../../src/base/errors.ts'
 import { SourceError } from '../../../src/store/blob-source.ts'
@@ -35,7 +35,7 @@ const LIST = chunkListOf(BIG)
 const SMALL = Buffer.from('a small blob')
 const FRAME = cbor({ headBytes: 1 })
 
-/** What the samples say of a blob, said of one that is there. */
+/** Rewrites a sample message to refer to an existing blob. */
 function about(message: CasMessage, { digest, size }: BlobRef): CasMessage {
   if (message.type === 'have') return { ...message, digests: [digest, sha256('b')] }
   if (message.type === 'get') return { ...message, items: [{ digest, size, offset: 5, length: 5 }] }
@@ -53,7 +53,7 @@ const WORDS = [REF, refOf(SMALL)].flatMap((ref) =>
 const HELLO = WORDS.slice(0, 1)
 const DATA = [encodeData([{ id: 1, item: 0, offset: 0, isLast: true, bytes: SMALL }])]
 
-/** What the node asks of the hostile peer: each ends with an answer, or with an error of the source. */
+/** Sends each kind of request to the malicious peer. Each must end with a response or a source error. */
 async function askAll(link: CasLink, signal: AbortSignal): Promise<void> {
   const { source } = link
   const fetch = async (ref: BlobRef): Promise<void> => {
@@ -132,7 +132,7 @@ async function startCasLink(): Promise<Started> {
   }
 }
 
-/** A blob comes from an honest node although the other one that has it sends changed frames. */
+/** Checks that a download succeeds from an honest node while another sends mutated frames. */
 async function playSwarm(dice: Dice): Promise<void> {
   await using mesh = new SwarmMesh()
   const clock = new StepClock()
@@ -160,7 +160,7 @@ async function playSwarm(dice: Dice): Promise<void> {
 const NEIGHBOURS = ['a', 'b', 'c', 'd']
 const LENGTHS = Array.from({ length: 100 }, () => 256 * 1024)
 
-/** The pure half, told anything in any order: it asks for what it lacks and nothing else. */
+/** Feeds random events to the pure swarm state machine, which must request only chunks that it lacks. */
 function playCore(dice: Dice): void {
   const random = {
     bytes: (count: number) => Uint8Array.from({ length: count }, () => dice.between(0, 255)),

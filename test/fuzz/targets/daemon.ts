@@ -1,6 +1,6 @@
 /**
- * A whole node, by each of its doors: raw bytes at its public port, requests at its API, and a child that was
- * admitted. What it logs as an error without one of its own codes was not foreseen.
+ * Fuzzes a whole daemon through its public port, its API and an admitted child. Any logged error without a mesh code is
+ * a finding.
  */
 import assert from 'node:assert/strict'
 import { readFileSync } from 'node:fs'
@@ -30,12 +30,12 @@ import { mutated } from '../mutate.ts'
 import { callsWith, proof, SYNC } from '../samples.ts'
 import { cbor, TEXT, type Machine, type Started } from '../target.ts'
 
-/** Turns of the event loop after which a connection that says nothing is left. */
+/** Event loop turns after which a silent connection is closed. */
 const QUIET_TURNS = 300
 
 export class Node implements AsyncDisposable {
   readonly daemon: Daemon
-  /** Where it keeps what it has. */
+  /** The data directory. */
   readonly directory: string
   readonly #stack: AsyncDisposableStack
   readonly #errors: Error[]
@@ -52,7 +52,7 @@ export class Node implements AsyncDisposable {
     this.#errors = errors
   }
 
-  /** It builds nothing, and knows nobody whom it could ask. */
+  /** Starts a node without a worker or peers. */
   static async start(): Promise<Node> {
     const stack = new AsyncDisposableStack()
     const { path } = stack.use(temporaryDirectory())
@@ -75,7 +75,7 @@ export class Node implements AsyncDisposable {
     return new Node(daemon, config.data, stack, errors)
   }
 
-  /** Throws what went wrong since the last time. */
+  /** Throws the first unexpected error that was logged since the last call. */
   check(): void {
     const [first] = this.#errors.splice(0)
     if (first !== undefined) throw first
@@ -93,7 +93,7 @@ function logInto(errors: Error[]): Logger {
       logMethod([first]) {
         const error: unknown =
           typeof first === 'object' && first !== null && 'err' in first ? first.err : first
-        // Nobody is there to hear an answer that was under way.
+        // Failing to respond on a closed channel is expected.
         const isLeft = error instanceof Error && /^the channel to \S+ is closed/.test(error.message)
         if (!(error instanceof MeshError) && !isLeft)
           errors.push(error instanceof Error ? error : new Error(String(error)))
@@ -102,7 +102,7 @@ function logInto(errors: Error[]): Logger {
   })
 }
 
-/** The blob that requests are about. */
+/** Uploads the blob that the sample requests refer to. */
 async function store(socketPath: string): Promise<void> {
   const client = new Client('http://node', { socketPath })
   const headers = { 'content-type': 'application/octet-stream' }
@@ -116,7 +116,7 @@ async function store(socketPath: string): Promise<void> {
   await client.close()
 }
 
-/** Sends the bytes in pieces and gives what comes until the other end hangs up, or says nothing more. */
+/** Sends the bytes in pieces, and returns the response once the peer closes or goes silent. */
 async function talk(dice: Dice, socket: Socket, bytes: Uint8Array): Promise<string> {
   let text = ''
   let quiet = 0
@@ -139,7 +139,7 @@ const SUBMITTED = requestWire('r', [derivation('a', { sources: ['s'] })])
 const BLOB = 'bytes of a blob '.repeat(50)
 const HEX = sha256(BLOB)
 
-/** A request in the words of HTTP/1.1; its length is put in when it is sent. */
+/** Formats an HTTP/1.1 request. Content-Length is added when it is sent. */
 const http = (line: string, headers: readonly string[] = [], body = ''): Uint8Array =>
   Buffer.from(
     [`${line} HTTP/1.1`, 'Host: 127.0.0.1', 'Connection: close', ...headers, '', body].join('\r\n'),
@@ -188,7 +188,7 @@ async function startPublic(): Promise<Started> {
   const samples = [...PUBLIC, ...API.map((request) => withHeader(request, pass))]
   return {
     async play(dice) {
-      // Each address has its share of questions.
+      // Vary the source address, because rate limits are per address.
       const to = { port, host: '127.0.0.1', localAddress: `127.0.0.${dice.between(1, 250)}` }
       const socket = dice.chance(0.2)
         ? connectTls({ ...to, rejectUnauthorized: false })
@@ -209,7 +209,7 @@ const json = (line: string, value: unknown): Uint8Array =>
   http(line, JSON_TYPE, JSON.stringify(value))
 
 const entry = { kind: 'file', digest: HEX, size: 3, executable: false }
-/** Not `POST /api/mirrors/test`: it asks whom it is told to. */
+/** Sample API requests. `POST /api/mirrors/test` is omitted, because it contacts arbitrary URLs. */
 const API = [
   ...['status', 'nodes', 'drains', 'slots', 'top', 'audits', 'images', 'pins', 'storage'].map(
     (name) => http(`GET /api/${name}`),
@@ -288,7 +288,7 @@ async function startApi(): Promise<Started> {
   }
 }
 
-/** What a child asks for its users. */
+/** Returns the sample API requests as calls that a child forwards. */
 const asked = (): WorkMessage[] =>
   API.flatMap((request, id) => {
     const [, verb, path = '', body = ''] =
@@ -297,7 +297,7 @@ const asked = (): WorkMessage[] =>
     return { type: 'call', id, call: { method: 'api', verb, path, body, proof, hops: 0 } }
   })
 
-/** The first answer that speaks of a bug, if there is one. */
+/** Returns the first response that reports an internal error (MESH0001), if any. */
 async function badAnswer(channel: FrameChannel): Promise<string | undefined> {
   let bad: string | undefined
   for (let frame = await channel.receive(); frame !== undefined; frame = await channel.receive()) {
@@ -310,7 +310,7 @@ async function badAnswer(channel: FrameChannel): Promise<string | undefined> {
 async function startChild(): Promise<Started> {
   const node = await Node.start()
   const own = await host(7, { listen: [] })
-  // Nothing in the samples is an address or a URL: nobody else is to be connected to.
+  // The samples contain no address or URL, so that the node connects to no other host.
   const { record } = hello(own.peerId, 'child')
   const calls = callsWith(record, { ...SUBMITTED, proof }).map((call, id): WorkMessage => ({
     type: 'call',

@@ -1,4 +1,4 @@
-/** Decoders of files that people give, and of what programs print: texts, archives, programs. */
+/** Fuzzes the parsers of user files and program output: text, archives and executables. */
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { gzipSync, zstdCompressSync } from 'node:zlib'
@@ -30,7 +30,7 @@ import { ManualClock } from '../../node/manual-clock.ts'
 import { REQUEST, RESULT } from '../samples.ts'
 import { BYTES, TEXT, type Decoder } from '../target.ts'
 
-/** The blocks of a documentation that are in a language, each a whole file. */
+/** Returns the code blocks of one language from a documentation page. */
 function examplesOf(file: string, language: string): Uint8Array[] {
   const text = readFileSync(join(import.meta.dirname, '../../../docs', file), 'utf8')
   const blocks = [...text.matchAll(/^```(\w+)\n([^]*?)^```$/gm)]
@@ -96,7 +96,7 @@ export const FILES: readonly Decoder[] = [
       }
       const { graph } = parseWith(Submission, value, 'submission')
       checkGraph(graph)
-      // It travels to its owner.
+      // An accepted graph must be encodable for the coordinator.
       encodeObject(GraphWire, parseWith(GraphJson, graph, 'graph'))
     },
   },
@@ -159,7 +159,7 @@ export const FILES: readonly Decoder[] = [
     name: 'custom-facts',
     form: TEXT,
     samples: [Buffer.from('# comment\nfeature gpu\ncuda=12.4\nlocation=rack 7\n')],
-    // No program may print more.
+    // Truncate to the output limit of facts programs.
     run: (bytes) => parseFacts('/f', textOf(bytes.subarray(0, OPERATOR_OUTPUT_BYTES_MAX))),
   },
 ]

@@ -1,4 +1,4 @@
-/** Both ends of a connection: a peer that was admitted and says whatever the protocol has words for. */
+/** Fuzzes a peer link with an admitted peer that sends arbitrary protocol messages. */
 import assert from 'node:assert/strict'
 import { MeshError } from '../../../src/base/errors.ts'
 import {
@@ -33,7 +33,7 @@ const CALLS: readonly (readonly [Call, typeof ApiAnswer | typeof BlobLocations |
   [{ method: 'appeared', digests: [] }, Done],
 ]
 
-/** Answers as a daemon does, well and badly; what it tells of an error is the peer's own text. */
+/** Returns call handlers that succeed or fail at random, quoting the peer's input in their errors. */
 function handlersOf(dice: Dice): LinkHandlers {
   return {
     onCall(call, { signal }) {
@@ -102,7 +102,7 @@ async function playPeerLink(dice: Dice): Promise<void> {
   }
   const asking = askAll(link, leaving.signal)
   for (let left = dice.between(1, 20); left > 0; left--) {
-    // Whether the link has ended by then is its own affair.
+    // The link may already be closed.
     peer.send(hostileBytes(dice, WORDS, cbor(), decode)).catch(() => undefined)
     if (dice.chance(0.3)) await turnOver()
     if (dice.chance(0.05)) clock.step(dice.between(0, 6_000))

@@ -1,6 +1,6 @@
 /**
- * The scheduler with one node, or the parent, that says anything: what it keeps must stay fit for the journal,
- * what it tells others fit for the wire, and who is honest must get his work done.
+ * Fuzzes the scheduler with a malicious child or parent. Its journal records and messages must stay encodable, and
+ * honest requests must finish.
  */
 import assert from 'node:assert/strict'
 import type { Desired, Effect, Event } from '../../../src/scheduler/state/events.ts'
@@ -28,7 +28,7 @@ import { hostileValue, renamed } from '../hostile.ts'
 import { CALLS, CLASS, DESIRED, SYNC } from '../samples.ts'
 import { cbor, machine, type Machine } from '../target.ts'
 
-/** All of it, and each outcome by itself: chance would seldom come to it among all the others. */
+/** The full sync sample, plus one per outcome, which random mutation would otherwise rarely hit. */
 const SYNCS = [
   SYNC,
   ...SYNC.finished.map((finished): SyncMessage => {
@@ -52,10 +52,10 @@ const BELOWS = CALLS.filter(({ method }) => method === 'below').map((call) =>
 )
 const SELF = { peerId: peerOf('root'), name: 'root' }
 const HOSTILE = peerOf('hostile')
-/** Another name of its own. */
+/** A second identity of the malicious node. */
 const ALIAS = peerOf('alias')
 
-/** Whatever is told can be told. */
+/** Builds the desired-state message, and checks that it can be encoded. */
 function tell(desired: Desired | undefined): DesiredMessage | undefined {
   if (desired === undefined) return undefined
   const message = desiredMessage(desired, 1, SELF, () => ({ hints: [], peers: [] }))
@@ -71,7 +71,7 @@ class HonestNode extends WorldNode {
   }
 }
 
-/** An owner, two honest workers, and a node that is connected and lies. */
+/** A coordinator, two honest workers and one malicious node. */
 class Play {
   readonly #dice: Dice
   readonly #world = new World()
@@ -79,7 +79,7 @@ class Play {
   #seq = 0
   #requests = 0
   #isUp = false
-  /** Those that the hostile node was told of. */
+  /** The job classes that were sent to the malicious node. */
   #classes: readonly string[] = []
 
   constructor(dice: Dice) {
@@ -159,7 +159,7 @@ class Play {
     this.#seq = 0
   }
 
-  /** Most often of its own attempts. */
+  /** Replacements for the IDs in samples. Attempt IDs are mostly the malicious node's own. */
   readonly #names = {
     [RESULT.attempt]: () => {
       const attempts = [...this.#world.scheduler.state.attempts.values()]
@@ -184,10 +184,10 @@ class Play {
     if (message?.type !== 'sync') return
     const results = new Map<string, ActionResult>()
     for (const { attempt, outcome, runner = { peerId: HOSTILE } } of message.finished)
-      // Results of others lack their signature.
+      // The malicious node can sign results only under its own identities.
       if (outcome.kind === 'built' && [HOSTILE, ALIAS].includes(runner.peerId))
         results.set(attempt, this.#result(attempt, runner.peerId))
-    // Mostly with what makes it a node that gets work.
+    // Usually report a ready state and an environment, so that the node gets jobs.
     const isUseful = dice.chance(0.7)
     const { bundle, ...rest } = message
     this.#world.apply({
@@ -207,14 +207,14 @@ class Play {
     this.#classes = told?.classes?.map(({ key }) => key) ?? this.#classes
   }
 
-  /** As long as a message may be: whoever puts words before it has to cut it. */
+  /** Sometimes sets a maximum-length message, which code that adds a prefix must truncate. */
   #worded(outcome: AttemptOutcome): AttemptOutcome {
     if (!('message' in outcome) || this.#dice.chance(0.8)) return outcome
     const message = 'x'.repeat(this.#dice.between(0, 1)) + '🎉'.repeat(2047)
     return { ...outcome, message }
   }
 
-  /** Signed by whoever says that he ran it, so all of it may be made up. */
+  /** Returns a forged result. The runner signs it itself, so any field may be false. */
   #result(id: string, peerId: string): ActionResult {
     const dice = this.#dice
     const attempt = this.#world.scheduler.state.attempts.get(id)
@@ -258,7 +258,7 @@ class Play {
       }
   }
 
-  /** What has no end, and why. */
+  /** Lists the unfinished steps and why they wait. */
   #waiting(): string {
     const { scheduler, nowMs } = this.#world
     const open = [...scheduler.state.steps.values()].filter(({ phase }) => phase === 'open')
@@ -267,7 +267,7 @@ class Play {
       .join('; ')
   }
 
-  /** Without it all that was asked for comes to an end, and the journal tells of all of it. */
+  /** Checks that all requests finish without the malicious node, and that the journal replays correctly. */
   #end(): void {
     const { scheduler, facts } = this.#world
     const isOpen = (): boolean =>
@@ -277,7 +277,7 @@ class Play {
       this.#world.buildAll()
       while (this.#world.copies.length > 0) this.#world.copied()
       this.#world.pass(10_000)
-      // What is bound to a userland that only the hostile node has waits for as long as its user would.
+      // Jobs bound to the malicious node's userland end only at the wait limit.
       if (rounds === 20) this.#world.nowMs += WAIT_MS_DEFAULT
       this.#check()
     }
@@ -291,7 +291,7 @@ const HUGE_USAGE = {
   maxRssBytes: Number.MAX_SAFE_INTEGER,
 }
 
-/** A node in the middle under a parent that orders anything, with an honest child. */
+/** Fuzzes a relay that has a malicious parent and an honest child. */
 function playOrders(dice: Dice): void {
   const selfId = peerOf('middle')
   const parentId = peerOf('parent')

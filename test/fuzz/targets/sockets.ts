@@ -1,4 +1,4 @@
-/** Whoever reads from a socket: of a mirror, of a peer, of a build. */
+/** Fuzzes the code that reads from the sockets of mirrors, peers and builds. */
 import assert from 'node:assert/strict'
 import { connect, createServer } from 'node:net'
 import { join } from 'node:path'
@@ -25,7 +25,7 @@ import { BYTES, type Machine, type Started } from '../target.ts'
 
 const BLOB = Buffer.from('the bytes of a blob')
 const REF = { digest: sha256(BLOB), size: BLOB.byteLength }
-/** Unpacks to a thousand times its size. */
+/** Content of a decompression bomb. */
 const BOMB = Buffer.alloc(64 * 1024 * 1024)
 const LIST = encodeChunkList({
   digest: REF.digest,
@@ -60,7 +60,7 @@ const ANSWERS = [
   encoded('zstd', zstdCompressSync(BOMB)),
 ]
 
-/** A mirror, or a peer, whose answers are anything. */
+/** Fuzzes the HTTP blob client with arbitrary responses. */
 async function startHttpSource(): Promise<Started> {
   let next: Uint8Array = new Uint8Array()
   const server = createServer((socket) => {
@@ -119,7 +119,7 @@ function headOf(length: number): Buffer {
   return head
 }
 
-/** Frames cut anywhere, then an end in the middle of one, or one that is too long: all before it are read. */
+/** Sends randomly split frames and then a truncated or oversized one. All earlier frames must arrive. */
 async function startFrames(): Promise<Started> {
   const listener = await host(1)
   const raw = await createLibp2p({
@@ -155,7 +155,7 @@ async function startFrames(): Promise<Started> {
       const reading = (async () => {
         for (const frame of frames) {
           const received = await channel.receive()
-          // Whoever breaks the protocol is cut off at once, with what was not read yet.
+          // A protocol violation closes the channel at once, and drops unread frames.
           if (received === undefined && end.byteLength >= 4 && end.readUInt32BE() > FRAME_BYTES_MAX)
             return
           assert(received !== undefined, 'a frame is missing')
@@ -182,7 +182,7 @@ async function startFrames(): Promise<Started> {
   }
 }
 
-/** Tools of a build at the socket that tells how many jobs they may run. */
+/** Fuzzes the socket from which a build's tools read their job count. */
 async function startBuildSocket(): Promise<Started> {
   const directory = temporaryDirectory()
   const path = join(directory.path, 'socket')

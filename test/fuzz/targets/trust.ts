@@ -1,4 +1,4 @@
-/** What is signed, and what a stranger may say first. */
+/** Fuzzes signed statements, and the messages of unauthenticated peers. */
 import assert from 'node:assert/strict'
 import { decodeObject, encodeObject } from '../../../src/wire/codec/cbor.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
@@ -34,7 +34,7 @@ import { BYTES, cbor, type Decoder } from '../target.ts'
 const SIGNED = cbor({ tailBytes: SIGNATURE_BYTES })
 const SERVER = sha256('the certificate of a server')
 
-/** A statement: nothing but what was signed comes out of it. */
+/** Returns a target that checks that only the exact signed bytes are accepted. */
 function statement(
   name: string,
   samples: readonly Uint8Array[],

@@ -1,4 +1,4 @@
-/** Decoders of what nodes send each other and keep. */
+/** Fuzzes the decoders of messages and stored data. */
 import assert from 'node:assert/strict'
 import type { z } from 'zod'
 import { LogRequest } from '../../../src/wire/logs/log-messages.ts'
@@ -58,7 +58,7 @@ const TOKEN = mintToken(
 )
 const signed = countersignResult(signResult(RESULT, BUILDER), OWNER)
 
-/** A message of one schema. What comes out of it may be sent on, so it must go in again. */
+/** Returns a target for one schema. Every decoded value must be encodable again, since nodes forward messages. */
 function message<T>(name: string, schema: z.ZodType<T>, samples: readonly T[]): Decoder {
   return {
     name,

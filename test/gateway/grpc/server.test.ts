@@ -20,7 +20,7 @@ for (const code of [constants.NGHTTP2_NO_ERROR, constants.NGHTTP2_CANCEL])
     [true, false],
     [true, true],
   ])
-    test(`grpc: a call that is reset with ${code} before its ${begins ? 'trailers' : 'headers'} ${fails ? 'fails' : 'ends'} quietly`, async () => {
+    test(`grpc: the server survives a reset with code ${code} before the ${begins ? 'trailers' : 'headers'} of a call that ${fails ? 'fails' : 'ends'}`, async () => {
       const [called, reset, ended] = [1, 2, 3].map(() => Promise.withResolvers<void>())
       assert(called !== undefined && reset !== undefined && ended !== undefined)
       const slow: Method = async function* (call) {
@@ -57,14 +57,14 @@ for (const code of [constants.NGHTTP2_NO_ERROR, constants.NGHTTP2_CANCEL])
       assert.equal((await client.call('/quick')).status, STATUS.ok)
     })
 
-test('grpc: a connection may be gone before it is served', async () => {
+test('grpc: serving an already closed socket does not throw', async () => {
   const take = openGrpc({ log: pino({ level: 'silent' }) }, new Map())
   const socket = new Socket().destroy()
   assert.doesNotThrow(() => take(socket))
   await setImmediate()
 })
 
-test('grpc: an error that quotes a long input arrives, and the connection stays', async () => {
+test('grpc: an overlong error message is truncated and does not close the connection', async () => {
   const message = `\ud800${'é'.repeat(100_000)}`
   const refuse: Method = () => {
     throw new GrpcError(STATUS.invalidArgument, message)

@@ -1,11 +1,11 @@
-/** What an action finds and gives back, on any worker: one that mounts its inputs, and one that copies them. */
+/** Checks of an action's inputs and outputs, shared by workers that mount inputs and workers that copy them. */
 import assert from 'node:assert/strict'
 import { encode, set } from '../../../src/gateway/grpc/protobuf.ts'
 import { STATUS } from '../../../src/gateway/grpc/status.ts'
 import type { RemoteClient } from './remote-client.ts'
 import * as proto from '../../../src/gateway/reapi/fields.ts'
 
-/** The worker must be started with these. */
+/** Flags that the worker needs for these checks. */
 export const SMALL_LOGS = ['--keep-logs-size', '40 MiB']
 export const timeoutOf = (seconds: number) =>
   set(proto.ACTION.timeout, encode(set(proto.DURATION.seconds, seconds)))

@@ -1,4 +1,4 @@
-/** What the script of an action lays out, and what it keeps. */
+/** How the action script sets up inputs and collects outputs. */
 import assert from 'node:assert/strict'
 import { spawnSync } from 'node:child_process'
 import { mkdirSync, mkdtempSync, readdirSync, readlinkSync, rmSync, writeFileSync } from 'node:fs'
@@ -8,7 +8,7 @@ import { test } from 'node:test'
 import { ACTION_SCRIPT, outputWords } from '../../../src/gateway/reapi/action-script.ts'
 import { placesOf } from '../../../src/gateway/reapi/working-tree.ts'
 
-/** Runs a command whose outputs these are, in `work/app`; returns its exit code and all that is kept. */
+/** Runs a command in `work/app`, and returns its exit code and the collected files. */
 function keptOf(command: string, outputs: readonly string[]): { code: number; kept: string[] } {
   const top = mkdtempSync(join(tmpdir(), 'mesh-action-'))
   const inputs = join(top, 'in')
@@ -39,17 +39,17 @@ function keptOf(command: string, outputs: readonly string[]): { code: number; ke
   return { code: status ?? -1, kept: kept.toSorted() }
 }
 
-test('reapi: the inputs of an action are files of its own', () => {
+test("reapi: an action's inputs are regular files that it can modify", () => {
   const command = 'test "$(find .. -type f)" = ../lib/l.h; echo more >>../lib/l.h; mv ../lib/l.h o'
   assert.deepEqual(keptOf(command, ['o']), { code: 0, kept: ['0/o'] })
 })
 
-test('reapi: an action runs once, whatever it prints', () => {
+test('reapi: a failed action is not rerun because it prints "Permission denied"', () => {
   const command = 'test ! -e ../../ran || exit 0; touch ../../ran; echo Permission denied; exit 3'
   assert.equal(keptOf(command, []).code, 3)
 })
 
-test('reapi: of what an action leaves only its outputs are kept, also when it fails', () => {
+test('reapi: only declared outputs are kept, even if the action fails', () => {
   const outputs = ['-a b', 'absent', 'z', 'made/c', 'made/d']
   const command = `touch ./-a\\ b beside made/c made/beside; mkfifo pipe
     mkdir made/d; touch made/d/e; chmod 555 made/d; ln -s nowhere z; exit 3`

@@ -1,4 +1,4 @@
-/** Actions of the Remote Execution API as derivations, and what becomes of those that nobody waits for any more. */
+/** Conversion of Remote Execution API actions to derivations, and cancellation of abandoned actions. */
 import assert from 'node:assert/strict'
 import { spawnSync } from 'node:child_process'
 import { mkdtempDisposableSync, writeFileSync } from 'node:fs'
@@ -50,7 +50,7 @@ class Client {
     return encode(set(proto.DIRECTORY_NODE.name, name), set(proto.DIRECTORY_NODE.digest, digest))
   }
 
-  /** Entries of a tree with all below it: what is a link, and to where. */
+  /** Lists a tree recursively, with the targets of symlinks. */
   async tree(entry: Entry, path = '.'): Promise<string[]> {
     if (entry.kind === 'symlink') return [`${path} -> ${entry.target}`]
     if (entry.kind === 'file') return [path]
@@ -62,7 +62,7 @@ class Client {
   }
 }
 
-/** Runs one action in a mesh that does what `requests` say. */
+/** Returns an `Executions` with stubbed dependencies. */
 function executionsOf({ store }: Client, clock: Clock = new ManualClock()): Executions {
   return new Executions({
     clock,
@@ -90,7 +90,7 @@ const ANN = {
 }
 const TRUE = set(proto.COMMAND.arguments, ['true'])
 
-/** A mesh in which each request ends with these. */
+/** Returns a fake mesh in which every request ends with `failures`. */
 const endingWith = (failures: readonly Failure[]): Requests => ({
   submit: () => Promise.resolve(),
   submitPart: () => assert.fail(),
@@ -120,7 +120,7 @@ const endingWith = (failures: readonly Failure[]): Requests => ({
   announce: () => assert.fail(),
 })
 
-/** How an action ends that has this command, as its client hears it. */
+/** Executes a command, and returns the status that its client receives. */
 async function statusAfter(
   client: Client,
   requests: Requests,
@@ -159,7 +159,7 @@ const derive = (client: Client, action: Uint8Array, { hasDirectories = false } =
     },
   )
 
-test('reapi: an action finds its inputs where it works, with a directory for each output', async () => {
+test("reapi: an action's working tree has its inputs and the parent directory of each output", async () => {
   await using here = await openStore()
   const client = new Client(here)
   const app = await client.directory(
@@ -233,7 +233,7 @@ test('reapi: an action finds its inputs where it works, with a directory for eac
   ])
 })
 
-test('reapi: a directory that an action is to fill is there where its client makes it as well', async () => {
+test('reapi: output directories are created in advance only for clients that expect it', async () => {
   await using here = await openStore()
   const client = new Client(here)
   const command = encode(
@@ -265,7 +265,7 @@ async function argsOf(client: Client, variable: string, argv: readonly string[])
   return (await derive(client, action)).derivation.args
 }
 
-test('reapi: a program with = in its path is started, and not taken for a variable', async () => {
+test('reapi: a program with = in its path is run and not parsed as a variable', async () => {
   await using here = await openStore()
   using directory = mkdtempDisposableSync(join(tmpdir(), 'mesh-action-'))
   const program = join(directory.path, 'cpu=k8')
@@ -275,7 +275,7 @@ test('reapi: a program with = in its path is started, and not taken for a variab
   assert.equal(spawnSync('env', ['-i', ...words], { encoding: 'utf8' }).stdout, 'x a b\n')
 })
 
-test('reapi: an image that the platform names is what the action runs in', async () => {
+test('reapi: an action runs in the image that its platform names', async () => {
   await using here = await openStore()
   const client = new Client(here)
   const within = async (image: string) => {
@@ -300,7 +300,7 @@ test('reapi: an image that the platform names is what the action runs in', async
   assert.equal((await (await within('')).derived).derivation.image, undefined)
 })
 
-test('reapi: an image that the mesh does not have is no blob that the client could send', async () => {
+test('reapi: an unknown image gives INVALID_ARGUMENT, not NOT_FOUND', async () => {
   await using here = await openStore()
   const client = new Client(here)
   const absent = { title: '', status: 404, code: 'MESH0601', detail: 'there is no image "none"' }
@@ -315,7 +315,7 @@ test('reapi: an image that the mesh does not have is no blob that the client cou
   assert.equal(message, 'MESH0210: there is no image "none"; mesh image ls lists all')
 })
 
-test('reapi: all that an action lacks is named at once, and it runs when that has come', async () => {
+test('reapi: all missing blobs are reported at once, and the action is accepted after their upload', async () => {
   await using here = await openStore()
   const client = new Client(here)
   const absent = ['one', 'two'].map((text) => Buffer.from(text))
@@ -341,7 +341,7 @@ test('reapi: all that an action lacks is named at once, and it runs when that ha
   await derive(client, action)
 })
 
-test('reapi: an empty input is in the store for those who build, though no client sends it', async () => {
+test('reapi: the empty blob is stored for workers although clients never upload it', async () => {
   await using here = await openStore()
   const client = new Client(here)
   const empty = encode(set(proto.FILE_NODE.name, '__init__.py'))
@@ -356,7 +356,7 @@ test('reapi: an empty input is in the store for those who build, though no clien
   assert.equal(await here.store.sizeOf(EMPTY_DIGEST), 0)
 })
 
-test('reapi: paths that lead out of the action are refused', async () => {
+test("reapi: output paths outside the action's root are rejected", async () => {
   await using here = await openStore()
   const client = new Client(here)
   for (const path of ['../a', '/a', 'a/../../b']) {
@@ -367,7 +367,7 @@ test('reapi: paths that lead out of the action are refused', async () => {
   }
 })
 
-/** An action that ends when it is cancelled, and what its mesh was told to cancel. */
+/** Sets up an action that runs until it is cancelled, and records the cancelled IDs. */
 async function endless(client: Client, clock: Clock) {
   const command = await client.put(encode(set(proto.COMMAND.arguments, ['sleep', '100'])))
   const action = await client.put(encode(set(proto.ACTION.commandDigest, command)))
@@ -391,7 +391,7 @@ async function endless(client: Client, clock: Clock) {
   return { executions, request, requests, cancelled, submitted: submitted.promise }
 }
 
-test('reapi: an action is ended when its client does not come back', async () => {
+test('reapi: an action is cancelled if its client does not reconnect', async () => {
   await using here = await openStore()
   const clock = new ManualClock()
   const { executions, request, requests, cancelled, submitted } = await endless(
@@ -429,7 +429,7 @@ test('reapi: an action is ended when its client does not come back', async () =>
   assert.deepEqual(cancelled, [operation.name])
 })
 
-test('reapi: an action goes on without a client that says when it is to end', async () => {
+test('reapi: an action outlives its connection if the client cancels by explicit call', async () => {
   await using here = await openStore()
   const clock = new ManualClock()
   const { executions, request, requests, cancelled, submitted } = await endless(
@@ -454,7 +454,7 @@ test('reapi: an action goes on without a client that says when it is to end', as
   assert.equal(status?.get(proto.STATUS.code), STATUS.cancelled)
 })
 
-test('reapi: a client hears whether another try may help, and that a test ran for too long', async () => {
+test('reapi: the status distinguishes retryable failures, final failures and timeouts', async () => {
   await using here = await openStore()
   const client = new Client(here)
   const limits = { timeoutMs: 8_000, maxSilentMs: 8_000, maxLogBytes: 1 }
@@ -471,7 +471,7 @@ test('reapi: a client hears whether another try may help, and that a test ran fo
   assert.equal(late.code, STATUS.deadlineExceeded)
   assert.match(late.message, /ran longer than the time limit of the action \(8 s\)/)
   assert.equal((await told({ code: 'MESH0505', message: 'lost' })).code, STATUS.unavailable)
-  // A client would run these again and again, though the mesh has tried, or somebody wants them ended.
+  // These failures and cancellations need a status that clients do not retry.
   for (const code of ['MESH0404', 'MESH0503', 'MESH0507'])
     assert.equal((await told({ code, message: 'no' })).code, STATUS.failedPrecondition, code)
   assert.equal((await told()).code, STATUS.failedPrecondition)
@@ -481,7 +481,7 @@ test('reapi: a client hears whether another try may help, and that a test ran fo
   assert.match(full.message, /more of the disk than the platform property disk \(1 B\)/)
 })
 
-test('reapi: an action does not wait for ever for a root that is lost', async () => {
+test('reapi: an action fails after the root has been unreachable for five minutes', async () => {
   await using here = await openStore()
   const client = new Client(here)
   const clock = new ManualClock()
@@ -511,7 +511,7 @@ test('reapi: an action does not wait for ever for a root that is lost', async ()
   assert.match(status.get(proto.STATUS.message), /^MESH0120: the root was not reached for 5 min/)
 })
 
-test('reapi: a command with more words than a derivation may have is a script among the inputs', async () => {
+test('reapi: a command with too many arguments for a derivation is passed as a script', async () => {
   await using here = await openStore()
   const client = new Client(here)
   const words = [
@@ -531,7 +531,7 @@ test('reapi: a command with more words than a derivation may have is a script am
   assert.equal(stdout, `${words.slice(2).join('\n')}\n`)
 })
 
-test('reapi: a word that no program could be given is refused, and not tried again', async () => {
+test('reapi: an oversized argument is rejected with INVALID_ARGUMENT', async () => {
   await using here = await openStore()
   const words = set(proto.COMMAND.arguments, ['echo', 'x'.repeat(140_000)])
   const { code, message } = await statusAfter(new Client(here), endingWith([]), [words])
@@ -539,7 +539,7 @@ test('reapi: a word that no program could be given is refused, and not tried aga
   assert.match(message, /^MESH0210: the action at derivations.0.args.6: Too big/)
 })
 
-test('reapi: an output that leads to an input has its bytes, also where the action was killed', async () => {
+test('reapi: an output symlink to an input resolves to its content, even for a killed action', async () => {
   await using here = await openStore()
   const { store, roots } = new Client(here)
   const ref = refOfBytes(Buffer.from('int a;'))
@@ -584,7 +584,7 @@ test('reapi: an output that leads to an input has its bytes, also where the acti
   )
 })
 
-test('reapi: what Please names a program is executable, as where it builds it itself', async () => {
+test('reapi: outputs of a binary target of the Please build system are executable', async () => {
   await using here = await openStore()
   const client = new Client(here)
   const { store, roots } = client

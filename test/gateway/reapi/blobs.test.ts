@@ -31,7 +31,7 @@ const uploadOf = (ref: BlobRef): string => nameOf(ref, 'uploads/1b7c/')
 interface Place extends AsyncDisposable {
   readonly client: GrpcClient
   readonly store: FsBlobStore
-  /** What `obtain` finds. */
+  /** Blobs on other nodes, which `obtain` can fetch. */
   readonly elsewhere: Map<Digest, Uint8Array>
 }
 
@@ -68,7 +68,7 @@ const piece = (resource: string, offset: number, data: Uint8Array, isLast: boole
     set(proto.WRITE_REQUEST.finishWrite, isLast),
   )
 
-test('reapi: an upload in pieces is read back, whole and in part, under any instance name', async () => {
+test('reapi: a chunked upload can be read back whole or by range, under any instance name', async () => {
   await using place = await open()
   const { call } = place.client
   const bytes = randomBytes(3_000_000)
@@ -114,7 +114,7 @@ test('reapi: an upload in pieces is read back, whole and in part, under any inst
   )
 })
 
-test('reapi: what is not the blob that it is called is refused, and nothing of it stays', async () => {
+test('reapi: an upload that does not match its digest is rejected and not stored', async () => {
   await using place = await open()
   const { call } = place.client
   const bytes = randomBytes(100)
@@ -193,7 +193,7 @@ for (const isCompressed of [false, true])
     assert(bytes.equals((await place.store.read(ref.digest, Infinity)) ?? assert.fail()))
   })
 
-test('reapi: a blob that comes compressed is stored as it is, and read back in either form', async () => {
+test('reapi: a compressed upload is stored uncompressed, and can be read in either form', async () => {
   await using place = await open()
   const { call } = place.client
   const bytes = Buffer.concat([randomBytes(1_000_000), Buffer.alloc(2_000_000)])
@@ -236,7 +236,7 @@ test('reapi: a blob that comes compressed is stored as it is, and read back in e
   assert.equal(zstdDecompressSync(none.data).byteLength, 0)
 })
 
-test('reapi: compressed bytes that are damaged, wrong or endless are refused, and nothing stays', async () => {
+test('reapi: corrupt, mismatched or oversized compressed uploads are rejected and not stored', async () => {
   await using place = await open()
   const bytes = Buffer.alloc(3_000_000, 'text')
   const ref = refOfBytes(bytes)
@@ -274,7 +274,7 @@ async function missingOf({ client }: Place, refs: readonly BlobRef[]): Promise<B
     .map(refOf)
 }
 
-test('reapi: a blob is missing under another size, and the empty one never is', async () => {
+test('reapi: a digest with the wrong size is reported missing, and the empty blob never is', async () => {
   await using place = await open()
   const bytes = randomBytes(100)
   const ref = refOfBytes(bytes)
@@ -285,7 +285,7 @@ test('reapi: a blob is missing under another size, and the empty one never is', 
   assert.deepEqual(await missingOf(place, [{ ...ref, size: 99 }]), [{ ...ref, size: 99 }])
 })
 
-test('reapi: batches answer for each blob, up to the size that is told', async () => {
+test('reapi: batch calls return a status per blob, up to the advertised size limit', async () => {
   await using place = await open()
   const { call } = place.client
   const bytes = randomBytes(BLOBS_BYTES_MAX)
@@ -329,7 +329,7 @@ test('reapi: batches answer for each blob, up to the size that is told', async (
   )
 })
 
-test('reapi: a batch may have blobs that are compressed beside others', async () => {
+test('reapi: a batch may mix compressed and uncompressed blobs', async () => {
   await using place = await open()
   const bytes = Buffer.alloc(9_000, 'text')
   const others = ['one', 'two', 'three'].map((text) => Buffer.from(text))
@@ -357,7 +357,7 @@ test('reapi: a batch may have blobs that are compressed beside others', async ()
   assert.equal(place.store.stats().count, 2)
 })
 
-test('reapi: a tree is told with each of its directories once', async () => {
+test('reapi: GetTree returns each directory once', async () => {
   await using place = await open()
   const leaf = encode()
   const node = (name: string, bytes: Uint8Array): Uint8Array =>
@@ -383,7 +383,7 @@ test('reapi: a tree is told with each of its directories once', async () => {
   )
 })
 
-test('reapi: a message over the limit, or in a form that was not offered, is refused at once', async () => {
+test('reapi: an oversized or gRPC-compressed message is rejected immediately', async () => {
   await using place = await open()
   const { session } = place.client
   const statusOf = async (head: readonly number[]): Promise<number> => {
@@ -399,7 +399,7 @@ test('reapi: a message over the limit, or in a form that was not offered, is ref
   assert.equal(await statusOf([1, 0, 0, 0, 1]), STATUS.unimplemented)
 })
 
-test('reapi: a call ends after its client has ended its side, whatever the method has read', async () => {
+test('reapi: trailers are sent only after the client has ended its side of the call', async () => {
   await using place = await open()
   const { call, session } = place.client
   const bytes = Buffer.from('some bytes')
@@ -413,7 +413,7 @@ test('reapi: a call ends after its client has ended its side, whatever the metho
     stream.on('trailers', () => (isOver = true)).resume()
     stream.write(framed(message))
     await once(stream, 'response')
-    // What was sent before the answer to another call has come as well.
+    // A round trip of another call ensures that all earlier frames have arrived.
     await call(`${CAS}/FindMissingBlobs`, encode())
     assert.equal(isOver, false, path)
     stream.end()
@@ -422,7 +422,7 @@ test('reapi: a call ends after its client has ended its side, whatever the metho
   }
 })
 
-test('reapi: a blob that FindMissingBlobs calls present counts as used', async () => {
+test('reapi: FindMissingBlobs updates the last-use time of present blobs', async () => {
   const clock = new ManualClock()
   await using place = await open(clock)
   const ref = await place.store.put(randomBytes(100))

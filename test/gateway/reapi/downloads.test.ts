@@ -24,7 +24,7 @@ const OTHER = sha256(Buffer.from('that of another system'))
 /** A mesh whose workers find `FILE` at every URL. */
 class Mesh {
   readonly asked: (readonly [name: string, Digest | undefined])[] = []
-  /** By this node itself. */
+  /** URLs that this node downloaded itself. */
   readonly downloaded: string[] = []
   readonly stored = new Set<Digest>()
 
@@ -100,7 +100,7 @@ class Mesh {
 
 const sri = (digest: Digest): string => `sha256-${Buffer.from(digest, 'hex').toString('base64')}`
 
-test('reapi: a worker downloads a file, which is known the next time', async () => {
+test('reapi: a worker downloads a file once, and later requests find it in the store', async () => {
   const mesh = new Mesh()
   const first = await mesh.fetch(sri(FILE.digest))
   assert.deepEqual([first.status, first.ref], [STATUS.ok, FILE])
@@ -110,7 +110,7 @@ test('reapi: a worker downloads a file, which is known the next time', async () 
   assert.equal(mesh.asked.length, 1)
 })
 
-test('reapi: any hash of a file for several systems may be the right one', async () => {
+test('reapi: a download succeeds if any of its hashes matches', async () => {
   const mesh = new Mesh()
   assert.deepEqual((await mesh.fetch('sha1-AAAA', sri(OTHER), sri(FILE.digest))).ref, FILE)
   const wrong = await new Mesh().fetch(sri(OTHER))
@@ -120,7 +120,7 @@ test('reapi: any hash of a file for several systems may be the right one', async
   )
 })
 
-test('reapi: this node downloads what has no sha256, and holds it against any other hash', async () => {
+test('reapi: a file without a sha256 is downloaded locally and checked against its other hashes', async () => {
   const mesh = new Mesh()
   const sha1 = createHash('sha1').update('the file').digest('base64')
   for (const hashes of [[], [`sha1-${sha1}`]]) {

@@ -9,7 +9,7 @@ import * as proto from '../../../src/gateway/reapi/fields.ts'
 
 const at = (ms: number): string => new Date(ms).toISOString()
 
-/** Of what the times of a run tell: each in milliseconds. */
+/** Returns the timestamps of an attempt's metadata in milliseconds. */
 function timesOf(attempt: Pick<AttemptView, 'startedAt' | 'endedAt' | 'phases'>): number[] {
   const ran: AttemptView = {
     ...{ id: 'a1', n: 1, node: 'w1', host: 'h', arch: 'x64', platform: 'linux' },
@@ -32,13 +32,13 @@ function timesOf(attempt: Pick<AttemptView, 'startedAt' | 'endedAt' | 'phases'>)
   })
 }
 
-test('reapi: an action tells how long it waited, ran and was stored', () => {
+test('reapi: execution metadata has the queue, fetch, run and upload times', () => {
   const phases = { fetch: 200, build: 2_500, upload: 300 }
   assert.deepEqual(
     timesOf({ startedAt: at(1_100), endedAt: at(9_000), phases }),
     [1_000, 6_000, 6_200, 8_700, 9_000],
   )
-  // Nodes that tell no phases have run it all the time.
+  // Without phases, the whole attempt counts as execution time.
   assert.deepEqual(
     timesOf({ startedAt: at(1_100), endedAt: at(9_000), phases: {} }),
     [1_000, 1_100, 1_100, 9_000, 9_000],

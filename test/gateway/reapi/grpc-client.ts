@@ -58,7 +58,7 @@ export function connectTo(url: string, more: Readonly<Record<string, string>> = 
       stream.on('response', (headers) => (head = { ...head, ...headers }))
       stream.on('trailers', (headers) => (head = { ...head, ...headers }))
       const bytes = Buffer.concat(messages.map(framed))
-      // Frames of the transport end where they like.
+      // Split the bytes at arbitrary points, as HTTP/2 frames may.
       for (let at = 0; at < bytes.byteLength; at += 7_001)
         stream.write(bytes.subarray(at, at + 7_001))
       stream.end()

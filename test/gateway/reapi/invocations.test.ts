@@ -1,4 +1,4 @@
-/** How the jobs of an invocation travel, and when its request is closed. */
+/** How an invocation's jobs are batched, and when its request is closed. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { setImmediate } from 'node:timers/promises'
@@ -15,7 +15,7 @@ import { ManualClock } from '../../node/manual-clock.ts'
 import { derivation, requestWire } from '../../scheduler/samples.ts'
 import { invocationHeaders } from './remote-client.ts'
 
-/** An invocation in a mesh that takes each job but `bad`, and ends none. */
+/** Starts an invocation in a fake mesh that accepts every job except `bad`, and finishes none. */
 function start() {
   const clock = new ManualClock()
   const parts: string[][] = []
@@ -58,14 +58,14 @@ function start() {
   return { clock, parts, areLast, invocation, call, run }
 }
 
-test('reapi: jobs travel together, and one that is refused does not fail the others', async () => {
+test('reapi: jobs are submitted in batches, and a rejected job does not fail the others', async () => {
   const { parts, run } = start()
   for (const name of ['a', 'b']) void run(name)
   await assert.rejects(run('bad'), { code: 'MESH0211' })
   assert.deepEqual(parts, [['a'], ['b', 'bad'], ['b'], ['bad']])
 })
 
-test('reapi: a request is kept open during a long action, and closed after a quiet time', async () => {
+test('reapi: a request stays open during a long action, and closes after an idle timeout', async () => {
   const { clock, areLast, invocation, call, run } = start()
   assert.notEqual(call('bob'), invocation)
   {

@@ -1,4 +1,4 @@
-/** When a result that a node remembers still counts. */
+/** When an entry of the node's memory cache of results is still valid. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { BYTES_AS_LATIN, UNICODE } from '../../../src/gateway/reapi/client-text.ts'
@@ -10,7 +10,7 @@ import { openStore } from './real-store.ts'
 const MESH = { text: UNICODE }
 const ANN = { ...MESH, user: 'ann' }
 
-test('reapi: a known result counts while the machines are the same and its blobs are here', async () => {
+test('reapi: a cached result is valid while the cache stamp is unchanged and its blobs are stored', async () => {
   await using here = await openStore()
   const clock = new ManualClock()
   let machines: string | undefined = 'debian-12'
@@ -29,7 +29,7 @@ test('reapi: a known result counts while the machines are the same and its blobs
     return (await known.find(action, { ...ANN, text })) !== undefined
   }
   assert.equal(await isKnown(), true)
-  // Names in it are written in another way.
+  // A client with another text encoding misses.
   assert.equal(await isKnown(BYTES_AS_LATIN), false)
   machines = 'debian-13'
   assert.equal(await isKnown(), false)
@@ -40,7 +40,7 @@ test('reapi: a known result counts while the machines are the same and its blobs
   assert.equal(await isKnown(), false)
 })
 
-test('reapi: what a client has built itself is for its own user, and memory has a bound', async () => {
+test('reapi: an uploaded result is visible only to its user, and the cache is bounded', async () => {
   await using here = await openStore()
   const known = new KnownResults({
     clock: new ManualClock(),
@@ -60,7 +60,7 @@ test('reapi: what a client has built itself is for its own user, and memory has 
   assert.notEqual(await known.find(sha256('third'), ANN), undefined)
 })
 
-test('reapi: a result is added before the root answers, and counts only if it does answer', async () => {
+test("reapi: adding a result does not wait for the root's stamp, but a hit requires it", async () => {
   await using here = await openStore()
   for (const isAnswered of [true, false]) {
     const { promise, resolve, reject } = Promise.withResolvers<string>()

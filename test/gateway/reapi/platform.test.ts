@@ -1,4 +1,4 @@
-/** What properties of a platform ask for, as other systems name them. */
+/** Conversion of platform properties, including the names that other servers use. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { encode, Message, set } from '../../../src/gateway/grpc/protobuf.ts'
@@ -13,18 +13,18 @@ const wanted = (properties: Readonly<Record<string, string>>): ReturnType<typeof
   return wantedBy(new Message(encode(set(proto.PLATFORM.properties, pairs))), 'x86_64-linux')
 }
 
-test('reapi: a pool is a feature of its machines, beside the others', () => {
+test('reapi: the Pool property adds a required feature', () => {
   const { needs } = wanted({ Pool: 'GPU', features: 'kvm', EstimatedFreeDiskBytes: '5GB' })
   assert.deepEqual(needs, { ...DEFAULT_NEEDS, features: ['gpu', 'kvm'], diskBytes: 5 * 2 ** 30 })
   assert.deepEqual(wanted({ Pool: 'default' }).needs, DEFAULT_NEEDS)
 })
 
-test('reapi: actions with different silos are different jobs', () => {
+test('reapi: actions with different cache silo keys are different jobs', () => {
   assert.deepEqual(wanted({ 'cache-silo-key': 'two' }).env, { CACHE_SILO_KEY: 'two' })
   assert.deepEqual(wanted({ 'cache-silo-key': '' }).env, {})
 })
 
-test('reapi: what no action gets may be declined, and not asked for', () => {
+test('reapi: unsupported Docker properties are accepted only if false', () => {
   assert.deepEqual(wanted({ dockerRunAsRoot: 'False', dockerPrivileged: 'false' }), wanted({}))
   assert.throws(() => wanted({ dockerRunAsRoot: 'true' }), {
     code: 'MESH0210',
@@ -32,7 +32,7 @@ test('reapi: what no action gets may be declined, and not asked for', () => {
   })
 })
 
-test('reapi: root and a kernel each ask for a virtual machine, in any order', () => {
+test('reapi: the root and kernel-image properties each require a VM, in any order', () => {
   assert.deepEqual(wanted({ isolation: 'vm' }).vm, { isRoot: false })
   assert.deepEqual(wanted({ 'kernel-image': 'linux-6' }).vm, { isRoot: false })
   assert.deepEqual(wanted({ root: 'true', 'workload-isolation-type': 'firecracker' }).vm, {

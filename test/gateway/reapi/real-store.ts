@@ -1,4 +1,4 @@
-/** A store of its own on the disk. */
+/** Opens a blob store in a temporary directory. */
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'

@@ -1,4 +1,4 @@
-/** A client of the Remote Execution API that sends what a test says, field by field. */
+/** A Remote Execution API client for tests, with control over each field. */
 import assert from 'node:assert/strict'
 import { once } from 'node:events'
 import { constants } from 'node:http2'
@@ -21,7 +21,7 @@ const PATH = encode(
   set(proto.PLATFORM_PROPERTY.value, '/usr/bin:/bin'),
 )
 
-/** A text is a file, and a list of one target a symbolic link. */
+/** An input tree. A string is a file's content, and a one-element list a symlink's target. */
 export interface Files {
   readonly [name: string]: string | Files | readonly [link: string]
 }

@@ -1,4 +1,4 @@
-/** What a client tells of itself in the header of its calls. */
+/** Parsing of the RequestMetadata header. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { encode, part, set, text } from '../../../src/gateway/grpc/protobuf.ts'
@@ -8,7 +8,7 @@ import { callerOf } from '../../../src/gateway/reapi/request-metadata.ts'
 const callerIn = (metadata: Uint8Array) =>
   callerOf({ [`${API}.requestmetadata-bin`]: Buffer.from(metadata).toString('base64') })
 
-test('reapi: an action has the names that its client gives it, in the text of its version', () => {
+test('reapi: an action is named by its label and mnemonic, decoded for the Bazel version', () => {
   const named = (version: string) =>
     callerIn(
       encode(
@@ -23,14 +23,14 @@ test('reapi: an action has the names that its client gives it, in the text of it
   assert.equal(named('7.7.1').request, '//Ã¼:a (CppCompile)')
 })
 
-test('reapi: Please names the target of an action where others have a digest', () => {
+test('reapi: a label in action_id, as the Please build system sends it, names the request', () => {
   const named = (id: string) =>
     callerIn(encode(set(part(1), encode(set(text(1), 'please'))), set(text(2), id))).request
   assert.equal(named('//src:lua'), '//src:lua')
   assert.equal(named('ab'.repeat(32)), 'action')
 })
 
-test('reapi: a damaged header is no reason to refuse an action', () => {
+test('reapi: a malformed metadata header is ignored', () => {
   const unnamed = callerOf({})
   assert.equal(unnamed.request, 'action')
   for (const damaged of ['ff', '0a02ffff', '2a0fff'])

@@ -1,4 +1,4 @@
-/** The alerts that we ship, judged by the tool of Prometheus: each fires when what it is for happens, and not before. */
+/** Tests the shipped alert rules with promtool: each fires on its condition, and not earlier. */
 import assert from 'node:assert/strict'
 import { spawnSync } from 'node:child_process'
 import { readFileSync, writeFileSync } from 'node:fs'
@@ -12,7 +12,7 @@ const RULES = join(import.meta.dirname, '../../../contrib/prometheus/mesh.rules.
 /** Values at each minute, as promtool writes them: `0x5 1x9` is 0 six times, and then 1 ten times. */
 type Series = Readonly<Record<string, string>>
 
-/** What machines tell while all is well, for half an hour. */
+/** Half an hour of metrics of a healthy mesh. */
 const WELL: Series = {
   'up{instance="root"}': '1x30',
   'mesh_nodes{instance="root",state="ready"}': '3x30',
@@ -31,13 +31,13 @@ const WELL: Series = {
 }
 const IDLE: Series = { 'mesh_jobs{instance="root",state="running"}': '0x30' }
 
-/** What is told otherwise, the minute at which somebody looks, and what fires then. */
+/** Each case has series that override `WELL`, the minute of evaluation, and the expected alert. */
 const CASES: readonly (readonly [told: Series, minute: number, alert?: string])[] = [
   [{}, 30],
   [{ 'up{instance="root"}': '1x5 0x20' }, 12, 'MeshNodeDown'],
   [IDLE, 8],
   [IDLE, 11, 'MeshNothingRuns'],
-  // Somebody holds the first job of a graph.
+  // A user has put the first job of a graph on hold.
   [
     {
       ...IDLE,
@@ -58,7 +58,7 @@ const CASES: readonly (readonly [told: Series, minute: number, alert?: string])[
     20,
     'MeshAttemptsLost',
   ],
-  // The root and the node itself tell of one full disk.
+  // The root and the node itself both report the same full disk.
   [
     {
       'mesh_nodes{instance="root",state="full"}': '1x30',
@@ -78,7 +78,7 @@ const CASES: readonly (readonly [told: Series, minute: number, alert?: string])[
     20,
     'MeshBucketFull',
   ],
-  // It fails after five minutes.
+  // An unsatisfiable job fails after five minutes.
   [
     { 'mesh_jobs_waiting{instance="root",reason="unsatisfiable"}': '0x5 1x4 0x20' },
     9,
@@ -97,7 +97,7 @@ const CASES: readonly (readonly [told: Series, minute: number, alert?: string])[
   [{ 'mesh_etcd_repairs_total{instance="root"}': '0x5 1x24' }, 10, 'MeshEtcdWentBack'],
 ]
 
-test('alerts: each fires once when what it is for happens', { skip: lacks('promtool') }, () => {
+test('alerts: each rule fires exactly once on its condition', { skip: lacks('promtool') }, () => {
   const names = [...readFileSync(RULES, 'utf8').matchAll(/- alert: (\w+)/g)].map(([, name]) => name)
   const fired = CASES.flatMap(([, , alert]) => alert ?? [])
   assert.deepEqual(new Set(fired), new Set(names), 'each alert has its case')
@@ -117,7 +117,7 @@ test('alerts: each fires once when what it is for happens', { skip: lacks('promt
       },
     ],
   }))
-  // What is JSON is YAML as well.
+  // JSON is valid YAML.
   writeFileSync(file, JSON.stringify({ rule_files: [RULES], evaluation_interval: '1m', tests }))
   const { status, stdout, stderr } = spawnSync('promtool', ['test', 'rules', file], {
     encoding: 'utf8',

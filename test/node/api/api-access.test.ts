@@ -1,4 +1,4 @@
-/** Each route that a node answers, by each of its doors, for each role. */
+/** Access control for each route, listener and role. */
 import assert from 'node:assert/strict'
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { join } from 'node:path'
@@ -15,8 +15,8 @@ import { rolesFor } from '../../wire/trust/role-table.ts'
 import { ask, contextOf, memberOf, startNode, type NodeHere, type Question } from '../nodes-here.ts'
 
 /**
- * By the operation that each is, written out by hand. What `owner` answers has rules of its own; `machine` is for
- * processes of the machine of the node.
+ * Routes by required operation, listed independently of the route table. The coordinator authorizes `owner` routes
+ * itself, and `machine` routes are only for local processes.
  */
 const ROUTES: Readonly<Record<string, readonly string[]>> = {
   look: [
@@ -70,7 +70,7 @@ const SUBMISSION = JSON.stringify(
   }),
 )
 
-/** Something that can be asked there: nothing of it exists. */
+/** Returns a request for the route that refers to nonexistent objects. */
 function requestFor(route: string): [method: string, path: string, body: string | undefined] {
   const [method = '', pattern = ''] = route.split(' ')
   const path = pattern.replace('*', 'nothing').replace(':hex', HEX)
@@ -80,7 +80,7 @@ function requestFor(route: string): [method: string, path: string, body: string 
   return [method, path.replace(':id', 'nothing'), body]
 }
 
-/** Whether it was refused to who asked, rather than answered with anything else. */
+/** Returns whether the request is denied. Any other response counts as allowed. */
 async function isRefused(route: string, url: string, more: Question = {}): Promise<boolean> {
   const [method, path, body] = requestFor(route)
   const answer = await ask(`${url}${path}`, {
@@ -121,7 +121,7 @@ test('api-access: every route is in the table of this test', async (t) => {
 
 const Initialised = z.object({ fastify: z.custom<FastifyInstance>() })
 
-test('api-access: by its own socket everything is answered, by the shared one what a client may', async (t) => {
+test('api-access: the private socket allows every route, and the shared socket those of a client', async (t) => {
   const shared = temporaryDirectory()
   t.after(() => shared[Symbol.dispose]())
   const path = join(shared.path, 'mesh.sock')
@@ -141,7 +141,7 @@ test('api-access: over TCP each role may use the routes of its operations', asyn
   for (const role of ROLES) {
     const headers = await passOf(t, root, role)
     for (const [route, operation] of operationsOf) {
-      // The owner is asked for the place of a log, which takes a right of its own.
+      // Log routes ask the coordinator for the log's location, which needs its own permission.
       if (route.includes('/log/') && !rolesFor('look').includes(role)) continue
       const isAllowed =
         operation === 'owner' || (operation !== 'machine' && rolesFor(operation).includes(role))
@@ -157,13 +157,13 @@ async function passOf(t: TestContext, root: NodeHere, role: Role) {
   return { authorization: `Bearer ${route.pass(3600_000, null)}` }
 }
 
-test('api-access: without anything to show nothing is answered over TCP', async (t) => {
+test('api-access: over TCP every API route requires credentials', async (t) => {
   const root = await startNode(t, 'root')
   for (const [route] of operationsOf)
     if (route.includes('/api/')) assert(await isRefused(route, root.https), route)
 })
 
-test('api-access: what there is not is not found, and strangers are told nothing of it', async (t) => {
+test('api-access: an unknown path gives 404 to members and 401 to anonymous callers', async (t) => {
   const root = await startNode(t, 'root')
   const headers = await passOf(t, root, 'client')
   const answer = await ask(`${root.https}/nothing`, { headers })
@@ -172,7 +172,7 @@ test('api-access: what there is not is not found, and strangers are told nothing
   assert.equal((await ask(`${root.https}/nothing`)).status, 401)
 })
 
-test('api-access: a node that is no store takes blobs from its own machine alone', async (t) => {
+test('api-access: a node without the store role accepts blobs only from its own machine', async (t) => {
   const root = await startNode(t, 'root', { roles: 'root' })
   const headers = await passOf(t, root, 'client')
   const body = 'x'

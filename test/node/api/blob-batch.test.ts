@@ -22,7 +22,7 @@ function inPieces(bytes: Buffer, pieceBytes: number): Readable {
   return Readable.from(pieces)
 }
 
-test('blob batch: is the same in whatever pieces it comes', async () => {
+test('blob batch: is stored correctly however the body is chunked', async () => {
   const batch = Buffer.concat(BLOBS.map((bytes) => packed(bytes)))
   for (const pieceBytes of [1, 7, 41, 1000, batch.byteLength]) {
     await using store = openMemoryBlobStore()
@@ -32,7 +32,7 @@ test('blob batch: is the same in whatever pieces it comes', async () => {
   }
 })
 
-test('blob batch: what is cut off is refused, and what came before stays', async () => {
+test('blob batch: a truncated batch is rejected, and its complete blobs are kept', async () => {
   const [first = Buffer.alloc(0), second = Buffer.alloc(0)] = BLOBS.slice(-2)
   const batch = Buffer.concat([packed(first), packed(second)])
   for (const [length, message] of [
@@ -46,7 +46,7 @@ test('blob batch: what is cut off is refused, and what came before stays', async
   }
 })
 
-test('blob batch: after wrong bytes the rest is read and dropped, so that the answer is seen', async () => {
+test('blob batch: after a digest mismatch the body is drained, so that the client sees the error', async () => {
   await using store = openMemoryBlobStore()
   const wrong = packed(Buffer.from('other bytes'), sha256(Buffer.from('these bytes')))
   const body = inPieces(Buffer.concat([wrong, Buffer.alloc(200_000)]), 1000)
@@ -56,7 +56,7 @@ test('blob batch: after wrong bytes the rest is read and dropped, so that the an
   assert.deepEqual(store.stats(), { count: 0, bytes: 0 })
 })
 
-test('blob batch: one without end is not taken into memory', async () => {
+test('blob batch: an oversized batch is rejected instead of buffered', async () => {
   await using store = openMemoryBlobStore()
   const head = packed(new Uint8Array())
   head.writeBigUInt64BE(2n ** 62n, 32)

@@ -1,4 +1,4 @@
-/** What is taken into memory of one asker at a time. */
+/** The limit on request bodies that are buffered concurrently for one caller. */
 import assert from 'node:assert/strict'
 import { IncomingMessage } from 'node:http'
 import { Socket } from 'node:net'
@@ -6,7 +6,7 @@ import { test } from 'node:test'
 import { Bodies } from '../../../src/node/api/bodies.ts'
 import { turnOver } from '../../store/support.ts'
 
-test('bodies: of one asker eight are read at once, and others are not kept waiting', async () => {
+test('bodies: eight bodies per caller are read at once, without delaying other callers', async () => {
   const bodies = new Bodies()
   const read: string[] = []
   const admit = (asker: string): IncomingMessage => {
@@ -18,7 +18,7 @@ test('bodies: of one asker eight are read at once, and others are not kept waiti
   admit('ben')
   await turnOver()
   assert.equal(read.join(' '), `${'ann '.repeat(8)}ben`)
-  // One that waits and leaves makes no room.
+  // A queued request that disconnects frees no slot.
   sent[9]?.destroy()
   await turnOver()
   assert.equal(read.length, 10)
@@ -27,7 +27,7 @@ test('bodies: of one asker eight are read at once, and others are not kept waiti
   assert.equal(read.length, 11)
 })
 
-test('bodies: who follows many logs, or sends big blobs, may ask on', async () => {
+test('bodies: log streams and blob uploads do not count against the limit', async () => {
   const bodies = new Bodies()
   const read: string[] = []
   const admit = (name: string, head: Partial<IncomingMessage>): void => {

@@ -1,4 +1,4 @@
-/** The API on its socket: what it answers by itself, before anybody is asked. */
+/** Requests that the API server handles without calling its backend. */
 import assert from 'node:assert/strict'
 import { once } from 'node:events'
 import { connect } from 'node:net'
@@ -17,7 +17,7 @@ import { log, temporaryDirectory } from '../../store/support.ts'
 
 const unasked = (): never => assert.fail('nobody is to be asked')
 
-/** A node that answers by itself alone, and a client of its socket. */
+/** Starts an API server with a stub backend, and a client of its socket. */
 async function openNode(parts: Partial<ApiBackend> = {}) {
   await using stack = new AsyncDisposableStack()
   const directory = stack.use(temporaryDirectory())
@@ -84,7 +84,7 @@ test('http-server: a client that leaves during an upload causes no error in the 
   assert.deepEqual(errors, [])
 })
 
-test('http-server: what is no JSON is refused where JSON is taken', async () => {
+test('http-server: a JSON route rejects other content types', async () => {
   await using node = await openNode()
   const { dispatcher } = node
   for (const type of ['application/octet-stream', BATCH_CONTENT_TYPE]) {
@@ -99,7 +99,7 @@ test('http-server: what is no JSON is refused where JSON is taken', async () => 
   }
 })
 
-test('http-server: a client that leaves is no error in the log of the node', async () => {
+test('http-server: a client that disconnects during a blob fetch logs no error', async () => {
   const lines: string[] = []
   const asked = Promise.withResolvers<void>()
   const left = Promise.withResolvers<void>()
@@ -108,7 +108,7 @@ test('http-server: a client that leaves is no error in the log of the node', asy
     async obtain(_digest, _options, signal) {
       asked.resolve()
       await once(signal, 'abort')
-      // What waits for this promise goes on after the answer to the request.
+      // Resolve in the next turn, after the request has been handled.
       setImmediate(left.resolve)
       signal.throwIfAborted()
     },
@@ -125,7 +125,7 @@ test('http-server: a client that leaves is no error in the log of the node', asy
   assert.deepEqual(lines, [])
 })
 
-test('http-server: a route hears of a client that left while it was admitted', async () => {
+test("http-server: a handler's signal is aborted if the client left during authorization", async () => {
   const admitting = Promise.withResolvers<void>()
   const hasLeft = Promise.withResolvers<boolean>()
   await using node = await openNode({

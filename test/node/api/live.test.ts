@@ -1,4 +1,4 @@
-/** Answers that stay true: what is sent of them, to whom, and after a lost connection. */
+/** Live queries: which updates are sent to which client, and resumption after a lost connection. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { Changes } from '../../../src/node/api/live/changes.ts'
@@ -20,7 +20,7 @@ interface News {
   readonly gone: readonly string[]
 }
 
-/** A node whose answers the test changes, with time that the test makes pass. */
+/** Returns a fake node with editable API responses and a manual clock. */
 function openNode() {
   const clock = new ManualClock()
   clock.step(1_000)
@@ -59,7 +59,7 @@ function openNode() {
       },
     }
   }
-  /** So much time, and what comes of it. */
+  /** Advances the clock and lets pending work run. */
   const pass = async (ms: number): Promise<void> => {
     for (let passed = 0; passed < ms; passed += 50) {
       clock.step(50)
@@ -69,7 +69,7 @@ function openNode() {
   return { clock, answers, asked, live, open, pass }
 }
 
-test('live: everything comes once, then only what changed', async () => {
+test('live: a watcher gets a full snapshot and then only changes', async () => {
   const { answers, open, pass } = openNode()
   answers.set('/api/top', {
     v: 1,
@@ -101,7 +101,7 @@ test('live: everything comes once, then only what changed', async () => {
   await close()
 })
 
-test('live: who comes back within a minute is told what changed meanwhile; later, everything', async () => {
+test('live: a reconnect within a minute gets a delta, and a later one a full snapshot', async () => {
   const { answers, asked, open, pass } = openNode()
   answers.set('/api/requests', [{ id: 'r-1' }, { id: 'r-2', state: 'running' }])
   const first = open(['/api/requests'])
@@ -130,7 +130,7 @@ test('live: who comes back within a minute is told what changed meanwhile; later
   await third.close()
 })
 
-test('live: after an order all is asked at once, however many orders there are', async () => {
+test('live: any number of refresh requests cause one immediate query', async () => {
   const { answers, asked, live, open, pass } = openNode()
   answers.set('/api/nodes', [])
   const { close } = open(['/api/nodes'])
@@ -142,7 +142,7 @@ test('live: after an order all is asked at once, however many orders there are',
   await close()
 })
 
-test('live: those who may see the same share a question, others do not', async () => {
+test('live: watchers share a query only if they have the same permissions', async () => {
   const { answers, asked, open, pass } = openNode()
   answers.set('/api/jobs', [])
   const watchers = [open(['/api/jobs']), open(['/api/jobs']), open(['/api/jobs'], '', BOB)]
@@ -151,7 +151,7 @@ test('live: those who may see the same share a question, others do not', async (
   for (const watcher of watchers) await watcher.close()
 })
 
-test('live: a question without an answer says why, until there is one', async () => {
+test('live: a failing query reports its error until it succeeds', async () => {
   const { answers, open, pass } = openNode()
   const { news, beats, close } = open(['/api/jobs/j-1'])
   await pass(200)
@@ -165,7 +165,7 @@ test('live: a question without an answer says why, until there is one', async ()
   await close()
 })
 
-test('live: what is no question is refused, and so is too much', () => {
+test('live: invalid, overlong and too many paths are rejected', () => {
   const { live } = openNode()
   const open = (...paths: readonly string[]) =>
     live.open(paths, ANN, '', new AbortController().signal)
@@ -177,11 +177,11 @@ test('live: what is no question is refused, and so is too much', () => {
   ])
     assert.throws(() => open(...paths), { code: 'MESH0210' })
   for (let at = 0; at < 500; at++) open(`/api/jobs/${at}`)
-  // Nobody watches any of them: they make room.
+  // Unwatched queries are evicted for the new one.
   open('/api/top')
 })
 
-test('live: thousands of rows come in pieces, and the last one says so', async () => {
+test('live: a large snapshot is sent in chunks, and the last one is marked', async () => {
   const { answers, open, pass } = openNode()
   answers.set(
     '/api/jobs',
@@ -197,7 +197,7 @@ test('live: thousands of rows come in pieces, and the last one says so', async (
       [false, 201, false],
     ],
   )
-  // Each is a place to go on from.
+  // A client can resume from any chunk.
   const rest = open(['/api/jobs'], news[0]?.id)
   await pass(200)
   assert.equal(
@@ -208,7 +208,7 @@ test('live: thousands of rows come in pieces, and the last one says so', async (
   await close()
 })
 
-test('live: rows that went are forgotten in the end, and then everything is told anew', () => {
+test('live: a watcher gets a full snapshot once old deletions have been forgotten', () => {
   const changes = new Changes()
   changes.set('stays', '1')
   const { seq } = changes

@@ -1,4 +1,4 @@
-/** Members without a daemon, and what somebody between them and the mesh gets to see. */
+/** Login of members without a daemon, and what a man in the middle can see. */
 import assert from 'node:assert/strict'
 import { once } from 'node:events'
 import { mkdir, readFile, stat, symlink, writeFile } from 'node:fs/promises'
@@ -39,14 +39,14 @@ import {
 const BETWEEN = signerOf('somebody in between')
 const seed = (): Uint8Array<ArrayBuffer> => new Uint8Array(systemRandom().bytes(32))
 
-/** With a key of its own, which is all that somebody in between can have. */
+/** Returns a TLS identity with its own key, as a man in the middle would have. */
 async function ownTls(): Promise<TlsIdentity> {
   using place = temporaryDirectory()
   const deps = { clock: systemClock(), random: systemRandom() }
   return await openTlsIdentity(deps, { directory: place.path, peerId: BETWEEN.peerId })
 }
 
-/** Its port, until the test ends. */
+/** Starts the server until the test ends, and returns its port. */
 async function listening(t: TestContext, server: Server): Promise<number> {
   const sockets = new Set<Socket>()
   server.on('connection', (socket: Socket) => sockets.add(socket))
@@ -63,7 +63,7 @@ async function listening(t: TestContext, server: Server): Promise<number> {
 
 const portOf = ({ https }: Pick<NodeHere, 'https'>): number => Number(new URL(https).port)
 
-/** Ends TLS, reads what is said, and passes it on in a TLS of its own. */
+/** Starts a TLS-terminating proxy that records the client's plaintext. */
 async function openProxy(t: TestContext, to: NodeHere) {
   const tls = await ownTls()
   const seen: Buffer[] = []
@@ -83,7 +83,7 @@ const movedTo = (port: number, token: JoinToken): JoinToken => ({
   places: [['127.0.0.1', 0, port]],
 })
 
-test('login: somebody in between who ends TLS gets no secret, and lets nobody in', async (t) => {
+test('login: joining through a TLS-terminating proxy fails without revealing the secret', async (t) => {
   const root = await startNode(t, 'root')
   const proxy = await openProxy(t, root)
   const token = movedTo(proxy.port, decodeJoinToken(await tokenFrom(t, root, ['client'])))
@@ -96,7 +96,7 @@ test('login: somebody in between who ends TLS gets no secret, and lets nobody in
   assert(!proxy.seen().includes(Buffer.from(token.secret)))
 })
 
-test('login: a server with older TLS or with none is no node, and what to do is said', async (t) => {
+test('login: a server with old TLS or no TLS is rejected with a hint', async (t) => {
   const root = await startNode(t, 'root')
   const token = decodeJoinToken(await tokenFrom(t, root, ['client']))
   const tls = await ownTls()
@@ -114,7 +114,7 @@ test('login: a server with older TLS or with none is no node, and what to do is 
   }
 })
 
-test('login: a member says nothing more to somebody in between than who it is', async (t) => {
+test('login: a member sends no credentials or API calls to a TLS-terminating proxy', async (t) => {
   const root = await startNode(t, 'root')
   const proxy = await openProxy(t, root)
   const login = await memberOf(t, root, 'ann', 'client')
@@ -123,7 +123,7 @@ test('login: a member says nothing more to somebody in between than who it is', 
   assert.doesNotMatch(proxy.seen().toString('latin1'), /authorization|\/api\//i)
 })
 
-test('login: a connection that ends elsewhere than the first one is not spoken on', async (t) => {
+test('login: nothing is sent on a later connection that reaches a different server', async (t) => {
   const root = await startNode(t, 'root')
   const proxy = await openProxy(t, root)
   const login = await memberOf(t, root, 'ann', 'client')
@@ -144,7 +144,7 @@ test('login: a connection that ends elsewhere than the first one is not spoken o
   assert.equal(proxy.seen().byteLength, 0)
 })
 
-test('login: another root than that of the token is told nothing, however well it answers', async (t) => {
+test('login: a root that does not match the token receives no secret', async (t) => {
   const tls = await ownTls()
   const heard: Greeting[] = []
   const server = createHttpsServer({ key: tls.key, cert: tls.certificate }, (request, response) => {
@@ -175,7 +175,7 @@ test('login: another root than that of the token is told nothing, however well i
   )
 })
 
-test('login: places of the token where nobody answers, or another root, do not end the search', async (t) => {
+test('login: silent or foreign addresses in a token are skipped', async (t) => {
   const root = await startNode(t, 'root')
   const token = decodeJoinToken(await tokenFrom(t, root, ['client']))
   const silent = createServer()
@@ -191,14 +191,14 @@ test('login: places of the token where nobody answers, or another root, do not e
   assert.equal((await joining).url, `https://127.0.0.1:${portOf(root)}`)
 })
 
-/** Somebody with a home of their own, and no daemon. */
+/** Returns the environment of a user with an empty home directory and no daemon. */
 function homeOf(t: TestContext) {
   const place = temporaryDirectory()
   t.after(() => place[Symbol.dispose]())
   return { HOME: place.path, XDG_DATA_HOME: join(place.path, 'data') }
 }
 
-test('login: mesh login keeps a key that nobody else may read, and mesh logout removes it', async (t) => {
+test('login: mesh login stores a private key file, and mesh logout removes it', async (t) => {
   const root = await startNode(t, 'root')
   const env = homeOf(t)
   const told = await mesh(env, 'login', await tokenFrom(t, root, ['client']), '--name', 'ann')
@@ -212,7 +212,7 @@ test('login: mesh login keeps a key that nobody else may read, and mesh logout r
   await assert.rejects(mesh(env, 'whoami'), { code: 'MESH0101' })
 })
 
-test('login: a name that is taken is told, and an operator frees it', async (t) => {
+test('login: a taken name gets a suffix and a note, and an operator can free it', async (t) => {
   const root = await startNode(t, 'root')
   const login = async () =>
     await mesh(homeOf(t), 'login', await tokenFrom(t, root, ['client']), '--name', 'ann')
@@ -225,7 +225,7 @@ test('login: a name that is taken is told, and an operator frees it', async (t) 
   assert.match(await login(), /\nlogged in as client "ann"\nnext: /)
 })
 
-test('login: a person who was revoked is told how people get in again', async (t) => {
+test('login: a revoked user gets hints on how to log in again', async (t) => {
   const root = await startNode(t, 'root')
   const refusal = {
     code: 'MESH0113',
@@ -243,7 +243,7 @@ test('login: a person who was revoked is told how people get in again', async (t
   for (const env of [ann, ci]) await assert.rejects(mesh(env, 'whoami'), refusal)
 })
 
-test('login: a token for a machine logs nobody in, and is not used up by that', async (t) => {
+test('login: a machine token is rejected for login and not consumed', async (t) => {
   const root = await startNode(t, 'root')
   const token = await tokenFrom(t, root, ['worker'])
   await assert.rejects(mesh(homeOf(t), 'login', token), {
@@ -254,7 +254,7 @@ test('login: a token for a machine logs nobody in, and is not used up by that', 
   assert.equal(view?.uses.count, 0)
 })
 
-test('login: with MESH_TOKEN a machine that keeps nothing is the same member each time', async (t) => {
+test('login: with MESH_TOKEN a stateless machine gets the same identity each time', async (t) => {
   const root = await startNode(t, 'root')
   const token = await tokenFrom(t, root, ['client'])
   const whoami = async () =>
@@ -267,7 +267,7 @@ test('login: with MESH_TOKEN a machine that keeps nothing is the same member eac
   assert.deepEqual([view?.state, view?.uses.count], ['used', 1])
 })
 
-test('login: what is named in the environment wins over a daemon that is found', async (t) => {
+test('login: environment variables take precedence over a discovered daemon', async (t) => {
   const root = await startNode(t, 'root')
   const env = homeOf(t)
   await mkdir(env.XDG_DATA_HOME)
@@ -289,14 +289,14 @@ test('login: what is named in the environment wins over a daemon that is found',
   const { port } = new URL(root.ready.http)
   for (const MESH_NODE of [port, `:${port}`, `127.0.0.1:${port}`])
     assert.match(await mesh({ ...env, MESH_TOKEN, MESH_NODE }, 'whoami'), /^ci-\w{8} in mesh/)
-  // Two of them contradict each other: the one that does not count is named.
+  // If two variables conflict, a note names the ignored one.
   const both = await mesh({ ...env, MESH_TOKEN, MESH_SOCKET: root.ready.socket }, 'whoami')
   assert.match(both, /^note: MESH_TOKEN is not used: MESH_SOCKET says which node is asked\n/)
   assert.match(both, here)
   assert.match(await mesh({ ...env, MESH_TOKEN }, 'whoami', '--data', root.directory), here)
 })
 
-test('login: mesh shell says that it takes a daemon on this machine', async (t) => {
+test('login: mesh shell reports that it needs a local daemon', async (t) => {
   const root = await startNode(t, 'root')
   const env = homeOf(t)
   await mesh(env, 'login', await tokenFrom(t, root, ['client']), '--name', 'ann')
@@ -306,7 +306,7 @@ test('login: mesh shell says that it takes a daemon on this machine', async (t) 
   })
 })
 
-test('login: a report of an own request needs nothing of what others submitted under its name', async (t) => {
+test("login: mesh report needs no access to other users' requests of the same name", async (t) => {
   const root = await startNode(t, 'root')
   const submit = async (name: string) => {
     const env = homeOf(t)

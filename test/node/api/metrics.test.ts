@@ -1,4 +1,4 @@
-/** What Prometheus is told: which metrics there are, and of which type. */
+/** Names, types and values of the Prometheus metrics. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { readFileSync } from 'node:fs'
@@ -29,7 +29,7 @@ const SOURCE: MetricsSource = {
   cacheTraffic: async () => new Map(),
 }
 
-test('metrics: what only grows is a counter, and a gauge by its older name, as Prometheus wants it', async () => {
+test('metrics: monotonic values are counters, and also gauges under their old names', async () => {
   let sent = 5
   const registry = openMetrics({
     ...SOURCE,
@@ -59,7 +59,7 @@ test('metrics: what only grows is a counter, and a gauge by its older name, as P
   assert(lines.includes('mesh_queue_oldest_seconds 2.5'))
 })
 
-test('metrics: processor time counts from the start of the process', async () => {
+test('metrics: CPU time counts from the start of the process', async () => {
   const registry = openMetrics(SOURCE)
   const before = process.cpuUsage()
   const lines = (await registry.metrics()).split('\n')
@@ -75,7 +75,7 @@ const ended = (state: 'done' | 'lost', buildMs: number): Fact => ({
   ...{ phases: { build: buildMs }, bytes: { peer: 0, mirror: 0, local: 0 }, atWall: 0 },
 })
 
-test('metrics: how attempts ended, and how long their phases took', async () => {
+test('metrics: attempt outcomes and phase durations are exported', async () => {
   const tally = new JobTally()
   for (const fact of [ended('done', 40), ended('done', 900), ended('lost', 20_000)])
     tally.take(fact, () => undefined, 0)
@@ -93,7 +93,7 @@ test('metrics: how attempts ended, and how long their phases took', async () => 
     assert(lines.includes(line), line)
 })
 
-test('metrics: the board and the alerts in contrib use what nodes export', async () => {
+test('metrics: the dashboard and alerts in contrib use only exported metrics', async () => {
   const health = {
     states: [],
     isLeader: true,
@@ -112,7 +112,7 @@ test('metrics: the board and the alerts in contrib use what nodes export', async
     const used = expressions.flatMap((line) => line.match(/\b(?:mesh|process|nodejs)_\w+/g) ?? [])
     assert(used.length >= 5, file)
     for (const name of used) assert(exported.has(name), `${file}: ${name}`)
-    // Each node tells of all below it: a sum over machines counts them twice.
+    // Each node reports its whole subtree, so a sum over instances would count nodes twice.
     const wholes = expressions.filter((line) => /\bmesh_(?:nodes|cpus)\b/.test(line))
     assert(wholes.length > 0, file)
     for (const line of wholes) assert.match(line, /max by \(\w+\) \(mesh_(?:nodes|cpus)\b/, file)
