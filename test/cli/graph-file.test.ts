@@ -1,4 +1,4 @@
-/** Derivation files: what they become, and where exactly a bad one is bad. */
+/** Parsing derivation files, and the source locations of their errors. */
 import assert from 'node:assert/strict'
 import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -414,7 +414,7 @@ const BAD: readonly (readonly [
 ]
 
 for (const [what, text, code, where, message] of BAD)
-  test(`graph-file: ${what} is refused at its place`, async () => {
+  test(`graph-file: ${what} is rejected with its location`, async () => {
     await assert.rejects(graphOf(text), (error) => {
       assert.ok(error instanceof MeshError, String(error))
       assert.equal(error.code, code, error.message)
@@ -428,7 +428,7 @@ for (const [what, text, code, where, message] of BAD)
     })
   })
 
-test('graph-file: systems by any name are one job; what is made for others is built where it says', async () => {
+test('graph-file: system aliases give the same graph, and cross builds use the declared host', async () => {
   const keyOf = async (text: string): Promise<string> => JSON.stringify(await graphOf(text))
   const file = (target: string, host: string): string =>
     `mesh = 1\n[derivation.a]\nbuilder = "x"\nsystem = "${target}"\nneeds.host = ["${host}"]\n[[derivation.a.when]]\nhost = "${host}"\nmachine = "${host}"\n`
@@ -461,13 +461,13 @@ test('graph-file: hints name the nearest known word', () => {
     'did you mean "hello"?',
   )
   assert.match(hintOf('[derivation.a]\nbuilder = "x"') ?? '', /mesh = 1 in TOML/)
-  // The only name that is near is its own.
+  // A derivation is never suggested as its own input.
   assert.equal(hintOf(one('inputs.x = { output = "b" }')), undefined)
   assert.match(hintOf(one('zzzzzz = 1')) ?? '', /^known are builder, args/)
   assert.match(hintOf(one('run.zzzzzz = 1')) ?? '', /^known are timeout, .*, cache, root$/)
 })
 
-test('graph-file: a key that belongs to another table is named with that table', () => {
+test('graph-file: the hint for a misplaced key names the right table', () => {
   for (const [line, place] of [
     ['timeout = "1h"', '"run.timeout" of the derivation'],
     ['cores = 2', '"needs.cpus" of the derivation'],
@@ -481,7 +481,7 @@ test('graph-file: a key that belongs to another table is named with that table',
   assert.equal(hintOf(one('when = [{ host = "amd64", arguments = [] }]')), 'did you mean "args"?')
 })
 
-test('graph-file: a circle is shown with all its places', () => {
+test('graph-file: a dependency cycle is reported with the location of each edge', () => {
   const text = `mesh = 1
 [derivation.a]
 builder = "x"
@@ -530,7 +530,7 @@ const dirEntry = (entries: Parameters<typeof encodeTree>[0]) => {
 
 const inputOf = (value: unknown) => ({ kind: 'entry', entry: value })
 
-test('graph-file: a string may be long, and an error beside it has its place', () => {
+test('graph-file: error locations are correct next to a very long string', () => {
   const text = `mesh = 1\nscript = '${'x'.repeat(500_000)}'\n`
   const located = parseToml('f.mesh.toml', text)
   assert.equal(located.lines.length, 3)
@@ -541,7 +541,7 @@ test('graph-file: a string may be long, and an error beside it has its place', (
   })
 })
 
-test('graph-file: defaults are merged, and everything lands where the wire has it', async () => {
+test('graph-file: defaults are merged and all fields map to the wire format', async () => {
   const graph = await graphOf(`mesh = 1
 [defaults]
 system = "aarch64-linux"
@@ -659,7 +659,7 @@ cache = true
 
 const names = ({ derivations }: Plan): string[] => derivations.map(({ name }) => name)
 
-test('graph-file: -A takes what is named and what that needs, nothing else', async () => {
+test('graph-file: -A selects only the named derivations and their dependencies', async () => {
   const text = `mesh = 1
 [sources.unused]
 urls = ["https://x/y"]
@@ -717,7 +717,7 @@ for (const [text, where, message] of JSON_BAD)
     )
   })
 
-test('graph-file: any JSON text gives what JSON.parse gives', () => {
+test('graph-file: the JSON parser agrees with JSON.parse', () => {
   fc.assert(
     fc.property(fc.jsonValue({ noUnicodeString: false }), fc.nat(3), (value, indent) => {
       const text = JSON.stringify(value, null, indent)
@@ -726,7 +726,7 @@ test('graph-file: any JSON text gives what JSON.parse gives', () => {
   )
 })
 
-test('graph-file: values of JSON have their places', () => {
+test('graph-file: schema errors in JSON have a line and column', () => {
   const located = parseJsonText(
     'f.json',
     '{\n  "mesh": 1,\n  "derivation": { "a": {\n    "bulder": "x" } }\n}',

@@ -1,4 +1,4 @@
-/** Tar archives as images: the same tree as from the directory, whoever wrote them; hostile ones are refused. */
+/** Importing tar archives as images: every format gives the same tree as the directory, and hostile archives fail. */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import {
@@ -88,7 +88,7 @@ const fromDirectory = readDirectory({ sink: new Upload().sink, leftOut: new Left
 })
 
 for (const format of ['gnu', 'pax'] as const)
-  test(`image-archive: what tar writes as ${format} is the tree of the directory`, async () => {
+  test(`image-archive: a ${format} archive gives the same tree as its directory`, async () => {
     const { entry, upload, spool } = await take(tarOf(`--format=${format}`))
     using _ = spool
     assert.deepEqual(entry, await fromDirectory)
@@ -98,7 +98,7 @@ for (const format of ['gnu', 'pax'] as const)
     assert.ok(Buffer.from(await collectBytes(blob.open(), big.byteLength)).equals(big))
   })
 
-test('image-archive: layers of docker save are one over the other', async () => {
+test('image-archive: docker save layers are merged in order', async () => {
   const lower = Buffer.concat([
     ...[header('bin/sh', { body: 'shell' }), header('bin/ls', { body: 'list' })],
     ...[header('etc/old/a', { body: 'a' }), header('etc/keep', { body: 'keep' }), END],
@@ -126,7 +126,7 @@ test('image-archive: layers of docker save are one over the other', async () => 
   assert.deepEqual(linked.entry, expected)
 })
 
-test('image-archive: a layer writes through the links above its files, and its directories replace them', async () => {
+test("image-archive: a layer's files follow parent symlinks, and its directories replace symlinks", async () => {
   const file = (path: string): Buffer => header(path, { body: 'x' })
   const link = (path: string, target: string): Buffer => header(path, { type: '2', target })
   const tar = (items: readonly Buffer[]): Buffer => Buffer.concat([...items, END])
@@ -178,7 +178,7 @@ for (const [name, partCount, size] of [
 }
 
 for (const format of ['gnu', 'pax'] as const)
-  test(`image-archive: sparse files in ${format} are whole`, async () => {
+  test(`image-archive: sparse files in ${format} archives are expanded`, async () => {
     const args = [`--format=${format}`, '--sparse', '-C', sparse, '-cf', '-', '.']
     const archive = execFileSync('tar', args, { maxBuffer: 1 << 26 })
     assert(archive.byteLength < 1_000_000, 'tar left out the holes')
@@ -188,7 +188,7 @@ for (const format of ['gnu', 'pax'] as const)
     assert.deepEqual(entry, await readDirectory(to, sparse, { skipsUnreadable: false }))
   })
 
-test('image-archive: a map of a sparse file that does not fit is refused', async () => {
+test('image-archive: an invalid sparse map is rejected', async () => {
   for (const body of [
     '1\n0\n99999\n',
     '2\n512\n1\n0\n1\n',
@@ -212,13 +212,13 @@ function record(text: string): string {
   return `${length > 99 ? length + 1 : length} ${text}\n`
 }
 
-test('image-archive: an incremental archive, whose directories list their names, is the same tree', async () => {
+test('image-archive: a GNU incremental archive gives the same tree', async () => {
   const { entry, spool } = await take(tarOf('--format=gnu', '-g', join(directory, 'snapshot')))
   using _ = spool
   assert.deepEqual(entry, await fromDirectory)
 })
 
-test('image-archive: a long path in two fields of ustar is one path', async () => {
+test('image-archive: the ustar prefix and name fields are joined', async () => {
   const place = join(directory, 'ustar')
   mkdirSync(join(place, 'p'.repeat(90), 'q'.repeat(60)), { recursive: true })
   writeFileSync(join(place, 'p'.repeat(90), 'q'.repeat(60), 'file'), 'x')
@@ -236,13 +236,13 @@ for (const [name, compress, skip] of [
   ['xz', byProgram('xz'), lacks('xz')],
   ['bzip2', byProgram('bzip2'), lacks('bzip2')],
 ] as const)
-  test(`image-archive: ${name} is told by its first bytes`, { skip }, async () => {
+  test(`image-archive: ${name} is detected by its magic bytes`, { skip }, async () => {
     const compressed = compress(tarOf('--format=gnu'))
     const { entry, spool } = await take(compressed, 777)
     using _ = spool
     assert.deepEqual(entry, await fromDirectory)
     await refused(compressed.subarray(0, compressed.byteLength - 200), /cannot be read/)
-    // Whatever a decompressor has to say of a head that is damaged.
+    // Any decompressor error for a corrupt header must become a MeshError.
     for (let at = 4; at < 12; at++) {
       const damaged = Buffer.from(compressed)
       damaged[at] = (damaged[at] ?? 0) ^ 0xff
@@ -253,7 +253,7 @@ for (const [name, compress, skip] of [
     }
   })
 
-/** As compressors write them that work in parallel, with a frame ahead that readers skip. */
+/** Compresses like a parallel compressor: a skippable frame followed by many small frames. */
 function inFrames(bytes: Uint8Array): Buffer {
   const frames = [Buffer.from('502a4d1804000000feedbeef', 'hex')]
   for (let at = 0; at < bytes.byteLength; at += 5_000)
@@ -274,7 +274,7 @@ async function refused(bytes: Uint8Array, message: RegExp, code = 'MESH0207'): P
   })
 }
 
-test('image-archive: no path climbs out, and none goes through a link', async () => {
+test('image-archive: paths that escape the root or pass through a symlink are rejected', async () => {
   const file = { body: 'x' }
   await refused(Buffer.concat([header('../etc/passwd', file), END]), /no image may have/)
   await refused(Buffer.concat([header('a/../../b', file), END]), /no image may have/)
@@ -299,7 +299,7 @@ test('image-archive: no path climbs out, and none goes through a link', async ()
   await refused(END, /is empty/)
 })
 
-test('image-archive: an absolute path is one below the root; the last of equal names counts', async () => {
+test('image-archive: absolute paths are made relative, and the last duplicate wins', async () => {
   const { entry, leftOut, spool } = await take(
     Buffer.concat([
       header('/etc/name', { body: 'first' }),
@@ -324,7 +324,7 @@ test('image-archive: an absolute path is one below the root; the last of equal n
   assert.deepEqual(leftOut.counts, { system: 1, device: 1, pipe: 1 })
 })
 
-test('image-archive: of extended headers only what names files is looked for, record by record', async () => {
+test('image-archive: the path is found among many unknown pax records', async () => {
   const records = '5 ab\n'.repeat(200_000)
   const { entry, spool } = await take(
     Buffer.concat([
@@ -339,7 +339,7 @@ test('image-archive: of extended headers only what names files is looked for, re
   assert.deepEqual(entry, named.entry)
 })
 
-test('image-archive: folders that an archive leaves out count as its entries', async () => {
+test('image-archive: implicit directories count towards the entry limit', async () => {
   // 127 folders for each name.
   const deep = (at: number): Buffer[] => [
     header('././@LongLink', { type: 'L', body: `${at}${'/d'.repeat(126)}/f\0` }),
@@ -351,7 +351,7 @@ test('image-archive: folders that an archive leaves out count as its entries', a
   await assert.rejects(take(archive, 1000, { entriesMax: 4 * 128 - 1 }), { code: 'MESH0211' })
 })
 
-test('image-archive: a directory that no tree holds is named', () => {
+test('image-archive: the error for an oversized directory names it', () => {
   const full = (count: number, nameLength: number): Folder =>
     new Map(
       Array.from({ length: count }, (_, at) => [
@@ -366,7 +366,7 @@ test('image-archive: a directory that no tree holds is named', () => {
   assert.throws(encode(full(20_000, 250)), { ...limit, message: /\.\/usr\/lib has a listing of / })
 })
 
-test('image-archive: whatever is cut off or changed, it is an image or an error that says so', async () => {
+test('image-archive: a truncated or corrupt archive gives an image or a clean error', async () => {
   const whole = Buffer.concat([
     header('usr/', { type: '5' }),
     header('usr/a', { body: 'a'.repeat(700) }),

@@ -1,4 +1,4 @@
-/** Tools of this machine packed into a tree: what they need comes along, and nothing is run that was not named. */
+/** Capturing host tools into an image: dependencies are included, and only the named tools are executed. */
 import assert from 'node:assert/strict'
 import {
   chmodSync,
@@ -22,7 +22,7 @@ import { ManualClock } from '../node/manual-clock.ts'
 import { lacks } from '../support/needs.ts'
 import { Workplace } from './mesh-process.ts'
 
-/** Not in /tmp, which builds have for themselves. */
+/** Not in /tmp, which the sandbox replaces. */
 const directory = mkdtempSync('/var/tmp/mesh-capture-')
 after(() => rmSync(directory, { recursive: true }))
 const clock = new ManualClock()
@@ -38,7 +38,7 @@ function write(path: string, bytes: string | Uint8Array): string {
 const filesOf = (picked: Picked): string[] =>
   [...picked.all].flatMap(([path, { kind }]) => (kind === 'file' ? [path] : []))
 
-/** Where a program would find it in the image: the kernel's walk, over what was taken. */
+/** Returns whether `path` resolves to a file in the captured image, following symlinks. */
 function reaches(picked: Picked, path: string): boolean {
   let rest = path.split('/').filter((name) => name !== '')
   let here = ''
@@ -61,7 +61,7 @@ function reaches(picked: Picked, path: string): boolean {
   return picked.all.get(here)?.kind === 'file'
 }
 
-test('image-capture: a program comes with its loader and all libraries, under the paths that it knows', async () => {
+test("image-capture: a program's loader and libraries are captured at their original paths", async () => {
   const { picked, warnings } = await captureTools({ clock }, [process.execPath], {
     hasBase: false,
     path: '/usr/bin:/bin',
@@ -75,13 +75,13 @@ test('image-capture: a program comes with its loader and all libraries, under th
   assert.ok(reaches(picked, elf.interpreter))
   const names = new Set([...picked.all.keys()].map((path) => path.split('/').at(-1) ?? ''))
   for (const name of elf.needed) assert.ok(names.has(name), `${name} was not taken`)
-  // What the libraries need was taken as well.
+  // Transitive dependencies are captured too.
   for (const path of filesOf(picked))
     for (const name of readElf(path)?.needed ?? [])
       assert.ok(names.has(name), `${name}, which ${path} needs, was not taken`)
   const isThere = (folder: string): boolean =>
     picked.all.get(folder)?.kind === 'dir' ||
-    // The program itself may lie in it.
+    // The directory may exist implicitly, if the program is inside it.
     [...picked.all.keys()].some((path) => path.startsWith(`${folder}/`))
   for (const folder of ['/tmp', '/proc', '/dev', '/build']) assert.ok(isThere(folder), folder)
 })
@@ -107,7 +107,7 @@ test('image-capture: run paths, $ORIGIN, absolute and inherited ones are followe
   write('app/lib/libone.so.1.2', elfFile({ ...parts, needed: ['libtwo.so', 'libgone.so'] }))
   symlinkSync('libone.so.1.2', join(directory, 'app/lib/libone.so.1'))
   write('app/lib/libtwo.so', elfFile(parts))
-  // Of another machine: not to be taken for the one that is meant.
+  // A library for another architecture, which must be skipped.
   write('app/lib/libgone.so', elfFile({ ...parts, machine: 62 }))
   const { picked, warnings } = await captureTools({ clock }, [tool], {
     hasBase: false,
@@ -120,7 +120,7 @@ test('image-capture: run paths, $ORIGIN, absolute and inherited ones are followe
   ])
 })
 
-test('image-capture: scripts bring their interpreters; what was not named is not run', async () => {
+test('image-capture: script interpreters are captured but not run', async () => {
   const marker = join(directory, 'ran')
   const helper = write('bin/mesh-helper', `#!/bin/sh\ntouch ${marker}\n`)
   const script = write('bin/mesh-script', `#!/usr/bin/env -S mesh-helper -x\n`)
@@ -134,7 +134,7 @@ test('image-capture: scripts bring their interpreters; what was not named is not
   assert.match(warnings.join(), /mesh-script is at .*, where builds do not look/)
 })
 
-test('image-capture: what no build would see is told', async () => {
+test('image-capture: warns about a tool in a directory that the sandbox hides', async () => {
   const place = mkdtempSync('/tmp/mesh-capture-')
   after(() => rmSync(place, { recursive: true }))
   const tool = join(place, 'mesh-tool')
@@ -143,7 +143,7 @@ test('image-capture: what no build would see is told', async () => {
   assert.match(warnings.join(), /mesh-tool is hidden by the directory that each build has there/)
 })
 
-test('image-capture: linker scripts bring what they stand for; a directory is taken whole', async () => {
+test('image-capture: libraries named in linker scripts are captured, and directories in full', async () => {
   const library = write('dev/libreal.so.5', elfFile({ machine: 62, bits: 64, isLittle: true }))
   write(
     'dev/tree/libreal.so',
@@ -165,7 +165,7 @@ test('image-capture: linker scripts bring what they stand for; a directory is ta
   assert.equal(picked.all.get(join(directory, 'dev/tree/empty'))?.kind, 'dir')
 })
 
-test('image-capture: a compiler comes with its names, its configuration, and what it looks for', async () => {
+test("image-capture: a compiler's aliases, configuration and startup files are captured", async () => {
   const answers = [
     write('llvm/x86-clang.cfg', '--sysroot=/x'),
     write('llvm/x86-clang++.cfg', '--sysroot=/x'),
@@ -187,7 +187,7 @@ esac
   for (const path of [...answers, other]) assert.ok(reaches(picked, path), path)
 })
 
-test('image-capture: paths of a linker script begin at the root that the script is for', async () => {
+test('image-capture: paths in a linker script are resolved against its sysroot', async () => {
   const library = write(
     'sys/lib64/libnear.so.6',
     elfFile({ machine: 62, bits: 64, isLittle: true }),
@@ -200,7 +200,7 @@ test('image-capture: paths of a linker script begin at the root that the script 
   assert.deepEqual(filesOf(picked).toSorted(), [library, script])
 })
 
-test('image-capture: libraries that belong to headers are found by the names that the linker uses', () => {
+test('image-capture: development libraries are found by their linker names', () => {
   const elf = elfFile({ machine: 62, bits: 64, isLittle: true })
   for (const name of ['libone.so.1', 'libone.a', 'libonly.a', 'plugin.so', 'pkgconfig/one.pc'])
     write(`lib/${name}`, elf)
@@ -216,7 +216,7 @@ test('image-capture: libraries that belong to headers are found by the names tha
 })
 
 test(
-  'image-capture: the files of an installed package are taken, with what they need',
+  'image-capture: an installed package is captured with its dependencies',
   { skip: lacks('dpkg') },
   async () => {
     const options = { hasBase: false, path: undefined }
@@ -231,7 +231,7 @@ test(
   },
 )
 
-test('image-capture: a tool that is not here is told, with where it was looked for', async () => {
+test('image-capture: the error for a missing tool lists the searched directories', async () => {
   await assert.rejects(
     captureTools({ clock }, ['no-such-tool'], { hasBase: false, path: '/usr/bin' }),
     (error) =>
@@ -241,7 +241,7 @@ test('image-capture: a tool that is not here is told, with where it was looked f
   )
 })
 
-test('image-capture: what rustup starts is not a compiler by itself', async () => {
+test('image-capture: warns that a rustup proxy is not a toolchain', async () => {
   write('rust/rustup', '#!/bin/sh\n')
   symlinkSync('rustup', join(directory, 'rust/cargo'))
   const path = join(directory, 'rust')

@@ -1,4 +1,4 @@
-/** Images in derivation files: what may be written, what it becomes, and where mistakes are told. */
+/** Images in derivation files: syntax, resolution and error locations. */
 import assert from 'node:assert/strict'
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -91,13 +91,13 @@ async function only(text: string): Promise<Derivation> {
   return first
 }
 
-test('image-graph: a name becomes the tree that it means now', async () => {
+test('image-graph: an image name resolves to its current tree', async () => {
   const { image, sealed } = await only(one('needs.image = "debian-12"'))
   assert.deepEqual(image, [named('debian-12')])
   assert.equal(sealed, true)
 })
 
-test('image-graph: layers keep their order; a directory is taken in without its /dev', async () => {
+test('image-graph: layers keep their order, and a directory is imported without its /dev', async () => {
   const cid = cidOf(digestOf('stored'), 'object')
   const { image = [] } = await only(
     one(`needs.image = ["tools", { path = "rootfs" }, { cid = "${cid}" }, "debian-12"]`),
@@ -122,7 +122,7 @@ needs.image = { output = "rootfs" }
 host = "aarch64-linux"
 image = ["tools", { output = "rootfs.out" }]
 `
-test('image-graph: what another derivation makes is an image; it is built before', async () => {
+test("image-graph: another derivation's output can be an image, and is built first", async () => {
   const plan = planOf(BUILT)
   assert.deepEqual(
     plan.derivations.map(({ name }) => name),
@@ -138,7 +138,7 @@ test('image-graph: what another derivation makes is an image; it is built before
   assert.deepEqual(a?.variants[0]?.image?.[1], a?.image?.[0])
 })
 
-test('image-graph: a variant may have its own image, or none; machines tell emulation apart', async () => {
+test('image-graph: a variant can replace or drop the image, and machine selects emulation', async () => {
   const { image, variants } = await only(
     one(`system = "aarch64-linux"
 needs.image = "debian-12-arm"
@@ -164,13 +164,13 @@ image = []`),
   )
 })
 
-test('image-graph: what is for any system runs where the programs of its image do', async () => {
+test("image-graph: a derivation for any system is restricted to its image's system", async () => {
   const { hosts } = await only(one('system = "any"\nneeds.image = ["tools", "debian-12-arm"]'))
   assert.deepEqual(hosts, ['aarch64-linux'])
   assert.deepEqual((await only(one('system = "any"\nneeds.image = "tools"'))).hosts, [])
 })
 
-test('image-graph: isolation says how sealed it is; an empty list takes the image of the defaults away', async () => {
+test('image-graph: isolation determines sealed, and an empty list clears the default image', async () => {
   assert.equal((await only(one('needs.isolation = "host"'))).sealed, false)
   assert.equal((await only(one('needs.isolation = "namespace"'))).sealed, true)
   assert.equal(
@@ -252,7 +252,7 @@ const BAD: readonly (readonly [what: string, lines: string, where: string, messa
   ],
 ]
 for (const [what, lines, where, message] of BAD)
-  test(`image-graph: ${what} is refused at its place`, async () => {
+  test(`image-graph: ${what} is rejected with its location`, async () => {
     await assert.rejects(derivationsOf(one(lines)), (error) => {
       assert.ok(error instanceof MeshError, String(error))
       assert.match(error.message, message)
@@ -261,7 +261,7 @@ for (const [what, lines, where, message] of BAD)
     })
   })
 
-test('image-graph: generators say it with names, paths, CIDs and outputs', async () => {
+test('image-graph: generators specify images by name, path, CID or output', async () => {
   const description = defineGraph((graph) => {
     const rootfs = graph.derivation('rootfs', { builder: '/bin/sh', args: [] })
     graph.derivation('a', {
@@ -279,14 +279,14 @@ test('image-graph: generators say it with names, paths, CIDs and outputs', async
   assert.equal(a?.variants[0]?.machine, 'x86_64-linux')
 })
 
-/** The variables of a build there that an image or the file may set. */
+/** Returns a build's environment variables, without HOME, TMPDIR and TZ. */
 function envAt(derivation: Derivation | undefined, place: Place): Record<string, string> {
   const resolved = resolveDerivation(derivation ?? assert.fail(), () => undefined) ?? assert.fail()
   const { HOME: _, TMPDIR: __, TZ: ___, ...env } = makeAction(resolved, place, digestOf('')).env
   return env
 }
 
-test('image-graph: variables of images lie below those of the derivation, its inputs and its outputs', async () => {
+test('image-graph: the derivation, its inputs and its outputs override image variables', async () => {
   const [derivation] = await derivationsOf(`mesh = 1
 [derivation.a]
 builder = "sh"
@@ -300,7 +300,7 @@ needs.image = ["cross:1", "golang:1"]
   })
 })
 
-test('image-graph: a variant has the variables of the image that it runs in, and of no other', async () => {
+test('image-graph: a variant gets only the variables of its own image', async () => {
   const [derivation] = await derivationsOf(`mesh = 1
 [derivation.a]
 builder = "sh"

@@ -41,7 +41,7 @@ const layerOf = (text: string): Buffer => tarOf([['etc/text', text]])
 const LAYER = layerOf('intact')
 const ENTRY = (await read(LAYER)).entry
 
-/** Other bytes of the same length. */
+/** Replaces a substring in the bytes. */
 const replaced = (bytes: Buffer | undefined, from: string, to: string): Buffer =>
   Buffer.from((bytes ?? assert.fail()).toString('latin1').replace(from, to), 'latin1')
 
@@ -62,7 +62,7 @@ for (const [name, compress, fromEnd, skip] of [
   ['bzip2', byProgram('bzip2'), 3, lacks('bzip2')],
 ] as const)
   test(
-    `image-oci: the checksum of ${name} counts, however far behind the last file`,
+    `image-oci: the ${name} checksum is verified even after long trailing padding`,
     { skip },
     async () => {
       const packed = Buffer.from(compress(Buffer.concat([LAYER, Buffer.alloc(1024 * 1024)])))
@@ -74,7 +74,7 @@ for (const [name, compress, fromEnd, skip] of [
     },
   )
 
-test('image-oci: a tar archive that may have lost files is taken with a warning', async () => {
+test('image-oci: a possibly truncated tar archive is accepted with a warning', async () => {
   const [first, second] = [header('etc/text', { body: 'intact' }), header('b', { body: 'b' })]
   const zeroed = Buffer.from(second).fill(0, 0, 512)
   for (const [archive, warning] of [
@@ -122,7 +122,7 @@ test('image-oci: the config and the layers of a legacy docker save are checked',
 })
 
 for (const algorithm of ['sha256', 'sha512'])
-  test(`image-oci: no byte of a layout can be changed or added (${algorithm})`, async () => {
+  test(`image-oci: changed or appended bytes in any blob are detected (${algorithm})`, async () => {
     const layout = new Layout(algorithm)
     const image = layout.image(configOf([LAYER]), [gzipSync(LAYER)])
     const index = layout.blob(json({ manifests: [image] }))
@@ -204,7 +204,7 @@ test('image-oci: the system chooses a platform, and a name chooses an image', as
   assert.match(await is(layout.with(amd), pinned, 'amd'), /no manifest with the digest/)
 })
 
-test('image-oci: docker save since Docker 25 has both forms, and only the platforms that were pulled', async () => {
+test('image-oci: Docker 25 archives with both manifest forms and missing platforms are read', async () => {
   const layout = new Layout()
   const [config, packed] = [configOf([LAYER], { architecture: 'arm64' }), gzipSync(LAYER)]
   const arm = {
@@ -233,7 +233,7 @@ test('image-oci: docker save since Docker 25 has both forms, and only the platfo
     )
 })
 
-test('image-oci: variables that a build cannot have are named, and too many are refused', async () => {
+test('image-oci: invalid variables cause a warning, and an oversized environment is rejected', async () => {
   const saved = (...Env: readonly string[]): Files => legacySave([LAYER], { config: { Env } })
   const { env, warnings } = await read(saved('A=1', 'A=b=c', 'E=', 'java.opts=x', 'BARE'))
   assert.deepEqual(env, { A: 'b=c', E: '' })
@@ -245,7 +245,7 @@ test('image-oci: variables that a build cannot have are named, and too many are 
   await assert.rejects(read(saved(`A=${long}`, `B=${long}`)), { code: 'MESH0211' })
 })
 
-test('image-oci: indexes that multiply are refused', async () => {
+test('image-oci: exponentially nested indexes are rejected', async () => {
   const layout = new Layout()
   let top = layout.image(configOf([LAYER]), [LAYER])
   for (let depth = 0; depth < 30; depth++) top = layout.blob(json({ manifests: [top, top] }))

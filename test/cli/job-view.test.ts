@@ -6,7 +6,7 @@ import { jobView } from '../../src/scheduler/explain/views.ts'
 import { derivation, GIB } from '../scheduler/samples.ts'
 import { World } from '../scheduler/world.ts'
 
-test('jobs: a job that no node can begin has its reason', () => {
+test('jobs: a job that no node can run shows the reason', () => {
   const world = new World()
   world.node('n1')
   world.submit('r', [derivation('a', { memoryBytes: 999 * GIB })], { noWait: true })

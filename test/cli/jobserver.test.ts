@@ -12,7 +12,7 @@ import { mostAtOnce } from '../build/parallel-work.ts'
 import { lacks, NEWER_TOOLS } from '../support/needs.ts'
 import { PROGRAMS } from '../support/programs.ts'
 
-/** Without the launcher: a shell drops names of variables that are none of its own. */
+/** Bypasses the launcher, since its shell drops variables whose names are not valid identifiers. */
 const PROGRAM = join(PROGRAMS, '../dist/cli/main.js')
 const COMPILED = process.env['NODE_COMPILE_CACHE']
 
@@ -22,12 +22,12 @@ class Bench implements Disposable {
   start(args: readonly string[], env: Record<string, string> = {}) {
     const child = spawn(process.execPath, [PROGRAM, 'jobserver', ...args], {
       cwd: this.directory,
-      // No daemon is at home here.
+      // An empty HOME, so that no daemon is found.
       env: {
         PATH: process.env['PATH'],
         HOME: this.directory,
         TMPDIR: this.directory,
-        // Without it each client compiles all that it loads, since nothing is kept below this home.
+        // Share the compile cache, or each client would recompile its modules in the empty HOME.
         ...(COMPILED === undefined ? {} : { NODE_COMPILE_CACHE: COMPILED }),
         ...env,
       },
@@ -45,7 +45,7 @@ class Bench implements Disposable {
     return { code: await ended, ...output }
   }
 
-  /** Of twelve jobs of 0.2 s, how many ran at once. */
+  /** Runs twelve 0.2 s jobs and returns their peak concurrency. */
   async widthOf(args: readonly string[], env: Record<string, string> = {}): Promise<number> {
     const ids = Array.from({ length: 12 }, (_, at) => `t${at}`).join(' ')
     const recipe = '@echo s >> events; sleep 0.2; echo e >> events'
@@ -68,7 +68,7 @@ test('jobserver: make runs as many jobs as it was given', { skip: lacks('make') 
 })
 
 test(
-  'jobserver: so does a make that is told of a FIFO',
+  'jobserver: a FIFO-style make also runs as many jobs as it was given',
   { skip: lacks('a newer make and ninja') },
   async () => {
     using bench = new Bench()
@@ -77,22 +77,22 @@ test(
   },
 )
 
-test('jobserver: a jobserver above it is not passed on, other words of MAKEFLAGS are', async () => {
+test('jobserver: an outer jobserver is removed from MAKEFLAGS, and other flags are kept', async () => {
   using bench = new Bench()
   const env = { MAKEFLAGS: 'k -j9 --jobserver-auth=3,4 -- CC=clang', MAKELEVEL: '2' }
   const { stdout } = await bench.run(['-j2', '--', 'sh', '-c', 'echo "$MAKEFLAGS|$MAKELEVEL"'], env)
   assert.match(stdout, /^-j --jobserver-auth=\S+ -k -- CC=clang\|\n$/)
 })
 
-test('jobserver: the command has the usual number of open files, and all variables', async () => {
+test('jobserver: the command gets the default open file limit and all variables', async () => {
   using bench = new Bench()
   assert.equal((await bench.run(['--', 'sh', '-c', 'ulimit -Sn'])).stdout, '1024\n')
-  // A shell drops names that are none of its own, such as those of functions of bash.
+  // A shell wrapper would drop names such as those of exported bash functions.
   const { stdout } = await bench.run(['--', 'env'], { 'BASH_FUNC_x%%': '() { :; }' })
   assert.match(stdout, /^BASH_FUNC_x%%=\(\) \{ :; \}$/m)
 })
 
-test('jobserver: its end is that of the command, and nothing stays behind', async () => {
+test("jobserver: exits with the command's status and removes its files", async () => {
   using bench = new Bench()
   assert.equal((await bench.run(['--', 'sh', '-c', 'exit 7'])).code, 7)
   assert.equal((await bench.run(['--', 'sh', '-c', 'kill -KILL $$'])).code, 137)
@@ -111,7 +111,7 @@ test('jobserver: its end is that of the command, and nothing stays behind', asyn
   assert.equal(left.stdout, '1\n')
 })
 
-test('jobserver: signals reach the command, which decides what they mean', async () => {
+test('jobserver: signals are forwarded to the command', async () => {
   using bench = new Bench()
   const script = `trap 'echo asked; exit 3' TERM; echo ready; while :; do sleep 0.05; done`
   const { child, output, ended } = bench.start(['--', 'sh', '-c', script])
@@ -121,7 +121,7 @@ test('jobserver: signals reach the command, which decides what they mean', async
   assert.equal(output.stdout, 'ready\nasked\n')
 })
 
-test('jobserver: bad numbers and a named daemon that is not there are refused', async () => {
+test('jobserver: invalid job counts and a missing --socket daemon are errors', async () => {
   using bench = new Bench()
   const none = await bench.run(['-j', '0', '--', 'true'])
   assert.equal(none.code, 2)
@@ -132,7 +132,7 @@ test('jobserver: bad numbers and a named daemon that is not there are refused', 
   assert.match(away.stderr, /MESH0101/)
 })
 
-test('jobserver: make is told of a jobserver by its version', () => {
+test("jobserver: the jobserver style is chosen by make's version", () => {
   for (const [version, style] of [
     ['GNU Make 4.4.1\nBuilt for x86_64-pc-linux-gnu\n', 'fifo'],
     ['GNU Make 4.10\n', 'fifo'],
@@ -148,7 +148,7 @@ test('jobserver: make is told of a jobserver by its version', () => {
     assert.equal(makeStyleOf(version), style, version)
 })
 
-test('jobserver: what is taken out of MAKEFLAGS', () => {
+test('jobserver: -j, -l and jobserver flags are stripped from MAKEFLAGS', () => {
   for (const [flags, left] of [
     ['', ''],
     ['ks', '-ks'],

@@ -1,4 +1,4 @@
-/** Which Node `bin/mesh` becomes, in a package whose pinned one cannot run on this machine. */
+/** Which Node `bin/mesh` runs when the package's pinned Node does not work on this machine. */
 import assert from 'node:assert/strict'
 import { execFileSync, spawnSync } from 'node:child_process'
 import { rmSync } from 'node:fs'
@@ -7,7 +7,7 @@ import { test } from 'node:test'
 import { Workplace } from './mesh-process.ts'
 import { MESH } from '../support/programs.ts'
 
-/** Ends as Node does on a system without its C library. */
+/** Path of the fake pinned Node, which exits like a binary whose libc is missing. */
 const PINNED = 'node_modules/@buildmesh/mesh/bin/node'
 /** Runs "$@" where /usr/lib has the files of $1 as well. */
 const WITH_FILES =
@@ -38,7 +38,7 @@ test('launcher: on a musl system the Node of the machine is used', (t) => {
   assert.equal(started.stdout.toString(), `started by ${process.execPath}\n`)
 })
 
-test('launcher: without any Node one sentence says what to install', () => {
+test('launcher: without any Node, the error says what to install', () => {
   using place = openPackage()
   rmSync(join(place.directory, PINNED))
   const mesh = join(place.directory, 'bin/mesh')

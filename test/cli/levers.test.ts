@@ -1,4 +1,4 @@
-/** The levers and the filters of lists end to end: bin/mesh as a process, against a daemon in little. */
+/** Operator actions and list filters, end to end against a fake daemon. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { MeshError } from '../../src/base/errors.ts'
@@ -41,14 +41,14 @@ function node(name: string, change: Partial<NodeView> = {}): NodeView {
   }
 }
 
-/** A request that waits, and its id. */
+/** Submits a request that stays waiting, and returns its ID. */
 async function waiting(daemon: FakeDaemon, place: Workplace): Promise<string> {
   daemon.hold = { class: 'unsatisfiable', text: 'no node has it' }
   place.write('two.mesh.toml', TWO)
   return (await place.mesh('submit', '-d', 'two.mesh.toml', ...here(daemon))).stdout.trim()
 }
 
-test('slots: a node is found by its name while the root is away', async () => {
+test('slots: a node is found by name while the root is offline', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   daemon.nodes = [node('ci-a')]
@@ -62,7 +62,7 @@ test('slots: a node is found by its name while the root is away', async () => {
   assert.match((await place.mesh('slots', 'gcc', 'auto', ...here(daemon))).stderr, /MESH0120/)
 })
 
-test('power: fails where the machine is removed before it has obeyed', async () => {
+test('power: fails if the machine is removed before the command finishes', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   const order = { id: 'c-1', machine: 'ci-a', action: 'on', by: 'ann', at: '', note: '' }
@@ -73,7 +73,7 @@ test('power: fails where the machine is removed before it has obeyed', async () 
   assert.match(stderr, /MESH0601.*ci-a: on is not known any more/)
 })
 
-test('drain: says which nodes match, what runs there, and that later ones match too', async () => {
+test('drain: lists the matching nodes and their load, and notes that future nodes match too', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   daemon.nodes = [
@@ -115,7 +115,7 @@ test('drain: says which nodes match, what runs there, and that later ones match 
   )
 })
 
-test('drain: refuses what it cannot mean', async () => {
+test('drain: invalid arguments are rejected', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   for (const args of [
@@ -130,7 +130,7 @@ test('drain: refuses what it cannot mean', async () => {
   assert.equal(daemon.drains.length, 0)
 })
 
-test('drain: lines for no node, no deadline and no reason; the hint can be pasted', () => {
+test('drain: output without nodes, deadline or reason; the hint is shell-quoted', () => {
   const drain: DrainView = {
     id: 'd-1',
     selector: "it's",
@@ -155,7 +155,7 @@ test('drain: lines for no node, no deadline and no reason; the hint can be paste
   )
 })
 
-test('boost, hold, release, retry, cancel: a request by its prefix', async () => {
+test('boost, hold, release, retry, cancel: accept a request ID prefix', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   const id = await waiting(daemon, place)
@@ -180,7 +180,7 @@ test('boost, hold, release, retry, cancel: a request by its prefix', async () =>
   assert.deepEqual(again.why, { class: 'rebind', text: 'it starts over' })
 })
 
-test('boost, hold, cancel: a job by id, by name, by REQUEST/NAME, and by way of mesh jobs', async () => {
+test('boost, hold, cancel: accept a job ID, name or REQUEST/NAME, also through mesh jobs', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   const id = await waiting(daemon, place)
@@ -213,7 +213,7 @@ test('boost, hold, cancel: a job by id, by name, by REQUEST/NAME, and by way of 
   assert.equal((await place.mesh('jobs', 'list', lib, ...here(daemon))).code, 2)
 })
 
-test('levers: a word that is both a derivation and a prefix of a request is refused', async () => {
+test('operator actions: a word that matches both a derivation and a request is rejected', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   const id = await waiting(daemon, place)
@@ -226,7 +226,7 @@ test('levers: a word that is both a derivation and a prefix of a request is refu
   assert.equal((await place.mesh('cancel', id, ...here(daemon))).stdout, `${id} is cancelled\n`)
 })
 
-test('levers: what has ended says so instead of promising something', () => {
+test('operator actions: a finished job is reported as finished', () => {
   const job = {
     id: 'j-1',
     request: 'r-1',
@@ -246,7 +246,7 @@ test('levers: what has ended says so instead of promising something', () => {
   )
 })
 
-test('jobs, requests: filters go to the owner; -q prints ids; unknown states name the nearest', async () => {
+test('jobs, requests: filters are sent to the coordinator; -q prints IDs; unknown states get suggestions', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   const id = await waiting(daemon, place)
@@ -265,10 +265,10 @@ test('jobs, requests: filters go to the owner; -q prints ids; unknown states nam
   assert.deepEqual(await list('requests', '-q', id, '--state', 'done'), [''])
   assert.equal((await place.mesh('requests', 'r-none', ...here(daemon))).code, 5)
   assert.equal((await place.mesh('jobs', '--requests', '--node', 'x', ...here(daemon))).code, 2)
-  // The node is a filter here, not the one that is asked.
+  // Here --node is a filter, not the node to connect to.
   const there = await place.mesh('jobs', '--node', 'x', ...here(daemon))
   assert.equal(there.code, 0, there.stderr)
-  // A URL is a place to ask, for which there is no login here.
+  // A URL means a node to connect to, for which there is no login.
   for (const command of ['jobs', 'requests'])
     assert.equal((await place.mesh(command, '--node', 'https://127.0.0.1:1')).code, 77, command)
   const [row] = JSON.parse((await list('requests', '--json'))[0] ?? '')
@@ -279,7 +279,7 @@ test('jobs, requests: filters go to the owner; -q prints ids; unknown states nam
   assert.equal((await place.mesh('jobs', '-n', '0', ...here(daemon))).code, 2)
 })
 
-test('jobs, requests: each state that their tables show is a filter', async () => {
+test('jobs, requests: every displayed state works as a filter', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   const id = await waiting(daemon, place)
@@ -315,7 +315,7 @@ test('submit: --wait-limit is part of the request, and excludes --no-wait', asyn
   assert.equal(daemon.submission.noWait, true)
 })
 
-test('machine: a broken one is listed with what ends that', async () => {
+test('machine: a broken machine is listed with the command that clears it', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   const machine = {
@@ -334,7 +334,7 @@ test('machine: a broken one is listed with what ends that', async () => {
   )
 })
 
-test('nodes: of a forgotten one that is still a member, the way to end that is told', async () => {
+test('nodes: forgetting a node that is still a member suggests revoking it', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   daemon.problem = { status: 200, body: { nodes: ['a', 'b'], members: ['b'] } }

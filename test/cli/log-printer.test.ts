@@ -5,7 +5,7 @@ import { logPrinter } from '../../src/cli/views/log-printer.ts'
 import { JobView } from '../../src/wire/api/api.ts'
 import { SILENT } from './silent-output.ts'
 
-test('log-printer: a character that two records share is whole in the JSON', async () => {
+test('log-printer: a UTF-8 character split across two records is decoded correctly', async () => {
   const texts: string[] = []
   const write = async (line: string | Uint8Array) => void texts.push(JSON.parse(String(line)).text)
   const job = JobView.parse({

@@ -15,7 +15,7 @@ export interface Ended {
   readonly stdoutBytes: Buffer
 }
 
-/** Commands whose own processes write where theirs does, or are a hundred: a big process starts them slowly. */
+/** Commands that need their own process: their children inherit stdio, or are too many to fork from a large process. */
 const STARTERS = new Set(['shell', 'jobserver', 'capture'])
 
 function endedOf(code: number, out: readonly Uint8Array[], err: readonly Uint8Array[]): Ended {
@@ -31,7 +31,7 @@ function endedOf(code: number, out: readonly Uint8Array[], err: readonly Uint8Ar
 export class Workplace implements Disposable {
   readonly directory = mkdtempSync(join(tmpdir(), 'mesh-work-'))
   readonly env: Record<string, string>
-  /** A program, with its first arguments, that the client is started by. */
+  /** Command prefix with which the client is started. */
   launcher: readonly string[] = []
 
   constructor(env: Readonly<Record<string, string>> = {}) {
@@ -41,11 +41,11 @@ export class Workplace implements Disposable {
       HOME: this.directory,
       XDG_DATA_HOME: join(this.directory, 'data'),
       LANG: 'C.UTF-8',
-      // Nothing outlives the test.
+      // Start no resident process, which would outlive the test.
       MESH_WARM: '0',
       // Otherwise the load of this machine would decide where a compile runs.
       MESH_CC_LOCAL_CPUS: '0',
-      // Without it each client compiles all that it loads, since nothing is kept below this home.
+      // Share the compile cache, or each client would recompile its modules in the empty HOME.
       ...(COMPILED === undefined ? {} : { NODE_COMPILE_CACHE: COMPILED }),
       ...env,
     }
@@ -76,7 +76,7 @@ export class Workplace implements Disposable {
     return { child, ended }
   }
 
-  /** As `start`, but in a process that is there already, which saves half a second of processor time. */
+  /** Like `start`, but reuses a running process, which saves half a second of CPU time. */
   async mesh(...args: readonly string[]): Promise<Ended> {
     if (this.launcher.length > 0 || args.some((arg) => STARTERS.has(arg)))
       return this.start(...args).ended

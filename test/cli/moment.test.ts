@@ -1,4 +1,4 @@
-/** Moments as people type them, and as they are told what was understood. */
+/** Parsing and formatting of user-supplied points in time. */
 import assert from 'node:assert/strict'
 import { after, before, test } from 'node:test'
 import { dateTime, momentText, readMoment, type Side } from '../../src/client/options/moment.ts'
@@ -17,7 +17,7 @@ after(() => {
 /** 15:30 in Berlin. */
 const NOW = Date.parse('2026-12-20T14:30:00Z')
 
-test('moment: each form is one moment, in local time', () => {
+test('moment: each supported format is parsed in local time', () => {
   const moments: readonly (readonly [string, Side, string])[] = [
     ['7d', 'past', '2026-12-13T14:30:00.000Z'],
     ['1h30m', 'future', '2026-12-20T16:00:00.000Z'],
@@ -39,7 +39,7 @@ test('moment: each form is one moment, in local time', () => {
     ['01.12.2026', 'past', '2026-11-30T23:00:00.000Z'],
     ['1.12.2026, 14:00', 'past', '2026-12-01T13:00:00.000Z'],
     ['\u00a02026-12-01\r', 'past', '2026-11-30T23:00:00.000Z'],
-    // By a clock that is a little ahead.
+    // A time from a clock that is slightly ahead is clamped to now.
     ['2026-12-20T14:31:00Z', 'past', '2026-12-20T14:30:00.000Z'],
   ]
   for (const [text, side, moment] of moments) {
@@ -49,7 +49,7 @@ test('moment: each form is one moment, in local time', () => {
   }
 })
 
-test('moment: what may mean two moments, or none, is refused with what to say', () => {
+test('moment: ambiguous and impossible times are rejected with a suggestion', () => {
   const refused: readonly (readonly [string, Side, RegExp])[] = [
     ['7', 'past', /^7 what\? Say 7m, 7h or 7d$/],
     ['90', 'future', /^90 what\?/],
@@ -74,7 +74,7 @@ test('moment: what may mean two moments, or none, is refused with what to say', 
   }
 })
 
-test('moment: it is told in local time, with the date where that is not today', () => {
+test('moment: times are formatted in local time, with the date unless it is today', () => {
   assert.equal(momentText(Date.parse('2026-12-20T17:00:00Z'), NOW), '18:00 CET')
   assert.equal(momentText(Date.parse('2026-12-20T23:00:00Z'), NOW), '2026-12-21 00:00 CET')
   assert.equal(dateTime(Date.parse('2026-07-01T10:00:07Z')), '2026-07-01 12:00')

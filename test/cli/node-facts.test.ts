@@ -1,4 +1,4 @@
-/** `mesh nodes show`: what a node told of its machine, with where it comes from. */
+/** `mesh nodes show`: a node's machine facts and their sources. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { nodeShowLines } from '../../src/cli/views/node-views.ts'
@@ -6,7 +6,7 @@ import { NodeView } from '../../src/wire/api/api.ts'
 
 const T0 = '2026-11-22T10:00:00.000Z'
 
-test('nodes show: facts, in one line each, and nothing that a terminal would obey', () => {
+test('nodes show: each fact is one line without control characters', () => {
   const node = NodeView.parse({
     name: 'ci-a',
     peerId: `12D3KooW${'A'.repeat(44)}`,

@@ -1,4 +1,4 @@
-/** Values as people write them mean what the plain form means; or they are refused with the form that is expected. */
+/** Lenient spellings of values equal their canonical form, or are rejected with the expected format. */
 import assert from 'node:assert/strict'
 import { Readable } from 'node:stream'
 import { test } from 'node:test'
@@ -12,14 +12,14 @@ import { resolveConfig } from '../../src/node/config/resolve-config.ts'
 
 async function described(keys: string): Promise<GraphDescription> {
   const text = `mesh = 1\n[derivation.a]\nbuilder = "sh"\n${keys}\n`
-  // A terminal's stdin, without the terminal.
+  // A fake non-TTY stdin.
   const stdin = Object.assign(Readable.from([Buffer.from(text)]), { isTTY: false })
   // oxlint-disable-next-line typescript/no-unsafe-type-assertion -- only its bytes are read
   const { located } = await readGraphFile({ cwd: '/', stdin: stdin as never }, '-')
   return parseDescription(located)
 }
 
-test('ordinary words: of a derivation', async () => {
+test('lenient spellings: derivation values equal their canonical form', async () => {
   assert.equal(parseDescription(parseJsonText('a.json', '{"mesh": "1"}')).mesh, 1)
   for (const [plain, ...others] of [
     ['outputs = ["doc"]', 'outputs = "doc"'],
@@ -72,7 +72,7 @@ function configured(toml: string, argv: readonly string[] = [], env = {}): Confi
   return config
 }
 
-test('ordinary words: of a configuration', () => {
+test('lenient spellings: configuration values equal their canonical form', () => {
   const window = (days: string, from: string): string =>
     `[[worker.window]]\ndays = ${days}\nfrom = ${from}\nto = "18:00"\ncpus = 1\n`
   for (const [plain, ...others] of [

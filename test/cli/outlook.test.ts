@@ -1,4 +1,4 @@
-/** What `mesh submit` says at once of what could start nowhere. */
+/** The early warnings of `mesh submit` about derivations that no node can build. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { DEFAULT_LIMITS } from '../../src/wire/jobs/derivation.ts'
@@ -27,7 +27,7 @@ function place(): Workplace {
   return made
 }
 
-test('submit: what no node can build is told at once, also of what waits for inputs', async () => {
+test('submit: unsatisfiable derivations are reported immediately, even if they await inputs', async () => {
   await using daemon = await FakeDaemon.start()
   using work = place()
   daemon.outlook = outlookOf('build', 'unknown')
@@ -51,12 +51,12 @@ test('submit: what no node can build is told at once, also of what waits for inp
   )
   assert.equal(quiet.code, 0, quiet.stderr)
   assert.equal(quiet.stderr.match(/cannot start anywhere/g)?.length, 2)
-  // What waits already is told of by the progress display itself.
+  // The progress display itself reports jobs that are already waiting.
   const plain = await work.mesh('submit', 'a.mesh.toml', '--socket', daemon.socket)
   assert.deepEqual(plain.stderr.match(/d\d cannot start anywhere/g), ['d1 cannot start anywhere'])
 })
 
-test('submit: of very many only some are told one by one', async () => {
+test('submit: only the first few unsatisfiable derivations are listed', async () => {
   await using daemon = await FakeDaemon.start()
   using work = place()
   daemon.outlook = outlookOf(...Array.from({ length: 40 }, () => 'build' as const))
@@ -65,7 +65,7 @@ test('submit: of very many only some are told one by one', async () => {
   assert.match(stderr, /the same applies to 35 more; to fail at once: mesh submit --no-wait/)
 })
 
-test('submit: a daemon that cannot tell is no error', async () => {
+test('submit: a daemon without forecasts causes no error', async () => {
   await using daemon = await FakeDaemon.start()
   using work = place()
   const { code, stderr } = await work.mesh('submit', '-d', 'a.mesh.toml', '--socket', daemon.socket)

@@ -62,7 +62,7 @@ test('output-place: outputs are added and replaced, and leave nothing else behin
   await checkPlaces(out, ['x', 'y', 'z'])
 })
 
-test('output-place: submits at the same time lose nothing of each other', async () => {
+test("output-place: concurrent submits keep each other's outputs", async () => {
   using directory = new Directory()
   const names = ['a', 'b', 'c', 'd']
   await Promise.all(names.map((name) => write(directory.path, { [name]: name, all: name })))
@@ -74,7 +74,7 @@ test('output-place: submits at the same time lose nothing of each other', async 
   )
 })
 
-test('output-place: killed between the marker and the swap, either content may be replaced', async () => {
+test('output-place: after a crash between marker and swap, either version can be replaced', async () => {
   using directory = new Directory()
   const out = directory.path
   await write(out, { x: 'old' })
@@ -93,7 +93,7 @@ test('output-place: killed between the marker and the swap, either content may b
   assert.equal(readFileSync(join(out, 'x'), 'utf8'), 'fourth')
 })
 
-test('output-place: what a user changed, or put there, is refused', async () => {
+test('output-place: files that the user changed or created are not overwritten', async () => {
   using directory = new Directory()
   const out = directory.path
   await write(out, { x: '1' })
@@ -108,7 +108,7 @@ test('output-place: what a user changed, or put there, is refused', async () => 
   await assert.rejects(checkPlaces(join(out, 'plain'), ['new']), { code: 'MESH0209' })
 })
 
-test('output-place: a place that can never be written is refused, one that can be made is not', async () => {
+test('output-place: an unwritable path is rejected, and a creatable one accepted', async () => {
   using directory = new Directory()
   const place = (name: string): string => join(directory.path, name)
   writeFileSync(place('file'), '')
@@ -129,7 +129,7 @@ test('output-place: a place that can never be written is refused, one that can b
   await checkWritable(directory.path)
 })
 
-test('output-place: a failure in the middle leaves what was there', async () => {
+test('output-place: a failed write keeps the previous outputs', async () => {
   using directory = new Directory()
   const out = directory.path
   await write(out, { x: '1' })
@@ -144,7 +144,7 @@ test('output-place: a failure in the middle leaves what was there', async () => 
   assert.equal(readFileSync(join(out, 'x'), 'utf8'), '1')
 })
 
-test('output-place: names of a daemon cannot lead out of the directory', () => {
+test('output-place: output names from the daemon cannot escape the directory', () => {
   assert.throws(() => outputPlaces({ a: { '../b': file('') } }), { code: 'MESH0210' })
   assert.deepEqual(
     outputPlaces({ a: { out: file(''), doc: file('') } }).map(({ name }) => name),

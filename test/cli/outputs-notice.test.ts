@@ -1,11 +1,11 @@
-/** What submit says while outputs come. */
+/** Progress notices while submit downloads outputs. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { NOTICE_MS, OutputsNotice } from '../../src/cli/progress/outputs-notice.ts'
 import { sha } from '../scheduler/samples.ts'
 import { SimClock } from '../sim/sim-clock.ts'
 
-test('outputs: how much is written is said every ten seconds, and no more after the end', async () => {
+test('outputs: download progress is printed every ten seconds until the end', async () => {
   const clock = new SimClock()
   const said: string[] = []
   const pass = (ms: number): void => {

@@ -1,4 +1,4 @@
-/** How much of a machine is for builds, as `mesh nodes`, `mesh nodes show` and `mesh top` tell it. */
+/** Display of the worker policy in `mesh nodes`, `mesh nodes show` and `mesh top`. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { nodeLines, nodeShowLines } from '../../src/cli/views/node-views.ts'
@@ -34,7 +34,7 @@ const NODE: NodeView = {
 const STYLE = { colour: false, unicode: false }
 const OPTIONS = { style: STYLE, width: undefined, nowWallMs: Date.parse('2026-11-23T10:00:01Z') }
 
-test('policy view: the list says why less than all is for builds, and nothing where all is', () => {
+test('policy view: the node list gives a reason only if CPUs are withheld', () => {
   assert.match(nodeLines([NODE], OPTIONS).join('\n'), new RegExp(`1/2 .*${escaped(SHOWN)}`))
   const whole = { ...NODE, policy: { ...POLICY, cpus: 16, reason: 'no interactive user' } }
   assert.doesNotMatch(nodeLines([whole], OPTIONS).join('\n'), /nobody/)
@@ -42,14 +42,14 @@ test('policy view: the list says why less than all is for builds, and nothing wh
   assert.doesNotMatch(nodeLines([lost], OPTIONS).join('\n'), /ann/, 'nobody knows who is there now')
 })
 
-test('nodes: an ephemeral one is said to be, and when it is forgotten once it is lost', () => {
+test('nodes: an ephemeral node is marked, with its expiry once it is lost', () => {
   const pod: NodeView = { ...NODE, forgottenAfterMs: 3600_000 }
   assert.match(nodeLines([pod], OPTIONS).join('\n'), /; ephemeral$/)
   const lost: NodeView = { ...pod, state: 'lost' }
   assert.match(nodeLines([lost], OPTIONS).join('\n'), /ephemeral: forgotten in 59m59s$/)
 })
 
-test('policy view: one node is shown with the name of its policy, all that it gives or not', () => {
+test('policy view: nodes show always names the policy', () => {
   assert.ok(nodeShowLines(NODE, [], OPTIONS).includes(`  policy     when-idle, ${SHOWN}`))
   const whole = { ...NODE, policy: { ...POLICY, cpus: 16, reason: 'no interactive user' } }
   assert.ok(
@@ -61,7 +61,7 @@ test('policy view: one node is shown with the name of its policy, all that it gi
   assert.ok(!nodeShowLines(older, [], OPTIONS).some((line) => line.startsWith('  policy')))
 })
 
-test('policy view: so does mesh top', () => {
+test('policy view: mesh top shows the policy reason', () => {
   const top: Top = {
     v: 1,
     at: '2026-11-23T10:00:00.000Z',
@@ -102,7 +102,7 @@ test('policy view: so does mesh top', () => {
   )
 })
 
-test('policy view: what a node tells is bounded', () => {
+test('policy view: the schema rejects an overlong reason and negative CPUs', () => {
   assert.equal(PolicyView.safeParse({ ...POLICY, reason: 'x'.repeat(513) }).success, false)
   assert.equal(PolicyView.safeParse({ ...POLICY, cpus: -1 }).success, false)
 })

@@ -1,4 +1,4 @@
-/** The progress display: golden frames of its pure functions, and what each event newly tells. */
+/** The progress display: golden frames, and the lines that each event produces. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import {
@@ -125,7 +125,7 @@ function running(): ProgressState {
   return state
 }
 
-test('progress: the live region', () => {
+test('progress: the live region shows totals, active jobs and keys', () => {
   assert.deepEqual(
     regionLines(running(), { style: PLAIN, width: 100, nowWallMs: T0 + 190_000, hasKeys: true }),
     [
@@ -139,7 +139,7 @@ test('progress: the live region', () => {
   )
 })
 
-test('progress: a job that its machine has paused says so in the live region', () => {
+test('progress: the live region marks a paused job with the reason', () => {
   const state = running()
   const paused = 'ann is here'
   state.apply(jobEvent(job('linux-headers', { state: 'running', attempts: [attempt()], paused })))
@@ -147,7 +147,7 @@ test('progress: a job that its machine has paused says so in the live region', (
   assert.match(lines.join('\n'), /^ ⏸ linux-headers +paused +0s  ci-a: ann is here$/m)
 })
 
-test('progress: of inputs that take long, the live region shows how many have come', () => {
+test('progress: the live region shows the progress of slow input downloads', () => {
   const state = running()
   const fetched = { bytes: 17 * 1024 * 1024, ofBytes: 38 * 1024 * 1024 }
   const fetching = attempt({ node: 'arm-1', state: 'fetching', fetched })
@@ -170,7 +170,7 @@ test('progress: the live region in ASCII, on a narrow terminal', () => {
   )
 })
 
-test('progress: long names hide neither what becomes of a job nor where', () => {
+test('progress: long names are truncated so that state and node stay visible', () => {
   const state = running()
   const name = 'a-package-whose-name-is-longer-than-its-column'
   state.apply(jobEvent(job(name, { state: 'running', attempts: [attempt()] })))
@@ -183,7 +183,7 @@ test('progress: long names hide neither what becomes of a job nor where', () => 
   assert.match(lines.join('\n'), /^ ⏵ a-package-whose-\S*… build .* ci-a$/m)
 })
 
-test('progress: the live region never has more than its lines, nor a line as wide as the terminal', () => {
+test('progress: the live region stays within its line limit and the terminal width', () => {
   const state = running()
   for (let n = 0; n < 50; n++)
     state.apply(jobEvent(job(`job-${n}`, { state: 'running', attempts: [attempt()] })))
@@ -192,7 +192,7 @@ test('progress: the live region never has more than its lines, nor a line as wid
     assert.ok(lines.length <= REGION_LINES_MAX)
     for (const line of lines) assert.ok(displayWidth(line) < width, `${width}: ${line}`)
   }
-  // A region of as many lines as the window has rows would leave its first one behind each time.
+  // A region as tall as the window would scroll its first line away on each redraw.
   for (const height of [1, 3, 5, 8]) {
     const options = { style: PLAIN, width: 80, height, nowWallMs: T0, hasKeys: true }
     assert.equal(regionLines(state, options).length, height - 1)
@@ -207,7 +207,7 @@ test('progress: one line for each transition', () => {
   }
   const ended = attempt({ state: 'done', startedAt: at(0), endedAt: at(2000) })
   for (let round = 0; round < 2; round++) {
-    // The second round is a stream that starts over: it tells nothing new.
+    // The second round replays the stream, and must print nothing new.
     tell({
       type: 'request',
       at: at(0),
@@ -250,7 +250,7 @@ test('progress: one line for each transition', () => {
   ])
 })
 
-test('progress: a rewound job is told again', () => {
+test('progress: a rewound job is reported again', () => {
   const state = new ProgressState()
   const done = job('zlib', {
     state: 'done',
@@ -261,7 +261,7 @@ test('progress: a rewound job is told again', () => {
   assert.equal(state.apply(jobEvent({ ...done, rewinds: 1 })).length, 1)
 })
 
-test('progress: a reason to wait is told once, however its times go on', () => {
+test('progress: a wait reason is not repeated when only its times change', () => {
   const state = new ProgressState()
   const tell = (kind: NonNullable<JobView['why']>['class'], text: string): string[] =>
     state
@@ -277,7 +277,7 @@ test('progress: a reason to wait is told once, however its times go on', () => {
   assert.equal(tell('unsatisfiable', 'no node has 64 GiB').length, 1)
 })
 
-test('progress: the log of a failure keeps its colours, and nothing else', () => {
+test("progress: a failure's log keeps colours but no other escape sequences", () => {
   assert.deepEqual(logTailLines(PLAIN, FAILURE, 12), [
     '   | cc -c curl.c',
     '   | curl.c:88:3: error',
@@ -287,13 +287,13 @@ test('progress: the log of a failure keeps its colours, and nothing else', () =>
   ])
 })
 
-test('requests: of a failure whose message others may not read the code is shown', () => {
+test('requests: a failure with a hidden message shows its error code', () => {
   const failed = request({ state: 'failed', failures: [{ ...FAILURE, message: '' }] })
   const [, row = ''] = requestLines([failed], { style: PLAIN, nowWallMs: T0 })
   assert.match(row, new RegExp(`${FAILURE.name}: ${FAILURE.code}$`))
 })
 
-test('progress: failures stand together at the end, without their logs', () => {
+test('progress: failures are listed at the end, without their logs', () => {
   assert.deepEqual(failureLines(PLAIN, [FAILURE]), [
     '',
     '✘ error[MESH0401]: curl on arm-1: exit 1 after 1m12s',
@@ -303,7 +303,7 @@ test('progress: failures stand together at the end, without their logs', () => {
   assert.equal(failureLines(PLAIN, many).at(-1), '   and 80 more failures: mesh jobs --json')
 })
 
-test('progress: what happened before it was followed has its own time', () => {
+test('progress: events from before attaching keep their original time', () => {
   const state = new ProgressState()
   const event: Event = {
     type: 'request',
@@ -324,7 +324,7 @@ test('progress: what happened before it was followed has its own time', () => {
   ])
 })
 
-test('progress: the summary', () => {
+test('progress: the summary shows counts, nodes, traffic and speed-up', () => {
   const state = running()
   state.apply(jobEvent(job('x', { state: 'done', attempts: [attempt({ state: 'done' })] })))
   state.apply(jobEvent(job('y', { state: 'done', cached: true })))
@@ -337,7 +337,7 @@ test('progress: the summary', () => {
   ])
 })
 
-test('progress: the summary leaves out what would only say that there was nothing', () => {
+test('progress: the summary omits empty lines of statistics', () => {
   const bytes = { peer: 0, mirror: 0, local: 0, root: 0 }
   const ended = request({ state: 'done', bytes, wallMs: 700, serialMs: 500 })
   assert.deepEqual(summaryLines(PLAIN, new ProgressState(), ended), [
@@ -345,7 +345,7 @@ test('progress: the summary leaves out what would only say that there was nothin
   ])
 })
 
-test('progress: the summary of what has too few copies says so, and the region what it waits for', () => {
+test('progress: missing copies are shown in the summary and the live region', () => {
   const state = running()
   const once = request({ state: 'done', replicas: 1 })
   assert.equal(
@@ -362,20 +362,20 @@ test('progress: the summary of what has too few copies says so, and the region w
   assert.equal(regionLines(state, { ...waiting, onInterrupt: 'leave' }).at(-1), ' [Ctrl-C] leave')
 })
 
-test('progress: the heartbeat', () => {
+test('progress: the heartbeat line shows counts and the longest running job', () => {
   assert.equal(
     heartbeatLine(running(), request(), T0 + 190_000),
     'r-91kabcdefgh 301/353 done, 2 running (longest chromium-base 1m02s on ci-a), 50 waiting',
   )
 })
 
-test('style: control sequences of others never reach the terminal', () => {
+test('style: control sequences in untrusted text are removed', () => {
   const hostile = 'a\x1b]0;title\x07b\x1b[2Jc\x1b[31md\x9b1me\rf\x1bPx\x1b\\g\u202eh\x08i\tj\x1b'
   assert.equal(printable(hostile), 'abcd1mefghi\tj')
   assert.equal(printable(hostile, { colour: true }), 'abc\x1b[31md1mefghi\tj')
 })
 
-test('style: colours and symbols by the environment', () => {
+test('style: the environment selects colours and symbols', () => {
   assert.equal(wantsColour('auto', {}, true), true)
   assert.equal(wantsColour('auto', { NO_COLOR: '1' }, true), false)
   assert.equal(wantsColour('auto', { NO_COLOR: '' }, true), true)
@@ -392,7 +392,7 @@ test('style: colours and symbols by the environment', () => {
 const COMPILE = 'util.o-k3m9x2p7qa'
 const NO_JOBS = { total: 0, built: 0, cached: 0, failed: 0, cancelled: 0, running: 0, waiting: 0 }
 
-test('progress: a build has a total that grows, and lines only for jobs that end while it is followed', () => {
+test('progress: an open build shows a growing total, and lists only jobs that finish after attaching', () => {
   const open = request({ isOpen: true, counts: { ...NO_JOBS, total: 2, built: 2 } })
   const state = new ProgressState()
   const linesOf = (event: Event): string[] =>
@@ -405,7 +405,7 @@ test('progress: a build has a total that grows, and lines only for jobs that end
   assert.match(region.join('\n'), / 2\/2\+ .*\n.* the build may add more jobs\n/)
 })
 
-test('progress: the row of a build says what its counts do not', () => {
+test("progress: a build's row notes that it is open or why it failed", () => {
   const noteOf = (change: Partial<RequestView>): string | undefined =>
     requestLines([request({ isOpen: false, ...change })], { style: PLAIN, nowWallMs: T0 })[1]
       ?.split('deps.mesh.toml')[1]

@@ -1,4 +1,4 @@
-/** The log of a job while the way to it breaks. */
+/** Reading a job's log across connection failures. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { systemClock } from '../../src/base/clock.ts'
@@ -6,7 +6,7 @@ import { MeshError } from '../../src/base/errors.ts'
 import { readLog } from '../../src/client/api/read-log.ts'
 import { encodeLogRecord, LOG_RECORD_HEAD_BYTES } from '../../src/wire/logs/log-record.ts'
 
-/** Waits are over at once. */
+/** A clock whose timers fire immediately. */
 const clock = {
   ...systemClock(),
   setTimer: (_: number, fire: () => void) => systemClock().setTimer(0, fire),
@@ -14,7 +14,7 @@ const clock = {
 const recordOf = (text: string) =>
   encodeLogRecord({ stream: 'stdout', atMs: 0, bytes: Buffer.from(text) })
 
-/** The text of a log whose requests are answered by these, one after the other; the last one again and again. */
+/** Reads a log whose requests get these responses in turn; the last response repeats. */
 async function read(
   answers: readonly (Uint8Array | Error)[],
 ): Promise<{ text: string; offsets: string[] }> {
@@ -35,7 +35,7 @@ async function read(
   return { text, offsets }
 }
 
-test('read-log: a log goes on where it was when the root is back', async () => {
+test('read-log: reading resumes at the same offset when the root returns', async () => {
   const away = new MeshError('MESH0120', 'the root cannot be reached')
   const { text, offsets } = await read([recordOf('one'), away, away, recordOf('two')])
   assert.equal(text, 'onetwo')
@@ -43,7 +43,7 @@ test('read-log: a log goes on where it was when the root is back', async () => {
   assert.deepEqual(offsets, ['0', second, second, second])
 })
 
-test('read-log: a root that is not there is told of at once, one that stays away after a while', async () => {
+test('read-log: an unreachable root fails the first read immediately, and later reads after retries', async () => {
   const away = new MeshError('MESH0120', 'the root cannot be reached')
   await assert.rejects(read([away]), away)
   await assert.rejects(read([recordOf('one'), away]), away)

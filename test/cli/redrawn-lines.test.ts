@@ -1,9 +1,9 @@
-/** Progress bars in logs, for who has no terminal. */
+/** Progress bars in logs when the output is not a terminal. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { lastDrawn, RedrawnLines } from '../../src/client/text/redrawn-lines.ts'
 
-test('redrawn-lines: each state of a line is a line, whatever pieces it comes in', () => {
+test('redrawn-lines: each redraw becomes its own line, for any chunking', () => {
   const lines: readonly (readonly [printed: string, seen: string])[] = [
     ['33%\r66%\r99%\n', '33%\n66%\n99%\n'],
     ['\r33%\r66%\ndone\n', '33%\n66%\ndone\n'],
@@ -19,7 +19,7 @@ test('redrawn-lines: each state of a line is a line, whatever pieces it comes in
   }
 })
 
-test('redrawn-lines: in the end a terminal shows the last state', () => {
+test('redrawn-lines: lastDrawn returns what a terminal would finally show', () => {
   const shown = { '\r33%\r99%': '99%', 'a\r': 'a', plain: 'plain', '': '', '\r': '' }
   for (const [line, last] of Object.entries(shown)) assert.equal(lastDrawn(line), last)
 })

@@ -12,11 +12,11 @@ import { StepClock } from '../store/support.ts'
 interface Roots {
   leader: string
   orderCount: number
-  /** The next questions fail with these errors. */
+  /** Errors with which the next queries fail. */
   readonly failures: MeshError[]
 }
 
-/** Moves the lead from r1 to r2, and returns the number of orders that this took. */
+/** Moves leadership from r1 to r2, and returns the number of move commands sent. */
 async function moved(onOrder: (roots: Roots) => void): Promise<number> {
   const clock = new StepClock()
   const roots: Roots = { leader: 'r1', orderCount: 0, failures: [] }
@@ -50,7 +50,7 @@ for (const code of [
 ] as const) {
   const error = new MeshError(code, 'the leader is changing')
 
-  test(`root move: an order that was obeyed succeeds in spite of ${code}`, async () => {
+  test(`root move: a command that took effect succeeds despite ${code}`, async () => {
     const orderCount = await moved((roots) => {
       roots.leader = 'r2'
       roots.failures.push(error, error)
@@ -59,7 +59,7 @@ for (const code of [
     assert.equal(orderCount, 1)
   })
 
-  test(`root move: an order that was lost with ${code} is repeated`, async () => {
+  test(`root move: a command lost with ${code} is retried`, async () => {
     const orderCount = await moved((roots) => {
       if (roots.orderCount < 3) throw error
       roots.leader = 'r2'
@@ -68,7 +68,7 @@ for (const code of [
   })
 }
 
-test('root move: the order is repeated if another root wins', async () => {
+test('root move: the command is retried if another root wins', async () => {
   assert.equal(await moved((roots) => (roots.leader = roots.orderCount === 1 ? 'r3' : 'r2')), 2)
 })
 
@@ -85,7 +85,7 @@ test('root move: a refusal ends the command at once', async () => {
     )
 })
 
-test('root move: it gives up in the end, and names the last error', async () => {
+test('root move: it eventually gives up and reports the last error', async () => {
   const lose = (): never => {
     throw new MeshError('MESH0117', 'etcd has no quorum')
   }

@@ -16,7 +16,7 @@ const cwd = directoryWith({
   'tool/lib.py': '',
 })
 
-test('run-inputs: a C source brings the headers that it includes, from below the working directory', () => {
+test('run-inputs: headers included by a C source are sent if they are under the working directory', () => {
   const sources = ['src/main.c', 'src/util.h', 'msg.h']
   assert.deepEqual(commandFiles(cwd, ['cc', 'src/main.c']), sources)
   for (const option of [['-Iinclude'], ['-I', 'include'], ['-isystem', './include/']])
@@ -27,7 +27,7 @@ test('run-inputs: a C source brings the headers that it includes, from below the
   assert.deepEqual(commandFiles(cwd, ['python3', 'tool/gen.py']), ['tool/gen.py'])
 })
 
-test('run-inputs: files beside a named one are pointed out when the command missed a file', () => {
+test("run-inputs: a missing-file error suggests sending the named file's directory", () => {
   const command = ['python3', 'tool/gen.py']
   const hint = (stderr: string, inputs: readonly string[]): string | undefined =>
     missingInput(cwd, command, { inputs, stderr })
@@ -37,7 +37,7 @@ test('run-inputs: files beside a named one are pointed out when the command miss
   assert.equal(hint('AssertionError', ['tool/gen.py']), undefined)
 })
 
-test('run-inputs: what is not below the working directory takes another one, which is named', () => {
+test('run-inputs: a file above the working directory gets a hint to run from a parent', () => {
   const hint = (from: string, ...command: string[]): string | undefined => {
     const inputs = commandFiles(join(cwd, from), command)
     const stderr = 'fatal error: ../msg.h: No such file or directory'
@@ -50,7 +50,7 @@ test('run-inputs: what is not below the working directory takes another one, whi
   assert.doesNotMatch(hint('', 'cc', 'src/main.c') ?? '', /Run the command from/)
 })
 
-test('run-inputs: a header that a source only tests for goes along', () => {
+test('run-inputs: a header named only in __has_include is sent', () => {
   const top = directoryWith({
     'a.c': '#if __has_include("fast.h")\nint fast;\n#endif\n',
     'fast.h': '',

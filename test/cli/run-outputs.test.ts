@@ -1,4 +1,4 @@
-/** Where the outputs of `mesh run` go: also into a directory that is a file system of its own. */
+/** Writing the outputs of `mesh run` into a directory that is a mount point. */
 import assert from 'node:assert/strict'
 import { spawnSync } from 'node:child_process'
 import { mkdirSync } from 'node:fs'
@@ -26,7 +26,7 @@ await bringBack({ read, random: systemRandom() }, { made: dir({ out: dir({ a: di
 console.log(fs.readdirSync('.').join(), fs.readdirSync('out').join(), fs.readFileSync('out/a/b', 'utf8'))
 `
 
-test('run-outputs: an output below a mount arrives there, and leaves nothing beside', (t) => {
+test('run-outputs: outputs are written into a mount point without leaving temporary files', (t) => {
   using place = temporaryDirectory()
   mkdirSync(join(place.path, 'out'))
   const inMount = (...command: string[]) =>

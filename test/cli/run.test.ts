@@ -10,7 +10,7 @@ import { Workplace } from './mesh-process.ts'
 const read = (place: Workplace, path: string): string =>
   readFileSync(join(place.directory, path), 'utf8')
 
-test('run: an output is an input too where -i says so, and a command that misses it is told that', async () => {
+test('run: a path can be both input and output, and a missing -i gets a hint', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace({ MESH_SOCKET: daemon.socket })
   for (const line of ['old', 'new'])
@@ -23,7 +23,7 @@ test('run: an output is an input too where -i says so, and a command that misses
   assert.doesNotMatch(other.stderr, /is an output/)
 })
 
-test('run: what the command has not changed stays as its user has it, and a changed file keeps its rights', async () => {
+test('run: files the command did not change keep local edits, and changed files keep their mode', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace({ MESH_SOCKET: daemon.socket })
   place.write('src/notes', 'old')
@@ -40,7 +40,7 @@ test('run: what the command has not changed stays as its user has it, and a chan
   assert.equal(lstatSync(join(place.directory, 'src/key')).mode & 0o777, 0o600)
 })
 
-test('run: a link is followed on the way to an output, and what it leads to is never taken for the output', async () => {
+test("run: symlinks in an output's parent path are followed, but an output that is a symlink is not", async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace({ MESH_SOCKET: daemon.socket })
   using outside = new Workplace()
@@ -61,7 +61,7 @@ test('run: a link is followed on the way to an output, and what it leads to is n
   assert.equal(read(place, 'real/file'), 'precious')
 })
 
-test('run: outputs may lie in each other, come twice, begin with a dash, and lead through a link', async () => {
+test('run: outputs may be nested, repeated, start with a dash or pass through a symlink', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace({ MESH_SOCKET: daemon.socket })
   place.write('real/old', '')
@@ -83,7 +83,7 @@ test('run: outputs may lie in each other, come twice, begin with a dash, and lea
   assert.match(all.stderr, /MESH0002.*the working directory cannot be an output/)
 })
 
-test('run: a link that is not on the way to an output is not written through', async () => {
+test('run: a symlink inside an output directory is not written through', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace({ MESH_SOCKET: daemon.socket })
   place.write('dist/old', '')
@@ -95,7 +95,7 @@ test('run: a link that is not on the way to an output is not written through', a
   assert.equal(read(place, 'other/file'), 'mine')
 })
 
-test('run: a named link is sent as its file, and a word that only looks like a path is a word', async () => {
+test('run: a named symlink is sent as its target, and path-like arguments are left alone', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace({ MESH_SOCKET: daemon.socket })
   place.write('s', 'a\n')

@@ -1,4 +1,4 @@
-/** Derivation files and secrets as editors and shells save them: each means what the clean file means. */
+/** Derivation files and secrets in the encodings and line endings that editors and shells produce. */
 import assert from 'node:assert/strict'
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -19,7 +19,7 @@ const GRAPH = {
 const JSON_TEXT = JSON.stringify(GRAPH, null, 2)
 const MODULE = `const graph: object = ${JSON_TEXT}\nexport default graph\n`
 
-/** By the name of what saved it. */
+/** Encoders, keyed by the program that saves files that way. */
 const SAVED: Readonly<Record<string, (text: string) => Buffer>> = {
   editor: (text) => Buffer.from(text),
   notepad: (text) => Buffer.from(`\ufeff${text.replaceAll('\n', '\r\n')}`),
@@ -27,7 +27,7 @@ const SAVED: Readonly<Record<string, (text: string) => Buffer>> = {
   unicode: (text) => Buffer.from(`\ufeff${text}`, 'utf16le').swap16(),
 }
 
-test('saved files: TOML, JSON and modules mean the same however they were saved', async () => {
+test('saved files: TOML, JSON and modules parse identically with BOMs, CRLF and UTF-16', async () => {
   for (const [name, save] of Object.entries(SAVED))
     for (const [extension, text] of [
       ['toml', TOML],
@@ -43,7 +43,7 @@ test('saved files: TOML, JSON and modules mean the same however they were saved'
     }
 })
 
-test('saved files: another code page is refused, of a module too', async () => {
+test('saved files: Latin-1 is rejected in TOML, JSON and modules', async () => {
   for (const extension of ['toml', 'json', 'mjs']) {
     const name = `legacy.${extension}`
     writeFileSync(join(directory, name), Buffer.from('\n\n"ö"\n', 'latin1'))
@@ -54,7 +54,7 @@ test('saved files: another code page is refused, of a module too', async () => {
   }
 })
 
-test('saved files: what looks like a blank or a quote is named where it stands', async () => {
+test('saved files: no-break spaces and typographic quotes are reported with their location', async () => {
   for (const [name, text, where, what] of [
     ['blank.toml', 'mesh =\u00a01\n', '1:7', /^a no-break space \(U\+00A0\)/],
     ['quote.toml', 'mesh = 1\na = “b”\n', '2:5', /^a typographic quote \(“\)/],
@@ -69,7 +69,7 @@ test('saved files: what looks like a blank or a quote is named where it stands',
   }
 })
 
-test('saved files: a generator of a package that npm init made is a module all the same', async () => {
+test('saved files: an ES module generator works in a CommonJS package', async () => {
   const write = (name: string, text: string): void =>
     writeFileSync(join(directory, 'fresh', name), text)
   mkdirSync(join(directory, 'fresh'))
@@ -97,7 +97,7 @@ test('saved files: a generator in TypeScript runs from an installed package', as
   assert.deepEqual(located.value, GRAPH)
 })
 
-test('secret: text is kept as it is meant, other bytes as they are', () => {
+test('secret: text is normalized, and binary data is kept unchanged', () => {
   const latin = (text: string): Buffer => Buffer.from(text, 'latin1')
   const kept: readonly (readonly [Buffer, Buffer])[] = [
     [Buffer.from('abc'), Buffer.from('abc')],

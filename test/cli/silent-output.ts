@@ -1,4 +1,4 @@
-/** An output that nobody reads. */
+/** An output stream that discards everything. */
 import type { Output } from '../../src/client/invocation/context.ts'
 
 export const SILENT: Output = {

@@ -1,4 +1,4 @@
-/** Input over a limit is refused before the work is done: what lies beyond the limit is never looked at. */
+/** Oversized input is rejected early, without reading past the limit. */
 import assert from 'node:assert/strict'
 import { linkSync, mkdirSync, truncateSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -42,7 +42,7 @@ test('limits: a file at the limit is read, with the line of each derivation', ()
   assert.equal(plan.derivations.at(-1)?.where, 'f:40000:13')
 })
 
-test('limits: a file is read no further than to the first derivation over the limit', () => {
+test('limits: parsing stops at the first derivation over the limit', () => {
   const rest = '[sources.one]\nthis is no TOML'
   assert.throws(() => parseToml('f', toml(DERIVATIONS_MAX) + rest), {
     ...TOO_MANY,
@@ -65,7 +65,7 @@ test('limits: a generator is stopped at the first derivation over the limit', ()
   assert.equal(count, DERIVATIONS_MAX)
 })
 
-test('limits: entries of a generated value are counted before any is looked at', () => {
+test('limits: entries of a generated value are counted before any is read', () => {
   const unread = (count: number): object => {
     const entry = { enumerable: true, get: (): never => assert.fail('an entry was read') }
     return Object.defineProperties({}, Object.fromEntries(names(count).map((one) => [one, entry])))
@@ -89,7 +89,7 @@ test('limits: a very long string in JSON is a bad value, not an internal error',
   })
 })
 
-test('limits: too many or too large derivations of Nix are refused unread', () => {
+test('limits: too many or oversized Nix derivations are rejected without being read', () => {
   const missing = names(DERIVATIONS_MAX + 1).map((name) => `/nowhere/${name}.drv`)
   assert.throws(() => openDerivations(missing), { code: 'MESH0210', message: /has 20001 deriv/ })
   using place = temporaryDirectory()
@@ -125,7 +125,7 @@ test('limits: a directory whose listing is too long is refused before a file is 
   assert.throws(firstRead, { code: 'MESH0210', message: /has a listing of more than 4194304/ })
 })
 
-test('limits: a tree that is put together from paths is no deeper than a worker takes', () => {
+test('limits: a tree composed from paths respects the maximum depth', () => {
   const compose = (depth: number): Entry =>
     composeTree(new Upload(), new Map([[`${'d/'.repeat(depth - 1)}f`, fileEntry('f')]]))
   assert.equal(compose(TREE_DEPTH_MAX).kind, 'dir')

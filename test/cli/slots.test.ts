@@ -7,7 +7,7 @@ import type { SlotsView } from '../../src/wire/machines/slots.ts'
 import { PEER_ID } from './fake-daemon.ts'
 import { Workplace } from './mesh-process.ts'
 
-// Moments are shown in local time.
+// Times are formatted in the local time zone.
 process.env['TZ'] = 'UTC'
 
 const AT = '2026-05-01T10:00:00.000Z'
@@ -44,7 +44,7 @@ const view: SlotsView = {
   ],
 }
 
-test('slots: the list says what is set, by whom, until when, and what it comes to', () => {
+test('slots: the list shows each override with its author, expiry and current usage', () => {
   assert.deepEqual(slotsLines(view, options), [
     'NODES   SLOTS  BY     AGE  UNTIL                   NOW         REASON',
     'desk-*      2  ann  1m00s  for 30m00s (10:31 UTC)  desk-7 5/8  lunch',
@@ -55,7 +55,7 @@ test('slots: the list says what is set, by whom, until when, and what it comes t
   assert.match(slotsLines({ nodes: [], jobs: [] }, options).join(), /no CPUs are set by hand/)
 })
 
-test('slots: one node that runs more than it is to give is named, and how to end it', () => {
+test('slots: the output names a node above its new limit, and the command to undo the override', () => {
   assert.deepEqual(nodeSlotsLines('desk-*', view, options), [
     "'desk-*': 2 CPUs for builds for 30m00s (10:31 UTC)",
     '  desk-7 runs 5 now: that continues, and no new job starts until it is less',
@@ -68,7 +68,7 @@ test('slots: one node that runs more than it is to give is named, and how to end
   ])
 })
 
-test('slots: a job is said to have what it has now', () => {
+test("slots: a job's line shows its CPU override and current state", () => {
   const job: JobView = {
     id: 'j-1',
     request: 'r-1',
@@ -85,7 +85,7 @@ test('slots: a job is said to have what it has now', () => {
   assert.match(jobSlotsLine(auto), /gets the CPUs that it requests again; it is waiting/)
 })
 
-test('slots: words that mean nothing are refused before anybody is asked', async () => {
+test('slots: invalid arguments are rejected without contacting the daemon', async () => {
   using place = new Workplace()
   const wrong = async (...args: readonly string[]): Promise<string> => {
     const { code, stderr } = await place.mesh('slots', ...args)

@@ -1,4 +1,4 @@
-/** What `mesh status` says of the root and of the parents: who they are, and whether they are reached. */
+/** How `mesh status` shows the root, the parents and their connection state. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { statusLines } from '../../src/cli/views/query-views.ts'
@@ -21,7 +21,7 @@ const STATUS: Status = {
   problems: [],
 }
 
-test('status: a node that answers for itself while it is cut off is not called its root', () => {
+test('status: a disconnected node that coordinates itself is not shown as the root', () => {
   const rootOf = (change: Partial<Status>): string | undefined =>
     statusLines({ ...STATUS, ...change }, { colour: false, unicode: true })[0]?.replace(
       'mesh  node arm-1 (own)  ',
@@ -40,7 +40,7 @@ test('status: a node that answers for itself while it is cut off is not called i
   )
 })
 
-test('status: what only the root knows is not told as nothing while it is silent', () => {
+test('status: counts are shown as unknown, not zero, while the root is unresponsive', () => {
   const parent = { address: '/ip4/10.0.0.7/tcp/7421', connected: true, error: null, code: null }
   const status = {
     ...STATUS,
@@ -57,7 +57,7 @@ test('status: what only the root knows is not told as nothing while it is silent
   assert(!lines.some((line) => line.startsWith('  queue')))
 })
 
-test('status: another address of a parent that is reached is no trouble', () => {
+test('status: an unused address of a connected parent is shown as in reserve', () => {
   const never = { connected: false, error: null, code: null, hints: [] }
   const parentsOf = (...parents: Status['parents']): readonly string[] =>
     statusLines({ ...STATUS, parents }, { colour: false, unicode: true })

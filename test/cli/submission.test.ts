@@ -1,10 +1,10 @@
-/** What a caller is told while nobody answers for a request. */
+/** The notice shown while a request has no coordinator. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { tellUnanswered } from '../../src/client/submit/submission.ts'
 import { ManualClock } from '../node/manual-clock.ts'
 
-test('submission: a request that no node answers for is told of, an ordinary one is not', () => {
+test('submission: a notice appears only if the request has no coordinator after 3 s', () => {
   const clock = new ManualClock()
   const said: string[] = []
   const ordinary = tellUnanswered(clock, (text) => said.push(text))

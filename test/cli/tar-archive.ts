@@ -1,4 +1,4 @@
-/** Tar archives made by hand, also such as no program writes. */
+/** Builds tar archives by hand, including malformed ones. */
 
 const BLOCK = 512
 /** Two empty blocks. */
@@ -31,7 +31,7 @@ export function header(
   return Buffer.concat([withCheckSums(head), padded])
 }
 
-/** Makes every header right again, so that what was changed in it is believed. */
+/** Recomputes all header checksums, so that modified headers are accepted. */
 export function withCheckSums(archive: Uint8Array): Buffer {
   const bytes = Buffer.from(archive)
   for (let at = 0; at + BLOCK <= bytes.byteLength; at += BLOCK) {

@@ -1,4 +1,4 @@
-/** Commands on the terminal of an interactive shell: in its background, stopped by ^Z, and what they leave behind. */
+/** Commands in an interactive shell: background jobs, ^Z, and restoring the terminal. */
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -9,14 +9,14 @@ import { MESH } from '../support/programs.ts'
 import { FakeDaemon } from './fake-daemon.ts'
 import { Workplace } from './mesh-process.ts'
 
-/** Of util-linux: runs a command on a terminal. */
+/** script(1) from util-linux, which runs a command on a pseudo-terminal. */
 const PTY_TOOL = 'script'
 const options = {
   timeout: 60_000,
   skip: lacks(PTY_TOOL, 'bash'),
 }
 
-/** Nothing that a test waits for on the screen takes as long. */
+/** Timeout for a terminal session. */
 const SCREEN_MS = 20_000
 
 const GRAPH = `mesh = 1
@@ -25,7 +25,7 @@ builder = "/bin/sh"
 args = ["-c", "echo hello > $out"]
 `
 
-/** Types each text when the one before it has brought `until` on the screen. Gives all that the terminal was sent. */
+/** Types each step's keys once its `until` pattern appears on the screen. Returns all terminal output. */
 async function typed(
   place: Workplace,
   steps: readonly (readonly [until: RegExp, keys: string])[],
@@ -61,50 +61,42 @@ async function typed(
   return screen
 }
 
-test(
-  'submit: in the background of a shell it builds, and shows nothing live there',
-  options,
-  async () => {
-    await using daemon = await FakeDaemon.start()
-    using place = new Workplace()
-    place.write('hello.mesh.toml', GRAPH)
-    const screen = await typed(place, [
-      [
-        /ready> /,
-        `mesh submit hello.mesh.toml --data ${daemon.directory} & wait $!; echo "code $?"\n`,
-      ],
-      [/\ncode \d+/, 'exit\n'],
-    ])
-    assert.match(screen, /\ncode 0\r\n/)
-    assert.match(screen, / done in /)
-    assert.doesNotMatch(screen, /\[d\] detach/)
-  },
-)
+test('submit: as a background job it builds without a live region', options, async () => {
+  await using daemon = await FakeDaemon.start()
+  using place = new Workplace()
+  place.write('hello.mesh.toml', GRAPH)
+  const screen = await typed(place, [
+    [
+      /ready> /,
+      `mesh submit hello.mesh.toml --data ${daemon.directory} & wait $!; echo "code $?"\n`,
+    ],
+    [/\ncode \d+/, 'exit\n'],
+  ])
+  assert.match(screen, /\ncode 0\r\n/)
+  assert.match(screen, / done in /)
+  assert.doesNotMatch(screen, /\[d\] detach/)
+})
 
-test(
-  'submit: ^Z stops it without leftovers, and fg brings back the progress and its keys',
-  options,
-  async () => {
-    await using daemon = await FakeDaemon.start()
-    using place = new Workplace()
-    place.write('hello.mesh.toml', GRAPH)
-    daemon.hold = { class: 'unsatisfiable', text: 'no node has it' }
-    const screen = await typed(place, [
-      [/ready> /, `mesh submit hello.mesh.toml --data ${daemon.directory}\n`],
-      [/\[d\] detach/, '\x1a'],
-      [/Stopped[^]*ready> /, 'fg\n'],
-      [/\[d\] detach/, 'd'],
-      [/ready> /, 'exit\n'],
-    ])
-    const atStop = screen.slice(0, screen.indexOf('Stopped'))
-    assert.ok(atStop.slice(atStop.lastIndexOf('[d] detach')).includes('\x1b[K\r\n\x1b[K'), screen)
-    // Some terminals keep what one command erases below the first row of the window, as lines to scroll back to.
-    assert.ok(!screen.includes('A\r\x1b[J'))
-    assert.deepEqual(daemon.left, [...daemon.requests.keys()])
-  },
-)
+test('submit: ^Z clears the live region, and fg restores it and its keys', options, async () => {
+  await using daemon = await FakeDaemon.start()
+  using place = new Workplace()
+  place.write('hello.mesh.toml', GRAPH)
+  daemon.hold = { class: 'unsatisfiable', text: 'no node has it' }
+  const screen = await typed(place, [
+    [/ready> /, `mesh submit hello.mesh.toml --data ${daemon.directory}\n`],
+    [/\[d\] detach/, '\x1a'],
+    [/Stopped[^]*ready> /, 'fg\n'],
+    [/\[d\] detach/, 'd'],
+    [/ready> /, 'exit\n'],
+  ])
+  const atStop = screen.slice(0, screen.indexOf('Stopped'))
+  assert.ok(atStop.slice(atStop.lastIndexOf('[d] detach')).includes('\x1b[K\r\n\x1b[K'), screen)
+  // Some terminals move lines erased with ESC[J into the scrollback.
+  assert.ok(!screen.includes('A\r\x1b[J'))
+  assert.deepEqual(daemon.left, [...daemon.requests.keys()])
+})
 
-test('submit: a d that is typed after ^C leaves the request to its end', options, async () => {
+test('submit: d after ^C does not detach from the cancelled request', options, async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   place.write('hello.mesh.toml', GRAPH)
@@ -118,7 +110,7 @@ test('submit: a d that is typed after ^C leaves the request to its end', options
   assert.deepEqual(daemon.left, [])
 })
 
-test('top: ^Z gives the screen back, and fg takes it again', options, async () => {
+test('top: ^Z leaves the alternate screen, and fg re-enters it', options, async () => {
   await using daemon = await FakeDaemon.start()
   daemon.top = {
     v: 1,
@@ -150,24 +142,20 @@ test('top: ^Z gives the screen back, and fg takes it again', options, async () =
     assert.ok(part.slice(part.indexOf('q quits')).includes('\x1b[?25h\x1b[?1049l'))
 })
 
-test(
-  'logs: after a log without a newline at its end, the shell has a line of its own',
-  options,
-  async () => {
-    await using daemon = await FakeDaemon.start()
-    using place = new Workplace()
-    place.write('hello.mesh.toml', GRAPH.replace('echo hello', 'printf unfinished; echo hello'))
-    const here = `--data ${daemon.directory}`
-    const screen = await typed(place, [
-      [/ready> /, `mesh submit hello.mesh.toml ${here}\n`],
-      [/result\/hello\s+ready> /, `mesh logs hello ${here}\n`],
-      [/unfinished\s*ready> /, 'exit\n'],
-    ])
-    assert.match(screen, /unfinished\r\nready> /)
-  },
-)
+test('logs: on a terminal, a missing final newline is added', options, async () => {
+  await using daemon = await FakeDaemon.start()
+  using place = new Workplace()
+  place.write('hello.mesh.toml', GRAPH.replace('echo hello', 'printf unfinished; echo hello'))
+  const here = `--data ${daemon.directory}`
+  const screen = await typed(place, [
+    [/ready> /, `mesh submit hello.mesh.toml ${here}\n`],
+    [/result\/hello\s+ready> /, `mesh logs hello ${here}\n`],
+    [/unfinished\s*ready> /, 'exit\n'],
+  ])
+  assert.match(screen, /unfinished\r\nready> /)
+})
 
-test('secret: what is typed is not shown, and may be corrected', options, async () => {
+test('secret: typed input is not echoed and supports backspace', options, async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   const screen = await typed(place, [

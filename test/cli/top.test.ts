@@ -17,10 +17,10 @@ import { FakeDaemon, PEER_ID } from './fake-daemon.ts'
 import { Workplace } from './mesh-process.ts'
 import { MESH } from '../support/programs.ts'
 
-// Moments are shown in local time.
+// Times are formatted in the local time zone.
 process.env['TZ'] = 'UTC'
 
-/** Of util-linux: runs a command on a terminal. */
+/** script(1) from util-linux, which runs a command on a pseudo-terminal. */
 const PTY_TOOL = 'script'
 
 const PLAIN: Style = { colour: false, unicode: true }
@@ -114,7 +114,7 @@ const options = (change: Partial<TopOptions> = {}): TopOptions => ({
   ...change,
 })
 
-test('top: what is wrong comes first, then nodes, jobs, reasons, users', () => {
+test('top: problems come first, then nodes, jobs, wait reasons and users', () => {
   assert.deepEqual(topLines(TOP, options({ history: [0, 10, 20] })), [
     'mesh top  ci-a  10:40:03 UTC  3 nodes: 1 ready, 1 draining, 1 lost',
     'cpus   ██████████░░░░░░ 13/20  ▁▅█',
@@ -141,7 +141,7 @@ test('top: what is wrong comes first, then nodes, jobs, reasons, users', () => {
   ])
 })
 
-test('top: on a small screen each section says what it leaves out', () => {
+test('top: on a small screen each section counts its omitted rows', () => {
   const many: Top = {
     ...TOP,
     nodes: Array.from({ length: 100 }, (_, at) => ({
@@ -188,7 +188,7 @@ test('top: never more rows or columns than the terminal has, whatever its size',
   )
 })
 
-test('top: hostile names do not reach the terminal', () => {
+test('top: control characters in names are removed', () => {
   const [first] = TOP.running
   assert.ok(first)
   const evil: Top = {
@@ -202,7 +202,7 @@ test('top: hostile names do not reach the terminal', () => {
   assert.match(text, /^! bad$/m)
 })
 
-test('bars: something is never shown as nothing, and nothing as something', () => {
+test('bars: a bar is empty only for a zero value', () => {
   assert.equal(bar(ASCII, 0, 8, 4), '....')
   assert.equal(bar(ASCII, 1, 1000, 4), '#...')
   assert.equal(bar(ASCII, 12, 8, 4), '####')
@@ -212,7 +212,7 @@ test('bars: something is never shown as nothing, and nothing as something', () =
 })
 
 test(
-  'top: takes the whole screen, follows the window, and gives the terminal back',
+  'top: uses the full screen, follows resizes and restores the terminal',
   { timeout: 60_000, skip: lacks(PTY_TOOL) },
   async () => {
     for (const end of ['q', '\x03', 'SIGTERM', 'SIGHUP'] as const) {
@@ -255,7 +255,7 @@ test(
   },
 )
 
-test('top: one look where stdout is no terminal, JSON on demand, exit 69 without a root', async () => {
+test('top: prints one frame without a terminal, supports --json, and exits 69 without a root', async () => {
   await using daemon = await FakeDaemon.start()
   daemon.top = TOP
   using place = new Workplace()
@@ -289,7 +289,7 @@ function node(name: string, parent: string | null, change: Partial<NodeView> = {
 const twoCpus = { cpus: 2, memoryBytes: 0, diskBytes: 0 }
 const at = { style: PLAIN, nowWallMs: Date.parse(T0) + 60_000 }
 
-test('nodes: a mesh of several levels is a tree; states have their reasons', () => {
+test('nodes: a multi-level mesh is shown as a tree, with a reason for each state', () => {
   const nodes = [
     node('root', null),
     node('leaf-1', 'mid', {
@@ -319,7 +319,7 @@ test('nodes: a mesh of several levels is a tree; states have their reasons', () 
   ])
 })
 
-test('nodes: a node that is away tells why, also when it is drained', () => {
+test('nodes: an offline node shows its reason even if it is drained', () => {
   const drain = { by: 'ann', reason: '', at: T0, deadline: null }
   const notes = [
     node('gone', null, { state: 'lost', note: 'revoked by ann', drain }),
@@ -329,7 +329,7 @@ test('nodes: a node that is away tells why, also when it is drained', () => {
   assert.match(notes[1] ?? '', / {2}drained \(ann, 1m00s ago\)$/)
 })
 
-test('nodes: parents in a circle, unknown ones and oneself do not hide a node', () => {
+test('nodes: cyclic, unknown and self-referencing parents do not hide a node', () => {
   const nodes = [node('a', 'b'), node('b', 'a'), node('c', 'c'), node('d', 'gone')]
   const shown = nodeLines(nodes, at).slice(1)
   assert.equal(shown.length, nodes.length)
@@ -340,7 +340,7 @@ test('nodes: parents in a circle, unknown ones and oneself do not hide a node', 
     )
 })
 
-test('nodes show: one node in full, found by name or by a piece of its peer id', () => {
+test('nodes show: finds a node by name or partial peer ID and prints its details', () => {
   const one = node('ci-a', 'root', {
     speed: 1.25,
     http: 'http://10.0.0.7:7420',
@@ -378,7 +378,7 @@ test('nodes show: one node in full, found by name or by a piece of its peer id',
   ])
 })
 
-test('nodes show: by way of the API; what is no node exits with 5, what is no verb with 2', async () => {
+test('nodes show: exits with 5 for an unknown node and 2 for an unknown subcommand', async () => {
   await using daemon = await FakeDaemon.start()
   daemon.nodes = [node('ci-a', null), node('ci-b', 'ci-a', { allocated: twoCpus })]
   using place = new Workplace()
@@ -396,7 +396,7 @@ test('nodes show: by way of the API; what is no node exits with 5, what is no ve
   assert.equal((await place.mesh('nodes', 'watch', 'ci-a', ...here)).code, 2)
 })
 
-test('table: spare columns go where the terminal is narrow, the highest number first', () => {
+test('table: optional columns are dropped on a narrow terminal, highest rank first', () => {
   const columns = [
     { header: 'A', cell: () => 'aaaaaaaaaa' },
     { header: 'B', spare: 1, cell: () => 'bbbbbbbbbb' },
@@ -413,7 +413,7 @@ test('table: spare columns go where the terminal is narrow, the highest number f
   assert.equal(table(columns, [1], { style: PLAIN })[1]?.length, 136)
 })
 
-test('dry run: counts, estimates, nodes, and what no node can build', () => {
+test('dry run: shows counts, estimates, nodes and unsatisfiable derivations', () => {
   const run: DryRun['derivations'][number]['run'] = {
     timeoutMs: 3_600_000,
     maxSilentMs: 600_000,

@@ -1,4 +1,4 @@
-/** A request as trace viewers draw it. */
+/** Exporting a request as trace events. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { traceEvents } from '../../src/cli/views/trace-events.ts'
@@ -46,7 +46,7 @@ const job = (
     ],
   })
 
-test('trace: machines, rows, phases, waits and arrows', () => {
+test('trace: events cover machines, rows, phases, waits and dependency arrows', () => {
   const events = traceEvents({
     fromMs: SUBMITTED,
     nowMs: SUBMITTED + 1000,

@@ -14,7 +14,7 @@ const file = (size: number): Entry => ({
   executable: false,
 })
 
-test('tree-size: all files of a directory count, each place where they lie', async () => {
+test("tree-size: a directory's size includes every occurrence of each file", async () => {
   const upload = new Upload()
   const entries = { 'a/one': 1000, 'b/one': 1000, 'b/deep/two': 200, three: 30 }
   const tree = composeTree(

@@ -20,7 +20,7 @@ test('until-steady: a file that changed is read again, with a notice', async () 
   )
 })
 
-test('until-steady: a file that never rests, and any other error, end it', async () => {
+test('until-steady: gives up on a constantly changing file, and does not retry other errors', async () => {
   let tries = 0
   const restless = async (): Promise<void> => {
     tries += 1

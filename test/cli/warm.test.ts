@@ -1,4 +1,4 @@
-/** Commands that a warm process runs look, to whoever started them, as if each had a process of its own. */
+/** Commands run by the warm (resident) process must behave as if each had its own process. */
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -27,7 +27,7 @@ builder = "/bin/sh"
 args = ["-c", "echo world > $out"]
 `
 
-/** The compile of a shorter one never says that it ran locally. */
+/** Padded, since very short sources compile locally without a message. */
 const SOURCE = `int a;\n${'\n'.repeat(1024)}`
 let daemon: FakeDaemon
 let place: Workplace
@@ -69,35 +69,31 @@ after(async () => {
   await daemon[Symbol.asyncDispose]()
 })
 
-test(
-  'warm: output, errors and exit codes are those of a process of its own',
-  { skip },
-  async () => {
-    for (const args of [
-      ['version', '--json'],
-      ['nodes'],
-      ['jobs', '--json'],
-      ['nodes', '--color', 'always'],
-      ['noods'],
-      ['jobs', 'r-zzzzzzzz'],
-      ['--help'],
-      ['cat', 'nothing'],
-    ]) {
-      const warm = await place.start(...args).ended
-      place.env['MESH_WARM'] = '0'
-      const cold = await place.start(...args).ended
-      delete place.env['MESH_WARM']
-      assert.deepEqual(
-        [warm.code, warm.stdout, warm.stderr],
-        [cold.code, cold.stdout, cold.stderr],
-        args.join(' '),
-      )
-    }
-    assert.equal(warmPid(), pid, 'it is the same process')
-  },
-)
+test('warm: output, errors and exit codes match those of a cold process', { skip }, async () => {
+  for (const args of [
+    ['version', '--json'],
+    ['nodes'],
+    ['jobs', '--json'],
+    ['nodes', '--color', 'always'],
+    ['noods'],
+    ['jobs', 'r-zzzzzzzz'],
+    ['--help'],
+    ['cat', 'nothing'],
+  ]) {
+    const warm = await place.start(...args).ended
+    place.env['MESH_WARM'] = '0'
+    const cold = await place.start(...args).ended
+    delete place.env['MESH_WARM']
+    assert.deepEqual(
+      [warm.code, warm.stdout, warm.stderr],
+      [cold.code, cold.stdout, cold.stderr],
+      args.join(' '),
+    )
+  }
+  assert.equal(warmPid(), pid, 'it is the same process')
+})
 
-test('warm: the warm process is what runs them', { skip }, async () => {
+test('warm: commands are run by the warm process', { skip }, async () => {
   process.kill(pid, 'SIGSTOP')
   const { child, ended } = place.start('nodes')
   const first = await Promise.race([ended, once(child, 'spawn').then(() => 'begun')])
@@ -106,27 +102,23 @@ test('warm: the warm process is what runs them', { skip }, async () => {
   assert.equal((await ended).code, 0)
 })
 
-test(
-  'warm: a build that changes language and PATH all the time has one process',
-  { skip },
-  async () => {
-    const known = sockets()
-    const { PATH } = place.env
-    try {
-      for (const word of ['C', 'de_DE.UTF-8', 'C', 'de_DE.UTF-8']) {
-        place.env['LC_ALL'] = word
-        place.env['PATH'] = `${PATH}:/${word}`
-        assert.equal((await place.start('version').ended).code, 0)
-      }
-      assert.deepEqual(sockets(), known)
-    } finally {
-      delete place.env['LC_ALL']
-      place.env['PATH'] = PATH ?? ''
+test('warm: changing the locale and PATH does not start another process', { skip }, async () => {
+  const known = sockets()
+  const { PATH } = place.env
+  try {
+    for (const word of ['C', 'de_DE.UTF-8', 'C', 'de_DE.UTF-8']) {
+      place.env['LC_ALL'] = word
+      place.env['PATH'] = `${PATH}:/${word}`
+      assert.equal((await place.start('version').ended).code, 0)
     }
-  },
-)
+    assert.deepEqual(sockets(), known)
+  } finally {
+    delete place.env['LC_ALL']
+    place.env['PATH'] = PATH ?? ''
+  }
+})
 
-test('warm: commands that nothing follows leave nothing for long', { skip }, async () => {
+test('warm: stale marker files of one-off commands are removed', { skip }, async () => {
   const left = place.write('run/mesh/0123456789abcdef.used', '')
   utimesSync(left, 0, 0)
   place.env['TZ'] = 'CET'
@@ -135,59 +127,51 @@ test('warm: commands that nothing follows leave nothing for long', { skip }, asy
   assert(!existsSync(left))
 })
 
-test(
-  'warm: a compile waits for the process that starts, for make begins many at once',
-  { skip },
-  async () => {
-    const home = join(runtime(), 'other')
-    mkdirSync(home)
-    place.env['XDG_RUNTIME_DIR'] = home
-    place.write('a.c', SOURCE)
-    daemon.hold = { class: 'unsatisfiable', text: 'no node has it' }
-    try {
-      await place.start('version').ended
-      const { child, ended } = place.start('cc', 'gcc', '-c', 'a.c')
-      await until('the source to be submitted', () => isSubmitted('a.o'))
-      assert.match(readlinkSync(`/proc/${child.pid}/exe`), /mesh-client/)
-      daemon.release()
-      assert.equal((await ended).code, 0)
-    } finally {
-      daemon.release()
-      place.env['XDG_RUNTIME_DIR'] = runtime()
-      const started = warmPid(home)
-      if (started !== undefined) process.kill(started, 'SIGTERM')
-    }
-  },
-)
+test('warm: a compile waits for a starting warm process', { skip }, async () => {
+  const home = join(runtime(), 'other')
+  mkdirSync(home)
+  place.env['XDG_RUNTIME_DIR'] = home
+  place.write('a.c', SOURCE)
+  daemon.hold = { class: 'unsatisfiable', text: 'no node has it' }
+  try {
+    await place.start('version').ended
+    const { child, ended } = place.start('cc', 'gcc', '-c', 'a.c')
+    await until('the source to be submitted', () => isSubmitted('a.o'))
+    assert.match(readlinkSync(`/proc/${child.pid}/exe`), /mesh-client/)
+    daemon.release()
+    assert.equal((await ended).code, 0)
+  } finally {
+    daemon.release()
+    place.env['XDG_RUNTIME_DIR'] = runtime()
+    const started = warmPid(home)
+    if (started !== undefined) process.kill(started, 'SIGTERM')
+  }
+})
 
-test('warm: a build writes its outputs where its caller stands', { skip }, async () => {
+test("warm: outputs are written relative to the caller's working directory", { skip }, async () => {
   const ended = await place.start('submit', 'hello.mesh.toml', '-o', 'out').ended
   assert.equal(ended.code, 0, ended.stderr)
   assert.equal(readFileSync(join(place.directory, 'out/hello'), 'utf8'), 'world\n')
 })
 
-test(
-  'warm: ^C reaches the command, and one that does not listen ends by the signal',
-  { skip },
-  async () => {
-    daemon.hold = { class: 'unsatisfiable', text: 'no node has it' }
-    try {
-      const held = place.start('submit', 'hello.mesh.toml', '-o', 'other')
-      let stderr = ''
-      held.child.stderr?.on('data', (bytes: Buffer) => (stderr += String(bytes)))
-      await until('it waits', () => stderr.includes('no node has it'))
-      held.child.kill('SIGINT')
-      assert.equal((await held.ended).code, 8)
-    } finally {
-      daemon.release()
-    }
-  },
-)
+test('warm: ^C is forwarded to the command', { skip }, async () => {
+  daemon.hold = { class: 'unsatisfiable', text: 'no node has it' }
+  try {
+    const held = place.start('submit', 'hello.mesh.toml', '-o', 'other')
+    let stderr = ''
+    held.child.stderr?.on('data', (bytes: Buffer) => (stderr += String(bytes)))
+    await until('it waits', () => stderr.includes('no node has it'))
+    held.child.kill('SIGINT')
+    assert.equal((await held.ended).code, 8)
+  } finally {
+    daemon.release()
+  }
+})
 
 test('warm: a signal ends a command that does not react', { skip }, async () => {
   process.kill(pid, 'SIGSTOP')
   const { child } = place.start('nodes')
-  // It waits for an answer, with its handlers in place.
+  // Wait until the client blocks in ppoll, so that its signal handlers are installed.
   await until('it waits', () =>
     readFileSync(`/proc/${child.pid}/syscall`, 'utf8').startsWith('271 '),
   )
@@ -197,7 +181,7 @@ test('warm: a signal ends a command that does not react', { skip }, async () => 
   assert.deepEqual([code, signal], [null, 'SIGTERM'])
 })
 
-test('warm: who reads only the beginning ends it with 141', { skip }, async () => {
+test('warm: a closed pipe ends only that command, with status 141', { skip }, async () => {
   place.launcher = ['bash', '-c', 'set -o pipefail; "$0" "$@" | true; echo $?']
   const { stdout } = await place.start('--help').ended
   place.launcher = []
@@ -205,25 +189,21 @@ test('warm: who reads only the beginning ends it with 141', { skip }, async () =
   assert.equal(warmPid(), pid, 'and the others go on')
 })
 
-test(
-  'warm: what reads standard input, or a file of its caller alone, has a process of its own',
-  { skip },
-  async () => {
-    const child = spawn(MESH, ['secret', 'set', 'npm'], {
-      env: place.env,
-      stdio: ['pipe', 'ignore', 'pipe'],
-    })
-    let stderr = ''
-    child.stderr.on('data', (bytes: Buffer) => (stderr += String(bytes)))
-    child.stdin.end('hunter2')
-    await once(child, 'close')
-    assert.doesNotMatch(stderr, /stdin|empty/)
-    place.launcher = ['/bin/sh', '-c', 'exec "$0" "$@" 3< hello.mesh.toml']
-    const submitted = await place.start('submit', '/dev/fd/3', '-o', 'by-number').ended
-    place.launcher = []
-    assert.equal(submitted.code, 0, submitted.stderr)
-  },
-)
+test('warm: commands that read stdin or /dev/fd run in their own process', { skip }, async () => {
+  const child = spawn(MESH, ['secret', 'set', 'npm'], {
+    env: place.env,
+    stdio: ['pipe', 'ignore', 'pipe'],
+  })
+  let stderr = ''
+  child.stderr.on('data', (bytes: Buffer) => (stderr += String(bytes)))
+  child.stdin.end('hunter2')
+  await once(child, 'close')
+  assert.doesNotMatch(stderr, /stdin|empty/)
+  place.launcher = ['/bin/sh', '-c', 'exec "$0" "$@" 3< hello.mesh.toml']
+  const submitted = await place.start('submit', '/dev/fd/3', '-o', 'by-number').ended
+  place.launcher = []
+  assert.equal(submitted.code, 0, submitted.stderr)
+})
 
 test('warm: a directory that others can write is not used', { skip }, async () => {
   const directory = join(runtime(), 'mesh')
@@ -237,7 +217,7 @@ test('warm: a directory that others can write is not used', { skip }, async () =
   }
 })
 
-/** Makes each question for the nodes of the mesh throw later, where no command catches it. */
+/** Makes each /api/nodes request raise an uncaught exception. */
 const FAULT = `import http from 'node:http'
 import { syncBuiltinESMExports } from 'node:module'
 const { request } = http
@@ -248,12 +228,12 @@ http.request = (options, ...others) => {
 syncBuiltinESMExports()
 `
 
-test('warm: an error that a command does not catch ends that command alone', { skip }, async () => {
+test('warm: an uncaught error ends only the command that caused it', { skip }, async () => {
   const fault = place.write('fault.mjs', FAULT)
   const { NODE_OPTIONS, MESH_WARM } = place.env
   place.env['NODE_OPTIONS'] = `--import ${fault}`
   try {
-    // A process of its own for this setting, which the second command starts.
+    // These settings need their own warm process, which the second command starts.
     const others = sockets()
     const isThere = (): boolean => sockets().some((name) => !others.includes(name))
     for (const _ of ['first', 'second']) await place.start('version').ended
@@ -281,7 +261,7 @@ test('warm: an error that a command does not catch ends that command alone', { s
 })
 
 test(
-  'warm: a reason that holds for all sources is told once, one of the source each time',
+  'warm: a build-wide fallback reason is printed once, and a per-source reason each time',
   { skip },
   async () => {
     daemon.hold = { class: 'drain', text: 'w1: a new disk' }
@@ -294,7 +274,7 @@ test(
     assert.match(await compile('one.o'), /^mesh cc: compiled here: no worker takes jobs now/)
     assert.deepEqual([await compile('two.o'), await compile('three.o')], ['', ''])
     daemon.release()
-    // A build leaves the mesh alone for some seconds after such a reason; one with other settings does not.
+    // After such a failure a build skips the mesh for a few seconds. Other settings count as another build.
     place.env['MESH_CC_CACHE_SIZE'] = '0'
     for (const name of ['four.o', 'five.o']) {
       const body = { code: 'MESH0211', detail: 'the source is too large' }
@@ -305,7 +285,7 @@ test(
 )
 
 test(
-  'warm: a process that is killed fails its command but no compile, and the next one runs without it',
+  'warm: killing the warm process fails its commands, but compiles and later commands still work',
   { skip },
   async () => {
     daemon.hold = { class: 'unsatisfiable', text: 'no node has it' }
@@ -327,13 +307,13 @@ test(
     assert.match(compiled.stderr, /^mesh cc: compiled here: the process .* ended early\n$/)
     assert.equal(compiled.code, 0)
     assert(existsSync(join(place.directory, 'killed.o')))
-    // The first of them may be the first command for a long time.
+    // A warm process is started only by the second command in quick succession.
     for (const _ of ['first', 'second']) assert.equal((await place.start('nodes').ended).code, 0)
     await until('there is another one', () => (pid = warmPid() ?? 0) !== 0)
   },
 )
 
-test('warm: what has to run here takes the place of the command', { skip }, async () => {
+test('warm: a command that must run locally replaces the client process', { skip }, async () => {
   const { child, ended } = place.start('cc', 'sh', '-c', 'pwd; echo "$0" >&2; kill $$', 'a b')
   const { stdout, stderr } = await ended
   assert.deepEqual(

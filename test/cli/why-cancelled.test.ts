@@ -33,7 +33,7 @@ for (const [what, reason, expected] of [
 ] as const)
   test(`why-cancelled: ${what}`, () => assert.match(reason, expected))
 
-test('why: a job of a request that is done does not call the request cancelled', () => {
+test('why: a cancelled job of a finished request does not report the request as cancelled', () => {
   assert.equal(
     cancelReason('j-1', { ...request, endedAt: null, state: 'done' }, []),
     'r-1 ended without a result of this job',

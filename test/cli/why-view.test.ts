@@ -1,11 +1,11 @@
-/** `mesh why` as people see it. */
+/** The text output of `mesh why`. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { Why, type Verdict, type WhyNode } from '../../src/wire/api/api.ts'
 import { displayWidth } from '../../src/client/text/style.ts'
 import { whyLines } from '../../src/cli/views/why-view.ts'
 
-// Moments are shown in local time.
+// Times are formatted in the local time zone.
 process.env['TZ'] = 'UTC'
 
 const PLAIN = { colour: false, unicode: true }
@@ -96,7 +96,7 @@ const WHY: Why = {
   unknown: [],
 }
 
-test('why: what no node can build: the matrix, the closest node, what to do, and when it ends', () => {
+test('why: an unsatisfiable job shows the matrix, closest node, advice and deadline', () => {
   assert.equal(
     whyLines(WHY, { style: PLAIN }).join('\n'),
     `kernel-arm (j-4fz8) has waited 3m 12s: no node matches its requirements.
@@ -117,7 +117,7 @@ It fails automatically on Mon 11:12 UTC (wait limit 24h). To fail at once next t
   )
 })
 
-test('why: a narrow terminal gets the columns in blocks and whole words', () => {
+test('why: a narrow terminal splits the matrix into blocks and wraps at words', () => {
   for (const width of [40, 60, 80] as const) {
     const lines = whyLines(WHY, { style: PLAIN, width })
     for (const line of lines) assert.ok(displayWidth(line) <= Math.max(width, 48), line)
@@ -128,7 +128,7 @@ test('why: a narrow terminal gets the columns in blocks and whole words', () => 
   }
 })
 
-test('why: colours only where they are wanted', () => {
+test('why: colours are used only if enabled', () => {
   assert.ok(!whyLines(WHY, { style: PLAIN }).join('').includes('\x1b'))
   const painted = whyLines(WHY, { style: { colour: true, unicode: true } }).join('\n')
   assert.ok(painted.includes('\x1b[31mNO 16\x1b[39m'), painted)
@@ -136,7 +136,7 @@ test('why: colours only where they are wanted', () => {
   assert.equal(painted.replaceAll(/\x1b\[\d+m/g, ''), whyLines(WHY, { style: PLAIN }).join('\n'))
 })
 
-test('why: what only waits for its turn tells its place and the time, and no limit', () => {
+test('why: a queued job shows its position and expected start, but no deadline', () => {
   const text =
     'all 3 matching nodes are busy: position 14 of 40 in the queue, expected start in about 6 m (from 212 durations)'
   const lines = whyLines(
@@ -156,7 +156,7 @@ test('why: what only waits for its turn tells its place and the time, and no lim
   assert.equal(lines.at(-1), '  - raise its priority     mesh boost j-4fz8')
 })
 
-test('why: what waits for inputs needs no matrix', () => {
+test('why: a job waiting for inputs shows no matrix', () => {
   const lines = whyLines(
     {
       ...WHY,
@@ -188,7 +188,7 @@ ci-a fails 1 of 4 (system aarch64-linux). This cannot change by waiting.`,
   )
 })
 
-test('why: many nodes are shown by kind, and a part of the mesh that is silent is named', () => {
+test('why: many nodes are grouped by kind, and an unresponsive subtree is named', () => {
   const lines = whyLines(
     {
       ...WHY,
@@ -222,7 +222,7 @@ test('why: many nodes are shown by kind, and a part of the mesh that is silent i
   )
 })
 
-test('why: the answer of an older daemon is shown as well', () => {
+test("why: an older daemon's response is rendered too", () => {
   const {
     rows: _rows,
     notes: _notes,

@@ -7,7 +7,7 @@ import { writeResult } from '../../src/client/outputs/write-result.ts'
 import { Workplace } from './mesh-process.ts'
 import { SILENT } from './silent-output.ts'
 
-test('write-result: directories on the way are made, and a place that takes no file is named', async () => {
+test('write-result: parent directories are created, and an unwritable path gives MESH0209', async () => {
   using place = new Workplace()
   const write = (name: string) =>
     writeResult({ cwd: place.directory, stdout: SILENT }, name, 'text')

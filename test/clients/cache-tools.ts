@@ -29,7 +29,7 @@ export interface CacheTool {
   readonly isPlain?: boolean
   /** A token that is not valid fails its build. */
   readonly needsValidToken?: boolean
-  /** Ends its server. */
+  /** Command that stops the tool's background server. */
   readonly stop?: string
 }
 

@@ -212,7 +212,7 @@ async function tryTool(t: TestContext, client: CacheTool): Promise<void> {
     )
   })
 
-  await t.test('also after kill -9 of every node', async () => {
+  await t.test('the cache still hits after kill -9 of every node', async () => {
     await Promise.all([root, ...endpoints].map((node) => node.kill()))
     root = await startRoot()
     endpoints = await startEndpoints()
@@ -220,35 +220,33 @@ async function tryTool(t: TestContext, client: CacheTool): Promise<void> {
     await allHit(main)
   })
 
-  await t.test(
-    'also at a second endpoint, which nginx finds when the first has stopped',
-    async () => {
-      await using _ = await balance(mesh.directory, {
-        host: address,
-        port: PORTS.nginx,
-        endpoints: [`${address}:${PORTS.e1}`, `${address}:${PORTS.e2}`],
-        tls: { certificate, key },
-        within: star.atHub,
-      })
-      await endpoints[0].stop()
-      // The shipped configuration has no port for tools without TLS.
-      await allHit({ ...main, at: client.isPlain ? 'e2' : 'nginx' })
-      endpoints[0] = await startEndpoint('e1')
-      await untilOnline(2)
-    },
-  )
+  await t.test('the cache still hits when nginx fails over to a second endpoint', async () => {
+    await using _ = await balance(mesh.directory, {
+      host: address,
+      port: PORTS.nginx,
+      endpoints: [`${address}:${PORTS.e1}`, `${address}:${PORTS.e2}`],
+      tls: { certificate, key },
+      within: star.atHub,
+    })
+    await endpoints[0].stop()
+    // The shipped configuration has no port for tools without TLS.
+    await allHit({ ...main, at: client.isPlain ? 'e2' : 'nginx' })
+    endpoints[0] = await startEndpoint('e1')
+    await untilOnline(2)
+  })
 
   const { toHttp } = client
-  if (toHttp !== undefined) await t.test('also by HTTP', () => allHit({ ...main, before: toHttp }))
+  if (toHttp !== undefined)
+    await t.test('the cache also hits over HTTP', () => allHit({ ...main, before: toHttp }))
 
   await t.test(
-    'a token that only reads gets hits, writes nothing, and fails no build',
+    'a read-only token gets hits, writes nothing and does not fail the build',
     async () => {
       await allHit(await readerOf('main'))
       await order('cache', 'create', 'empty')
       const reader = await readerOf('empty')
       await allMiss(reader)
-      // The settings of a writer by mistake.
+      // Use write settings with the read-only token by mistake.
       await allMiss({ ...reader, mayWrite: true })
       assert.equal((await operator.ask(CacheDetail, '/api/caches/empty'))?.entries, 0)
     },
@@ -266,12 +264,12 @@ async function tryTool(t: TestContext, client: CacheTool): Promise<void> {
     assert.match(stdout, /MESH0607/)
   })
 
-  await t.test('a value over the limit fails no build', async () => {
+  await t.test('an oversized value does not fail the build', async () => {
     await allMiss(await create('tiny', '--quota', '64K'))
     await untilRefused('tiny')
   })
 
-  await t.test('a full disk fails no build', async () => {
+  await t.test('a full disk does not fail the build', async () => {
     const directory = join(mesh.directory, 'small')
     using disk = mountTmpfs(directory, 'size=64m')
     assert(disk !== undefined, 'a small file system can be mounted')
@@ -285,7 +283,7 @@ async function tryTool(t: TestContext, client: CacheTool): Promise<void> {
     await untilRefused('full')
   })
 
-  await t.test('an endpoint whose other nodes do not answer makes misses', async () => {
+  await t.test('an endpoint whose peers are unresponsive returns misses', async () => {
     await admit('front')
     await startEndpoint('front')
     // The new node has the index, and fetches a value when a client asks for it.
@@ -296,15 +294,17 @@ async function tryTool(t: TestContext, client: CacheTool): Promise<void> {
     await allMiss({ ...main, at: 'front', mayWrite: false })
   })
 
-  await t.test('an endpoint that does not answer fails no build', async () => {
+  await t.test('an unresponsive endpoint does not fail the build', async () => {
     using _ = freeze(endpoints[1])
     await allMiss({ ...main, at: 'e2', before: client.hurry ?? '' })
   })
 
-  await t.test('an endpoint that is down fails no build', () => allMiss({ ...main, at: 'absent' }))
+  await t.test('an endpoint that is down does not fail the build', () =>
+    allMiss({ ...main, at: 'absent' }),
+  )
 
   await t.test(
-    'an endpoint whose root is down fails no build, also after its own restart',
+    'builds succeed while the root is down, even after the endpoint restarts',
     async () => {
       const late = await create('late')
       await root.kill()

@@ -1,4 +1,4 @@
-/** Guix, unmodified: its derivations are built without it, and it takes what was built. */
+/** Unmodified Guix: workers without Guix build its derivations, and Guix substitutes the results. */
 import assert from 'node:assert/strict'
 import { copyFileSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -37,7 +37,7 @@ test(
     const key = join(mesh.directory, 'key')
     writeFileSync(key, await (await fetch(`${node.file.http}/guix/public-key`)).text())
     const urls = `--substitute-urls=${node.file.http}/guix`
-    // Only what a key has signed that somebody has authorized.
+    // Guix accepts only substitutes signed by an authorized key.
     const refused = await guix.run(withDaemon(urls, `guix build ${output}`))
     assert.doesNotMatch(refused.stderr, /downloading/)
     const authorize = `guix archive --generate-key 2>/dev/null; guix archive --authorize < ${key}`
@@ -50,7 +50,7 @@ test(
     assert.equal(fetched.code, 0, fetched.stderr)
     assert.match(fetched.stderr, /downloading from http.*\/guix\/nar\//)
 
-    // Guix itself makes the same.
+    // A local Guix build produces the same result.
     const fetchedEnv = readFileSync(join(guix.stores, output, 'env'), 'utf8')
     const build = `guix gc -D ${output} >/dev/null; BUILD=1 ${graph}`
     const built = await guix.run(withDaemon('--no-substitutes', build), { BUSYBOX: busybox })

@@ -14,7 +14,7 @@ test('nix: the newest nix-build uses the mesh', { timeout: 300_000 }, async (t) 
   cpSync(join(import.meta.dirname, '../e2e/nix'), graph, { recursive: true })
   mkdirSync(join(graph, 'bb/bin'), { recursive: true })
   copyFileSync('/bin/busybox', join(graph, 'bb/bin/busybox'))
-  // The small program alone, as it would be installed there.
+  // Install only the standalone mesh-serve binary.
   const serve = join(mesh.directory, 'mesh-serve')
   const arch = process.arch === 'arm64' ? 'arm64' : 'x64'
   copyFileSync(join(MESH_SERVE, `../../dist/cli/warm/mesh-serve-${arch}`), serve)

@@ -25,7 +25,7 @@ test('reapi: the newest Bazel builds on the mesh', { timeout: 300_000 }, async (
 })
 
 test(
-  'reapi: recc compiles on the mesh, and trexe leaves an action and cancels one',
+  'reapi: recc compiles on the mesh, and trexe detaches from one action and cancels another',
   { timeout: 300_000 },
   async (t) => {
     await using mesh = await openMesh(t)

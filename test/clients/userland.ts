@@ -38,12 +38,12 @@ export class Userland {
     mkdirSync(this.#stores)
   }
 
-  /** Where the objects of its stores are, seen from outside. */
+  /** The host directory that contains the Nix and Guix stores. */
   get stores(): string {
     return this.#stores
   }
 
-  /** Runs a script of the shell there; gives what it prints. */
+  /** Runs a shell script in the userland and returns its exit code and output. */
   async run(
     script: string,
     env: Readonly<Record<string, string>> = {},

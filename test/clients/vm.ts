@@ -1,4 +1,4 @@
-/** Virtual machines with real packages, other kernels and real clients, and with all that can go wrong around them. */
+/** VM builds with real packages, custom kernels and real clients, and their failure modes. */
 import assert from 'node:assert/strict'
 import { execFileSync, spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -40,13 +40,13 @@ function qemusOf({ pid }: Daemon): number[] {
     try {
       return readFileSync(`/proc/${one}/comm`, 'utf8').startsWith('qemu-system')
     } catch {
-      return false // it has ended
+      return false // the process has exited
     }
   }
   return descendantsOf(pid).filter(isQemu)
 }
 
-/** A relay and an older root pass on no facts of virtual machines. */
+/** Waits for the test boot in the worker's log, since relays and older roots do not forward VM facts. */
 const untilTried = ({ directory }: Daemon) =>
   until(
     'the trial boot',
@@ -64,7 +64,7 @@ function isAlive(pid: number): boolean {
 }
 
 test(
-  'vm: real packages',
+  'vm: real packages build in guests',
   {
     timeout,
     skip:
@@ -89,17 +89,20 @@ test(
     await untilGuests(desk, 'one', 'aarch64-linux')
     const source = 'inputs.src = { path = "bzip2" }'
 
-    await t.test('bzip2 passes its tests, and has the same bytes as in its image', async () => {
-      const script = 'cp -r $src/. .; chmod -R u+w .; make all test; make install PREFIX=$out'
-      const lines = [source, 'needs.image = "tools"', 'needs.cpus = 2']
-      const { outputs } = await built(
-        desk,
-        scripted('image', script, ...lines),
-        scripted('guest', script, ...lines, IN_VM),
-      )
-      assert.deepEqual(outputs['guest'], outputs['image'])
-      assert(readdirSync(join(desk.directory, 'result/guest/bin')).includes('bzip2recover'))
-    })
+    await t.test(
+      'bzip2 passes its tests and is identical to a sandboxed build in the same image',
+      async () => {
+        const script = 'cp -r $src/. .; chmod -R u+w .; make all test; make install PREFIX=$out'
+        const lines = [source, 'needs.image = "tools"', 'needs.cpus = 2']
+        const { outputs } = await built(
+          desk,
+          scripted('image', script, ...lines),
+          scripted('guest', script, ...lines, IN_VM),
+        )
+        assert.deepEqual(outputs['guest'], outputs['image'])
+        assert(readdirSync(join(desk.directory, 'result/guest/bin')).includes('bzip2recover'))
+      },
+    )
 
     await t.test('a build makes an ext4 image, mounts it, and fills it', async () => {
       const script = `PATH=$PATH:/usr/sbin; truncate -s 16M $out; mkfs.ext4 -q $out; mkdir m; mount -o loop $out m
@@ -156,232 +159,254 @@ test(
   },
 )
 
-test('vm: as any other job', { timeout, skip: lacksGuests || lacks('script') }, async (t) => {
-  await using mesh = await openMesh(t)
-  const kernel = join(mesh.directory, 'kernel')
-  cpSync(GUEST_KERNEL, kernel, { recursive: true })
-  const options = { ...ALONE, args: ['--vm', '--vm-kernel', kernel] }
-  let node = await mesh.start(options)
-  const desk = mesh.desk(node)
-  makeBox(desk)
-  await untilGuests(desk, 'one')
-  const guest = (name: string, script: string, ...more: readonly string[]) =>
-    scripted(name, script, IN_BOX, IN_VM, ...more)
-  /** Resolves when the log of the job has begun. */
-  const begin = async (name: string, script = SLEEP) => {
-    const following = desk.follow(
-      'submit',
-      graphAt(desk, guest(name, `${script} # ${name}`)),
-      '--json',
-    )
-    await until(
-      `the live log of ${name}`,
-      async () => (await desk.mesh('logs', name)).stdout.includes('begun') || undefined,
-    )
-    const [qemu = assert.fail()] = qemusOf(node)
-    return { ...following, qemu }
-  }
-
-  await t.test('limits and ends have the messages of the sandbox', async () => {
-    const cases = {
-      slow: [SLEEP, 'run.timeout = "8s"'],
-      silent: [SLEEP, 'run.max-silent = "8s"'],
-      large: ['truncate -s 2M $out', 'run.max-output = "1 MiB"'],
-      fatal: ['echo doom; sleep 1000', 'run.fatal = ["doom"]'],
-      fifo: ['mkfifo $out'],
-      absent: ['mkdir /build/out/other'],
-      signal: ['kill -SEGV $$'],
-    }
-    const endsIn = async (isolation: string) => {
-      const graph = Object.entries(cases).map(([name, [script = '', ...more]]) =>
-        scripted(name, `${script} # ${name}`, IN_BOX, `needs.isolation = "${isolation}"`, ...more),
+test(
+  'vm: VM jobs behave like sandboxed jobs',
+  { timeout, skip: lacksGuests || lacks('script') },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const kernel = join(mesh.directory, 'kernel')
+    cpSync(GUEST_KERNEL, kernel, { recursive: true })
+    const options = { ...ALONE, args: ['--vm', '--vm-kernel', kernel] }
+    let node = await mesh.start(options)
+    const desk = mesh.desk(node)
+    makeBox(desk)
+    await untilGuests(desk, 'one')
+    const guest = (name: string, script: string, ...more: readonly string[]) =>
+      scripted(name, script, IN_BOX, IN_VM, ...more)
+    /** Resolves when the log of the job has begun. */
+    const begin = async (name: string, script = SLEEP) => {
+      const following = desk.follow(
+        'submit',
+        graphAt(desk, guest(name, `${script} # ${name}`)),
+        '--json',
       )
-      return (await build(desk, ...graph)).failures
-        .map(({ name, code, message }) => `${name} ${code} ${message}`)
-        .toSorted()
+      await until(
+        `the live log of ${name}`,
+        async () => (await desk.mesh('logs', name)).stdout.includes('begun') || undefined,
+      )
+      const [qemu = assert.fail()] = qemusOf(node)
+      return { ...following, qemu }
     }
-    const ends = await endsIn('vm')
-    assert.equal(ends.length, Object.keys(cases).length)
-    assert.deepEqual(ends, await endsIn('image'))
-  })
 
-  await t.test('a build over its memory is tried again with more, and has its CPUs', async () => {
-    const script = 'dd if=/dev/zero of=/dev/null bs=80M count=1; echo $(nproc) $MESH_JOBS > $out'
-    await built(desk, guest('hungry', script, 'needs.memory = "64 MiB"', 'needs.cpus = 2'))
-    assert.equal(desk.read('result/hungry'), '2 2\n')
-    assert.match(
-      (await desk.job('hungry')).attempts[0]?.error ?? '',
-      /^MESH0404: .*it may have 64 MiB/,
-    )
-  })
-
-  await t.test('a build that runs too long keeps its directory', async () => {
-    const file = graphAt(desk, guest('late', `echo half > made; ${SLEEP}`, 'run.timeout = "10s"'))
-    const { stdout } = await desk.mesh('submit', file, '--keep-failed', '--json')
-    const [, kept] = /"kept":"(\w+)"/.exec(stdout) ?? assert.fail(stdout)
-    assert.equal((await desk.mesh('cat', `${kept}/work/made`)).stdout, 'half\n')
-  })
-
-  await t.test('a guest that hangs fails with its console', async () => {
-    // The init of the guest never gets its CPU again.
-    const script =
-      'echo "<0>last words" > /dev/kmsg; echo -1 > /proc/sys/kernel/sched_rt_runtime_us; chrt -f 99 sh -c "while :; do :; done"'
-    const [failure] = (await build(desk, scripted('hang', script, IN_VM, AS_ROOT))).failures
-    assert.equal(failure?.code, 'MESH0409')
-    assert.match(
-      `${failure.message} ${failure.logTail}`,
-      /hung: it did not answer for 60 s[^]*last words/,
-    )
-  })
-
-  await t.test('root cannot write a link into the host, or more than its disk', async () => {
-    const bait = desk.write('bait', 'unchanged')
-    // The records of channels.h: the directory `out`, a link in it, and a directory of the same name.
-    const head = (kind: number, name: string, length = 0): string =>
-      `${[kind, name.length, 0, 0, length, ...Array.from({ length: 11 }, () => 0)].map((byte) => `\\${byte.toString(8).padStart(3, '0')}`).join('')}${name}`
-    const records =
-      head(1, 'out') +
-      head(5, 'x', desk.directory.length) +
-      desk.directory +
-      head(1, 'x') +
-      head(3, 'bait')
-    const share = 'mkdir /share; mount -t virtiofs mesh /share'
-    const { failures } = await build(
-      desk,
-      guest(
-        'forger',
-        `${share}; printf "${records}" > records; dd if=records of=/share/outputs conv=notrunc; sleep 100`,
-        AS_ROOT,
-      ),
-      guest('sparse', 'truncate -s 4000G $out', AS_ROOT, 'needs.disk = "16 MiB"'),
-    )
-    assert.deepEqual(failures.map(({ code, message }) => `${code} ${message}`).toSorted(), [
-      'MESH0402 took more of the disk than needs.disk (16 MiB) and was killed',
-      'MESH0409 its virtual machine sent malformed outputs; the log ends with its console',
-    ])
-    assert.equal(readFileSync(bait, 'utf8'), 'unchanged')
-  })
-
-  await t.test('only a build that asks for the network has one', async () => {
-    const server = createServer((_, response) => response.end('hello\n')).listen(
-      await freePort(),
-      '127.0.0.1',
-    )
-    t.after(() => server.close())
-    await once(server, 'listening')
-    const address = server.address()
-    // QEMU leads this address to the loopback of the host.
-    const script = `wget -qO $out http://10.0.2.2:${typeof address === 'object' ? address?.port : ''}/`
-    const { failures } = await build(
-      desk,
-      guest('online', script, 'network = true'),
-      guest('offline', script),
-    )
-    assert.deepEqual(
-      failures.map(({ name }) => name),
-      ['offline'],
-    )
-    assert.equal(desk.read('result/online'), 'hello\n')
-  })
-
-  await t.test('a secret reaches the build, and not its log', async () => {
-    const set = [
-      '-c',
-      'printf hunter2-secret | "$0" "$@"',
-      MESH,
-      'secret',
-      'set',
-      'key',
-      '--tag',
-      'ci',
-    ]
-    assert.equal((await run('/bin/sh', set, { env: desk.env })).code, 0)
-    await built(
-      desk,
-      guest(
-        'secret',
-        'cat $CREDENTIALS_DIRECTORY/key; wc -c < $CREDENTIALS_DIRECTORY/key > $out',
-        'run.credentials = ["key"]',
-      ),
-    )
-    assert.equal(desk.read('result/secret'), '14\n')
-    assert.doesNotMatch((await desk.mesh('logs', 'secret')).stdout, /hunter2/)
-  })
-
-  await t.test('mesh shell opens the guest again, also at a terminal', async () => {
-    await build(desk, guest('opened', 'uname -r; exit 3', AS_ROOT))
-    const script = 'read word; echo $word $(id -u); sh /build/home/builder.sh'
-    const piped = await run(
-      '/bin/sh',
-      ['-c', 'echo typed | "$0" "$@"', MESH, 'shell', 'opened', '--', '/bin/sh', '-c', script],
-      { env: desk.env },
-    )
-    assert.match(piped.stdout, /^typed 0\n.*-cloud-amd64\n$/, piped.stderr)
-    assert.equal(piped.code, 3)
-    const child = spawn('script', ['-qefc', `${MESH} shell opened; echo code $?`, '/dev/null'], {
-      env: desk.env,
+    await t.test('limits and failures give the same messages as in the sandbox', async () => {
+      const cases = {
+        slow: [SLEEP, 'run.timeout = "8s"'],
+        silent: [SLEEP, 'run.max-silent = "8s"'],
+        large: ['truncate -s 2M $out', 'run.max-output = "1 MiB"'],
+        fatal: ['echo doom; sleep 1000', 'run.fatal = ["doom"]'],
+        fifo: ['mkfifo $out'],
+        absent: ['mkdir /build/out/other'],
+        signal: ['kill -SEGV $$'],
+      }
+      const endsIn = async (isolation: string) => {
+        const graph = Object.entries(cases).map(([name, [script = '', ...more]]) =>
+          scripted(
+            name,
+            `${script} # ${name}`,
+            IN_BOX,
+            `needs.isolation = "${isolation}"`,
+            ...more,
+          ),
+        )
+        return (await build(desk, ...graph)).failures
+          .map(({ name, code, message }) => `${name} ${code} ${message}`)
+          .toSorted()
+      }
+      const ends = await endsIn('vm')
+      assert.equal(ends.length, Object.keys(cases).length)
+      assert.deepEqual(ends, await endsIn('image'))
     })
-    const closed = once(child, 'close')
-    let text = ''
-    child.stdout.on('data', (bytes: Buffer) => (text += String(bytes)))
-    const shows = (what: RegExp) =>
-      until(`${what.source} in ${text}`, async () => what.test(text) || undefined)
-    await shows(/mesh opened\$ /)
-    // One process prints and sleeps, so that ^C cannot arrive between two commands of the shell.
-    child.stdin.write(`sh -c 'tty; exec sleep 100'\n`)
-    await shows(/\/dev\/pts\/0/)
-    child.stdin.write('\u0003')
-    await shows(/\^C[^]*mesh opened\$ /)
-    child.stdin.write('exit 4\n')
-    await shows(/code 4/)
-    child.stdin.end()
-    await closed
-  })
 
-  await t.test('a cancel ends QEMU', async () => {
-    const { qemu, ended } = await begin('cancelled')
-    await desk.mesh('cancel', 'cancelled')
-    await ended
-    await until('QEMU to end', async () => !isAlive(qemu) || undefined)
-    await untilClean(desk, node)
-  })
+    await t.test(
+      'a build that runs out of memory is retried with more, and gets its CPUs',
+      async () => {
+        const script =
+          'dd if=/dev/zero of=/dev/null bs=80M count=1; echo $(nproc) $MESH_JOBS > $out'
+        await built(desk, guest('hungry', script, 'needs.memory = "64 MiB"', 'needs.cpus = 2'))
+        assert.equal(desk.read('result/hungry'), '2 2\n')
+        assert.match(
+          (await desk.job('hungry')).attempts[0]?.error ?? '',
+          /^MESH0404: .*it may have 64 MiB/,
+        )
+      },
+    )
 
-  await t.test('after kill -9 of QEMU the job runs again', async () => {
-    const { qemu, ended } = await begin('shot', 'echo begun; sleep 10; echo ok > $out')
-    process.kill(qemu, 'SIGKILL')
-    assert.equal(submitted(await ended).state, 'done')
-    assert.match((await desk.job('shot')).attempts[0]?.error ?? '', /QEMU was ended by signal 9/)
-  })
+    await t.test('--keep-failed keeps the directory of a build that timed out', async () => {
+      const file = graphAt(desk, guest('late', `echo half > made; ${SLEEP}`, 'run.timeout = "10s"'))
+      const { stdout } = await desk.mesh('submit', file, '--keep-failed', '--json')
+      const [, kept] = /"kept":"(\w+)"/.exec(stdout) ?? assert.fail(stdout)
+      assert.equal((await desk.mesh('cat', `${kept}/work/made`)).stdout, 'half\n')
+    })
 
-  await t.test('after kill -9 of the daemon no guest is left, and the job runs again', async () => {
-    const { qemu, ended } = await begin('orphan', 'echo begun; sleep 10; echo ok > $out')
-    await node.kill()
-    await until('QEMU to end', async () => !isAlive(qemu) || undefined)
-    node = await mesh.start(options)
-    assert.equal(submitted(await ended).state, 'done')
-    await untilClean(desk, node)
-  })
+    await t.test('a hung guest fails the job, with its console in the log', async () => {
+      // The init of the guest never gets its CPU again.
+      const script =
+        'echo "<0>last words" > /dev/kmsg; echo -1 > /proc/sys/kernel/sched_rt_runtime_us; chrt -f 99 sh -c "while :; do :; done"'
+      const [failure] = (await build(desk, scripted('hang', script, IN_VM, AS_ROOT))).failures
+      assert.equal(failure?.code, 'MESH0409')
+      assert.match(
+        `${failure.message} ${failure.logTail}`,
+        /hung: it did not answer for 60 s[^]*last words/,
+      )
+    })
 
-  await t.test('a result holds for the kernel that it was built on', async () => {
-    const graph = guest('keyed', 'echo same > $out')
-    await built(desk, graph)
-    assert.equal((await built(desk, graph)).jobs.cached, 1)
-    const kernelOf = async () =>
-      (await untilGuests(desk, 'one')).environments.find(({ vm }) => vm)?.vm?.kernel
-    const before = await kernelOf()
-    const [name = ''] = readdirSync(join(kernel, 'boot')).filter((one) => one.startsWith('vmlinuz'))
-    appendFileSync(join(kernel, 'boot', name), '\0')
-    await until('the new kernel', async () => (await kernelOf()) !== before || undefined, BOOT_MS)
-    assert.equal((await built(desk, graph)).jobs.built, 1)
-  })
+    await t.test(
+      'root in the guest can neither write to the host nor exceed its disk limit',
+      async () => {
+        const bait = desk.write('bait', 'unchanged')
+        // The records of channels.h: the directory `out`, a link in it, and a directory of the same name.
+        const head = (kind: number, name: string, length = 0): string =>
+          `${[kind, name.length, 0, 0, length, ...Array.from({ length: 11 }, () => 0)].map((byte) => `\\${byte.toString(8).padStart(3, '0')}`).join('')}${name}`
+        const records =
+          head(1, 'out') +
+          head(5, 'x', desk.directory.length) +
+          desk.directory +
+          head(1, 'x') +
+          head(3, 'bait')
+        const share = 'mkdir /share; mount -t virtiofs mesh /share'
+        const { failures } = await build(
+          desk,
+          guest(
+            'forger',
+            `${share}; printf "${records}" > records; dd if=records of=/share/outputs conv=notrunc; sleep 100`,
+            AS_ROOT,
+          ),
+          guest('sparse', 'truncate -s 4000G $out', AS_ROOT, 'needs.disk = "16 MiB"'),
+        )
+        assert.deepEqual(failures.map(({ code, message }) => `${code} ${message}`).toSorted(), [
+          'MESH0402 took more of the disk than needs.disk (16 MiB) and was killed',
+          'MESH0409 its virtual machine sent malformed outputs; the log ends with its console',
+        ])
+        assert.equal(readFileSync(bait, 'utf8'), 'unchanged')
+      },
+    )
 
-  await node.stop()
-  assert.deepEqual(readdirSync(join(node.directory, 'vm')), [])
-  rmSync(kernel, { recursive: true })
-})
+    await t.test('only a build that asks for the network has one', async () => {
+      const server = createServer((_, response) => response.end('hello\n')).listen(
+        await freePort(),
+        '127.0.0.1',
+      )
+      t.after(() => server.close())
+      await once(server, 'listening')
+      const address = server.address()
+      // QEMU maps this address to the host's loopback.
+      const script = `wget -qO $out http://10.0.2.2:${typeof address === 'object' ? address?.port : ''}/`
+      const { failures } = await build(
+        desk,
+        guest('online', script, 'network = true'),
+        guest('offline', script),
+      )
+      assert.deepEqual(
+        failures.map(({ name }) => name),
+        ['offline'],
+      )
+      assert.equal(desk.read('result/online'), 'hello\n')
+    })
+
+    await t.test('a secret reaches the build, and not its log', async () => {
+      const set = [
+        '-c',
+        'printf hunter2-secret | "$0" "$@"',
+        MESH,
+        'secret',
+        'set',
+        'key',
+        '--tag',
+        'ci',
+      ]
+      assert.equal((await run('/bin/sh', set, { env: desk.env })).code, 0)
+      await built(
+        desk,
+        guest(
+          'secret',
+          'cat $CREDENTIALS_DIRECTORY/key; wc -c < $CREDENTIALS_DIRECTORY/key > $out',
+          'run.credentials = ["key"]',
+        ),
+      )
+      assert.equal(desk.read('result/secret'), '14\n')
+      assert.doesNotMatch((await desk.mesh('logs', 'secret')).stdout, /hunter2/)
+    })
+
+    await t.test('mesh shell reopens the guest, with piped input or a terminal', async () => {
+      await build(desk, guest('opened', 'uname -r; exit 3', AS_ROOT))
+      const script = 'read word; echo $word $(id -u); sh /build/home/builder.sh'
+      const piped = await run(
+        '/bin/sh',
+        ['-c', 'echo typed | "$0" "$@"', MESH, 'shell', 'opened', '--', '/bin/sh', '-c', script],
+        { env: desk.env },
+      )
+      assert.match(piped.stdout, /^typed 0\n.*-cloud-amd64\n$/, piped.stderr)
+      assert.equal(piped.code, 3)
+      const child = spawn('script', ['-qefc', `${MESH} shell opened; echo code $?`, '/dev/null'], {
+        env: desk.env,
+      })
+      const closed = once(child, 'close')
+      let text = ''
+      child.stdout.on('data', (bytes: Buffer) => (text += String(bytes)))
+      const shows = (what: RegExp) =>
+        until(`${what.source} in ${text}`, async () => what.test(text) || undefined)
+      await shows(/mesh opened\$ /)
+      // One process prints and sleeps, so that ^C cannot arrive between two commands of the shell.
+      child.stdin.write(`sh -c 'tty; exec sleep 100'\n`)
+      await shows(/\/dev\/pts\/0/)
+      child.stdin.write('\u0003')
+      await shows(/\^C[^]*mesh opened\$ /)
+      child.stdin.write('exit 4\n')
+      await shows(/code 4/)
+      child.stdin.end()
+      await closed
+    })
+
+    await t.test('cancelling the job stops QEMU', async () => {
+      const { qemu, ended } = await begin('cancelled')
+      await desk.mesh('cancel', 'cancelled')
+      await ended
+      await until('QEMU to end', async () => !isAlive(qemu) || undefined)
+      await untilClean(desk, node)
+    })
+
+    await t.test('after kill -9 of QEMU the job runs again', async () => {
+      const { qemu, ended } = await begin('shot', 'echo begun; sleep 10; echo ok > $out')
+      process.kill(qemu, 'SIGKILL')
+      assert.equal(submitted(await ended).state, 'done')
+      assert.match((await desk.job('shot')).attempts[0]?.error ?? '', /QEMU was ended by signal 9/)
+    })
+
+    await t.test(
+      'after kill -9 of the daemon no guest is left, and the job runs again',
+      async () => {
+        const { qemu, ended } = await begin('orphan', 'echo begun; sleep 10; echo ok > $out')
+        await node.kill()
+        await until('QEMU to end', async () => !isAlive(qemu) || undefined)
+        node = await mesh.start(options)
+        assert.equal(submitted(await ended).state, 'done')
+        await untilClean(desk, node)
+      },
+    )
+
+    await t.test('a cached result is valid only for the kernel that it was built on', async () => {
+      const graph = guest('keyed', 'echo same > $out')
+      await built(desk, graph)
+      assert.equal((await built(desk, graph)).jobs.cached, 1)
+      const kernelOf = async () =>
+        (await untilGuests(desk, 'one')).environments.find(({ vm }) => vm)?.vm?.kernel
+      const before = await kernelOf()
+      const [name = ''] = readdirSync(join(kernel, 'boot')).filter((one) =>
+        one.startsWith('vmlinuz'),
+      )
+      appendFileSync(join(kernel, 'boot', name), '\0')
+      await until('the new kernel', async () => (await kernelOf()) !== before || undefined, BOOT_MS)
+      assert.equal((await built(desk, graph)).jobs.built, 1)
+    })
+
+    await node.stop()
+    assert.deepEqual(readdirSync(join(node.directory, 'vm')), [])
+    rmSync(kernel, { recursive: true })
+  },
+)
 
 test(
-  'vm: Bazel, Nix and make below a policy, through a relay',
+  'vm: Bazel, Nix and mesh cc work under a VM policy through a relay',
   { timeout, skip: lacksGuests || lacks('bazel', 'nix-build', 'make') },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -403,7 +428,7 @@ test(
     await untilTried(worker)
     const desk = mesh.desk(root)
 
-    await t.test('Bazel', async () => {
+    await t.test('Bazel actions run in guests', async () => {
       await using bazel = new Bazel(join(mesh.directory, 'bazel/workspace'), root)
       const rule = (name: string, properties: string): string =>
         `genrule(name = "${name}", srcs = ["in.txt"], outs = ["${name}.txt"], cmd = "echo $$(cat $<) $$(id -u) $$(uname -r) > $@", exec_properties = {${properties}})\n`
@@ -420,7 +445,7 @@ test(
       assert.match(made.join(''), /^(?:input 1000 \S+-cloud-amd64\n){2}input 0 \S+-cloud-amd64\n$/)
     })
 
-    await t.test('Nix', async (inner) => {
+    await t.test('Nix outputs built in guests match a local build', async (inner) => {
       const nix =
         openNix(inner, mesh.directory, { 'sandbox-paths': '/bin/sh=/bin/busybox' }) ?? assert.fail()
       const derivations = [...(await nix.instantiate('graph.nix')).values()]
@@ -437,7 +462,7 @@ test(
       }
     })
 
-    await t.test('mesh cc', async () => {
+    await t.test('mesh cc objects built in guests match a local compile', async () => {
       desk.write('a.c', '#include <stdio.h>\nint main(void) { return puts("a") < 0; }\n')
       const env = { ...desk.env, MESH_CC_FALLBACK: '0' }
       const compiled = await run(MESH, ['cc', 'gcc', '-O2', '-c', 'a.c', '-o', 'a.o'], {
@@ -453,7 +478,7 @@ test(
 )
 
 test(
-  'vm: older nodes never run such a job outside of one',
+  'vm: older nodes never run a VM job outside a VM',
   { timeout, skip: lacksGuests },
   async (t) => {
     await using mesh = await openMesh(t)

@@ -62,7 +62,7 @@ for (const [title, release, rootPrograms, workerPrograms] of [
       assert.equal(isOld, programs === ofRelease)
     }
     const desk = mesh.desk(root)
-    /** The released client asks where both nodes are of this version; elsewhere that of this version does. */
+    /** Use the released client if both nodes run this version, and the current client otherwise. */
     const client = (daemon: Daemon, ...args: readonly string[]): Promise<Finished> =>
       rootPrograms === PROGRAMS && workerPrograms === PROGRAMS
         ? run(join(ofRelease, 'mesh'), args, {
@@ -83,7 +83,7 @@ for (const [title, release, rootPrograms, workerPrograms] of [
     assert.equal(desk.read('got/file'), 'made\n')
     assert.equal(readlinkSync(join(desk.directory, 'got/link')), 'file')
 
-    // What waited for the feature is built with the secret that the root has kept.
+    // The request that waited for the feature is now built, using the root's stored secret.
     const late = told.requests.find(({ state }) => state === 'waiting')?.id ?? ''
     await desk.untilRequest('done', ({ id, state }) => id === late && state === 'done')
     await ask(root, 'get', late, '-o', 'late')
@@ -121,7 +121,7 @@ for (const release of [OLDER_RELEASE, LAST_RELEASE])
 
 for (const old of ['root', 'relay'])
   test(
-    `compat: an older ${old} makes a request of each action of an invocation`,
+    `compat: with an older ${old}, each action of an invocation becomes its own request`,
     { timeout: 120_000 },
     async (t) => {
       await using mesh = await openMesh(t)

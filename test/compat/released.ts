@@ -1,4 +1,4 @@
-/** What `scripts/released.ts` kept: the programs of two releases, and data directories that each release left behind. */
+/** Fixtures made by `scripts/released.ts`: the programs of two releases, and each release's data directories. */
 import { spawnSync } from 'node:child_process'
 import { createHash } from 'node:crypto'
 import { mkdirSync, readdirSync, readFileSync, symlinkSync } from 'node:fs'
@@ -9,11 +9,11 @@ import { RELEASED_COMMIT } from '../../scripts/released-commit.ts'
 import { installation } from '../support/programs.ts'
 
 const Row = z.looseObject({})
-/** What its client printed with `--json` before the daemons ended. */
+/** The released client's `--json` output, recorded before the daemons stopped. */
 const Told = z.object({
   good: z.looseObject({ request: z.string(), outputs: z.looseObject({}) }),
   requests: z.array(z.looseObject({ id: z.string(), state: z.string() })),
-  /** Without the end of the certificate: a root signs its own anew at each start. */
+  /** Omits the certificate expiry, since a root reissues its own certificate at each start. */
   members: z.array(
     z.object({
       name: z.string(),
@@ -59,7 +59,7 @@ export async function releasedPrograms(release = LAST_RELEASE): Promise<string> 
 export const releasesWith = (kind: 'data' | 'services'): string[] =>
   readdirSync(FIXTURES).flatMap((name) => new RegExp(`^${kind}-(\\w+)`).exec(name)?.[1] ?? [])
 
-/** Lays the data directories `root` and `w1` of a release out below `directory`; gives what its client said of them. */
+/** Unpacks a release's `root` and `w1` data directories, and returns the recorded client output. */
 export function unpackData(release: string, directory: string): z.infer<typeof Told> {
   unpack(readFileSync(join(FIXTURES, `data-${release}.tar.br`)), directory)
   return Told.parse(JSON.parse(readFileSync(join(directory, 'told.json'), 'utf8')))

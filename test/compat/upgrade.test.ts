@@ -1,4 +1,4 @@
-/** A mesh of the released version is upgraded node by node, and taken back, while it builds. */
+/** Rolling upgrade and rollback of a released mesh while it builds. */
 import assert from 'node:assert/strict'
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -7,7 +7,7 @@ import { openMesh, submitted, tcp, freePort, type Daemon } from '../e2e/meshes.t
 import { PROGRAMS } from '../support/programs.ts'
 import { releasedPrograms } from './released.ts'
 
-/** Each waits for the one before it in its row, and the last ones until the upgrades are over. */
+/** Number of job chains. The last job of each waits until the upgrades are over. */
 const ROWS = 4
 const LENGTH = 10
 
@@ -27,7 +27,7 @@ ${before}sealed = false`)
 }
 
 test(
-  'compat: nodes are upgraded and taken back one by one, and the builds go on',
+  'compat: builds continue during a rolling upgrade and rollback',
   { timeout: 240_000 },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -49,7 +49,7 @@ test(
             }),
       })
     let root = await start('root', released)
-    // The second one stays as it is: it builds while the others are away, and shares blobs with both versions.
+    // w2 is never upgraded: it builds while the others restart, and shares blobs with both versions.
     let [worker] = await Promise.all(['w1', 'w2'].map((name) => start(name, released, root)))
     const desk = mesh.desk(root)
     await desk.untilReady('w1', 'w2')

@@ -1,4 +1,4 @@
-/** What every blob store promises; run on each implementation by its own test file. */
+/** The blob store contract, which each implementation's test file runs. */
 import assert from 'node:assert/strict'
 import { mkdtempSync, rmSync, symlinkSync, existsSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -16,7 +16,7 @@ export const text = (value: string): Uint8Array => Buffer.from(value)
 /** Bytes that look random and are the same in every run. */
 export function bytesOf(size: number, seed = 1): Uint8Array {
   const words = new Uint32Array(Math.ceil(size / 4))
-  // The steps of xorshift32, which never leave 0.
+  // xorshift32 needs a non-zero state.
   let state = Math.imul(seed + 1, 2654435761) || 1
   for (let at = 0; at < words.length; at++) {
     state ^= state << 13

@@ -7,7 +7,7 @@ import { test } from 'node:test'
 const root = join(import.meta.dirname, '../..')
 const BYTES_MAX = 10_000
 
-test('docs: the map names files and functions that exist, and is short', () => {
+test('docs: ARCHITECTURE.md is short, and the files and functions that it names exist', () => {
   const page = readFileSync(join(root, 'ARCHITECTURE.md'), 'utf8')
   const wrong: string[] = []
   let count = 0

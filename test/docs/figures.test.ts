@@ -9,7 +9,7 @@ const page = readFileSync(join(import.meta.dirname, '../../docs/figures.md'), 'u
 /** Without the padding of table cells, which the formatter adds. */
 const plain = (text: string): string[] => text.replaceAll(/ +\|/g, ' |').split('\n')
 
-test('docs: the figures are those of bench/results; npm run figures writes them', () => {
+test('docs: figures.md matches bench/results (npm run figures updates it)', () => {
   assert.deepEqual(plain(withFigures(page)), plain(page))
 })
 
@@ -21,14 +21,14 @@ test('docs: a missed target is marked, in its own unit or as a ratio to the peer
     assert.equal(markedTarget(missed, figure), `${missed}, **missed**`)
 })
 
-test('docs: a figure that bench/results does not have is named', () => {
+test('docs: a figure missing from bench/results is an error', () => {
   assert.throws(
     () => withFigures('| a | | | | | `noop: jobs per year` |'),
     /no figure noop: jobs per year/,
   )
 })
 
-test('docs: the figures of the README are those of bench/results; npm run figures writes them', () => {
+test("docs: the README's figures match bench/results (npm run figures updates them)", () => {
   const readme = readFileSync(join(import.meta.dirname, '../../README.md'), 'utf8')
   assert.equal(withSummary(readme), readme)
   assert.throws(() => withSummary('# mesh\n'), /no markers/)

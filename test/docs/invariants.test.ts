@@ -6,7 +6,7 @@ import { test } from 'node:test'
 
 const root = join(import.meta.dirname, '../..')
 
-test('docs: the tests that hold an invariant exist', () => {
+test('docs: the tests listed for each invariant exist', () => {
   const rows = readFileSync(join(root, 'docs/invariants.md'), 'utf8')
     .split('\n')
     .filter((line) => /^\| (?!invariant |-)/.test(line))

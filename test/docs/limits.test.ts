@@ -21,7 +21,7 @@ const UNITS_BYTES: Readonly<Record<string, number>> = {
   GiB: 2 ** 30,
 }
 
-/** By name: the path of each file with such a constant, and the expression that it is given. */
+/** The definitions of each constant in src, by name. */
 const constants = new Map<string, { path: string; expression: string }[]>()
 for (const entry of readdirSync(join(root, 'src'), { recursive: true, withFileTypes: true })) {
   if (!entry.isFile() || !/\.(?:tsx?|c)$/.test(entry.name)) continue
@@ -33,7 +33,7 @@ for (const entry of readdirSync(join(root, 'src'), { recursive: true, withFileTy
     constants.set(name, [...(constants.get(name) ?? []), { path, expression }])
 }
 
-/** The number that the constant has. `file` is needed where several files have a constant of the name. */
+/** Evaluates a constant. `file` disambiguates a name that several files define. */
 function valueOf(name: string, file?: string): number {
   const all = constants.get(name) ?? []
   const found = all.filter(({ path }) => file === undefined || path.endsWith(`/${file}`))
@@ -53,7 +53,7 @@ function valueOf(name: string, file?: string): number {
   return Number(runInNewContext(expression))
 }
 
-/** How the page may write the value. */
+/** Returns the accepted spellings of a value in the docs. */
 function formsOf(name: string, value: number): string[] {
   const forms = [value.toLocaleString('en-US'), `${value * 100} %`]
   const units = /(?:^|_)MS(?:_|$)/.test(name) ? UNITS_MS : /BYTES/.test(name) ? UNITS_BYTES : {}
@@ -62,7 +62,7 @@ function formsOf(name: string, value: number): string[] {
   return forms
 }
 
-test('docs: each limit is that of the constant that its row names', () => {
+test('docs: each limit in limits.md matches its constant', () => {
   const rows = readFileSync(join(root, 'docs/limits.md'), 'utf8')
     .split('\n')
     .filter((line) => /^\| (?!what |-)/.test(line))

@@ -9,7 +9,7 @@ const root = join(import.meta.dirname, '../..')
 const proseOf = (path: string): string =>
   readFileSync(join(root, path), 'utf8').replaceAll(/^```.*?^```$/gms, '')
 
-/** As GitHub makes them from headings. */
+/** Returns a page's heading anchors as GitHub generates them. */
 const anchorsOf = (path: string): string[] =>
   [...proseOf(path).matchAll(/^#+ (.+)$/gm)].map(([, heading = '']) =>
     heading
@@ -18,7 +18,7 @@ const anchorsOf = (path: string): string[] =>
       .replaceAll(' ', '-'),
   )
 
-test('docs: each relative link leads to a file, and to a heading in it', () => {
+test('docs: each relative link points to an existing file and heading', () => {
   const wrong: string[] = []
   let count = 0
   for (const page of globSync(['*.md', 'docs/**/*.md'], { cwd: root }))

@@ -58,12 +58,12 @@ test('openapi: the document is valid OpenAPI 3.1, and its references resolve', a
   assert.equal(ids.size, OPERATIONS.size)
 })
 
-test('openapi: the document has the routes of a node, and no others', async (t) => {
+test('openapi: the document lists exactly the routes that a node serves', async (t) => {
   const served = new Set(Object.keys(HANDLERS))
   const listener = (message: unknown): void => {
     const { fastify } = z.object({ fastify: z.custom<FastifyInstance>() }).parse(message)
     fastify.addHook('onRoute', ({ method, url }) => {
-      // The coordinator answers what this pattern matches.
+      // This wildcard route forwards to the coordinator's handlers.
       if (url === '/api/*') return
       const path = url.replaceAll(/:(\w+)/g, '{$1}').replace('*', '{file}')
       for (const verb of [method].flat()) served.add(`${verb} ${path}`)
@@ -355,7 +355,7 @@ async function callOperations(client: CheckingClient): Promise<void> {
   await client.call('GET /api/live', { query: { watch: '/api/nodes' }, isEndless: true })
 }
 
-test('openapi: each route answers as the document says', { timeout: 120_000 }, async (t) => {
+test("openapi: each route's responses match the document", { timeout: 120_000 }, async (t) => {
   const root = await startNode(t, 'root', {
     roles: 'root,store,worker',
     async prepare(directory) {

@@ -40,7 +40,7 @@ inputs.src = { source = "src" }
 `
 }
 
-/** What the client or the daemon refuses before anything is built. */
+/** Graphs that the client or daemon rejects before building. */
 const REFUSED: readonly (readonly [what: string, text: string, code: string, told: RegExp])[] = [
   ['malformed TOML', 'mesh = 1\n[derivation.a\n', 'MESH0201', /graph\.mesh\.toml:2:\d+/],
   [
@@ -81,7 +81,7 @@ for (const [what, text, code, told] of REFUSED)
     assert.match(plain.stderr, new RegExp(`^error\\[${code}\\]: `))
   })
 
-/** What fails on a worker, with what the failure tells. */
+/** Graphs that fail on a worker, with the expected error. */
 const FAILED: readonly (readonly [
   what: string,
   text: string,
@@ -129,39 +129,43 @@ for (const [what, text, exit, code, told] of FAILED)
     assert.deepEqual([ended.code, state, failure?.code], [exit, 'failed', code], ended.stdout)
     assert.equal(failure?.['node'], exit === 1 ? 'alone' : null)
     assert.match(`${failure?.message}\n${failure?.logTail}`, told)
-    // For a person the same is on stderr.
+    // The same error is printed to stderr.
     assert.match(ended.stderr, new RegExp(code))
     assert.match(ended.stderr, told)
   })
 
-test('bad-graphs: a source with another sha256', { timeout: 60_000 }, async () => {
-  const address = server.address()
-  assert(typeof address === 'object' && address !== null)
-  const url = `http://127.0.0.1:${address.port}/src`
-  const wrong = await desk.mesh(
-    'submit',
-    desk.write('graph.mesh.toml', source(url, sha256('other'))),
-    '--json',
-  )
-  const [failure] = submitted(wrong).failures
-  assert.deepEqual(
-    [wrong.code, failure?.code, failure?.name],
-    [1, 'MESH0407', 'sources.src'],
-    wrong.stdout,
-  )
-  for (const digest of [sha256('other'), sha256('served\n')])
-    assert.match(failure?.message ?? '', new RegExp(digest))
-  const right = await desk.mesh(
-    'submit',
-    desk.write('graph.mesh.toml', source(url, sha256('served\n'))),
-    '--json',
-  )
-  assert.equal(right.code, 0, right.stderr)
-  assert.equal(desk.read('result/a'), 'served\n')
-  assert.deepEqual(submitted(right).bytes, { ...submitted(right).bytes, mirror: 7 })
-})
+test(
+  'bad-graphs: a source with the wrong sha256 fails with MESH0407',
+  { timeout: 60_000 },
+  async () => {
+    const address = server.address()
+    assert(typeof address === 'object' && address !== null)
+    const url = `http://127.0.0.1:${address.port}/src`
+    const wrong = await desk.mesh(
+      'submit',
+      desk.write('graph.mesh.toml', source(url, sha256('other'))),
+      '--json',
+    )
+    const [failure] = submitted(wrong).failures
+    assert.deepEqual(
+      [wrong.code, failure?.code, failure?.name],
+      [1, 'MESH0407', 'sources.src'],
+      wrong.stdout,
+    )
+    for (const digest of [sha256('other'), sha256('served\n')])
+      assert.match(failure?.message ?? '', new RegExp(digest))
+    const right = await desk.mesh(
+      'submit',
+      desk.write('graph.mesh.toml', source(url, sha256('served\n'))),
+      '--json',
+    )
+    assert.equal(right.code, 0, right.stderr)
+    assert.equal(desk.read('result/a'), 'served\n')
+    assert.deepEqual(submitted(right).bytes, { ...submitted(right).bytes, mirror: 7 })
+  },
+)
 
-test('bad-graphs: a source that cannot be reached', { timeout: 60_000 }, async () => {
+test('bad-graphs: an unreachable source fails with MESH0504', { timeout: 60_000 }, async () => {
   const url = `http://127.0.0.1:${await freePort()}/src`
   const ended = await desk.mesh(
     'submit',
@@ -173,7 +177,7 @@ test('bad-graphs: a source that cannot be reached', { timeout: 60_000 }, async (
   assert.match(failure?.message ?? '', /ECONNREFUSED/)
 })
 
-/** Each leaves processes behind that ignore what can be ignored. */
+/** Limits to exceed. Each build also starts background processes that ignore signals. */
 const LIMITS: readonly (readonly [what: string, limit: string, noise: string, told: RegExp])[] = [
   ['time', 'timeout = "1s"', 'while :; do echo; sleep 0.1; done', /run\.timeout \(1 s\)/],
   ['silence', 'max-silent = "1s"', 'sleep 60', /run\.max-silent \(1 s\)/],
@@ -182,7 +186,7 @@ const LIMITS: readonly (readonly [what: string, limit: string, noise: string, to
 
 for (const [at, [what, limit, noise, told]] of LIMITS.entries())
   test(
-    `bad-graphs: a build over its limit of ${what} is killed with all its processes`,
+    `bad-graphs: a build over its ${what} limit is killed with all its processes`,
     { timeout: 60_000 },
     async () => {
       const mark = `${60 + at}.0${process.pid}`
@@ -203,7 +207,7 @@ for (const [at, [what, limit, noise, told]] of LIMITS.entries())
   )
 
 test(
-  'bad-graphs: what no node can build waits and tells why, or fails at once',
+  'bad-graphs: an unsatisfiable job waits with a reason, or fails with --no-wait',
   { timeout: 60_000 },
   async () => {
     const file = desk.write(

@@ -22,7 +22,7 @@ const argvOf = (directory: string, ...more: readonly string[]): string[] => [
   ...more,
 ]
 
-/** A daemon that is expected to refuse. */
+/** Starts a daemon that is expected to fail, and returns its exit code and stderr. */
 async function refuse(directory: string, ...more: readonly string[]): Promise<Refusal> {
   const log = `${directory}.refusal-${randomUUID()}`
   const ended = await startNode({ argv: argvOf(directory, ...more), env: cleanEnv(), log })
@@ -35,7 +35,7 @@ function told({ code, stderr }: Refusal, exit: number, error: string, text: RegE
   assert.match(stderr, text)
 }
 
-test('bad-starts: a client without a daemon', { timeout: 60_000 }, async () => {
+test('bad-starts: a client without a daemon exits with 69', { timeout: 60_000 }, async () => {
   using work = new Workplace()
   work.write('graph.mesh.toml', 'mesh = 1\n[derivation.a]\nbuilder = "/bin/sh"\n')
   for (const command of [['status'], ['submit', 'graph.mesh.toml'], ['run', '--', 'true']]) {
@@ -49,24 +49,24 @@ test('bad-starts: a client without a daemon', { timeout: 60_000 }, async () => {
   assert.equal((await work.mesh('explain', 'MESH0101')).code, 0)
 })
 
-test('bad-starts: data of a newer version', { timeout: 60_000 }, async (t) => {
+test('bad-starts: data from a newer version is rejected', { timeout: 60_000 }, async (t) => {
   await using mesh = await openMesh(t)
   const data = join(mesh.directory, 'newer')
   await mkdir(join(data, 'store'), { recursive: true })
   writeFileSync(join(data, 'store', 'format'), '99\n')
   told(await refuse(data), 78, 'MESH0106', /format "99".*knows 1/)
-  // What could not be opened was not touched.
+  // The data is left unchanged.
   assert.equal(readFileSync(join(data, 'store', 'format'), 'utf8'), '99\n')
 })
 
-/** Takes a file of a Level database away that it cannot be opened without. */
+/** Corrupts a Level database by deleting its manifest. */
 function breakLevel(directory: string): void {
   const manifest = readdirSync(directory).find((name) => name.startsWith('MANIFEST-'))
   rmSync(join(directory, manifest ?? ''))
 }
 
 test(
-  'bad-starts: damaged data is made anew where it can be, and otherwise named with what to do',
+  'bad-starts: damaged caches are rebuilt, and other damage is reported with advice',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -100,7 +100,7 @@ test(
 const emptyCurrent = (directory: string): void => writeFileSync(join(directory, 'CURRENT'), '')
 const loseCurrent = (directory: string): void => rmSync(join(directory, 'CURRENT'))
 
-test('bad-starts: an address that is taken', { timeout: 60_000 }, async (t) => {
+test('bad-starts: an address in use is reported', { timeout: 60_000 }, async (t) => {
   await using mesh = await openMesh(t)
   const other = createServer().listen(0, '127.0.0.1')
   await once(other, 'listening')
@@ -116,21 +116,25 @@ test('bad-starts: an address that is taken', { timeout: 60_000 }, async (t) => {
   }
 })
 
-test('bad-starts: a second daemon in one data directory', { timeout: 60_000 }, async (t) => {
-  await using mesh = await openMesh(t)
-  const args = ['--log-format', 'pretty']
-  const first = await mesh.start({ name: 'first', role: 'root', isProcess: true, args })
-  const shown = readFileSync(`${first.directory}.log`, 'utf8')
-  assert.match(shown, /^\[[\d:.]+\] INFO: host opened /m)
-  assert.doesNotMatch(shown, /warning/i)
-  const second = await run(MESH_NODE, argvOf(first.directory))
-  told(second, 69, 'MESH0105', new RegExp(`pid ${first.pid}`))
-  const desk = mesh.desk(first)
-  assert.equal((await desk.mesh('status')).code, 0, 'the first one is not disturbed')
-})
+test(
+  'bad-starts: a second daemon on the same data directory is refused',
+  { timeout: 60_000 },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const args = ['--log-format', 'pretty']
+    const first = await mesh.start({ name: 'first', role: 'root', isProcess: true, args })
+    const shown = readFileSync(`${first.directory}.log`, 'utf8')
+    assert.match(shown, /^\[[\d:.]+\] INFO: host opened /m)
+    assert.doesNotMatch(shown, /warning/i)
+    const second = await run(MESH_NODE, argvOf(first.directory))
+    told(second, 69, 'MESH0105', new RegExp(`pid ${first.pid}`))
+    const desk = mesh.desk(first)
+    assert.equal((await desk.mesh('status')).code, 0, 'the first one is not disturbed')
+  },
+)
 
 test(
-  'bad-starts: a node that belongs to no mesh cannot listen to other machines',
+  'bad-starts: a node that has not joined a mesh refuses to listen externally',
   { timeout: 60_000 },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -140,7 +144,7 @@ test(
   },
 )
 
-/** What the node says about its way up. */
+/** Returns the node's error for its parent connection. */
 async function parentError(desk: Desk): Promise<string> {
   return until('the parent to be tried', async () => {
     const status = await desk.ask(Status, '/api/status')
@@ -150,7 +154,7 @@ async function parentError(desk: Desk): Promise<string> {
 }
 
 test(
-  'bad-starts: a peer that is not named is refused, by either side',
+  'bad-starts: either side refuses a peer that is not in --allow',
   { timeout: 60_000 },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -168,7 +172,7 @@ test(
       /: the node there does not admit this one, 12D3KooW/,
     )
 
-    // An open root, but the worker knows only another one.
+    // The root would admit the worker, but the worker allows only another root.
     const transport = someone.file.listen[0]?.replace(/\/p2p\/.*/, '') ?? ''
     const picky = await mesh.start({
       name: 'picky',

@@ -1,4 +1,4 @@
-/** Inputs on their way to workers: between peers, around lost and damaged copies, from plain HTTP mirrors. */
+/** Transfer of inputs to workers: between peers, despite lost or corrupt copies, and from HTTP mirrors. */
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -19,12 +19,12 @@ import { lacks } from '../support/needs.ts'
 import { freePort, openMesh, problem, submitted, until, type Daemon, type Mesh } from './meshes.ts'
 
 const BIG_BYTES = 5 * 1024 * 1024
-/** What `made` makes: no two parts of it are equal, so that what is damaged can be had nowhere else. */
+/** The output of `made`. It has no repeated chunks, so a corrupt chunk cannot be recovered from another. */
 const BIG = Buffer.from(
   Array.from({ length: 1_000_000 }, (_, at) => `${at + 1}\n`).join(''),
 ).subarray(0, BIG_BYTES)
 
-/** `made` is built anywhere, what uses it on the worker of that number. */
+/** A graph in which `made` can run anywhere, and `used` only on worker `number`. */
 const graph = (number: number, more = ''): string => `mesh = 1
 [derivation.made]
 builder = "/bin/sh"
@@ -53,7 +53,7 @@ function worker(mesh: Mesh, root: Daemon, number: number, isProcess = false): Pr
 }
 
 test(
-  'blobs: an output goes from worker to worker, and none of it through the root',
+  'blobs: an output moves directly between workers, bypassing the root',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -82,7 +82,7 @@ test(
         readdirSync(join(root.directory, 'store', 'blob')).length === 0,
     )
 
-    // A damaged copy at one of two sources is not used, and nobody gets it.
+    // A corrupt copy at one of two sources is neither used nor propagated.
     const digest = sha256(BIG)
     const path = join(mesh.directory, 'w1', 'store', 'blob', digest.slice(0, 2), digest)
     damage(path)
@@ -108,7 +108,7 @@ test(
   },
 )
 
-/** Other bytes of the same length, as a bad disk gives them. */
+/** Corrupts one byte of a file, as a bad disk would. */
 function damage(path: string): void {
   const bytes = readFileSync(path)
   bytes[100] = 1
@@ -116,7 +116,7 @@ function damage(path: string): void {
 }
 
 test(
-  'blobs: an output whose only copy is gone is made again, a damaged one is not used',
+  'blobs: an output whose only copy is lost or corrupt is rebuilt',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -164,90 +164,94 @@ test(
   },
 )
 
-/** A directory as a web server has it, with one blob in it. */
+/** Writes one blob in the directory layout of a static HTTP mirror. */
 function mirrorDirectory(directory: string, text: string): void {
   const digest = sha256(text)
   mkdirSync(join(directory, 'cas', 'sha256', digest.slice(0, 2)), { recursive: true })
   writeFileSync(join(directory, 'cas', 'sha256', digest.slice(0, 2), digest), text)
 }
 
-test('blobs: inputs come from mirrors, one of which is away', { timeout: 120_000 }, async (t) => {
-  await using mesh = await openMesh(t)
-  const plain = join(mesh.directory, 'plain')
-  mirrorDirectory(plain, 'from a plain directory\n')
-  const server = createServer((request, response) => {
-    const path = join(plain, new URL(request.url ?? '', 'http://mirror').pathname)
-    if (!existsSync(path) || !statSync(path).isFile()) return void response.writeHead(404).end()
-    response.setHeader('content-length', statSync(path).size)
-    if (request.method === 'HEAD') return void response.end()
-    createReadStream(path).pipe(response)
-  }).listen(0, '127.0.0.1')
-  await once(server, 'listening')
-  t.after(() => server.close())
-  const address = server.address()
-  assert(typeof address === 'object' && address !== null)
-  const port = await freePort()
-  const args = [
-    '--mirror',
-    `http://127.0.0.1:${port}`,
-    '--mirror',
-    `http://127.0.0.1:${address.port}/`,
-  ]
-  const root = await mesh.start({ name: 'root', role: 'root' })
-  const [dev] = await Promise.all([
-    mesh.start({ name: 'dev', role: 'client', parents: [root], args }),
-    mesh.start({ name: 'w1', role: 'worker,store', listen: 'none', parents: [root], args }),
-  ])
-  const desk = mesh.desk(dev)
-  await desk.untilReady('w1')
-  const build = async (text: string): Promise<void> => {
-    desk.write(
-      'graph.mesh.toml',
-      `mesh = 1\n[derivation.a]\nbuilder = "/bin/sh"\nargs = ["-c", 'cat $far > $out']\ninputs.far = { cid = "${cidOf(sha256(text))}" }\n`,
+test(
+  'blobs: inputs are fetched from mirrors even if one mirror is down',
+  { timeout: 120_000 },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const plain = join(mesh.directory, 'plain')
+    mirrorDirectory(plain, 'from a plain directory\n')
+    const server = createServer((request, response) => {
+      const path = join(plain, new URL(request.url ?? '', 'http://mirror').pathname)
+      if (!existsSync(path) || !statSync(path).isFile()) return void response.writeHead(404).end()
+      response.setHeader('content-length', statSync(path).size)
+      if (request.method === 'HEAD') return void response.end()
+      createReadStream(path).pipe(response)
+    }).listen(0, '127.0.0.1')
+    await once(server, 'listening')
+    t.after(() => server.close())
+    const address = server.address()
+    assert(typeof address === 'object' && address !== null)
+    const port = await freePort()
+    const args = [
+      '--mirror',
+      `http://127.0.0.1:${port}`,
+      '--mirror',
+      `http://127.0.0.1:${address.port}/`,
+    ]
+    const root = await mesh.start({ name: 'root', role: 'root' })
+    const [dev] = await Promise.all([
+      mesh.start({ name: 'dev', role: 'client', parents: [root], args }),
+      mesh.start({ name: 'w1', role: 'worker,store', listen: 'none', parents: [root], args }),
+    ])
+    const desk = mesh.desk(dev)
+    await desk.untilReady('w1')
+    const build = async (text: string): Promise<void> => {
+      desk.write(
+        'graph.mesh.toml',
+        `mesh = 1\n[derivation.a]\nbuilder = "/bin/sh"\nargs = ["-c", 'cat $far > $out']\ninputs.far = { cid = "${cidOf(sha256(text))}" }\n`,
+      )
+      const ended = await desk.mesh('submit', 'graph.mesh.toml', '--json')
+      assert.equal(ended.code, 0, ended.stdout)
+      assert.equal(desk.read('result/a'), text)
+      assert.equal(submitted(ended).bytes.root, 0)
+    }
+
+    await t.test('blobs: a plain directory behind a web server is a mirror', () =>
+      build('from a plain directory\n'),
     )
-    const ended = await desk.mesh('submit', 'graph.mesh.toml', '--json')
-    assert.equal(ended.code, 0, ended.stdout)
-    assert.equal(desk.read('result/a'), text)
-    assert.equal(submitted(ended).bytes.root, 0)
-  }
 
-  await t.test('blobs: a plain directory behind a web server is a mirror', () =>
-    build('from a plain directory\n'),
-  )
+    await t.test('blobs: a blob that no node or mirror has gives MESH0601', async () => {
+      const missing = await desk.mesh('get', cidOf(sha256('nowhere')), '-o', 'absent', '--json')
+      const { code, message, hints } = problem(missing)
+      assert.deepEqual([missing.code, code], [5, 'MESH0601'])
+      assert.match([message, ...hints].join(), /no mirror of the node that was asked.*--mirror URL/)
+    })
 
-  await t.test('blobs: what nobody has is not found', async () => {
-    const missing = await desk.mesh('get', cidOf(sha256('nowhere')), '-o', 'absent', '--json')
-    const { code, message, hints } = problem(missing)
-    assert.deepEqual([missing.code, code], [5, 'MESH0601'])
-    assert.match([message, ...hints].join(), /no mirror of the node that was asked.*--mirror URL/)
-  })
-
-  await t.test(
-    'blobs: nginx is a mirror without any plug-in',
-    { skip: lacks('nginx') },
-    async () => {
-      const directory = join(mesh.directory, 'nginx')
-      mirrorDirectory(directory, 'from nginx\n')
-      const config = join(mesh.directory, 'nginx.conf')
-      const temporary = ['client_body', 'proxy', 'fastcgi', 'uwsgi', 'scgi']
-        .map((kind) => `${kind}_temp_path ${mesh.directory};`)
-        .join(' ')
-      writeFileSync(
-        config,
-        `daemon off; master_process off; pid ${mesh.directory}/nginx.pid; error_log stderr; events {}
+    await t.test(
+      'blobs: nginx is a mirror without any plug-in',
+      { skip: lacks('nginx') },
+      async () => {
+        const directory = join(mesh.directory, 'nginx')
+        mirrorDirectory(directory, 'from nginx\n')
+        const config = join(mesh.directory, 'nginx.conf')
+        const temporary = ['client_body', 'proxy', 'fastcgi', 'uwsgi', 'scgi']
+          .map((kind) => `${kind}_temp_path ${mesh.directory};`)
+          .join(' ')
+        writeFileSync(
+          config,
+          `daemon off; master_process off; pid ${mesh.directory}/nginx.pid; error_log stderr; events {}
 http { access_log off; ${temporary} server { listen 127.0.0.1:${port}; root ${directory}; } }
 `,
-      )
-      const nginx = spawn('nginx', ['-c', config, '-e', 'stderr'], { stdio: 'ignore' })
-      try {
-        await until('nginx to listen', async () =>
-          existsSync(join(mesh.directory, 'nginx.pid')) ? true : undefined,
         )
-        await build('from nginx\n')
-      } finally {
-        nginx.kill('SIGKILL')
-        await once(nginx, 'exit')
-      }
-    },
-  )
-})
+        const nginx = spawn('nginx', ['-c', config, '-e', 'stderr'], { stdio: 'ignore' })
+        try {
+          await until('nginx to listen', async () =>
+            existsSync(join(mesh.directory, 'nginx.pid')) ? true : undefined,
+          )
+          await build('from nginx\n')
+        } finally {
+          nginx.kill('SIGKILL')
+          await once(nginx, 'exit')
+        }
+      },
+    )
+  },
+)

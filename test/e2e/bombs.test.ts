@@ -1,9 +1,9 @@
-/** Builds that take too much, on a whole node and by way of the client: each ends with its reason, and the node goes on. */
+/** Builds that exhaust resources, end to end: each fails with its own error, and the node survives. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { openMesh, submitted } from './meshes.ts'
 
-/** What each bomb must end with: its code, and what is said of it. */
+/** Each resource bomb, with its expected error code and message. */
 const BOMBS: Readonly<
   Record<string, { readonly code: string; readonly says: RegExp; readonly derivation: string }>
 > = {
@@ -67,7 +67,7 @@ run = { max-silent = "1s" }`,
 }
 
 test(
-  'bombs: each ends with its own reason, and the node builds on',
+  'bombs: each resource bomb fails with its own error, and the node keeps building',
   { timeout: 240_000 },
   async (t) => {
     await using mesh = await openMesh(t)

@@ -1,4 +1,4 @@
-/** Peers that break their connections off at every stage of every protocol cost only their own exchanges. */
+/** A peer that disconnects at any stage of any protocol affects only its own requests. */
 import assert from 'node:assert/strict'
 import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
@@ -33,7 +33,7 @@ const HTTP2 = [PREFACE, `${PREFACE}\0\0\x06\x01\x04\0\0\0\x01\x83\x86\x84\x01\x0
 const TLS = ['\x16\x03\x01\x02\x00\x01']
 const LIBP2P = ['\x13/multistream/1.0.0\n\x07/noise\n\0\x20']
 
-/** Writes, and goes away as soon as the bytes are out, or after the answer to a request that follows on another connection. */
+/** Writes `text`, waits for `meanwhile` if given, then resets the connection. */
 async function breakOff(
   raw: Socket,
   socket: Socket,
@@ -49,7 +49,7 @@ async function breakOff(
 }
 
 test(
-  'broken peers: the node outlives resets at each of its listeners',
+  'broken peers: the node survives connection resets on each listener',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -68,7 +68,7 @@ test(
       [{ path: node.file.socket }, HTTP],
       [{ host: '127.0.0.1', port }, LIBP2P],
     ]
-    // First while the modules that answer are still being loaded, then in the middle of the answers.
+    // Reset first while the handler modules are still loading, then in the middle of responses.
     for (const meanwhile of [undefined, () => desk.untilReady('one')])
       for (const [address, texts, tls] of listeners)
         for (const text of texts) {

@@ -1,4 +1,4 @@
-/** What the bundle does in another way than the sources must give the same. */
+/** The bundle must behave like the sources where their implementations differ. */
 import assert from 'node:assert/strict'
 import { execFile } from 'node:child_process'
 import { join } from 'node:path'

@@ -22,7 +22,7 @@ async function printed(desk: Desk, line: string): Promise<string> {
 }
 
 test(
-  'cache commands: from an empty mesh to a cache that Go uses, and back',
+  'cache commands: a cache is created, used by Go and removed',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -33,7 +33,7 @@ test(
     await operator.untilReady('dev')
     const url = root.file.http
     let machines = 0
-    /** On a machine that has no local objects yet. */
+    /** Starts a Go client with an empty local cache. */
     const goAt = (desk: Desk, env: Readonly<Record<string, string>> = {}): GoCommand =>
       new GoCommand(
         { ...desk.env, MESH_GO_CACHE: join(mesh.directory, `go-${machines++}`), ...env },
@@ -75,7 +75,7 @@ test(
     assert.match(reader, /^meshcache1_[\w-]{43}\n$/)
     const value = randomBytes(300_000)
 
-    await t.test('a writer fills it, and others read at another node', async () => {
+    await t.test('entries written at one node can be read at another', async () => {
       using ci = goAt(operator, { MESH_CACHE_URL: url, MESH_CACHE_TOKEN: writer.pass })
       assert.equal(await ci.get('lib'), undefined)
       await ci.put('lib', value)
@@ -85,7 +85,7 @@ test(
         await ci.close(),
         /^mesh cache go main: not all objects are uploaded: 2\.9 MiB: .*\(413\)\n$/,
       )
-      // By its socket, in the developer's own name.
+      // Without a token, the client uses the node's socket as the developer.
       using own = goAt(developer)
       assert.deepEqual([await own.get('lib'), await own.get('empty')], [value, Buffer.alloc(0)])
       await own.put('mine', 'stays here')
@@ -98,7 +98,7 @@ test(
       assert.equal(await withToken.close(), '')
     })
 
-    await t.test('show and ls count it', async () => {
+    await t.test("show and ls report the cache's traffic", async () => {
       await until('the traffic', async () => {
         const { traffic, entries } = CacheDetail.parse(
           JSON.parse(await printed(developer, 'cache show main --json')),
@@ -153,25 +153,28 @@ test(
       },
     )
 
-    await t.test('each sees the tokens that are theirs to see', async () => {
-      assert.match(
-        await printed(operator, 'token ls'),
-        /^TOKEN.*\n.*\n\nCACHE TOKEN.*\nc-.* read .*\nc-.* read,write +ci /,
-      )
-      assert.equal(
-        z.array(TokenView).parse(JSON.parse(await printed(operator, 'token ls --json'))).length,
-        1,
-      )
-      assert.match(await printed(developer, 'token ls'), /^CACHE TOKEN.*\nc-.* read .*\n$/)
-      assert.equal(
-        z
-          .array(CacheTokenView)
-          .parse(JSON.parse(await printed(operator, 'token ls --cache main --json'))).length,
-        2,
-      )
-    })
+    await t.test(
+      'token ls shows an operator all tokens and a developer only their own',
+      async () => {
+        assert.match(
+          await printed(operator, 'token ls'),
+          /^TOKEN.*\n.*\n\nCACHE TOKEN.*\nc-.* read .*\nc-.* read,write +ci /,
+        )
+        assert.equal(
+          z.array(TokenView).parse(JSON.parse(await printed(operator, 'token ls --json'))).length,
+          1,
+        )
+        assert.match(await printed(developer, 'token ls'), /^CACHE TOKEN.*\nc-.* read .*\n$/)
+        assert.equal(
+          z
+            .array(CacheTokenView)
+            .parse(JSON.parse(await printed(operator, 'token ls --cache main --json'))).length,
+          2,
+        )
+      },
+    )
 
-    await t.test('a revoked writer is refused, and its entries are taken back', async () => {
+    await t.test('a revoked writer is rejected, and its entries can be cleared', async () => {
       assert.match(
         await printed(operator, `token revoke ${writer.id}`),
         /mesh cache clear main --by token:ci/,
@@ -201,7 +204,7 @@ test(
 )
 
 test(
-  'cache commands: an older root has to be upgraded, and still lists its join tokens',
+  'cache commands: an older root gets an upgrade hint, and token ls still works',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)

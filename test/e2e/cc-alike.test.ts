@@ -16,15 +16,15 @@ type Compiler = 'gcc' | 'clang'
 
 interface Case {
   readonly name: string
-  /** Both where absent. */
+  /** Restricts the case to one compiler. */
   readonly only?: Compiler
-  /** Only this machine can compile it. */
+  /** Whether the case must compile locally, always or with the given compiler. */
   readonly isLocal?: true | Compiler
   /** The case needs gcc 16 or clang 23. */
   readonly isNewer?: boolean
   /** The text of `a.c`. */
   readonly source: string
-  /** For bash. `$WRAP` is `mesh cc` or nothing, and `$CC` the compiler. */
+  /** A bash command. `$WRAP` is `mesh cc` or empty, and `$CC` is the compiler. */
   readonly command: string
 }
 
@@ -316,7 +316,7 @@ const CASES: readonly Case[] = [
     command: `echo '#define X' > b.h; $CC -x c-header b.h -o b.h.gch; ${compile('-include b.h')}; rm b.h.gch`,
   },
   {
-    // gcc writes other bytes each time that it precompiles a header.
+    // gcc's precompiled headers are not reproducible.
     name: 'a precompiled header',
     only: 'gcc',
     source: IF_X,
@@ -475,7 +475,7 @@ async function leftBy(
 
 for (const CC of ['gcc', 'clang'] as const)
   test(
-    `cc: ${CC} leaves the same files as without the mesh`,
+    `cc: ${CC} produces the same files with and without mesh`,
     { skip: lacks('bash', 'gcc', 'g++', CC), timeout: 600_000 },
     async (t) => {
       await using mesh = await openMesh(t)

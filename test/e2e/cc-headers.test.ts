@@ -23,7 +23,7 @@ const OPTIONS =
 
 const name = fc.constantFrom(...NAMES)
 const path = fc.tuple(fc.constantFrom(...DIRECTORIES), name).map((parts) => parts.join('/'))
-/** Each of them works whether or not the header exists, so that a header too few gives another object and no error. */
+/** Include forms that compile whether or not the header exists, so a missed header gives a wrong object, not an error. */
 const FORMS = [
   (one: string) => `#if __has_include("${one}")\n#include "${one}"\n#endif`,
   (one: string) => `#if __has_include(<${one}>)\n#include <${one}>\n#endif`,
@@ -140,7 +140,7 @@ for (const compiler of ['gcc', 'clang'] as const)
           objects.add(onMesh.stdout)
         }
       }
-      // The changes mattered, and the mesh did the work: a compile that failed there would be right all the same.
+      // Check that the changes had an effect and that the mesh compiled them, since a local fallback would pass too.
       assert(objects.size > ROUNDS / 4, `${objects.size} different results`)
       const { counts, local } = await lastBuild(desk)
       assert(counts.remote > 0)

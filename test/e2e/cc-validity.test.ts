@@ -67,7 +67,7 @@ test('cc: a variable that the compiler reads is in the key', { skip: skipNewer }
 })
 
 test(
-  'cc: an edit while the compile waits, and a revoked worker',
+  'cc: neither an edit during a queued compile nor a revoked worker yields a stale object',
   { skip, timeout: 180_000 },
   async (t) => {
     await using mesh = await openMesh(t)

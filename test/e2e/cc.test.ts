@@ -16,7 +16,7 @@ import { lastBuild, outcomesOf, shell, succeeds } from './compiles.ts'
 import { openMesh, startPair, type Desk } from './meshes.ts'
 
 const skip = lacks('bash', 'gcc', 'make')
-/** The compile of a shorter source never says that it ran locally: it may be a trial of a script. */
+/** Padding, since very short sources are treated as configure probes and compile locally without a message. */
 const LONG = `/* ${'a'.repeat(1024)} */\n`
 const FILES = {
   Makefile: `program: a.o out/b.o
@@ -50,7 +50,7 @@ async function openFarm(t: TestContext) {
 }
 
 test(
-  'cc: mesh make builds what make builds, and says why each miss was one',
+  'cc: mesh make matches plain make and explains each cache miss',
   { skip, timeout: 180_000 },
   async (t) => {
     await using farm = await openFarm(t)
@@ -96,7 +96,7 @@ test(
 )
 
 test(
-  'cc: another user in another directory gets the result where the object would be equal',
+  'cc: results are shared across users and directories only if the object would be identical',
   { skip, timeout: 180_000 },
   async (t) => {
     await using farm = await openFarm(t)
@@ -152,7 +152,7 @@ test(
 )
 
 test(
-  'cc: a failing source, a lost root and the two switches',
+  'cc: a failing source and a lost root respect MESH_CC_FALLBACK and MESH_CC_LOCAL',
   { skip, timeout: 180_000 },
   async (t) => {
     await using farm = await openFarm(t)
@@ -193,7 +193,7 @@ test(
 )
 
 test(
-  'cc: with idle CPUs allowed, the outputs are the same wherever a compile ends',
+  'cc: outputs are identical whether local CPUs or the mesh win the race',
   { skip, timeout: 180_000 },
   async (t) => {
     await using farm = await openFarm(t)
@@ -260,7 +260,7 @@ for (const [released, release] of [
   ['worker', LAST_RELEASE],
 ] as const)
   test(
-    `cc: a ${released} of the release ${release} takes part`,
+    `cc: compiles work with a ${released} of release ${release}`,
     { skip, timeout: 180_000 },
     async (t) => {
       await using mesh = await openMesh(t)
@@ -304,7 +304,7 @@ test('cc: a build is one request, which one ^C cancels', { skip, timeout: 180_00
     [[build.requests[0], 'p: make', 'done']],
   )
 
-  // The assembler repeats nothing for a very long time.
+  // These sources keep the assembler in a very long empty loop.
   for (const name of ['a', 'b', 'c'])
     desk.write(`q/${name}.c`, `asm(".rept 30000; .rept 30000000; .endr; .endr"); int ${name};\n`)
   desk.write('q/Makefile', 'all: a.o b.o c.o\n')
@@ -339,7 +339,7 @@ test('cc: a build is one request, which one ^C cancels', { skip, timeout: 180_00
 })
 
 test(
-  'cc: a request that one compile has cancelled fails no later compile of the build',
+  "cc: later compiles succeed after one compile has cancelled the build's request",
   { skip, timeout: 180_000 },
   async (t) => {
     await using farm = await openFarm(t)

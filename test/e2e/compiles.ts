@@ -1,4 +1,4 @@
-/** What the tests of `mesh cc` share: a shell at a desk, the statistics of the last build, and a mesh to compile on. */
+/** Helpers for the `mesh cc` tests: a shell, and the statistics of the last build. */
 import assert from 'node:assert/strict'
 import { execFile } from 'node:child_process'
 import { mkdtempDisposableSync } from 'node:fs'
@@ -13,7 +13,7 @@ export interface Said {
   readonly stderr: string
 }
 
-/** Runs a command line of somebody who has `mesh` in PATH. */
+/** Runs a bash command with `mesh` in PATH. */
 export function shell(
   place: Workplace,
   command: string,
@@ -28,7 +28,7 @@ export function shell(
   })
 }
 
-/** The same for a command that has to succeed. */
+/** Like `shell`, but asserts that the command succeeds. */
 export async function succeeds(...args: Parameters<typeof shell>): Promise<Said> {
   const said = await shell(...args)
   assert.equal(said.code, 0, `${args[1]}\n${said.stderr}`)
@@ -40,7 +40,7 @@ export const projectDirectory = () => mkdtempDisposableSync('/var/tmp/mesh-proje
 
 const Stats = z.object({ build: BuildReport.extend({ requests: z.array(z.string()) }) })
 
-/** Of the build that compiled last. */
+/** Returns the statistics of the most recent build. */
 export async function lastBuild(place: Workplace, env: Readonly<Record<string, string>> = {}) {
   const { stdout } = await succeeds(place, 'mesh cc --stats --json', env)
   return Stats.parse(JSON.parse(stdout)).build

@@ -1,4 +1,4 @@
-/** Bazel as the machine has it, with a workspace whose rules need nothing from the network. */
+/** Runs the installed Bazel on a workspace that needs no network. */
 import { spawn, spawnSync } from 'node:child_process'
 import { mkdirSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
@@ -65,7 +65,7 @@ genrule(name = "odd", outs = ["odd.txt"], cmd = "touch $@", exec_properties = {"
   'app/empty.txt': '',
 }
 
-/** Its server runs for half a minute: code that is compiled quickly serves it best. */
+/** JVM flags for fast startup, since the Bazel server lives for only half a minute. */
 const JVM = ['-XX:TieredStopAtLevel=1', '-XX:+UseSerialGC'].map((flag) => `--host_jvm_args=${flag}`)
 
 interface Ran {
@@ -73,7 +73,7 @@ interface Ran {
   readonly text: string
 }
 
-/** The flag by which Bazel builds by way of a node. */
+/** Returns the flag that makes Bazel use a node as its remote executor. */
 export const executorAt = ({ file }: Pick<Daemon, 'file'>): string =>
   `--remote_executor=${(file.http ?? '').replace('http:', 'grpc:')}`
 
@@ -83,14 +83,14 @@ const WITHOUT_MODULES = ['--noenable_bzlmod', '--enable_workspace']
 
 export class Bazel implements AsyncDisposable {
   readonly directory: string
-  /** A file in a directory that an action makes. Bazel 7 does not find one again whose name is not ASCII. */
+  /** A file name for a tree artifact. Non-ASCII, except on Bazel 7, which loses such files. */
   readonly oddName: string
   readonly #program: string
   readonly #flags: readonly string[]
 
   constructor(directory: string, daemon: Daemon, program = 'bazel') {
     this.directory = directory
-    // That of Debian says that it has none.
+    // Debian's Bazel reports no version.
     const version = versionOf(program) || 0
     this.oddName = version === 7 ? 'u' : 'ü'
     this.#program = program
@@ -134,13 +134,13 @@ export class Bazel implements AsyncDisposable {
     })
   }
 
-  /** Its server would outlive the test. */
+  /** Shuts down the Bazel server, which would outlive the test. */
   async [Symbol.asyncDispose](): Promise<void> {
     await this.#run('shutdown')
   }
 }
 
-/** The first number of its version; undefined where there is no such program. */
+/** Returns Bazel's major version, or undefined if it is not installed. */
 function versionOf(program: string): number | undefined {
   const { status, stdout } = spawnSync(program, ['--version'], { encoding: 'utf8' })
   return status === 0 ? Number(/^bazel (\d+)/m.exec(stdout)?.[1]) : undefined

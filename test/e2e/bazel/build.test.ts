@@ -28,7 +28,7 @@ const buildsWith =
     const made = (path: string): string =>
       readFileSync(join(bazel.directory, 'bazel-bin/app', path), 'utf8')
 
-    // Nobody has sent a blob without bytes, and no action has left one.
+    // The empty blob must work although it was never uploaded or produced.
     const first = await bazel.build('//app:counted')
     assert.equal(first.code, 0, first.text)
     assert.equal(made('counted.txt'), '0\n')
@@ -42,11 +42,11 @@ const buildsWith =
     // Bazel sends a file where a directory has a link to one.
     assert.equal(made('listed.txt'), `./a\n./link\n./sub/b\n./${bazel.oddName}\nb\n`)
     assert.equal(made(`listed.d/${bazel.oddName}`), 'c\n')
-    // What leads to inputs has their bytes.
+    // Outputs that link to inputs have the inputs' contents.
     assert.equal(made('listed.moved'), made('listed.txt'))
     assert.equal(made('listed.copied/sub/b'), 'b\n')
 
-    // A copy of an input is as read-only as that, and the action writes into it all the same.
+    // An action can write to its copy of a read-only input.
     assert.equal(made('länger.txt'), 'world\ngrößer\n')
 
     // Each invocation is one request, which closes when Bazel has disconnected.
@@ -75,7 +75,7 @@ const buildsWith =
     const taken = await bazel.build('//app:second', '//app:listed', executorAt(other))
     assert.equal(processesIn(taken.text), '5 remote cache hit, 1 internal')
 
-    // Whoever else is on this machine shows a token.
+    // Other users on this machine need a token.
     const { port } = new URL(dev.file.http ?? '')
     const script = `const s = require('http2').connect('http://127.0.0.1:${port}').request({ ':method': 'POST',
     ':path': '/build.bazel.remote.execution.v2.Capabilities/GetCapabilities', 'content-type': 'application/grpc' })
@@ -89,13 +89,13 @@ const buildsWith =
   }
 
 test(
-  'bazel: builds on the mesh, and takes from it what anybody has built',
+  'bazel: builds on the mesh and gets cache hits from other machines',
   { skip: lacks('bazel'), timeout: 180_000 },
   buildsWith('bazel'),
 )
 
 test(
-  'bazel: so does a newer one',
+  'bazel: a newer Bazel also builds on the mesh and gets cache hits',
   { skip: lacks('a newer Bazel'), timeout: 180_000 },
   buildsWith(NEWER_BAZEL),
 )

@@ -38,7 +38,7 @@ async function start(t: TestContext, { isProcess = false } = {}) {
     (await api.json(z.array(RequestView), '/api/requests')).filter(
       ({ name }) => name === `bazel ${invocation}`,
     )
-  /** The only request of the invocation, once it is as `isSo` says. */
+  /** Waits until the invocation's single request satisfies `isSo`. */
   const untilOnly = (invocation: string, isSo: (request: RequestView) => boolean) =>
     until(`the request of ${invocation}`, async () => {
       const [request, ...others] = await requestsOf(invocation)
@@ -114,7 +114,7 @@ test('reapi: an invocation is one request, which closes with a report', options,
   )
 })
 
-test('reapi: one action of an invocation is cancelled, or all of them', options, async (t) => {
+test('reapi: a single action or a whole invocation can be cancelled', options, async (t) => {
   const { dev, api, untilOnly } = await start(t)
   const client = clientOf(t, dev, 'left')
   const [one, other] = await Promise.all(

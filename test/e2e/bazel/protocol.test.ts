@@ -33,7 +33,7 @@ async function start(t: TestContext): Promise<{ mesh: Mesh; root: Daemon; client
 }
 
 test(
-  'reapi: an action has real files, runs once, and gives its outputs back when it fails',
+  'reapi: an action gets regular files, runs once, and returns its outputs even on failure',
   options,
   async (t) => {
     const { client } = await start(t)
@@ -43,38 +43,34 @@ test(
   },
 )
 
-test(
-  'reapi: salt, timeout and skip_cache_lookup decide about cached results',
-  options,
-  async (t) => {
-    const { root, client } = await start(t)
-    const action = await client.action(RANDOM, { outputs: ['o'] })
-    const first = await client.execute(action)
-    await using other = clientOf(root)
-    await other.action(RANDOM, { outputs: ['o'] })
-    const again = await other.execute(action)
-    assert.deepEqual([again.isCached, again.outputs], [true, first.outputs])
+test('reapi: salt, timeout and skip_cache_lookup affect cache hits', options, async (t) => {
+  const { root, client } = await start(t)
+  const action = await client.action(RANDOM, { outputs: ['o'] })
+  const first = await client.execute(action)
+  await using other = clientOf(root)
+  await other.action(RANDOM, { outputs: ['o'] })
+  const again = await other.execute(action)
+  assert.deepEqual([again.isCached, again.outputs], [true, first.outputs])
 
-    const second = await client.execute(action, set(proto.EXECUTE_REQUEST.skipCacheLookup, true))
-    assert.notDeepEqual(second.outputs, first.outputs)
-    assert.deepEqual(await client.cached(action), second.outputs)
-    assert.deepEqual((await client.execute(action)).outputs, second.outputs)
-    await until('the other node to drop the old result', async () =>
-      (await other.cached(action)) === undefined ? true : undefined,
-    )
-    assert.deepEqual((await other.execute(action)).outputs, second.outputs)
+  const second = await client.execute(action, set(proto.EXECUTE_REQUEST.skipCacheLookup, true))
+  assert.notDeepEqual(second.outputs, first.outputs)
+  assert.deepEqual(await client.cached(action), second.outputs)
+  assert.deepEqual((await client.execute(action)).outputs, second.outputs)
+  await until('the other node to drop the old result', async () =>
+    (await other.cached(action)) === undefined ? true : undefined,
+  )
+  assert.deepEqual((await other.execute(action)).outputs, second.outputs)
 
-    for (const field of [set(bytes(9), Buffer.from('salt')), timeoutOf(60), timeoutOf(61)])
-      assert.equal((await client.run(RANDOM, { outputs: ['o'], action: [field] })).isCached, false)
-    const uncached = await client.action(RANDOM, {
-      outputs: ['o'],
-      action: [set(proto.ACTION.doNotCache, true)],
-    })
-    await client.execute(uncached, set(proto.EXECUTE_REQUEST.skipCacheLookup, true))
-    assert.equal(await client.cached(uncached), undefined)
-    assert.equal((await client.execute(uncached)).isCached, false)
-  },
-)
+  for (const field of [set(bytes(9), Buffer.from('salt')), timeoutOf(60), timeoutOf(61)])
+    assert.equal((await client.run(RANDOM, { outputs: ['o'], action: [field] })).isCached, false)
+  const uncached = await client.action(RANDOM, {
+    outputs: ['o'],
+    action: [set(proto.ACTION.doNotCache, true)],
+  })
+  await client.execute(uncached, set(proto.EXECUTE_REQUEST.skipCacheLookup, true))
+  assert.equal(await client.cached(uncached), undefined)
+  assert.equal((await client.execute(uncached)).isCached, false)
+})
 
 test('reapi: other fields are honoured, or refused by name', options, async (t) => {
   const { client } = await start(t)

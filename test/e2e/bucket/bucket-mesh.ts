@@ -6,7 +6,7 @@ import type { BucketState } from '../../../src/wire/blobs/bucket.ts'
 import { Storage } from '../../../src/wire/blobs/storage.ts'
 import { until, type Daemon, type Desk } from '../meshes.ts'
 
-/** Waits until the node's own view of its bucket is as told. */
+/** Waits until the node's own bucket state satisfies `is`. */
 export function untilBucket(
   desk: Desk,
   what: string,
@@ -21,7 +21,7 @@ export function untilBucket(
 export const untilLoaded = (desk: Desk): Promise<BucketState> =>
   untilBucket(desk, 'the bucket to be read', ({ isLoaded }) => isLoaded)
 
-/** Waits until `mesh status` shows a bucket that is as told, without problems or anything to save. */
+/** Waits until `mesh status` shows a healthy, fully saved bucket that satisfies `is`. */
 export function untilSaved(
   desk: Desk,
   is: (state: BucketState) => boolean = () => true,

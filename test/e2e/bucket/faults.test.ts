@@ -63,20 +63,23 @@ test(
       await untilProblem(desk, /no store node with s3:\/\/faults\/mesh is connected/)
     })
 
-    await t.test('a node starts while the bucket is down, and saves when it has room', async () => {
-      bucket.fault = ({ socket }) => socket.destroy().destroyed
-      store = await mesh.start({ name: 'first', ...ofStore })
-      await untilProblem(mesh.desk(store), /MESH0510 .* is unavailable: GET failed/)
-      await build('down', mesh.desk(store))
-      bucket.fault = (request, response) => {
-        if (request.method !== 'PUT') return false
-        request.resume().once('end', () => response.writeHead(507).end(FULL))
-        return true
-      }
-      await untilProblem(mesh.desk(store), /MESH0512 .* is full: PUT got 507 XMinioStorageFull/)
-      bucket.fault = undefined
-      await untilOutputs(4)
-    })
+    await t.test(
+      'a node starts while the bucket is down, and saves once the bucket has space',
+      async () => {
+        bucket.fault = ({ socket }) => socket.destroy().destroyed
+        store = await mesh.start({ name: 'first', ...ofStore })
+        await untilProblem(mesh.desk(store), /MESH0510 .* is unavailable: GET failed/)
+        await build('down', mesh.desk(store))
+        bucket.fault = (request, response) => {
+          if (request.method !== 'PUT') return false
+          request.resume().once('end', () => response.writeHead(507).end(FULL))
+          return true
+        }
+        await untilProblem(mesh.desk(store), /MESH0512 .* is full: PUT got 507 XMinioStorageFull/)
+        bucket.fault = undefined
+        await untilOutputs(4)
+      },
+    )
 
     await t.test('a damaged output is rebuilt and reported; the others are hits', async () => {
       await throwAway(store)
@@ -98,7 +101,7 @@ test(
       assert.match(await succeed(atStore, 'du'), /! second: MESH0513 .* has 1 damaged object/)
     })
 
-    await t.test('a result that only a silent bucket has is rebuilt', async () => {
+    await t.test('a result stored only in an unresponsive bucket is rebuilt', async () => {
       const atStore = mesh.desk(store)
       bucket.fault = () => true
       assert.equal(await build('down', atStore), 1)

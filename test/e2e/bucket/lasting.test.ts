@@ -97,7 +97,7 @@ test(
     await atRoot.untilReady('w2')
     const output = (await atRoot.request())?.outputs['outer']?.['out']
     assert(output?.kind === 'dir')
-    /** Returns the presigned requests that the download took. The client leaves, so the next one cannot read from it. */
+    /** Downloads on a new client and returns the number of presigned requests. The client stops, so it cannot be a source. */
     const download = async (name: string, more = {}): Promise<number> => {
       const client = await mesh.start({ name, role: 'client', ...below, ...more })
       const desk = mesh.desk(client)
@@ -109,7 +109,7 @@ test(
       return bucket.front.requests.filter(isPresigned).length
     }
 
-    await t.test('a member reads by presigned URLs', async () => {
+    await t.test('a member downloads through presigned URLs', async () => {
       assert((await download('direct')) >= 4, 'three pieces, and a range of small files')
     })
 
@@ -125,21 +125,27 @@ test(
       assert.equal(await download('released', { programs: await olderPrograms() }), 0)
     })
 
-    await t.test('results are cache hits, whose outputs download and are inputs', async () => {
-      const desk = mesh.desk(await mesh.start({ name: 'dev2', role: 'client', ...below }))
-      assert.deepEqual(await build(desk, GRAPH), { built: 0, files })
-      const other = await build(desk, GRAPH.replace(/; head -c 17.*"/, '"'))
-      assert.deepEqual(other, { built: 1, files: files.filter((file) => file.startsWith('inner')) })
-    })
+    await t.test(
+      'results are cache hits, and their outputs work as downloads and inputs',
+      async () => {
+        const desk = mesh.desk(await mesh.start({ name: 'dev2', role: 'client', ...below }))
+        assert.deepEqual(await build(desk, GRAPH), { built: 0, files })
+        const other = await build(desk, GRAPH.replace(/; head -c 17.*"/, '"'))
+        assert.deepEqual(other, {
+          built: 1,
+          files: files.filter((file) => file.startsWith('inner')),
+        })
+      },
+    )
 
-    await t.test('cache entries come back, except those of a cleared writer', async () => {
+    await t.test('cache entries are restored, except those of a cleared writer', async () => {
       const again = new CacheClient(second.file.http, { token })
       assert.equal(await again.untilHit('large'), VALUE)
       const others = await Promise.all(['small', 'empty', 'poison'].map((key) => again.get(key)))
       assert.deepEqual(others, ['one', '', 404])
     })
 
-    await t.test('pins and images are there, and are released like any others', async () => {
+    await t.test('pins and images are restored and can be removed', async () => {
       assert.match(await succeed(atSecond, 'pin'), /release 1/)
       await succeed(atSecond, 'get', pinned, '-o', 'got')
       assert.equal(atSecond.read('got/file'), 'pinned text')

@@ -16,7 +16,7 @@ sealed = false
 `
 
 test(
-  'bucket: a root saves the results that it had before, and has them without its store',
+  'bucket: earlier results are saved to a new bucket and survive the loss of the store',
   { timeout: 120_000, skip: lacks('an S3 server') },
   async (t) => {
     await using server = await startS3Server()

@@ -19,7 +19,7 @@ test('bucket: the S3 client', { timeout: 120_000, skip: lacks('an S3 server') },
   await using objects = openObjects(bucket.front.origin, 'client')
   const range = { key: 'a', offsetBytes: 2, lengthBytes: 3 }
 
-  await t.test('an absent key is a value, and an absent bucket an error', async () => {
+  await t.test('a missing key returns undefined, and a missing bucket throws', async () => {
     assert.equal(await objects.read(range, signal), undefined)
     await objects.delete('a', signal)
     await using absent = openObjects(server.origin, 'absent')
@@ -27,7 +27,7 @@ test('bucket: the S3 client', { timeout: 120_000, skip: lacks('an S3 server') },
     await assert.rejects(keysIn(absent), { code: 'MESH0511' })
   })
 
-  await t.test('a presigned URL gives its own range and nothing else', async () => {
+  await t.test('a presigned URL is valid only for its own range', async () => {
     await objects.put('a', [Buffer.from('0123'), Buffer.from('456789')], signal)
     const url = await objects.presign(range)
     assert.equal(await (await fetch(url, { headers: { range: rangeHeader(range) } })).text(), '234')
@@ -43,13 +43,13 @@ test('bucket: the S3 client', { timeout: 120_000, skip: lacks('an S3 server') },
     await assert.rejects(objects.put('b', [Buffer.from('text')], signal), /BadDigest/)
   })
 
-  await t.test('a web page is not taken for an empty bucket', async () => {
+  await t.test('an HTML response is not mistaken for an empty listing', async () => {
     bucket.fault = (_, response) => response.end('<html>Welcome</html>').writableEnded
     await assert.rejects(keysIn(objects), /no complete S3 listing/)
     bucket.fault = undefined
   })
 
-  await t.test('a listing has all of its pages', async () => {
+  await t.test('a listing follows pagination', async () => {
     const keys = Array.from({ length: 9 }, (_, at) => `many/${at}`)
     await mapLimited(keys, 8, (key) => bucket.objects.put(key, [], signal))
     const listed = await keysIn({ list: () => objects.list(signal, 3) })

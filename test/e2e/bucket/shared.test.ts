@@ -72,7 +72,7 @@ test(
     })
 
     await t.test('an unpin reaches the pinning node, and a later pin stays', async () => {
-      // The second pinning has another time than the hold.
+      // Pin again, so that the pin's time differs from the hold's.
       await succeed(desk, 'pin', pinned, '--label', 'release')
       await succeed(desk, 'pin', await succeed(desk, 'put', desk.write('other', 'other text')))
       await untilHolds(2)
@@ -86,7 +86,7 @@ test(
       await untilHolds(2)
     })
 
-    await t.test('the smaller quota counts only once all nodes have it', async () => {
+    await t.test('a lower quota applies only once all nodes have it', async () => {
       await untilProblem(atRoot, /differ in .* the quota is 1 GiB/)
       assert.deepEqual((await keys('packs')).slice(0, packs.length), packs)
       await Promise.all([small.stop(), large.stop()])
@@ -94,15 +94,12 @@ test(
       await untilBucket(desk, 'the collection', ({ usedBytes }) => usedBytes < MIB)
     })
 
-    await t.test(
-      'a cache hit saves a result again that newer ones are about to displace',
-      async () => {
-        await build('hot', 10_000)
-        for (const name of ['third', 'fourth']) await build(name, 0.8 * 1_000_000)
-        await untilSaved(atRoot, ({ usedBytes }) => usedBytes > 1_600_000)
-        assert.equal(await build('hot', 10_000), 1)
-      },
-    )
+    await t.test('a cache hit refreshes a result that is about to be evicted', async () => {
+      await build('hot', 10_000)
+      for (const name of ['third', 'fourth']) await build(name, 0.8 * 1_000_000)
+      await untilSaved(atRoot, ({ usedBytes }) => usedBytes > 1_600_000)
+      assert.equal(await build('hot', 10_000), 1)
+    })
 
     await t.test('a released node reads a bucket with tombstones', async () => {
       const released = await start('released', '2M', { programs: await releasedPrograms() })

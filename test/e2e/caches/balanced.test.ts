@@ -194,7 +194,7 @@ test(
 )
 
 test(
-  'endpoints: a login counts at all of them, until a logout or a revocation',
+  'endpoints: a login is valid at every endpoint until logout or revocation',
   { timeout: 120_000, skip: lacks('openssl', 'nginx') },
   async (t) => {
     const { mesh, root, a, b, origin, ca, startEndpoint } = await openTwoEndpoints(t)
@@ -239,7 +239,7 @@ test(
 )
 
 test(
-  'endpoints: an invocation, its operations and its outputs move between them',
+  "endpoints: an invocation's operations and outputs are available at every endpoint",
   { timeout: 120_000, skip: lacks('openssl', 'nginx') },
   async (t) => {
     const { a, b, requests, startWorker, clientAt } = await openTwoEndpoints(t)
@@ -247,7 +247,7 @@ test(
     const [atA, atB] = [clientAt(a), clientAt(b)]
     assert.equal((await atB.execute(await atA.action('echo one'))).stdout, 'one\n')
     await atA.run('echo two')
-    // The action outlasts the time after which an endpoint cancels what its client has left.
+    // The action outlasts the grace period after which an endpoint cancels abandoned actions.
     const moving = await atA.begin(await atB.action('sleep 2; echo moved'))
     const waiting = atB.wait(moving.name)
     await moving.untilStage(proto.EXECUTION_STAGE.executing)
@@ -281,7 +281,7 @@ test(
 )
 
 test(
-  'endpoints: an executed result is a hit for the readers of its cache, while it is the result of the mesh',
+  'endpoints: an executed result is a hit for cache readers until it is replaced or revoked',
   { timeout: 120_000, skip: lacks('openssl', 'nginx') },
   async (t) => {
     const { mesh, root, a, b, pass, startWorker, clientAt } = await openTwoEndpoints(t)

@@ -47,32 +47,38 @@ test(
     const { nodes } = await untilReplicas(root, 'edge')
     assert.equal(nodes[0]?.url, httpsOf(edge))
 
-    await t.test('values are bytes and never pages, by bearer token or password', async () => {
-      await client.send('PUT', 'a.html', '<script>alert(1)</script>', {
-        'content-type': 'text/html',
-      })
-      const { headers } = await client.send('GET', 'a.html')
-      assert.deepEqual(
-        [
-          headers['content-type'],
-          headers['content-security-policy'],
-          headers['x-content-type-options'],
-        ],
-        ['application/octet-stream', 'sandbox', 'nosniff'],
-      )
-      const curl = [
-        '-sS',
-        '--anyauth',
-        '--tls-max',
-        '1.2',
-        '--cacert',
-        tls.authority,
-        '-u',
-        `anybody:${token}`,
-      ]
-      const { stdout, stderr } = await run('curl', [...curl, `${httpsOf(edge)}/cache/main/a.html`])
-      assert.equal(stdout, '<script>alert(1)</script>', stderr)
-    })
+    await t.test(
+      'values are served as opaque bytes, with bearer or basic authentication',
+      async () => {
+        await client.send('PUT', 'a.html', '<script>alert(1)</script>', {
+          'content-type': 'text/html',
+        })
+        const { headers } = await client.send('GET', 'a.html')
+        assert.deepEqual(
+          [
+            headers['content-type'],
+            headers['content-security-policy'],
+            headers['x-content-type-options'],
+          ],
+          ['application/octet-stream', 'sandbox', 'nosniff'],
+        )
+        const curl = [
+          '-sS',
+          '--anyauth',
+          '--tls-max',
+          '1.2',
+          '--cacert',
+          tls.authority,
+          '-u',
+          `anybody:${token}`,
+        ]
+        const { stdout, stderr } = await run('curl', [
+          ...curl,
+          `${httpsOf(edge)}/cache/main/a.html`,
+        ])
+        assert.equal(stdout, '<script>alert(1)</script>', stderr)
+      },
+    )
 
     await t.test('bad uploads are refused, and a broken one leaves no entry', async () => {
       assert.equal(await client.put('k'.repeat(1025), 'x'), 400)
@@ -111,31 +117,28 @@ test(
       },
     )
 
-    await t.test(
-      'a token that only reads is refused its writes, not its capabilities',
-      async () => {
-        const { text } = await makeToken(root, { name: 'reader', mayWrite: false })
-        await using reader = new RemoteClient(edge.file.http ?? '', bearer(text))
-        const instance = set(m.INSTANCE, 'main')
-        const told = await reader.grpc.call(
-          `/${m.API}.Capabilities/GetCapabilities`,
-          encode(instance),
-        )
-        const update = new Message(told.messages[0] ?? Buffer.alloc(0))
-          .get(proto.SERVER_CAPABILITIES.cacheCapabilities)
-          ?.get(proto.CACHE_CAPABILITIES.actionCacheUpdateCapabilities)
-        assert.equal(update?.get(proto.ACTION_CACHE_UPDATE_CAPABILITIES.updateEnabled), true)
-        const action = set(
-          proto.UPDATE_ACTION_RESULT_REQUEST.actionDigest,
-          m.digestMessage(refOfBytes(Buffer.from('a'))),
-        )
-        const written = await reader.grpc.call(
-          `/${m.API}.ActionCache/UpdateActionResult`,
-          encode(instance, action),
-        )
-        assert.deepEqual([written.status, /may only read/.test(written.text)], [7, true])
-      },
-    )
+    await t.test('a read-only token can get capabilities but not write', async () => {
+      const { text } = await makeToken(root, { name: 'reader', mayWrite: false })
+      await using reader = new RemoteClient(edge.file.http ?? '', bearer(text))
+      const instance = set(m.INSTANCE, 'main')
+      const told = await reader.grpc.call(
+        `/${m.API}.Capabilities/GetCapabilities`,
+        encode(instance),
+      )
+      const update = new Message(told.messages[0] ?? Buffer.alloc(0))
+        .get(proto.SERVER_CAPABILITIES.cacheCapabilities)
+        ?.get(proto.CACHE_CAPABILITIES.actionCacheUpdateCapabilities)
+      assert.equal(update?.get(proto.ACTION_CACHE_UPDATE_CAPABILITIES.updateEnabled), true)
+      const action = set(
+        proto.UPDATE_ACTION_RESULT_REQUEST.actionDigest,
+        m.digestMessage(refOfBytes(Buffer.from('a'))),
+      )
+      const written = await reader.grpc.call(
+        `/${m.API}.ActionCache/UpdateActionResult`,
+        encode(instance, action),
+      )
+      assert.deepEqual([written.status, /may only read/.test(written.text)], [7, true])
+    })
 
     await t.test(
       'a worker of an older release fetches inputs by its pinned certificate',
@@ -181,7 +184,7 @@ test(
       )
     })
 
-    await t.test('metrics name the caches to a proxy only with a token', async () => {
+    await t.test('proxied metrics include cache names only with a valid token', async () => {
       const hasName = async (headers: Record<string, string>): Promise<boolean> => {
         const text = String((await send(`${edge.file.http}/metrics`, { headers })).body)
         assert.match(text, /^mesh_requests /m)
@@ -198,7 +201,7 @@ test(
     })
 
     await t.test(
-      'another user of the machine gets no value by its digest',
+      'another local user cannot read a value by its digest',
       {
         skip:
           lacks('setpriv') || (process.geteuid?.() !== 0 && 'only root can become another user'),

@@ -172,7 +172,7 @@ test(
   },
 )
 
-test('oidc: a key that is past its max-age counts only while the issuer is down', async () => {
+test('oidc: a key past its max-age is accepted only while the issuer is down', async () => {
   const port = await freePort()
   using issuer = await startIssuer(port)
   const clock = new ManualClock(Date.now())

@@ -66,7 +66,7 @@ test(
 )
 
 test(
-  'caches: rights, clearing and eviction hold at every node',
+  'caches: permissions, clearing and eviction apply at every node',
   { timeout: 180_000 },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -112,7 +112,7 @@ test(
       )
     })
 
-    await t.test('clear --by takes back what one writer wrote', async () => {
+    await t.test("clear --by removes one writer's entries", async () => {
       await at(a, bad).put('poison', 'wrong')
       await at(b, good).put('sound', 'right')
       await untilCache(root, 'both writers', ({ writers }) => writers.length === 2)
@@ -150,7 +150,7 @@ test(
       assert.deepEqual(await both(), [404, 404])
     })
 
-    await t.test('a keeper that returns asks the root before it serves', async () => {
+    await t.test('a restarted keeper syncs with the root before it serves', async () => {
       const stolen = await makeToken(root, { name: 'stolen', mayWrite: true })
       await at(b, stolen).put('late', 'wrong')
       await b.stop()
@@ -190,7 +190,7 @@ test(
       },
     )
 
-    await t.test('clear and rm take everything', async () => {
+    await t.test('clear and rm remove all entries at every node', async () => {
       await order(root, 'caches/main/clear', {})
       for (const node of [a, b, laptop]) assert.equal(await at(node, good).get('sound'), 404)
       assert.equal(await at(laptop, good).put('sound', 'anew'), 200)
@@ -229,7 +229,7 @@ test(
 )
 
 test(
-  'caches: they work through an older relay, and are misses below an older root',
+  'caches: lookups work through an older relay, and miss under an older root',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)

@@ -36,7 +36,7 @@ export async function openTwoEndpoints(t: TestContext) {
       await joinRoot(mesh, root, { name, role: 'worker' })
       const worker = await mesh.start({ name, listen: 'none', cpus: 2 })
       await mesh.desk(root).untilReady(name)
-      // Results from before a worker's first scan of its files do not say which files those were.
+      // Wait for the worker's first file scan: earlier results do not record the state of its files.
       await until(
         'the scan of the worker',
         async () =>
