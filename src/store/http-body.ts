@@ -16,7 +16,7 @@ export function decoded(body: Readable, encoding: string | undefined): AsyncIter
     deflate: createInflate,
     br: createBrotliDecompress,
   }
-  const create = decoders[encoding]
+  const create = Object.hasOwn(decoders, encoding) ? decoders[encoding] : undefined
   if (create === undefined) {
     body.destroy()
     throw new SourceError(

@@ -23,8 +23,8 @@ const PROGRAMS: Readonly<Record<string, readonly [string, ...string[]]>> = {
 
 /** Decompresses `body`, given the binary cache's name for its compression. Throws MESH0504. */
 export function unpacked(body: Readable, compression: string): AsyncIterable<Uint8Array> {
-  if (compression in ENCODINGS) return decoded(body, ENCODINGS[compression])
-  const [program, ...args] = PROGRAMS[compression] ?? []
+  if (Object.hasOwn(ENCODINGS, compression)) return decoded(body, ENCODINGS[compression])
+  const [program, ...args] = new Map(Object.entries(PROGRAMS)).get(compression) ?? []
   if (program === undefined) {
     body.destroy()
     throw new MeshError('MESH0504', `the compression ${JSON.stringify(compression)} is not known`)

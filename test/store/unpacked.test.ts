@@ -39,3 +39,7 @@ test('unpacked: a program that is not installed is an error for the reader, also
     message: /lz4 cannot be started/,
   })
 })
+
+test('unpacked: a compression that is named like a property of all objects is unknown', () => {
+  assert.throws(() => unpacked(Readable.from(['packed']), 'constructor'), { code: 'MESH0504' })
+})

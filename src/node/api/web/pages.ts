@@ -22,12 +22,12 @@ async function login(code) {
   if (type.includes('json')) say(JSON.parse(text).detail)
   else say(type.startsWith('text/plain') ? text : 'the node answered ' + answer.status)
 }
-// A link on a page of another site brings no cookie, and a login may have come by another tab.
+// A cross-site link sends no cookie, and the user may have logged in from another tab.
 async function look() {
   if (!document.hidden && (await fetch('/api/whoami')).ok) enter(location.hash)
 }
 const code = location.hash.slice(1)
-// A line of a log is no code: the address of the page has brought it here.
+// A fragment that names a log line is not a login code.
 if (code === '' || /^L\\d+$/.test(code)) {
   look()
   document.addEventListener('visibilitychange', look)
