@@ -1,7 +1,6 @@
 /**
- * A week of builds on 50 machines that sleep when nobody needs them: what that saves of their power, and what it costs
- * in waiting, beside machines that are always on and beside the rule of HTCondor's rooster. In virtual time, with the
- * production scheduler.
+ * Measures energy saved and wait time added by putting 50 idle machines to sleep over a week of builds. Compares with
+ * always-on machines and with HTCondor's rooster. Runs the production scheduler in virtual time.
  */
 import { Dice } from '../test/sim/dice.ts'
 import { exponential, independentTasks, submitAt } from './farm/job-stream.ts'
@@ -21,7 +20,7 @@ const MACHINES: readonly Machine[] = Array.from({ length: 50 }, (_, at) => ({
 const DAYS = 7
 const SEED = 1
 
-/** Builds of one hour on a weekday: few at night, most before and after lunch. */
+/** Mean number of builds in each hour of a weekday. */
 const BY_HOUR = [1, 1, 1, 1, 1, 1, 2, 5, 12, 20, 24, 20, 12, 18, 24, 24, 20, 12, 6, 4, 3, 2, 2, 1]
 const WEEKEND = 0.1
 const NIGHTLY_HOUR = 2
@@ -30,7 +29,7 @@ const NIGHTLY_JOBS = 600
 interface Week {
   readonly kwh: number
   readonly waitsMs: readonly number[]
-  /** Each machine, each day. */
+  /** Power switches per machine and day. */
   readonly switches: number
 }
 
@@ -47,7 +46,7 @@ async function live(rule: Rule, signal: AbortSignal): Promise<Week> {
   return { kwh: sleeping.kwh, waitsMs, switches }
 }
 
-/** The same builds for every rule. */
+/** Submits one day's builds, which are identical for every rule. */
 function submitDay(farm: MeshFarm, day: number): void {
   const dice = new Dice(SEED + day)
   const dayMs = farm.clock.nowMs() + day * DAY_MS

@@ -1,6 +1,6 @@
 /**
- * Small actions of Bazel on a mesh of two workers with one processor each, beside the same Bazel without a mesh; and an action
- * with very many inputs. `BENCH_CASES` chooses among `small actions`, `distant actions` (over a slow link) and `many inputs`.
+ * Measures small Bazel actions on two one-CPU workers against local Bazel, and an action with very many inputs.
+ * `BENCH_CASES` selects `small actions`, `distant actions` (over a slow link) or `many inputs`.
  */
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -73,7 +73,7 @@ async function smallActions(
   const [onMesh, alone, cached]: [number[], number[], number[]] = [[], [], []]
   const cpuMs = new Map<string, number[]>()
   let firstMs = 0
-  // The first round compiles the code of all of them.
+  // The first round warms up the JIT compilers.
   for (let round = 0; round <= ROUNDS; round += 1) {
     const salted = (where: string): void =>
       bazel.write(

@@ -1,9 +1,8 @@
 /**
- * Whether a big job starves among small ones: eight machines of 16 processors, jobs of one processor that
- * come at random, and every ten minutes one that needs a whole machine. Beside it, best fit without
- * reservations, on the same arrivals.
+ * Measures whether big jobs starve: eight 16-CPU machines get random one-CPU jobs, and a whole-machine job every ten
+ * minutes. Compares with best fit without reservations on the same arrivals.
  *
- * The load is that of the small jobs; the big ones add 0.06.
+ * The stated load covers the small jobs; the big jobs add 0.06.
  */
 import { Dice } from '../test/sim/dice.ts'
 import { waitsByBestFit, type Arrival } from './farm/fit-anchor.ts'
@@ -35,7 +34,7 @@ function arrivalsOf(dice: Dice, load: number, endMs: number): Arrival[] {
   return arrivals.toSorted((a, b) => a.atMs - b.atMs)
 }
 
-/** Those that did not begin count as having waited to the end. */
+/** Returns each job's wait time under mesh's scheduler, or undefined if it never started. */
 function waitsByMesh(arrivals: readonly Arrival[], endMs: number): readonly (number | undefined)[] {
   const farm = new MeshFarm(Array.from({ length: MACHINES }, () => ({ cpus: CPUS, speed: 1 })))
   const startMs = farm.clock.nowMs()
@@ -43,7 +42,7 @@ function waitsByMesh(arrivals: readonly Arrival[], endMs: number): readonly (num
   const indexes = new Map<string, number>()
   farm.onStart = ({ request, waitMs }) => {
     const at = indexes.get(request)
-    // A second attempt is not a second start.
+    // Count only the first attempt.
     if (at !== undefined) waits[at] ??= waitMs
   }
   for (const [at, { atMs, ms, cpus }] of arrivals.entries())

@@ -1,4 +1,4 @@
-/** Uses as much of a processor as it is told, from 0 to 1, for nothing: somebody to compare with. */
+/** A load generator that burns the fraction of one CPU, from 0 to 1, that its parent sends. */
 import { setTimeout as delay } from 'node:timers/promises'
 
 const SLICE_MS = 20

@@ -1,6 +1,6 @@
 /**
- * A named cache beside nginx with WebDAV, each as one process in plain HTTP. Clients of the cache show a token, and those
- * of nginx none. The million entries have distinct keys and share their values; `restart-store` has a million blobs.
+ * Compares a named cache with nginx and WebDAV, each as one process over plain HTTP. Only mesh's clients send a token.
+ * The million entries have distinct keys but share values; `restart-store` covers a million blobs.
  */
 import { randomBytes } from 'node:crypto'
 import { cp, mkdir, readFile, rm, writeFile } from 'node:fs/promises'
@@ -23,7 +23,7 @@ import type { Context, Figure, Figures, Subject } from './subject.ts'
 const MIB = 1024 ** 2
 const ROUNDS = 3
 const SMALL = { count: 10_000, sizeBytes: 20_000 }
-/** So many of them fit into the memory that a node has for values that are in demand. */
+/** A number of values that fits in a node's in-memory cache. */
 const HOT_COUNT = 1_000
 const LARGE_BYTES = 256 * MIB
 const MANY = 1_000_000
@@ -41,7 +41,7 @@ async function printed(program: string, args: readonly string[]): Promise<string
   return stdout
 }
 
-/** The servers take turns, so that both meet the same state of the machine. */
+/** Measures both servers alternately, so that machine noise affects them equally. */
 async function beside(
   { mesh, nginx }: Servers,
   unit: string,
@@ -55,7 +55,7 @@ async function beside(
   return compared(median(ours), unit, median(theirs))
 }
 
-/** Asks for random ones of the keys `k0` and up. */
+/** Measures the request rate for random keys, using wrk. */
 async function hitsPerSecond(
   { origin, token }: Server,
   keyCount: number,
@@ -149,7 +149,7 @@ async function fillIndex({ directory }: Daemon, values: readonly Buffer[]): Prom
   await table.setMark('copied', table.head)
 }
 
-/** From the start of the process to the first hit, and the memory after hits all over the cache. */
+/** Measures the time from process start to the first hit, and the memory after random hits. */
 async function restart(
   cluster: Cluster,
   token: string,

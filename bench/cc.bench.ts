@@ -37,7 +37,7 @@ interface Site extends Context {
   readonly directory: string
   readonly mesh: Farm
   readonly distcc: Farm
-  /** Seconds of one run of make on the developer's machine. */
+  /** Runs make on the developer's side, and returns wall and CPU seconds. */
   readonly costOfMake: (farm: Farm, cwd: string, args: readonly string[]) => Promise<Cost>
 }
 

@@ -1,4 +1,4 @@
-/** What people put before their compiler for `make` to use other machines: each with two servers of one job. */
+/** Distributed compiler setups for benchmarks, each with two single-job servers. */
 import { spawn, spawnSync, type ChildProcess } from 'node:child_process'
 import { chmod, mkdir, mkdtemp, readFile, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
@@ -10,12 +10,12 @@ import { MESH } from '../test/support/programs.ts'
 import { WarmClient } from './warm-client.ts'
 
 export interface Farm {
-  /** The words before the compiler. */
+  /** Command prefix for the compiler. */
   readonly launcher: string
-  /** Of `make -j`. */
+  /** The value of `make -j`. */
   readonly jobs: number
   readonly env: Readonly<Record<string, string>>
-  /** The words before `make`. */
+  /** Command prefix for `make`. */
   readonly within: readonly string[]
 }
 
@@ -24,7 +24,7 @@ export const NO_FARM: Farm = { launcher: '', jobs: 2, env: {}, within: [] }
 const JOBS = 4
 const DISTCC_PORTS = [37_632, 37_633] as const
 
-/** Throws where the build fails. */
+/** Runs make on the farm. Throws if the build fails. */
 export async function make(
   { jobs, env, within }: Farm,
   cwd: string,
@@ -53,7 +53,7 @@ export function meshFarm(cluster: Cluster, dev: Daemon): Farm & Disposable {
   }
 }
 
-/** A directory and the programs that are started for one farm. Its servers have a user of their own. */
+/** The working directory and server processes of one farm. The servers run as a separate user. */
 class Servers implements AsyncDisposable {
   readonly directory: string
   readonly #started: ChildProcess[] = []
@@ -79,7 +79,7 @@ class Servers implements AsyncDisposable {
   }
 }
 
-/** Undefined where distcc is not installed. */
+/** Starts a distcc farm. Returns undefined if distcc is not installed. */
 export async function startDistcc({ cpus = 1, hosts: link }: Layout = {}): Promise<
   (Farm & AsyncDisposable) | undefined
 > {
@@ -135,7 +135,7 @@ export const withPump = (distcc: Farm): Farm => ({
   within: ['distcc-pump'],
 })
 
-/** In network namespaces, since its daemons broadcast. Undefined where icecc is not installed, and for others than root. */
+/** Starts an icecc farm in network namespaces, because its daemons broadcast. Returns undefined without icecc or root. */
 export async function startIcecc(): Promise<(Farm & AsyncDisposable) | undefined> {
   if (spawnSync('icecc', ['--version']).status !== 0 || process.getuid?.() !== 0) return undefined
   await using stack = new AsyncDisposableStack()

@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import { writeMakefile } from '../examples/leveldb/makefile.ts'
 
 export interface Project {
-  /** Lays the sources out, and returns the arguments of make. Another seed gives other objects. */
+  /** Writes the sources and returns make's arguments. Different seeds give different object files. */
   prepare(directory: string, launcher: string, seed: number): Promise<string[]>
 }
 

@@ -19,12 +19,12 @@ export class CpuAccounts<Name extends string> implements Disposable {
     for (const name of names) mkdirSync(this.#pathOf(name))
   }
 
-  /** Later children of the process count there too. */
+  /** Moves a process into an account. Its future children are counted there too. */
   move(pid: number, name: Name): void {
     writeFileSync(join(this.#pathOf(name), 'cgroup.procs'), String(pid))
   }
 
-  /** The words before a command that is to count there. */
+  /** Returns a command prefix that runs the command in an account. */
   within(name: Name): string[] {
     return ['sh', '-c', 'echo $$ >"$0/cgroup.procs" && exec "$@"', this.#pathOf(name)]
   }

@@ -1,14 +1,14 @@
-/** What the benches ask a daemon over its socket without `mesh` in between. */
+/** Helpers that call a daemon's API directly, without the `mesh` client. */
 import { request } from 'node:http'
 import type { Daemon } from '../scripts/cluster.ts'
 import { EntryJson, type Entry } from '../src/wire/core/tree.ts'
 
-/** Has the daemon fetch all that is in the entry; throws with what it answered instead. */
+/** Makes the daemon fetch all blobs of the entry. */
 export async function fetchInto(daemon: Daemon, entry: Entry): Promise<void> {
   await askDaemon(daemon, 'POST', '/api/blobs/fetch', JSON.stringify([EntryJson.parse(entry)]))
 }
 
-/** The body of the answer; throws with what it answered instead of 200. */
+/** Sends a request and returns the response body. Throws unless the status is 200. */
 export function askDaemon(
   daemon: Daemon,
   method: 'GET' | 'POST',
@@ -17,7 +17,7 @@ export function askDaemon(
 ): Promise<string> {
   return new Promise((resolve, reject) => {
     const headers = { 'content-type': 'application/json' }
-    // A connection of its own: one that is kept may be closed by the daemon as it is used again.
+    // Use a new connection, because the daemon may close a kept-alive connection just as it is reused.
     const options = { socketPath: daemon.file.socket, method, path, headers, agent: false }
     const asked = request(options, (response) => {
       let text = ''
@@ -33,7 +33,7 @@ export function askDaemon(
   })
 }
 
-/** The values of a metric that the daemon serves over HTTP, added up over those of its labels that contain `label`. */
+/** Returns the sum of a metric's series whose labels contain `label`. */
 export async function metric(daemon: Daemon, name: string, label = ''): Promise<number> {
   const answer = await fetch(`${daemon.file.http}/metrics`, { headers: { connection: 'close' } })
   let sum = 0

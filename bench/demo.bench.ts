@@ -1,7 +1,4 @@
-/**
- * LevelDB from nothing, again, and after a change of a header: a fresh mesh of two workers with one processor each,
- * against the same commands under `make -j2`, in turn.
- */
+/** Measures a cold, a cached and an incremental build of LevelDB on two one-CPU workers, alternating with `make -j2`. */
 import { appendFile, cp, mkdir, rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { writeMakefile } from '../examples/leveldb/makefile.ts'

@@ -1,10 +1,9 @@
 /**
- * What a decision of the scheduler costs as nodes and waiting jobs grow: production code in memory, with
- * neither journal nor network.
+ * Measures the cost of a scheduling decision as nodes and queued jobs grow, without journal or network.
  *
- * A decision is a message of a node that ends an attempt and gets another: it takes in the result, pins
- * it, chooses the next job and makes its grant. The ratio is to the smallest size: flat is 1. Each size
- * has a budget; what it did not reach is left out or said.
+ * A decision handles a finished attempt: it pins the result, chooses the next job and grants it. Ratios are relative to
+ * the smallest size, so 1 means constant cost. Each size has a time budget, and may be skipped or reported as
+ * incomplete.
  */
 import { Dice } from '../test/sim/dice.ts'
 import { QueueWorld } from './farm/queue-world.ts'
@@ -35,7 +34,7 @@ const SIZES: Readonly<Record<Context['scale'], readonly Size[]>> = {
     [100, 1_000, 10_000].map((nodes) => ({ nodes, queued })),
   ),
 }
-/** For filling the queue, for connecting the nodes, for giving them work, and for what is measured. */
+/** Time budgets of the benchmark's phases. */
 const FILL_MS = { quick: 10_000, long: 240_000 }
 const CONNECT_MS = { quick: 4_000, long: 60_000 }
 const OCCUPY_MS = { quick: 4_000, long: 60_000 }
@@ -53,10 +52,10 @@ interface Outcome {
   /** Nodes that were given work. */
   readonly occupied: number
   readonly decisionsUs: readonly number[]
-  /** Of processor time. */
+  /** Grants per second of CPU time. */
   readonly perSecond: number
   readonly tellUs: number
-  /** Of the messages of nodes that ended something: those after which the node was left with less to do. */
+  /** Fraction of completion messages that led to no new grant. */
   readonly emptyShare: number
   readonly enqueuesUs: readonly number[]
   readonly sweepUs: number
@@ -118,7 +117,7 @@ export const subject: Subject = {
     log(`seed ${SEED}`)
     const figures: Record<string, Figure> = {}
     let smallest: Outcome | undefined
-    // Cold code would make the smallest size the slowest.
+    // Warm up the JIT, or the smallest size would be the slowest.
     measure({ nodes: 100, queued: 1_000 }, scale)
     for (const size of SIZES[scale]) {
       await breathe()

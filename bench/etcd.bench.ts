@@ -1,4 +1,4 @@
-/** A root on three members of etcd beside one on Level. All of them share this machine's CPUs and disk. */
+/** Compares a root on a three-member etcd with a root on Level. All share this machine's CPUs and disk. */
 import { cp, mkdtemp, rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { run } from '../scripts/cluster.ts'

@@ -1,7 +1,7 @@
 /**
- * Rules about the code itself: layers, what may be called where, what the client may load.
+ * Checks the source code itself: layering, banned calls and the client's imports.
  *
- * After tigerbeetle's tidy.zig and tailscale's deptest. A rule that a linter can hold is not here.
+ * Modelled on TigerBeetle's tidy.zig and Tailscale's deptest. Rules that a linter can enforce are left to the linter.
  */
 import assert from 'node:assert/strict'
 import { readdirSync, readFileSync, statSync } from 'node:fs'
@@ -9,7 +9,7 @@ import { join, posix } from 'node:path'
 import { test } from 'node:test'
 import { ERRORS } from '../src/base/errors.ts'
 
-/** Lowest first: what each folder of src may import besides itself, and which packages. `*` is any package. */
+/** The folders and packages that each folder of src may import, lowest layer first. `*` matches any package. */
 const LAYERS: Record<string, { folders: readonly string[]; packages: readonly string[] }> = {
   base: { folders: [], packages: ['node:assert/strict', 'node:crypto', 'node:util'] },
   wire: {
@@ -117,10 +117,7 @@ const LAYERS: Record<string, { folders: readonly string[]; packages: readonly st
   },
 }
 
-/**
- * The rooms of a folder, the lowest first: files of a room import only from that room and from those before it. Files
- * that are in no room stand above all of them.
- */
+/** Each folder's rooms, lowest first. A room imports only from itself and earlier rooms. Files outside rooms rank highest. */
 const ROOMS: Record<string, readonly string[]> = {
   scheduler: ['state', 'match', 'nodes', 'queue', 'tree', 'work', 'plan', 'explain'],
   node: [
@@ -179,7 +176,7 @@ const ROOMS: Record<string, readonly string[]> = {
   ],
 }
 
-/** Pattern, paths where it is right, and what to do instead. */
+/** Banned patterns, each with its exempt paths and the advice to print. */
 const BANNED: readonly [RegExp, RegExp, string][] = [
   [
     /\bDate\.now\(|\bnew Date\(\)|\bperformance\.now\(|\bprocess\.(?:hrtime|uptime)\b|\bset(?:Timeout|Interval)\b|\bAbortSignal\.timeout\(/,
@@ -202,7 +199,7 @@ const BANNED: readonly [RegExp, RegExp, string][] = [
     /^(?:node|cli|build)\/(?:.*-)?main\.ts$/,
     'return, and let main end the process',
   ],
-  // The next three keep the error of one peer or one file from ending the process, or from being remembered.
+  // The next three rules keep an I/O error from crashing the process or being cached.
   [/\bcreateSocket\(/, /^node\/power\/udp-socket\.ts$/, 'use bindUdp, which listens for errors'],
   [/\.pipe\((?!z\.)/, /^$/, 'use pipeline(): pipe() does not pass errors on'],
   [/\?\?= import\(/, /^$/, 'use onDemand, which tries again after a failure'],
@@ -211,14 +208,14 @@ const BANNED: readonly [RegExp, RegExp, string][] = [
   [/@ts-(?:ignore|nocheck|expect-error)\b/, /^$/, 'say it in types'],
 ]
 
-/** What the client must never load: each costs a tenth of a second or more at every start. */
+/** Packages that the client must never load: each adds at least 100 ms to startup. */
 const HEAVY =
   /^(?:libp2p|@libp2p\/.*|@chainsafe\/.*|level|classic-level|fastify|pino|pino-pretty|prom-client)$/
 
-/** The one that loads what a person names: a generator of derivations. */
+/** The only file with a computed import, which loads a user's derivation generator. */
 const COMPUTED_IMPORTS = ['src/cli/graph-file/read-graph-file.ts']
 
-/** Codes that are in the table for what this version does not yet raise. */
+/** Error codes that are defined but not yet raised. */
 const UNUSED_CODES: readonly string[] = []
 
 const root = join(import.meta.dirname, '..')
@@ -249,7 +246,7 @@ const typescript = [
   ...['test', 'bench', 'scripts', 'examples'].flatMap((folder) => sources(folder)),
 ]
 
-/** Without comments that begin a line or follow code: names in prose are not uses. */
+/** Strips comments, so that names in prose do not count as uses. */
 function codeOf(text: string): string {
   return text.replaceAll(/^[ \t]*\/\*[\s\S]*?\*\//gm, '').replaceAll(/(?:^|\s)\/\/ .*$/gm, '')
 }
@@ -261,19 +258,19 @@ function importsOf(text: string): string[] {
   return [...codeOf(text).matchAll(forms)].map((match) => match.slice(1).find(Boolean) ?? '')
 }
 
-/** Files of the same tree that the file loads, types included. */
+/** Returns the paths of a file's relative imports, including type imports. */
 function filesImportedBy({ path, text }: Source): string[] {
   return importsOf(text)
     .filter((specifier) => specifier.startsWith('.'))
     .map((specifier) => posix.join(posix.dirname(path), specifier))
 }
 
-/** Groups of files each of which imports, directly or not, every other of its group. */
+/** Returns the import cycles, as strongly connected components. */
 function circlesAmong(files: readonly Source[]): string[][] {
   const imports = new Map(files.map((file) => [file.path, filesImportedBy(file)]))
   const reachedFrom = (path: string): ReadonlySet<string> => {
     const reached = new Set(imports.get(path))
-    // A set is walked through with what is added meanwhile.
+    // Set iteration also visits elements that are added during the loop.
     for (const other of reached) for (const next of imports.get(other) ?? []) reached.add(next)
     return reached
   }
@@ -308,7 +305,7 @@ test('tidy: folders import only lower layers, and only their packages', () => {
     for (const specifier of importsOf(text)) {
       if (specifier.startsWith('.')) {
         const [top, target = ''] = posix.join(posix.dirname(path), specifier).split('/')
-        // Only two files outside src hold something that a program may ask for.
+        // Only two files outside src may be imported.
         const isInside = top === 'src' && (target === folder || layer.folders.includes(target))
         if (
           !isInside &&
@@ -325,7 +322,7 @@ test('tidy: folders import only lower layers, and only their packages', () => {
   assert.deepEqual(wrong, [])
 })
 
-test('tidy: no files import each other in a circle', () => {
+test('tidy: there are no import cycles', () => {
   assert.deepEqual(circlesAmong(src), [])
 })
 
@@ -347,7 +344,7 @@ test('tidy: rooms import only rooms below them', () => {
   assert.deepEqual(wrong, [])
 })
 
-test('tidy: every import in src can be read off, but that of a generator', () => {
+test('tidy: all imports in src are string literals, except for loading a generator', () => {
   const computed = src
     .filter(({ text }) => /\bimport\(\s*[^'\s]|\brequire\(\s*[^'\s]/.test(codeOf(text)))
     .map(({ path }) => path)
@@ -373,7 +370,7 @@ test('tidy: the client never loads libp2p, level, fastify or pino', () => {
   assert.deepEqual(wrong, [])
 })
 
-test('tidy: no banned call', () => {
+test('tidy: src contains no banned calls', () => {
   const wrong: string[] = []
   for (const { path, text } of src) {
     for (const [pattern, allowed, advice] of BANNED) {
@@ -385,14 +382,14 @@ test('tidy: no banned call', () => {
   assert.deepEqual(wrong, [])
 })
 
-test('tidy: each file says first what it is for', () => {
+test('tidy: each file starts with a doc comment', () => {
   const wrong = typescript
     .filter(({ text }) => !/^(?:#!.*\n)?\/\*\*/.test(text))
     .map(({ path }) => path)
   assert.deepEqual(wrong, [])
 })
 
-test('tidy: names are in kebab case', () => {
+test('tidy: file names are in kebab case', () => {
   const wrong = typescript
     .map(({ path }) => path)
     .filter(
@@ -401,7 +398,7 @@ test('tidy: names are in kebab case', () => {
   assert.deepEqual(wrong, [])
 })
 
-test('tidy: no path of one machine', () => {
+test('tidy: no file contains a machine-specific path', () => {
   const others = ['examples', 'bin', '.ci'].flatMap((folder) =>
     sources(folder, /(?:\/|^)[^.]+$|\.(?:toml|cc|c|sh)$/),
   )
@@ -413,7 +410,7 @@ test('tidy: no path of one machine', () => {
   assert.deepEqual(wrong, [])
 })
 
-test('tidy: error codes are those of the table, and each is raised somewhere', () => {
+test('tidy: every error code is both defined in the table and raised somewhere', () => {
   const used = new Set<string>()
   const wrong: string[] = []
   for (const { path, text } of src) {

@@ -1,4 +1,4 @@
-/** What a store hands over for some entries. */
+/** Tests listing the blobs that a set of entries refers to. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { blobsBelow } from '../../src/store/blobs-below.ts'

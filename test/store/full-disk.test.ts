@@ -38,7 +38,7 @@ function fillUp(path: string, leftBytes: number): void {
   writeFileSync(join(path, 'filler'), Buffer.alloc(freeBytes - leftBytes))
 }
 
-onSmallDisk(8e6, 'full-disk: is told, leaves nothing, and passes', async (directory) => {
+onSmallDisk(8e6, 'full-disk: a put fails cleanly, and the store recovers', async (directory) => {
   {
     await using store = await openFsBlobStore({ clock: systemClock(), log }, { directory })
     const small = await store.put(bytesOf(100_000))
@@ -54,7 +54,7 @@ onSmallDisk(8e6, 'full-disk: is told, leaves nothing, and passes', async (direct
 
 onSmallDisk(
   24e6,
-  'full-disk: what nobody needs makes room for a put, also where the numbers were wrong',
+  'full-disk: a put evicts idle blobs, even if the free space was misreported',
   async (directory) => {
     const clock = new StepClock()
     await using store = await openFsBlobStore(
@@ -83,7 +83,7 @@ onSmallDisk(
   },
 )
 
-onSmallDisk(40e6, 'full-disk: the index goes on when there is room again', async (directory) => {
+onSmallDisk(40e6, 'full-disk: the index recovers when space is freed', async (directory) => {
   const options = { directory: join(directory, 'index') }
   const record = { sizeBytes: 1, usedAtMs: 1, isSynced: false, checkedAtMs: 1 }
   let at = 0

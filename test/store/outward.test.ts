@@ -1,6 +1,6 @@
 /**
- * Servers that belong to no mesh: whom this machine trusts is trusted, also behind a proxy. In a file of its own, since
- * a process reads the authorities of its machine once.
+ * Tests connections to external servers: system CA certificates and proxies. This is a separate file because a process
+ * reads the system CAs only once.
  */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
@@ -33,7 +33,7 @@ async function portOf(context: TestContext, server: Server): Promise<number> {
 }
 
 test(
-  'outward: the authorities of the machine count, directly and through a proxy',
+  'outward: system CA certificates are trusted, directly and through a proxy',
   { skip: lacks('openssl') },
   async (context) => {
     using place = temporaryDirectory()
@@ -74,7 +74,7 @@ test(
       for (const socket of [client, server]) socket.on('error', () => socket.destroy())
     })
     const proxyUrl = `http://127.0.0.1:${await portOf(context, proxy)}`
-    // This machine itself is asked directly, whatever the environment says.
+    // Requests to localhost bypass the proxy, regardless of the environment.
     for (const [variable, host] of [
       ['https_proxy', 'localhost'],
       ['https_proxy', 'source.invalid'],
@@ -111,7 +111,7 @@ test(
         ] as const) {
           Object.assign(process.env, env)
           tunnels.length = 0
-          // The request stands for a redirect: a first URL on this machine never has a proxy.
+          // Simulate a redirect, because an initial local URL never uses a proxy.
           const dispatcher = openOutward('https://source.invalid/', { connectMs: 10_000 })
           const { body } = await request(`https://127.0.0.1:${port}/`, { dispatcher })
           assert.deepEqual([await body.text(), tunnels.length], ['inside', tunnelCount])
@@ -145,7 +145,7 @@ test(
   },
 )
 
-test('outward: the password of a URL goes to its server alone', async (context) => {
+test("outward: a URL's password is not sent to another origin on redirect", async (context) => {
   const seen: (string | undefined)[] = []
   const elsewhere = createProxy(({ headers }, response) => {
     seen.push(headers.authorization)

@@ -1,4 +1,4 @@
-/** Partial blobs: chunks in any order, wrong and forged ones, crashes, a full disk, and who shares what. */
+/** Tests partial blobs: out-of-order, corrupt and forged chunks, crashes, a full disk, and shared handles. */
 import assert from 'node:assert/strict'
 import { spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
@@ -43,11 +43,11 @@ interface Lab extends AsyncDisposable {
   readonly index: ChunkIndex
   readonly blobs: PartialBlobs
   readonly workers: WatchedWorkers
-  /** Where the parts are. */
+  /** Directory of the partial files. */
   readonly path: string
 }
 
-/** All in `directory`, which may be used again after it was closed. */
+/** Opens a store, chunk index and partial blobs in `directory`, which can be reopened after closing. */
 async function openLab(
   directory: string,
   options: {
@@ -92,7 +92,7 @@ async function putAll(part: PartialBlob, whole: Uint8Array, order?: number[]): P
   for (const chunk of order ?? part.list.chunks.keys()) assert(await put(part, whole, chunk))
 }
 
-test('partial-blobs: chunks in any order, some of them twice and at once, become the blob', async () => {
+test('partial-blobs: assembles a blob from out-of-order, duplicate and concurrent chunks', async () => {
   using directory = temporaryDirectory()
   await using lab = await openLab(directory.path)
   const numbers = [...LIST.chunks.keys()]
@@ -117,7 +117,7 @@ test('partial-blobs: chunks in any order, some of them twice and at once, become
   assert.deepEqual(lab.blobs.stats(), { count: 0, bytes: 0 })
 })
 
-test('partial-blobs: blobs of 0 bytes, of 1, and of sizes around the bounds of a chunk', async () => {
+test('partial-blobs: handles sizes of 0, 1 and around the chunk size limits', async () => {
   using directory = temporaryDirectory()
   await using lab = await openLab(directory.path)
   for (const size of [
@@ -141,7 +141,7 @@ test('partial-blobs: blobs of 0 bytes, of 1, and of sizes around the bounds of a
     }
 })
 
-test('partial-blobs: wrong bytes are refused and leave nothing', async () => {
+test('partial-blobs: a corrupt chunk is rejected and not written', async () => {
   using directory = temporaryDirectory()
   await using lab = await openLab(directory.path)
   await using part = await open(lab.blobs, LIST)
@@ -161,7 +161,7 @@ test('partial-blobs: wrong bytes are refused and leave nothing', async () => {
   assert.equal(part.missingCount, LIST.chunks.length)
   assert.equal(lab.blobs.stats().bytes, 0)
   assert.equal(statSync(join(lab.path, `${LIST.digest}.data`)).blocks, 0)
-  // A liar at the same time does not spoil the right one.
+  // Concurrent corrupt writes do not affect the valid write.
   assert.deepEqual(
     await Promise.all([part.write(3, flipped), part.write(3, right), part.write(3, flipped)]),
     [false, true, false],
@@ -171,7 +171,7 @@ test('partial-blobs: wrong bytes are refused and leave nothing', async () => {
   assert.deepEqual(await part.read(LIST.chunks[3]?.offset ?? 0, right.byteLength), right)
 })
 
-test('partial-blobs: tells which chunks are here, when they come, and in a copy', async () => {
+test('partial-blobs: reports present chunks through events and a bitmap copy', async () => {
   using directory = temporaryDirectory()
   await using lab = await openLab(directory.path)
   await using part = await open(lab.blobs, LIST)
@@ -193,7 +193,7 @@ test('partial-blobs: tells which chunks are here, when they come, and in a copy'
   assert.equal(lab.blobs.find(sha256('other')), undefined)
 })
 
-test('partial-blobs: equal chunks need to come once', async () => {
+test('partial-blobs: one write fills all identical chunks', async () => {
   using directory = temporaryDirectory()
   await using lab = await openLab(directory.path)
   const whole = Buffer.concat([new Uint8Array(3 * MIB), bytesOf(100_000), new Uint8Array(2 * MIB)])
@@ -212,7 +212,7 @@ test('partial-blobs: equal chunks need to come once', async () => {
   assert(await lab.store.has(list.digest))
 })
 
-test('partial-blobs: reads what is here, across chunks, and nothing else', async () => {
+test('partial-blobs: reads a range across chunks only if all of them are present', async () => {
   using directory = temporaryDirectory()
   await using lab = await openLab(directory.path)
   await using part = await open(lab.blobs, LIST)
@@ -248,10 +248,10 @@ test('partial-blobs: reads what is here, across chunks, and nothing else', async
     await check(from, to - from)
 })
 
-test('partial-blobs: a forged list never becomes a blob, and nothing of it is kept', async () => {
+test('partial-blobs: a forged chunk list never yields a blob, and its data is deleted', async () => {
   using directory = temporaryDirectory()
   await using lab = await openLab(directory.path)
-  // Its chunks are those of other bytes: each of them is right, the whole is not.
+  // The list describes other content: each chunk verifies, but the whole blob does not.
   const other = bytesOf(5 * MIB, 99)
   const forged = { ...refOf(WHOLE), chunks: chunkListOf(other).chunks }
   {
@@ -264,7 +264,7 @@ test('partial-blobs: a forged list never becomes a blob, and nothing of it is ke
   assert.deepEqual(readdirSync(lab.path), [])
   assert.deepEqual(lab.blobs.stats(), { count: 0, bytes: 0 })
   assert.deepEqual(lab.store.stats(), { count: 0, bytes: 0 })
-  // One with wrong digests: what comes does not fit, so it never gets to the end.
+  // A list with a wrong chunk digest rejects the real chunk, so it never completes.
   const chunks = LIST.chunks.map((chunk, at) =>
     at === 1 ? { ...chunk, digest: sha256('x') } : chunk,
   )
@@ -273,7 +273,7 @@ test('partial-blobs: a forged list never becomes a blob, and nothing of it is ke
     assert.equal(await put(part, WHOLE, 1), false)
     for (const chunk of [0, 2, 3]) assert(await put(part, WHOLE, chunk))
   }
-  // With another list one starts over; the right one gets there.
+  // Opening with the correct list starts over and succeeds.
   await using part = await open(lab.blobs, LIST)
   assert.equal(part.missingCount, LIST.chunks.length)
   await putAll(part, WHOLE)
@@ -282,7 +282,7 @@ test('partial-blobs: a forged list never becomes a blob, and nothing of it is ke
 })
 const WHOLE_REF = refOf(WHOLE)
 
-test('partial-blobs: a list of another blob is refused', async () => {
+test('partial-blobs: the chunk list of another blob is rejected', async () => {
   using directory = temporaryDirectory()
   await using lab = await openLab(directory.path)
   const other = refOf(bytesOf(10))
@@ -291,7 +291,7 @@ test('partial-blobs: a list of another blob is refused', async () => {
   assert.deepEqual(readdirSync(lab.path), [])
 })
 
-test('partial-blobs: goes on where it was left, in this process and in the next', async () => {
+test('partial-blobs: a download resumes after reopening, and after a restart', async () => {
   using directory = temporaryDirectory()
   {
     await using lab = await openLab(directory.path)
@@ -304,7 +304,7 @@ test('partial-blobs: goes on where it was left, in this process and in the next'
     await using part = await open(lab.blobs, LIST)
     assert.equal(part.missingCount, LIST.chunks.length - 3)
     await put(part, WHOLE, 8)
-    // Not disposed of before the directory is: that closes it.
+    // Closing the collection also closes the open partial blob.
     await lab.blobs[Symbol.asyncDispose]()
     await assert.rejects(open(lab.blobs, LIST), { code: 'MESH0108' })
   }
@@ -322,7 +322,7 @@ test('partial-blobs: goes on where it was left, in this process and in the next'
   assert.deepEqual(await readAll(await lab.store.open(LIST.digest)), WHOLE)
 })
 
-test('partial-blobs: a chunk that the map names is hashed before it is believed', async () => {
+test('partial-blobs: chunks listed in the map file are verified on reopening', async () => {
   using directory = temporaryDirectory()
   {
     await using lab = await openLab(directory.path)
@@ -341,7 +341,7 @@ test('partial-blobs: a chunk that the map names is hashed before it is believed'
   assert.deepEqual(await readAll(await lab.store.open(LIST.digest)), WHOLE)
 })
 
-test('partial-blobs: a map that cannot be read, files without the other and foreign ones', async () => {
+test('partial-blobs: corrupt maps and orphaned files are deleted, and unrelated files are kept', async () => {
   using directory = temporaryDirectory()
   {
     await using lab = await openLab(directory.path)
@@ -362,7 +362,7 @@ test('partial-blobs: a map that cannot be read, files without the other and fore
   assert.deepEqual(lab.blobs.stats(), { count: 0, bytes: 0 })
 })
 
-/** Writes chunks from the last to the first, says which, and is killed in the midst of it. */
+/** A script that writes chunks in reverse order and prints their numbers until it is killed. */
 const WRITER = `
 import { readFileSync } from 'node:fs'
 import { systemClock } from ${JSON.stringify(import.meta.resolve('../../src/base/clock.ts'))}
@@ -387,7 +387,7 @@ setInterval(() => {}, 1000)
 `
 
 test(
-  'partial-blobs: a process killed while it writes leaves what it had, but for the last of it',
+  'partial-blobs: a process killed while writing loses only its most recent chunks',
   { timeout: 120_000 },
   async () => {
     using directory = temporaryDirectory()
@@ -418,7 +418,7 @@ test(
     await using lab = await openLab(join(directory.path, 'store'))
     await using part = await open(lab.blobs, list)
     const keptBytes = lab.blobs.stats().bytes
-    // Each of the two deaths lost less than what is written between two maps.
+    // Each of the two kills loses at most the data written between two map saves.
     assert(keptBytes > 0 && doneBytes - keptBytes < 2 * 17 * MIB, `${keptBytes} of ${doneBytes}`)
     for (const [chunk, { offset, length }] of list.chunks.entries())
       if (part.has(chunk))
@@ -431,7 +431,7 @@ test(
 )
 
 test(
-  'partial-blobs: the map is written a second after a chunk came, and after many at once',
+  'partial-blobs: the map is saved one second after a chunk arrives, or immediately after many chunks',
   { timeout: 60_000 },
   async () => {
     using directory = temporaryDirectory()
@@ -454,7 +454,7 @@ test(
   },
 )
 
-test('partial-blobs: a full disk is told, keeps what is there, and passes', async (context) => {
+test('partial-blobs: a write to a full disk fails, keeps existing chunks, and can be retried', async (context) => {
   using directory = temporaryDirectory()
   const options = ['-t', 'tmpfs', '-o', 'size=22m,mode=755', 'none', directory.path]
   if (spawnSync('mount', options).status !== 0) {
@@ -487,7 +487,7 @@ test('partial-blobs: a full disk is told, keeps what is there, and passes', asyn
   }
 })
 
-test('partial-blobs: what nobody works at is bounded by bytes and by age, oldest first', async () => {
+test('partial-blobs: idle partial blobs are evicted by total size and age, oldest first', async () => {
   using directory = temporaryDirectory()
   const clock = new StepClock()
   const wholes = [1, 2, 3, 4].map((seed) => bytesOf(300_000, seed))
@@ -529,7 +529,7 @@ test('partial-blobs: what nobody works at is bounded by bytes and by age, oldest
   assert.deepEqual(names(), [])
 })
 
-test('partial-blobs: a new version takes from local blobs what it shares with them', async () => {
+test('partial-blobs: chunks shared with a stored blob are copied locally', async () => {
   using directory = temporaryDirectory()
   await using lab = await openLab(directory.path)
   const old = Buffer.concat([WHOLE, Buffer.alloc(MIB)])
@@ -554,7 +554,7 @@ test('partial-blobs: a new version takes from local blobs what it shares with th
   assert.deepEqual(await readAll(await lab.store.open(list.digest)), next)
 })
 
-test('partial-blobs: takes nothing from a local blob that is damaged or gone', async () => {
+test('partial-blobs: no chunks are copied from a corrupt or deleted local blob', async () => {
   using directory = temporaryDirectory()
   await using lab = await openLab(directory.path)
   const old = Buffer.concat([WHOLE, Buffer.alloc(MIB)])
@@ -570,7 +570,7 @@ test('partial-blobs: takes nothing from a local blob that is damaged or gone', a
   assert.equal(part.missingCount, LIST.chunks.length)
 })
 
-test('partial-blobs: those who open the same share it, and the last closes it', async () => {
+test('partial-blobs: concurrent opens share a reference-counted handle', async () => {
   using directory = temporaryDirectory()
   await using lab = await openLab(directory.path)
   const [one, two] = await Promise.all([open(lab.blobs, LIST), open(lab.blobs, LIST)])
@@ -585,7 +585,7 @@ test('partial-blobs: those who open the same share it, and the last closes it', 
   await assert.rejects(put(two, WHOLE, 2), /closed/)
   assert.equal(await two.read(0, 10), undefined)
   await putAll(three, WHOLE)
-  // One who comes while it is being finished does not touch the file that becomes the blob.
+  // An open during `finish` must not touch the file that becomes the blob.
   const finishing = [three.finish(), three.finish()]
   const four = await open(lab.blobs, LIST)
   await Promise.all(finishing)
@@ -599,7 +599,7 @@ test('partial-blobs: those who open the same share it, and the last closes it', 
   assert.deepEqual(readdirSync(lab.path), [])
 })
 
-test('partial-blobs: closing waits for what is being read and written', async () => {
+test('partial-blobs: closing waits for pending reads and writes', async () => {
   using directory = temporaryDirectory()
   await using lab = await openLab(directory.path)
   const part = await open(lab.blobs, LIST)
@@ -612,7 +612,7 @@ test('partial-blobs: closing waits for what is being read and written', async ()
   await assert.rejects(put(part, WHOLE, 0), /closed/)
 })
 
-test('partial-blobs: no map comes after the blob, though one was being written', async () => {
+test('partial-blobs: a map save in progress leaves no file behind after finish', async () => {
   using directory = temporaryDirectory()
   const clock = new StepClock()
   const adopt = async (path: string): Promise<void> => rmSync(path)
@@ -621,11 +621,11 @@ test('partial-blobs: no map comes after the blob, though one was being written',
   await putAll(part, WHOLE)
   clock.step(1000)
   await part.finish()
-  // Longer than a map takes.
+  // Poll for longer than a map save takes.
   for (let look = 0; look < 20; look++) assert.deepEqual(await readdir(lab.path), [])
 })
 
-test('partial-blobs: the blob is right in whatever order its chunks come', async () => {
+test('partial-blobs: a large blob is correct for sequential, swapped and reversed chunk order', async () => {
   using directory = temporaryDirectory()
   await using lab = await openLab(directory.path)
   const whole = bytesOf(24 * MIB, 12)
@@ -648,9 +648,9 @@ test('partial-blobs: the blob is right in whatever order its chunks come', async
   }
 })
 
-test('partial-blobs: offsets beyond 32 bits', async () => {
+test('partial-blobs: supports offsets beyond 32 bits', async () => {
   using directory = temporaryDirectory()
-  // 5 GiB with holes: only some of it is ever written.
+  // A sparse file of 5 GiB, of which only two chunks are written.
   const count = 5 * 1024
   const tail = bytesOf(MIB, 21)
   const list: ChunkList = {

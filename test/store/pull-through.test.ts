@@ -1,4 +1,4 @@
-/** A mirror that gets what it lacks: over real HTTP, from upstreams that are slow, silent, or lie. */
+/** Tests the pull-through mirror over real HTTP, with slow, unresponsive and corrupt upstreams. */
 import assert from 'node:assert/strict'
 import { once } from 'node:events'
 import { readdirSync } from 'node:fs'
@@ -21,7 +21,7 @@ import { sha256 } from '../../src/wire/core/digest.ts'
 import { bytesOf, refOf, text } from '../contract/blob-store.ts'
 import { log, never, random, serve, StepClock, temporaryDirectory } from './support.ts'
 
-/** A mirror in front of the sources, or of HTTP servers at these URLs. */
+/** Starts a mirror whose upstreams are the given sources or URLs. */
 async function openMirror(
   context: TestContext,
   upstreams: readonly (string | BlobSource)[],
@@ -58,7 +58,7 @@ async function openMirror(
   return { url, store, health, mirror, sources, spool: join(directory.path, 'spool') }
 }
 
-/** An HTTP server with blobs that can be held back; counts what it is asked. */
+/** Returns an HTTP handler that serves the blobs, counts requests, and can pause responses. */
 function origin(...contents: readonly Uint8Array[]) {
   const blobs = new Map(contents.map((bytes) => [sha256(bytes) as string, bytes]))
   const state = { gets: 0, heads: 0, sentBytes: 0 }
@@ -113,7 +113,7 @@ async function get(
 const BIG = bytesOf(3_000_000)
 const BIG_REF = refOf(BIG)
 
-test('pull-through: eight who ask for one blob cost one pull, and all of them follow it', async (context) => {
+test('pull-through: eight concurrent readers stream from a single upstream pull', async (context) => {
   const upstream = origin(BIG)
   upstream.hold(1_000_000)
   const { url, store, mirror, spool } = await openMirror(context, [
@@ -122,7 +122,7 @@ test('pull-through: eight who ask for one blob cost one pull, and all of them fo
   const bodies = await Promise.all(
     Array.from({ length: 8 }, () => request(`${url}/cas/${BIG_REF.digest}`)),
   )
-  // The origin still holds two thirds back: what is there has reached each reader.
+  // Each reader receives data while the origin still withholds two thirds of the blob.
   const firsts = await Promise.all(
     bodies.map(async ({ body }) => {
       const iterator = body[Symbol.asyncIterator]()
@@ -163,7 +163,7 @@ test('pull-through: eight who ask for one blob cost one pull, and all of them fo
   )
 })
 
-test('pull-through: HEAD tells the size and moves nothing; ranges and small blobs are pulled whole', async (context) => {
+test('pull-through: HEAD returns the size without a pull, and a range request pulls the whole blob', async (context) => {
   const small = text('a small one')
   const upstream = origin(BIG, small, text(''))
   const { url, store } = await openMirror(context, [await serve(context, upstream.listener)])
@@ -179,7 +179,7 @@ test('pull-through: HEAD tells the size and moves nothing; ranges and small blob
   assert.equal(store.stats().count, 3)
 })
 
-test('pull-through: a batch is pulled through, absent ones are left out', async (context) => {
+test('pull-through: a batch request pulls its blobs and omits missing blobs', async (context) => {
   const contents = Array.from({ length: 40 }, (_, at) => text(`blob ${at}`))
   const upstream = origin(...contents)
   const { url, store } = await openMirror(context, [await serve(context, upstream.listener)])
@@ -195,7 +195,7 @@ test('pull-through: a batch is pulled through, absent ones are left out', async 
   assert.equal(store.stats().count, 40)
 })
 
-test('pull-through: when upstream lies the reader is cut off, nothing is kept, and the liar is banned', async (context) => {
+test('pull-through: corrupt upstream data aborts the response, is not stored, and bans the upstream', async (context) => {
   const wrong = Buffer.from(BIG)
   wrong[2_900_000] = (wrong[2_900_000] ?? 0) ^ 1
   const liar = origin(wrong)
@@ -203,13 +203,13 @@ test('pull-through: when upstream lies the reader is cut off, nothing is kept, a
     incoming.url = incoming.url?.replace(BIG_REF.digest, sha256(wrong))
     liar.listener(incoming, response)
   }
-  // A part of what is wrong ends as little as the whole does.
+  // A range request of a corrupt blob is aborted too.
   for (const range of [{}, { range: 'bytes=0-999' }]) {
     const { url, store, spool, sources, health } = await openMirror(context, [
       await serve(context, lie),
     ])
     await assert.rejects(get(`${url}/cas/${BIG_REF.digest}`, range))
-    // While it is banned, its bytes are judged before any reader gets them.
+    // Data from a banned upstream is verified before any reader receives it.
     const before = liar.state.gets
     const { status } = await get(`${url}/cas/${BIG_REF.digest}`)
     assert(status === 404 || status === 503, `${status}`)
@@ -222,14 +222,14 @@ test('pull-through: when upstream lies the reader is cut off, nothing is kept, a
   }
 })
 
-test('pull-through: an origin that has lied is still asked where nobody else has the blob', async (context) => {
+test('pull-through: a banned upstream is still tried if it is the only source', async (context) => {
   const only = origin(BIG)
   const { url, sources, health } = await openMirror(context, [await serve(context, only.listener)])
   health.note(sources[0] ?? assert.fail(), 'wrong', systemClock().nowMs())
   assert.equal((await get(`${url}/cas/${BIG_REF.digest}`)).status, 200)
 })
 
-test('pull-through: the honest source gives it after the liar, whoever asks next', async (context) => {
+test('pull-through: after a corrupt pull, the next request uses another upstream', async (context) => {
   const wrong = Buffer.alloc(BIG.byteLength)
   const liar = origin(wrong)
   const honest = origin(BIG)
@@ -250,7 +250,7 @@ test('pull-through: the honest source gives it after the liar, whoever asks next
   assert.equal(honest.state.gets, 1)
 })
 
-test('pull-through: an upstream that dies midway is continued by another at the same byte', async (context) => {
+test('pull-through: when an upstream fails midway, another resumes at the same offset', async (context) => {
   const dying: RequestListener = (incoming, response) => {
     response.writeHead(200, { 'content-length': BIG.byteLength })
     if (incoming.method === 'HEAD') return void response.end()
@@ -266,7 +266,7 @@ test('pull-through: an upstream that dies midway is continued by another at the 
   assert(other.state.sentBytes < BIG.byteLength, `${other.state.sentBytes}`)
 })
 
-test('pull-through: an error page with status 200 is no blob', async (context) => {
+test('pull-through: an error page with status 200 is not stored as a blob', async (context) => {
   const page = Buffer.from('<html>It works!</html>')
   const { url, store } = await openMirror(context, [
     await serve(
@@ -282,7 +282,7 @@ test('pull-through: an error page with status 200 is no blob', async (context) =
   assert.equal(store.stats().count, 0)
 })
 
-test('pull-through: what nobody has is asked for ever more seldom', async (context) => {
+test('pull-through: upstream queries for a missing blob back off exponentially', async (context) => {
   const clock = new StepClock()
   const upstream = { asked: 0 }
   const source: BlobSource = {
@@ -307,7 +307,7 @@ test('pull-through: what nobody has is asked for ever more seldom', async (conte
   assert.deepEqual(gaps.slice(0, 6), [5_000, 10_000, 20_000, 40_000, 60_000, 60_000])
 })
 
-test('absences: a bounded number is remembered', () => {
+test('absences: the negative cache is bounded', () => {
   const absences = new Absences()
   for (let at = 0; at < 100_500; at++) absences.add(sha256(`absent ${at}`), 0)
   assert.equal(absences.count, 100_000)
@@ -315,7 +315,7 @@ test('absences: a bounded number is remembered', () => {
   assert(absences.has(sha256('absent 100499'), 1))
 })
 
-test('pull-through: a dead upstream costs a quarter of a second at most, for misses too', async (context) => {
+test('pull-through: a dead upstream delays hits and misses by about 250 ms at most', async (context) => {
   const clock = new StepClock()
   const silent: BlobSource & { asked: number } = {
     name: 'black hole',
@@ -345,13 +345,13 @@ test('pull-through: a dead upstream costs a quarter of a second at most, for mis
   const { mirror } = await openMirror(context, [silent, other], clock)
   await clock.run(mirror.sizeOf(BIG_REF.digest))
   assert(clock.nowMs() <= 300, `${clock.nowMs()} ms`)
-  // It is known to be dead: a miss waits for it no longer than for a hedge.
+  // The upstream is now known to be dead, so a miss waits only for the hedging delay.
   const startedAtMs = clock.nowMs()
   assert.equal(await clock.run(mirror.sizeOf(sha256('absent'))), undefined)
   assert(clock.nowMs() - startedAtMs <= 300, `${clock.nowMs() - startedAtMs} ms`)
 })
 
-test('pull-through: a full disk is told, and nothing is left of the pull', async (context) => {
+test('pull-through: a full disk fails the request and leaves no spool file', async (context) => {
   const upstream = origin(BIG)
   const { url, store, spool } = await openMirror(context, [await serve(context, upstream.listener)])
   const refuse = async (): Promise<never> => {
@@ -369,7 +369,7 @@ test('pull-through: a full disk is told, and nothing is left of the pull', async
   assert.deepEqual(readdirSync(spool), [])
 })
 
-test('pull-through: a reader that leaves does not end the pull for others', async (context) => {
+test('pull-through: a reader that disconnects does not abort the pull for other readers', async (context) => {
   const upstream = origin(BIG)
   upstream.hold(500_000)
   const { url, store } = await openMirror(context, [await serve(context, upstream.listener)])

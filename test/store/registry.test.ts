@@ -17,7 +17,7 @@ import { never, random } from './support.ts'
 const DIGEST = `sha256:${'0'.repeat(64)}`
 const LOGIN = 'robot:open-sesame'
 
-/** The servers of a test are listed unless it says otherwise, and pauses are recorded instead of made. */
+/** A test fixture whose servers are allowlisted by default, and whose clock records pauses instead of waiting. */
 class Bench {
   readonly pausesMs: number[] = []
   readonly http: GuardedHttp
@@ -81,7 +81,7 @@ test('registry: addresses of the machine and of its networks are not public', ()
     assert(isPublicAddress(address, own), address)
 })
 
-test('registry: a challenge gives the URL of a token, or asks for a password', () => {
+test('registry: parses Bearer and Basic authentication challenges', () => {
   const challenge = challengeOf(
     'Basic realm="r", Bearer realm="https://auth.test/t?a=1",service=reg,scope="repository:a/b:pull"',
     'a/b',
@@ -131,7 +131,7 @@ test('registry: an unlisted registry cannot lead to a listed server', async (t) 
   assert.equal(listed.requests.length, 0)
 })
 
-test('registry: the login is not sent along a redirect, even if that server asks', async (t) => {
+test('registry: credentials are not sent to a redirect target, even on a 401', async (t) => {
   const bench = new Bench(t)
   const basic = answering(401, { 'www-authenticate': 'Basic realm="r"' })
   const files = await bench.server(basic)
@@ -141,7 +141,7 @@ test('registry: the login is not sent along a redirect, even if that server asks
   assert.deepEqual(loginsAt(files), [undefined])
 })
 
-test('registry: a token that is not enough, and a circle of redirects, end the pull', async (t) => {
+test('registry: a rejected token or a redirect loop fails the pull', async (t) => {
   const bench = new Bench(t)
   const service = await bench.server(answering(200, {}, '{"access_token":"t"}'))
   const registry = await bench.server(bearer(service))
@@ -151,7 +151,7 @@ test('registry: a token that is not enough, and a circle of redirects, end the p
   await assert.rejects(bench.read(circle), { code: 'MESH0508', message: /more than 5 times/ })
 })
 
-test('registry: 429 is tried again after the pause that it asks for, but not for ever', async (t) => {
+test('registry: a 429 response is retried after Retry-After, a limited number of times', async (t) => {
   const bench = new Bench(t)
   const slow = answering(429, { 'retry-after': '7' })
   assert.equal(await bench.read(await bench.server(inTurn(slow, answering(200, {}, 'a')))), 'a')
@@ -161,7 +161,7 @@ test('registry: 429 is tried again after the pause that it asks for, but not for
   assert.equal(registry.requests.length, 4)
 })
 
-test('registry: a download that breaks off goes on, with or without ranges', async (t) => {
+test('registry: an interrupted download resumes, with or without Range support', async (t) => {
   const bench = new Bench(t)
   const broken: RequestListener = (_request, response) =>
     response.writeHead(200, { 'content-length': 6 }).write('abc', () => response.socket?.end())
@@ -174,7 +174,7 @@ test('registry: a download that breaks off goes on, with or without ranges', asy
   await assert.rejects(bench.read(await bench.server(broken)), { message: /broke off/ })
 })
 
-test('registry: a manifest must have the digest that was asked for, whatever is announced', async (t) => {
+test('registry: a manifest is verified against the requested digest, not the announced digest', async (t) => {
   const bench = new Bench(t)
   const body = '{"manifests":[]}'
   const resolved = async (announced: string, digest: string | undefined): Promise<unknown> => {
@@ -197,7 +197,7 @@ test('registry: schema 1 is refused as obsolete, not as damaged', async (t) => {
   })
 })
 
-test('registry: a 404 need not be JSON, and its text is not repeated', async (t) => {
+test('registry: a non-JSON 404 is handled, and its body is not quoted in the error', async (t) => {
   const bench = new Bench(t)
   const registry = await bench.server(answering(404, {}, `no page for ${LOGIN}`))
   await assert.rejects(bench.read(registry), {

@@ -1,4 +1,4 @@
-/** Room for blobs that come in parts: each counts once, and whole, from its first byte on. */
+/** Tests disk space reservations for partial blobs: each counts once, at its full size. */
 import assert from 'node:assert/strict'
 import { mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -9,7 +9,7 @@ import { log, StepClock, temporaryDirectory } from './support.ts'
 
 const KIB = 1024
 
-test('reserved-parts: what is here of a blob is no reason to refuse the rest, and counts for others', async () => {
+test("reserved-parts: downloaded bytes are deducted from their own blob's reservation, but count against other blobs", async () => {
   using place = temporaryDirectory()
   await using store = await openFsBlobStore(
     { clock: new StepClock(), log },

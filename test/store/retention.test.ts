@@ -1,4 +1,4 @@
-/** What is kept: pins on the disk, leases in memory, and all that is reached from them. */
+/** Tests retention: pins on disk, leases in memory, and marking reachable blobs. */
 import assert from 'node:assert/strict'
 import { existsSync, readdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -37,7 +37,7 @@ function setDigestOf(members: Iterable<Digest>): Digest {
   return set.value.digest
 }
 
-test('pins: are there after a restart, one per digest', () => {
+test('pins: survive a restart, with one pin per digest', () => {
   using directory = temporaryDirectory()
   const options = { directory: join(directory.path, 'pins') }
   const added: Digest[] = []
@@ -55,7 +55,7 @@ test('pins: are there after a restart, one per digest', () => {
   assert.deepEqual(readdirSync(options.directory), [`${digestOf('a')}.json`])
 })
 
-test('pins: a damaged file still pins what it is named after', () => {
+test('pins: a corrupt pin file still pins the digest in its name', () => {
   using directory = temporaryDirectory()
   const options = { directory: directory.path }
   const { label, ...rest } = pinOf('x')
@@ -76,7 +76,7 @@ test('pins: a damaged file still pins what it is named after', () => {
   assert(existsSync(join(directory.path, 'README')))
 })
 
-test('leases: end on the monotonic clock, whatever the wall clock does', () => {
+test('leases: expiry follows the monotonic clock and ignores wall clock jumps', () => {
   class JumpingClock extends StepClock {
     jumpMs = 0
     override wallMs(): number {
@@ -96,7 +96,7 @@ test('leases: end on the monotonic clock, whatever the wall clock does', () => {
   assert.equal(leases.renew('owner', setDigestOf([digestOf('a')]), 1), false)
 })
 
-test('leases: are replaced, changed, renewed by the digest of the set, and dropped', () => {
+test('leases: can be replaced, updated, renewed by set digest, and dropped', () => {
   const clock = new StepClock()
   const leases = new Leases({ clock, onAdded: () => undefined })
   leases.hold('owner', [file('a'), file('b'), file('b')], 1_000)
@@ -123,7 +123,7 @@ test('leases: are replaced, changed, renewed by the digest of the set, and dropp
   assert.deepEqual(leases.stats(), { holderCount: 0, entryCount: 0 })
 })
 
-test('leases: a set has the same digest however it came about', () => {
+test("leases: a set's digest does not depend on the order of updates", () => {
   const clock = new StepClock()
   fc.assert(
     fc.property(
@@ -148,7 +148,7 @@ test('leases: a set has the same digest however it came about', () => {
   )
 })
 
-test('leases: are refused beyond their bound, and the earlier set stays', () => {
+test('leases: an update beyond the entry limit is rejected, and the previous set is kept', () => {
   const clock = new StepClock()
   const leases = new Leases({ clock, onAdded: () => undefined }, { entriesMax: 3 })
   assert.equal(leases.hold('a', [file(1), file(2)], 1_000), true)
@@ -161,7 +161,7 @@ test('leases: are refused beyond their bound, and the earlier set stays', () => 
   assert.equal(leases.hold('b', [file(7), file(8), file(9)], 1_000), true)
 })
 
-test('marks: hold what was added and nothing else, also when they grow', () => {
+test('marks: the set contains exactly the added digests as it grows', () => {
   const marks = new Marks()
   const names = Array.from({ length: 20_000 }, (_, at) => digestOf(at))
   for (const digest of names) assert.equal(marks.add(digest), true)
@@ -173,7 +173,7 @@ test('marks: hold what was added and nothing else, also when they grow', () => {
   )
 })
 
-test('marks: a directory is marked with all that is in it, as far as it is there', async () => {
+test('marks: a directory is marked recursively, tolerating missing and invalid trees', async () => {
   const blobs = new Map<Digest, Uint8Array>()
   const tree = (entries: Tree): Digest => {
     const bytes = encodeTree(entries)
@@ -200,7 +200,7 @@ test('marks: a directory is marked with all that is in it, as far as it is there
       return blobs.get(digest)
     },
   })
-  // As a file it has nothing in it; as a directory it is walked in spite of that.
+  // A digest that was already marked as a file is still traversed as a directory.
   await marker.mark({ digest: root, kind: 'file' })
   assert.deepEqual(read, [])
   await marker.mark({ digest: root, kind: 'dir' })

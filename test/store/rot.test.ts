@@ -1,4 +1,4 @@
-/** Bits that change on the disk: what is damaged is given to nobody, and comes again from those who have it. */
+/** Tests bit rot: corrupt blobs are never served, and can be replaced. */
 import assert from 'node:assert/strict'
 import { readFileSync, utimesSync } from 'node:fs'
 import { join } from 'node:path'
@@ -23,7 +23,7 @@ const DAY_MS = 24 * 60 * 60_000
 const pathIn = (directory: string, { digest }: BlobRef): string =>
   join(directory, 'blob', digest.slice(0, 2), digest)
 
-/** Counts the files that are hashed because nobody knows how they are. */
+/** Returns file workers that count verification jobs. */
 function countingWorkers(): FileWorkers & { checked: number } {
   const inline = inlineFileWorkers()
   return {
@@ -44,7 +44,7 @@ function open(
   return openFsBlobStore({ clock, log, workers }, { directory, floorBytes: 0 })
 }
 
-/** A store that was closed, with one blob of each size, all of them damaged since. */
+/** Creates a closed store with one corrupted blob of each size. */
 async function rotten(directory: string, sizes: readonly number[]): Promise<readonly BlobRef[]> {
   const refs: BlobRef[] = []
   {
@@ -65,7 +65,7 @@ const USES: Readonly<Record<string, (store: FsBlobStore, ref: BlobRef) => Promis
 }
 
 for (const [use, call] of Object.entries(USES))
-  test(`rot: a blob that was damaged while the node was off is not here for ${use}`, async () => {
+  test(`rot: ${use} treats a blob that was corrupted while the node was down as missing`, async () => {
     using directory = temporaryDirectory()
     const refs = await rotten(directory.path, SIZES)
     await using store = await open(directory.path)
@@ -75,7 +75,7 @@ for (const [use, call] of Object.entries(USES))
     }
   })
 
-test('rot: who asks what is missing is told, and his right bytes are taken', async () => {
+test('rot: corrupt blobs are reported as missing, and can be uploaded again', async () => {
   using directory = temporaryDirectory()
   const refs = await rotten(directory.path, SIZES)
   const gone: Digest[] = []
@@ -87,7 +87,7 @@ test('rot: who asks what is missing is told, and his right bytes are taken', asy
   assert.deepEqual(await store.missing(refs), [])
 })
 
-test('rot: bytes that are put take the place of damaged ones', async () => {
+test('rot: a put replaces a corrupt blob', async () => {
   using directory = temporaryDirectory()
   const refs = await rotten(directory.path, SIZES)
   await using store = await open(directory.path)
@@ -97,7 +97,7 @@ test('rot: bytes that are put take the place of damaged ones', async () => {
   }
 })
 
-test('rot: a damaged executable copy is made anew', async () => {
+test('rot: a corrupt executable copy is recreated', async () => {
   using directory = temporaryDirectory()
   const bytes = bytesOf(100_000)
   const { digest } = refOf(bytes)
@@ -142,7 +142,7 @@ test('rot: a blob is hashed before its first use, and again after a day', async 
   assert.deepEqual(await store.missing([ref]), [ref])
 })
 
-test('rot: a file that somebody wrote to is hashed before it is given out', async () => {
+test('rot: a file whose mtime has changed is rehashed before use', async () => {
   using directory = temporaryDirectory()
   const workers = countingWorkers()
   await using store = await open(directory.path, new StepClock(), workers)
@@ -157,7 +157,7 @@ test('rot: a file that somebody wrote to is hashed before it is given out', asyn
   assert.equal(workers.checked, 2)
 })
 
-test('rot: nobody gets a big damaged blob to its end', async (context) => {
+test('rot: the download of a large corrupt blob never completes', async (context) => {
   using directory = temporaryDirectory()
   const [ref] = await rotten(directory.path, [9_000_000])
   assert(ref !== undefined)
@@ -172,7 +172,7 @@ test('rot: nobody gets a big damaged blob to its end', async (context) => {
   assert.equal((await fetch(`${url}/cas/${ref.digest}`)).status, 404)
 })
 
-test('rot: a reader who complains has a blob hashed that is still believed', async (context) => {
+test("rot: a reader's corruption report triggers a rehash of a recently verified blob", async (context) => {
   using directory = temporaryDirectory()
   const clock = new StepClock()
   await using store = await open(directory.path, clock)
@@ -186,14 +186,14 @@ test('rot: a reader who complains has a blob hashed that is still believed', asy
   })
   const url = await serve(context, (request, response) => void routes(request, response))
   await using source = openHttpSource({ clock: systemClock() }, { url, kind: 'peer' })
-  /** Somebody who has never heard of the source. */
+  /** Use a new fetcher each time, which has not banned the source. */
   const obtain = async (): Promise<void> => {
     await using reader = openMemoryBlobStore()
     const fetcher = openFetcher({ store: reader, clock: systemClock(), log, random })
     await fetcher.fetch(ref, { hints: [source], signal: never })
   }
   const complained = new Promise<void>((resolve) => void store.onGone(() => resolve()))
-  // A complaint about what was hashed seconds ago is not heard.
+  // A report about a blob that was hashed moments ago is ignored.
   await assert.rejects(obtain(), { code: 'MESH0501' })
   await source.complain?.(ref.digest)
   assert.equal(await store.has(ref.digest), true)
@@ -202,7 +202,7 @@ test('rot: a reader who complains has a blob hashed that is still believed', asy
   await complained
 })
 
-test('rot: a big whole blob is read to its end while it is hashed, and so are parts of it', async () => {
+test('rot: a large intact blob can be read, whole or by range, while it is being verified', async () => {
   using directory = temporaryDirectory()
   const bytes = bytesOf(9_000_000)
   const { digest } = refOf(bytes)
@@ -219,7 +219,7 @@ test('rot: a big whole blob is read to its end while it is hashed, and so are pa
   assert.deepEqual(part, bytes.subarray(5_000_000, 5_000_010))
 })
 
-test('rot: trees that were laid out before the damage was found are not given to new builds', async () => {
+test('rot: trees materialized before corruption was detected are not given to new builds', async () => {
   using directory = temporaryDirectory()
   const clock = new StepClock()
   await using store = await open(join(directory.path, 'store'), clock)
@@ -242,7 +242,7 @@ test('rot: trees that were laid out before the damage was found are not given to
   await store.put(text('source'))
   const after = await trees.acquire(entry)
   assert.equal(readFileSync(join(after.path, 'f'), 'utf8'), 'source')
-  // Who has it keeps it.
+  // A build that already holds the old tree keeps it.
   assert.equal(readFileSync(join(before.path, 'f'), 'utf8'), 'rource')
   before.release()
   after.release()
@@ -276,7 +276,7 @@ test('rot: a verified read returns each range, and no byte of a damaged piece', 
   assert.equal(await store.has(ref.digest), false)
 })
 
-test('rot: a range of a stream ends only if the stream does', async () => {
+test("rot: a range's last piece is withheld until the whole stream has ended without error", async () => {
   const got: string[] = []
   async function* whole(error?: Error): AsyncGenerator<Uint8Array> {
     yield* ['abc', 'def', 'ghi', 'jkl'].map(text)

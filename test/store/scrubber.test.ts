@@ -1,4 +1,4 @@
-/** Rot: found by the scrubber in its round, by a complaint at once, and told. */
+/** Tests that corruption is detected by the periodic scrub, or immediately after a report. */
 import assert from 'node:assert/strict'
 import { chmodSync, readFileSync, rmSync, truncateSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -15,7 +15,7 @@ const DAY_MS = 24 * 60 * 60_000
 const pathIn = (directory: string, digest: Digest): string =>
   join(directory, 'blob', digest.slice(0, 2), digest)
 
-/** Other bytes of the same size. */
+/** Flips the first bit of the file. */
 function rot(path: string): void {
   chmodSync(path, 0o644)
   const bytes = readFileSync(path)
@@ -31,7 +31,7 @@ function open(
   return openFsBlobStore({ clock, log }, { directory, floorBytes: 0, scrub })
 }
 
-/** Steps until it is so, giving I/O its turns. */
+/** Advances the clock, yielding to I/O, until the condition holds. */
 async function stepUntil(clock: StepClock, ms: number, isSo: () => boolean): Promise<void> {
   while (!isSo()) {
     for (let turn = 0; turn < 20 && !isSo(); turn++) await turnOver()
@@ -39,7 +39,7 @@ async function stepUntil(clock: StepClock, ms: number, isSo: () => boolean): Pro
   }
 }
 
-test('scrubber: a damaged blob is found in the round, dropped and told', async () => {
+test('scrubber: a scrub round finds, removes and reports corrupt blobs', async () => {
   using directory = temporaryDirectory()
   const clock = new StepClock()
   await using store = await open(clock, directory.path)
@@ -66,12 +66,12 @@ test('scrubber: a damaged blob is found in the round, dropped and told', async (
     new Set([rotten, shorter, vanished].map(({ digest }) => digest)),
   )
   assert.equal(store.stats().count, 17)
-  // The executable copy is made anew from the blob.
+  // The executable copy is recreated from the blob.
   const again = await store.pathOf(tool.digest, true)
   assert.deepEqual(readFileSync(again ?? assert.fail()), bytesOf(10_003, 3))
 })
 
-test('scrubber: a complaint is looked into at once', async () => {
+test('scrubber: a suspect blob is checked immediately', async () => {
   using directory = temporaryDirectory()
   const clock = new StepClock()
   await using store = await open(clock, directory.path)
@@ -88,11 +88,11 @@ test('scrubber: a complaint is looked into at once', async () => {
   assert.equal(await store.has(bad.digest), false)
 })
 
-test('scrubber: reads no faster than it may, and takes up where it was', async () => {
+test('scrubber: respects its rate limit, and resumes after a restart', async () => {
   using directory = temporaryDirectory()
   const clock = new StepClock()
   const scrub = { bytesPerSecondMin: 64 * 1024, roundMs: 1000 * DAY_MS }
-  // One file a second, ten of them in a burst.
+  // The rate allows one file per second, in bursts of ten.
   const progress = (): { after: string | null } =>
     JSON.parse(readFileSync(join(directory.path, 'scrub.json'), 'utf8'))
   const digests: Digest[] = []
@@ -110,7 +110,7 @@ test('scrubber: reads no faster than it may, and takes up where it was', async (
   }
   const at = digests.findIndex((digest) => digest === progress().after)
   assert(at >= 24 && at <= clock.nowMs() / 1000, `after ${at} in ${clock.nowMs()} ms`)
-  // What was checked is not checked again in this round; what was not is.
+  // The resumed round checks only blobs after the saved position.
   const [before, behind] = [digests[at - 5], digests[at + 5]]
   assert(before !== undefined && behind !== undefined)
   for (const digest of [before, behind]) rot(pathIn(directory.path, digest))
@@ -121,7 +121,7 @@ test('scrubber: reads no faster than it may, and takes up where it was', async (
   assert.deepEqual(gone, [behind])
 })
 
-test('scrubber: goes round once in the time of a round', async () => {
+test('scrubber: checks each blob once per round', async () => {
   using directory = temporaryDirectory()
   const clock = new StepClock()
   let isThrough = false
@@ -134,7 +134,7 @@ test('scrubber: goes round once in the time of a round', async () => {
     { directory: directory.path, floorBytes: 0, scrub: { roundMs: 30 * DAY_MS } },
   )
   const { digest } = await store.put(bytesOf(1_000))
-  // What it has saved is on the disk before it begins to rest.
+  // The scrubber saves its state before it goes idle.
   await stepUntil(clock, 10_000, () => isThrough)
   const { roundBeganAtWallMs }: { roundBeganAtWallMs: number } = JSON.parse(
     readFileSync(join(directory.path, 'scrub.json'), 'utf8'),
@@ -152,7 +152,7 @@ test('scrubber: goes round once in the time of a round', async () => {
   await stepTo(30 * DAY_MS - 1)
   assert.equal(store.stats().count, 1)
   await stepTo(30.5 * DAY_MS)
-  // The clock stands still: what is found now was looked for by then.
+  // The clock no longer advances, so the check must have started by now.
   await gone
   assert.equal(store.stats().count, 0)
 })

@@ -1,4 +1,4 @@
-/** What a dead, slow or lying source costs: with stepped time, and with real sockets that never answer. */
+/** Tests the cost of dead, slow and corrupt sources, with a manual clock and with real sockets. */
 import assert from 'node:assert/strict'
 import { createServer as createHttpServer, type RequestListener } from 'node:http'
 import { createServer, type Server } from 'node:net'
@@ -39,7 +39,7 @@ function source(
 const after = (clock: Clock, ms: number): Promise<void> =>
   new Promise((resolve) => void clock.setTimer(ms, resolve))
 
-/** Begins after `firstMs`, then gives `bytesPerS` in pieces of a tenth of a second. */
+/** Returns a source that starts after `firstMs`, then sends `bytesPerS` in pieces every 100 ms. */
 const paced = (clock: Clock, name: string, firstMs: number, bytesPerS: number): Counted =>
   source(name, async function* (offsetBytes) {
     const step = Math.ceil(bytesPerS / 10)
@@ -75,7 +75,7 @@ function setUp(mirrors: readonly BlobSource[], clock: Clock) {
   return { store, health, fetcher, fetch }
 }
 
-test('source-health: a black hole costs a quarter of a second once, and is suspended', async () => {
+test('source-health: an unresponsive source costs 250 ms once, and is then suspended', async () => {
   const clock = new StepClock()
   const [hole, good] = [silent('hole'), prompt('good')]
   const { health, fetch } = setUp([hole, good], clock)
@@ -89,14 +89,14 @@ test('source-health: a black hole costs a quarter of a second once, and is suspe
   for (let times = 0; times < 20; times++) await clock.run(fetch(), 1)
   assert(clock.nowMs() - startedAtMs <= 20)
   assert.equal(hole.asked, 1)
-  // Tried again when its time is over, and then suspended for longer.
+  // The source is retried when its suspension ends, and is then suspended for longer.
   clock.step(report.suspendedMs)
   await clock.run(fetch(), 10)
   assert.equal(hole.asked, 2)
   assert(health.report(hole, clock.nowMs()).suspendedMs > report.suspendedMs)
 })
 
-test('source-health: a source that is usually prompt gets company sooner', async () => {
+test('source-health: requests to a usually fast source are hedged sooner', async () => {
   const clock = new StepClock()
   let delayMs = 40
   const usual = source('usual', async function* (offsetBytes, signal) {
@@ -113,7 +113,7 @@ test('source-health: a source that is usually prompt gets company sooner', async
   const startedAtMs = clock.nowMs()
   await clock.run(fetch(), 10)
   assert(clock.nowMs() - startedAtMs <= 100, `${clock.nowMs() - startedAtMs} ms`)
-  // One hiccup is forgiven; one after the other is not.
+  // One slow response is tolerated, but several in a row are not.
   assert.equal(health.report(usual, clock.nowMs()).state, 'ok')
   for (let times = 0; times < 3; times++) await clock.run(fetch(), 10)
   const { state, reason } = health.report(usual, clock.nowMs())
@@ -121,12 +121,12 @@ test('source-health: a source that is usually prompt gets company sooner', async
   assert.match(reason ?? '', /^others were faster \d+ times in a row$/)
 })
 
-test('source-health: of a source at 10 kB/s no more is waited for than to see that it is slow', async () => {
+test('source-health: a 10 kB/s source is abandoned as soon as its rate has been measured', async () => {
   const clock = new StepClock()
   const [slow, good] = [paced(clock, 'slow', 10, 10_000), prompt('good')]
   const { health, fetch, fetcher } = setUp([slow, good], clock)
   await clock.run(fetch(), 10)
-  // 10 ms to its first byte, 250 ms to take its rate, and then the other one has it all.
+  // 10 ms to the first byte and 250 ms to measure the rate; the other source then sends the rest.
   assert(clock.nowMs() <= 320, `${clock.nowMs()} ms`)
   assert.equal(good.asked, 1)
   assert(fetcher.totals.mirror < BYTES.byteLength + 20_000)
@@ -134,11 +134,11 @@ test('source-health: of a source at 10 kB/s no more is waited for than to see th
   assert.equal(health.report(good, clock.nowMs()).state, 'ok')
 })
 
-test('source-health: far below what the other usually gives is slow too', async () => {
+test('source-health: a source counts as slow if another source is known to be much faster', async () => {
   const clock = new StepClock()
   const fast = paced(clock, 'fast', 10, 10_000_000)
   const medium = paced(clock, 'medium', 10, 400_000)
-  // The fast one is known from before; now it comes second.
+  // The fast source has a known rate but is listed second.
   const { health, fetch, fetcher } = setUp([medium, fast], clock)
   health.noteBytes(fast, 10_000_000, 1000)
   await clock.run(fetch(), 10)
@@ -147,7 +147,7 @@ test('source-health: far below what the other usually gives is slow too', async 
   assert(fetcher.totals.mirror < 1.5 * BYTES.byteLength)
 })
 
-test('source-health: a slow source that is alone gives it all, and a liar is no company for it', async () => {
+test('source-health: a slow source finishes the download if the only alternative is banned', async () => {
   const clock = new StepClock()
   const lone = paced(clock, 'lone', 10, 50_000)
   const liar = source('liar', async function* (offsetBytes) {
@@ -162,7 +162,7 @@ test('source-health: a slow source that is alone gives it all, and a liar is no 
   assert.equal(health.report(lone, clock.nowMs()).state, 'ok')
 })
 
-test('source-health: of two that are equally slow both go on until one leads', async () => {
+test('source-health: two similarly slow sources race until one leads', async () => {
   const clock = new StepClock()
   const [a, b] = [paced(clock, 'a', 10, 40_000), paced(clock, 'b', 10, 50_000)]
   const { fetch, fetcher } = setUp([a, b], clock)
@@ -171,7 +171,7 @@ test('source-health: of two that are equally slow both go on until one leads', a
   assert(fetcher.totals.mirror < 2 * BYTES.byteLength)
 })
 
-test('source-health: a source that falls silent midway is continued by another after a quarter of a second', async () => {
+test('source-health: when a source stalls midway, another source resumes after 250 ms', async () => {
   const clock = new StepClock()
   const stuck = source('stuck', async function* (offsetBytes, signal) {
     yield BYTES.subarray(offsetBytes, 400_000)
@@ -190,7 +190,7 @@ test('source-health: a source that falls silent midway is continued by another a
   assert.equal(fetcher.totals.mirror, BYTES.byteLength)
 })
 
-test('source-health: far slower sources are asked after the others, failed ones last', () => {
+test('source-health: much slower sources are tried later, and failed sources last', () => {
   const health = new SourceHealth({ random })
   const [a, b, c, d] = ['a', 'b', 'c', 'd'].map((name) => prompt(name))
   assert(a !== undefined && b !== undefined && c !== undefined && d !== undefined)
@@ -206,7 +206,7 @@ test('source-health: far slower sources are asked after the others, failed ones 
   assert.equal(health.report(lied, 600_000).suspendedMs, 1_200_000)
 })
 
-test('source-health: a peer that failed and never gave anything is asked after the others for half a minute', () => {
+test('source-health: a failed peer that has never sent data is tried last for 30 s', () => {
   const health = new SourceHealth({ random })
   const [closed, other] = [{ ...silent('closed'), kind: 'peer' } as const, silent('other')]
   const orderAt = (nowMs: number): string[] =>
@@ -228,7 +228,7 @@ test('source-health: a bounded number of sources is remembered', () => {
   assert.equal(health.report(prompt('s1'), 1).asks, 1)
 })
 
-test('source-health: asks, hits, bytes and latency are told', async () => {
+test('source-health: reports requests, hits, bytes and latency', async () => {
   const clock = new StepClock()
   const good = paced(clock, 'good', 100, 10_000_000)
   const without: BlobSource = { name: 'without', kind: 'mirror', fetch: async () => undefined }
@@ -262,7 +262,7 @@ test('source-health: asks, hits, bytes and latency are told', async () => {
   assert.equal(health.failureCount, 3)
 })
 
-test('source-health: who breaks off often is asked after those that deliver, for some minutes', () => {
+test('source-health: a source with frequent broken transfers is deprioritized for a few minutes', () => {
   const health = new SourceHealth({ random })
   const [flaky, good] = [prompt('flaky'), prompt('good')]
   const failure = new SourceError('failed', 'cable cut')
@@ -273,15 +273,15 @@ test('source-health: who breaks off often is asked after those that deliver, for
   health.noteHit(flaky)
   health.noteBroken(flaky, failure, 10_000)
   health.noteBroken(flaky, failure, 20_000)
-  // It is not suspended any more, and has answered since.
+  // The suspension has ended, and the source has responded since.
   health.noteAnswer(flaky, 10, false)
   assert.equal(firstAt(100_000), 'good')
   assert.equal(firstAt(400_000), 'flaky')
 })
 
-test('source-health: the only one that ends its answers is asked however often others outran it', async () => {
+test('source-health: the only reliable source is still used, however often others outran it', async () => {
   const clock = new StepClock()
-  // What it gives of the rest is sooner there than the same bytes of the one that sends all from the start.
+  // The failing source delivers each range before the slow source reaches it.
   const dying = source('dying', async function* (offsetBytes) {
     yield BYTES.subarray(offsetBytes, offsetBytes + 150_000)
     throw new SourceError('failed', 'cable cut')
@@ -291,7 +291,7 @@ test('source-health: the only one that ends its answers is asked however often o
   await clock.run(fetch(), 10)
 })
 
-test('source-health: a source that two lists name is asked once, however slow it is', async () => {
+test('source-health: a slow source that appears in several lists gets only one request', async () => {
   const clock = new StepClock()
   const lone = paced(clock, 'lone', 600, 200_000)
   const store = openMemoryBlobStore()
@@ -304,7 +304,7 @@ test('source-health: a source that two lists name is asked once, however slow it
   assert.equal(fetcher.totals.mirror, BYTES.byteLength)
 })
 
-test('source-health: who is located while another gives is asked when that one dies', async () => {
+test('source-health: a source located during a transfer takes over when the transfer fails', async () => {
   const clock = new StepClock()
   const good = prompt('good')
   const dying = source('dying', async function* (offsetBytes) {
@@ -319,7 +319,7 @@ test('source-health: who is located while another gives is asked when that one d
     clock,
     log,
     random,
-    // Asked when the first is silent for too long, and answered when it has begun.
+    // The lookup starts while the first source is silent, and returns after that source has started sending.
     async locate() {
       await after(clock, 100)
       return new Map([[REF.digest, [good]]])
@@ -337,7 +337,7 @@ async function listen(context: TestContext, server: Server): Promise<string> {
   return `http://127.0.0.1:${address.port}`
 }
 
-test('source-health: over real sockets a black hole is left for the next mirror, and not asked again', async (context) => {
+test('source-health: over real sockets, an unresponsive mirror is skipped and not contacted again', async (context) => {
   const sockets = new Set<{ destroy(): void }>()
   let connections = 0
   const hole = createServer((socket) => {
@@ -350,7 +350,7 @@ test('source-health: over real sockets a black hole is left for the next mirror,
   })
   const crawl = createHttpServer((_, response) => {
     response.writeHead(200, { 'content-length': BYTES.byteLength })
-    response.write(BYTES.subarray(0, 5_000)) // and that is all for a long time
+    response.write(BYTES.subarray(0, 5_000)) // then stall
   })
   context.after(() => crawl.closeAllConnections())
   const good = createHttpServer((incoming, response) => {
@@ -377,14 +377,14 @@ test('source-health: over real sockets a black hole is left for the next mirror,
   await fetch()
   const states = mirrors.map((mirror) => health.report(mirror, clock.nowMs()).state)
   assert.deepEqual(states.slice(0, 1).concat(states.slice(2)), ['suspended', 'ok'])
-  // From now on the good one is never slow, and nothing is forgiven.
+  // Freeze the clock, so that the good mirror never seems slow and no suspension expires.
   stoppedAtMs = clock.nowMs()
   const before = connections
   for (let times = 0; times < 3; times++) await fetch()
   assert.equal(connections, before)
 })
 
-test('source-health: what a dying mirror began, servers of other habits end', async (context) => {
+test('source-health: a broken download resumes on a mirror with different ETag or Range behavior', async (context) => {
   const others: Record<string, RequestListener> = {
     'another ETag': (incoming, response) => {
       const from = Number(/bytes=(\d+)-/.exec(incoming.headers.range ?? '')?.[1] ?? 0)
@@ -418,7 +418,7 @@ test('source-health: what a dying mirror began, servers of other habits end', as
   }
 })
 
-test('source-health: a mirror whose pages say 200 to everything is suspended, the next one used', async (context) => {
+test('source-health: a mirror that returns 200 for every path is suspended, and the next mirror is used', async (context) => {
   const page = createHttpServer(
     (_, response) => void response.end('<html>Welcome to nginx!</html>'),
   )

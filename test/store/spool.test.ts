@@ -10,7 +10,7 @@ import { temporaryDirectory, turnOver } from './support.ts'
 
 const BYTES = bytesOf(1_000_000)
 
-/** Descriptors of this process that lead into the directory. */
+/** Counts this process's open files under the directory. */
 const openFiles = (directory: string): number =>
   readdirSync('/proc/self/fd').filter((name) => {
     try {
@@ -20,7 +20,7 @@ const openFiles = (directory: string): number =>
     }
   }).length
 
-test('spool: readers follow the writer, each from where it begins, and end when it is accepted', async () => {
+test('spool: readers stream their ranges while the file is written, and finish when it is accepted', async () => {
   using directory = temporaryDirectory()
   const spool = new Spool(join(directory.path, 'one'))
   const readers = [
@@ -33,7 +33,7 @@ test('spool: readers follow the writer, each from where it begins, and end when 
   for (let at = 0; at < BYTES.byteLength; at += 100_000)
     await spool.append(BYTES.subarray(at, at + 100_000))
   await spool.flush()
-  rmSync(spool.path) // as when the store took it
+  rmSync(spool.path) // as if the store had moved the file
   spool.accept()
   const late = readAll(spool.read(1, BYTES.byteLength))
   for (const [index, [start, end]] of readers.entries())
@@ -42,7 +42,7 @@ test('spool: readers follow the writer, each from where it begins, and end when 
   assert.equal(openFiles(directory.path), 0)
 })
 
-test('spool: the last byte waits until the whole is accepted, and a break is an error', async () => {
+test('spool: the last byte is withheld until the file is accepted, and a break fails readers', async () => {
   using directory = temporaryDirectory()
   const spool = new Spool(join(directory.path, 'one'))
   await spool.append(BYTES)
@@ -53,7 +53,7 @@ test('spool: the last byte waits until the whole is accepted, and a break is an 
   while (got.bytes < 999) await turnOver()
   for (let turn = 0; turn < 20; turn++) await turnOver()
   assert.equal(got.bytes, 999)
-  // One that is never read does not keep the file open.
+  // An unused reader does not keep the file open.
   const unread = spool.read(0, 10)
   spool.break(new Error('wrong bytes'))
   await reading
@@ -63,7 +63,7 @@ test('spool: the last byte waits until the whole is accepted, and a break is an 
   assert.equal(openFiles(directory.path), 0)
 })
 
-test('spool: a full disk is told to who appends, and the file is closed', async (context) => {
+test('spool: appending to a full disk fails with ENOSPC, and the file is closed', async (context) => {
   using directory = temporaryDirectory()
   const mounted = spawnSync('mount', ['-t', 'tmpfs', '-o', 'size=1m', 'none', directory.path])
   if (mounted.status !== 0) return context.skip('no small file system can be mounted here')

@@ -1,4 +1,4 @@
-/** Shared by the tests of the store: a silent log, a stepped clock, directories that go away, channels in memory. */
+/** Helpers for store tests: a silent log, a manual clock, temporary directories and in-memory channels. */
 import assert from 'node:assert/strict'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { createServer, type RequestListener } from 'node:http'
@@ -12,7 +12,7 @@ import { ManualClock } from '../node/manual-clock.ts'
 
 export const log = pino({ level: 'silent' })
 export const never = new AbortController().signal
-/** Always the middle. */
+/** A fake `Random` that always returns the middle of the range. */
 export const random: Random = { bytes: (count) => new Uint8Array(count).fill(128) }
 
 export function temporaryDirectory(): Disposable & { readonly path: string } {
@@ -20,7 +20,7 @@ export function temporaryDirectory(): Disposable & { readonly path: string } {
   return { path, [Symbol.dispose]: () => rmSync(path, { recursive: true, force: true }) }
 }
 
-/** An HTTP server until the test ends; gives its URL. */
+/** Runs an HTTP server until the test ends, and returns its URL. */
 export async function serve(context: TestContext, listener: RequestListener): Promise<string> {
   const server = createServer(listener)
   await new Promise<void>((resolve) => void server.listen(0, '127.0.0.1', resolve))
@@ -33,15 +33,15 @@ export async function serve(context: TestContext, listener: RequestListener): Pr
   return `http://127.0.0.1:${address.port}`
 }
 
-/** Time that passes only when it is told to. */
+/** A manually advanced clock with a realistic wall time. */
 export class StepClock extends ManualClock {
-  /** By how much somebody has set the clock on the wall wrong. */
+  /** Offset added to the wall clock. */
   aheadMs = 0
 
   override wallMs(): number {
     return 1_700_000_000_000 + this.nowMs() + this.aheadMs
   }
-  /** Steps until `promise` settles, giving I/O its turns. */
+  /** Advances the clock, yielding to I/O, until `promise` settles. */
   async run<T>(promise: Promise<T>, stepMs = 50): Promise<T> {
     const state = { isSettled: false }
     const settle = (): void => {
@@ -56,7 +56,7 @@ export class StepClock extends ManualClock {
   }
 }
 
-/** Files take as long as the disk likes: meanwhile no time passes. */
+/** Reports whether file I/O is pending. The clock must not advance meanwhile. */
 function isDiskBusy(): boolean {
   return process.getActiveResourcesInfo().some((name) => name.startsWith('FSReq'))
 }
@@ -67,7 +67,7 @@ export function turnOver(): Promise<void> {
   })
 }
 
-/** One end of a channel in memory; `sent` counts, `transform` may lie. */
+/** One end of an in-memory channel. `transform` can alter or drop outgoing frames. */
 export interface MemoryChannel extends FrameChannel {
   readonly sent: { frames: number; bytes: number }
   /** Frames that the other end has not received. */
@@ -75,7 +75,7 @@ export interface MemoryChannel extends FrameChannel {
   transform: (frame: Uint8Array) => Uint8Array | undefined
 }
 
-/** Two ends; a sender waits while the other has more than 1 MiB to receive. */
+/** Returns two connected ends. A send waits while the receiver has more than 1 MiB unread. */
 export function memoryChannels(): [MemoryChannel, MemoryChannel] {
   const pipes = [new Pipe(), new Pipe()] as const
   const closed = Promise.withResolvers<void>()

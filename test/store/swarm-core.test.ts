@@ -1,4 +1,4 @@
-/** The pure half of a swarm, one decision at a time; what comes of many is in test/sim/swarm.test.ts. */
+/** Tests single decisions of the swarm state machine. test/sim/swarm.test.ts tests whole swarms. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { ChunkSet } from '../../src/store/swarm/chunk-set.ts'
@@ -31,7 +31,7 @@ const chunksOf = ({ first, count }: { first: number; count: number }): number[] 
   Array.from({ length: count }, (_, at) => first + at)
 const types = (effects: readonly SwarmEffect[]): string[] => effects.map(({ type }) => type)
 
-test('chunk-set: counts what it has, and takes no bitmap of another blob', () => {
+test('chunk-set: counts its chunks, and rejects a bitmap of the wrong size', () => {
   const set = setOf([0, 8, 39])
   assert.deepEqual(
     [set.count, [...set], set.has(8), set.add(8), set.add(CHUNKS)],
@@ -43,18 +43,18 @@ test('chunk-set: counts what it has, and takes no bitmap of another blob', () =>
   assert.throws(() => ChunkSet.fromBytes(9, Uint8Array.of(0, 2)), { code: 'MESH0210' })
 })
 
-test('swarm-core: the rarest chunk is asked for first', () => {
+test('swarm-core: the rarest chunk is requested first', () => {
   const core = coreWith(new ChunkSet(CHUNKS))
   core.addMember('a', but(7), 0, 0)
   core.addMember('b', but(7, 30), 0, 0)
   core.addMember('c', all(), 0, 0)
   const first = asks(core.step(0))
-  // 7 is with c alone, 30 with a and c.
+  // Only c has chunk 7, and only a and c have chunk 30.
   assert(first.some((ask) => ask.to === 'c' && ask.first === 7 && ask.count === 1))
   assert(first.some((ask) => chunksOf(ask).includes(30)))
 })
 
-test('swarm-core: of the last chunks a second copy is asked for, and the slower one cancelled', () => {
+test('swarm-core: the last chunks are requested from two peers, and the slower request is cancelled', () => {
   const core = coreWith(but(3, 20))
   core.addMember('a', all(), 0, 0)
   core.addMember('b', setOf([3, 20]), 0, 0)
@@ -73,7 +73,7 @@ test('swarm-core: of the last chunks a second copy is asked for, and the slower 
   )
 })
 
-test('swarm-core: a member that is silent for five seconds is left alone, then given up', () => {
+test('swarm-core: a member that is silent for five seconds gets no new requests, and is later removed', () => {
   const core = coreWith(new ChunkSet(CHUNKS))
   core.addMember('silent', all(), 0, 0)
   assert(asks(core.step(0)).length > 0)
@@ -90,7 +90,7 @@ test('swarm-core: a member that is silent for five seconds is left alone, then g
   assert(nowMs < 60_000, `${nowMs} ms`)
 })
 
-test('swarm-core: two that come to each other at once lose no chunk over it', () => {
+test('swarm-core: a pending chunk is requested again when two peers join each other simultaneously', () => {
   const core = coreWith(but(11))
   core.addMember('a', all(), 0, 0)
   const [ask] = asks(core.step(0))
@@ -106,7 +106,7 @@ test('swarm-core: two that come to each other at once lose no chunk over it', ()
   assert(asks(core.step(2)).some(({ to, first }) => to === 'b' && first === 11))
 })
 
-test('swarm-core: what is refused is asked elsewhere, and again when it is told', () => {
+test('swarm-core: a refused chunk is requested from the same peer only after a new announcement', () => {
   const core = coreWith(but(5))
   core.addMember('a', all(), 0, 0)
   const [ask] = asks(core.step(0))
@@ -117,7 +117,7 @@ test('swarm-core: what is refused is asked elsewhere, and again when it is told'
   assert.equal(asks(core.step(2))[0]?.first, 5)
 })
 
-test('swarm-core: a seed shows everything to one, and to two never the same at first', () => {
+test('swarm-core: a seed offers all chunks to a single peer, and disjoint chunks to two peers', () => {
   const core = coreWith(all())
   core.addMember('a', new ChunkSet(CHUNKS), undefined, 0)
   const [only] = core.step(0)
@@ -152,7 +152,7 @@ test('swarm-core: a refusal that a newer report has overtaken does not hide the 
   assert.equal(nextAsk(), undefined)
 })
 
-test('swarm-core: each of many members is told four times a second at the most', () => {
+test('swarm-core: each member gets at most four updates per second', () => {
   const core = coreWith(new ChunkSet(CHUNKS))
   for (const id of 'acdefghijk') core.addMember(id, new ChunkSet(CHUNKS), undefined, 0)
   let told = 0
@@ -163,7 +163,7 @@ test('swarm-core: each of many members is told four times a second at the most',
   assert.equal(told, 10 * 4)
 })
 
-test('swarm-core: who has everything leaves those who have it too, and stays for the others', () => {
+test('swarm-core: a complete node leaves complete peers, and keeps serving the others', () => {
   const core = coreWith(but(0))
   core.addMember('done', all(), 0, 0)
   core.addMember('not yet', setOf([1]), 0, 0)

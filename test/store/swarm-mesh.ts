@@ -27,38 +27,38 @@ export interface MeshNode {
   readonly swarms: Swarms
   readonly fetcher: Fetcher
   readonly health: SourceHealth
-  /** Bytes of frames that it sent, on all links. */
+  /** Returns the total bytes sent on all links. */
   readonly sentBytes: () => number
   readonly thread: AsyncDisposable | undefined
-  /** Bytes that left from partial blobs or on bulk connections. */
+  /** Bytes served from partial blobs or over bulk connections. */
   servedBytes: number
   /** The content of the file from which its bulk thread sends a complete blob. */
   fileContent: (bytes: Uint8Array) => Uint8Array | undefined
-  /** Changes what it sends. */
+  /** Alters or drops outgoing frames. */
   transform: (frame: Uint8Array) => Uint8Array | undefined
   /** This node as others see it. */
   readonly peer: (asker: MeshNode) => SwarmPeer
   readonly hints: (asker: MeshNode) => BlobSource[]
-  /** Takes one end of a channel to the peer. */
+  /** Opens a CAS link to the peer over `channel`. */
   readonly open: (channel: MemoryChannel, peerId: string) => CasLink
   readonly kill: () => void
 }
 
 export interface MeshNodeOptions {
-  /** Speaks as nodes did before there were swarms. */
+  /** Whether to act as an older node without swarm support. */
   readonly isOld?: boolean
   readonly bulk?: BulkKind
   readonly clock?: Clock
   readonly mirrors?: readonly BlobSource[]
 }
 
-/** A list is a function of its blob: made once for all meshes. */
+/** Cache of chunk lists, shared by all meshes. */
 const lists = new Map<Digest, ChunkList>()
 
 export class SwarmMesh implements AsyncDisposable {
   readonly #stack = new AsyncDisposableStack()
   readonly #nodes = new Map<string, MeshNode>()
-  /** Who asked for a blob, and who has it: what an owner would know. */
+  /** The nodes that have or want each blob, as a coordinator would track them. */
   readonly #tracked = new Map<Digest, Set<string>>()
   readonly #peers = new WeakMap<BlobSource, SwarmPeer>()
 
@@ -67,7 +67,7 @@ export class SwarmMesh implements AsyncDisposable {
     this.#tracked.set(digest, names.add(node.name))
   }
 
-  /** Has the source be one of a peer. */
+  /** Associates a source with a swarm peer. */
   asPeer(source: BlobSource, peer: SwarmPeer): void {
     this.#peers.set(source, peer)
   }
@@ -192,7 +192,7 @@ export class SwarmMesh implements AsyncDisposable {
     return list
   }
 
-  /** Where a chunk is in any of the blobs. */
+  /** Finds a chunk in any blob of the store. */
   async #locate(
     store: BlobStore,
     chunk: Digest,

@@ -1,4 +1,4 @@
-/** Swarms over real links and partial blobs: many at once, old peers, liars, forged lists, restarts, ends of time. */
+/** Tests swarms over real links and partial blobs: concurrency, old peers, corrupt data, resumption and timeouts. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { MeshError } from '../../src/base/errors.ts'
@@ -23,7 +23,7 @@ async function withOrigin(mesh: SwarmMesh, whole = WHOLE): Promise<MeshNode> {
   return origin
 }
 
-/** A source of the whole out of bytes, that may lie and says what it was asked. */
+/** Returns a source that serves `bytes`, which may be corrupt, and records the requested ranges. */
 function source(
   name: string,
   options: {
@@ -55,7 +55,7 @@ const damaged = (at: number): Uint8Array => {
   return bytes
 }
 
-test('swarm: eight at once get the blob, and the origin sends it once', async () => {
+test('swarm: eight concurrent downloaders get the blob, and the origin sends it once', async () => {
   // On a real clock, a slow disk looks like isolated peers, to which the origin rightly sends more.
   const clock = new StepClock()
   await using mesh = new SwarmMesh()
@@ -74,11 +74,11 @@ test('swarm: eight at once get the blob, and the origin sends it once', async ()
   assert.deepEqual(fetched[0], { local: 0, peer: REF.size, mirror: 0 })
   const egress = origin.sentBytes() / REF.size
   assert(egress <= 1.1, `${egress} blobs`)
-  // Nobody has to be told any more.
+  // All swarms close once every node is complete.
   await clock.run(until(() => [origin, ...nodes].every(({ swarms }) => swarms.count === 0)))
 })
 
-test('swarm: the origin may leave when each chunk is with somebody', async () => {
+test('swarm: the origin may leave once every chunk is on some peer', async () => {
   await using mesh = new SwarmMesh()
   const origin = await withOrigin(mesh)
   const nodes = await Promise.all(Array.from({ length: 4 }, (_, at) => mesh.add(`node ${at}`)))
@@ -103,13 +103,13 @@ test('swarm: peers of an older version are ordinary sources', async () => {
   const none = { ...listed, fetch: async () => undefined }
   await node.fetcher.fetch(REF, { hints: [none, ...old.hints(node)], signal: never })
   assert.deepEqual(refOf(await bytesIn(node, REF)), REF)
-  // Without a list from anybody it comes whole.
+  // If no source has a chunk list, the blob is fetched in one piece.
   const other = await mesh.add('other')
   await other.fetcher.fetch(REF, { hints: old.hints(other), signal: never })
   assert.deepEqual(refOf(await bytesIn(other, REF)), REF)
 })
 
-test('swarm: a lone source is asked for long runs from the front', async () => {
+test('swarm: a single source gets a few long, sequential range requests', async () => {
   await using mesh = new SwarmMesh()
   const node = await mesh.add('node')
   const lone = source('lone', { list: LIST })
@@ -122,7 +122,7 @@ test('swarm: a lone source is asked for long runs from the front', async () => {
   )
 })
 
-test('swarm: a peer that cannot be linked with is an ordinary source, but one that is fetching itself is none', async () => {
+test('swarm: a peer without a swarm link is used as a plain source only if it has the whole blob', async () => {
   for (const hasAll of [true, false]) {
     await using mesh = new SwarmMesh()
     const mirror = source('mirror', { kind: 'mirror' })
@@ -139,7 +139,7 @@ test('swarm: a peer that cannot be linked with is an ordinary source, but one th
   }
 })
 
-test('swarm: a way to a peer that a firewall closes is not tried for each part', async () => {
+test('swarm: a firewalled route to a peer is not retried for each range', async () => {
   await using mesh = new SwarmMesh()
   const origin = await mesh.add('origin')
   await origin.store.put(WHOLE)
@@ -158,7 +158,7 @@ test('swarm: a way to a peer that a firewall closes is not tried for each part',
   assert.equal(tries, 1, 'only for the list of chunks')
 })
 
-test('swarm: several sources share the work, mirrors are left in peace', async () => {
+test('swarm: several peers share the download, and mirrors are not used', async () => {
   await using mesh = new SwarmMesh()
   const mirror = source('mirror', { kind: 'mirror', list: LIST })
   const node = await mesh.add('node', { mirrors: [mirror] })
@@ -168,7 +168,7 @@ test('swarm: several sources share the work, mirrors are left in peace', async (
   assert.equal(mirror.asked.length, 0)
 })
 
-test('swarm: an earlier try is gone on with', async () => {
+test('swarm: an aborted download is resumed', async () => {
   await using mesh = new SwarmMesh()
   const node = await mesh.add('node')
   const first = source('first', { list: LIST })
@@ -186,7 +186,7 @@ test('swarm: an earlier try is gone on with', async () => {
   assert(askedBytes <= peer + 2 * MIB, `${askedBytes} asked for ${peer}`)
 })
 
-test('swarm: a lone source that was lost midway and is back gives only the rest', async () => {
+test('swarm: when the only source fails midway and recovers, only the remainder is fetched', async () => {
   await using mesh = new SwarmMesh()
   const node = await mesh.add('node')
   const whole = source('laptop', { list: LIST })
@@ -194,7 +194,7 @@ test('swarm: a lone source that was lost midway and is back gives only the rest'
   const laptop: BlobSource = {
     ...whole,
     fetch(ref, options) {
-      // Two are taken for a hiccup, four for its end.
+      // Two failures count as transient, and four as the loss of the source.
       if (options.offsetBytes === 0 || failureCount === 4) return whole.fetch(ref, options)
       failureCount++
       return Promise.reject(new SourceError('failed', 'connection reset'))
@@ -206,7 +206,7 @@ test('swarm: a lone source that was lost midway and is back gives only the rest'
   assert.equal(offsets.lastIndexOf(0), 0, `asked from ${offsets.join(', ')}`)
 })
 
-test('swarm: of a new version only what is new is fetched', async () => {
+test('swarm: only the changed chunks of a modified blob are fetched', async () => {
   await using mesh = new SwarmMesh()
   const node = await mesh.add('node')
   await node.store.put(WHOLE)
@@ -224,19 +224,19 @@ test('swarm: of a new version only what is new is fetched', async () => {
   assert.deepEqual(refOf(await bytesIn(node, refOf(next))), refOf(next))
 })
 
-test('swarm: who sends a wrong chunk is left, and banned when the whole turns out right', async () => {
+test('swarm: the sender of a corrupt chunk is dropped, and banned once the whole blob verifies', async () => {
   await using mesh = new SwarmMesh()
   const origin = await withOrigin(mesh)
   const node = await mesh.add('node')
   const liar = source('liar', { bytes: damaged(2 * MIB), list: LIST })
   await node.fetcher.fetch(REF, { hints: [liar, ...origin.hints(node)], signal: never })
   assert.deepEqual(refOf(await bytesIn(node, REF)), REF)
-  // It may never have been asked for the wrong one; then it did not lie.
+  // The source is banned only if the corrupt chunk was requested from it.
   const lied = liar.asked.some(([at, length = 0]) => at <= 2 * MIB && at + length > 2 * MIB)
   assert.equal(node.health.isBanned(liar, 0), lied)
 })
 
-test('swarm: a lone liar is found out, the next source is used', async () => {
+test('swarm: if the only peer sends corrupt data, it is banned and a mirror is used', async () => {
   await using mesh = new SwarmMesh()
   const mirror = source('mirror', { kind: 'mirror' })
   const node = await mesh.add('node', { mirrors: [mirror] })
@@ -248,7 +248,7 @@ test('swarm: a lone liar is found out, the next source is used', async () => {
 })
 
 for (const sendsParts of [true, false])
-  test(`swarm: the only source has a damaged copy: it is named and banned (parts: ${sendsParts})`, async () => {
+  test(`swarm: an only source with a corrupt copy is banned and named in the error (ranges: ${sendsParts})`, async () => {
     await using mesh = new SwarmMesh()
     const whole = source('mirror', { kind: 'mirror', bytes: damaged(2 * MIB), list: LIST })
     const mirror: BlobSource = {
@@ -268,7 +268,7 @@ for (const sendsParts of [true, false])
     assert(receivedBytes <= (sendsParts ? 2 : 3) * REF.size, `${receivedBytes} bytes came`)
   })
 
-test('swarm: a source that always breaks off within the first chunk is given up', async () => {
+test('swarm: a source that always fails within the first chunk is abandoned', async () => {
   const clock = new StepClock()
   await using mesh = new SwarmMesh()
   const flaky: BlobSource = {
@@ -286,7 +286,7 @@ test('swarm: a source that always breaks off within the first chunk is given up'
   })
 })
 
-test('swarm: with a forged list that adds up its source is banned, not the senders of chunks', async () => {
+test('swarm: a self-consistent forged chunk list bans its source, not the senders of chunks', async () => {
   await using mesh = new SwarmMesh()
   const node = await mesh.add('node')
   const other = damaged(2 * MIB)
@@ -299,7 +299,7 @@ test('swarm: with a forged list that adds up its source is banned, not the sende
   assert(!node.health.isBanned(honest, 0))
 })
 
-test('swarm: a list of wrong digests makes nobody a liar but its source', async () => {
+test('swarm: a chunk list with wrong digests bans only its source', async () => {
   await using mesh = new SwarmMesh()
   const node = await mesh.add('node')
   const chunks = LIST.chunks.map((chunk, at) => ({ ...chunk, digest: sha256(`wrong ${at}`) }))
@@ -312,7 +312,7 @@ test('swarm: a list of wrong digests makes nobody a liar but its source', async 
   for (const one of honest) assert(!node.health.isBanned(one, 0), one.name)
 })
 
-test('swarm: a member that lies is not a neighbour any more', async () => {
+test('swarm: downloads complete although a member sends corrupt data', async () => {
   await using mesh = new SwarmMesh()
   const origin = await withOrigin(mesh)
   const liar = await mesh.add('liar')
@@ -335,7 +335,7 @@ test('swarm: a member that lies is not a neighbour any more', async () => {
   assert(lies > 0)
 })
 
-test('swarm: a silent source gets company', async () => {
+test('swarm: requests to an unresponsive source are hedged', async () => {
   const clock = new StepClock()
   await using mesh = new SwarmMesh()
   const mirror = source('mirror', { kind: 'mirror', list: LIST })
@@ -349,16 +349,16 @@ test('swarm: a silent source gets company', async () => {
   }
   const { mirror: fromMirror } = await clock.run(
     node.fetcher.fetch(REF, { hints: [silent], signal: never }),
-    // The files are real: their time is not that of the clock.
+    // Use small steps, because file I/O takes real time.
     1,
   )
   assert.equal(fromMirror, REF.size)
-  // What the silent one was asked for is asked of the other one before it has stalled.
+  // The unresponsive source's ranges are requested from the mirror before the stall timeout.
   assert(mirror.asked.length > 4 && clock.nowMs() < 30_000, `${clock.nowMs()} ms`)
 })
 
-test('swarm: sources that send no parts give the rest in one piece when the others are silent', async () => {
-  // Who sends all from the start takes its time until it comes to what is missing.
+test('swarm: a source without range support sends the remainder when other sources are unresponsive', async () => {
+  // A source that sends from the start needs time to reach the missing bytes.
   for (const [givenBytes, skippingMs] of [
     [0, 0],
     [3 * MIB, 15_000],
@@ -392,7 +392,7 @@ test('swarm: sources that send no parts give the rest in one piece when the othe
   }
 })
 
-test('swarm: a silent mirror is not waited for long for a chunk list', async () => {
+test('swarm: a chunk list request to an unresponsive mirror times out quickly', async () => {
   const clock = new StepClock()
   await using mesh = new SwarmMesh()
   const silent: BlobSource = {
@@ -407,7 +407,7 @@ test('swarm: a silent mirror is not waited for long for a chunk list', async () 
   assert(clock.nowMs() < 3_000, `${clock.nowMs()} ms`)
 })
 
-test('swarm: what nobody has is given up in bounded time, and each source is named', async () => {
+test('swarm: fetching an unavailable blob fails in bounded time, and the error names each source', async () => {
   const clock = new StepClock()
   await using mesh = new SwarmMesh()
   const node = await mesh.add('node', { clock })
@@ -421,7 +421,7 @@ test('swarm: what nobody has is given up in bounded time, and each source is nam
   assert(clock.nowMs() < 60_000, `${clock.nowMs()} ms`)
 })
 
-test('swarm: a full disk is told as such, what came stays, and no source is blamed', async () => {
+test('swarm: a full disk fails with MESH0503, keeps received chunks, and blames no source', async () => {
   await using mesh = new SwarmMesh()
   const node = await mesh.add('node')
   const lone = source('lone', { list: LIST })
@@ -443,7 +443,7 @@ test('swarm: a full disk is told as such, what came stays, and no source is blam
   assert((await node.fetcher.fetch(REF, { hints: [lone], signal: never })).local > REF.size / 4)
 })
 
-test('swarm: only chunks that are here and checked are given, to members only what is shown', async () => {
+test('swarm: only the verified chunks of a partial blob are served', async () => {
   await using mesh = new SwarmMesh()
   const node = await mesh.add('node')
   await using partial = await node.partials.open(REF, LIST)
@@ -461,7 +461,7 @@ test('swarm: only chunks that are here and checked are given, to members only wh
   assert.equal(await read(first.length - 10, 20), undefined)
 })
 
-test('swarm: a bitmap of another blob ends nothing but the join', async () => {
+test('swarm: a join with a mismatched chunk list is declined without closing the link', async () => {
   await using mesh = new SwarmMesh()
   const origin = await withOrigin(mesh)
   const [channel, remote] = memoryChannels()
@@ -478,9 +478,9 @@ test('swarm: a bitmap of another blob ends nothing but the join', async () => {
   await until(() => origin.swarms.count === 0)
 })
 
-test('swarm: leaving stops the bytes', async () => {
+test('swarm: aborting a fetch stops the transfer', async () => {
   await using mesh = new SwarmMesh()
-  // Twice what a link has under way.
+  // Twice the number of bytes that a link keeps in flight.
   const whole = bytesOf(16 * MIB, 4)
   const ref = refOf(whole)
   const origin = await withOrigin(mesh, whole)

@@ -112,17 +112,17 @@ for (const [name, connect] of [
     assert.equal(await fetch(tree), 0)
     await store.delete(sha256('bbbbbbbbb '))
     assert.equal(await fetch(tree), 1)
-    // The large tree stays a base while many small ones pass.
+    // The large tree remains a delta base while many small trees are fetched.
     for (let at = 0; at < 20; at++) await fetch(await deepTree(origin, 1, '', `other ${at}`))
     assert.equal(await fetch(await deepTree(origin, 9, 'edited')), 2)
   })
 
-  test(`trees over ${name}: an older node is asked once for each level`, async (t) => {
+  test(`trees over ${name}: an older node needs one round trip per level`, async (t) => {
     const { origin, fetch } = await setUp(t, { isOlder: true })
     assert.equal(await fetch(await deepTree(origin, 4)), 5)
   })
 
-  test(`trees over ${name}: listings beyond the limit of one answer come with the next`, async (t) => {
+  test(`trees over ${name}: listings that exceed one response arrive in the next`, async (t) => {
     const { origin, fetch } = await setUp(t)
     const tree: Tree[number][] = []
     while (origin.stats().bytes < LISTINGS_BYTES_MAX) {

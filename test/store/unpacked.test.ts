@@ -1,4 +1,4 @@
-/** Archives of binary caches that a program decompresses. */
+/** Tests decompressing binary cache archives with external programs. */
 import assert from 'node:assert/strict'
 import { spawnSync } from 'node:child_process'
 import { Readable } from 'node:stream'
@@ -10,7 +10,7 @@ import { lacks } from '../support/needs.ts'
 import { turnOver } from './support.ts'
 
 test(
-  'unpacked: a body that breaks fails with its own error, not with that of the program',
+  "unpacked: a failing input stream rejects with its own error, not with the decompressor's",
   { skip: lacks('xz') },
   async () => {
     const { stdout } = spawnSync('xz', ['-c'], { input: 'an archive' })
@@ -28,7 +28,7 @@ test(
   },
 )
 
-test('unpacked: a program that is not installed is an error for the reader, also for a late one', async (t) => {
+test('unpacked: a missing decompressor fails the read, even if reading starts late', async (t) => {
   const path = process.env['PATH']
   t.after(() => (process.env['PATH'] = path))
   process.env['PATH'] = '/nonexistent'

@@ -1,4 +1,4 @@
-/** Big blobs that come in several requests: what has arrived once is not sent again. */
+/** Tests resumable uploads of large blobs. */
 import assert from 'node:assert/strict'
 import { randomBytes } from 'node:crypto'
 import { join } from 'node:path'
@@ -35,7 +35,7 @@ async function opened() {
   }
 }
 
-test('uploads: a broken one goes on where it stopped', async () => {
+test('uploads: an interrupted upload resumes at its last offset', async () => {
   await using node = await opened()
   const { uploads, store } = node
   assert.equal(await uploads.resumeAt(REF), 0)
@@ -48,7 +48,7 @@ test('uploads: a broken one goes on where it stopped', async () => {
   assert.equal(await uploads.resumeAt(REF), 0)
 })
 
-test('uploads: a sender that left without a word gives way, and one that sends does not', async () => {
+test('uploads: a stalled upload can be taken over, but an active upload cannot', async () => {
   await using node = await opened()
   const { uploads, clock, store } = node
   const silent = new Readable({ read() {} })
@@ -57,7 +57,7 @@ test('uploads: a sender that left without a word gives way, and one that sends d
   const moving = uploads.resumeAt(REF)
   silent.push(BYTES.subarray(500_000, 600_000))
   assert.equal(await clock.run(moving), 0)
-  // Somebody else sends the same blob meanwhile: neither disturbs the other.
+  // The first sender has now stalled, so a second sender takes over.
   const ended = assert.rejects(first)
   assert.equal(await clock.run(uploads.resumeAt(REF)), 600_000)
   await ended
@@ -65,7 +65,7 @@ test('uploads: a sender that left without a word gives way, and one that sends d
   assert.equal(await store.sizeOf(REF.digest), REF.size)
 })
 
-test('uploads: what nobody comes back for is dropped', async () => {
+test('uploads: an abandoned upload expires', async () => {
   await using node = await opened()
   const { uploads, clock } = node
   await assert.rejects(uploads.receive(REF, Readable.from(broken(200_000)), 0), /broke/)

@@ -1,4 +1,4 @@
-/** Machines with next to nothing on them: directories, entered as the only file system. */
+/** Minimal machines for tests: directories that are entered as the root file system. */
 import { execFileSync, spawnSync } from 'node:child_process'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -18,7 +18,7 @@ export function openBareMachine(): BareMachine {
   }
 }
 
-/** A command that becomes the shell of the machine, which runs `line`. */
+/** Returns a command that runs the shell command `line` inside the machine. */
 export function inside({ directory }: BareMachine, line: string): [string, ...string[]] {
   const enter = `mount --bind "$1" "$1" && cd "$1" && mkdir -p .old && mount --rbind /dev dev && mount -t proc proc proc &&
     mount -t tmpfs tmpfs run && pivot_root . .old && cd / &&
@@ -27,7 +27,7 @@ export function inside({ directory }: BareMachine, line: string): [string, ...st
   return ['unshare', ...namespaces, 'sh', '-c', enter, 'sh', directory, line]
 }
 
-/** What the line prints there; it has to succeed. */
+/** Runs `line` inside the machine and returns its stdout. Throws if it fails. */
 export function runInside(machine: BareMachine, line: string): string {
   const [program, ...args] = inside(machine, line)
   const { status, stdout, stderr } = spawnSync(program, args, { encoding: 'utf8' })

@@ -1,4 +1,4 @@
-/** Collects all garbage, so that only what something still refers to is left. */
+/** Forces a full garbage collection. */
 import { setImmediate } from 'node:timers/promises'
 import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
@@ -6,7 +6,7 @@ import { runInNewContext } from 'node:vm'
 export async function collectGarbage(): Promise<void> {
   setFlagsFromString('--expose-gc')
   const collect: () => void = runInNewContext('gc')
-  // What a WeakRef has shown lives until the end of that turn.
+  // A WeakRef keeps its target alive until the end of the current turn.
   await setImmediate()
   collect()
 }

@@ -17,7 +17,7 @@ import { freePort } from '../e2e/meshes.ts'
 
 interface EtcdOptions {
   readonly count?: number
-  /** Paths. Clients then need a certificate of this authority. */
+  /** Paths of PEM files. If set, clients need a certificate from this CA. */
   readonly tls?: { readonly authority: string; readonly certificate: string; readonly key: string }
   /** The directory of etcd and etcdctl, if they are not those on PATH. */
   readonly programs?: string
@@ -30,9 +30,9 @@ export interface Etcd extends AsyncDisposable {
   control(...args: readonly string[]): Promise<Finished>
   kill(member: number): Promise<void>
   start(member: number): void
-  /** Saves a snapshot. The result kills all members, and starts them from it with these flags of the restore. */
+  /** Saves a snapshot. Returns a function that restores all members from it, with extra restore flags. */
   snapshot(): Promise<(...flags: readonly string[]) => Promise<void>>
-  /** Waits until it has a quorum, and returns the member that leads. */
+  /** Waits for a quorum, and returns the index of the leader. */
   leader(): Promise<number>
 }
 
@@ -62,7 +62,7 @@ export async function startEtcd(
             `--key-file=${tls.key}`,
           ]
         : []),
-      // A single member has nobody to wait for.
+      // A single member can elect itself quickly.
       ...(count === 1 ? ['--heartbeat-interval=10', '--election-timeout=100'] : []),
       ...flags,
     ]

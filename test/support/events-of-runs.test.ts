@@ -1,4 +1,4 @@
-/** Events of several runs of tests reach one reporter in an order that it can follow. */
+/** Tests merging the events of concurrent test runs for one reporter. */
 import assert from 'node:assert/strict'
 import { Readable } from 'node:stream'
 import { text } from 'node:stream/consumers'
@@ -8,7 +8,7 @@ import { setImmediate } from 'node:timers/promises'
 import { stripVTControlCharacters } from 'node:util'
 import { eventsOf } from './events-of-runs.ts'
 
-/** A test with one subtest, each event in a turn of its own. */
+/** Yields the events of a test with one subtest, one per event loop turn. */
 async function* runOf(name: string): AsyncGenerator<TestEvent> {
   const outer = { name, nesting: 0, testId: 1, parentId: undefined, tags: [] }
   const inner = { ...outer, name: `part of ${name}`, nesting: 1 }
@@ -22,7 +22,7 @@ async function* runOf(name: string): AsyncGenerator<TestEvent> {
   for (const event of events) yield await setImmediate(event)
 }
 
-test('events-of-runs: tests of two runs that start at once are all told', async () => {
+test('events-of-runs: all tests of two concurrent runs are reported', async () => {
   const told = await text(Readable.from(eventsOf([runOf('a'), runOf('b')])).compose(new spec()))
   assert.deepEqual(stripVTControlCharacters(told).match(/(?<=✔ )[a-z ]*[a-z]/g), [
     'part of a',

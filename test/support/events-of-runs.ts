@@ -1,4 +1,4 @@
-/** Several runs of the test runner at once, told as one. */
+/** Merges the events of concurrent test runs into one stream. */
 import { PassThrough } from 'node:stream'
 import type { TestEvent } from 'node:test/reporters'
 
@@ -7,7 +7,7 @@ type Run = AsyncIterable<TestEvent>
 /** A line such as `tests 12` at the end of a run. */
 const COUNT = /^(\w+) (\d+(?:\.\d+)?)$/
 
-/** Node's reporter takes each result for that of the last start, so no event of another run may come between the two. */
+/** Forwards events, holding each start until its result, because Node's reporter pairs a result with the last start. */
 async function passOn(run: Run, to: PassThrough): Promise<void> {
   const started: TestEvent[] = []
   for await (const event of run) {
@@ -21,8 +21,8 @@ async function passOn(run: Run, to: PassThrough): Promise<void> {
 }
 
 /**
- * All events as they come, then the sums of what the runs have counted, and one summary, with which a reporter tells all
- * that failed. A failed test makes this process fail.
+ * Yields the events of all runs, then their summed counts and one summary, on which the reporter lists all failures. A
+ * failed test sets the exit code.
  */
 export async function* eventsOf(runs: readonly Run[]): AsyncGenerator<TestEvent> {
   const startMs = performance.now()

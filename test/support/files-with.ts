@@ -1,9 +1,9 @@
-/** Looks through all that nodes and builds have on the disk while they go on. */
+/** Searches the files of running nodes and builds. */
 import { existsSync, readdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { hasCode } from '../../src/base/errors.ts'
 
-/** Files below the directory that hold the text. */
+/** Returns the files under the directory that contain the text. */
 export function filesWith(text: string, directory: string): string[] {
   try {
     return readdirSync(directory, { recursive: true, withFileTypes: true })
@@ -11,7 +11,7 @@ export function filesWith(text: string, directory: string): string[] {
       .map((entry) => join(entry.parentPath, entry.name))
       .filter((path) => readFileSync(path).includes(text))
   } catch (error) {
-    // Something was cleared away meanwhile: all is read again.
+    // Start over if a file was deleted during the scan.
     if (!hasCode(error, 'ENOENT') || !existsSync(directory)) throw error
     return filesWith(text, directory)
   }

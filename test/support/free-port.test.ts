@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import { run } from '../../scripts/cluster.ts'
 import { freePort } from '../../scripts/free-port.ts'
 
-test('free-port: a port that nobody has bound yet is given to no other process', async () => {
+test('free-port: a reserved but unbound port is not given to another process', async () => {
   const only = { first: await freePort(), count: 1 }
   await assert.rejects(freePort(only), /reserved or in use/)
   const module = JSON.stringify(import.meta.resolve('../../scripts/free-port.ts'))

@@ -1,4 +1,4 @@
-/** Runs programs in the process of `program-host.ts`, which is started with the first of them. */
+/** Runs programs in a shared `program-host.ts` process, which starts on first use. */
 import { fork, type ChildProcess } from 'node:child_process'
 import type { NodeFile } from '../../src/wire/machines/node-file.ts'
 import type { Answer, ClientLine, NodeLine, Order, Printed } from './program-host.ts'
@@ -38,7 +38,7 @@ function startHost(): ChildProcess {
 function ask(order: Order): Promise<Answer['value']> {
   const child = (host ??= startHost())
   const id = count++
-  // Only a question keeps this process alive.
+  // The channel keeps this process alive only while a request is pending.
   child.channel?.ref()
   return new Promise((resolve, reject) => {
     waiting.set(id, { resolve, reject })
@@ -46,14 +46,14 @@ function ask(order: Order): Promise<Answer['value']> {
   })
 }
 
-/** Its exit status and what it printed when the node ended before it was ready. */
+/** Starts a node. If it exits before it is ready, returns its exit code and output. */
 export async function startNode(line: NodeLine): Promise<NodeFile | Printed> {
   const started = await ask({ do: 'start', line })
   if (started === undefined) throw new Error('a node told nothing')
   return started
 }
 
-/** Ends its builds too. */
+/** Stops a node and its builds. */
 export async function stopNode({ socket }: NodeFile): Promise<void> {
   await ask({ do: 'stop', socket })
 }

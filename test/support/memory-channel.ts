@@ -1,15 +1,15 @@
 /**
- * Two frame channels joined in memory, with the limits and the backpressure of a real one.
+ * A pair of in-memory frame channels with real limits and backpressure.
  *
- * A small real implementation, held to the same suite as libp2p streams (test/node/frame-stream.test.ts).
+ * They pass the same test suite as libp2p streams (test/node/frame-stream.test.ts).
  */
 import type { FrameChannel } from '../../src/wire/codec/frame-channel.ts'
 
-/** A send resolves once no more than this waits unread at the other end. */
+/** A send resolves once at most this many bytes are unread at the receiver. */
 const HIGH_WATER_BYTES = 64 * 1024
 
 export interface ChannelPairOptions {
-  /** What each end sees as the authenticated peer at its other end. */
+  /** The authenticated remote peer id of each end. */
   readonly remotePeers?: readonly [string, string]
   readonly frameBytesMax?: number
 }
@@ -38,7 +38,7 @@ class MemoryEnd implements FrameChannel {
   #bytes = 0
   #reader: ((frame: Uint8Array | undefined) => void) | undefined
   #ended = false
-  /** Sends of the other end that wait for room here. */
+  /** Sends from the other end that are blocked by backpressure. */
   #waiting: WaitingSend[] = []
   #peer: MemoryEnd | undefined
 

@@ -1,11 +1,11 @@
-/** A run on a machine that lacks programs says which, and ends with the command that installs them. */
+/** Tests that a test run names missing programs and prints the command that installs them. */
 import assert from 'node:assert/strict'
 import { spawnSync } from 'node:child_process'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { installCommand, lacks } from './needs.ts'
 
-test('needs: a run skips what it cannot test, and its last line installs that', () => {
+test('needs: a run skips tests with missing programs, and ends with the install command', () => {
   const files = ['test/store/unpacked.test.ts', 'test/node/api/alerts.test.ts']
   const { status, stdout } = spawnSync(process.execPath, ['test/run.ts', ...files], {
     cwd: join(import.meta.dirname, '../..'),
@@ -21,7 +21,7 @@ test('needs: a run skips what it cannot test, and its last line installs that', 
   )
 })
 
-test('needs: scripts run after the packages, and other reasons install nothing', () => {
+test('needs: the install command runs scripts after packages, and ignores other skip reasons', () => {
   assert.equal(lacks(), false)
   assert.equal(installCommand(['only root can become somebody else']), undefined)
   assert.equal(

@@ -1,8 +1,8 @@
 /**
- * What tests need beyond npm, and where it comes from. A test says `{ skip: lacks('nginx') }`; `test/run.ts` ends with
- * the command that installs what the skipped tests lack, and `.ci/run` installs all of it.
+ * The tests' dependencies outside npm, and how to install them. A test declares `{ skip: lacks('nginx') }`.
+ * `test/run.ts` prints the install command for skipped tests, and `.ci/run` installs everything.
  *
- * As a program, it prints the Debian packages that this machine lacks.
+ * Run as a program, this file prints the missing Debian packages.
  */
 import { spawnSync } from 'node:child_process'
 import { existsSync } from 'node:fs'
@@ -22,7 +22,7 @@ const PACKAGES = {
   buildah: 'buildah',
   bwrap: 'bubblewrap',
   bzip2: 'bzip2',
-  // Tests of the sandbox helper, the spawner and the warm client need it too: a checkout compiles them.
+  // A checkout also needs cc to compile the sandbox helper, the spawner and the warm client.
   cc: 'gcc libc6-dev',
   ccache: 'ccache',
   clang: 'clang',
@@ -89,19 +89,19 @@ export const S3_SERVER = join(placeOf('MESH_TEST_S3', 's3'), 'bin/minio')
 
 interface Made {
   readonly isThere: () => boolean
-  /** Run by root in the checkout. */
+  /** Shell command that root runs in the checkout. */
   readonly command: string
-  /** What the command itself needs. */
+  /** Prerequisites of `command`. */
   readonly after: readonly string[]
 }
 
 const has = (name: string): boolean =>
   name.startsWith('/') ? existsSync(name) : findTool(name, process.env['PATH']) !== undefined
 
-/** What scripts of the checkout make, in the order in which they can be run. */
+/** Dependencies that scripts create, in dependency order. */
 const MADE = {
   'the build users of Nix': {
-    // Only root builds as them.
+    // The build users are needed only when running as root.
     isThere: () => process.geteuid?.() !== 0 || spawnSync('id', ['nixbld1']).status === 0,
     command: 'scripts/nix-users.sh',
     after: [],
@@ -172,7 +172,7 @@ const PREFIX = 'not installed: '
 
 const isThere = (need: string): boolean => made.get(need)?.isThere() ?? has(need)
 
-/** The reason to skip a test that needs all of these; false where this machine has them. */
+/** Returns a skip reason that lists the missing dependencies, or false if none are missing. */
 export function lacks(...needs: readonly Need[]): string | false {
   const lacking = [...new Set(needs)].filter((need) => !isThere(need))
   return lacking.length > 0 && `${PREFIX}${lacking.join(', ')}`
@@ -183,7 +183,7 @@ function packagesOf(needs: Iterable<string>): string[] {
   return [...new Set(names)].toSorted()
 }
 
-/** A shell command for root that installs what these reasons of `lacks` name. Other reasons are ignored. */
+/** Returns a root shell command that installs the dependencies named in skip reasons from `lacks`. */
 export function installCommand(reasons: readonly string[]): string | undefined {
   const needs = new Set(
     reasons.flatMap((reason) =>

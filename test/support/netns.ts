@@ -1,27 +1,24 @@
-/**
- * Machines that can reach a hub and not each other: network namespaces in a star, each with a link of its
- * own to the hub, which forwards nothing. As with NAT, only who dials out is ever connected.
- */
+/** A star of network namespaces. Each machine can reach the hub but no other machine, as if behind NAT. */
 import { spawnSync } from 'node:child_process'
 import type { TestContext } from 'node:test'
 import { messageOf } from '../../src/base/errors.ts'
 import { lacks } from './needs.ts'
 
 export interface Star extends Disposable {
-  /** The hub's address as the outer machine of this index sees it. */
+  /** Returns the hub's address on the link to the given machine. */
   hubAddress(machine: number): string
-  /** Command prefixes: what follows runs at the hub, or at the outer machine of this index. */
+  /** Command prefixes that run a command on the hub or on an outer machine. */
   readonly atHub: readonly string[]
   at(machine: number): readonly string[]
-  /** Takes the link to the outer machine down: nothing gets through, and nobody is told. */
+  /** Takes the machine's link down, silently dropping its traffic. */
   cut(machine: number): void
   heal(machine: number): void
 }
 
-/** Of the links: what the machine sees of the hub, and the hub of it. */
+/** Addresses of the two ends of each link, by IP family. */
 const NETWORKS = {
   ipv4: { at: (machine: number, end: 1 | 2) => `10.231.${machine}.${end}`, prefix: 30, flags: [] },
-  // Without the second in which a new address of IPv6 cannot be used yet.
+  // `nodad` skips duplicate address detection, which takes a second.
   ipv6: {
     at: (machine: number, end: 1 | 2) => `fd00:231:0:${machine}::${end}`,
     prefix: 64,
@@ -29,7 +26,7 @@ const NETWORKS = {
   },
 } as const
 
-/** Until the test ends; skips it, and gives undefined, where no namespaces can be made. */
+/** Creates a star for the duration of the test. Without namespaces, skips the test and returns undefined. */
 export function starFor(
   t: TestContext,
   machineCount: number,
@@ -45,7 +42,7 @@ export function starFor(
   }
 }
 
-/** Throws with what ip(8) says when it may not be done here. */
+/** Creates a star. Throws the error of ip(8) if that is not permitted. */
 export function openStar(machineCount: number, family: keyof typeof NETWORKS = 'ipv4'): Star {
   const network = NETWORKS[family]
   const names = ['hub', ...Array.from({ length: machineCount }, (_, at) => String(at))].map(
@@ -102,7 +99,7 @@ export function openStar(machineCount: number, family: keyof typeof NETWORKS = '
   }
 }
 
-/** nsenter(1) becomes the command: one process, as without it. */
+/** nsenter(1) execs the command, so there is no extra process. */
 const within = (name: string): string[] => ['nsenter', `--net=/run/netns/${name}`]
 
 function ip(...args: readonly string[]): void {

@@ -1,11 +1,11 @@
-/** What another process has in its memory, as its user or root may look. */
+/** Searches the memory of another process. */
 import { closeSync, openSync, readFileSync, readSync } from 'node:fs'
 
 const PIECE_BYTES = 4 * 1024 * 1024
-/** `START-END PERMISSIONS …`, and further below how much of it there is (proc(5), smaps). */
+/** Matches a mapping's address range, permissions and RSS in smaps; see proc(5). */
 const AREA = /^([0-9a-f]+)-([0-9a-f]+) (\S+) .*\n(?:[A-Z].*\n)*?Rss: +(\d+) kB$/gm
 
-/** Whether the text is in what the process has written. One that lies across two pieces is not found. */
+/** Reports whether the process's writable memory contains the text. Misses text that spans two reads. */
 export function hasInMemory(pid: number, text: string): boolean {
   const memory = openSync(`/proc/${pid}/mem`, 'r')
   const piece = Buffer.alloc(PIECE_BYTES)

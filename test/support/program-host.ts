@@ -1,8 +1,8 @@
 /**
- * A process that runs the command lines of `mesh` and `mesh-node` for one test file, many of them at once.
+ * A process that runs many `mesh` and `mesh-node` command lines concurrently for one test file.
  *
- * A process of its own costs a daemon a second of processor time before it does anything, a client half of that. The
- * process of the test would cost more than this one: node:test follows each promise that is made there.
+ * Starting a separate process costs a second of CPU time for a daemon, and half that for a client. Running them in the
+ * test process would be slower than here, because node:test tracks every promise.
  */
 import { appendFileSync, readFileSync } from 'node:fs'
 import { pino } from 'pino'
@@ -22,7 +22,7 @@ import { SILENT } from '../cli/silent-output.ts'
 export interface NodeLine {
   readonly argv: readonly string[]
   readonly env: Env
-  /** The file that gets what the process would write. */
+  /** Path of the file that receives the node's output. */
   readonly log: string
 }
 
@@ -43,18 +43,18 @@ export type Order =
   | { readonly do: 'stop'; readonly socket: string }
   | { readonly do: 'run'; readonly line: ClientLine }
 
-/** What is sent here, and the answer to it. */
+/** A request to the host process. */
 export type Question = Order & { readonly id: number }
 export interface Answer {
   readonly id: number
-  /** Of `start`: what was printed where the node ended before it was ready. */
+  /** The result. For `start`, the node's output if it exited before it was ready. */
   readonly value: NodeFile | Printed | undefined
 }
 
-/** By the path of their sockets. */
+/** Running nodes by socket path. */
 const nodes = new Map<string, { stop(): Promise<unknown> }>()
 
-/** Resolves when the daemon is ready, or has ended before. */
+/** Starts a daemon, and resolves when it is ready or has exited. */
 function start({ argv, env, log }: NodeLine): Promise<NodeFile | Printed> {
   const ready = Promise.withResolvers<NodeFile | Printed>()
   const listeners: ((signal: Signal) => void)[] = []
@@ -86,7 +86,7 @@ function start({ argv, env, log }: NodeLine): Promise<NodeFile | Printed> {
   })
   let isStopped = false
   const stop = (): Promise<unknown> => {
-    // The first signal lets builds end, the second one does not wait for them.
+    // The first signal waits for running builds; the second stops them.
     const signals = isStopped ? [] : (['SIGTERM', 'SIGTERM'] as const)
     isStopped = true
     for (const signal of signals) for (const listener of listeners) listener(signal)
@@ -114,7 +114,7 @@ async function run({ argv, env, cwd }: ClientLine): Promise<Printed> {
     pid: process.pid,
     stdout: outputTo(stdout),
     stderr: outputTo(stderr),
-    // Read only where a command asks for it; it is empty.
+    // A getter, so that the empty stdin is opened only on demand.
     get stdin() {
       return process.stdin
     },
@@ -141,5 +141,5 @@ async function answer(order: Order): Promise<Answer['value']> {
 process.on('message', (question: Question) => {
   void answer(question).then((value) => process.send?.({ id: question.id, value }))
 })
-// The test has ended, whatever it left here.
+// Exit with the test process, even if nodes are still running.
 process.on('disconnect', () => process.exit())

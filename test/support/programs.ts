@@ -1,8 +1,8 @@
 /**
- * The programs that tests start: `mesh` and `mesh-node` of the sources as they are now, bundled.
+ * Bundles of `mesh` and `mesh-node` from the current sources, for tests to run.
  *
- * A process of the bundle starts with half the processor time. The directory of a bundle has the digest of all that
- * went into it as its name: a change of the sources makes another bundle, and test files that run at once share one.
+ * A bundle starts in half the CPU time. Its directory is named by a digest of its inputs, so concurrent test files
+ * share it and a source change creates a new bundle.
  */
 import { createHash } from 'node:crypto'
 import { existsSync, globSync, mkdtempSync, readdirSync, readFileSync, renameSync } from 'node:fs'
@@ -12,7 +12,7 @@ import { compileSmallParts } from '../../scripts/compile-small.ts'
 import { hasCode } from '../../src/base/errors.ts'
 
 const ROOT = join(import.meta.dirname, '../..')
-/** Below `node_modules`, where the packages are found that are not in a bundle. */
+/** Located under `node_modules`, so that unbundled packages resolve. */
 const INSTALLATIONS = join(ROOT, 'node_modules/.cache/mesh')
 const HOST = 'test/support/program-host.ts'
 const SOURCES = [
@@ -31,7 +31,7 @@ const UNUSED_MS_MAX = 60 * 60_000
 // cache hits into misses. test/e2e/host-files.test.ts runs without this.
 process.env['MESH_IGNORE_CHANGES'] ??= '/usr,/var/lib/dpkg'
 
-/** The directory `key` of the installations; `make` fills it when it is not there. */
+/** Returns the cached installation directory `key`, calling `make` to create it if needed. */
 export async function installation(
   key: string,
   make: (directory: string) => Promise<void> | void,
@@ -45,7 +45,7 @@ export async function installation(
     try {
       renameSync(scratch, home)
     } catch (error) {
-      // Another test file made the same one meanwhile.
+      // Another test process created the directory first.
       if (!hasCode(error, 'ENOTEMPTY', 'EEXIST')) throw error
       rmSync(scratch, { recursive: true })
     }
@@ -79,7 +79,7 @@ const current = await installation(`current-${digestOfSources()}`, async (direct
   const { compileProgram, findCompiler } = await import('../../src/install/c-program.ts')
   const { HELPER } = await import('../../src/build/sandbox/helper-program.ts')
   const { TRACER } = await import('../../src/compile/trace/tracer.ts')
-  // Without a compiler each daemon finds out by itself that it has no helper, as on any such machine.
+  // Without a compiler, daemons run without the helper, as they would in production.
   const compiler = findCompiler(process.arch)
   if (compiler !== undefined) {
     for (const program of [HELPER, TRACER])
@@ -93,14 +93,14 @@ const current = await installation(`current-${digestOfSources()}`, async (direct
 
 /** The directory of both programs. */
 export const PROGRAMS = join(current, 'bin')
-/** What a package has besides `bin/` and what is installed with it. */
+/** The package's `dist` directory. */
 export const DIST = join(current, 'dist')
 export const MESH = join(PROGRAMS, 'mesh')
 export const MESH_NODE = join(PROGRAMS, 'mesh-node')
 export const MESH_SERVE = join(PROGRAMS, 'mesh-serve')
-/** It finds the sandbox helper compiled. */
+/** The bundled executor, whose sandbox helper is precompiled. */
 export const EXECUTOR = join(current, 'dist/build/executor/executor-process.js')
-/** An executor of the sources with this data directory need not compile the helper. */
+/** Copies the compiled sandbox helper into a data directory, so that an unbundled executor need not compile it. */
 export function placeHelper(dataDirectory: string): void {
   const options = { recursive: true, filter: (path: string) => !path.endsWith('.c') }
   cpSync(join(current, 'dist/build/sandbox'), join(dataDirectory, 'sandbox'), options)

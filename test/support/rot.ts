@@ -1,4 +1,4 @@
-/** Damages files of a store as a disk does: size and modification time stay. */
+/** Simulates bit rot in store files, preserving size and modification time. */
 import { chmodSync, closeSync, openSync, readSync, utimesSync, writeSync } from 'node:fs'
 import { join } from 'node:path'
 import { sha256 } from '../../src/wire/core/digest.ts'

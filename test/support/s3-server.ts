@@ -20,7 +20,7 @@ export const KEY = { accessKeyId: 'testkey', secretAccessKey: 'testsecret' } as 
 export const keyFileText = ({ accessKeyId, secretAccessKey }: S3Credentials): string =>
   `[default]\naws_access_key_id = ${accessKeyId}\naws_secret_access_key = ${secretAccessKey}\n`
 
-/** Returns true if it has taken the request. */
+/** Intercepts a request. Returns true if it has handled the request. */
 type Fault = (request: IncomingMessage, response: ServerResponse) => boolean
 
 export interface S3Bucket extends AsyncDisposable {
@@ -30,7 +30,7 @@ export interface S3Bucket extends AsyncDisposable {
   /** The flags of a node that uses the bucket through the proxy. */
   readonly args: readonly string[]
   readonly keyFile: string
-  /** The objects of mesh, without the proxy. */
+  /** Direct access to mesh's objects, bypassing the proxy. */
   readonly objects: S3Store
 }
 

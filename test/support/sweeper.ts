@@ -1,4 +1,4 @@
-/** The child of a spawner that is no build. */
+/** Finds the `mesh-sweeper` child of a spawner. */
 import { readFileSync } from 'node:fs'
 import { ifThere } from '../../src/io/fs/if-there.ts'
 import { childrenOf } from '../../src/proc/process-tree.ts'

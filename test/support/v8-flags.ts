@@ -1,8 +1,6 @@
 /**
- * For processes that run many tests, or nodes for them. They allocate much that they soon forget: with room for it they
- * collect garbage seldom, and one thread is enough where each processor has a process. A fifth less processor time.
- * Another tenth is saved by two more: code that was not used for a while is kept, since the next test needs it again, and
- * the heap of a young process is not searched each time it has grown by a few megabytes.
+ * V8 flags for processes that run many tests or test nodes. A large young generation and single-threaded GC save a
+ * fifth of the CPU time. Keeping unused bytecode and starting with a large old generation save another tenth.
  */
 export const V8_FLAGS: string[] = [
   '--min-semi-space-size=32',

@@ -1,9 +1,9 @@
-/** The resident process of the client, which a test has to find and to end. */
+/** Helpers to find and stop the resident client process. */
 import { mkdirSync, readdirSync, readFileSync, realpathSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Workplace } from '../cli/mesh-process.ts'
 
-/** The processes whose sockets are below this runtime directory. */
+/** Returns the pids of resident clients whose sockets are under the runtime directory. */
 export const warmPidsIn = (runtime: string): number[] =>
   readdirSync('/proc')
     .map(Number)
@@ -12,7 +12,7 @@ export const warmPidsIn = (runtime: string): number[] =>
         const words = readFileSync(`/proc/${one}/cmdline`, 'utf8').split('\0')
         return words.some((word) => word.startsWith(join(runtime, 'mesh')))
       } catch {
-        return false // it has ended
+        return false // the process has exited
       }
     })
 

@@ -1,4 +1,4 @@
-/** The words before a worker that must download a toolchain, because it finds none in its own /usr. */
+/** A command prefix that hides the host's compiler, so that a worker must download a toolchain. */
 
 /** Hides the compiler, binutils, their libraries and the headers in a mount namespace. The C library and the shell stay. */
 export const WITHOUT_COMPILER = [

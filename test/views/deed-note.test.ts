@@ -1,9 +1,9 @@
-/** Notes of the audit log, as people read them. */
+/** Tests formatting audit log notes for display. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { deedNote } from '../../src/views/deed-note.ts'
 
-test('deed-note: the body of an order is told in words, other notes as they are', () => {
+test('audit note: a JSON request body is formatted as text, and other notes are unchanged', () => {
   const token = { roles: ['worker', 'store'], tags: [], ttlMs: 86_400_000, uses: 1 }
   assert.equal(deedNote(JSON.stringify(token)), 'roles worker store, ttl 24h, uses 1')
   assert.equal(deedNote('{"sinceWallMs":86400000}'), 'since 1970-01-02T00:00:00.000Z')

@@ -1,9 +1,9 @@
-/** Answers of the API taken apart into rows, and put together again. */
+/** Tests splitting API responses into rows and reassembling them. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { answerOf, rowsOf } from '../../src/views/rows.ts'
 
-test('rows: an answer is the same again, whatever it is', () => {
+test('rows: any response survives a round trip', () => {
   const answers: unknown[] = [
     {
       totals: { cpus: 4 },
@@ -17,7 +17,7 @@ test('rows: an answer is the same again, whatever it is', () => {
     [{ id: 'r-1' }, { id: 'r-2' }],
     [],
     {},
-    // These cannot be told apart, or have no identity.
+    // List entries with duplicate or missing ids.
     [{ id: 'r-1' }, { id: 'r-1' }],
     { words: ['a', 'b'], numbers: [[1], [2]] },
     { list: [{ id: 'a/b' }] },
@@ -25,7 +25,7 @@ test('rows: an answer is the same again, whatever it is', () => {
   for (const answer of answers) assert.deepEqual(answerOf(rowsOf(answer)), answer)
 })
 
-test('rows: an entry of a list is known by its identity', () => {
+test('rows: list entries are keyed by their identifying field', () => {
   const rows = rowsOf({
     v: 1,
     nodes: [{ name: 'ci-a', peerId: 'p1' }],

@@ -1,11 +1,11 @@
-/** Names of jobs as people see them. */
+/** Tests the display names of jobs. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { matchesGlob } from '../../src/base/glob.ts'
 import { Derivations } from '../../src/compile/job/derivation.ts'
 import { hashedNames, shortName } from '../../src/views/short-name.ts'
 
-test('short-name: a compile is shown by its object', () => {
+test('short-name: a compile job is shown by its object file', () => {
   for (const object of ['util.o', 'a-b.cc.obj', 'check-cc', 'check-g++-12', 'check-clang'])
     for (let at = 0; at < 20; at++) {
       const job = {

@@ -18,7 +18,7 @@ const job = (name: string, cached = false): JobView => ({
 })
 const graph = (...derivations: readonly Derivation[]) => ({ derivations })
 
-test('why-built: what has changed is named, and what was built before it', () => {
+test('why-built: names changed inputs, rebuilt dependencies and new jobs', () => {
   const lib = (text: string) => derivation('lib', { sources: [text] })
   const app = derivation('app', { after: ['lib'] })
   const reasons = whyBuilt({
@@ -36,7 +36,7 @@ test('why-built: what has changed is named, and what was built before it', () =>
   )
 })
 
-test('why-built: fields, variables, what is never cached, and what nobody can tell', () => {
+test('why-built: explains changed fields and variables, uncached jobs and unknown causes', () => {
   const reason = (before: Derivation | undefined, now: Derivation): string | undefined =>
     whyBuilt({ jobs: [job('a')], graph: graph(now), earlier: before && graph(before) }).get('a')
   const a = (options: DerivationOptions = {}, env: Record<string, string> = {}): Derivation => ({
@@ -60,14 +60,14 @@ test('why-built: fields, variables, what is never cached, and what nobody can te
   assert.match(reason(a(), a({ memoryBytes: 7 })) ?? '', /^nothing of it has changed/)
 })
 
-test('why-built: it is compared with the last request of the same name before it', () => {
+test('why-built: compares with the latest earlier request of the same name', () => {
   const at = (id: string, name: string, submittedAt: string) => ({ id, name, submittedAt })
   const all = [at('r-4', 'a', '4'), at('r-3', 'b', '3'), at('r-1', 'a', '1'), at('r-2', 'a', '2')]
   assert.equal(earlierOf(at('r-5', 'a', '3'), all)?.id, 'r-2')
   assert.equal(earlierOf(at('r-5', 'c', '3'), all), undefined)
 })
 
-test('why-built: a request of somebody else that may not be read gives way to the last one of the same user', async () => {
+test("why-built: falls back to the same user's latest request if another user's request is unreadable", async () => {
   const at = (id: string, user: string, submittedAt: string) => ({
     id,
     name: 'a',

@@ -1,4 +1,4 @@
-/** Five hundred machines and six thousand jobs on one screen. */
+/** Tests the dashboard with 500 machines and 6,000 jobs. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { PullingNode } from '../../bench/farm/pulling-nodes.ts'
@@ -9,11 +9,11 @@ import { openTab } from './browser.ts'
 
 const NODES = 500
 const JOBS = 6_000
-/** Elements of a page that a browser draws without effort, whatever the mesh has. */
+/** Maximum number of DOM elements on a page, regardless of the mesh's size. */
 const ELEMENTS_MAX = 5_000
 
 test(
-  'big-mesh: pages stay small, and follow what goes on',
+  'big-mesh: pages stay small and update live',
   { skip: lacks('/usr/bin/chromium'), timeout: 120_000 },
   async () => {
     await using mesh = await openBigMesh()
@@ -57,7 +57,7 @@ test(
     await built.waitFor()
     await page.getByText('Critical path').waitFor()
     assert((await elements()) < ELEMENTS_MAX)
-    // The last row of the table is there when it is scrolled to.
+    // The table's last row is rendered after scrolling to it.
     await page.getByRole('button', { name: /^all 6000/ }).waitFor()
     await page.evaluate('scrollTo(0, document.documentElement.scrollHeight)')
     await page.getByRole('table').getByText('done').last().waitFor()
@@ -65,7 +65,7 @@ test(
     await page.getByLabel('Jobs by name').fill('unit-5999')
     await page.getByRole('link', { name: 'unit-5999', exact: true }).last().waitFor()
 
-    // What happens now is on the screen without another look.
+    // A new request appears without a reload.
     await page.getByRole('link', { name: 'Overview' }).click()
     await page.getByText('Machine activity').waitFor()
     await mesh.bench.submit('firefox', [derivation('first')])

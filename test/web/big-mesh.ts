@@ -1,7 +1,4 @@
-/**
- * A real owner with hundreds of machines and thousands of jobs, behind the doors that browsers use. The machines are
- * words of the test; what is asked, answered and drawn is that of a node.
- */
+/** A real coordinator and HTTP listener for browser tests, with hundreds of fake machines and thousands of jobs. */
 import assert from 'node:assert/strict'
 import { pino } from 'pino'
 import { systemClock } from '../../src/base/clock.ts'
@@ -34,17 +31,17 @@ const unasked = (): never => assert.fail('this is not asked of a big mesh')
 
 export interface BigMesh extends AsyncDisposable {
   readonly bench: Bench
-  /** Logs a browser in, by default as the owner's operator. */
+  /** Returns a login link, by default for the coordinator's operator. */
   readonly link: (principal?: Principal) => Promise<string>
 }
 
-/** Without `readLog` no page may ask for the log of a job. */
+/** Starts the mesh. Without `readLog`, any request for a job's log fails the test. */
 export async function openBigMesh(readLog: ApiBackend['readLog'] = unasked): Promise<BigMesh> {
   await using stack = new AsyncDisposableStack()
   const place = stack.use(temporaryDirectory())
   const bench = stack.use(await Bench.open())
   const clock = systemClock()
-  // The time of the owner goes on as that of the browser does.
+  // Keep the coordinator's manual clock in step with the browser's real time.
   const catchUp = () => bench.clock.step(clock.wallMs() - bench.clock.wallMs())
   catchUp()
   const ticks = setInterval(catchUp, TICK_MS)

@@ -1,6 +1,6 @@
 /**
- * Debian's Chromium, for the tests of the dashboard. Whatever a page does wrong by itself fails the test: a request to
- * anybody but its node, an error on the console, a violation of its own security policy.
+ * Drives Debian's Chromium for dashboard tests. A test fails on a request to another origin, a console error or a
+ * Content Security Policy violation.
  */
 import assert from 'node:assert/strict'
 import { readFile } from 'node:fs/promises'
@@ -12,18 +12,18 @@ const WAIT_MS = 30_000
 
 let browser: Promise<Browser> | undefined
 
-/** What a page may do wrong when its node goes away, or is starting. */
+/** Errors that are expected while the node is down or starting. */
 const ALONE =
   /net::ERR_(?:CONNECTION_REFUSED|EMPTY_RESPONSE|CONNECTION_RESET|INCOMPLETE_CHUNKED_ENCODING)|status of 50[234]/
 
 export interface Tab extends AsyncDisposable {
   readonly page: Page
   readonly context: BrowserContext
-  /** From now on the node may be away. */
+  /** Tolerates connection errors from now on. */
   expectSilence(): void
 }
 
-/** A window of its own, logged in by the link. */
+/** Opens the login link in a new browser context. */
 export async function openTab(
   url: string,
   options: Parameters<Browser['newContext']>[0] = {},
@@ -69,15 +69,12 @@ const Violations = z.array(
 )
 const axe = readFile(new URL(import.meta.resolve('axe-core/axe.min.js')), 'utf8')
 
-/** Rules of axe whose outcome hangs on the colours of a page. */
+/** The axe rules that depend on the color scheme. */
 export const COLOUR_RULES = ['color-contrast', 'link-in-text-block']
 
-/**
- * What keeps somebody out who does not see the page, or has only keys: each rule with the first place that breaks it.
- * Without `rules` all are looked at.
- */
+/** Returns axe's accessibility violations, each with its first element. Runs all rules by default. */
 export async function barriers(page: Page, rules?: readonly string[]): Promise<string[]> {
-  // As an answer to a question, not as a script of the page, which its policy forbids.
+  // Load axe with `evaluate`, because the page's security policy forbids injected scripts.
   if ((await page.evaluate('typeof axe')) === 'undefined') await page.evaluate(await axe)
   const options = JSON.stringify(rules === undefined ? {} : { runOnly: rules })
   const found: unknown = await page.evaluate(
@@ -86,7 +83,7 @@ export async function barriers(page: Page, rules?: readonly string[]): Promise<s
   return Violations.parse(found).map(({ id, nodes }) => `${id}: ${nodes[0]?.html}`)
 }
 
-/** How much wider a page, or its row of pages, is than its window, when what it draws has followed the window. */
+/** A script that returns the horizontal overflow of the page or its navigation bar after layout settles. */
 export const WIDER = `new Promise((done) => {
   const nav = document.querySelector('nav')
   const look = () =>

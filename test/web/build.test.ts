@@ -91,7 +91,7 @@ async function visit(page: Page): Promise<void> {
   await page.goto(new URL(`/requests/${ID}`, page.url()).href)
 }
 
-test('build: the page follows a build that grows, and its report', OPTIONS, async (t) => {
+test('build: the page updates as jobs and reports arrive', OPTIONS, async (t) => {
   await using mesh = await openBigMesh()
   await add(mesh, 0, 3)
   await using tab = await openTab(await mesh.link())
@@ -100,7 +100,7 @@ test('build: the page follows a build that grows, and its report', OPTIONS, asyn
   page.on('request', (request) => asked.push(request.url()))
   await visit(page)
 
-  await t.test('without a report it counts the jobs', async () => {
+  await t.test('without a report, the page shows job counts', async () => {
     await page.getByText('3 jobs so far: 3 waiting').waitFor()
     using _ = startNode(mesh, 'ci-0', 'built')
     await add(mesh, 3, 27)
@@ -116,7 +116,7 @@ test('build: the page follows a build that grows, and its report', OPTIONS, asyn
     assert(!asked.some((url) => url.endsWith('/graph')))
   })
 
-  await t.test('a report adds what only the client knows, as text', async () => {
+  await t.test('a report adds client-side statistics, with markup escaped', async () => {
     await report(mesh, { report: REPORT, isLast: false })
     await page.getByText('123 compiles so far: 90 local cache hits, 1 remote cache hit,').waitFor()
     await page.getByText('hit rate 74%').waitFor()
@@ -144,7 +144,7 @@ test('build: the page follows a build that grows, and its report', OPTIONS, asyn
     assert.equal(await page.locator('img').count(), 0)
   })
 
-  await t.test('it has no barriers, in the dark and on a phone too', async () => {
+  await t.test('the page is accessible, also in dark mode and on a phone', async () => {
     assert.deepEqual(await barriers(page), [])
     await page.emulateMedia({ colorScheme: 'dark' })
     await page.setViewportSize({ width: 360, height: 700 })
@@ -204,34 +204,38 @@ for (const isHarmless of [false, true])
     },
   )
 
-test('build: the largest one has a small page, and all its jobs are listed', OPTIONS, async () => {
-  await using mesh = await openBigMesh()
-  using nodes = new DisposableStack()
-  for (let at = 0; at < 20; at++) nodes.use(startNode(mesh, `ci-${at}`, 'built', 16))
-  const PART = 1_000
-  for (let from = 0; from < DERIVATIONS_MAX - PART; from += PART) {
-    await add(mesh, from, PART)
-    await untilFinished(mesh)
-  }
-  await using tab = await openTab(await mesh.link())
-  const { page } = tab
-  await visit(page)
-  await page.getByText('19000 jobs so far: 19000 built').waitFor()
-  await add(mesh, DERIVATIONS_MAX - PART, PART)
-  await page.getByRole('button', { name: 'done 20000' }).waitFor()
-  assert((await page.evaluate<number>('document.querySelectorAll("*").length')) < ELEMENTS_MAX)
-  await page.getByLabel('Jobs by name').fill('f19999')
-  await cardOf(page, 'Jobs').getByRole('link', { name: 'f19999.o', exact: true }).waitFor()
+test(
+  'build: a build of maximum size has a small page, and all its jobs can be listed',
+  OPTIONS,
+  async () => {
+    await using mesh = await openBigMesh()
+    using nodes = new DisposableStack()
+    for (let at = 0; at < 20; at++) nodes.use(startNode(mesh, `ci-${at}`, 'built', 16))
+    const PART = 1_000
+    for (let from = 0; from < DERIVATIONS_MAX - PART; from += PART) {
+      await add(mesh, from, PART)
+      await untilFinished(mesh)
+    }
+    await using tab = await openTab(await mesh.link())
+    const { page } = tab
+    await visit(page)
+    await page.getByText('19000 jobs so far: 19000 built').waitFor()
+    await add(mesh, DERIVATIONS_MAX - PART, PART)
+    await page.getByRole('button', { name: 'done 20000' }).waitFor()
+    assert((await page.evaluate<number>('document.querySelectorAll("*").length')) < ELEMENTS_MAX)
+    await page.getByLabel('Jobs by name').fill('f19999')
+    await cardOf(page, 'Jobs').getByRole('link', { name: 'f19999.o', exact: true }).waitFor()
 
-  await using other = await openTab(await mesh.link(BOB))
-  await visit(other.page)
-  await cardOf(other.page, 'Cache hits and misses').getByText('20000').waitFor()
-  assert.equal(await other.page.getByRole('table').count(), 0)
+    await using other = await openTab(await mesh.link(BOB))
+    await visit(other.page)
+    await cardOf(other.page, 'Cache hits and misses').getByText('20000').waitFor()
+    assert.equal(await other.page.getByRole('table').count(), 0)
 
-  const jobs = await fetchJobs(
-    { json: (schema, path) => mesh.bench.call(schema, 'GET', path) },
-    { request: ID },
-  )
-  assert.equal(new Set(jobs.map(({ id }) => id)).size, DERIVATIONS_MAX)
-  assert.equal(jobs.length, DERIVATIONS_MAX)
-})
+    const jobs = await fetchJobs(
+      { json: (schema, path) => mesh.bench.call(schema, 'GET', path) },
+      { request: ID },
+    )
+    assert.equal(new Set(jobs.map(({ id }) => id)).size, DERIVATIONS_MAX)
+    assert.equal(jobs.length, DERIVATIONS_MAX)
+  },
+)

@@ -8,7 +8,7 @@ import { lacks } from '../support/needs.ts'
 import { barriers, COLOUR_RULES, openTab, WIDER } from './browser.ts'
 
 test(
-  'dashboard: a cache from its first steps to its hit rate',
+  'dashboard: the cache pages show setup steps, then the hit rate',
   { skip: lacks('/usr/bin/chromium'), timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)

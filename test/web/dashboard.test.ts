@@ -1,4 +1,4 @@
-/** The dashboard of a real mesh in a real browser: every page, every order, and what happens when the node goes away. */
+/** Tests the dashboard of a real mesh in a real browser: all pages, operator actions, and node outages. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { z } from 'zod'
@@ -31,12 +31,12 @@ args = ["-c", "echo begun; sleep 300"]
 sealed = false
 `
 
-/** Whether the end of a log is seen that is longer than its place. */
+/** A script that reports whether an overflowing log is scrolled to its end. */
 const IS_AT_END = `(() => {
   const { scrollTop, clientHeight, scrollHeight } = document.querySelector('.failure pre')
   return scrollTop > 0 && scrollTop + clientHeight >= scrollHeight - 1
 })()`
-/** Where bars of a list begin, one of which has a long text behind it, and how many of their names are cut. */
+/** A script that lengthens one bar's label, then counts distinct left edges, bars and truncated names. */
 const BARS = `(() => {
   document.querySelector('.path .number').textContent = '1,234.5 MiB in 12,345 blobs'
   const lefts = [...document.querySelectorAll('.path .length')].map((one) => one.getBoundingClientRect().left)
@@ -52,7 +52,7 @@ const DRAWN = 'new Promise((done) => requestAnimationFrame(() => requestAnimatio
 const Link = z.object({ url: z.string() })
 
 test(
-  'dashboard: one browser at the root of a mesh with one worker',
+  'dashboard: works at the root of a mesh with one worker',
   { skip: lacks('/usr/bin/chromium'), timeout: 240_000 },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -64,13 +64,13 @@ test(
     const { page } = tab
     const home = new URL('/', page.url()).href
 
-    await t.test('from a failed request to the line of the error in two clicks', async () => {
+    await t.test('a failed request leads to the error line in two clicks', async () => {
       assert.equal((await desk.mesh('submit', desk.write('site.mesh.toml', GRAPH), '-k')).code, 1)
       await page.getByRole('link', { name: 'site.mesh.toml' }).click()
       assert.match(page.url(), /\/requests\/r-\w+$/)
       await page.getByText('exit 3 on w1').waitFor()
       assert.equal(await page.evaluate(IS_AT_END), true)
-      // Somebody is faster than the log.
+      // The user clicks before the log has loaded.
       const pressed = Promise.withResolvers<void>()
       const logs = /\/api\/jobs\/j-\w+\/log\?/
       await page.route(logs, async (route) => {
@@ -88,13 +88,13 @@ test(
       )
       assert.equal(await marked.locator('.fg1').textContent(), 'error:')
       await page.unroute(logs)
-      // The address of the line is one that can be sent to somebody.
+      // The line's URL is a permalink.
       await marked.getByRole('link').click()
       await page.reload()
       await page.locator('.is-marked').getByText('no member').waitFor()
     })
 
-    await t.test('every page says what it is about, and keeps nobody out', async () => {
+    await t.test('every page shows its content and passes the accessibility checks', async () => {
       const [request, job] = [await desk.request(), await desk.job('app')]
       const places: readonly (readonly [path: string, text: string])[] = [
         ['/', 'Machine activity'],
@@ -115,7 +115,7 @@ test(
         await page.goto(new URL(path, home).href)
         await page.getByText(text).first().waitFor()
         assert.deepEqual(await barriers(page), [], path)
-        // Nothing but the colours is different in the dark.
+        // Dark mode changes only colors, so check only the color rules.
         await page.emulateMedia({ colorScheme: 'dark' })
         assert.deepEqual(await barriers(page, COLOUR_RULES), [], `${path}, dark`)
         await page.setViewportSize({ width: 380, height: 800 })
@@ -127,7 +127,7 @@ test(
     })
 
     await t.test(
-      'on a phone names are whole, bars begin at one line, and nothing touches',
+      'on a phone, names are not truncated, bars are aligned and elements do not touch',
       async () => {
         const size = page.viewportSize() ?? assert.fail('the page has a size')
         const phone = { width: 390, height: 844 }
@@ -150,7 +150,7 @@ test(
       },
     )
 
-    await t.test('what is chosen on a page is in its address', async () => {
+    await t.test('filters and selections are kept in the URL', async () => {
       const job = await desk.job('app')
       await page.goto(new URL(`/requests/${job.request}`, home).href)
       await page.getByRole('button', { name: 'failed 1' }).click()
@@ -168,7 +168,7 @@ test(
       await page.goBack()
       await isKept()
 
-      // Of a job that ran twice the line is one of the run that was read.
+      // For a job with two attempts, a line's link refers to the attempt being viewed.
       assert.equal((await desk.mesh('retry', job.id)).code, 0)
       await page.goto(new URL(`/jobs/${job.id}`, home).href)
       await page.getByText('Log of run 2').waitFor()
@@ -184,7 +184,7 @@ test(
       assert.equal(plain, `/logs/${job.id}?attempt=1`)
     })
 
-    await t.test('what needs attention is told once', async () => {
+    await t.test('each problem is listed once on the overview', async () => {
       const graph = `${endless('nowhere')}needs.features = ["none-has-it"]\n`
       await desk.mesh('submit', desk.write('nowhere.mesh.toml', graph), '--detach')
       await until('a problem', async () => {
@@ -196,7 +196,7 @@ test(
       await lines.first().waitFor()
       assert.equal(await lines.count(), 1)
       assert.equal((await desk.mesh('cancel', 'nowhere.mesh.toml')).code, 0)
-      // What never ran has no log.
+      // A job that never ran has no log link.
       assert.equal((await desk.mesh('submit', 'nowhere.mesh.toml', '--no-wait')).code, 4)
       await page.goto(new URL(`/requests/${(await desk.request())?.id}`, home).href)
       await page.locator('.failure').getByText('none-has-it').waitFor()
@@ -204,7 +204,7 @@ test(
     })
 
     await t.test(
-      'orders do what those of the command line do, and are in the audit log',
+      'operator actions work like their CLI commands and appear in the audit log',
       async () => {
         await page.goto(home)
         const press = (name: string | RegExp) => page.getByRole('button', { name }).click()
@@ -246,7 +246,7 @@ test(
         await press('Undrain')
         await untilNode('no drain', ({ drain }) => drain === undefined)
 
-        // An order is written down after it was obeyed, so that what it does may be seen before.
+        // The audit entry is written after the action takes effect, so poll for it.
         const deeds = await until('the last order in the log', async () => {
           const found = z.array(Deed).parse(await operator.ask(z.unknown(), '/api/deeds'))
           return found.some(({ did }) => did === 'undrain') ? found : undefined
@@ -269,7 +269,7 @@ test(
       },
     )
 
-    await t.test('a live update leaves alone what a user is entering', async () => {
+    await t.test('a live update preserves text that the user is typing', async () => {
       await page.goto(new URL('/requests', home).href)
       const user = page.getByPlaceholder('anybody, or ann*')
       await page.getByRole('link', { name: 'slow.mesh.toml' }).first().waitFor()
@@ -311,31 +311,28 @@ test(
       assert.equal((await operator.mesh('slots', 'w1', 'auto')).code, 0)
     })
 
-    await t.test(
-      'a node that was restarted, or a machine that slept, is seen as it is at once',
-      async () => {
-        await page.goto(home)
-        await page.getByText('live', { exact: true }).waitFor()
-        tab.expectSilence()
-        await root.kill()
-        await page.getByText(/^no answer for/).waitFor()
-        const [port = ''] = /\d+$/.exec(root.file.http) ?? []
-        const again = await mesh.start({
-          ...{
-            name: 'root',
-            role: 'root,store',
-            isProcess: true,
-            listen: root.file.listen[0]?.replace(/\/p2p\/.*/, '') ?? '',
-          },
-          args: ['--http', `127.0.0.1:${port}`],
-        })
-        // The login has outlived the node, and the page has gone on by itself.
-        await page.getByText('live', { exact: true }).waitFor()
-        const later = mesh.desk(again)
-        await later.untilReady('w1')
-        await later.mesh('submit', later.write('later.mesh.toml', GRAPH), '--detach')
-        await page.getByRole('link', { name: 'later.mesh.toml' }).waitFor()
-      },
-    )
+    await t.test('the page reconnects and updates after its node restarts', async () => {
+      await page.goto(home)
+      await page.getByText('live', { exact: true }).waitFor()
+      tab.expectSilence()
+      await root.kill()
+      await page.getByText(/^no answer for/).waitFor()
+      const [port = ''] = /\d+$/.exec(root.file.http) ?? []
+      const again = await mesh.start({
+        ...{
+          name: 'root',
+          role: 'root,store',
+          isProcess: true,
+          listen: root.file.listen[0]?.replace(/\/p2p\/.*/, '') ?? '',
+        },
+        args: ['--http', `127.0.0.1:${port}`],
+      })
+      // The session survives the restart, and the page reconnects by itself.
+      await page.getByText('live', { exact: true }).waitFor()
+      const later = mesh.desk(again)
+      await later.untilReady('w1')
+      await later.mesh('submit', later.write('later.mesh.toml', GRAPH), '--detach')
+      await page.getByRole('link', { name: 'later.mesh.toml' }).waitFor()
+    })
   },
 )

@@ -1,4 +1,4 @@
-/** Where the pictures of the dashboard put things. */
+/** Tests the layout of the dashboard's charts. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { focusOf, layOutGraph } from '../../src/web/parts/graph-layout.ts'
@@ -15,7 +15,7 @@ const bar = (
   ...{ state: toMs === null ? 'building' : 'done', ...more },
 })
 
-test('stream: what a machine does at once has rows of its own, and idle machines have one', () => {
+test('stream: concurrent runs get separate rows, and an idle machine gets one row', () => {
   const { groups, byRow } = layOut(
     [
       bar('a', 0, 1_000),
@@ -36,13 +36,13 @@ test('stream: what a machine does at once has rows of its own, and idle machines
   )
 })
 
-test('stream: of many short runs the failed ones are seen, then the builds', () => {
+test('stream: failed runs are drawn on top, and build phases above uploads', () => {
   assert.deepEqual(DRAWN.toSorted(), KINDS.toSorted())
   assert.equal(DRAWN.at(-1), 'failed')
   assert(DRAWN.indexOf('build') > DRAWN.indexOf('upload'))
 })
 
-test('stream: a run is drawn by its phases from when it was worked at; a lease given back is not drawn', () => {
+test('stream: a run is drawn by phase, and a returned lease is not drawn', () => {
   const { pieces } = layOut(
     [
       bar('a', 0, 100, { phases: { fetch: 10, build: 50, upload: 20 } }),
@@ -69,7 +69,7 @@ const job = (name: string, state: JobView['state'] = 'done'): JobView => ({
   rewinds: 0,
 })
 
-test('graph: what a job needs is in a column left of it', () => {
+test("graph: a job's dependencies are in columns to its left", () => {
   const needs = new Map([
     ['app', ['lib', 'gen']],
     ['lib', ['gen']],
@@ -89,7 +89,7 @@ test('graph: what a job needs is in a column left of it', () => {
   )
 })
 
-test('graph: what failed is seen first, then what runs, then the middle', () => {
+test('graph: the view centers on a failed job, else a running job, else the middle', () => {
   const layoutOf = (states: readonly JobView['state'][]) =>
     layOutGraph(
       states.map((state, at) => job(`unit-${at}`, state)),
@@ -106,7 +106,7 @@ test('graph: what failed is seen first, then what runs, then the middle', () => 
   assert.equal(rowOf(['done', 'done', 'done', 'done', 'done']), 2)
 })
 
-test('graph: of thousands of jobs those that say something stay apart', () => {
+test('graph: thousands of jobs are grouped, but failed and critical jobs keep their own box', () => {
   const jobs = Array.from({ length: 10_000 }, (_, at) =>
     job(`unit-${at}`, at === 7_777 ? 'failed' : at < 9_000 ? 'done' : 'waiting'),
   )

@@ -1,4 +1,4 @@
-/** Logs as the dashboard shows them: their lines, colours, and what is found in them. */
+/** Tests the dashboard's log view: lines, colors and search. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { runsOf } from '../../src/web/log/ansi.ts'
@@ -19,7 +19,7 @@ const all = (lines: LogLines): string[] =>
     return `${stream} ${text}`
   })
 
-test('log: lines are whole however the log is cut, and streams do not share one', () => {
+test('log: lines are reassembled from any chunking, and never mix streams', () => {
   const bytes = Buffer.concat([
     record('stdout', 'compiling a'),
     record('stdout', '.c\nlinking'),
@@ -42,7 +42,7 @@ test('log: lines are whole however the log is cut, and streams do not share one'
   }
 })
 
-test('log: who lost the connection goes on at the last whole record', () => {
+test('log: a reconnect resumes after the last complete record', () => {
   const [first, second] = [record('stdout', 'one\n'), record('stdout', 'two\n')]
   const lines = new LogLines()
   lines.push(Buffer.concat([first, second.subarray(0, 6)]))
@@ -52,7 +52,7 @@ test('log: who lost the connection goes on at the last whole record', () => {
   assert.deepEqual(all(lines), ['stdout one', 'stdout two'])
 })
 
-test('log: a line that was written over is what a terminal shows at the end; a huge one is cut', () => {
+test('log: carriage returns overwrite a line as in a terminal, and a huge line is truncated', () => {
   const lines = logOf(
     record('stdout', `10 %\r50 %\r100 %\r\n`),
     record('stdout', 'x'.repeat(60_000)),
@@ -61,7 +61,7 @@ test('log: a line that was written over is what a terminal shows at the end; a h
   assert.equal(lines.line(1).text, `${'x'.repeat(8192)} … 51808 bytes more`)
 })
 
-test('log: lines are found across the blocks in which they are kept', () => {
+test('log: search finds lines in all storage blocks', () => {
   const line = (at: number): string => `[${at}] ${'compiling '.repeat(6)}\n`
   const texts = Array.from({ length: 60_000 }, (_, at) => line(at))
   texts[44_444] = 'a.c:3:1: \x1b[31merror:\x1b[0m Broken\n'
@@ -77,7 +77,7 @@ test('log: lines are found across the blocks in which they are kept', () => {
   assert.deepEqual([...errorsIn(lines)].flat(), [44_444])
 })
 
-test('log: the first error is what surely is one, before what only sounds like it', () => {
+test('log: the first error prefers definite errors to lines that only resemble one', () => {
   const first = (...texts: readonly string[]) =>
     [...errorsIn(logOf(record('stderr', texts.join('\n'))))].flat()[0]
   assert.equal(first('checking for error_at_line... no', 'cc -Werror a.c', 'a.c:1: error: x'), 2)
@@ -87,7 +87,7 @@ test('log: the first error is what surely is one, before what only sounds like i
   assert.equal(first('all is well'), undefined)
 })
 
-test('log: colours are kept, everything else that a terminal obeys is not', () => {
+test('log: ANSI colors are kept, and other control sequences are removed', () => {
   const runs = (text: string): [string, string][] =>
     runsOf(text).map(({ text: part, classes }) => [part, classes])
   assert.deepEqual(runs('\x1b[1;31merror:\x1b[0m no'), [

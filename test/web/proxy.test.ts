@@ -14,13 +14,13 @@ import { lacks } from '../support/needs.ts'
 import { signerOf } from '../wire/samples.ts'
 import { openTab } from './browser.ts'
 
-/** What the manual has for nginx. */
+/** Returns the nginx configuration from docs/dashboard.md. */
 function textOfManual(): string {
   const page = readFileSync(join(import.meta.dirname, '../../docs/dashboard.md'), 'utf8')
   return /```nginx\n(.*?)```/s.exec(page)?.[1] ?? assert.fail('the manual has no text for nginx')
 }
 
-/** The job is silent until this file is there. */
+/** Returns a graph whose job prints nothing until `file` exists. */
 const graphWith = (file: string): string => `mesh = 1
 [derivation.slow]
 builder = "/bin/sh"
@@ -29,12 +29,12 @@ sealed = false
 `
 
 test(
-  'dashboard: behind a reverse proxy with a name and a certificate of its own',
+  'dashboard: works behind a reverse proxy with its own host name and certificate',
   { skip: lacks('/usr/bin/chromium', 'nginx'), timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
     const port = await freePort()
-    // Browsers look up names below localhost on their own machine.
+    // Browsers resolve subdomains of localhost to the loopback address.
     const url = `https://mesh.localhost:${port}`
     const node = await mesh.start({
       name: 'one',
@@ -71,7 +71,7 @@ test(
     assert.doesNotMatch((await desk.mesh('dashboard', '--print')).stderr, /certificate/)
     await using tab = await openTab(link, { ignoreHTTPSErrors: true })
     const { page } = tab
-    // nginx ends what is silent for two seconds, and says so with a page of its own.
+    // nginx times out idle responses after two seconds, with its own error page.
     tab.expectSilence()
 
     const file = join(mesh.directory, 'speak')
@@ -89,7 +89,7 @@ test(
     await page.getByRole('button', { name: 'Cancel it?', exact: true }).click()
     await desk.untilJob('slow', 'cancelled')
 
-    // Whoever leaves a line out reads at the login which one.
+    // If a proxy header is missing, the login page names it.
     const otherPort = await freePort()
     await using other = await proxy(otherPort, { 'proxy_set_header Host mesh.localhost;': '' })
     const login = await tab.context.newPage()

@@ -1,4 +1,4 @@
-/** `mesh report`: a page that needs no mesh. */
+/** Tests `mesh report`, which writes a standalone HTML page. */
 import assert from 'node:assert/strict'
 import { join } from 'node:path'
 import { test } from 'node:test'
@@ -24,7 +24,7 @@ sealed = false
 `
 
 test(
-  'report: one file tells what failed, and why what was built did not come from the cache',
+  'report: a single HTML file shows the failures and the reasons for cache misses',
   { skip: lacks('/usr/bin/chromium'), timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -43,7 +43,7 @@ test(
     const { page } = tab
     await page.getByRole('heading', { name: 'site.mesh.toml' }).waitFor()
     await page.getByText('exit 7 on w1').waitFor()
-    // The build had a span of its own in the trace of its user.
+    // The build got its own span in the user's trace.
     await page.getByText(new RegExp(`</script><b> 00-${trace}-(?!00f067aa)\\w{16}-01`)).waitFor()
     await page.getByText('1 of 3 jobs came from the cache').waitFor()
     await page.getByText('changed: args').waitFor()

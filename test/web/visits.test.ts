@@ -1,4 +1,4 @@
-/** What people do with a browser besides reading: many tabs, lost connections, links that they send to each other. */
+/** Tests browsing the dashboard: many tabs, lost connections, shared links and navigation. */
 import assert from 'node:assert/strict'
 import { once } from 'node:events'
 import { test } from 'node:test'
@@ -13,12 +13,12 @@ import { lacks } from '../support/needs.ts'
 import { openBigMesh } from './big-mesh.ts'
 import { openTab } from './browser.ts'
 
-/** As a tab that was opened in the background. */
+/** A script that makes a page behave like a background tab. */
 const HIDDEN = `Object.defineProperty(document, 'hidden', { value: true, configurable: true })`
-/** So many connections browsers open to one server. */
+/** A browser's connection limit per server. */
 const CONNECTIONS = 6
 
-/** Of a build that goes on. */
+/** A fake log of a build that is still running. */
 const readLog: ApiBackend['readLog'] = async function* (_job, { signal }) {
   const text = Array.from({ length: 100 }, (_, at) => `compiling ${at}.c\n`).join('')
   yield encodeLogRecord({ stream: 'stdout', atMs: 0, bytes: Buffer.from(text) })
@@ -26,7 +26,7 @@ const readLog: ApiBackend['readLog'] = async function* (_job, { signal }) {
 }
 
 test(
-  'visits: a browser at a mesh',
+  'visits: the dashboard supports everyday browsing',
   { skip: lacks('/usr/bin/chromium'), timeout: 120_000 },
   async (t) => {
     await using mesh = await openBigMesh(readLog)
@@ -39,7 +39,7 @@ test(
     const { page, context } = tab
     const to = (path: string): string => new URL(path, page.url()).href
 
-    await t.test('pages that nobody looks at keep no connection that others need', async () => {
+    await t.test("background tabs do not use up the browser's connections", async () => {
       const log = page.getByText('compiling 99.c')
       await page.goto(to(`/jobs/${lib.id}`))
       await log.waitFor()
@@ -57,10 +57,10 @@ test(
       await Promise.all(others.map((other) => other.close()))
     })
 
-    await t.test('a node that has fallen silent is not called live', async () => {
+    await t.test('an unresponsive node is not shown as live', async () => {
       const other = await context.newPage()
       await other.clock.install()
-      // No answer and no error: as of a network that has gone, or a machine that hangs.
+      // Leave requests pending, as with a dead network or a hung machine.
       await other.route('**/api/live?*', () => undefined)
       await other.goto(to('/nodes'))
       await other.clock.runFor(20_000)
@@ -72,7 +72,7 @@ test(
       await other.close()
     })
 
-    await t.test('an address that was sent to somebody leads there, to the line', async () => {
+    await t.test('a shared link opens the linked log line after login', async () => {
       const line = to(`/jobs/${lib.id}#L50`)
       const colleague = await (context.browser() ?? assert.fail('there is no browser')).newContext()
       const [first, second] = [await colleague.newPage(), await colleague.newPage()]
@@ -80,11 +80,11 @@ test(
       await first.getByText('You are not logged in here.').waitFor()
       await second.goto(await mesh.link())
       await second.getByText('Latest requests').waitFor()
-      // As when its tab is looked at again.
+      // Simulate switching back to the tab.
       await first.evaluate(`document.dispatchEvent(new Event('visibilitychange'))`)
       await first.locator('.is-marked').getByText('compiling 49.c').waitFor()
       assert.equal(first.url(), line)
-      // A page of another site: browsers keep the cookie back from its links.
+      // Follow a cross-site link, for which the browser omits the cookie.
       await second.route('http://chat.example/', (route) =>
         route.fulfill({ contentType: 'text/html', body: `<a href="${line}">look</a>` }),
       )
@@ -94,7 +94,7 @@ test(
       await colleague.close()
     })
 
-    await t.test('back and reload lead to where a page was read', async () => {
+    await t.test('back and reload restore the scroll position', async () => {
       const topOf = (): Promise<number> => page.evaluate('scrollY')
       const untilTrue = (is: string) =>
         until(is, async () => ((await page.evaluate<boolean>(is)) ? true : undefined))
@@ -114,7 +114,7 @@ test(
       await page.reload()
       await untilTrue(`scrollY === ${top}`)
 
-      // A node that answers late, and a reader who reloads before it has.
+      // Reload before a slow node has responded.
       await page.clock.install()
       await page.route('**/api/live?*', () => undefined)
       for (let reloads = 0; reloads < 2; reloads += 1) {
@@ -127,7 +127,7 @@ test(
       await page.clock.fastForward(20_000)
       await untilTrue(`scrollY === ${top}`)
 
-      // The page stays where its reader has moved it, however it grows.
+      // After the user scrolls, the position is kept even if the page grows.
       await page.mouse.wheel(0, -50)
       await untilTrue(`history.state.topPx === ${top - 50}`)
       await page.evaluate(`new Promise((done) => {
@@ -138,33 +138,36 @@ test(
       await page.setViewportSize({ width: 1280, height: 900 })
     })
 
-    await t.test('a window with no room for pictures does not stop the page', async () => {
+    await t.test('a window too narrow for charts does not hang the page', async () => {
       await page.setViewportSize({ width: 140, height: 700 })
       await page.goto(to(`/requests/${lib.request}`))
       await page.getByText('Timeline').waitFor()
-      // A click waits for two frames, after which the picture is drawn.
+      // A click waits for two frames, by which time the chart is drawn.
       await page.getByRole('button', { name: /^all/ }).click()
       await page.setViewportSize({ width: 1280, height: 900 })
     })
 
-    await t.test('keys lead past the bar, and after a link into the new page', async () => {
-      const focused = (): Promise<string> => page.evaluate('document.activeElement.id')
-      await page.goto(to('/nodes'))
-      await page.getByRole('link', { name: 'w1', exact: true }).first().waitFor()
-      await page.keyboard.press('Tab')
-      await page.keyboard.press('Enter')
-      assert.equal(await focused(), 'main')
-      await page.getByRole('link', { name: 'w1', exact: true }).first().press('Enter')
-      await page.getByText('What it offers').waitFor()
-      assert.equal(await focused(), 'main')
-    })
+    await t.test(
+      'the skip link and keyboard navigation move the focus to the main content',
+      async () => {
+        const focused = (): Promise<string> => page.evaluate('document.activeElement.id')
+        await page.goto(to('/nodes'))
+        await page.getByRole('link', { name: 'w1', exact: true }).first().waitFor()
+        await page.keyboard.press('Tab')
+        await page.keyboard.press('Enter')
+        assert.equal(await focused(), 'main')
+        await page.getByRole('link', { name: 'w1', exact: true }).first().press('Enter')
+        await page.getByText('What it offers').waitFor()
+        assert.equal(await focused(), 'main')
+      },
+    )
 
-    await t.test('an address that was typed wrongly is answered by a page', async () => {
+    await t.test('a malformed URL shows a not-found page', async () => {
       await page.goto(to('/nodes/%E0%A4%A'))
       await page.getByText('The mesh knows no node of this name').waitFor()
     })
 
-    await t.test('lines that are copied out of a log are those that were printed', async () => {
+    await t.test('text copied from a log matches the original output', async () => {
       await page.goto(to(`/jobs/${lib.id}`))
       await page.getByText('compiling 99.c').waitFor()
       const copied = await page.evaluate(`(() => {
@@ -175,14 +178,14 @@ test(
       assert.equal(copied, 'compiling 97.c\ncompiling 98.c\ncompiling 99.c')
     })
 
-    await t.test('a job that no machine could begin says why', async () => {
+    await t.test('an unsatisfiable job shows the reason', async () => {
       await bench.submit('models', [derivation('train', { features: ['gpu'] })], { noWait: true })
       await page.goto(to('/requests'))
       await page.getByRole('link', { name: /^train: / }).click()
       await page.getByText(/^MESH0301: .*gpu/).waitFor()
     })
 
-    await t.test('the queue and a machine tell whose jobs they have', async () => {
+    await t.test("the queue and node pages show each job's request and user", async () => {
       for (const [path, job] of [
         ['/queue', 'app'],
         ['/nodes/w1', 'lib'],

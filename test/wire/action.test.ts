@@ -34,7 +34,7 @@ function resolved(derivation: Derivation) {
   return resolveDerivation(derivation, lookup) ?? assert.fail('it is resolved')
 }
 
-/** The bytes of the sample with some fields replaced, past all checks. */
+/** Encodes the sample action with some fields replaced, bypassing validation. */
 function forged(changes: Record<string, unknown>): Uint8Array {
   const value = decodeCbor(encodeAction(ACTION), 'action')
   assert(typeof value === 'object' && value !== null)
@@ -104,7 +104,7 @@ test('action: every encoding but the canonical one is refused', () => {
     assert.throws(() => decodeAction(forged(changes)), refused, JSON.stringify(changes))
 })
 
-test('action: what its derivation makes of it can be decoded again', () => {
+test('action: the action of any derivation survives encoding and decoding', () => {
   fc.assert(
     fc.property(anyDerivation, (derivation) => {
       const action = makeAction(resolved(derivation), { system: 'x86_64-linux' }, fingerprint)
@@ -144,7 +144,7 @@ test('action: the variant of the machine adds its arguments, environment and inp
   )
 })
 
-test('action: everything in it is part of its digest', () => {
+test('action: every field affects the digest', () => {
   const changes: Partial<Action>[] = [
     { argv: ['/bin/sh'] },
     { env: {} },
@@ -165,7 +165,7 @@ test('action: everything in it is part of its digest', () => {
 
 // ---- derivations
 
-test('derivation: needs, limits, name and place do not change the key; all else does', () => {
+test('derivation: every field except needs, limits, name and source location affects the job key', () => {
   const key = (changes: Partial<Derivation>): string =>
     jobKey(resolved({ ...DERIVATION, ...changes }))
   const same: Partial<Derivation>[] = [
@@ -195,13 +195,13 @@ test('derivation: needs, limits, name and place do not change the key; all else 
   assert.equal(new Set([key({}), ...other.map(key)]).size, other.length + 1)
 })
 
-test('derivation: the places of a source are not part of its key', () => {
+test('derivation: fetch URLs do not affect the job key', () => {
   const key = (urls: string[]): string =>
     jobKey(resolved({ ...DERIVATION, fetch: { urls, sha256: fingerprint } }))
   assert.equal(key(['https://a']), key(['https://b', 'https://c']))
 })
 
-test('derivation: it is resolved once every input is known, of its variants too', () => {
+test('derivation: resolves only when all inputs are known, including the inputs of variants', () => {
   const known = new Set<string>()
   const find = (derivation: string, output: string): Entry | undefined =>
     known.has(`${derivation}.${output}`) ? entry : undefined
@@ -220,7 +220,7 @@ test('derivation: it is resolved once every input is known, of its variants too'
   assert.equal(resolveDerivation(derivation, find)?.variants[0]?.inputs['gcc'], entry)
 })
 
-test('derivation: it runs where it says, else on its own system and those of its variants', () => {
+test("derivation: hosts default to the derivation's system and the hosts of its variants", () => {
   assert.deepEqual(hostsOf(DERIVATION), ['x86_64-linux', 'aarch64-linux'])
   assert.deepEqual(hostsOf({ ...DERIVATION, hosts: [], system: 'riscv64-linux' }), [
     'riscv64-linux',

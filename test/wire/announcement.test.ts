@@ -1,4 +1,4 @@
-/** Announcements as they travel: digests in one run of bytes, within bounds. */
+/** Tests the encoding and limits of blob announcements. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { Announcement, ANNOUNCEMENT_ITEMS_MAX } from '../../src/wire/core/announcement.ts'
@@ -8,7 +8,7 @@ import { digestBytes, sha256 } from '../../src/wire/core/digest.ts'
 const to = { digest: sha256('a'), count: 1 }
 const decode = (bytes: Uint8Array): Announcement => decodeObject(Announcement, bytes, 'it')
 
-test('announcement: what is read is what was written, at little more than 32 bytes a digest', () => {
+test('announcement: round-trips at just over 32 bytes per digest', () => {
   const added = Array.from({ length: ANNOUNCEMENT_ITEMS_MAX }, (_, at) => sha256(`${at}`))
   const announcement = { from: null, added, gone: [sha256('b')], to }
   const bytes = encodeObject(Announcement, announcement)
@@ -16,7 +16,7 @@ test('announcement: what is read is what was written, at little more than 32 byt
   assert(bytes.byteLength < 33 * ANNOUNCEMENT_ITEMS_MAX)
 })
 
-test('announcement: half a digest, too many, and text are refused', () => {
+test('announcement: truncated digests, too many digests and wrong types are rejected', () => {
   const packed = (added: unknown): Uint8Array =>
     encodeCbor({
       from: null,

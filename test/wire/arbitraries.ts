@@ -1,10 +1,10 @@
-/** Random valid objects of the wire, for properties. */
+/** Generators of valid wire objects for property tests. */
 import fc from 'fast-check'
 import { sha256, type Digest } from '../../src/wire/core/digest.ts'
 import type { InputRef, Derivation } from '../../src/wire/jobs/derivation.ts'
 import type { Entry } from '../../src/wire/core/tree.ts'
 
-/** Objects as they are decoded, with the usual prototype. */
+/** Generate objects with the normal prototype, as decoding does. */
 const plain = { noNullPrototype: true } as const
 
 const wellFormed = (lengthMax: number, lengthMin = 0): fc.Arbitrary<string> =>

@@ -1,4 +1,4 @@
-/** Chunk lists: one encoding, against a file that never changes, and what is refused. */
+/** Tests the encoding and validation of chunk lists. */
 import assert from 'node:assert/strict'
 import { readFile } from 'node:fs/promises'
 import { test } from 'node:test'
@@ -35,7 +35,7 @@ function listOf(lengths: readonly number[]): ChunkList {
 
 const refused = { code: 'MESH0210' }
 
-test('chunk-list: its bytes never change', async () => {
+test('chunk-list: the encoding matches the golden file', async () => {
   const list = listOf([CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, 300_000, 1])
   const text = await readFile(
     new URL('../fixtures/golden/chunk-list-v1.txt', import.meta.url),
@@ -48,7 +48,7 @@ test('chunk-list: its bytes never change', async () => {
   assert.deepEqual(decodeChunkList(bytes), list)
 })
 
-test('chunk-list: any list comes out as it went in', () => {
+test('chunk-list: any list survives encoding and decoding', () => {
   const anyLength = fc.integer({ min: CHUNK_BYTES_MIN, max: CHUNK_BYTES_MAX })
   const anyLast = fc.integer({ min: 1, max: CHUNK_BYTES_MAX })
   fc.assert(
@@ -60,7 +60,7 @@ test('chunk-list: any list comes out as it went in', () => {
   assert.deepEqual(decodeChunkList(encodeChunkList(listOf([]))).chunks, [])
 })
 
-test('chunk-list: the longest possible fits into an object, whatever its lengths', () => {
+test('chunk-list: the longest valid list fits the object size limit', () => {
   assert(isChunked(CHUNKED_BYTES_MAX) && !isChunked(CHUNKED_BYTES_MAX + 1))
   assert(isChunked(CHUNKED_BYTES_MIN + 1) && !isChunked(CHUNKED_BYTES_MIN))
   const longest = listOf(Array.from({ length: CHUNKS_MAX }, () => CHUNK_BYTES_MIN))
@@ -73,7 +73,7 @@ test('chunk-list: the longest possible fits into an object, whatever its lengths
   assert.throws(() => encodeChunkList(over))
 })
 
-test('chunk-list: a hostile one is refused', () => {
+test('chunk-list: malformed lists are rejected', () => {
   const good = { v: 1, whole: digestBytes(sha256('whole')), size: 300_005 }
   const chunk = (length: unknown): unknown => [digestBytes(sha256('a')), length]
   assert.equal(
@@ -109,7 +109,7 @@ test('chunk-list: a hostile one is refused', () => {
   assert.throws(() => decodeChunkList(new Uint8Array(OBJECT_BYTES_MAX + 1)), refused)
 })
 
-test('chunk-list: no flipped bit leaves another valid list of the same blob but in a digest', () => {
+test('chunk-list: a flipped bit is rejected or changes only a digest', () => {
   const list = listOf([100_000, 200_000, 7])
   const bytes = encodeChunkList(list)
   for (let bit = 0; bit < bytes.byteLength * 8; bit++) {
@@ -129,7 +129,7 @@ test('chunk-list: no flipped bit leaves another valid list of the same blob but 
   }
 })
 
-test('chunk-list: travels in parts that fit into a frame', () => {
+test('chunk-list: each part of a transferred list fits in a frame', () => {
   const ask = { type: 'chunks', id: 7, digest: sha256('whole'), offset: 512 * 1024 } as const
   assert.deepEqual(decodeCasFrame(encodeCasMessage(ask)), ask)
   const bytes = new Uint8Array(CHUNKS_REPLY_BYTES_MAX).fill(1)

@@ -1,9 +1,9 @@
-/** The attempt that a job is told by, where others ran beside it. */
+/** Tests which of several attempts represents a job. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { decisiveAttempt } from '../../src/wire/api/decisive-attempt.ts'
 
-test('decisive attempt: the last one that was not stopped because another was first', () => {
+test('decisive attempt: the last attempt that was not superseded is chosen', () => {
   const of = (...states: Parameters<typeof decisiveAttempt>[0][number]['state'][]) =>
     decisiveAttempt(states.map((state, at) => ({ state, at })))?.at
   assert.equal(of(), undefined)

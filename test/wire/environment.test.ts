@@ -1,4 +1,4 @@
-/** Fingerprints: what of a host's userland a job hangs on. */
+/** Tests fingerprints of the parts of a host's userland that a job depends on. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { sha256 } from '../../src/wire/core/digest.ts'
@@ -12,7 +12,7 @@ import {
 const flex = sha256('flex')
 const environment = { system: 'x86_64-linux', base: sha256('base'), tools: { flex, m4: null } }
 
-test('environment: the fingerprint hangs on system, base and the tools that are used, present or not', () => {
+test('environment: the fingerprint depends on the system, the base and the used tools, present or not', () => {
   const digests = [
     fingerprintOf(environment, []),
     fingerprintOf(environment, ['flex']),
@@ -25,7 +25,7 @@ test('environment: the fingerprint hangs on system, base and the tools that are 
   assert.equal(fingerprintOf({ ...environment, tools: {} }, []), fingerprintOf(environment, []))
 })
 
-test('environment: a tool that is not probed yet leaves it unknown', () => {
+test('environment: the fingerprint is unknown until all used tools are probed', () => {
   assert.equal(fingerprintOf(environment, ['bison']), undefined)
   assert.equal(userlandFor(environment, ['flex', 'bison']), undefined)
   assert.deepEqual(userlandFor(environment, ['m4']), {
@@ -34,14 +34,14 @@ test('environment: a tool that is not probed yet leaves it unknown', () => {
   })
 })
 
-test('environment: members of every object are no tools', () => {
+test('environment: Object.prototype properties are not mistaken for tools', () => {
   for (const name of ['constructor', 'toString', '__proto__', 'hasOwnProperty']) {
     assert.equal(toolOf(environment, name), undefined)
     assert.equal(fingerprintOf(environment, [name]), undefined)
   }
 })
 
-test('environment: it survives JSON', () => {
+test('environment: survives a JSON round trip', () => {
   const whole = {
     ...environment,
     isolation: 'namespace' as const,

@@ -1,4 +1,4 @@
-/** Files with the bytes that an encoding has to give for ever: line 1 is their sha256, line 2 the bytes in hex. */
+/** Golden files of encodings that must never change. Line 1 is the sha256, and line 2 the bytes in hex. */
 import assert from 'node:assert/strict'
 import { readFile } from 'node:fs/promises'
 import { sha256 } from '../../src/wire/core/digest.ts'
@@ -11,7 +11,7 @@ export async function golden(
   return { digest, bytes: Buffer.from(hex, 'hex') }
 }
 
-/** The bytes of the file, which these have to be. */
+/** Asserts that `bytes` match the golden file, and returns the file's bytes. */
 export async function assertGolden(name: string, bytes: Uint8Array): Promise<Buffer> {
   const expected = await golden(name)
   assert.equal(

@@ -23,12 +23,12 @@ import { ACTION, BUILDER, DERIVATION, OWNER, RESULT, TREE } from './samples.ts'
 
 const zlib: Entry = { kind: 'dir', digest: sha256('zlib-dev'), size: 55 }
 
-test('golden: a tree', async () => {
+test('golden: the encoding of a tree is stable', async () => {
   const bytes = await assertGolden('tree-v1', encodeTree(TREE.toReversed()))
   assert.deepEqual(decodeTree(bytes), TREE)
 })
 
-test('golden: the empty tree', async () => {
+test('golden: the encoding of the empty tree is stable', async () => {
   const bytes = await assertGolden('tree-empty-v1', encodeTree([]))
   assert.deepEqual(decodeTree(bytes), [])
 })
@@ -39,12 +39,12 @@ test('golden: the key of a job is the digest of its resolved derivation', async 
   assert.equal(jobKey(resolved), (await golden('job-key-v1')).digest)
 })
 
-test('golden: an action', async () => {
+test('golden: the encoding of an action is stable', async () => {
   const bytes = await assertGolden('action-v1', encodeAction(ACTION))
   assert.deepEqual(decodeAction(bytes), ACTION)
 })
 
-test('golden: a fingerprint', async () => {
+test('golden: an environment fingerprint is stable', async () => {
   const environment = {
     system: 'x86_64-linux',
     base: sha256('base'),
@@ -53,13 +53,13 @@ test('golden: a fingerprint', async () => {
   assert.equal(fingerprintOf(environment, ['flex', 'm4']), (await golden('fingerprint-v1')).digest)
 })
 
-test('golden: a signed and countersigned result', async () => {
+test('golden: the encoding of a countersigned result is stable', async () => {
   const signed = countersignResult(signResult(RESULT, BUILDER), OWNER)
   const bytes = await assertGolden('signed-result-v1', encodeSignedResult(signed))
   assert.deepEqual(openResult(decodeSignedResult(bytes), { countersigned: true }), RESULT)
 })
 
-test('golden: a fact of the journal', async () => {
+test('golden: the encoding of a journal record is stable', async () => {
   const fact: Fact = {
     type: 'pinned',
     request: 'r-23456789abcd',

@@ -6,7 +6,7 @@ import { ImageName } from '../../src/wire/core/names.ts'
 
 const DIGEST = `sha256:${'ab'.repeat(32)}`
 
-test('image-reference: spellings of one image have one name, which older nodes accept', () => {
+test('image-reference: equivalent references map to one name that older nodes accept', () => {
   const groups = [
     ['debian', 'debian:latest', 'docker://debian', 'docker.io/library/debian'],
     ['debian:12', 'docker://debian:12', 'docker.io/debian:12', 'library/debian:12', 'debian+12'],
@@ -29,7 +29,7 @@ test('image-reference: spellings of one image have one name, which older nodes a
     return ImageName.parse(name)
   })
   assert.equal(new Set(names).size, groups.length)
-  // Journals have these names.
+  // These names are stored in journals and must not change.
   assert.deepEqual(names.slice(0, 6), [
     'debian',
     'debian+12',
@@ -40,7 +40,7 @@ test('image-reference: spellings of one image have one name, which older nodes a
   ])
 })
 
-test('image-reference: paths and other texts are no references', () => {
+test('image-reference: paths and malformed references are rejected', () => {
   for (const text of [
     '',
     'Debian:12',

@@ -17,7 +17,7 @@ const record = fc.record({
   bytes: fc.uint8Array({ maxLength: 8 }),
 })
 
-/** What a node sends of the log: of a view with a position after every third record of the log. */
+/** Returns the log bytes that a node would send. A filtered view has a position marker after every third record. */
 function sent(log: readonly LogRecord[], from: { offsetBytes: number; view: LogView }): Buffer {
   const { streams } = from.view
   const pieces: Uint8Array[] = []
@@ -35,7 +35,7 @@ function sent(log: readonly LogRecord[], from: { offsetBytes: number; view: LogV
 const VIEWS: readonly LogView[] = [{}, { streams: ['stdout'] }]
 
 for (const view of VIEWS)
-  test(`log-progress: each record comes once, wherever connections break (${JSON.stringify(view)})`, () => {
+  test(`log-progress: each record arrives exactly once, wherever connections break (${JSON.stringify(view)})`, () => {
     fc.assert(
       fc.property(
         fc.array(record, { maxLength: 20 }),

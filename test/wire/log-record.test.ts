@@ -1,4 +1,4 @@
-/** Log records come whole out of pieces of any length. */
+/** Tests encoding and incremental decoding of log records. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
@@ -18,7 +18,7 @@ const anyRecord: fc.Arbitrary<LogRecord> = fc.record({
 const plain = (records: readonly LogRecord[]): unknown[] =>
   records.map(({ stream, atMs, bytes }) => [stream, atMs, [...bytes]])
 
-test('log-record: records come out as they went in, however the bytes are cut', () => {
+test('log-record: records round-trip however the bytes are split', () => {
   fc.assert(
     fc.property(
       fc.array(anyRecord, { maxLength: 8 }),
@@ -39,7 +39,7 @@ test('log-record: records come out as they went in, however the bytes are cut', 
   )
 })
 
-test('log-record: its form is fixed', () => {
+test('log-record: the encoding is stable', () => {
   const bytes = encodeLogRecord({ stream: 'stderr', atMs: 258, bytes: Buffer.from('hi') })
   assert.equal(Buffer.from(bytes).toString('hex'), '0200000102000000026869')
 })
@@ -52,7 +52,7 @@ test('log-record: a record that is cut off stays pending', () => {
   assert.equal(decoder.push(bytes.subarray(-1)).length, 1)
 })
 
-test('log-record: a malformed head is refused before its bytes are waited for', () => {
+test('log-record: a malformed header is rejected without waiting for its payload', () => {
   for (const hex of [
     '000000000000000000',
     '040000000000000000',
@@ -66,7 +66,7 @@ test('log-record: a malformed head is refused before its bytes are waited for', 
   assert.deepEqual(new LogDecoder().push(head), [])
 })
 
-test('log-record: a decoder keeps no hold on the buffers that it was given', () => {
+test('log-record: decoded records do not alias the input buffer', () => {
   const bytes = encodeLogRecord({ stream: 'stdout', atMs: 0, bytes: Buffer.from('abc') })
   const decoder = new LogDecoder()
   const piece = Buffer.from(bytes)

@@ -1,4 +1,4 @@
-/** Messages: what is valid arrives as it was sent, what is not is refused whole. */
+/** Tests that valid messages round-trip and invalid messages are rejected. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
@@ -86,13 +86,13 @@ const calls: Call[] = [
 const roundTrip = (message: WorkMessage): WorkMessage =>
   decodeObject(WorkMessage, encodeObject(WorkMessage, message), 'message')
 
-test('work-messages: messages arrive as they were sent', () => {
+test('work-messages: messages survive encoding and decoding', () => {
   assert.deepEqual(roundTrip(sync), sync)
   for (const [id, call] of calls.entries())
     assert.deepEqual(roundTrip({ type: 'call', id, call }), { type: 'call', id, call })
 })
 
-test('work-messages: a lease names the secrets of its build', () => {
+test('work-messages: a lease carries valid credential names only', () => {
   const lease: Lease = {
     attempt,
     job: 'j-23456789',
@@ -160,7 +160,7 @@ test('work-messages: lists, numbers and texts beyond their bounds are refused', 
   }
 })
 
-test('work-messages: any bytes are a message or refused with a code', () => {
+test('work-messages: random bytes are rejected with MESH0210', () => {
   fc.assert(
     fc.property(fc.uint8Array({ maxLength: 100 }), (bytes) => {
       assert.throws(() => decodeObject(WorkMessage, bytes, 'message'), refused)
@@ -172,7 +172,7 @@ test('work-messages: a lease outlives several heartbeats', () => {
   assert(LEASE_MS >= 4 * HEARTBEAT_MS)
 })
 
-test('facts: a request and its graph survive the journal', () => {
+test('journal records: an accepted request survives encoding and decoding', () => {
   const request = requestWire(
     'r',
     [derivation('a', { sources: ['s'] }), derivation('b', { after: ['a'], tools: ['flex'] })],
@@ -182,7 +182,7 @@ test('facts: a request and its graph survive the journal', () => {
   assert.deepEqual(decodeObject(Fact, encodeObject(Fact, fact), 'fact'), fact)
 })
 
-test('api: a submission needs its graph only', () => {
+test('api: a submission requires only a graph', () => {
   const { graph } = requestWire('r', [derivation('a')])
   assert.deepEqual(Submission.parse(JSON.parse(JSON.stringify({ graph }))), {
     graph,
@@ -194,7 +194,7 @@ test('api: a submission needs its graph only', () => {
   assert.equal(Submission.safeParse({ graph, priority: 101 }).success, false)
 })
 
-test('api: the words of a shell are a list in JSON, or refused', () => {
+test("api: a shell's argv must be a JSON list of strings", () => {
   assert.deepEqual(ShellQuery.parse({ pid: '1', argv: '["sh","-c"]' }).argv, ['sh', '-c'])
   for (const argv of ['', '[', 'sh', '{}', '[1]'])
     assert.throws(() => parseWith(ShellQuery, { pid: '1', argv }, 'query'), refused, argv)
@@ -215,12 +215,12 @@ const messages: CasMessage[] = [
   { type: 'pong', id: 0 },
 ]
 
-test('cas-messages: messages arrive as they were sent', () => {
+test('cas-messages: messages survive encoding and decoding', () => {
   for (const message of messages)
     assert.deepEqual(decodeCasFrame(encodeCasMessage(message)), message)
 })
 
-test('cas-messages: data arrives as it was sent, as views of the frame', () => {
+test('cas-messages: data pieces round-trip and are decoded without copying', () => {
   const anyPiece: fc.Arbitrary<DataPiece> = fc.record(
     {
       id: fc.nat(0xffffffff),
@@ -246,7 +246,7 @@ test('cas-messages: data arrives as it was sent, as views of the frame', () => {
   assert(DATA_BYTES_MAX < 2 ** 20)
 })
 
-test('cas-messages: frames that are cut off or empty are refused, those of newer peers passed over', () => {
+test('cas-messages: truncated and empty frames are rejected, and unknown frame types ignored', () => {
   const data = encodeData([{ id: 1, item: 2, offset: 3, isLast: true, bytes: Buffer.from('abc') }])
   for (let length = 2; length < data.byteLength; length += 1)
     assert.throws(() => decodeCasFrame(data.subarray(0, length)), refused, `${length} bytes`)
@@ -259,7 +259,7 @@ test('cas-messages: frames that are cut off or empty are refused, those of newer
   }
 })
 
-test('cas-messages: a batch request survives, and is bounded', () => {
+test('cas-messages: a batch request round-trips and is limited in size', () => {
   const digests = [sha256('a'), sha256('b')]
   assert.deepEqual(decodeBatchRequest(encodeBatchRequest(digests)), digests)
   assert.throws(() => decodeBatchRequest(encodeCbor([])), refused)

@@ -1,4 +1,4 @@
-/** Names that people choose must be safe in paths, in a shell and in a table. */
+/** Tests that user-chosen names are safe in paths, shells and tables. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import type { z } from 'zod'
@@ -24,51 +24,51 @@ function check(schema: z.ZodType, good: readonly string[], bad: readonly string[
     assert(!schema.safeParse(name).success, JSON.stringify(name))
 }
 
-test('names: derivations', () =>
+test('names: validates derivation names', () =>
   check(
     DerivationName,
     ['a', 'gcc-12.3', 'libstdc++', '_x', '+x', 'a'.repeat(128)],
     ['-a', '.a', 'a'.repeat(129)],
   ))
-test('names: variables and outputs', () =>
+test('names: validates variable and output names', () =>
   check(VariableName, ['out', '_', 'A1', 'a'.repeat(64)], ['1a', 'a-b', 'a.b', 'a'.repeat(65)]))
-test('names: inputs are variables, or files with a dot', () =>
+test('names: an input name is a variable name or a file name with a dot', () =>
   check(InputName, ['src', 'main.c', 'a.', 'x-y.tar.gz', '1.c'], ['x-y', '.c', '-a.c', '1a']))
-test('names: systems', () =>
+test('names: validates system names', () =>
   check(System, ['x86_64-linux', 'any', 'i686-linux'], ['X86', 'a-b-c', '-linux', 'a'.repeat(33)]))
-test('names: features', () =>
+test('names: validates feature names', () =>
   check(Feature, ['kvm', 'big-parallel', 'c++20'], ['KVM', '-a', 'a'.repeat(65)]))
 test('names: credentials are file names', () =>
   check(CredentialName, ['npm-token', 'a.pem', '1'], ['Token', '-a', '.a', 'a'.repeat(65)]))
 test('names: tools are bare program names', () =>
   check(ToolName, ['gcc', 'g++', 'python3.12'], ['-rf', '/bin/sh', 'a'.repeat(65)]))
-test('names: nodes', () =>
+test('names: validates node names', () =>
   check(NodeName, ['build-1', 'a.example.org', '1'], ['-a', '.a', '_a', 'a'.repeat(64)]))
-test('names: requests', () =>
+test('names: validates request ids', () =>
   check(
     RequestId,
     ['r-abcdef', 'r-23456789abcd'],
     ['r-abc', 'j-abcdef', 'r-ABCDEF', `r-${'a'.repeat(33)}`],
   ))
-test('names: peers', () =>
+test('names: validates peer ids', () =>
   check(
     PeerId,
     [peerOf('x')],
     [peerOf('x').slice(1), `${peerOf('x')}a`, peerOf('x').replace('12D3', 'Qm12')],
   ))
 
-test('names: texts have no NUL and an end', () => {
+test('names: strings are limited in length and contain no NUL', () => {
   assert(text(3).safeParse('äöü').success)
   assert(!text(3).safeParse('abcd').success)
   assert(!text(3).safeParse('a\0').success)
 })
 
-test('names: two dots are an input name, which must never be a way up', () => {
+test('names: an input name may contain two dots but may not be ".."', () => {
   assert(!InputName.safeParse('..').success)
   assert(InputName.safeParse('a..').success)
 })
 
-test('names: none is __proto__, which as a key would vanish; texts have whole characters', () => {
+test('names: __proto__ and lone surrogates are rejected', () => {
   for (const name of [DerivationName, VariableName, OutputName, InputName, ToolName])
     assert.equal(name.safeParse('__proto__').success, false)
   assert.equal(text(10).safeParse('a\ud800').success, false)

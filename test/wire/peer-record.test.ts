@@ -1,4 +1,4 @@
-/** Records that a node signs of itself, and tokens that an owner signs for it. */
+/** Tests self-signed peer records and access tokens. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
@@ -25,7 +25,7 @@ const FACTS: PeerFacts = {
   loopback: 'l1',
 }
 
-test('peer-record: what a node signed is known as its own, also after travelling', () => {
+test('peer-record: a signed record verifies, also after encoding and decoding', () => {
   const record = signRecord(FACTS, 3, SIGNER)
   assert(isSignedByItself(record))
   const travelled = decodeObject(PeerRecord, encodeObject(PeerRecord, record), 'record')
@@ -35,7 +35,7 @@ test('peer-record: what a node signed is known as its own, also after travelling
   assert(isSignedByItself(signRecord({ ...least, http: null }, 0, SIGNER)), `${tls} ${loopback}`)
 })
 
-test('peer-record: a change to any field, a lost signature and a foreign one are seen', () => {
+test('peer-record: a changed field, a missing signature or another signer fails verification', () => {
   const record = signRecord(FACTS, 3, SIGNER)
   const { proof, ...facts } = record
   assert(proof !== undefined)
@@ -55,7 +55,7 @@ test('peer-record: a change to any field, a lost signature and a foreign one are
     assert(!isSignedByItself({ ...record, ...change }), JSON.stringify(change))
   assert(!isSignedByItself(facts))
   assert(!isSignedByItself(signRecord(FACTS, 3, OTHER)))
-  // Of the right form, and no key.
+  // A well-formed peer id that contains no valid key.
   const nobody = `12D3KooW${'1'.repeat(44)}`
   assert(!isSignedByItself({ ...record, peerId: nobody }))
 })
@@ -66,7 +66,7 @@ const HOLDER = {
   roles: ['worker' as const],
 }
 
-test('access-token: says what its issuer signed, in a form for a header', () => {
+test('access-token: a token is header-safe and decodes to its signed claims', () => {
   const token = mintToken(HOLDER, 1_700_000_000_000, SIGNER)
   assert.match(token, /^[\w-]{1,1024}$/)
   assert.deepEqual(openToken(token), {
@@ -77,7 +77,7 @@ test('access-token: says what its issuer signed, in a form for a header', () => 
   })
 })
 
-test('access-token: any other text is refused', () => {
+test('access-token: malformed and modified tokens are rejected', () => {
   const token = mintToken(HOLDER, 1_700_000_000_000, SIGNER)
   for (const wrong of ['', 'x', token.slice(1), `${token}A`, `${token} `, 'A'.repeat(2000)])
     assert.throws(() => openToken(wrong), { code: 'MESH0210' }, wrong.slice(0, 40))

@@ -1,4 +1,4 @@
-/** Results are claims: who signs, what is signed, and what a reader demands. */
+/** Tests signing and verifying action results. */
 import assert from 'node:assert/strict'
 import { sign } from 'node:crypto'
 import { test } from 'node:test'
@@ -29,16 +29,16 @@ function flip(bytes: Uint8Array, at: number): Uint8Array<ArrayBuffer> {
   return copy
 }
 
-test('result: with both signatures it is opened', () => {
+test('result: a correctly signed result is accepted', () => {
   assert.deepEqual(openResult(countersigned, both), RESULT)
   assert.deepEqual(openResult(signed, builderOnly), RESULT)
 })
 
-test('result: without the countersignature that is asked for it is refused', () => {
+test('result: a result without a required countersignature is rejected', () => {
   assert.throws(() => openResult(signed, both), refused)
 })
 
-test('result: signed by another than the builder that it names it is refused', () => {
+test('result: a result not signed by its named builder is rejected', () => {
   assert.throws(() => openResult(signResult(RESULT, OWNER), builderOnly), refused)
   const pretended: SignedResult = {
     ...signed,
@@ -47,7 +47,7 @@ test('result: signed by another than the builder that it names it is refused', (
   assert.throws(() => openResult(pretended, builderOnly), refused)
 })
 
-test('result: a builder that gives its own needs no signature, and can give no other as its own', () => {
+test('result: the signature check is skipped only if the result comes directly from its builder', () => {
   const builder = { ...signed.builder, signature: flip(signed.builder.signature, 0) }
   const unsigned: SignedResult = { ...signed, builder }
   assert.deepEqual(openResult(unsigned, { ...builderOnly, from: BUILDER.peerId }), RESULT)
@@ -57,7 +57,7 @@ test('result: a builder that gives its own needs no signature, and can give no o
   assert.throws(() => openResult(unsigned, { ...both, from: BUILDER.peerId }), refused)
 })
 
-test('result: any changed byte of body or signatures is noticed', () => {
+test('result: any changed byte in the body or signatures is detected', () => {
   for (let at = 0; at < signed.body.byteLength; at += 7)
     assert.throws(
       () => openResult({ ...countersigned, body: flip(signed.body, at) }, both),
@@ -83,15 +83,14 @@ test('result: any changed byte of body or signatures is noticed', () => {
   }
 })
 
-test('result: a signature for one purpose is none for another', () => {
-  // The builder's signature is no countersignature, nor the other way round.
+test('result: signatures and countersignatures are not interchangeable', () => {
   assert.throws(() => openResult({ ...signed, owner: signed.builder }, builderOnly), refused)
   const { owner } = countersignResult(signed, BUILDER)
   assert(owner !== undefined)
   assert.throws(() => openResult({ ...signed, builder: owner }, builderOnly), refused)
 })
 
-test('result: a countersignature does not hold for another body or builder', () => {
+test('result: a countersignature is invalid for another body', () => {
   const other = signResult({ ...RESULT, exitCode: 1 }, BUILDER)
   assert(countersigned.owner !== undefined)
   assert.throws(() => openResult({ ...other, owner: countersigned.owner }, both), refused)
@@ -123,11 +122,11 @@ test('result: signed results survive the wire; malformed ones are refused', () =
     assert.throws(() => decodeSignedResult(encodeCbor(value)), refused)
 })
 
-test('result: it survives JSON', () => {
+test('result: survives a JSON round trip', () => {
   assert.deepEqual(ActionResultJson.parse(JSON.parse(JSON.stringify(RESULT))), RESULT)
 })
 
-test('peer-id: it is the key, and only of Ed25519', () => {
+test('peer-id: a peer id encodes an Ed25519 public key, and other ids are rejected', () => {
   const { peerId } = signerOf('anybody')
   assert(PeerId.safeParse(peerId).success)
   const key = publicKeyOf(peerId).export({ format: 'der', type: 'spki' }).subarray(-32)

@@ -1,4 +1,4 @@
-/** Fixed objects of every hashed kind, for the golden files and as the start of hostile variants. */
+/** A fixed sample of each hashed object type, for golden files and as a base for invalid variants. */
 import { createPrivateKey, createPublicKey } from 'node:crypto'
 import type { Action } from '../../src/wire/jobs/action.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
@@ -10,7 +10,7 @@ import type { Tree } from '../../src/wire/core/tree.ts'
 /** DER head of an Ed25519 private key (RFC 8410); the 32 bytes of the seed follow. */
 const PKCS8_HEAD = Buffer.from('302e020100300506032b657004220420', 'hex')
 
-/** The same key for the same text. */
+/** Derives a deterministic signing key from `text`. */
 export function signerOf(text: string): Signer {
   const privateKey = createPrivateKey({
     key: Buffer.concat([PKCS8_HEAD, Buffer.from(sha256(text), 'hex')]),

@@ -1,4 +1,4 @@
-/** Systems by the names that people have for them. */
+/** Tests the aliases of system names. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { ELF_KINDS } from '../../src/build/probe/trial-program.ts'
@@ -11,7 +11,7 @@ import {
   systemNamed,
 } from '../../src/wire/core/systems.ts'
 
-test('systems: other names mean the one that travels', () => {
+test('systems: aliases map to the canonical name', () => {
   const names: Readonly<Record<string, string>> = {
     'x86_64-linux':
       'x86_64-linux amd64 x86_64 x64 x86-64 linux/amd64 linux-x86_64 X86_64-linux x86_64-linux-gnu x86_64-pc-linux-gnu x86_64-unknown-linux-musl AMD64 amd64-linux linux-amd64',
@@ -27,13 +27,13 @@ test('systems: other names mean the one that travels', () => {
     for (const name of others.split(' ')) assert.equal(systemNamed(name), system, name)
 })
 
-test('systems: what is known keeps its spelling, since keys of jobs are made of it', () => {
+test('systems: canonical names are unchanged, because job keys contain them', () => {
   for (const system of KNOWN_SYSTEMS) assert.equal(systemNamed(system), system)
   for (const system of ELF_KINDS.keys()) assert(KNOWN_SYSTEMS.includes(system), system)
 })
 
-test('systems: others are no machine, though some are what a compiler makes', () => {
-  // By what may be built on it, and what may be built for it.
+test('systems: unknown names are not canonicalized, but some are valid hosts or targets', () => {
+  // Each row is a name, whether it is a valid host, and whether it is a valid target.
   const others: readonly (readonly [string, boolean, boolean])[] = [
     ['amd65', false, true],
     ['sparc64-linux', false, true],
@@ -55,7 +55,7 @@ test('systems: others are no machine, though some are what a compiler makes', ()
   }
 })
 
-test('systems: a lever finds nodes by each name', () => {
+test('systems: node selectors accept system aliases', () => {
   assert.equal(
     nodeSelector('system=amd64,role=worker, system = arm64'),
     'system=x86_64-linux,role=worker, system =aarch64-linux',

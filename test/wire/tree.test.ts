@@ -1,4 +1,4 @@
-/** Trees: one encoding per content, and nothing in them that could leave its directory. */
+/** Tests that trees have one canonical encoding and no names that escape their directory. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
@@ -21,7 +21,7 @@ const file = { kind: 'file', digest: digestBytes(EMPTY_DIGEST), size: 0, executa
 const packed = (...entries: unknown[]): Uint8Array => encodeCbor({ v: 1, entries })
 const refused = { code: 'MESH0210' }
 
-test('tree: names that could lead elsewhere are refused', () => {
+test('tree: unsafe and overlong names are rejected', () => {
   for (const name of [
     '',
     '.',
@@ -76,7 +76,7 @@ test('tree: every encoding but the canonical one is refused', () => {
   assert.throws(() => decodeTree(Buffer.concat([bytes, Buffer.of(0)])), refused, 'trailing byte')
   assert.throws(() => decodeTree(bytes.subarray(0, -1)), refused, 'cut off')
   assert.throws(() => decodeTree(new Uint8Array()), refused, 'empty')
-  // a2 = map of two pairs; b802 says the same in a longer head, bf ... ff without a length.
+  // a2 is a map of two pairs. b802 is the same with an overlong header, and bf ... ff has indefinite length.
   assert.throws(
     () => decodeTree(Buffer.concat([Buffer.from('b802', 'hex'), bytes.subarray(1)])),
     refused,
@@ -120,7 +120,7 @@ test('tree: unknown kinds, versions, fields and shapes are refused', () => {
     assert.throws(() => decodeTree(encodeCbor(value)), refused, JSON.stringify(value))
 })
 
-test('tree: what is too large or too deep is refused without harm', () => {
+test('tree: oversized and deeply nested input is rejected safely', () => {
   assert.throws(() => decodeTree(new Uint8Array(OBJECT_BYTES_MAX + 1)), refused)
   assert.throws(
     () => decodeTree(new Uint8Array(1_000_000).fill(0x81)),
@@ -140,7 +140,7 @@ test('tree: what is too large or too deep is refused without harm', () => {
   assert(TREE_ENTRIES_MAX <= 100_000)
 })
 
-test('tree: content alone decides the bytes', () => {
+test('tree: the encoding does not depend on the order of entries', () => {
   fc.assert(
     fc.property(anyTree, fc.integer(), (tree, seed) => {
       const shuffled = tree.toSorted((a, b) =>
@@ -156,7 +156,7 @@ test('tree: content alone decides the bytes', () => {
   )
 })
 
-test('tree: any bytes are a canonical tree or refused with a code', () => {
+test('tree: any input either decodes as a canonical tree or is rejected with MESH0210', () => {
   fc.assert(
     fc.property(fc.oneof(fc.uint8Array({ maxLength: 200 }), mutated(encodeTree(TREE))), (bytes) => {
       try {
@@ -169,7 +169,7 @@ test('tree: any bytes are a canonical tree or refused with a code', () => {
   )
 })
 
-test('tree: entries are compared by what they are', () => {
+test('tree: entries are compared by value', () => {
   const [a, b] = [sha256('a'), sha256('b')]
   const entries: Entry[] = [
     { kind: 'file', digest: a, size: 1, executable: false },

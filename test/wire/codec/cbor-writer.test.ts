@@ -1,4 +1,4 @@
-/** The fast writer gives the bytes of `@ipld/dag-cbor`, or leaves the value to it. */
+/** Tests that the fast writer matches `@ipld/dag-cbor`, or falls back to it. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import * as dagCbor from '@ipld/dag-cbor'
@@ -9,7 +9,7 @@ const writer = new CborWriter()
 const hex = (bytes: Uint8Array | undefined): string | undefined =>
   bytes === undefined ? undefined : Buffer.from(bytes).toString('hex')
 
-test('cbor-writer: plain values have the bytes of dag-cbor', () => {
+test('cbor-writer: plain values encode exactly as with dag-cbor', () => {
   const text = fc.string({ unit: 'binary', maxLength: 200 })
   const { value } = fc.letrec((tie) => ({
     value: fc.oneof(
@@ -32,7 +32,7 @@ test('cbor-writer: plain values have the bytes of dag-cbor', () => {
   )
 })
 
-test('cbor-writer: any other value is left to dag-cbor, and harms no later one', () => {
+test('cbor-writer: an unsupported value is declined and does not affect later calls', () => {
   fc.assert(
     fc.property(fc.anything({ withBigInt: true, withDate: true, withMap: true }), (one) => {
       const bytes = writer.encode(one)
@@ -44,7 +44,7 @@ test('cbor-writer: any other value is left to dag-cbor, and harms no later one',
     assert.equal(writer.encode(value), undefined)
 })
 
-test('cbor-writer: heads of every width, and values larger than its buffer', () => {
+test('cbor-writer: encodes headers of every width and values larger than its buffer', () => {
   for (const size of [23, 24, 255, 256, 65_535, 65_536, 3_000_000])
     for (const value of [size, -size, 'x'.repeat(size), 'ü'.repeat(size), new Uint8Array(size)])
       assert.equal(hex(writer.encode(value)), hex(dagCbor.encode(value)), String(size))

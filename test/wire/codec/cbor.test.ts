@@ -1,4 +1,4 @@
-/** What decoding costs whoever decodes: messages of others may be as large as a frame, and all of it wrong. */
+/** Tests that rejecting a large invalid message is cheap. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { z } from 'zod'
@@ -7,7 +7,7 @@ import { decodeCbor, encodeCbor, parseWith } from '../../../src/wire/codec/cbor.
 
 const COUNT = 1_000
 
-/** A text that breaks a rule each time, and how often somebody looked. */
+/** Returns a string schema that always fails, and a counter of its checks. */
 function wrong(): { readonly schema: z.ZodType<string>; readonly looked: () => number } {
   let looked = 0
   const schema = z.string().refine(() => {
@@ -19,7 +19,7 @@ function wrong(): { readonly schema: z.ZodType<string>; readonly looked: () => n
 
 const many = <T>(value: T): T[] => Array.from({ length: COUNT }, () => value)
 
-test('cbor: the first wrong element of a list is the last one that is looked at', () => {
+test('cbor: validation of a list stops at the first invalid element', () => {
   const lists: readonly (readonly [
     what: string,
     make: (text: z.ZodType<string>) => z.ZodType,
@@ -42,7 +42,7 @@ test('cbor: the first wrong element of a list is the last one that is looked at'
   }
 })
 
-test('cbor: whoever asks a schema for all problems still gets them', () => {
+test('cbor: a direct safeParse still reports all issues', () => {
   const { schema, looked } = wrong()
   const list = z.array(schema)
   assert.throws(() => parseWith(list, many('x'), 'list'))
@@ -50,7 +50,7 @@ test('cbor: whoever asks a schema for all problems still gets them', () => {
   assert.equal(looked(), 1 + COUNT)
 })
 
-test('cbor: a value of millions of parts is refused before it is made', () => {
+test('cbor: a value with millions of items is rejected before it is allocated', () => {
   for (const part of ['4100', '8180', 'a1616100']) {
     const length = part.length / 2
     const count = Math.floor((16 * 1024 * 1024 - 5) / length)
@@ -65,7 +65,7 @@ test('cbor: a value of millions of parts is refused before it is made', () => {
   }
 })
 
-test('cbor: a map of more keys than any message has is refused before it is made, and before it is looked at', () => {
+test('cbor: a map with too many keys is rejected before it is allocated or validated', () => {
   const keys = Array.from({ length: 65_537 }, (_, at) => [`key${at}`, 'x'])
   const { schema, looked } = wrong()
   const value = Object.fromEntries(keys)
@@ -74,13 +74,13 @@ test('cbor: a map of more keys than any message has is refused before it is made
   assert.throws(() => decodeCbor(encodeCbor(value), 'map'), /a map of 65537 keys/)
 })
 
-test('cbor: the largest messages that are meant are not over that', () => {
+test('cbor: the largest legitimate messages are within the limits', () => {
   const entry = { kind: 'file', digest: new Uint8Array(32), size: 1, executable: false }
   const entries = Array.from({ length: 100_000 }, (_, at) => [String(at), entry])
   assert.deepEqual(decodeCbor(encodeCbor({ v: 1, entries }), 'tree'), { v: 1, entries })
 })
 
-test('cbor: a refusal names what is wrong and does not repeat all of it', () => {
+test('cbor: error messages do not quote huge input in full', () => {
   const name = 'n'.repeat(100_000)
   const schema = z.object({ env: z.record(z.string().max(10), z.string()) })
   const twice = Buffer.from(`a2${`79c350${'6e'.repeat(50_000)}00`.repeat(2)}`, 'hex')

@@ -1,4 +1,4 @@
-/** The fast way between bytes and values says what dag-cbor and zod say, for all that may travel or be stored. */
+/** Tests that the fast coder agrees with dag-cbor and zod on messages and journal records. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import * as dagCbor from '@ipld/dag-cbor'
@@ -23,11 +23,11 @@ const SEED = 20_261_222
 const CHANGES = 6_000
 
 const reader = new CborReader()
-/** Undefined for what is left to the plain way. */
+/** Decodes on the fast path. Returns undefined if the slow path is needed. */
 const fast = (schema: z.ZodType, bytes: Uint8Array): unknown =>
   reader.decode(bytes, coderOf(schema).read)
 
-/** Undefined for what is refused. */
+/** Returns the result of `make`, or undefined if it throws. */
 function accepted<T>(make: () => T): T | undefined {
   try {
     return make()
@@ -41,7 +41,7 @@ const plain = <T>(schema: z.ZodType<T>, bytes: Uint8Array): T | undefined =>
 const plainBytes = <T>(schema: z.ZodType<T>, value: T): Uint8Array | undefined =>
   accepted(() => dagCbor.encode(z.encode(schema, value)))
 
-/** Another byte somewhere: heads that are longer than they need to be, text that is no UTF-8, keys out of order. */
+/** Replaces a random byte, which can produce overlong headers, invalid UTF-8 or unsorted keys. */
 function changedByte(dice: Dice, bytes: Uint8Array): Uint8Array {
   const at = dice.between(0, bytes.byteLength - 1)
   return bytes.with(at, dice.between(0, 255))
@@ -78,7 +78,7 @@ function writesAlike<T>(schema: z.ZodType<T>, values: readonly T[]): void {
     const bytes = mutateCbor(dice, dice.pick(samples), samples)
     const value = bytes === undefined ? undefined : accepted(() => decodeCbor(bytes, 'it'))
     if (value === undefined) continue
-    // Nobody but a test has values that their schema does not allow.
+    // The mutated value may violate the schema, which happens only in tests.
     const written = accepted(() => encodeObject<unknown>(schema, value))
     assert.deepEqual(hex(written), hex(plainBytes<unknown>(schema, value)), `change ${change}`)
     validCount += Number(written !== undefined)
@@ -89,15 +89,19 @@ function writesAlike<T>(schema: z.ZodType<T>, values: readonly T[]): void {
 const hex = (bytes: Uint8Array | undefined): string | undefined =>
   bytes === undefined ? undefined : Buffer.from(bytes).toString('hex')
 
-test('schema-coder: messages between nodes are read', () => readsAlike(WorkMessage, MESSAGES))
+test('schema-coder: decodes mutated messages like dag-cbor and zod', () =>
+  readsAlike(WorkMessage, MESSAGES))
 
-test('schema-coder: messages between nodes are written', () => writesAlike(WorkMessage, MESSAGES))
+test('schema-coder: encodes mutated messages like dag-cbor and zod', () =>
+  writesAlike(WorkMessage, MESSAGES))
 
-test('schema-coder: facts of the journal are read', () => readsAlike(Fact, FACTS))
+test('schema-coder: decodes mutated journal records like dag-cbor and zod', () =>
+  readsAlike(Fact, FACTS))
 
-test('schema-coder: facts of the journal are written', () => writesAlike(Fact, FACTS))
+test('schema-coder: encodes mutated journal records like dag-cbor and zod', () =>
+  writesAlike(Fact, FACTS))
 
-test('schema-coder: kinds of schemas that messages have none of', () => {
+test('schema-coder: handles schema types that no message uses', () => {
   const Hex = z.codec(z.instanceof(Uint8Array), z.string(), {
     decode: (bytes) => Buffer.from(bytes).toString('hex'),
     encode: (text) => new Uint8Array(Buffer.from(text, 'hex')),
@@ -127,7 +131,7 @@ test('schema-coder: kinds of schemas that messages have none of', () => {
   }
 })
 
-test('schema-coder: bytes whose value would be written otherwise are not canonical', () => {
+test('schema-coder: bytes that would re-encode differently are rejected as non-canonical', () => {
   const cases: readonly (readonly [z.ZodType, unknown, unknown])[] = [
     [z.object({ a: z.int().default(1) }), { a: 1 }, {}],
     [z.object({ a: z.union([z.object({}), z.int()]) }), { a: {} }, { a: { unknown: 1 } }],
@@ -139,14 +143,14 @@ test('schema-coder: bytes whose value would be written otherwise are not canonic
   }
 })
 
-test('schema-coder: values that are encoded together have the bytes that each has alone', () => {
+test('schema-coder: batch encoding gives the same bytes as encoding each value', () => {
   const alone = FACTS.map((fact) => encodeObject(Fact, fact))
   assert.deepEqual(encodeEach(Fact, FACTS), alone)
   const wrong = { type: 'epoch', epoch: -1 }
   assert.throws(() => encodeEach<unknown>(Fact, [...FACTS, wrong]), z.ZodError)
 })
 
-test('schema-coder: a text that matched its pattern lets no other one pass', () => {
+test('schema-coder: a cached pattern match does not let another string pass', () => {
   const Name = z.object({ name: z.string().regex(/^[a-z]+$/) })
   for (const name of ['abc', 'abc', 'ab!', 'ab!', 'abd']) {
     const expected = name.endsWith('!') ? undefined : { name }
@@ -154,7 +158,7 @@ test('schema-coder: a text that matched its pattern lets no other one pass', () 
   }
 })
 
-test('schema-coder: a text that was written lately stands for no other one', () => {
+test("schema-coder: the writer's string cache does not confuse similar strings", () => {
   const Names = z.array(z.string().regex(/^[a-zä]*$/))
   // The first three have the same length and the same last letter.
   const names = ['abc', 'bbc', 'äbc', 'abc', '', 'a'.repeat(64), 'ä'.repeat(64), 'a'.repeat(65)]
@@ -164,7 +168,7 @@ test('schema-coder: a text that was written lately stands for no other one', () 
   }
 })
 
-test('schema-coder: a text that was read last stands for no other one', () => {
+test("schema-coder: the reader's string cache does not confuse similar strings", () => {
   const Names = z.array(z.string())
   const names = [
     '',

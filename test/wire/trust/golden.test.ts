@@ -1,6 +1,6 @@
 /**
- * The bytes of what members sign and show, against files that never change: certificates and facts are kept for
- * years, and the first words on a connection have to be understood by every version.
+ * Golden tests of trust formats. Certificates and signed statements are kept for years, and every version must
+ * understand the handshake.
  */
 import assert from 'node:assert/strict'
 import { createPrivateKey } from 'node:crypto'
@@ -35,24 +35,24 @@ import {
   SUCCESSION,
 } from './samples.ts'
 
-test('golden: a certificate', async () => {
+test('golden: the encoding of a certificate is stable', async () => {
   const bytes = await assertGolden('certificate-v1', signCertificate(CERTIFICATE, FIRST))
   assert.deepEqual(openCertificate(bytes), CERTIFICATE)
 })
 
-test('golden: what an authority says', async () => {
+test('golden: the encoding of CA statements is stable', async () => {
   for (const fact of [SUCCESSION, REVOCATION, POLICY]) {
     const bytes = await assertGolden(`${fact.type}-v1`, signTrustFact(fact, FIRST))
     assert.deepEqual(openTrustFact(bytes), fact)
   }
 })
 
-test('golden: a signature under a question', async () => {
+test('golden: the encoding of a request proof is stable', async () => {
   const bytes = await assertGolden('proof-v1', signProof(PROOF, MEMBER))
   assert.deepEqual(openProof(bytes), PROOF)
 })
 
-test('golden: a join token', () => {
+test('golden: the encoding of a join token is stable', () => {
   const token: JoinToken = {
     root: FIRST.peerId,
     secret: new Uint8Array(16).fill(7),
@@ -76,7 +76,7 @@ const GREETING: Greeting = {
   join: { secret: new Uint8Array(16).fill(7), name: 'arm-1' },
 }
 
-test('golden: the first words of two nodes', async () => {
+test('golden: the encoding of the node handshake is stable', async () => {
   const asked = await assertGolden('greeting-v1', encodeObject(Greeting, GREETING))
   assert.deepEqual(decodeObject(Greeting, asked, 'greeting'), GREETING)
   const refusal: GreetingAnswer = {
@@ -89,7 +89,7 @@ test('golden: the first words of two nodes', async () => {
   assert.deepEqual(decodeObject(GreetingAnswer, answered, 'answer'), refusal)
 })
 
-test('golden: the first words over HTTPS', async () => {
+test('golden: the encoding of the HTTPS handshake is stable', async () => {
   const server = sha256('certificate of the server')
   const words = new Uint8Array([1, 2, 3])
   const question = await assertGolden('web-greeting-v1', sayGreeting(words, server, MEMBER))
@@ -104,7 +104,7 @@ test('golden: the first words over HTTPS', async () => {
 /** DER head of an X25519 private key (RFC 8410); its 32 bytes follow. */
 const PKCS8_HEAD = Buffer.from('302e020100300506032b656e04220420', 'hex')
 
-test('golden: a sealed box', async () => {
+test('golden: a version 1 sealed box still decrypts', async () => {
   const { bytes } = await golden('sealed-box-v1')
   const privateKey = createPrivateKey({
     key: Buffer.concat([PKCS8_HEAD, Buffer.from(sha256('box'), 'hex')]),

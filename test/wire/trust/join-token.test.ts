@@ -1,4 +1,4 @@
-/** Join tokens are copied by people, and so arrive damaged in all the ways there are. */
+/** Tests join tokens, including damage from copying and pasting. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
@@ -31,7 +31,7 @@ const tokens: fc.Arbitrary<JoinToken> = fc.record(
   { noNullPrototype: true },
 )
 
-test('join-token: says what was put in, whatever that is', () => {
+test('join-token: any token survives encoding and decoding', () => {
   fc.assert(
     fc.property(tokens, (token) => {
       const text = encodeJoinToken(token)
@@ -41,12 +41,12 @@ test('join-token: says what was put in, whatever that is', () => {
   )
 })
 
-test('join-token: line breaks and blanks that a terminal adds do no harm', () => {
+test('join-token: line breaks and spaces are ignored', () => {
   const wrapped = `  ${TEXT.replaceAll(/.{40}/g, '$&\r\n  ')}\n`
   assert.deepEqual(decodeJoinToken(wrapped), TOKEN)
 })
 
-test('join-token: it is found in what people paste', () => {
+test('join-token: a token is extracted from surrounding pasted text', () => {
   for (const pasted of [
     `"${TEXT}"`,
     `\`${TEXT}\`.`,
@@ -60,7 +60,7 @@ test('join-token: it is found in what people paste', () => {
     assert.deepEqual(decodeJoinToken(pasted), TOKEN, pasted)
 })
 
-test('join-token: of one that is cut off it is told how much is there', () => {
+test('join-token: the error for a truncated token gives its actual and expected length', () => {
   for (let length = 'meshjoin1_'.length; length < TEXT.length; length++) {
     const whole = length < 12 ? '' : ` of ${TEXT.length}`
     assert.throws(() => decodeJoinToken(TEXT.slice(0, length)), {
@@ -70,7 +70,7 @@ test('join-token: of one that is cut off it is told how much is there', () => {
   }
 })
 
-test('join-token: another letter anywhere, one too many, and two in the wrong order are found', () => {
+test('join-token: a replaced, inserted or transposed character is detected', () => {
   const at = fc.integer({ min: 'meshjoin1_'.length, max: TEXT.length - 1 })
   const letter = fc.constantFrom('0', '1', 'A', 'Z', 'a', 'z', 'I', 'l', '-', '.', 'é')
   fc.assert(
@@ -87,7 +87,7 @@ test('join-token: another letter anywhere, one too many, and two in the wrong or
   )
 })
 
-test('join-token: what is none is told so', () => {
+test('join-token: text without a token gets a specific error', () => {
   const cases = {
     '': 'there is no join token',
     '\n': 'there is no join token',

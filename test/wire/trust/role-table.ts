@@ -1,7 +1,4 @@
-/**
- * Who may do what, written out by hand: the tests of the doors compare what these do with this, and not with the
- * table in the code.
- */
+/** An independent copy of the permission table, so that tests do not compare the code's table with itself. */
 import assert from 'node:assert/strict'
 import { ROLES, type Role } from '../../../src/wire/trust/roles.ts'
 
@@ -41,7 +38,7 @@ const [head = [], ...rows] = TABLE.trim()
   .map((line) => line.trim().split(/ +/))
 assert.deepEqual(head, ROLES, 'the table has a column for each role')
 
-/** By operation. */
+/** The permitted roles by operation. */
 export const MAY: ReadonlyMap<string, readonly Role[]> = new Map(
   rows.map(([operation = '', ...marks]) => [
     operation,
@@ -49,7 +46,7 @@ export const MAY: ReadonlyMap<string, readonly Role[]> = new Map(
   ]),
 )
 
-/** Those with one of these roles. */
+/** Returns the roles that may perform the operation. */
 export function rolesFor(operation: string): readonly Role[] {
   const roles = MAY.get(operation)
   assert(roles !== undefined, `the table has no row ${operation}`)

@@ -1,4 +1,4 @@
-/** The one table of roles and operations, against a copy of it. */
+/** Checks the permission table against an independent copy. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { may, OPERATIONS, ROLES, type OperationName } from '../../../src/wire/trust/roles.ts'
@@ -6,7 +6,7 @@ import { MAY, rolesFor } from './role-table.ts'
 
 const isOperation = (name: string): name is OperationName => Object.hasOwn(OPERATIONS, name)
 
-test('roles: each may do what the table says, and nothing else', () => {
+test('roles: each role has exactly the permissions in the table', () => {
   assert.deepEqual([...MAY.keys()].toSorted(), Object.keys(OPERATIONS).toSorted())
   for (const operation of Object.keys(OPERATIONS).filter(isOperation)) {
     const allowed = ROLES.filter((role) => may([role], operation))

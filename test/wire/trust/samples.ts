@@ -1,4 +1,4 @@
-/** A mesh on paper: its authorities, a member, and one statement of each kind. */
+/** Sample trust data: CA keys, a member, and one signed statement of each kind. */
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import { signCertificate, type Certificate } from '../../../src/wire/trust/certificate.ts'
 import type { Proof } from '../../../src/wire/trust/proof.ts'
@@ -10,7 +10,7 @@ export const HOUR_MS = 3600_000
 export const DAY_MS = 24 * HOUR_MS
 export const NOW_MS = 1_700_000_000_000
 
-/** The first authority: the mesh has its id. */
+/** The first CA key, whose id is also the mesh id. */
 export const FIRST = signerOf('authority')
 export const SECOND = signerOf('second authority')
 export const MEMBER = signerOf('member')
@@ -63,13 +63,13 @@ export const PROOF: Proof = {
   notAfterWallMs: NOW_MS + 5 * 60_000,
 }
 
-/** A certificate of the member, or of another, that differs as told. */
+/** Signs the sample certificate with the given changes. */
 export const certify = (
   change: Partial<Certificate> = {},
   authority: Signer = FIRST,
 ): Uint8Array<ArrayBuffer> =>
   signCertificate({ ...CERTIFICATE, issuer: authority.peerId, ...change }, authority)
 
-/** `authority` says it, whoever said the sample. */
+/** Signs a statement with `authority` as its issuer. */
 export const say = (fact: TrustFact, authority: Signer = FIRST): Uint8Array<ArrayBuffer> =>
   signTrustFact({ ...fact, issuer: authority.peerId }, authority)

@@ -1,4 +1,4 @@
-/** Boxes that one key opens. */
+/** Tests public-key encryption with sealed boxes. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
@@ -7,7 +7,7 @@ import { makeBoxKeys, seal, unseal } from '../../../src/wire/trust/sealed-box.ts
 const KEYS = makeBoxKeys()
 const refused = { code: 'MESH0210' }
 
-test('sealed-box: the key opens it, whatever is in it', () => {
+test("sealed-box: any content decrypts with the recipient's key", () => {
   fc.assert(
     fc.property(fc.uint8Array({ maxLength: 5_000 }), (bytes) => {
       const box = seal(bytes, KEYS.publicKey)
@@ -17,14 +17,14 @@ test('sealed-box: the key opens it, whatever is in it', () => {
   )
 })
 
-test('sealed-box: the same bytes make another box each time, and are not to be seen in it', () => {
+test('sealed-box: encryption is randomized and hides the plaintext', () => {
   const bytes = Buffer.from('open sesame'.repeat(10))
   const [one, other] = [seal(bytes, KEYS.publicKey), seal(bytes, KEYS.publicKey)]
   assert.notDeepEqual(one.subarray(48), other.subarray(48))
   for (const box of [one, other]) assert(!Buffer.from(box).includes('open'))
 })
 
-test('sealed-box: another key, a change and a part do not open it', () => {
+test('sealed-box: decryption fails with a wrong key or a modified or truncated box', () => {
   const box = seal(Buffer.from('open sesame'), KEYS.publicKey)
   assert.throws(() => unseal(box, makeBoxKeys()), refused)
   for (let at = 0; at < box.byteLength; at++) {
@@ -34,9 +34,9 @@ test('sealed-box: another key, a change and a part do not open it', () => {
   assert.throws(() => unseal(new Uint8Array([...box, 0]), KEYS), refused)
 })
 
-test('sealed-box: nothing is sealed for what is no key', () => {
+test('sealed-box: an invalid public key is rejected', () => {
   for (const length of [0, 31, 33])
     assert.throws(() => seal(Buffer.from('x'), new Uint8Array(length)), refused)
-  // A point of small order would give everybody the same secret.
+  // A small-order point would make the shared secret predictable.
   assert.throws(() => seal(Buffer.from('x'), new Uint8Array(32)), refused)
 })

@@ -1,4 +1,4 @@
-/** Certificates, words of the authority and signed questions: nothing but what its signer said is taken for it. */
+/** Tests signature verification of certificates, CA statements and request proofs. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
@@ -54,7 +54,7 @@ const refused = { code: 'MESH0210' }
 for (const { name, signer, bytesMax, sign, open } of KINDS) {
   const bytes = sign(signer)
 
-  test(`${name}: one changed byte, and it is refused`, () => {
+  test(`${name}: any changed byte is rejected`, () => {
     open(bytes)
     const byte = fc.record({
       at: fc.nat(bytes.byteLength - 1),
@@ -68,14 +68,14 @@ for (const { name, signer, bytesMax, sign, open } of KINDS) {
     )
   })
 
-  test(`${name}: a part of one, and one with more behind it, are refused`, () => {
+  test(`${name}: truncated input and trailing bytes are rejected`, () => {
     for (let length = 0; length < bytes.byteLength; length++)
       assert.throws(() => open(bytes.subarray(0, length)), refused, `${length} bytes`)
     assert.throws(() => open(new Uint8Array([...bytes, 0])), refused)
     assert.throws(() => open(new Uint8Array(bytesMax + 1)), /has \d+ bytes, the limit is \d+$/)
   })
 
-  test(`${name}: only the one that it names can have signed it`, () => {
+  test(`${name}: a signature by a key other than the named signer is rejected`, () => {
     const other = signer === FIRST ? MEMBER : FIRST
     assert.throws(() => open(sign(other)), {
       ...refused,
@@ -83,13 +83,13 @@ for (const { name, signer, bytesMax, sign, open } of KINDS) {
     })
   })
 
-  test(`${name}: a statement of another kind is none`, () => {
+  test(`${name}: is not accepted as another kind of statement`, () => {
     for (const kind of KINDS)
       if (kind.name !== name) assert.throws(() => kind.open(bytes), refused, kind.name)
   })
 }
 
-test('certificate: the same words, signed for another purpose, are none', () => {
+test('certificate: the same content signed in another context is rejected', () => {
   const signed = signObject(
     {
       what: 'something else',

@@ -1,4 +1,4 @@
-/** What a node makes of the words of its mesh's authority, in whatever order and from whomever they come. */
+/** Tests how a node applies CA statements, in any order and from any sender. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
@@ -35,7 +35,7 @@ function bookOf(...said: readonly Uint8Array<ArrayBuffer>[]): TrustBook {
 const judge = (book: TrustBook, bytes: Uint8Array, nowWallMs = NOW_MS) =>
   book.judge(bytes, MEMBER.peerId, nowWallMs)
 
-test('trust-book: successions lead to the last authority in whatever order they come', () => {
+test('trust-book: key rotations lead to the newest CA key in any order', () => {
   const facts = [first, second, say(REVOCATION, THIRD), say(POLICY, THIRD)]
   fc.assert(
     fc.property(fc.shuffledSubarray(facts, { minLength: facts.length }), (shuffled) => {
@@ -49,7 +49,7 @@ test('trust-book: successions lead to the last authority in whatever order they 
   )
 })
 
-test('trust-book: one that comes before the one it follows is taken when that is there', () => {
+test('trust-book: a key rotation is accepted only once its predecessor is known', () => {
   const book = new TrustBook(FIRST.peerId)
   assert.deepEqual(book.take([second]), [])
   assert.deepEqual(
@@ -58,14 +58,14 @@ test('trust-book: one that comes before the one it follows is taken when that is
   )
 })
 
-test('trust-book: what was taken is not new a second time', () => {
+test('trust-book: a repeated statement is not reported as new', () => {
   const book = new TrustBook(FIRST.peerId)
   const facts = [say(REVOCATION), say(POLICY)]
   assert.equal(book.take(facts).length, 2)
   assert.deepEqual(book.take(facts), [])
 })
 
-test('trust-book: strangers, other meshes and replaced authorities say nothing', () => {
+test('trust-book: statements from unknown keys, other meshes and replaced CA keys are ignored', () => {
   const book = bookOf(first)
   const stranger = signerOf('stranger')
   const facts = [
@@ -80,7 +80,7 @@ test('trust-book: strangers, other meshes and replaced authorities say nothing',
   assert.equal(book.authority, SECOND.peerId)
 })
 
-test('trust-book: of what somebody made up one signature is looked at, and what does not count costs none', () => {
+test('trust-book: a forged signature aborts the batch, and irrelevant statements are not verified', () => {
   const forged = (fact: TrustFact): Uint8Array<ArrayBuffer> => {
     const bytes = say(fact)
     bytes[bytes.length - 1] = (bytes.at(-1) ?? 0) ^ 1
@@ -95,18 +95,18 @@ test('trust-book: of what somebody made up one signature is looked at, and what 
   assert.deepEqual([book.policy, book.revocations], [POLICY, [REVOCATION]])
 })
 
-test('trust-book: a revocation outlives the authority that said it', () => {
+test('trust-book: a revocation survives a CA key rotation', () => {
   const book = bookOf(say(REVOCATION))
   book.take([first])
   assert.throws(() => judge(book, certify({}, SECOND)), { code: 'MESH0113' })
-  // Neighbours hear it from the new one.
+  // The revocation is forwarded again only once the new key has signed it.
   assert.deepEqual(book.facts, [first])
   const anew = say(REVOCATION, SECOND)
   assert.equal(book.take([anew]).length, 1)
   assert.deepEqual(book.facts, [first, anew])
 })
 
-test('trust-book: what is kept makes the same book, whatever a new authority has said again so far', () => {
+test('trust-book: the stored statements restore the same state at every stage of a key rotation', () => {
   const other = { ...REVOCATION, holder: SECOND.peerId }
   const facts = [say(REVOCATION), say(other), say(POLICY), first, say(REVOCATION, SECOND), second]
   for (let count = 0; count <= facts.length; count++) {
@@ -125,7 +125,7 @@ test('trust-book: what is kept makes the same book, whatever a new authority has
   }
 })
 
-test('trust-book: of two revocations of a member the one holds that takes back more', () => {
+test('trust-book: of two revocations of a member, the one with the earlier start wins', () => {
   const earlier = say({ ...REVOCATION, sinceWallMs: 0 })
   for (const facts of [
     [say(REVOCATION), earlier],
@@ -137,7 +137,7 @@ test('trust-book: of two revocations of a member the one holds that takes back m
   }
 })
 
-test('trust-book: who revoked a member, when and why, is told', () => {
+test('trust-book: the error says who revoked a member, when and why', () => {
   assert.throws(() => judge(bookOf(say(REVOCATION)), certify()), {
     code: 'MESH0113',
     message: 'arm-1 was revoked by ann on 2023-11-14 22:13 UTC ("stolen")',
@@ -145,7 +145,7 @@ test('trust-book: who revoked a member, when and why, is told', () => {
   })
 })
 
-test('trust-book: the newest policy holds, and neighbours are told no other', () => {
+test('trust-book: only the newest policy applies and is forwarded', () => {
   const newer = say({ ...POLICY, agree: 3, atWallMs: NOW_MS + 1 })
   for (const facts of [
     [say(POLICY), newer],
@@ -157,7 +157,7 @@ test('trust-book: the newest policy holds, and neighbours are told no other', ()
   }
 })
 
-test('trust-book: certificates of a replaced authority count until its time is over', () => {
+test('trust-book: certificates of a replaced CA key are valid until the overlap period ends', () => {
   const book = bookOf(first)
   const old = certify({ notAfterWallMs: NOW_MS + 10 * OVERLAP_MS })
   const endMs = NOW_MS + OVERLAP_MS + SKEW_MS
@@ -172,7 +172,7 @@ test('trust-book: certificates of a replaced authority count until its time is o
   })
 })
 
-test('trust-book: a certificate counts in its time, give or take five minutes', () => {
+test('trust-book: certificate validity allows five minutes of clock skew', () => {
   const book = bookOf()
   const certificate = certify()
   const { notBeforeWallMs, notAfterWallMs } = CERTIFICATE
@@ -188,7 +188,7 @@ test('trust-book: a certificate counts in its time, give or take five minutes', 
   })
 })
 
-test('trust-book: a certificate is good for its holder, in its mesh', () => {
+test('trust-book: a certificate is valid only for its holder and its mesh', () => {
   const book = bookOf()
   assert.throws(() => book.judge(certify(), SECOND.peerId, NOW_MS), {
     code: 'MESH0210',
@@ -200,9 +200,9 @@ test('trust-book: a certificate is good for its holder, in its mesh', () => {
   })
 })
 
-test('trust-book: a full one takes no more revocations, and still follows the authority', () => {
+test('trust-book: at the revocation limit, new revocations are dropped but key rotations still apply', () => {
   const book = new TrustBook(FIRST.peerId)
-  // Ids of the right form will do: nobody signs with their keys.
+  // Well-formed ids suffice, because their keys are never used.
   const revoke = (n: number) =>
     say({ ...REVOCATION, holder: `12D3KooW${String(n).replaceAll('0', 'a').padStart(44, 'z')}` })
   const facts = Array.from({ length: 10_001 }, (_, n) => revoke(n))
@@ -213,7 +213,7 @@ test('trust-book: a full one takes no more revocations, and still follows the au
   assert.equal(book.revocations.length, 10_000)
 })
 
-test('trust-book: a new member begins with the successions that it was given', () => {
+test('trust-book: a new member verifies its certificate with the key rotations that it received', () => {
   const certificate = certify({}, SECOND)
   const { book, says } = openJoined({ certificate, successions: [first] }, MEMBER.peerId, NOW_MS)
   assert.deepEqual([book.mesh, book.authority, says.name], [FIRST.peerId, SECOND.peerId, 'arm-1'])

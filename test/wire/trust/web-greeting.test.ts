@@ -1,4 +1,4 @@
-/** The first words over HTTPS hold for one server and one question. */
+/** Tests that the HTTPS handshake is bound to one server and one request. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { sha256 } from '../../../src/wire/core/digest.ts'
@@ -17,26 +17,26 @@ const QUESTION = sayGreeting(WORDS, SERVER, MEMBER)
 const ANSWER = answerGreeting(WORDS, QUESTION, SERVER, FIRST)
 const refused = { code: 'MESH0210', message: /has not signed that for this connection$/ }
 
-test('web-greeting: each side hears what the other has signed', () => {
+test("HTTPS handshake: each side verifies the other's signed message", () => {
   const { words, speaker } = hearGreeting(QUESTION, SERVER)
   assert.deepEqual([words, speaker], [WORDS, MEMBER.peerId])
   const answer = hearAnswer(ANSWER, QUESTION, SERVER)
   assert.deepEqual([answer.words, answer.speaker], [WORDS, FIRST.peerId])
 })
 
-test('web-greeting: what was said to one server is nothing to another', () => {
+test('HTTPS handshake: a message signed for one server is rejected for another', () => {
   assert.throws(() => hearGreeting(QUESTION, BETWEEN), refused)
   assert.throws(() => hearAnswer(ANSWER, QUESTION, BETWEEN), refused)
 })
 
-test('web-greeting: an answer is to one question alone, and no question', () => {
+test('HTTPS handshake: a response is bound to its request, and cannot be used as a request', () => {
   const another = sayGreeting(new Uint8Array([4]), SERVER, MEMBER)
   assert.throws(() => hearAnswer(ANSWER, another, SERVER), refused)
   assert.throws(() => hearGreeting(ANSWER, SERVER), refused)
   assert.throws(() => hearAnswer(QUESTION, QUESTION, SERVER), refused)
 })
 
-test('web-greeting: a change anywhere is found', () => {
+test('HTTPS handshake: any changed byte is detected', () => {
   for (let at = 0; at < QUESTION.byteLength; at++) {
     const damaged = QUESTION.with(at, (QUESTION[at] ?? 0) ^ 1)
     assert.throws(() => hearGreeting(damaged, SERVER), { code: 'MESH0210' }, `byte ${at}`)
