@@ -8,7 +8,7 @@ import { startNode } from './nodes-here.ts'
 
 const MIB = 1024 ** 2
 
-test('caches: evicted values make room at once, and a store that is too small is reported', async (t) => {
+test('caches: eviction frees disk space at once, and a store that is too small is reported', async (t) => {
   const root = { file: (await startNode(t, 'root', { flags: ['--quota', '64M'] })).ready }
   await order(root, 'caches/main', { quotaBytes: 8 * MIB })
   const client = new CacheClient(root.file.http)
@@ -21,7 +21,7 @@ test('caches: evicted values make room at once, and a store that is too small is
   await untilCache(root, 'the warning', ({ problems }) => /its store is full/.test(problems.join()))
 })
 
-test('caches: a keeper whose clock was ahead has all entries afterwards', async (t) => {
+test('caches: a keeper recovers all entries after its clock was temporarily ahead', async (t) => {
   const root = { file: (await startNode(t, 'root')).ready }
   const system = systemClock()
   let aheadMs = 0

@@ -139,7 +139,7 @@ test('config: the data directory follows systemd, XDG and the user', () => {
 
 const nameOn = (hostname: string) => load([], {}, machine({}, { hostname })).name
 
-test('config: no key of the file reaches what all objects have', () => {
+test('config: keys in the file cannot pollute Object.prototype', () => {
   for (const table of ['__proto__', 'constructor.prototype', 'node.__proto__', 'node.constructor'])
     errorOrNone(() => load([], {}, machine({ '/etc/mesh/mesh.toml': `[${table}]\nname = "x"\n` })))
   assert.equal('name' in {}, false)
@@ -154,14 +154,14 @@ function errorOrNone(work: () => unknown): void {
   }
 }
 
-test('config: a name is made from any host name', () => {
+test('config: a valid node name is derived from any host name', () => {
   assert.equal(nameOn('build_1.example.com'), 'build_1.example.com')
   assert.equal(nameOn('-ß bau'), 'bau')
   assert.equal(nameOn('…'), 'node')
   assert.equal(nameOn('x'.repeat(100)).length, 63)
 })
 
-test('config: flag before environment before file before default, each with its source', () => {
+test('config: flags override the environment, then the file, then defaults, and each source is recorded', () => {
   const io = machine({
     '/ann/.config/mesh/mesh.toml':
       '[node]\nname = "file"\nroles = ["client"]\n\n[worker]\ncpus = 3\nmemory = "1 GiB"\n',
@@ -182,7 +182,7 @@ test('config: flag before environment before file before default, each with its 
   )
 })
 
-test('config: ~ is the home directory wherever no shell has replaced it', () => {
+test('config: a leading ~ expands to the home directory in files, variables and flags', () => {
   const inFile = (line: string): ConfigIo => machine({ '/etc/mesh/mesh.toml': line })
   const path = (name: string): string => `[[worker.image]]\nname = "x"\npath = "${name}"\n`
   assert.equal(load([], {}, inFile('node.data = "~/m"')).data, '/ann/m')
@@ -199,7 +199,7 @@ test('config: ~ is the home directory wherever no shell has replaced it', () => 
     )
 })
 
-test('config: a file is read however it was saved, and another code page is refused', () => {
+test('config: UTF-8 with a BOM and UTF-16 are read, and other encodings are rejected', () => {
   const directory = mkdtempSync(join(tmpdir(), 'mesh-config-'))
   try {
     const file = join(directory, 'mesh.toml')
@@ -220,7 +220,7 @@ test('config: a file is read however it was saved, and another code page is refu
   }
 })
 
-test('config: the file that is named is read, and no other', () => {
+test('config: an explicitly named file replaces the default locations', () => {
   const files = {
     '/cwd/own.toml': '[node]\nname = "own"',
     '/x/mesh/mesh.toml': '[node]\nname = "user"',
@@ -236,7 +236,7 @@ test('config: the file that is named is read, and no other', () => {
   assert.match(missing.message, /^MESH_CONFIG "none.toml": there is no such file$/)
 })
 
-test('config: lists are repeated flags or texts with commas', () => {
+test('config: lists are given as repeated flags or comma-separated values', () => {
   const argv = [
     '--listen',
     '/ip4/127.0.0.1/tcp/0',
@@ -259,7 +259,7 @@ test('config: lists are repeated flags or texts with commas', () => {
   )
 })
 
-test('config: a port alone is one of this machine, and is shown as it is understood', () => {
+test('config: a bare port means loopback, and is displayed as the full address', () => {
   const { http, listen, parents } = load(['--http', '7430', '--listen', '7431', '--parent', '7432'])
   assert.deepEqual(http, { host: '127.0.0.1', port: 7430 })
   assert.deepEqual(listen, ['/ip4/127.0.0.1/tcp/7431'])
@@ -271,7 +271,7 @@ test('config: a port alone is one of this machine, and is shown as it is underst
   assert.match(problemsOf('[http]\nlisten = 7430').join(), /expected "none" or HOST:PORT/)
 })
 
-test('config: with a parent a node is worker and store', () => {
+test('config: a node with a parent defaults to the worker and store roles', () => {
   const parent = `/dns4/root.example/tcp/7421/p2p/${PEER}`
   const config = load(['--parent', parent])
   assert.deepEqual([config.parents, config.roles], [[parent], ['worker', 'store']])
@@ -325,7 +325,7 @@ function problemsOf(text: string): string[] {
   )
 }
 
-test('config: a bad value is shown where it stands', () => {
+test('config: an invalid value is reported with its line and column', () => {
   assert.deepEqual(problemsOf('[worker]\nmemory = "8 Gob"'), [
     '/etc/mesh/mesh.toml:2:10 worker.memory: expected a size such as "8 GiB", or "auto"\n2 | memory = "8 Gob"\n  |          ^',
   ])
@@ -341,7 +341,7 @@ test('config: a bad value is shown where it stands', () => {
   )
 })
 
-test('config: what is no TOML is shown with its place', () => {
+test('config: a TOML syntax error is reported with its position', () => {
   const error = errorOf(() =>
     load([], {}, machine({ '/etc/mesh/mesh.toml': '[node]\nname = "a\n' })),
   )
@@ -350,7 +350,7 @@ test('config: what is no TOML is shown with its place', () => {
   assert.match(error.message, /\n2 \| name = "a\n {2}\| +\^$/)
 })
 
-test('config: what is nested deeply is refused at its place, whatever nests it', () => {
+test('config: deeply nested tables, keys and arrays are rejected with their position', () => {
   const deep = [
     ['1:2', `[${'a.'.repeat(100_000)}a]\n`],
     ['1:1', `${'a.'.repeat(100_000)}a = 1\n`],
@@ -365,7 +365,7 @@ test('config: what is nested deeply is refused at its place, whatever nests it',
   }
 })
 
-test('config: a bad flag or variable is named', () => {
+test('config: the error for an invalid value names its flag or variable', () => {
   const cases: readonly (readonly [argv: readonly string[], env: Env, message: RegExp])[] = [
     [['--cpus', '-3'], {}, /^--cpus "-3": expected a whole number/],
     [['--memory', '8GO'], {}, /^--memory "8GO": expected a size/],
@@ -395,7 +395,7 @@ test('config: a bad flag or variable is named', () => {
   }
 })
 
-test('config: a switch is true by its flag alone, and takes either value everywhere', () => {
+test('config: a bare boolean flag means true, and every source accepts true and false', () => {
   const isOpen = (argv: readonly string[], env: Env = {}, file = '') =>
     load(argv, env, machine({ '/etc/mesh/mesh.toml': file })).httpOpen
   assert.equal(isOpen([]), false)
@@ -407,20 +407,20 @@ test('config: a switch is true by its flag alone, and takes either value everywh
   assert.deepEqual(readCommandLine(['--http-open', 'run']).words, ['run'])
 })
 
-test('config: an unknown flag is answered with the two nearest', () => {
+test('config: an unknown flag gets the two closest flags as a hint', () => {
   const error = errorOf(() => load(['--mirrors', 'http://a']))
   assert.equal(error.message, 'unknown flag --mirrors')
   assert.equal(error.hints[0], 'nearest: --mirror, --memory')
   assert.equal(error.exit, 2)
 })
 
-test('config: peers that need no certificate are named one by one, or all', () => {
+test('config: --allow takes peer IDs or "any"', () => {
   assert.deepEqual(load(['--allow', PEER]).allow, [PEER])
   assert.equal(load(['--allow', PEER, '--allow', 'any']).allow, 'any')
   assert.equal(errorOf(() => load(['--allow', 'ann'])).code, 'MESH0104')
 })
 
-test('config: what is loopback', () => {
+test('config: isLoopback recognizes IPv4, IPv6 and localhost', () => {
   for (const host of [
     '127.0.0.1',
     '127.9.9.9',
@@ -432,7 +432,7 @@ test('config: what is loopback', () => {
     assert(isLoopback(host), host)
 })
 
-test('config: no command line, environment or file makes it throw anything but its errors', () => {
+test('config: arbitrary flags, variables and files throw only MeshError', () => {
   const word = fc.oneof(
     fc.constantFrom(
       '--data',
@@ -462,7 +462,7 @@ test('config: no command line, environment or file makes it throw anything but i
   )
 })
 
-test('config: the variables of the service manager are taken away from later children', () => {
+test("config: systemd's notification variables are hidden from child processes", () => {
   process.env['NOTIFY_SOCKET'] = '/run/notify'
   process.env['WATCHDOG_USEC'] = '1000000'
   const env = takeEnvironment()
@@ -492,7 +492,7 @@ test('config: the share of audits is a percentage', () => {
     assert.throws(() => shareOf(text), /expected a percentage from 0% to 100%/)
 })
 
-test('config: every setting is in docs/configuration.md with its three names', () => {
+test('config: docs/configuration.md lists the key, flag and variable of every setting', () => {
   const docs = readFileSync(new URL('../../docs/configuration.md', import.meta.url), 'utf8')
   const { settings } = resolveConfig(readCommandLine([]), {}, machine())
   const missing = settings.filter(({ section, key, flag, env }) =>
@@ -504,7 +504,7 @@ test('config: every setting is in docs/configuration.md with its three names', (
   ])
 })
 
-test('config: checks are absolute paths outside of what a build sees, at most eight', () => {
+test('config: --check takes at most eight absolute paths outside /build', () => {
   assert.deepEqual(load(['--check', '/usr/bin/a', '--check', '/b']).checks, ['/usr/bin/a', '/b'])
   assert.deepEqual(load([], { MESH_CHECK: '/a,/b' }).checks, ['/a', '/b'])
   for (const path of ['check.sh', '', '/build/check', '/build'])
@@ -513,7 +513,7 @@ test('config: checks are absolute paths outside of what a build sees, at most ei
   assert.equal(errorOf(() => load(many)).code, 'MESH0104')
 })
 
-test('config: what a worker offers can be added to and held back, in its forms', () => {
+test('config: --facts, --feature and --system are parsed and validated', () => {
   const { facts, features, systems } = loadConfig(
     ['--facts', '/a,/b', '--feature', '-kvm', '--feature', 'big', '--system', 'i686-linux'],
     {},

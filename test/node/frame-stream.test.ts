@@ -1,4 +1,4 @@
-/** Frame channels: one suite for libp2p streams and for the channel in memory, then what only streams can do. */
+/** Frame channels: a suite shared by libp2p streams and in-memory channels, then stream-specific tests. */
 import assert from 'node:assert/strict'
 import { fork } from 'node:child_process'
 import { once } from 'node:events'
@@ -17,7 +17,7 @@ import { politeNoise } from './polite-noise.ts'
 
 const MIB = 1024 * 1024
 
-/** Bytes that tell their place. */
+/** Returns bytes whose values depend on their offset. */
 function pattern(length: number): Buffer {
   const bytes = Buffer.alloc(length)
   for (let at = 0; at + 4 <= length; at += 4) bytes.writeUInt32LE(at ^ length, at)
@@ -35,7 +35,7 @@ async function receiveAll(channel: FrameChannel): Promise<Uint8Array[]> {
 
 let listener: Host
 let dialer: Host
-/** A node that can send anything. */
+/** A bare libp2p node, for sending arbitrary bytes. */
 let raw: Libp2p
 let accepted: ((channel: FrameChannel) => void)[] = []
 
@@ -104,7 +104,7 @@ for (const [kind, open] of [
       left.close()
     })
 
-    test(`frame-channel ${kind}: a sender that waits cannot run ahead of a reader that does not read`, async () => {
+    test(`frame-channel ${kind}: a stalled reader applies backpressure to the sender`, async () => {
       const [left, right] = await open()
       const count = 520
       let sentCount = 0
@@ -126,7 +126,7 @@ for (const [kind, open] of [
       }
       for (const stop of [0, 200, 400]) {
         await read(stop)
-        // Until nothing has moved for a while.
+        // Wait until the sender makes no more progress.
         for (let quiet = 0, seen = -1; quiet < 1_000; quiet++, await turn()) {
           if (sentCount !== seen) quiet = 0
           seen = sentCount
@@ -141,7 +141,7 @@ for (const [kind, open] of [
       left.close()
     })
 
-    test(`frame-channel ${kind}: after close the other end reads what was sent, then the end`, async () => {
+    test(`frame-channel ${kind}: after close the peer reads the sent frames and then EOF`, async () => {
       const [left, right] = await open()
       await left.send(Buffer.from('one'))
       await left.send(Buffer.from('two'))
@@ -195,7 +195,7 @@ test('frame-stream: a frame that arrives byte by byte is one frame', async () =>
   channel.close()
 })
 
-test('frame-stream: a peer that announces too long a frame is cut off before it sends it', async () => {
+test('frame-stream: an oversized length prefix resets the stream at once', async () => {
   const [stream, channel] = await rawStream()
   const closed = once(stream, 'close')
   stream.send(Buffer.concat([head(2), Buffer.from('ok'), head(MIB + 1), Buffer.alloc(10)]))
@@ -205,7 +205,7 @@ test('frame-stream: a peer that announces too long a frame is cut off before it 
   await channel.closed
 })
 
-test('frame-stream: a peer that stops writing ends both directions, and what it wrote is read', async () => {
+test('frame-stream: a half-close by the peer closes both directions, and its complete frames are read', async () => {
   const [stream, channel] = await rawStream()
   stream.send(Buffer.concat([head(2), Buffer.from('ok'), head(5), Buffer.from('cut')]))
   await stream.close()
@@ -214,7 +214,7 @@ test('frame-stream: a peer that stops writing ends both directions, and what it 
 })
 
 for (const ending of ['closed', 'reset', 'lost with its connection']) {
-  test(`frame-stream: what arrived before a paused stream was ${ending} is read after it`, async () => {
+  test(`frame-stream: buffered frames are still read after a paused stream was ${ending}`, async () => {
     const [stream, channel] = await rawStream()
     // The eleventh frame reaches the high-water mark, the twelfth stays in the stream.
     for (let count = 0; count < 12; count++) {
@@ -229,7 +229,7 @@ for (const ending of ['closed', 'reset', 'lost with its connection']) {
   })
 }
 
-test('frame-stream: one that is closed after its connection has ended takes nothing more in', async () => {
+test('frame-stream: closing a channel after its connection has ended discards buffered frames', async () => {
   const [stream, channel] = await rawStream()
   // It pauses in the middle of a frame, the rest of which waits in the stream.
   for (let count = 0; count < 30; count++) {
@@ -242,7 +242,7 @@ test('frame-stream: one that is closed after its connection has ended takes noth
   assert.equal(await channel.receive(), undefined)
 })
 
-test('frame-stream: a flood of empty frames stops when nobody reads, again and again', async () => {
+test('frame-stream: backpressure also applies to a flood of empty frames', async () => {
   const [stream, channel] = await rawStream()
   const flood = Buffer.alloc(64 * 1024)
   for (let round = 0; round < 2; round++) {
@@ -255,7 +255,7 @@ test('frame-stream: a flood of empty frames stops when nobody reads, again and a
     assert(bytes < 4 * MIB, `${bytes} bytes of empty frames were taken`)
     for (let turns = 0; stream.writableNeedsDrain; turns++) {
       assert.equal((await channel.receive())?.byteLength, 0)
-      // Room shows at the sender only after some turns, and no more is to be read by then.
+      // Pause, because the sender sees the window update only a few turns later.
       if (turns % 1000 === 0) for (let pause = 0; pause < 50; pause++) await turn()
     }
   }
@@ -263,7 +263,7 @@ test('frame-stream: a flood of empty frames stops when nobody reads, again and a
   channel.close()
 })
 
-test('frame-stream: the small frames of one tick leave in one send', async () => {
+test('frame-stream: the small frames of one tick are sent together', async () => {
   const [stream, channel] = await rawStream()
   let messages = 0
   let bytes = 0
@@ -277,7 +277,7 @@ test('frame-stream: the small frames of one tick leave in one send', async () =>
   channel.close()
 })
 
-test('frame-stream: a sender that never waits is cut off at the limit of unsent bytes', async () => {
+test('frame-stream: a sender that ignores backpressure is closed at the buffer limit', async () => {
   const [, channel] = await rawStream()
   const sends = Promise.allSettled(
     Array.from({ length: 17 }, () => channel.send(Buffer.alloc(MIB))),

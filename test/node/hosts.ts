@@ -1,4 +1,4 @@
-/** Hosts, channels and messages for the tests of the network edge. */
+/** Hosts, channels and messages for the networking tests. */
 import { pino } from 'pino'
 import { systemClock, type Clock } from '../../src/base/clock.ts'
 import { openHost, type Host } from '../../src/node/links/libp2p-host.ts'
@@ -10,7 +10,7 @@ export const PROTOCOL = '/mesh/test/1'
 export const LOOPBACK = '/ip4/127.0.0.1/tcp/0'
 export const never = new AbortController().signal
 
-/** The first byte of the seed makes the identity. */
+/** Starts a host whose key is derived from the number `identity`. */
 export function host(
   identity: number,
   options: {
@@ -71,7 +71,7 @@ export function hello(peerId: string, name: string): HelloMessage {
   }
 }
 
-/** Gives I/O its turns until `check` holds; the runner's own limit ends it otherwise. */
+/** Runs the event loop until `check` is true. Relies on the test runner's timeout. */
 export async function until(check: () => boolean): Promise<void> {
   while (!check())
     await new Promise<void>((resolve) => {

@@ -1,4 +1,4 @@
-/** A host in a process of its own, to be stopped and killed: answers each frame with itself. */
+/** An echo host in its own process, which tests pause and kill. */
 import { WORK_FRAME_BYTES_MAX } from '../../src/wire/codec/frame-channel.ts'
 import { host, LOOPBACK } from './hosts.ts'
 

@@ -52,7 +52,7 @@ async function startHost(
   return { child, address }
 }
 
-test('libp2p-host: the seed makes the identity, and addresses end with it', async () => {
+test('libp2p-host: the peer ID is derived from the seed and appended to the listen addresses', async () => {
   await using again = await host(11)
   assert.equal(again.peerId, listener.peerId)
   assert.match(again.peerId, /^12D3KooW/)
@@ -64,7 +64,7 @@ test('libp2p-host: the seed makes the identity, and addresses end with it', asyn
   assert.deepEqual(dialer.listenAddresses(), [])
 })
 
-test('libp2p-host: a second channel uses the connection that is there, whoever dialled it', async () => {
+test('libp2p-host: a second channel reuses the existing connection in either direction', async () => {
   await dialer.handle(PROTOCOL, { frameBytesMax: 1024, streamsMax: 4 }, (channel) =>
     accepted.push(channel),
   )
@@ -83,7 +83,7 @@ test('libp2p-host: a second channel uses the connection that is there, whoever d
   assert(!dialer.isConnected(listener.peerId))
 })
 
-test('libp2p-host: a taken address is named with the process that has it', async () => {
+test('libp2p-host: the error for an address in use names the process that holds it', async () => {
   const error = await failure(host(13, { listen: [bareAddress(listener)] }))
   assert.equal(error.code, 'MESH0103')
   assert.equal(error.exit, 69)
@@ -91,7 +91,7 @@ test('libp2p-host: a taken address is named with the process that has it', async
   assert(error.message.includes(`process ${process.pid} `), error.message)
 })
 
-test('libp2p-host: an address that cannot be listened on is a wrong configuration', async () => {
+test('libp2p-host: an unusable listen address is a configuration error', async () => {
   const foreign = await failure(host(13, { listen: ['/ip4/192.0.2.1/tcp/0'] }))
   assert.equal(foreign.code, 'MESH0104')
   assert.match(foreign.message, /\/ip4\/192\.0\.2\.1\/tcp\/0.*EADDRNOTAVAIL/)
@@ -100,7 +100,7 @@ test('libp2p-host: an address that cannot be listened on is a wrong configuratio
   assert.match(nonsense.message, /"127\.0\.0\.1:7421" is not a multiaddr/)
 })
 
-test('libp2p-host: a link-local address is refused in words, with and without an interface', async () => {
+test('libp2p-host: a link-local address is rejected with an explanation, with or without an interface', async () => {
   for (const address of ['/ip6/fe80::1/tcp/0', '/ip6/fe80::1%eth0/tcp/7421']) {
     const listening = await failure(host(13, { listen: [address] }))
     assert.equal(listening.code, 'MESH0104')
@@ -122,7 +122,7 @@ test('libp2p-host: the process that listens on a port is found, a free port has 
   assert.equal(findListener(port), undefined)
 })
 
-test('libp2p-host: addresses are tried in turn, and each failure is told', async () => {
+test('libp2p-host: addresses are tried in order, and each failure is reported', async () => {
   const dead = '/ip4/127.0.0.1/tcp/1'
   const channel = await dialer.open(
     { addresses: [dead, ...listener.listenAddresses()] },
@@ -136,7 +136,7 @@ test('libp2p-host: addresses are tried in turn, and each failure is told', async
   assert.match(error.message, /tcp\/1: .*ECONNREFUSED.*\n.*"nonsense" is not a multiaddr/)
 })
 
-test('libp2p-host: another peer at the address than the pinned one is an error', async () => {
+test("libp2p-host: dialing fails if the peer's ID is not the expected one", async () => {
   await using other = await host(14)
   const addresses = [bareAddress(other)]
   const error = await failure(dialer.open({ peerId: listener.peerId, addresses }, PROTOCOL, open))
@@ -152,7 +152,7 @@ test('libp2p-host: another peer at the address than the pinned one is an error',
   assert(!dialer.isConnected(other.peerId))
 })
 
-test('libp2p-host: both sides refuse peers that they do not admit, and the refused one is told', async () => {
+test('libp2p-host: both sides reject peers that they do not admit, with the reason', async () => {
   await using strict = await host(15, { admits: (peerId) => peerId !== dialer.peerId })
   await strict.handle(PROTOCOL, { frameBytesMax: 1024, streamsMax: 4 }, () =>
     assert.fail('a refused peer got a channel'),
@@ -170,7 +170,7 @@ test('libp2p-host: both sides refuse peers that they do not admit, and the refus
   assert.match(own.message, /this node has joined no mesh, and does not admit/)
 })
 
-test('libp2p-host: who is not welcome any more gets no channel, and is hung up on', async () => {
+test('libp2p-host: a peer that is no longer admitted gets no channel and is disconnected', async () => {
   let isWelcome = true
   await using strict = await host(17, { isWelcome: () => isWelcome })
   const taken: FrameChannel[] = []
@@ -196,7 +196,7 @@ test('libp2p-host: who is not welcome any more gets no channel, and is hung up o
   await until(() => !strict.isConnected(dialer.peerId))
 })
 
-test('libp2p-host: a protocol that the peer does not speak is told as such, and the connection is kept', async () => {
+test('libp2p-host: an unsupported protocol gives MESH0121 and keeps the connection', async () => {
   const error = await failure(
     dialer.open({ addresses: listener.listenAddresses() }, '/mesh/none/1', open),
   )
@@ -205,7 +205,7 @@ test('libp2p-host: a protocol that the peer does not speak is told as such, and 
   assert(dialer.isConnected(listener.peerId))
 })
 
-test('libp2p-host: a stream over the limit of the peer ends, those before it go on', async () => {
+test("libp2p-host: a stream beyond the peer's limit is closed, and earlier ones keep working", async () => {
   accepted.length = 0
   await dialer.hangUp(listener.peerId)
   const channels: FrameChannel[] = []
@@ -249,7 +249,7 @@ test('libp2p-host: an aborted open throws the reason', async () => {
   )
 })
 
-test('libp2p-host: a connection to a process that hangs is given up and dialled anew', async () => {
+test('libp2p-host: a connection to a hung process times out and is redialed', async () => {
   const clock = new StepClock()
   await using node = await host(17, { listen: [], clock })
   const { child, address } = await startHost(18)
@@ -268,7 +268,7 @@ test('libp2p-host: a connection to a process that hangs is given up and dialled 
   await until(() => !node.isConnected(channel.remotePeer))
 })
 
-test('libp2p-host: a machine that has lost an address hangs up where it used that, and dials anew', async () => {
+test('libp2p-host: connections from a lost local address are closed and can be redialed', async () => {
   let own = ['127.0.0.1', '192.0.2.7']
   await using laptop = await host(21, { listen: [], ownAddresses: () => own })
   const addresses = listener.listenAddresses()
@@ -287,7 +287,7 @@ test('libp2p-host: a machine that has lost an address hangs up where it used tha
   await until(() => !laptop.isConnected(listener.peerId))
 })
 
-test('libp2p-host: who has dialled again is not waited for on the connection before', async () => {
+test("libp2p-host: a peer's new connection replaces its old one at once", async () => {
   await using earlier = await host(22, { listen: [] })
   await using now = await host(22, { listen: [] })
   await using parent = await host(23)
@@ -297,7 +297,7 @@ test('libp2p-host: who has dialled again is not waited for on the connection bef
   const addresses = parent.listenAddresses()
   const old = await earlier.open({ addresses }, PROTOCOL, open)
   await until(() => taken.length === 1)
-  // Connections have the millisecond of their beginning.
+  // Connections are ordered by their start time in milliseconds.
   const startMs = Date.now()
   await until(() => Date.now() > startMs)
   const channel = await now.open({ addresses }, PROTOCOL, open)

@@ -1,4 +1,4 @@
-/** Where the log goes, and in what form. */
+/** Destination and format of the daemon's log. */
 import assert from 'node:assert/strict'
 import { spawnSync } from 'node:child_process'
 import { closeSync, fstatSync, mkdtempSync, openSync, readFileSync, rmSync } from 'node:fs'
@@ -9,7 +9,7 @@ import { pathToFileURL } from 'node:url'
 
 const MODULE = pathToFileURL(join(import.meta.dirname, '../../src/node/process/logging.ts')).href
 
-/** What a process writes to a stderr that is the journal of systemd, or is not. */
+/** Returns the lines that a child process logs to stderr, with or without the systemd journal. */
 function written(format: 'json' | 'pretty', isJournal: boolean): string[] {
   const directory = mkdtempSync(join(tmpdir(), 'mesh-log-'))
   const path = join(directory, 'stderr')
@@ -31,7 +31,7 @@ function written(format: 'json' | 'pretty', isJournal: boolean): string[] {
   }
 }
 
-test('logging: the journal of systemd is told how urgent a line is', () => {
+test('logging: lines for the systemd journal have a priority prefix', () => {
   const prioritiesOf = (lines: readonly string[]): (string | undefined)[] =>
     lines.map((line) => /^<(\d)>/.exec(line)?.[1])
   assert.deepEqual(prioritiesOf(written('json', true)), ['7', '6', '4', '3', '2'])

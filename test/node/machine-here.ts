@@ -12,7 +12,7 @@ import { runNode } from '../../src/node/program/run-node.ts'
 import { readMembership } from '../../src/node/trust/membership-file.ts'
 import { temporaryDirectory } from '../store/support.ts'
 
-/** A machine whose node does not run, with what the commands of `mesh-node` print there. */
+/** Returns a fake machine without a running node, and helpers that run `mesh-node` commands on it. */
 export function machine(
   t: TestContext,
   options: {
@@ -57,7 +57,7 @@ export function machine(
     directory: place.path,
     data,
     system,
-    /** What it printed. */
+    /** Runs `mesh-node join` and returns its output. */
     join: async (...argv: readonly string[]): Promise<string> => {
       printed.length = 0
       assert.equal(await joinCommand(['join', '--data', data, ...argv], system), 0)

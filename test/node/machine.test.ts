@@ -1,4 +1,4 @@
-/** What a node offers follows its machine while it runs. */
+/** A running node updates its offered resources when its machine changes. */
 import assert from 'node:assert/strict'
 import { chmod, mkdtemp, rm, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
@@ -31,7 +31,7 @@ before(async () => {
 })
 after(() => builds[Symbol.asyncDispose]())
 
-/** A node whose machine the test sets. */
+/** Opens a `Machine` whose probe results the test controls. */
 async function open(
   options: Partial<MachineOptions> = {},
   openUserland: typeof openHostEnvironment = openHostEnvironment,
@@ -87,7 +87,7 @@ async function open(
 const said = (logs: readonly Record<string, unknown>[], message: string): unknown[] =>
   logs.filter(({ msg }) => msg === message)
 
-test('machine: every ten minutes it is looked at, and what is new is told and logged', async () => {
+test('machine: is probed every ten minutes, and changes are reported and logged', async () => {
   await using node = await open()
   assert.deepEqual(node.clock.pendingMs(), [600_000])
   const { host } = FACTS.kvm
@@ -105,7 +105,7 @@ test('machine: every ten minutes it is looked at, and what is new is told and lo
   assert.deepEqual(node.clock.pendingMs(), [600_000])
 })
 
-test('machine: a compiler that is upgraded while the node runs counts within ten seconds', async () => {
+test('machine: a compiler upgrade is detected within ten seconds', async () => {
   let base = sha256('old')
   let hasNews = true
   await using node = await open({}, async (options) => {
@@ -136,7 +136,7 @@ test('machine: a compiler that is upgraded while the node runs counts within ten
   assert.deepEqual(count(), { probes: 1, changes: 1 })
 })
 
-test('machine: asked often while it looks, it looks once more', async () => {
+test('machine: several requests during a probe cause only one more probe', async () => {
   await using node = await open()
   const gate = Promise.withResolvers<void>()
   node.hold(gate.promise)
@@ -147,7 +147,7 @@ test('machine: asked often while it looks, it looks once more', async () => {
   assert.deepEqual(node.count(), { probes: 3, changes: 2 })
 })
 
-test('machine: what cannot be found out now is offered as before', async () => {
+test('machine: a failed probe keeps the previous offer', async () => {
   await using node = await open()
   node.fail(new Error('out of processes'))
   await node.machine.look()
@@ -160,7 +160,7 @@ test('machine: what cannot be found out now is offered as before', async () => {
   assert.equal(node.machine.offered.memoryBytes.value, 5)
 })
 
-test('machine: another configuration counts at once; what does not fit is told once', async () => {
+test('machine: a new configuration applies at once, and a mismatch is logged once', async () => {
   await using node = await open({ declared: { cpus: 99, features: [] } })
   const notice = 'the configuration of this worker does not fit its machine'
   assert.equal(said(node.logs, notice).length, 1)
@@ -181,7 +181,7 @@ test('machine: another configuration counts at once; what does not fit is told o
   assert(facts.length <= FACTS_MAX)
 })
 
-test('machine: after its end nobody looks any more', async () => {
+test('machine: is not probed after disposal', async () => {
   await using node = await open()
   node.machine[Symbol.dispose]()
   await node.machine.look()
@@ -189,7 +189,7 @@ test('machine: after its end nobody looks any more', async () => {
   assert.deepEqual(node.count(), { probes: 1, changes: 0 })
 })
 
-test('machine-changes: environments that come, go, or have other tools', async () => {
+test('machine-changes: added, removed and changed environments are described', async () => {
   await using node = await open()
   const was = node.machine.offered
   const [host] = was.environments
@@ -207,7 +207,7 @@ test('machine-changes: environments that come, go, or have other tools', async (
   assert.deepEqual(findChanges(was, { ...was, environments: [] }), ['x86_64-linux host: gone'])
 })
 
-test('facts-teller: told until they are heard, and again when they change', () => {
+test('machine facts: are resent until acknowledged, and again when they change', () => {
   const facts = (value: string): Fact[] => [{ name: 'cpus', value, source: 'probed', how: 'x' }]
   const teller = new FactsTeller()
   assert.equal(teller.next(undefined, 1), undefined)
@@ -225,7 +225,7 @@ test('facts-teller: told until they are heard, and again when they change', () =
   assert.equal(teller.next(facts('2'), 8), undefined)
 })
 
-test('machine: another node is told of until it is gone', async () => {
+test('machine: the notice about another node on the machine disappears with that node', async () => {
   await using node = await open()
   node.become({ otherNodes: ['/srv/gone'] })
   await node.machine.look()

@@ -1,4 +1,4 @@
-/** The life of the process: commands, ready, signals, failures, exit codes. A small daemon stands in for the real one. */
+/** The process life cycle, with a fake daemon: commands, readiness, signals, failures and exit codes. */
 import assert from 'node:assert/strict'
 import { execFile, spawnSync } from 'node:child_process'
 import { closeSync, existsSync, openSync } from 'node:fs'
@@ -29,7 +29,7 @@ const READY = {
   protocols: [],
 } as const
 
-/** A daemon whose steps the test takes. */
+/** Returns a fake daemon whose start, drain and stop the test controls. */
 function smallDaemon(options: { start?: () => Promise<void> } = {}) {
   const drained = Promise.withResolvers<void>()
   const stopped = Promise.withResolvers<void>()
@@ -60,7 +60,7 @@ function smallDaemon(options: { start?: () => Promise<void> } = {}) {
   return { startDaemon, calls, drained, stopped }
 }
 
-/** A process of which everything is seen. */
+/** Returns a fake process environment that records output, logs and exits. */
 function smallSystem(startDaemon: StartDaemon, options: { isTty?: boolean } = {}) {
   const out: string[] = []
   const err: string[] = []
@@ -122,7 +122,7 @@ async function until(isSo: () => boolean): Promise<void> {
   while (!isSo()) await new Promise(setImmediate)
 }
 
-test('main: a signal drains, then stops, and ends with 0', async () => {
+test('main: a signal drains and stops the daemon, and exits with 0', async () => {
   const daemon = smallDaemon()
   const process = smallSystem(daemon.startDaemon)
   const code = runNode(['--name', 'x'], process.system)
@@ -157,7 +157,7 @@ for (const [name, expected] of [
   ['SIGTERM', 143],
   ['SIGINT', 130],
 ] as const) {
-  test(`main: a second signal stops now, ${name} with ${expected}`, async () => {
+  test(`main: ${name} as a second signal stops at once and exits with ${expected}`, async () => {
     const daemon = smallDaemon()
     daemon.stopped.resolve()
     const process = smallSystem(daemon.startDaemon)
@@ -171,7 +171,7 @@ for (const [name, expected] of [
   })
 }
 
-test('main: a daemon that does not stop is left behind, at once by a third signal', async () => {
+test('main: a daemon that does not stop is abandoned after a timeout or a third signal', async () => {
   const daemon = smallDaemon()
   daemon.drained.resolve()
   const process = smallSystem(daemon.startDaemon)
@@ -209,7 +209,7 @@ test('main: signals during the start are not lost', async () => {
   assert.equal(await otherCode, 130)
 })
 
-test('main: an error at the start is told, with its exit code', async () => {
+test('main: a startup error is printed and sets the exit code', async () => {
   const cases: readonly (readonly [error: Error, exit: number, text: RegExp])[] = [
     [
       new MeshError('MESH0103', 'cannot listen', { where: '127.0.0.1:1', hints: ['--http'] }),
@@ -229,7 +229,7 @@ test('main: an error at the start is told, with its exit code', async () => {
   }
 })
 
-test('main: what nobody caught ends the process with 70', async () => {
+test('main: an uncaught exception exits with 70', async () => {
   const daemon = smallDaemon()
   const process = smallSystem(daemon.startDaemon)
   void runNode([], process.system)
@@ -264,7 +264,7 @@ test('main: a terminal gets a banner', async () => {
   assert.deepEqual(process.messages(), [])
 })
 
-test('main: a node that has joined a mesh without any setting is told its parent', () => {
+test('main: the banner of a joined node shows its parent', () => {
   const { system } = smallSystem(smallDaemon().startDaemon)
   const resolution = resolveConfig(readCommandLine([]), {}, { ...system.io, isTty: true })
   assert(resolution.config !== undefined)
@@ -301,7 +301,7 @@ test('main: --allow any is warned about at every start', async () => {
 
 const values = (shown: string) => shown.split('\n').map((line) => line.replace(/ *#.*/, ''))
 
-test('main: what config check prints is a file with the same meaning', async () => {
+test('main: the output of config check is an equivalent configuration file', async () => {
   const argv = [
     '--name',
     'x',
@@ -345,7 +345,7 @@ async function run(...argv: string[]) {
   return { code, out: process.out.join(''), err: process.err.join('') }
 }
 
-test('main: help, schema, and unknown commands', async () => {
+test('main: prints the help and the schema, and rejects unknown commands', async () => {
   const help = await run('--help')
   assert.equal(help.code, 0)
   assert.match(help.out, /^Usage: mesh-node \[run\] \[flags\]\n/)
@@ -361,7 +361,7 @@ test('main: help, schema, and unknown commands', async () => {
   )
 })
 
-test('main: a command with flags of its own stands before all flags', async () => {
+test('main: a subcommand with its own flags must be the first argument', async () => {
   for (const command of ['init', 'calibrate', 'install-service', 'guess-env']) {
     const { code, out, err } = await run('--name', 'x', command)
     assert.deepEqual([code, out], [2, ''])
@@ -376,7 +376,7 @@ test('main: the systemd unit starts the program of this installation', async () 
   assert(existsSync(program), program)
 })
 
-test('main: the peer id is told before anything runs, and stays', async () => {
+test('main: the id command prints a stable peer ID before the first start', async () => {
   const directory = await mkdtemp(join(tmpdir(), 'mesh-id-'))
   try {
     const data = join(directory, 'data')
@@ -388,7 +388,7 @@ test('main: the peer id is told before anything runs, and stays', async () => {
   }
 })
 
-test('main: logs are JSON lines with words for levels, or lines for people', async () => {
+test('main: JSON log lines have a level name and a timestamp', async () => {
   const lines: string[] = []
   const destination = { write: (line: string) => void lines.push(line) }
   const json = await createLogger({ level: 'info', format: 'json' }, { env: {}, destination })
@@ -399,7 +399,7 @@ test('main: logs are JSON lines with words for levels, or lines for people', asy
   assert(!Number.isNaN(Date.parse(time)))
 })
 
-test('main: a log on a full disk ends nothing', () => {
+test('main: logging to a full disk does not crash the process', () => {
   const logging = new URL('../../src/node/process/logging.ts', import.meta.url).href
   const script = (format: string): string => `
     import { createLogger } from '${logging}'
@@ -426,7 +426,7 @@ test('main: a log on a full disk ends nothing', () => {
   }
 })
 
-test('main: the command itself', async () => {
+test('main: the real executable prints its output and returns its exit codes', async () => {
   const directory = await mkdtemp(join(tmpdir(), 'mesh-main-'))
   const command = (...argv: string[]) =>
     new Promise<{ code: unknown; out: string; err: string }>((resolve) => {
@@ -452,7 +452,7 @@ test('main: the command itself', async () => {
   await rm(directory, { recursive: true })
 })
 
-test('main: SIGHUP reads the configuration again; what waits for the next start is named', async () => {
+test('main: SIGHUP reloads the configuration and logs the settings that need a restart', async () => {
   const daemon = smallDaemon()
   let file = '[worker]\nfeatures = ["a"]\n'
   const process = smallSystem(daemon.startDaemon)
@@ -471,7 +471,7 @@ test('main: SIGHUP reads the configuration again; what waits for the next start 
   assert.equal(await code, 0)
 })
 
-test('main: a wrong configuration changes nothing; SIGHUP before the start is over counts after it', async () => {
+test('main: an invalid reload changes nothing, and a SIGHUP during startup is applied afterwards', async () => {
   const started = Promise.withResolvers<void>()
   const daemon = smallDaemon({ start: () => started.promise })
   let file = ''

@@ -25,7 +25,7 @@ export class ManualClock implements Clock {
   pendingMs(): number[] {
     return [...this.#timers].map(({ atMs }) => atMs - this.#nowMs)
   }
-  /** So much time passes, and each timer fires at its own time, also one that is set meanwhile. */
+  /** Advances the clock, firing each timer at its due time, including timers set meanwhile. */
   step(ms: number): void {
     const endMs = this.#nowMs + ms
     for (;;) {
@@ -37,7 +37,7 @@ export class ManualClock implements Clock {
     }
     this.#nowMs = Math.max(this.#nowMs, endMs)
   }
-  /** The process stands still for so long: the timers that are due fire afterwards. */
+  /** Simulates a paused process: the clock jumps, and overdue timers fire afterwards. */
   stand(ms: number): void {
     this.#nowMs += ms
     this.step(0)

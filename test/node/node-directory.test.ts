@@ -35,7 +35,7 @@ const nodeFile = (socket: string): NodeFile => ({
   protocols: [],
 })
 
-/** Another process that has the directory until it is killed. */
+/** Starts another process that locks the directory until it is killed. */
 async function otherDaemon(options: { path: string; temporary: string; flock?: string }) {
   const module = new URL('../../src/node/process/node-directory.ts', import.meta.url).href
   const program = `
@@ -64,7 +64,7 @@ async function otherDaemon(options: { path: string; temporary: string; flock?: s
 
 const modeOf = async (path: string) => (await stat(path)).mode & 0o777
 
-test('node directory: made private, described by node.json, left clean', async () => {
+test('node directory: is made private, gets a node.json, and is cleaned up on close', async () => {
   await using place = await temporary()
   const { path } = place.options
   await mkdir(path)
@@ -85,7 +85,7 @@ test('node directory: made private, described by node.json, left clean', async (
 for (const flock of [undefined, NO_FLOCK]) {
   const how = flock === undefined ? '' : ', without flock(1)'
 
-  test(`node directory: a second daemon is told the pid of the first${how}`, async () => {
+  test(`node directory: a second daemon fails with the pid of the first${how}`, async () => {
     await using place = await temporary()
     const options = { ...place.options, ...(flock === undefined ? {} : { flock }) }
     await using other = await otherDaemon(options)
@@ -102,7 +102,7 @@ for (const flock of [undefined, NO_FLOCK]) {
     assert((await readdir(options.path)).includes('node.json'), 'the other one keeps its node.json')
   })
 
-  test(`node directory: what a killed daemon left is taken over and cleared${how}`, async () => {
+  test(`node directory: the stale lock and files of a killed daemon are cleaned up${how}`, async () => {
     await using place = await temporary()
     const options = { ...place.options, ...(flock === undefined ? {} : { flock }) }
     {
@@ -118,7 +118,7 @@ test('node directory: the addon and flock(1) take the same lock', async (context
   const addon = loadAddon(join(DIST, 'node/process'))
   if (addon.lock === undefined) return context.skip(lacks('cc') || 'the addon was not compiled')
   await using place = await temporary()
-  // The pid in the file excludes nobody here, since it is that of this process.
+  // Only the file lock matters here, because the PID in the file is this process's own.
   const ways = [place.options, { ...place.options, addon, flock: NO_FLOCK }]
   for (const first of ways) {
     await using _ = await openNodeDirectory(first)
@@ -127,7 +127,7 @@ test('node directory: the addon and flock(1) take the same lock', async (context
   assert.equal(addon.lock(-1), undefined)
 })
 
-test('node directory: of many that start at once, one gets it', async () => {
+test('node directory: exactly one of many concurrent opens succeeds', async () => {
   await using place = await temporary()
   const results = await Promise.allSettled(
     Array.from({ length: 8 }, () => openNodeDirectory(place.options)),
@@ -137,7 +137,7 @@ test('node directory: of many that start at once, one gets it', async () => {
   for (const { value } of held) await value[Symbol.asyncDispose]()
 })
 
-test('node directory: a pid that now belongs to another process holds nothing', async () => {
+test('node directory: a lock file with a reused pid or invalid content is ignored', async () => {
   await using place = await temporary()
   await mkdir(place.options.path)
   const parent = { pid: process.ppid, startTicks: '1' }
@@ -147,7 +147,7 @@ test('node directory: a pid that now belongs to another process holds nothing', 
   }
 })
 
-test('node directory: a socket whose path would be too long gets a short private one', async () => {
+test('node directory: an overlong socket path is replaced by a short private one', async () => {
   await using place = await temporary()
   const options = { path: join(place.root, 'd'.repeat(100)), temporary: place.root }
   const directory = await openNodeDirectory(options)
@@ -165,7 +165,7 @@ test('node directory: a socket whose path would be too long gets a short private
   assert.equal(await modeOf(join(careful.socketPath, '..')), 0o700)
 })
 
-test('node directory: a path that is no directory is a wrong setting', async () => {
+test('node directory: a path that is not a directory is a configuration error', async () => {
   await using place = await temporary()
   await writeFile(place.options.path, '')
   await assert.rejects(openNodeDirectory(place.options), {
@@ -175,8 +175,8 @@ test('node directory: a path that is no directory is a wrong setting', async () 
   })
 })
 
-test('node directory: one of another user is not taken, but a directory in it may be', async () => {
-  // Nobody may change the rights there, as in a volume that Kubernetes gives to a group.
+test("node directory: another user's directory is rejected with a hint to use a subdirectory", async () => {
+  // /proc/self cannot be chmodded, like a Kubernetes volume that belongs to a group.
   const options = { path: '/proc/self', temporary: tmpdir() }
   await assert.rejects(openNodeDirectory(options), {
     code: 'MESH0104',

@@ -1,6 +1,6 @@
 /**
- * Whole nodes in the process of the test, and clients of theirs. A node without the role worker starts no other
- * process, and is there in half a second.
+ * In-process nodes and their clients, for tests. A node without the worker role spawns no process, and starts in half a
+ * second.
  */
 import assert from 'node:assert/strict'
 import { request, type IncomingHttpHeaders } from 'node:http'
@@ -37,7 +37,7 @@ export interface NodeHere extends Daemon {
   readonly https: string
 }
 
-/** Runs until the test ends. */
+/** Starts a node that runs until the test ends. */
 export async function startNode(
   t: TestContext,
   name: string,
@@ -45,7 +45,7 @@ export async function startNode(
     readonly roles?: string
     readonly flags?: readonly string[]
     readonly clock?: Clock
-    /** Puts into its data directory what the node finds there. */
+    /** Populates the data directory before the node starts. */
     readonly prepare?: (directory: string) => Promise<void>
   } = {},
 ): Promise<NodeHere> {
@@ -74,7 +74,7 @@ export async function startNode(
   return { ...daemon, directory, https: daemon.ready.http.replace(/^http:/, 'https:') }
 }
 
-/** What a command works with; what it prints is gathered. */
+/** Returns a command context that collects the output. */
 export function contextOf(env: Context['env'] = {}): Context & { readonly printed: string[] } {
   const printed: string[] = []
   const output: Output = { ...SILENT, write: async (text) => void printed.push(String(text)) }
@@ -94,7 +94,7 @@ export function contextOf(env: Context['env'] = {}): Context & { readonly printe
   }
 }
 
-/** Runs `mesh` in this process, and gives what it printed. Throws what it does. */
+/** Runs `mesh` in this process and returns its output. Errors are thrown. */
 export async function mesh(env: Context['env'], ...argv: readonly string[]): Promise<string> {
   const spec = COMMANDS.find(({ name }) => name === argv[0])
   assert(spec !== undefined, `there is no command ${argv[0]}`)
@@ -105,7 +105,7 @@ export async function mesh(env: Context['env'], ...argv: readonly string[]): Pro
   return context.printed.join('')
 }
 
-/** At the socket of the node's own user. */
+/** Returns a client of the node's private socket. */
 export async function ownClient(
   t: TestContext,
   { ready }: { readonly ready: Pick<Daemon['ready'], 'socket'> },
@@ -131,7 +131,7 @@ export async function tokenFrom(
   return (await makeToken(client, order)).token
 }
 
-/** Who has joined over HTTPS, and keeps this. */
+/** Joins over HTTPS as a new member, and returns its login. */
 export async function memberOf(
   t: TestContext,
   root: Pick<Daemon, 'ready'>,
@@ -142,7 +142,7 @@ export async function memberOf(
   return joinByToken(contextOf(), token, { seed: new Uint8Array(systemRandom().bytes(32)), name })
 }
 
-/** A client that signs what it asks. */
+/** Returns a client that signs its calls as the member. */
 export async function memberClient(t: TestContext, login: Login): Promise<Client> {
   return closing(t, await MemberRoute.open(contextOf(), login, new URL(login.url)))
 }
@@ -167,7 +167,7 @@ export interface Question {
   readonly body?: string | Uint8Array
 }
 
-/** Any request, over TLS where the URL says so; certificates are not looked at. */
+/** Sends an HTTP or HTTPS request without verifying certificates. */
 export function ask(url: string, { body, ...more }: Question = {}): Promise<Answer> {
   const send = url.startsWith('https:') ? tlsRequest : request
   const { promise, resolve, reject } = Promise.withResolvers<Answer>()

@@ -1,4 +1,4 @@
-/** The API of an owner, with its journal on a disk: for the tests of what it answers, and to whom. */
+/** A coordinator with an on-disk journal, for tests of its API and access control. */
 import assert from 'node:assert/strict'
 import { join } from 'node:path'
 import type { z } from 'zod'
@@ -30,14 +30,14 @@ import { never } from './hosts.ts'
 import { ManualClock } from './manual-clock.ts'
 import { membersApiOf, rootOf } from './trust/meshes.ts'
 
-/** An owner with one journal, which may be opened again. */
+/** A coordinator that can be restarted on the same journal. */
 export class Bench implements AsyncDisposable {
   readonly clock = new ManualClock()
   /** Clients may read logs and outputs of each other. */
   openLogs = false
-  /** Why no node may be switched off. */
+  /** If set, the reason why nodes may not be powered off. */
   unsaved: string | undefined
-  /** Requests whose sources must be elsewhere soon. */
+  /** Requests whose client has left, so that their sources must be replicated. */
   readonly left: string[] = []
   readonly #stack = new AsyncDisposableStack()
   #seq = 0
@@ -192,7 +192,7 @@ export class Bench implements AsyncDisposable {
     return this.#api
   }
 
-  /** Stops it, and begins anew with what is on the disk. */
+  /** Restarts the coordinator from its journal. */
   async restart(): Promise<void> {
     await this.#close()
     await this.start()
@@ -210,7 +210,7 @@ export class Bench implements AsyncDisposable {
     options: RequestOptions = {},
   ): Promise<void> {
     await this.owner.submit(requestWire(name, derivations, options))
-    // The look-up of stored results comes back on a later turn.
+    // The action cache lookup completes in a later turn.
     while (this.#isLookingUp) await turnOver()
     await this.owner.synced()
   }
@@ -227,7 +227,7 @@ export class Bench implements AsyncDisposable {
     this.tell(name)
   }
 
-  /** The node says that it is ready, and what has ended there. */
+  /** Syncs the node as ready, with these finished attempts. */
   tell(name: string, finished: readonly FinishedAttempt[] = []): void {
     this.owner.sync(peerOf(name), {
       type: 'sync',

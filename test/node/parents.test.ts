@@ -1,4 +1,4 @@
-/** The supervisor of parent links: with a stepped clock and links that do as told, then over libp2p with kill -9. */
+/** Reconnection to parents: first with a manual clock and fake links, then over libp2p with kill -9. */
 import assert from 'node:assert/strict'
 import { fork, type ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
@@ -75,7 +75,7 @@ function fakeLink(peerId: string): PeerLink {
   }
 }
 
-test('parents: the first reachable one in the order of preference is taken', async () => {
+test('parents: connects to the first reachable parent in order of preference', async () => {
   const world = new World([FIRST, SECOND])
   world.up.add(SECOND)
   world.parents.start()
@@ -102,7 +102,7 @@ test('parents: the first reachable one in the order of preference is taken', asy
   await world.parents.stop()
 })
 
-test('parents: tries for ever, from a quarter of a second up to 15 s apart', async () => {
+test('parents: retries forever, backing off from 250 ms to 15 s', async () => {
   const world = new World([FIRST])
   world.parents.start()
   await turnOver()
@@ -124,7 +124,7 @@ test('parents: tries for ever, from a quarter of a second up to 15 s apart', asy
   await world.parents.stop()
 })
 
-test('parents: a parent that drops each new link is not hammered', async () => {
+test('parents: backs off from a parent that drops every new link', async () => {
   const world = new World([FIRST])
   world.up.add(FIRST)
   world.parents.start()
@@ -136,7 +136,7 @@ test('parents: a parent that drops each new link is not hammered', async () => {
   await world.parents.stop()
 })
 
-test('parents: one that hangs is left after 15 s for the next', async () => {
+test('parents: a hung dial times out after 15 s, and the next parent is tried', async () => {
   const world = new World([FIRST, SECOND])
   world.hanging.add(FIRST)
   world.up.add(SECOND)
@@ -149,7 +149,7 @@ test('parents: one that hangs is left after 15 s for the next', async () => {
   await world.parents.stop()
 })
 
-test('parents: stop ends link, tries and waits, is idempotent, and works without a start', async () => {
+test('parents: stop works in every state and is idempotent', async () => {
   for (const state of ['unstarted', 'waiting', 'connecting', 'linked']) {
     const world = new World([FIRST])
     if (state === 'connecting') world.hanging.add(FIRST)
@@ -165,7 +165,7 @@ test('parents: stop ends link, tries and waits, is idempotent, and works without
   }
 })
 
-test('parents: without addresses there is nothing to do', async () => {
+test('parents: an empty address list starts nothing', async () => {
   await using parents = new World([]).parents
   parents.start()
   assert.deepEqual(parents.status(), [])
@@ -185,9 +185,9 @@ async function startParent(
 }
 
 test('parents: the link comes back after the parent was killed and started again', async () => {
-  // That parent answers each frame with itself: the hello that comes back is this node's own.
+  // The parent echoes each frame, so this node receives its own hello.
   await using node = await host(31, { listen: [] })
-  // Nobody else listens at that address, so its port is still free when the second begins.
+  // No other test uses this address, so the port is still free for the restart.
   const first = await startParent(32, '/ip4/127.0.31.32/tcp/0')
   const links: PeerLink[] = []
   const clock = systemClock()

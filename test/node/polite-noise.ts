@@ -1,4 +1,4 @@
-/** What a bare libp2p node needs to be let in by a host of `hosts.ts`: the first words, and nothing else. */
+/** The minimal handshake that a bare libp2p node needs to connect to a host from `hosts.ts`. */
 import { noise } from '@chainsafe/libp2p-noise'
 import { lpStream } from '@libp2p/utils'
 import { GreetingNoise, type Greeter } from '../../src/node/links/greeting-noise.ts'

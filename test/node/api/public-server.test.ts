@@ -1,4 +1,4 @@
-/** One port for TLS and plain HTTP: who is let in, what a peer gets over TLS, and what stalling costs. */
+/** The public port for TLS and plain HTTP: authorization, blob reads by peers, and stalled connections. */
 import assert from 'node:assert/strict'
 import { once } from 'node:events'
 import { createServer, get, type ClientRequest, type IncomingMessage } from 'node:http'
@@ -54,7 +54,7 @@ const SERVER_TLS = await identity('server')
 const CLIENT_TLS = await identity('client')
 const OTHER_TLS = await identity('other')
 
-/** A node with one blob, which takes the tokens of the root. */
+/** Starts a server with one blob that accepts tokens issued by the root. */
 async function node(t: TestContext, more: { isOpen?: boolean; host?: string } = {}) {
   const clock = systemClock()
   const store = openMemoryBlobStore()
@@ -144,7 +144,7 @@ interface Answer {
   readonly headers: IncomingMessage['headers']
 }
 
-/** Plain HTTP. */
+/** Sends a GET over plain HTTP. */
 const ask = (
   port: number,
   path: string,
@@ -169,7 +169,7 @@ function answerOf(
 
 const ref = refOf(BLOB)
 
-test('public-server: a peer reads over TLS, in parts, in batches and on resumed sessions', async (t) => {
+test('public-server: a peer reads blobs, ranges and batches over TLS, also on resumed sessions', async (t) => {
   const { port, store, state } = await node(t)
   const small = await store.put(Buffer.from('small'))
   const source = peer(t, port)
@@ -182,12 +182,12 @@ test('public-server: a peer reads over TLS, in parts, in batches and on resumed 
   for await (const { bytes } of source.fetchMany([small], { signal: never }))
     batch.push(Buffer.from(bytes).toString())
   assert.deepEqual(batch, ['small'])
-  // Many at once need more connections; their sessions still show whose token it is.
+  // Concurrent reads open more connections, whose resumed sessions must still identify the client.
   await Promise.all(Array.from({ length: 6 }, () => fetchAll(source, ref)))
   assert(state.sessions.includes(true), 'no session was resumed')
 })
 
-test('public-server: the same port answers plain HTTP to this machine, and health to all', async (t) => {
+test('public-server: the same port serves plain HTTP to loopback, and health checks under any host name', async (t) => {
   const { port } = await node(t)
   assert.deepEqual(Buffer.from((await ask(port, `/cas/${ref.digest}`)).text, 'latin1'), BLOB)
   for (const path of ['/healthz', '/readyz', '/metrics'])
@@ -200,7 +200,7 @@ test('public-server: the same port answers plain HTTP to this machine, and healt
   assert.equal((await ask(port, '/', { headers: { origin: 'http://127.0.0.1' } })).status, 403)
 })
 
-test('public-server: plain HTTP from elsewhere is told what to do, unless the door is open', async (t) => {
+test('public-server: remote plain HTTP is rejected with a hint, unless the port is configured as open', async (t) => {
   const outer = Object.values(networkInterfaces())
     .flatMap((list) => list ?? [])
     .find(({ internal, family }) => !internal && family === 'IPv4')?.address
@@ -223,7 +223,7 @@ test('public-server: plain HTTP from elsewhere is told what to do, unless the do
   assert.equal(given.status, 200)
 })
 
-test('public-server: a token that does not count is refused with the reason', async (t) => {
+test('public-server: an invalid token is rejected with the reason', async (t) => {
   const { port } = await node(t)
   const cases: [string, How, RegExp][] = [
     ['none', { token: () => '' }, /must send a token/],
@@ -243,14 +243,14 @@ test('public-server: a token that does not count is refused with the reason', as
       { name: 'SourceError', reason: 'failed', message: reason },
       name,
     )
-  // Clocks may differ.
+  // A token that has just expired is accepted, to allow for clock skew.
   assert.deepEqual(
     await fetchAll(peer(t, port, { token: () => mint({ ms: -4 * 60_000 }) }), ref),
     BLOB,
   )
 })
 
-test('public-server: a node that has just started lets others wait until it knows whose tokens count', async (t) => {
+test('public-server: requests wait until a starting node knows the token issuer', async (t) => {
   const { port, state, gateClock } = await node(t)
   const { promise: first, resolve } = Promise.withResolvers<void>()
   Object.assign(state, { issuer: undefined, first })
@@ -272,7 +272,7 @@ test('public-server: a node that has just started lets others wait until it know
   await refused
 })
 
-/** As a node of the mesh does. */
+/** Sends a GET with a client certificate and a token, as a peer does. */
 function askTls(port: number, path: string, token: string): Promise<Answer> {
   const { key, certificate: cert } = CLIENT_TLS
   const headers = { authorization: `Bearer ${token}` }
@@ -281,7 +281,7 @@ function askTls(port: number, path: string, token: string): Promise<Answer> {
   )
 }
 
-test('public-server: each role reads what it may of blobs and stored results', async (t) => {
+test('public-server: access to blobs and action cache entries depends on the role', async (t) => {
   const { port } = await node(t)
   const paths = { readBlobs: `/cas/${ref.digest}`, readResults: `/ac/${ref.digest}` }
   for (const [operation, path] of Object.entries(paths))
@@ -297,14 +297,14 @@ test('public-server: each role reads what it may of blobs and stored results', a
     }
 })
 
-test('public-server: whoever is revoked, or came by way of it, is refused and cut off', async (t) => {
+test('public-server: a revoked node, and nodes whose tokens it relayed, are rejected and disconnected', async (t) => {
   const { port, state, gate } = await node(t)
   const relay = signerOf('relay').peerId
   const path = `/cas/${ref.digest}`
   const viaRelay = mint({ via: relay })
   assert.equal((await askTls(port, path, viaRelay)).status, 200)
   const source = peer(t, port, { token: () => viaRelay })
-  // A part is sent as it is read; a whole blob of this size may have left already.
+  // Request a range, which is streamed. A whole blob of this size might already have been sent.
   const bytes = await source.fetch(ref, { offsetBytes: 1, signal: never })
   assert(bytes !== undefined)
   state.revoked = relay
@@ -343,7 +343,7 @@ test('http-source: a refused token is replaced once, also for a batch', async (t
   })
 })
 
-test('http-source: a peer with another certificate is not spoken to, and another source is used', async (t) => {
+test('http-source: a peer with the wrong certificate gets no request, and another source is used', async (t) => {
   const { port, state } = await node(t)
   const wrong = peer(t, port, { certificate: OTHER_TLS.digest })
   const message = `showed another certificate than its record says: expected sha256 ${OTHER_TLS.digest}, observed ${SERVER_TLS.digest}`
@@ -365,7 +365,7 @@ test('http-source: a peer with another certificate is not spoken to, and another
   )
 })
 
-/** A server that shows the right certificate, and then does as told. */
+/** Starts a TLS server with the expected certificate and a custom connection handler. */
 async function tlsServer(t: TestContext, onConnection: (socket: TLSSocket) => void) {
   const server = createTlsServer(
     { key: SERVER_TLS.key, cert: SERVER_TLS.certificate },
@@ -384,7 +384,7 @@ async function tlsServer(t: TestContext, onConnection: (socket: TLSSocket) => vo
   return address.port
 }
 
-test('http-source: silence over TLS ends the attempt, in the handshake, the answer and the body', async (t) => {
+test('http-source: a stall in the TLS handshake, the headers or the body times out', async (t) => {
   const silent = createServer()
   silent.removeAllListeners('connection')
   const sockets: Socket[] = []
@@ -416,7 +416,7 @@ test('http-source: silence over TLS ends the attempt, in the handshake, the answ
   }
 })
 
-/** A door whose time is the test's. */
+/** Opens a listener with a manual clock. */
 async function door(t: TestContext, limits: Partial<ListenerLimits> = {}, tls = SERVER_TLS) {
   const clock = new ManualClock()
   const opened = await openListener(
@@ -427,7 +427,7 @@ async function door(t: TestContext, limits: Partial<ListenerLimits> = {}, tls = 
   return { clock, port: opened.port }
 }
 
-/** Sends this much, says nothing more, and waits for the end. */
+/** Connects, sends `bytes` and then stays silent. */
 async function stall(port: number, bytes: string | Uint8Array) {
   const socket = connect(port, '127.0.0.1')
   socket.on('error', () => undefined)
@@ -441,7 +441,7 @@ async function stall(port: number, bytes: string | Uint8Array) {
 /** The head of a ClientHello, of which nothing follows. */
 const HALF_HELLO = Buffer.from('160301020001', 'hex')
 
-test('tls-or-plain: a key that OpenSSL refuses ends the handshake, and not the server', async (t) => {
+test('tls-or-plain: an invalid key fails the handshake without stopping the server', async (t) => {
   const { port } = await door(t, {}, { ...SERVER_TLS, key: 'no key' })
   // The listener waits for a whole record. This one has only the first byte of a ClientHello, so OpenSSL would wait for more.
   const { closed } = await stall(port, Buffer.from('160301000101', 'hex'))
@@ -449,10 +449,10 @@ test('tls-or-plain: a key that OpenSSL refuses ends the handshake, and not the s
   assert.equal((await ask(port, '/')).text, 'hello')
 })
 
-test('tls-or-plain: who stalls before or within a handshake is cut off, and hinders nobody', async (t) => {
+test('tls-or-plain: a client that stalls before or during the handshake times out and blocks no other', async (t) => {
   const { clock, port } = await door(t)
   const stalled = [await stall(port, ''), await stall(port, HALF_HELLO)]
-  // Served after them: they have been accepted, and their time runs.
+  // Once this later request is served, the stalled connections have been accepted and their timers run.
   assert.equal((await ask(port, '/')).text, 'hello')
   clock.step(LISTENER_LIMITS.openMs)
   await Promise.all(stalled.map(({ closed }) => closed))
@@ -460,7 +460,7 @@ test('tls-or-plain: who stalls before or within a handshake is cut off, and hind
   assert.deepEqual(clock.pendingMs(), [], 'nothing is left of any connection')
 })
 
-test('tls-or-plain: of too many half-open connections the oldest goes', async (t) => {
+test('tls-or-plain: the oldest half-open connections are closed at the limit', async (t) => {
   const { port } = await door(t, { halfOpenMax: 3 })
   const stalled: Awaited<ReturnType<typeof stall>>[] = []
   for (let at = 0; at < 5; at++) stalled.push(await stall(port, HALF_HELLO))
@@ -472,7 +472,7 @@ test('tls-or-plain: of too many half-open connections the oldest goes', async (t
   )
 })
 
-test('tls-or-plain: a head that never ends is cut off, also after a time without connections', async (t) => {
+test('tls-or-plain: incomplete headers time out, also after an idle period', async (t) => {
   const { port } = await door(t, { headersMs: 100 })
   for (const _ of ['first', 'second']) {
     const { closed } = await stall(port, 'GET / HTTP/1.1\r\nhost: ')
@@ -481,7 +481,7 @@ test('tls-or-plain: a head that never ends is cut off, also after a time without
   }
 })
 
-test('tls-or-plain: a request takes as long as it takes, but not once it is answered', async (t) => {
+test('tls-or-plain: an unfinished request body times out once the response has been sent', async (t) => {
   const { clock, port } = await door(t)
   const { closed } = await stall(
     port,
@@ -492,7 +492,7 @@ test('tls-or-plain: a request takes as long as it takes, but not once it is answ
   await closed
 })
 
-test('tls-or-plain: no more connections than there is room for', async (t) => {
+test('tls-or-plain: connections beyond the limit are closed', async (t) => {
   const { port } = await door(t, { connectionsMax: 2 })
   const held = [await stall(port, 'GET'), await stall(port, 'GET')]
   const { closed } = await stall(port, '')
@@ -500,18 +500,18 @@ test('tls-or-plain: no more connections than there is room for', async (t) => {
   for (const { socket } of held) socket.destroy()
 })
 
-test('tls-or-plain: one address has not all of the connections, and what it closes it may open again', async (t) => {
+test('tls-or-plain: connections are limited per address, and closed ones no longer count', async (t) => {
   const { port } = await door(t, { perAddressMax: 2 })
   const held = [await stall(port, 'GET'), await stall(port, 'GET')]
   const { closed } = await stall(port, '')
   await closed
-  // This machine has more than one.
+  // Connect from another loopback address.
   const other = connect({ port, host: '127.0.0.1', localAddress: '127.0.0.2' })
   other.write('GET / HTTP/1.1\r\nhost: 127.0.0.1\r\n\r\n')
   await once(other, 'data')
   other.destroy()
   for (const { socket } of held) socket.destroy()
-  // Until the door has seen that they are gone.
+  // Retry until the listener has noticed the closed connections.
   const again = async (): Promise<string> =>
     ask(port, '/').then(
       ({ text }) => text,
@@ -520,7 +520,7 @@ test('tls-or-plain: one address has not all of the connections, and what it clos
   assert.equal(await again(), 'hello')
 })
 
-test('tls-or-plain: idle connections make room for new ones', async (t) => {
+test('tls-or-plain: idle connections are closed when the limit is reached', async (t) => {
   const { port } = await door(t, { connectionsMax: 2 })
   const idle: Awaited<ReturnType<typeof stall>>[] = []
   for (let at = 0; at < 2; at++) {
@@ -528,7 +528,7 @@ test('tls-or-plain: idle connections make room for new ones', async (t) => {
     await once(held.socket, 'data')
     idle.push(held)
   }
-  // Refused itself, but the next one finds room.
+  // This connection is refused, but it frees capacity for the next one.
   await (
     await stall(port, '')
   ).closed
@@ -536,7 +536,7 @@ test('tls-or-plain: idle connections make room for new ones', async (t) => {
   assert.equal((await ask(port, '/')).text, 'hello')
 })
 
-test('tls-or-plain: one that goes before it has said anything leaves nothing behind', async (t) => {
+test('tls-or-plain: a client that disconnects early leaves no timer behind', async (t) => {
   const { clock, port } = await door(t)
   for (const bytes of ['', HALF_HELLO, 'G']) {
     const { socket, closed } = await stall(port, bytes)

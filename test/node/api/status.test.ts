@@ -40,7 +40,7 @@ async function problemsOf(
   return problems
 }
 
-test('status: jobs that can never start are a problem, those that wait for a free node are none', async () => {
+test('status: unsatisfiable jobs are a problem, but jobs that wait for free capacity are not', async () => {
   const world = new World()
   world.node('n1', { cpus: 1 })
   world.submit('r', [
@@ -56,21 +56,21 @@ test('status: jobs that can never start are a problem, those that wait for a fre
   assert.deepEqual(others, [])
 })
 
-test('status: nodes that are coming back after a restart of the root are not called lost', async () => {
+test('status: offline nodes are not reported as lost while the root is recovering', async () => {
   const world = new World()
   world.node('n1').down()
   assert.deepEqual(await problemsOf(world, true), [])
   assert.deepEqual(await problemsOf(world, false), ['1 node is lost: mesh nodes'])
 })
 
-test('status: a machine that could not be switched is a problem, also where its node runs', async () => {
+test('status: a machine whose power control failed is a problem, even if its node is running', async () => {
   const world = new World()
   world.node('n1')
   assert.deepEqual(await problemsOf(world, false, 0), [])
   assert.deepEqual(await problemsOf(world, false, 1), ['1 machine is broken: mesh machine ls'])
 })
 
-test('status: a root that says nothing is a problem, and is waited for no longer than five seconds', async () => {
+test('status: an unresponsive root is reported as a problem after five seconds', async () => {
   const clock = new ManualClock()
   const coordinator = {
     answer: () => new Promise<never>(() => undefined),

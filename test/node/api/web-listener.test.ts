@@ -1,4 +1,4 @@
-/** What browsers and scripts get over TCP: logins, cookies, and what keeps other sites out. */
+/** Browser and script access over TCP: logins, cookies and cross-site protection. */
 import assert from 'node:assert/strict'
 import { readFile, stat, writeFile } from 'node:fs/promises'
 import { connect } from 'node:net'
@@ -29,7 +29,7 @@ const ROOT = signerOf('root')
 const MINUTE_MS = 60_000
 const SUBJECT = sha256('POST /api/jobs/j-1/hold\n')
 const random = systemRandom()
-/** The port of a root, with people at it, and time that the test makes pass. */
+/** Opens a root's web listener with test users and a manual clock. */
 async function openPort(t: TestContext, proxied?: string, allowsPlain = false) {
   const clock = new StepClock()
   const place = temporaryDirectory()
@@ -96,12 +96,12 @@ async function openPort(t: TestContext, proxied?: string, allowsPlain = false) {
 
 const codeOf = ({ text }: Answer): string => Problem.parse(JSON.parse(text)).code
 const cookieOf = ({ headers }: Answer): string => headers['set-cookie']?.[0] ?? ''
-/** As a browser sends it back. */
+/** Returns request options that send the response's cookie back. */
 const held = (answer: Answer): Question => ({
   headers: { cookie: cookieOf(answer).split(';')[0] ?? '' },
 })
 
-test('web-door: a login link works once, and for five minutes', async (t) => {
+test('web-listener: a login link works once and expires after five minutes', async (t) => {
   const port = await openPort(t)
   const by = { principal: port.principals.local }
   const code = await port.sessions.invite(by)
@@ -116,7 +116,7 @@ test('web-door: a login link works once, and for five minutes', async (t) => {
   assert.equal((await port.get('/', held(first))).status, 200)
 })
 
-test('web-door: the cookie is for this site, this path and no script; over TLS for TLS alone', async (t) => {
+test('web-listener: the cookie is HttpOnly and SameSite=Strict, and Secure over TLS', async (t) => {
   const port = await openPort(t)
   const invite = () => port.sessions.invite({ principal: port.principals.local })
   const plain = cookieOf(await port.login(await invite()))
@@ -126,7 +126,7 @@ test('web-door: the cookie is for this site, this path and no script; over TLS f
   assert.match(secure, new RegExp(`^mesh_[0-9a-f]{8}=[\\w-]{43}${attributes}; Secure$`))
 })
 
-test('web-door: a session ends after twelve hours, at a logout, and with the member', async (t) => {
+test('web-listener: a session ends after twelve hours, at logout, or when its member is revoked', async (t) => {
   const port = await openPort(t)
   const page = async (login: Answer): Promise<number> => (await port.get('/', held(login))).status
   const enter = async (by: Caller): Promise<Answer> => port.login(await port.sessions.invite(by))
@@ -143,7 +143,7 @@ test('web-door: a session ends after twelve hours, at a logout, and with the mem
   assert.equal(await page(local), 303)
 })
 
-test('web-door: pages run no scripts but their own, and stand in no frame', async (t) => {
+test('web-listener: the content security policy forbids foreign scripts and framing', async (t) => {
   const port = await openPort(t)
   const login = await port.login(await port.sessions.invite({ principal: port.principals.local }))
   for (const answer of [await port.get('/login'), await port.get('/', held(login)), login]) {
@@ -163,7 +163,7 @@ test('web-door: pages run no scripts but their own, and stand in no frame', asyn
   }
 })
 
-test('web-door: who has to log in is sent back to the page that was asked for', async (t) => {
+test('web-listener: the redirect to the login page preserves the requested path', async (t) => {
   const port = await openPort(t)
   const places = ['/requests/r-abcdef1', '/jobs/j-1?x=1', '/nodes/ci-a', '/']
   const found = await Promise.all(
@@ -173,7 +173,7 @@ test('web-door: who has to log in is sent back to the page that was asked for', 
   assert.deepEqual(found, [...to, '/login'])
 })
 
-test('web-door: the script is kept by browsers until it changes, and sent as small as they read it', async (t) => {
+test('web-listener: versioned assets are cached as immutable and sent compressed', async (t) => {
   const port = await openPort(t)
   const { text } = await port.get('/login')
   const [style = ''] = /\/app\.css\?\w+/.exec(text) ?? []
@@ -190,11 +190,11 @@ test('web-door: the script is kept by browsers until it changes, and sent as sma
     [undefined, 'gzip', 'br'],
   )
   assert(sizes[0][1] > 2 * sizes[1][1] && sizes[1][1] > sizes[2][1], JSON.stringify(sizes))
-  // What ux asks of the page: it is there at once also over a slow line.
+  // The size budget, so that the page loads quickly on a slow link.
   assert(sizes[1][1] < 120_000)
 })
 
-test('web-door: logins outlive the node; a logout and a strange file do not', async (t) => {
+test('web-listener: sessions survive a restart, unless logged out or stored in an unknown format', async (t) => {
   const port = await openPort(t)
   const enter = async () =>
     port.login(await port.sessions.invite({ principal: port.principals.local }))
@@ -216,7 +216,7 @@ test('web-door: logins outlive the node; a logout and a strange file do not', as
   )
 })
 
-test('web-door: another host name and another origin are refused, whatever is shown', async (t) => {
+test('web-listener: a foreign Host or Origin is rejected even with a valid session', async (t) => {
   const port = await openPort(t)
   const login = await port.login(await port.sessions.invite({ principal: port.principals.local }))
   const { headers } = held(login)
@@ -239,7 +239,7 @@ test('web-door: another host name and another origin are refused, whatever is sh
     }
 })
 
-test('web-door: behind a reverse proxy pages have its host and origin, and blobs are not for who comes by it', async (t) => {
+test('web-listener: behind a reverse proxy its host and origin are accepted, but blob reads are denied', async (t) => {
   const proxied = 'https://mesh.example:8443'
   const port = await openPort(t, proxied)
   const host = 'mesh.example'
@@ -257,14 +257,14 @@ test('web-door: behind a reverse proxy pages have its host and origin, and blobs
     [{ host, origin: 'https://mesh.example' }, 403],
     [{ host, origin: 'https://evil.example' }, 403],
     [{ host: 'evil.example', origin: proxied }, 403],
-    // Without the host nothing would tell its visitors from this machine.
+    // Without the proxy's Host, its visitors would look like local clients.
     [{ origin: proxied }, 403],
     [{ origin: port.url }, 200],
   ]
   for (const [more, status] of cases)
     assert.equal(await statusOf('/api/top', { ...headers, ...more }), status, JSON.stringify(more))
   const blob = `/cas/${sha256('a blob')}`
-  // Whoever reaches a proxy may ask it for any host.
+  // A client of the proxy can send any Host header.
   const passedOn = { host: 'localhost', 'x-forwarded-for': '192.0.2.7' }
   assert.deepEqual(
     [await statusOf(blob, { host }), await statusOf(blob, passedOn), await statusOf(blob, {})],
@@ -272,7 +272,7 @@ test('web-door: behind a reverse proxy pages have its host and origin, and blobs
   )
 })
 
-test('web-door: who puts a reverse proxy before a node is told what to set', async (t) => {
+test('web-listener: errors behind a misconfigured reverse proxy name the setting to change', async (t) => {
   const origin = 'https://mesh.example'
   const refusal = async (proxied: string | undefined, headers: Record<string, string>) => {
     const answer = await (await openPort(t, proxied)).get('/login', { headers })
@@ -289,7 +289,7 @@ test('web-door: who puts a reverse proxy before a node is told what to set', asy
   assert.match(await textOf(socket), /^HTTP\/1\.1 505 .*proxy_http_version 1\.1/s)
 })
 
-test('web-door: the bearer file lets in this user, and is made anew at each start', async (t) => {
+test('web-listener: the bearer file authenticates the local user and is regenerated at each start', async (t) => {
   const port = await openPort(t)
   const path = bearerPath(port.directory)
   assert.equal((await stat(path)).mode & 0o777, 0o600)
@@ -310,7 +310,7 @@ test('web-door: the bearer file lets in this user, and is made anew at each star
   assert.notEqual((await readFile(path, 'utf8')).trim(), bearer)
 })
 
-test('web-door: a pass asks in the name of who made it, until it ends', async (t) => {
+test('web-listener: a bearer token acts as the member who created it until it expires', async (t) => {
   const port = await openPort(t)
   const proof = port.ann.prove({ principal: port.ann.node }, null, HOUR_MS)
   const authorization = `Bearer ${PASS_PREFIX}${Buffer.from(proof).toString('base64url')}`
@@ -329,20 +329,20 @@ test('web-door: a pass asks in the name of who made it, until it ends', async (t
   )
 })
 
-test('web-door: who asks too much is told when to ask again', async (t) => {
+test('web-listener: too many login attempts get 429 with Retry-After', async (t) => {
   const port = await openPort(t)
   const guess = () => port.login('guess')
   for (let n = 0; n < 200; n++) assert.equal((await guess()).status, 403)
   const refused = await guess()
   assert.deepEqual([refused.status, refused.headers['retry-after']], [429, '1'])
   assert.equal(codeOf(refused), 'MESH0605')
-  // Guesses of others on this address do not keep those out who are in.
+  // Failed logins from this address do not block its other requests.
   assert.equal((await port.get('/login')).status, 200)
   port.clock.step(1_000)
   assert.equal((await guess()).status, 403)
 })
 
-test('web-door: plain HTTP from elsewhere is told to use https', async (t) => {
+test('web-listener: remote plain HTTP is rejected with a hint to use https', async (t) => {
   const outer = Object.values(networkInterfaces())
     .flatMap((list) => list ?? [])
     .find(({ internal, family }) => !internal && family === 'IPv4')?.address

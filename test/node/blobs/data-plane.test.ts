@@ -1,4 +1,4 @@
-/** Certificates, signed records, tokens: what a node proves itself with, and whom it believes. */
+/** Node authentication: certificates, signed peer records and tokens. */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { createPrivateKey, generateKeyPairSync, X509Certificate } from 'node:crypto'
@@ -38,7 +38,7 @@ async function temporary() {
   return { directory, [Symbol.asyncDispose]: () => rm(directory, { recursive: true }) }
 }
 
-/** Its wall clock is that of the test; what is monotonic begins at 0. */
+/** A manual clock whose wall time can be set independently. */
 class WallClock extends ManualClock {
   wall: number
   constructor(wallMs: number) {
@@ -51,7 +51,7 @@ class WallClock extends ManualClock {
 }
 
 test(
-  'certificate: OpenSSL reads what was said, on both sides of 2050',
+  'certificate: OpenSSL parses the fields, with dates before and after 2050',
   { skip: lacks('openssl') },
   () => {
     const keys = generateKeyPairSync('ec', { namedCurve: 'P-256' })
@@ -85,7 +85,7 @@ test(
   },
 )
 
-test('tls-identity: made once, for its owner alone, and made anew before it ends', async () => {
+test('tls-identity: is created once with mode 600, and renewed before it expires', async () => {
   await using place = await temporary()
   const clock = new WallClock(Date.UTC(2026, 0, 1))
   const open = () =>
@@ -107,7 +107,7 @@ test('tls-identity: made once, for its owner alone, and made anew before it ends
   await assert.rejects(open(), { code: 'MESH0104', message: /mode 644 instead of 600/ })
 })
 
-test('tls-identity: a damaged file, and a key that is not that of the certificate, are replaced', async () => {
+test('tls-identity: a corrupt file or a mismatched key is replaced', async () => {
   await using place = await temporary()
   const clock = new WallClock(Date.UTC(2026, 0, 1))
   const open = () =>
@@ -139,7 +139,7 @@ const FACTS: PeerFacts = {
   loopback: 'there',
 }
 
-test('own-record: what is said later has a higher number, also when the clock was set back', async () => {
+test('own-record: sequence numbers increase even if the clock is set back', async () => {
   await using place = await temporary()
   const clock = new WallClock(Date.UTC(2026, 0, 1))
   const open = () => openRecordSigner({ clock, signer: NODE }, place)
@@ -164,7 +164,7 @@ test('own-record: what is said later has a higher number, also when the clock wa
   assert.equal((await open())(FACTS).proof?.seq, clock.wall)
 })
 
-test('peer-book: only what a node signed itself is used, and the newest of it', () => {
+test('peer-book: only the newest self-signed record of a node is used', () => {
   const lines: string[] = []
   const book = new PeerBook(
     {
@@ -186,7 +186,7 @@ test('peer-book: only what a node signed itself is used, and the newest of it', 
   assert.equal(book.find(newer)?.name, 'w1-new')
   assert.equal(book.find(old)?.name, 'w1-new')
   assert.equal(book.find(unsigned)?.name, 'w1-new')
-  // The signature is that of the newest: so is all that is used.
+  // The forgery reuses the newest record's signature, so it resolves to that genuine record.
   assert.equal(book.find(forged)?.http, https.http)
   assert.equal(lines.length, 1)
 })
@@ -211,7 +211,7 @@ test('peer-book: a node that was restored from a backup is found at its new addr
   assert.equal(await startAt('http://127.0.0.1:3'), 'http://127.0.0.1:3')
 })
 
-test('peer-book: loopback addresses are those of their own machine', () => {
+test('peer-book: loopback addresses are used only on the same machine', () => {
   const find = (facts: Partial<PeerFacts>, here: string) => {
     const found = new PeerBook({ clock: new WallClock(1_000), log }, { loopback: here }).find(
       signRecord({ ...FACTS, ...facts }, 1, NODE),
@@ -228,7 +228,7 @@ test('peer-book: loopback addresses are those of their own machine', () => {
     'https://[fd00::2]:7420',
     [outer],
   ])
-  // Beyond the machine nothing is fetched in the clear, and nothing without a certificate to expect.
+  // A remote HTTP address is used only with TLS and a pinned certificate.
   assert.deepEqual(find({ http: 'http://10.0.0.7:7420' }, 'there'), [null, addresses])
   assert.deepEqual(find({ http: 'no URL' }, 'there'), [null, addresses])
   const { tls: _, ...bare } = { ...FACTS, http: 'https://10.0.0.7:7420' }
@@ -236,13 +236,13 @@ test('peer-book: loopback addresses are those of their own machine', () => {
   assert.equal(book.find(signRecord(bare, 1, NODE))?.http, null)
 })
 
-test('loopback-id: the same for every process of this machine', async () => {
+test('loopback-id: is stable on one machine', async () => {
   const id = await loopbackId()
   assert.match(id, /^[0-9a-f]{32}$/)
   assert.equal(await loopbackId(), id)
 })
 
-/** An owner that counts what it mints, and can be away. */
+/** Returns a token client whose fake coordinator counts requests and can go offline. */
 function owner(clock: WallClock) {
   const self = { holder: NODE.peerId, certificate: sha256('certificate') }
   const state = { asked: 0, isAway: false, mintsFor: self, issuer: ROOT }
@@ -266,7 +266,7 @@ function owner(clock: WallClock) {
   return { tokens, state }
 }
 
-test('tokens: asked once for all who wait, renewed in time, kept while the owner is away', async () => {
+test('tokens: a token is requested once for all callers, renewed early, and kept while the coordinator is offline', async () => {
   const clock = new WallClock(Date.UTC(2026, 0, 1))
   const { tokens, state } = owner(clock)
   assert.equal(tokens.issuer, undefined)
@@ -296,7 +296,7 @@ test('tokens: asked once for all who wait, renewed in time, kept while the owner
   assert.equal(tokens.issuer, ROOT.peerId)
 })
 
-test('tokens: a refused one is replaced, but not again and again', async () => {
+test('tokens: a rejected token is replaced, but not twice in quick succession', async () => {
   const clock = new WallClock(Date.UTC(2026, 0, 1))
   const { tokens, state } = owner(clock)
   const first = await tokens.current({ signal: never })
@@ -308,7 +308,7 @@ test('tokens: a refused one is replaced, but not again and again', async () => {
   assert.equal(state.asked, 2)
 })
 
-test('tokens: one for another node is not taken, and an owner that says nothing is not waited for', async () => {
+test('tokens: a token for another node is rejected, and a silent coordinator does not block callers', async () => {
   const clock = new WallClock(Date.UTC(2026, 0, 1))
   const { tokens, state } = owner(clock)
   state.mintsFor = { ...state.mintsFor, holder: ROOT.peerId }

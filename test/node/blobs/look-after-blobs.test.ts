@@ -1,4 +1,4 @@
-/** What a node says when it is asked whether it has something whole: the truth of its disk, not of its index. */
+/** `checkBlobs` verifies entries against the files on disk, not against the index. */
 import assert from 'node:assert/strict'
 import { chmodSync, rmSync, writeFileSync } from 'node:fs'
 import { test, type TestContext } from 'node:test'
@@ -65,7 +65,7 @@ async function open(t: TestContext): Promise<Place> {
   }
 }
 
-test('look-after-blobs: a tree that is whole is held, what is absent is not', async (t) => {
+test('check-blobs: a complete tree is reported as held, and a missing blob is not', async (t) => {
   const { tree, check, suspected } = await open(t)
   assert(tree.kind === 'dir')
   const absent: Entry = { kind: 'file', digest: sha256('absent'), size: 6, executable: false }
@@ -73,7 +73,7 @@ test('look-after-blobs: a tree that is whole is held, what is absent is not', as
   assert.deepEqual(suspected, [absent.digest])
 })
 
-test('look-after-blobs: a tree with a file that is gone, damaged or cut short is not held, and the store is told', async (t) => {
+test('check-blobs: a tree with a missing, corrupt or truncated file is not held, and the store is notified', async (t) => {
   for (const harm of ['gone', 'damaged', 'short'] as const) {
     const { tree, inner, check, pathOf, suspected } = await open(t)
     const path = await pathOf(inner)
@@ -87,7 +87,7 @@ test('look-after-blobs: a tree with a file that is gone, damaged or cut short is
   }
 })
 
-test('look-after-blobs: a size that is not the right one is not held', async (t) => {
+test('check-blobs: an entry with the wrong size is not held', async (t) => {
   const { inner, check } = await open(t)
   assert.deepEqual(await check({ kind: 'file', digest: inner, size: 3, executable: false }), [])
 })

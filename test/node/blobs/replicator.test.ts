@@ -25,7 +25,7 @@ async function pass(clock: StepClock, seconds: number): Promise<void> {
   }
 }
 
-test('replicator: the highest priority gets a free slot, and the lowest leaves a full queue', async () => {
+test('replicator: the highest priority starts first, and the lowest is dropped from a full queue', async () => {
   using replicator = replicatorOn(new StepClock())
   const started: { reason: CopyReason; end: () => void }[] = []
   const copy = (reason: CopyReason): Promise<Missing[]> => {
@@ -47,7 +47,7 @@ test('replicator: the highest priority gets a free slot, and the lowest leaves a
   )
 })
 
-test('replicator: ensure retries only what failed, sooner when a node connects, and names the rest', async () => {
+test('replicator: ensure retries only failed entries, sooner when a node connects, and returns those still missing', async () => {
   const clock = new StepClock()
   const startMs = clock.nowMs()
   const tries: [number, number][] = []
@@ -80,7 +80,7 @@ test('replicator: ensure retries only what failed, sooner when a node connects, 
   assert.equal(replicator.state().waiting, 0)
 })
 
-test('replicator: background uploads travel together, and are bounded in number and tries', async () => {
+test('replicator: background uploads are batched, with a bounded backlog and bounded retries', async () => {
   const clock = new StepClock()
   const batches: (readonly Entry[])[] = []
   using replicator = replicatorOn(clock, async (entries) => {
@@ -100,7 +100,7 @@ test('replicator: background uploads travel together, and are bounded in number 
   assert.deepEqual(batches.flat(), many.slice(1))
 })
 
-test('replicator: without a store node, no background upload keeps waiting', async () => {
+test('replicator: background uploads are dropped if there is no store node', async () => {
   const clock = new StepClock()
   using replicator = replicatorOn(clock)
   replicator.add('log', [A])

@@ -1,4 +1,4 @@
-/** A full node that brings to store nodes what requests need, as far as these take it. */
+/** A full node frees disk space by moving pinned blobs to store nodes. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { SpaceGoal } from '../../../src/node/blobs/space-goal.ts'
@@ -27,15 +27,15 @@ interface Scene extends AsyncDisposable {
   readonly clock: StepClock
   readonly store: FsBlobStore
   readonly problems: string[]
-  /** Names of stores, with the bytes of each entry that they took. */
+  /** The store node and size of each accepted entry. */
   readonly taken: (readonly [string, number])[]
   stores: readonly PeerRecord[]
   isStuck: boolean
-  /** Steps the clock until it is so. */
+  /** Steps the clock until the condition holds. */
   until(isSo: () => boolean): Promise<void>
 }
 
-/** A node that is full of what an owner wants kept. `refusing` names stores that take nothing. */
+/** Sets up a node that is full of pinned blobs. The store nodes in `refusing` reject all uploads. */
 async function setUp(refusing: readonly string[]): Promise<Scene> {
   const stack = new AsyncDisposableStack()
   const directory = stack.use(temporaryDirectory())
@@ -91,7 +91,7 @@ async function setUp(refusing: readonly string[]): Promise<Scene> {
   return scene
 }
 
-test('space-goal: goes on until there is room, at the first store that takes something', async () => {
+test('space-goal: a full node moves blobs to the first store node that accepts them', async () => {
   await using scene = await setUp(['s1'])
   await scene.until(() => scene.problems.length > 0)
   assert.match(scene.problems[0] ?? '', /no store node is there/)
@@ -106,14 +106,14 @@ test('space-goal: goes on until there is room, at the first store that takes som
   assert.equal(scene.store.stats().count, 0)
 })
 
-test('space-goal: nothing is dropped that no store node has taken', async () => {
+test('space-goal: no blob is deleted before a store node has accepted it', async () => {
   await using scene = await setUp(['s1'])
   scene.stores = [storeOf('s1')]
   await scene.until(() => scene.problems.some((problem) => problem.includes('s1: no room')))
   assert.equal(scene.store.stats().count, 19)
 })
 
-test('until-room: outputs wait for what is brought away, but not for what never fits', async () => {
+test('untilRoom: waits for disk space to be freed, unless the size exceeds the quota', async () => {
   await using scene = await setUp([])
   await untilRoom(scene, 2 * QUOTA_BYTES, never)
   let hasRoom = false

@@ -1,4 +1,4 @@
-/** What `mesh mirror test` says of servers that are mirrors, and of servers that are none. */
+/** The report of `mesh mirror test` for working and broken mirrors. */
 import assert from 'node:assert/strict'
 import type { RequestListener } from 'node:http'
 import { test, type TestContext } from 'node:test'
@@ -34,7 +34,7 @@ async function tryOut(
   return only
 }
 
-/** Has the one blob at the path that `where` gives for it. */
+/** Returns a handler that serves only the path `where`. */
 const serving =
   (where: string, answer: RequestListener): RequestListener =>
   (incoming, response) =>
@@ -42,7 +42,7 @@ const serving =
 
 const SHARDED = `/some/place/cas/sha256/${DIGEST.slice(0, 2)}/${DIGEST}`
 
-test('test-mirror: a node is a good mirror, with a blob that this one has or that is named', async (context) => {
+test('test-mirror: a mesh node passes, tested with a local or an explicitly named blob', async (context) => {
   const store = openMemoryBlobStore()
   await store.put(BYTES)
   const routes = casRoutes({ store, actions: { find: async () => undefined }, log })
@@ -68,7 +68,7 @@ test('test-mirror: a node is a good mirror, with a blob that this one has or tha
   assert.deepEqual([absent.ok, absent.problems], [false, ['does not have the blob']])
 })
 
-test('test-mirror: a bucket that is not open to all may look like an empty one, and its answer is told', async (context) => {
+test('test-mirror: a 403 from a private bucket is a note, or a problem if a blob was named', async (context) => {
   const closed: RequestListener = (_, response) => void response.writeHead(403).end()
   const { ok, notes } = await tryOut(context, closed)
   assert.equal(ok, true)
@@ -78,7 +78,7 @@ test('test-mirror: a bucket that is not open to all may look like an empty one, 
   assert.match(named.problems.join(), /^answers 403 for the blob: .* let everybody read$/)
 })
 
-test('test-mirror: an empty mirror is fine, of another layout too, and one that ignores Range', async (context) => {
+test('test-mirror: an empty mirror, a flat layout and missing Range support all pass', async (context) => {
   const empty = await tryOut(context, (_, response) => void response.writeHead(404).end())
   assert.deepEqual([empty.ok, empty.layout, empty.blob], [true, null, null])
   assert.match(empty.notes.join(), /^has none of 1 blob of this node: it is empty .* --cid CID$/)
@@ -89,7 +89,7 @@ test('test-mirror: an empty mirror is fine, of another layout too, and one that 
   assert.deepEqual([flat.ok, flat.layout, flat.range], [true, 'flat', false])
 })
 
-test('test-mirror: a mirror is not bad for having a big blob, which is fetched in part', async (context) => {
+test('test-mirror: a very large blob is checked only by a range request', async (context) => {
   const big = Buffer.alloc(80 * 1024 * 1024)
   const has = serving(SHARDED, (incoming, response) => {
     const isPart = incoming.headers.range !== undefined
@@ -102,7 +102,7 @@ test('test-mirror: a mirror is not bad for having a big blob, which is fetched i
   assert.match(notes.join(), /80 MiB were not compared: name one of at most 64 MiB/)
 })
 
-test('test-mirror: what is wrong with a server is told', async (context) => {
+test('test-mirror: each fault of a broken server is reported', async (context) => {
   const wrong = Buffer.from(BYTES)
   wrong[99_999] = (wrong[99_999] ?? 0) ^ 1
   const servers: [string, RequestListener, RegExp, boolean][] = [
@@ -148,7 +148,7 @@ test('test-mirror: what is wrong with a server is told', async (context) => {
   }
 })
 
-test('test-mirror: logs in by its URL, and takes the speed of a blob of some size', async (context) => {
+test('test-mirror: uses the credentials in the URL, and measures speed only on a large enough blob', async (context) => {
   const store = openMemoryBlobStore()
   const small = Array.from({ length: 20 }, (_, at) => text(`small ${at}`))
   for (const bytes of [...small, BYTES]) await store.put(bytes)

@@ -6,7 +6,7 @@ import { sha256 } from '../../../src/wire/core/digest.ts'
 
 const output = (at: number) => ({ kind: 'dir', digest: sha256(String(at)), size: 1 }) as const
 
-test('bucket queue: a cache hit offers an output once an hour, and a rebuild at once', () => {
+test('bucket queue: a cache hit requeues an output at most once an hour, and a rebuild at once', () => {
   const queue = new BucketQueue(() => [output(0)].values())
   assert.equal(queue.take(0).length, 1)
   queue.add(output(0), 1_000)
@@ -17,7 +17,7 @@ test('bucket queue: a cache hit offers an output once an hour, and a rebuild at 
   assert.equal(queue.size, 1)
 })
 
-test('bucket queue: an output that no node gives is tried seven times', () => {
+test('bucket queue: an unavailable output is dropped after seven tries', () => {
   const queue = new BucketQueue(() => [output(0)].values())
   const lostCounts = [0, 1_000, 5_000, 21_000, 81_000, 141_000, 741_000].map((nowMs) => {
     const batch = queue.take(nowMs)
@@ -29,7 +29,7 @@ test('bucket queue: an output that no node gives is tried seven times', () => {
   assert.deepEqual([lostCounts, queue.size], [[0, 0, 0, 0, 0, 0, 1], 0])
 })
 
-test('bucket queue: outputs beyond its limit are found again among the known jobs', () => {
+test('bucket queue: outputs that overflow the queue are recovered from the known jobs', () => {
   const all = Array.from({ length: 100_010 }, (_, at) => output(at))
   let known: typeof all = []
   const queue = new BucketQueue(() => known.values())

@@ -13,7 +13,7 @@ import { temporaryDirectory } from '../../store/support.ts'
 
 const ENV = { AWS_ACCESS_KEY_ID: 'id', AWS_SECRET_ACCESS_KEY: 'secret' }
 
-test('bucket settings: the name and the endpoint give the address', () => {
+test('bucket settings: the base URL is derived from the bucket name and endpoint', () => {
   const placeOf = (settings: object): string => {
     const { base, prefix } = bucketConfigOf(BucketSettings.parse(settings), ENV) ?? assert.fail()
     return `${base} ${prefix}`
@@ -28,13 +28,13 @@ test('bucket settings: the name and the endpoint give the address', () => {
     assert.equal(BucketSettings.safeParse({ url }).success, false, url)
 })
 
-test('bucket settings: a bucket without a key is refused, and no key is looked for', () => {
+test('bucket settings: a bucket without a configured access key is rejected', () => {
   const settings = BucketSettings.parse({ url: 's3://abc' })
   assert.match(bucketProblemOf(settings, {}) ?? '', /needs an access key: give --bucket-key-file/)
   assert.equal(bucketProblemOf(settings, ENV), undefined)
 })
 
-test('bucket settings: the first profile of a key file counts', async () => {
+test('bucket settings: the first profile of a key file is used', async () => {
   using directory = temporaryDirectory()
   const path = join(directory.path, 'key')
   const read = (text: string): ReturnType<typeof readKeyFile> => {

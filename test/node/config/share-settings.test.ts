@@ -19,11 +19,11 @@ function resolved(text: string, argv: readonly string[] = []): Resolution {
   )
 }
 
-test('shares: without settings every user has the same share, half of it forgotten in four hours', () => {
+test('shares: the default is equal shares with a half-life of four hours', () => {
   assert.deepEqual(resolved('').config?.shares, { halfLifeMs: 4 * 3600 * 1000, groups: [] })
 })
 
-test('shares: groups with their users and weights, and a flag for the half-life', () => {
+test('shares: groups are read with their users and weights, and a flag overrides the half-life', () => {
   const text = `[shares]
 half-life = "1h"
 
@@ -45,7 +45,7 @@ name = "guests"
   assert.equal(resolved(text, ['--share-half-life', '2h']).config?.shares.halfLifeMs, 7_200_000)
 })
 
-test('shares: what is wrong is shown with its line', () => {
+test('shares: invalid settings are reported with their line', () => {
   const messages = (text: string): string[] =>
     resolved(text).problems.map(
       ({ where, message, hints }) => `${where} ${message.split('\n')[0]} ${hints.join()}`,

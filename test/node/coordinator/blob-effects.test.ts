@@ -1,4 +1,4 @@
-/** Copies and checks for the scheduler: whichever way there is, and an event at the end whatever happens. */
+/** The scheduler's copy and check effects try every route, and always end with an event. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { MeshError } from '../../../src/base/errors.ts'
@@ -35,10 +35,10 @@ class Bench {
   readonly calls: string[] = []
   readonly copied: string[] = []
   readonly connected = new Set(['s1', 'w1', 'w2'])
-  /** What a call answers; one that is not here never does. */
+  /** The response to each call. Unlisted calls hang. */
   answers = new Map<string, boolean | Error>()
   held = new Map<string, readonly Digest[] | Error | 'silent'>()
-  /** Who was asked what it has. */
+  /** The nodes that received a check. */
   readonly asked: string[] = []
   readonly recordOf = (peerId: string) => (this.connected.has(peerId) ? record(peerId) : undefined)
   readonly effects = new BlobEffects({
@@ -79,7 +79,7 @@ class Bench {
     this.effects.copy({ id: 'c-1', entries: [entry], from: ['w1'], to: 's1', isAwaited })
   }
 
-  /** No way leads from those who are there to the store. */
+  /** Makes every pull and push between the connected workers and the store node fail. */
   refuse(): void {
     const there = ['w1', 'w2'].filter((name) => this.connected.has(name))
     this.answers.set(`s1 pulls from ${there.join()}`, false)
@@ -94,7 +94,7 @@ class Bench {
   }
 }
 
-test('blob-effects: a store that reaches one who has it gets it', async () => {
+test('blob-effects: a store node pulls a blob from a reachable holder', async () => {
   const bench = new Bench()
   bench.answers.set('s1 pulls from w1,w2', true)
   bench.copy()
@@ -102,7 +102,7 @@ test('blob-effects: a store that reaches one who has it gets it', async () => {
   assert.deepEqual([bench.calls.length, bench.copied], [1, ['s1']])
 })
 
-test('blob-effects: a store that reaches nobody is offered it by those who reach the store', async () => {
+test('blob-effects: holders push a blob if the store node cannot pull it', async () => {
   const bench = new Bench()
   bench.answers.set('s1 pulls from w1,w2', false)
   bench.answers.set('w1 pushes to s1', new Error('no route'))
@@ -111,7 +111,7 @@ test('blob-effects: a store that reaches nobody is offered it by those who reach
   assert.deepEqual(await bench.ended(), DONE)
 })
 
-test('blob-effects: when there is no way the event says what was tried', async () => {
+test('blob-effects: a failed copy reports every route that was tried', async () => {
   const bench = new Bench()
   bench.held.set('w2', [digest])
   bench.answers.set('s1 pulls from w1,w2', false)
@@ -149,7 +149,7 @@ for (const [what, { prepare, isLost }] of Object.entries<{
     assert.deepEqual([...event.lost], isLost ? [digest] : [])
   })
 
-test('blob-effects: who does not answer may have it, and is waited for for a minute', async () => {
+test("blob-effects: a blob is not declared lost when its holder's check times out after a minute", async () => {
   const bench = new Bench()
   bench.held.set('w1', 'silent')
   bench.refuse()
@@ -161,7 +161,7 @@ test('blob-effects: who does not answer may have it, and is waited for for a min
   assert.equal(event.lost.size, 0)
 })
 
-test('blob-effects: where no request waits for the copy nobody reads what he has to say what is lost', async () => {
+test('blob-effects: holders are not checked after a failed copy that no request waits for', async () => {
   const bench = new Bench()
   bench.refuse()
   bench.copy({ isAwaited: false })
@@ -170,7 +170,7 @@ test('blob-effects: where no request waits for the copy nobody reads what he has
   assert.deepEqual([bench.asked, event.lost.size], [[], 0])
 })
 
-test('blob-effects: a copy that hangs is given up', async () => {
+test('blob-effects: a hung copy times out after ten minutes', async () => {
   const bench = new Bench()
   bench.copy()
   await turnOver()
@@ -180,7 +180,7 @@ test('blob-effects: a copy that hangs is given up', async () => {
   assert.match(event.message, /not copied within 10 min/)
 })
 
-test('blob-effects: a store that is gone ends the copy at once', async () => {
+test('blob-effects: a copy to a disconnected store node fails at once', async () => {
   const bench = new Bench()
   bench.connected.delete('s1')
   bench.copy()
@@ -189,7 +189,7 @@ test('blob-effects: a store that is gone ends the copy at once', async () => {
   assert.deepEqual(bench.calls, [])
 })
 
-test('blob-effects: nothing is told once the node stops', async () => {
+test('blob-effects: no event is emitted after disposal', async () => {
   const bench = new Bench()
   bench.copy()
   await turnOver()
@@ -198,7 +198,7 @@ test('blob-effects: nothing is told once the node stops', async () => {
   assert.deepEqual(bench.events, [])
 })
 
-test('blob-effects: who does not answer a check does not have it', async () => {
+test('blob-effects: a node whose check fails does not count as a holder', async () => {
   const bench = new Bench()
   bench.held.set('w1', [digest])
   bench.held.set('w2', new Error('connection lost'))

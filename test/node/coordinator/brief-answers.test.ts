@@ -1,4 +1,4 @@
-/** What an owner leaves out for a client that shows nothing of the jobs. */
+/** Shortened responses of the coordinator, for clients that do not display jobs. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { eventsOf } from '../../../src/node/coordinator/driver/event-feed.ts'
@@ -8,7 +8,7 @@ import { Bench } from '../owner-bench.ts'
 
 const idOf = (bench: Bench): string => [...bench.owner.scheduler.state.requests.keys()].at(-1) ?? ''
 
-test('brief events have the request and its end, and no job', async () => {
+test('a brief event stream has the request and its end, but no job events', async () => {
   await using bench = await Bench.open()
   await bench.submit('two', [derivation('a'), derivation('b', { args: ['b'] })])
   const id = idOf(bench)
@@ -25,7 +25,7 @@ test('brief events have the request and its end, and no job', async () => {
   assert.deepEqual(await typesOf(true), ['request', 'end'])
 })
 
-test('the outlook is worked out for a submit only where a derivation matches no node', async () => {
+test('with if=hopeless, the outlook is computed only if a derivation matches no node', async () => {
   await using bench = await Bench.open()
   bench.node('w1')
   const outlook = async (query: string): Promise<unknown> => {

@@ -45,7 +45,7 @@ test('cache placement: endpoints and store nodes come before workers, the root a
   assert.deepEqual([untrusted?.hasIndex, untrusted?.isKeeper], [false, false])
 })
 
-test('cache placement: a keeper stays until its successors have copied it', () => {
+test('cache placement: a keeper stays until its successors have copied its entries', () => {
   const [w, a] = [candidate('w', {}, true), candidate('a')]
   const before = place([], [w, a])
   const during = place(before, [w, candidate('a', { copiedFrom: ['w'] }), candidate('b')])
@@ -54,7 +54,7 @@ test('cache placement: a keeper stays until its successors have copied it', () =
   assert.deepEqual(keepers(place(during, [w, ...copied])), ['a', 'b'])
 })
 
-test('cache placement: a keeper that is gone is replaced after a while, and forgotten much later', () => {
+test('cache placement: a lost keeper is replaced after a delay, and forgotten much later', () => {
   const [a, b, c] = [candidate('a'), candidate('b'), candidate('c')]
   const gone = place(place([], [a, b, c]), [b, c])
   assert.deepEqual(keepers(place(gone, [b, c], REPLACE_LOST_MS - 1)), ['b'])
@@ -84,7 +84,7 @@ test('cache placement: a restart moves no cache, unless the last keeper stops', 
   assert.deepEqual(keepers(place(one, [{ ...b, leaves: 'for now' }, c])), ['b', 'c'])
 })
 
-test('cache placement: a keeper whose name returns with another key is not awaited', () => {
+test('cache placement: a keeper is replaced at once if its name returns with a new key', () => {
   const [a, b] = [candidate('a'), candidate('b')]
   const empty = { ...a, record: { ...a.record, peerId: 'new' } }
   assert.deepEqual(keepers(place(place([], [a, b]), [b, empty])), ['a', 'b'])

@@ -1,4 +1,4 @@
-/** One member's questions and submissions have a bound at the owner, and others never notice. */
+/** The coordinator rate-limits each member's queries and submissions, without affecting other members. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { MeshError } from '../../../src/base/errors.ts'
@@ -10,7 +10,7 @@ function open() {
   const clock = new StepClock()
   let workedMs = 0
   const askers = new Callers({ clock, exactMs: () => workedMs, threadMs: () => workedMs })
-  /** A question that takes so long. */
+  /** Simulates a query that takes `ms` to process. */
   const ask = async (user: string, ms: number): Promise<void> => {
     askers.begin({ user })
     workedMs += ms
@@ -27,7 +27,7 @@ const refusal = (hint: string, message: RegExp) => (error: unknown) => {
   return true
 }
 
-test('askers: who has asked for too much is told when to ask again, by whatever name', async () => {
+test('callers: a member over its query budget gets a retry time, under any of its user names', async () => {
   const { clock, ask } = open()
   for (let count = 0; count < 8; count++) await ask('mallory/local', 600)
   await ask('mallory/local', 750)
@@ -42,7 +42,7 @@ test('askers: who has asked for too much is told when to ask again, by whatever 
   await ask('mallory', 1)
 })
 
-test('askers: who watches is told later, and not refused', async () => {
+test('callers: a watcher over its budget is delayed instead of rejected', async () => {
   const { clock, askers, ask } = open()
   await ask('mallory', 5_500)
   let isTold = false
@@ -55,7 +55,7 @@ test('askers: who watches is told later, and not refused', async () => {
   await telling
 })
 
-test('askers: what is submitted is bounded in bytes over time', () => {
+test('callers: submissions are rate-limited by size', () => {
   const { clock, askers } = open()
   const text = 'x'.repeat(100 * 1024)
   const big = Array.from({ length: 160 }, (_, at) => derivation(`d${at}`, { args: [text] }))

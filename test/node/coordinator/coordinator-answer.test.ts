@@ -1,4 +1,4 @@
-/** The answer to a submission, whatever has become of the request since it was sent first. */
+/** The coordinator's response to a submission. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { requestView } from '../../../src/scheduler/explain/views.ts'
@@ -8,7 +8,7 @@ import { Owner, REQUEST_TEXT_MAX } from '../../../src/wire/work/work-messages.ts
 import { derivation, peerOf, requestId } from '../../scheduler/samples.ts'
 import { World } from '../../scheduler/world.ts'
 
-test('owner answer: a request that is too long for the message is left out', () => {
+test('coordinator response: a request view that is too long for the message is omitted', () => {
   const world = new World()
   world.submit('r', [derivation('a')])
   const { scheduler } = world

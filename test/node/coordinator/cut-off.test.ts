@@ -1,4 +1,4 @@
-/** What a node answers that does not reach its root, and what its user is told about that. */
+/** Responses and messages of a node that cannot reach its root. */
 import assert from 'node:assert/strict'
 import { test, type TestContext } from 'node:test'
 import { systemClock, type Clock } from '../../../src/base/clock.ts'
@@ -10,7 +10,7 @@ import { signerOf } from '../../wire/samples.ts'
 
 const NOWHERE = '/ip4/127.0.0.1/tcp/1'
 
-/** Its first parent, once that was tried. */
+/** Waits until dialing the node's first parent has failed, and returns that parent's status. */
 async function triedParent(t: TestContext, node: NodeHere): Promise<Status['parents'][number]> {
   const client = await ownClient(t, node)
   for (;;) {
@@ -20,7 +20,7 @@ async function triedParent(t: TestContext, node: NodeHere): Promise<Status['pare
   }
 }
 
-test('cut-off: a list of what is known here says that the root is not reached', async (t) => {
+test('cut-off: a local list carries a note that the root is unreachable', async (t) => {
   const node = await startNode(t, 'alone', { roles: 'store', flags: ['--parent', NOWHERE] })
   const env = { MESH_DATA: node.directory }
   const note = 'note: the root is unreachable: this covers only alone and the nodes below it\n'
@@ -30,7 +30,7 @@ test('cut-off: a list of what is known here says that the root is not reached', 
   assert.doesNotMatch(await mesh({ MESH_DATA: root.directory }, 'requests'), /note/)
 })
 
-test('cut-off: a node does not pass itself off as the only root', async (t) => {
+test('cut-off: mesh root ls fails instead of listing the node as the only root', async (t) => {
   const system = systemClock()
   let aheadMs = 0
   const clock: Clock = { ...system, nowMs: () => system.nowMs() + aheadMs }
@@ -41,7 +41,7 @@ test('cut-off: a node does not pass itself off as the only root', async (t) => {
   await assert.rejects(mesh(env, 'root', 'ls'), { code: 'MESH0120' })
 })
 
-test('cut-off: the address of the root is told once, with the reason', async (t) => {
+test("cut-off: the error names the root's address once, with the reason", async (t) => {
   const node = await startNode(t, 'alone', { roles: 'store', flags: ['--parent', NOWHERE] })
   await triedParent(t, node)
   const env = { MESH_DATA: node.directory }
@@ -56,7 +56,7 @@ test('cut-off: the address of the root is told once, with the reason', async (t)
   )
 })
 
-test('cut-off: a root that does not admit the node is told apart by the code of its refusal', async (t) => {
+test('cut-off: a root that rejects the node is reported with its own code and hints', async (t) => {
   const root = await startNode(t, 'root', { flags: ['--allow', signerOf('somebody').peerId] })
   const [address = ''] = root.ready.listen
   const node = await startNode(t, 'stranger', { roles: 'store', flags: ['--parent', address] })

@@ -20,7 +20,7 @@ test('deadline timer: fires once, at the soonest of the times it was given', () 
   assert.equal(firedAtMs.length, 2)
 })
 
-test('deadline timer: a process that stood still hears its nodes before leases end', () => {
+test('deadline timer: after a process pause, node messages are handled before leases expire', () => {
   const clock = new ManualClock()
   const heard: string[] = []
   const timer = new DeadlineTimer(clock, () => heard.push('deadline'))
@@ -28,7 +28,7 @@ test('deadline timer: a process that stood still hears its nodes before leases e
   clock.stand(30_000)
   assert.equal(heard.length, 0)
   heard.push('node')
-  // What a node says may bring a deadline of its own.
+  // A node's message may set a new deadline.
   timer.wakeAt(clock.nowMs())
   clock.step(1_000)
   assert.deepEqual(heard, ['node'])

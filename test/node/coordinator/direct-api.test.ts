@@ -32,7 +32,7 @@ function attachWorker(driver: Driver, peerId: string): void {
   })
 }
 
-test('the first part is answered with its slot, and only the worker of that slot may report it', async () => {
+test("the response to the first part has its slot, whose jobs only that slot's worker may report", async () => {
   await using bench = await Bench.open()
   const driver = bench.owner
   const [peerId, other] = [peerOf('w'), peerOf('other')]

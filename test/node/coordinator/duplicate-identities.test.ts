@@ -9,7 +9,7 @@ const [A, B] = [
   { id: 'b', where: 'two:/data (10.0.0.2)' },
 ]
 
-test('twins: a node that connects again or was restarted is let in', () => {
+test('duplicate identities: a node that reconnects or restarts is accepted', () => {
   const twins = new DuplicateIdentities()
   twins.arrive(NODE, A, undefined, 0)
   twins.arrive(NODE, A, 'a', 0)
@@ -18,7 +18,7 @@ test('twins: a node that connects again or was restarted is let in', () => {
   assert.deepEqual(twins.problems(60_000), [])
 })
 
-test('twins: a second machine is refused as long as the first one is there, and people are told where both are', () => {
+test('duplicate identities: a second machine is rejected while the first is connected, and both are named', () => {
   const twins = new DuplicateIdentities()
   twins.arrive(NODE, A, undefined, 0)
   const text =

@@ -1,4 +1,4 @@
-/** What a node does for others is not for its own account, so it is counted: once, and only what it was given. */
+/** A node is credited for the jobs that it finishes: once each, and only if they were leased to it. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import type { FinishedAttempt, SyncMessage } from '../../../src/wire/work/work-messages.ts'
@@ -25,7 +25,7 @@ const saying = (...finished: readonly FinishedAttempt[]): SyncMessage => ({
   finished: [...finished],
 })
 
-test('owner: jobs that a node has finished are counted when it says so first', async () => {
+test("coordinator: a finished job is counted only at its worker's first report", async () => {
   await using bench = await Bench.open()
   const { owner } = bench
   bench.node('ci-1')

@@ -1,4 +1,4 @@
-/** The register of the root follows machines that are made to be thrown away. */
+/** The root removes ephemeral machines from its member registry. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { EphemeralMembers } from '../../../src/node/coordinator/fleet/ephemeral-members.ts'
@@ -9,7 +9,7 @@ import { registrarOf, rootOf, tokenOf } from '../trust/meshes.ts'
 
 const HOUR_MS = 3600_000
 
-test('ephemeral members: forgotten with their nodes, or after their time without a sign of them', async () => {
+test('ephemeral members: are forgotten with their nodes, or after being unseen for their lifetime', async () => {
   await using bench = await Bench.open()
   const { clock, owner } = bench
   await using trust = (await rootOf({ clock })).trust

@@ -1,4 +1,4 @@
-/** Lists of two owners as one. */
+/** Merging the lists of two coordinators. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { joinLists } from '../../../src/node/coordinator/queries/join-lists.ts'
@@ -9,7 +9,7 @@ const answer = (...items: readonly object[]): { status: number; body: string } =
 })
 const at = (id: string, submittedAt: string): object => ({ id, submittedAt })
 
-test('lists: requests of two owners are joined by time, and are no more than were asked for', () => {
+test('lists: requests of two coordinators are merged by time and cut to the limit', () => {
   const above = answer(at('c', '2026-01-01T00:00:03Z'), at('a', '2026-01-01T00:00:01Z'))
   const here = answer(at('b', '2026-01-01T00:00:02Z'))
   const idsOf = (path: string): unknown =>
@@ -20,7 +20,7 @@ test('lists: requests of two owners are joined by time, and are no more than wer
   assert.equal(joinLists('/api/requests', above, failed), above)
 })
 
-test('lists: jobs, which have no time, stay in the order of their owners', () => {
+test('lists: jobs of two coordinators are concatenated in order', () => {
   const joined = joinLists(
     '/api/jobs?limit=3',
     answer({ n: 1 }, { n: 2 }),

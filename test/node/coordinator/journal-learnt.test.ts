@@ -1,4 +1,4 @@
-/** What was learnt outlives the facts that taught it: a compacted journal still has it. */
+/** A compacted journal keeps the estimates and usage that were derived from the dropped records. */
 import assert from 'node:assert/strict'
 import { mkdtemp } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
@@ -11,7 +11,7 @@ import { State } from '../../../src/scheduler/state/state.ts'
 import { derivation } from '../../scheduler/samples.ts'
 import { World } from '../../scheduler/world.ts'
 
-test('journal: what was learnt outlives the facts that taught it', async () => {
+test('journal: estimates and usage survive the compaction of their records', async () => {
   const world = new World()
   const node = world.node('n1')
   for (const name of ['a', 'b']) {
@@ -29,7 +29,7 @@ test('journal: what was learnt outlives the facts that taught it', async () => {
     {
       await using journal = await openJournal({ directory })
       await journal.append(world.facts)
-      // Everything is dropped but the epoch: all that is left of the builds is what they taught.
+      // Drop every record but the epoch, so that only the snapshot remains of the builds.
       await journal.compact(({ type }) => type === 'epoch', snapshotOf(before, wallMs))
       assert.equal(journal.length, 2)
       await journal.append([{ type: 'epoch', epoch: 2 }])

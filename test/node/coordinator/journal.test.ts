@@ -1,4 +1,4 @@
-/** A journal that was damaged says what is missing, goes on with the rest, and keeps the files; a whole one is silent. */
+/** A damaged journal reports its losses, continues with the readable records, and preserves the damaged files. */
 import assert from 'node:assert/strict'
 import { cpSync, existsSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -10,7 +10,7 @@ import { encodeCbor } from '../../../src/wire/codec/cbor.ts'
 import type { Fact } from '../../../src/wire/work/journal-records.ts'
 import { temporaryDirectory } from '../../store/support.ts'
 
-/** Facts that can be told apart, of some size that does not compress. */
+/** Helpers that create distinct, incompressible journal records. */
 const idOf = (at: number): string => `r-${String(at).padStart(6, '0')}`
 const fact = (at: number): Fact => ({
   type: 'noticed',
@@ -73,7 +73,7 @@ const COUNT = 300
 const copied = temporaryDirectory()
 after(() => copied[Symbol.dispose]())
 let writing: Promise<void> | undefined
-/** A journal of `COUNT` facts, which is written once. */
+/** Copies an intact journal of `COUNT` records, which is written only once. */
 async function copyWhole(directory: string): Promise<void> {
   const whole = join(copied.path, 'journal')
   await (writing ??= write(whole, COUNT))
@@ -81,7 +81,7 @@ async function copyWhole(directory: string): Promise<void> {
 }
 
 for (const [name, { inTable = false }, damage] of DAMAGES)
-  test(`journal: ${name} is told, and what can be read is kept`, async () => {
+  test(`journal: ${name} is reported, and readable records are kept`, async () => {
     using place = temporaryDirectory()
     const directory = join(place.path, 'journal')
     await copyWhole(directory)
@@ -108,13 +108,13 @@ for (const [name, { inTable = false }, damage] of DAMAGES)
     assert.deepEqual((await read(directory)).problems, [])
   })
 
-/** As the first released version writes it: without a mark. */
+/** Writes a journal in the format of the first release, which has no `mark` file. */
 async function writeReleased(directory: string, count: number): Promise<void> {
   await write(directory, count)
   rmSync(join(directory, 'mark'))
 }
 
-test('journal: one of the released version is whole, also with the gap that a full disk left', async () => {
+test('journal: a journal of the first release is accepted, even with a gap from a full disk', async () => {
   using place = temporaryDirectory()
   const directory = join(place.path, 'journal')
   await writeReleased(directory, 20)
@@ -131,7 +131,7 @@ test('journal: one of the released version is whole, also with the gap that a fu
   assert(!existsSync(`${directory}.opening`))
 })
 
-test('journal: damage of one of the released version is told where LevelDB reports it', async () => {
+test('journal: corruption that LevelDB detects in a journal of the first release is reported', async () => {
   using place = temporaryDirectory()
   const directory = join(place.path, 'journal')
   await copyWhole(directory)
@@ -141,7 +141,7 @@ test('journal: damage of one of the released version is told where LevelDB repor
   assert.match(problems.join(), new RegExp(`${COUNT - requests.length} of ${COUNT} facts are lost`))
 })
 
-/** Puts a value in the place of a fact, behind the back of the journal. */
+/** Overwrites a record directly in the database. */
 async function replace(directory: string, at: number, value: unknown): Promise<void> {
   const db = await openLevel({ directory, ...CACHE })
   const key = Buffer.alloc(13, 'g')
@@ -151,7 +151,7 @@ async function replace(directory: string, at: number, value: unknown): Promise<v
   await db.close()
 }
 
-test('journal: a fact that was altered is told, whether it can be read or not', async () => {
+test('journal: an altered record is reported, whether or not it still decodes', async () => {
   for (const [value, told] of [
     [fact(77), /some of its 20 facts may be lost or altered/],
     [{ type: 'noticed' }, /1 of 20 facts are lost/],
@@ -164,7 +164,7 @@ test('journal: a fact that was altered is told, whether it can be read or not', 
   }
 })
 
-test('journal: a fact of a newer version stops the node, and stays', async () => {
+test('journal: a record from a newer version stops the node and is not deleted', async () => {
   using place = temporaryDirectory()
   const directory = join(place.path, 'journal')
   await writeReleased(directory, 20)
@@ -173,7 +173,7 @@ test('journal: a fact of a newer version stops the node, and stays', async () =>
     await assert.rejects(read(directory), { code: 'MESH0106', message: /"from-the-future"/ })
 })
 
-test('journal: a compaction is on the disk batch by batch, before the old facts go', async (context) => {
+test('journal: compaction syncs each batch before it deletes the old records', async (context) => {
   using place = temporaryDirectory()
   await using journal = await openJournal({ directory: join(place.path, 'journal') })
   const facts = Array.from({ length: 2_500 }, (_, at) => fact(at))
@@ -202,7 +202,7 @@ test('journal: a compaction is on the disk batch by batch, before the old facts 
   ])
 })
 
-test('journal: what is appended while it is compacted follows, however much it is', async () => {
+test('journal: records appended during a compaction are kept in order', async () => {
   using place = temporaryDirectory()
   const directory = join(place.path, 'journal')
   {
@@ -227,7 +227,7 @@ test('journal: what is appended while it is compacted follows, however much it i
   assert.deepEqual(await read(directory), { requests: numbers.map(idOf), problems: [] })
 })
 
-test('journal: one that is closed while it is compacted has all that it had', async () => {
+test('journal: closing during a compaction loses no records', async () => {
   using place = temporaryDirectory()
   const directory = join(place.path, 'journal')
   const numbers = Array.from({ length: 5_000 }, (_, at) => at)
@@ -246,7 +246,7 @@ test('journal: one that is closed while it is compacted has all that it had', as
   })
 })
 
-test('journal: a compaction that fails at its very end loses nothing that comes after', async (context) => {
+test('journal: a compaction that fails at its last step loses no later records', async (context) => {
   using place = temporaryDirectory()
   const directory = join(place.path, 'journal')
   {
@@ -254,7 +254,7 @@ test('journal: a compaction that fails at its very end loses nothing that comes 
     await journal.append([fact(0), fact(1)])
     const original: unknown = Reflect.get(Level.prototype, 'put')
     assert(typeof original === 'function')
-    // The name of the next generation is on the disk, and nobody is told so.
+    // The write of the next generation's name succeeds, but reports an error.
     const put = context.mock.method(
       Level.prototype,
       'put',

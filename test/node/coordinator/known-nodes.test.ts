@@ -1,4 +1,4 @@
-/** What an owner remembers of its nodes over a restart. */
+/** The list of nodes that a coordinator keeps across restarts. */
 import assert from 'node:assert/strict'
 import { mkdtempSync, rmSync, statSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -9,7 +9,7 @@ import { KnownNodes } from '../../../src/node/coordinator/journal/known-nodes.ts
 import { fileDocument } from '../../../src/node/state/documents.ts'
 import { World } from '../../scheduler/world.ts'
 
-test('known nodes: a connected node was seen minutes ago, and is not written down anew each time', async (t) => {
+test('known nodes: last-seen times are coarse, so the file is not rewritten for small changes', async (t) => {
   const directory = mkdtempSync(join(tmpdir(), 'mesh-known-'))
   t.after(() => rmSync(directory, { recursive: true }))
   const path = join(directory, 'nodes.json')
@@ -22,7 +22,7 @@ test('known nodes: a connected node was seen minutes ago, and is not written dow
   await known.keep(world.scheduler)
   const written = statSync(path).ino
   world.pass(1_000)
-  // A log has grown on the disk of one.
+  // One node's free disk space changes slightly.
   first.capacity.diskBytes -= 100_000
   for (const node of nodes.toReversed()) node.tell()
   await known.keep(world.scheduler)

@@ -1,4 +1,4 @@
-/** What an older parent is told. */
+/** Downgrading sync messages for an older parent. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { inKnownWords } from '../../../src/node/coordinator/uplink/known-words.ts'
@@ -30,7 +30,7 @@ const told = (outcome: SyncMessage['finished'][number]['outcome']): SyncMessage 
   ],
 })
 
-test('known-words: a refusal is a failure of the infrastructure to a parent that knows no refusals', () => {
+test('older parent: a refusal is sent as an infrastructure failure', () => {
   const refused = told({ kind: 'refused', scope: 'job', reason: 'no license', forMs: 1_000 })
   assert.deepEqual(inKnownWords(refused, [FEATURE_TREE]).finished[0]?.outcome, {
     kind: 'infrastructure',
@@ -44,7 +44,7 @@ test('known-words: a refusal is a failure of the infrastructure to a parent that
   assert.deepEqual(inKnownWords(cancelled, []), cancelled)
 })
 
-test('known-words: an older parent hears of no virtual machines', () => {
+test('older parent: VM environments and their offers are omitted', () => {
   const plain = environment()
   const guests = { ...environment(), vm: { isAccelerated: true } }
   const offer = { class: 'a', count: 1, speed: 1, freeInMs: 0 }

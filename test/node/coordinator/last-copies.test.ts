@@ -1,4 +1,4 @@
-/** What one machine alone has of the outputs of jobs is saved before it sleeps, or it stays on. */
+/** Before a machine sleeps, outputs that only it has are copied away; otherwise it stays on. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { Carrier, type CarrierDeps } from '../../../src/node/coordinator/blobs/carry.ts'
@@ -24,7 +24,7 @@ function sleeping(stores: readonly PeerRecord[], isTaken = true) {
   const held = new Map([
     [lone, [sleeper]],
     [shared, [sleeper, other]],
-    // It was removed there since, and nobody has told.
+    // A stale record: the blob has since been deleted there.
     [gone, [sleeper]],
   ])
   const carried: Entry[] = []
@@ -49,13 +49,13 @@ function sleeping(stores: readonly PeerRecord[], isTaken = true) {
   return { carried, why: () => saveOutputs({ ...deps, ...copying }, sleeper, never) }
 }
 
-test('last-copies: what nobody else has goes to a store node, and nothing more', async () => {
+test('last-copies: only outputs without another holder are copied to a store node', async () => {
   const { carried, why } = sleeping([sleeper, store])
   assert.equal(await why(), undefined)
   assert.deepEqual(carried, [lone])
 })
 
-test('last-copies: a machine with the last copy stays on where nobody takes it', async () => {
+test('last-copies: a machine stays on if no store node accepts its last copies', async () => {
   assert.equal(
     await sleeping([sleeper]).why(),
     'it alone has 1 file of jobs, and no store node is there to take them',

@@ -1,4 +1,4 @@
-/** The sets of what nodes should keep: what is in them, and that owner and node never drift apart. */
+/** The sets of blobs that the coordinator pins on nodes: their contents, and their synchronization. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
@@ -15,7 +15,7 @@ import { log, never, StepClock } from '../../store/support.ts'
 const OWNER = peerOf('owner')
 const HOUR_MS = 3600_000
 
-/** An owner's sets, and nodes that keep them. */
+/** A coordinator's lease sets, and the nodes that hold them. */
 class Mesh {
   readonly clock = new StepClock()
   readonly world = new World()
@@ -42,7 +42,7 @@ class Mesh {
     })
   }
 
-  /** The node's process is started, again perhaps. */
+  /** Starts or restarts a node, with no leases. */
   start(name: string): Leases {
     const leases = new Leases({ clock: this.clock, onAdded: () => undefined })
     this.nodes.set(peerOf(name), leases)
@@ -66,7 +66,7 @@ const digestOf = (text: string): Digest => {
   return entry.digest
 }
 
-test('lease-sets: inputs of running jobs come first, then of ready ones, outputs of unfinished requests, and what lacks replicas', () => {
+test('lease-sets: the order is inputs of running jobs, inputs of ready jobs, outputs of active requests, under-replicated outputs', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   world.submit('done', [derivation('old', { sources: ['source of old'] })])
@@ -97,7 +97,7 @@ test('lease-sets: inputs of running jobs come first, then of ready ones, outputs
   assert.deepEqual(order.slice(2), ['c', 'output of a', 'output of old'])
 })
 
-test('lease-sets: what a waiting job needs is kept where it is, until the job is done', async () => {
+test("lease-sets: a waiting job's inputs stay pinned until it is done", async () => {
   const mesh = new Mesh()
   const digest = digestOf('s')
   mesh.start('dev')
@@ -113,7 +113,7 @@ test('lease-sets: what a waiting job needs is kept where it is, until the job is
   assert.deepEqual(mesh.kept('dev'), [])
 })
 
-test('lease-sets: nothing is sent while nothing changes, but to renew, and a set outlives its two hours so', async () => {
+test('lease-sets: an unchanged set needs only renewals, and expires two hours after the last', async () => {
   const mesh = new Mesh()
   mesh.start('dev')
   mesh.provide(digestOf('s'), 'dev')
@@ -142,7 +142,7 @@ test('lease-sets: a node that was restarted gets the whole set', async () => {
   assert.deepEqual(mesh.kept('dev'), [digestOf('s'), digestOf('t')].toSorted())
 })
 
-test('lease-sets: a node that cannot be reached gets its set when it can', async () => {
+test('lease-sets: an unreachable node gets its set once it is reachable', async () => {
   const mesh = new Mesh()
   mesh.start('dev')
   mesh.provide(digestOf('s'), 'dev')
@@ -155,7 +155,7 @@ test('lease-sets: a node that cannot be reached gets its set when it can', async
   assert.deepEqual(mesh.kept('dev'), [digestOf('s')])
 })
 
-test('lease-sets: a big set goes in bounded messages, and one entry to two nodes at most', async () => {
+test('lease-sets: a large set is sent in bounded messages, and each entry to at most two nodes', async () => {
   const mesh = new Mesh()
   for (const name of ['n1', 'n2', 'n3']) mesh.start(name)
   const texts = Array.from({ length: KEEP_CHANGES_MAX + 100 }, (_, at) => `s${at}`)
@@ -174,7 +174,7 @@ test('lease-sets: a big set goes in bounded messages, and one entry to two nodes
   assert.equal(mesh.calls, 6, 'each: a beginning and two parts')
 })
 
-test('lease-sets: whatever is lost, restarted or changed, in the end each node keeps what it should', async () => {
+test('lease-sets: nodes converge on their sets after any losses, restarts and changes', async () => {
   const step = fc.record({
     what: fc.constantFrom('submit', 'cancel', 'restart', 'cut', 'heal', 'time', 'move'),
     at: fc.nat(5),
@@ -211,7 +211,7 @@ test('lease-sets: whatever is lost, restarted or changed, in the end each node k
       }
       mesh.isReachable = true
       mesh.clock.step(HOUR_MS)
-      // The first finds out what does not hold any more, the second puts it right.
+      // The first refresh detects stale sets, and the second repairs them.
       await mesh.sets.refresh(never)
       await mesh.sets.refresh(never)
       for (const name of ['n0', 'n1']) {

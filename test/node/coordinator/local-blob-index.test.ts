@@ -1,6 +1,6 @@
 /**
- * The owner's index with its nodes: what they announce, whom it names, whom it tells, and what it has carried
- * by way of store nodes. Questions and answers go over real links, in memory.
+ * The coordinator's blob index: announcements, lookups, notifications, and relaying through store nodes. Calls go over
+ * real links with in-memory channels.
  */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
@@ -47,7 +47,7 @@ class Mesh {
   readonly told: { readonly peerId: string; readonly digests: readonly string[] }[] = []
   readonly carried: { readonly peerId: string; readonly call: Carry }[] = []
   readonly links = new Map<string, PeerLink>()
-  /** What a node that is told to move blobs says. */
+  /** A node's response to a request to move blobs. */
   carry: (peerId: string, call: Carry) => Done = () => ({ ok: true, bytes: 1000, message: '' })
   readonly locator = new LocalBlobIndex({
     clock: this.clock,
@@ -103,7 +103,7 @@ class Mesh {
     node.connected = connected
   }
 
-  /** The peers that are named, by what they are named as. */
+  /** Looks blobs up, and returns peer names for each field of the response. */
   async locate(asker: string, refs: readonly BlobRef[], more: Partial<Question> = {}) {
     const question = { refs: [...refs], entries: [], failed: [], asksStores: true, ...more }
     const { peers, providers, swarm, stores, watching, away } = await this.locator.locate(
@@ -122,7 +122,7 @@ class Mesh {
     }
   }
 
-  /** A node's finder and announcer, with a real link to the owner. */
+  /** Returns a node's lookup client and announcer, with a real link to the coordinator. */
   async link(peerId: string): Promise<{ finder: BlobLookups; announcer: Announcer }> {
     const { clock, locator } = this
     const [up, down] = memoryChannels({ remotePeers: [OWNER, peerId] })
@@ -179,7 +179,7 @@ class Mesh {
   }
 }
 
-test('locator: a node announces over its link, and another finds it when it is told to look', async () => {
+test("blob index: a waiting node is notified of another's announcement and finds the blob", async () => {
   const mesh = new Mesh()
   const [w1, w2] = [mesh.join('w1'), mesh.join('w2')]
   const [one, two] = await Promise.all([mesh.link(w1), mesh.link(w2)])
@@ -203,7 +203,7 @@ test('locator: a node announces over its link, and another finds it when it is t
   }
 })
 
-test('locator: names those that have it and are there, but not the asker', async () => {
+test('blob index: lists connected providers other than the caller', async () => {
   const mesh = new Mesh()
   const [w1, w2, s1] = [mesh.join('w1'), mesh.join('w2'), mesh.join('s1', { roles: ['store'] })]
   for (const peer of [w1, w2]) mesh.locator.add(ENTRY, peer)
@@ -214,12 +214,12 @@ test('locator: names those that have it and are there, but not the asker', async
   const { providers, stores, away } = await mesh.locate(w1, [PLAIN])
   assert.deepEqual([providers, stores, away], [[], ['s1'], [[PLAIN.digest, ['w2']]]])
   assert.deepEqual(mesh.locator.providersOf(PLAIN.digest), [w2, w1])
-  // An older asker does not know of stores apart.
+  // An older caller gets store nodes listed as providers.
   const older = await mesh.locate(w1, [PLAIN], { asksStores: false })
   assert.deepEqual([older.providers, older.stores], [[['s1']], []])
 })
 
-test('locator: outputs of finished steps are found, however long ago they were made', async () => {
+test('blob index: outputs of finished steps are found, however old they are', async () => {
   const mesh = new Mesh()
   const [w1, w2] = [mesh.join('w1'), mesh.join('w2')]
   const step = {
@@ -235,7 +235,7 @@ test('locator: outputs of finished steps are found, however long ago they were m
   }
 })
 
-test('locator: when all nodes announce all they have at once, it is taken in little by little', async () => {
+test('blob index: simultaneous large announcements are processed gradually', async () => {
   const mesh = new Mesh()
   const added = Array.from({ length: ANNOUNCEMENT_ITEMS_MAX }, (_, at) => sha256(`${at}`))
   const [first = PLAIN.digest] = added
@@ -254,7 +254,7 @@ test('locator: when all nodes announce all they have at once, it is taken in lit
   for (const { held } of await Promise.all(answers)) assert.deepEqual(held, to)
 })
 
-test('locator: who announces without end is itself what it waits for', async () => {
+test('blob index: a node that floods announcements delays only itself', async () => {
   const mesh = new Mesh()
   const [mallory, w1] = [mesh.join('mallory'), mesh.join('w1')]
   const added = Array.from({ length: ANNOUNCEMENT_ITEMS_MAX }, (_, at) => sha256(`${at}`))
@@ -274,7 +274,7 @@ test('locator: who announces without end is itself what it waits for', async () 
   await mesh.clock.run(Promise.all(flood))
 })
 
-test('locator: nobody can say for long that others have nothing', async () => {
+test('blob index: reports that other nodes lack blobs are rate-limited', async () => {
   const mesh = new Mesh()
   const [mallory, w1] = [mesh.join('mallory'), mesh.join('w1')]
   const digests = Array.from({ length: 3_000 }, (_, at) => sha256(`${at}`))
@@ -288,7 +288,7 @@ test('locator: nobody can say for long that others have nothing', async () => {
   assert.equal(known.length, 2_000)
 })
 
-test('locator: a wrong record is forgotten once somebody reports it', async () => {
+test('blob index: a stale record is removed when it is reported', async () => {
   const mesh = new Mesh()
   const [w1, w2] = [mesh.join('w1'), mesh.join('w2')]
   mesh.locator.add(ENTRY, w1)
@@ -296,7 +296,7 @@ test('locator: a wrong record is forgotten once somebody reports it', async () =
   assert.deepEqual((await mesh.locate(w2, [PLAIN])).providers, [])
 })
 
-test('locator: who waits hears of a result, of an announcement, and of a node that comes back', async () => {
+test('blob index: watchers are notified of a result, an announcement or a reconnecting provider', async () => {
   const mesh = new Mesh()
   const [w1, w2, w3] = [mesh.join('w1'), mesh.join('w2'), mesh.join('w3')]
   const watch = [PLAIN.digest]
@@ -314,17 +314,17 @@ test('locator: who waits hears of a result, of an announcement, and of a node th
   assert.deepEqual(mesh.told, [{ peerId: w2, digests: [BIG.digest] }])
 })
 
-test('locator: whoever asks for a big blob is named to the others, until it has all of it or is gone', async () => {
+test('blob index: a node that requests a large blob is listed in its swarm until it finishes or leaves', async () => {
   const mesh = new Mesh()
   const [s1, w1, w2, w3] = ['s1', 'w1', 'w2', 'w3'].map((name) => mesh.join(name))
   assert(s1 !== undefined && w1 !== undefined && w2 !== undefined && w3 !== undefined)
-  // Nobody has it: those that want it are no help to each other.
+  // Without any provider, no swarm is formed.
   await mesh.locate(w1, [BIG])
   assert.deepEqual((await mesh.locate(w2, [BIG])).swarm, [])
   mesh.locator.add({ kind: 'file', ...BIG, executable: false }, s1)
   assert.deepEqual((await mesh.locate(w1, [BIG, PLAIN])).swarm, [])
   assert.deepEqual((await mesh.locate(w2, [BIG])).swarm, [['w1']])
-  // The swarm goes on without the one that had it all.
+  // The swarm continues without its original provider.
   mesh.leave(s1)
   const third = await mesh.locate(w3, [BIG])
   assert.deepEqual([third.providers, third.swarm?.[0]?.toSorted()], [[], ['w1', 'w2']])
@@ -342,7 +342,7 @@ test('locator: whoever asks for a big blob is named to the others, until it has 
   assert.deepEqual((await mesh.locate(w1, [BIG])).swarm, [])
 })
 
-test('locator: a crowd of askers costs one question each, and each hears of some others', async () => {
+test('blob index: each of many downloaders gets a bounded list of swarm peers from one query', async () => {
   const mesh = new Mesh()
   mesh.locator.add({ kind: 'file', ...BIG, executable: false }, mesh.join('s1'))
   for (let at = 0; at < 100; at++) {
@@ -351,7 +351,7 @@ test('locator: a crowd of askers costs one question each, and each hears of some
   }
 })
 
-test('locator: blobs are carried by store nodes alone, and their bytes are counted', async () => {
+test('blob index: only store nodes relay blobs, and relayed bytes are counted', async () => {
   const mesh = new Mesh()
   const [w1, w2] = [mesh.join('w1'), mesh.join('w2')]
   const roots = ['worker', 'root', 'client', 'mirror'] as const

@@ -1,11 +1,11 @@
-/** Requests and jobs by what people call them. */
+/** Resolving the names that users type to requests and jobs. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { NameResolver } from '../../../src/node/coordinator/queries/name-resolver.ts'
 import { derivation } from '../../scheduler/samples.ts'
 import { World } from '../../scheduler/world.ts'
 
-test('name-resolver: who names a job where a request is expected is told how to see the job', () => {
+test('name-resolver: a job name given for a request gets a hint on how to show the job', () => {
   const world = new World()
   const request = world.submit('r', [derivation('lib')])
   const names = new NameResolver(world.scheduler.state)
@@ -27,7 +27,7 @@ test('name-resolver: a request is found by the name that lists show', () => {
   assert.equal(names.step('site.mesh.toml'), request.steps.get('lib'))
 })
 
-test('name-resolver: a node that is cut off from its root does not say that a request does not exist', () => {
+test('name-resolver: without a root, an unknown name gives "unreachable" instead of "not found"', () => {
   const world = new World()
   const names = new NameResolver(world.scheduler.state, { isCutOff: true })
   const unknown = { code: 'MESH0120', message: /the root, which may know it, is unreachable/ }

@@ -1,4 +1,4 @@
-/** The API of levers, drains, lists and `top`, at a real owner with its journal on a disk. */
+/** The API for operator actions, drains, lists and `top`, on a real coordinator with an on-disk journal. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { z } from 'zod'
@@ -15,7 +15,7 @@ import { forgetNodes } from '../../../src/node/coordinator/fleet/forget-nodes.ts
 import { derivation, peerOf, requestId } from '../../scheduler/samples.ts'
 import { Bench } from '../owner-bench.ts'
 
-test('lever-api: a drain is durable before it is answered, and names what it matches and what runs there', async () => {
+test('operator-api: a drain is journaled before the response, which lists the matching nodes and their jobs', async () => {
   await using bench = await Bench.open()
   bench.node('ci-1')
   await bench.submit('r', [derivation('a')])
@@ -49,7 +49,7 @@ test('lever-api: a drain is durable before it is answered, and names what it mat
   )
 })
 
-test('lever-api: the sources of a request whose client leaves are brought elsewhere at once', async () => {
+test("operator-api: a request's sources are replicated at once when its client leaves", async () => {
   await using bench = await Bench.open()
   await bench.submit('r', [derivation('a')], { takesCopy: true })
   assert.deepEqual(bench.left, [])
@@ -57,7 +57,7 @@ test('lever-api: the sources of a request whose client leaves are brought elsewh
   assert.deepEqual(bench.left, ['r'])
 })
 
-test('lever-api: a node that is forgotten and not revoked is said to be a member still', async () => {
+test('operator-api: forgetting a node reports if it is still a member', async () => {
   await using bench = await Bench.open()
   const gone = async (name: string, members: readonly string[]): Promise<string[]> => {
     bench.node(name)
@@ -72,7 +72,7 @@ test('lever-api: a node that is forgotten and not revoked is said to be a member
     assert.deepEqual(forgotten.nodes, [name])
     return forgotten.members
   }
-  // Their drains go with those that are no members any more, so that later machines of these names get jobs.
+  // The drains of former members are removed, so that new machines with their names get jobs.
   for (const selector of ['a', 'b', '*'])
     await bench.call(DrainView, 'POST', '/api/nodes/drain', { selector })
   assert.deepEqual(await gone('a', [peerOf('a')]), ['a'])
@@ -81,7 +81,7 @@ test('lever-api: a node that is forgotten and not revoked is said to be a member
   assert.deepEqual(drains.map(({ selector }) => selector).toSorted(), ['*', 'a'])
 })
 
-test('lever-api: the processors of nodes and jobs are set, listed, kept over a restart, and set free', async () => {
+test('operator-api: CPU limits of nodes and jobs can be set, listed and cleared, and survive a restart', async () => {
   await using bench = await Bench.open()
   bench.node('ci-1')
   await bench.submit('r', [derivation('a', { cpus: 1, cpusMax: 2 })])
@@ -124,7 +124,7 @@ test('lever-api: the processors of nodes and jobs are set, listed, kept over a r
   )
 })
 
-test('lever-api: what cannot be set of processors is said with what to do', async () => {
+test('operator-api: invalid CPU limits are rejected with a specific error', async () => {
   await using bench = await Bench.open()
   const wrong = async (path: string, body: object): Promise<string> =>
     (await bench.problem('POST', path, body)).code
@@ -141,7 +141,7 @@ test('lever-api: what cannot be set of processors is said with what to do', asyn
   assert.match(over.detail, /a \(j-\S+\) is cancelled: it neither waits nor runs/)
 })
 
-test('lever-api: what is malformed is refused as such, whoever passed it on', async () => {
+test('operator-api: malformed paths and bodies give 400', async () => {
   await using bench = await Bench.open()
   const malformed: readonly ['GET' | 'POST', string, string][] = [
     ['GET', '/api/jobs/%', ''],
@@ -155,7 +155,7 @@ test('lever-api: what is malformed is refused as such, whoever passed it on', as
   }
 })
 
-test('lever-api: a drain that is ended before it is answered is said to be', async () => {
+test('operator-api: a drain that is removed before its response fails with MESH0604', async () => {
   await using bench = await Bench.open()
   const selector = 'ci-*'
   const [drained] = await Promise.all([
@@ -165,7 +165,7 @@ test('lever-api: a drain that is ended before it is answered is said to be', asy
   assert.equal(drained.code, 'MESH0604')
 })
 
-test('lever-api: what cannot be drained or undrained is said with what to do', async () => {
+test('operator-api: invalid drain and undrain requests are rejected with hints', async () => {
   await using bench = await Bench.open()
   bench.node('ci-1')
   const wrong = await bench.problem('POST', '/api/nodes/drain', { selector: 'color=red' })
@@ -183,7 +183,7 @@ test('lever-api: what cannot be drained or undrained is said with what to do', a
   assert.deepEqual(other.hints, ["mesh undrain 'ci-*'"])
 })
 
-test('lever-api: a request and a job are boosted, held and released by what people call them', async () => {
+test('operator-api: requests and jobs are boosted, held and released by name or ID prefix', async () => {
   await using bench = await Bench.open()
   await bench.submit('r', [derivation('a'), derivation('b')])
   const id = requestId('r')
@@ -214,7 +214,7 @@ test('lever-api: a request and a job are boosted, held and released by what peop
   )
 })
 
-test('lever-api: a job is cancelled and retried; what was forgotten is said to be', async () => {
+test('operator-api: a job can be cancelled and retried, and retrying a forgotten request gives 404', async () => {
   await using bench = await Bench.open()
   await bench.submit('r', [derivation('a'), derivation('b')], { keepGoing: true })
   const cancelled = await bench.call(JobView, 'POST', '/api/jobs/a/cancel')
@@ -238,7 +238,7 @@ test('lever-api: a job is cancelled and retried; what was forgotten is said to b
   assert.match(gone.detail, /no longer: only the newest finished requests are kept/)
 })
 
-test('lever-api: lists are narrowed down by state, user, node, name and number', async () => {
+test('operator-api: lists are filtered by state, user, node, name and limit', async () => {
   await using bench = await Bench.open()
   await bench.submit('r', [derivation('lib-a'), derivation('lib-b'), derivation('app')], {
     user: 'dev/ann',
@@ -268,7 +268,7 @@ test('lever-api: lists are narrowed down by state, user, node, name and number',
   assert.equal((await bench.problem('GET', '/api/jobs?limit=-1')).code, 'MESH0002')
 })
 
-test('lever-api: top tells what runs, why the rest waits, and how often things start', async () => {
+test('operator-api: top reports running jobs, reasons for waiting, and the start rate', async () => {
   await using bench = await Bench.open()
   bench.node('ci-1')
   await bench.submit('r', [
@@ -299,7 +299,7 @@ test('lever-api: top tells what runs, why the rest waits, and how often things s
     [['ci-1', 'ready', 4, 4, 1]],
   )
   assert((top.totals.perSecond?.started ?? 0) > 0)
-  // What another watcher asks within half a second is the same.
+  // The response is cached for half a second.
   assert.equal((await bench.call(Top, 'GET', '/api/top')).at, top.at)
   bench.clock.step(1_000)
   assert.notEqual((await bench.call(Top, 'GET', '/api/top')).at, top.at)

@@ -1,4 +1,4 @@
-/** Requests that wait for the owner to be reachable. */
+/** Requests that are queued until the coordinator is reachable. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { openOutbox, OUTBOX_MAX } from '../../../src/node/coordinator/uplink/outbox.ts'
@@ -8,7 +8,7 @@ import { temporaryDirectory } from '../../store/support.ts'
 const request = (user: string, derivations = [derivation('a')]) =>
   requestWire('r', derivations, { user })
 
-test('outbox: a request that waits is there after a restart, and takes the place of none', async () => {
+test('outbox: a queued request survives a restart, and a different one with its ID is rejected', async () => {
   using place = temporaryDirectory()
   {
     await using outbox = await openOutbox({ directory: place.path })
@@ -24,7 +24,7 @@ test('outbox: a request that waits is there after a restart, and takes the place
   )
 })
 
-test('outbox: what comes at once is counted, and compared, before it is on the disk', async () => {
+test('outbox: concurrent puts are checked for conflicts and against the limit before they are written', async () => {
   using place = temporaryDirectory()
   await using outbox = await openOutbox({ directory: place.path })
   const both = await Promise.allSettled([outbox.put(request('ann')), outbox.put(request('ben'))])
@@ -45,7 +45,7 @@ test('outbox: what comes at once is counted, and compared, before it is on the d
   assert.equal(outbox.waiting.size, OUTBOX_MAX)
 })
 
-test('outbox: a request that its owner takes while it is written does not wait here', async () => {
+test('outbox: a request that is removed while it is being written does not stay queued', async () => {
   using place = temporaryDirectory()
   {
     await using outbox = await openOutbox({ directory: place.path })

@@ -1,4 +1,4 @@
-/** Requests on their way to the owner above. */
+/** Requests that are being forwarded to the coordinator. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { pino } from 'pino'
@@ -8,7 +8,7 @@ import { derivation, requestWire } from '../../scheduler/samples.ts'
 import { temporaryDirectory } from '../../store/support.ts'
 import { ManualClock } from '../manual-clock.ts'
 
-test('outgoing requests: none waits until the owner has answered for another', async () => {
+test('outgoing requests: a request does not wait for the response to an earlier one', async () => {
   using place = temporaryDirectory()
   const { promise: isAnswered, resolve: answer } = Promise.withResolvers<void>()
   const handed: string[] = []

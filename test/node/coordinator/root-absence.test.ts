@@ -1,10 +1,10 @@
-/** Those who follow a request hear of a lost root once for each absence, also of one that falls silent. */
+/** Clients that follow a request get one notice per outage of the root, including a root that goes silent. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { RootAbsence, whileHeard } from '../../../src/node/coordinator/uplink/root-absence.ts'
 import { ManualClock } from '../manual-clock.ts'
 
-test('root absence: a short one is not told, and each longer one once', () => {
+test('root absence: short outages are not reported, and each longer one is reported once', () => {
   const clock = new ManualClock()
   const absence = new RootAbsence(clock)
   const lasting = (ms: number): unknown[] => {
@@ -20,7 +20,7 @@ test('root absence: a short one is not told, and each longer one once', () => {
   ])
 })
 
-test('root absence: a parent that stays silent is given up before its link closes', () => {
+test('root absence: a call to a silent parent is aborted before the link closes', () => {
   const clock = new ManualClock()
   const link = { isHeard: false, remote: { record: { name: 'top' } } }
   using heard = whileHeard(clock, link, new AbortController().signal)

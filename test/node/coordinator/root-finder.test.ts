@@ -52,7 +52,7 @@ function memberOf(t: TestContext, states: Map<number, 'paused' | number>) {
   }
 }
 
-test('root finder: a paused leader does not win a member back from its successor', async (t) => {
+test('root finder: a member stays with the new leader and does not return to a paused one', async (t) => {
   const states = new Map<number, 'paused' | number>([[1, 'paused']])
   const { dials, pass } = memberOf(t, states)
   await pass(1_000)

@@ -1,4 +1,4 @@
-/** What an owner tells of what ran when, and how busy it was. */
+/** The coordinator's timeline of attempts and its load history. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { PullingNode } from '../../../bench/farm/pulling-nodes.ts'
@@ -10,7 +10,7 @@ import { Bench } from '../owner-bench.ts'
 
 const MINUTE_MS = 60_000
 
-/** A node that fails whatever it is given. */
+/** Starts a node that fails every job. */
 function pulling(bench: Bench): PullingNode {
   const self = { peerId: 'root', name: 'root' }
   const node = new PullingNode(
@@ -30,7 +30,7 @@ async function failAll(bench: Bench, name: string): Promise<void> {
   await bench.owner.synced()
 }
 
-test('timeline: an answer says where the next one goes on, and the first has what ran before', async () => {
+test('timeline: the first response has earlier attempts, and its cursor returns only new ones', async () => {
   await using bench = await Bench.open()
   pulling(bench)
   const ask = (after = '') => bench.call(Timeline, 'GET', `/api/timeline?after=${after}`)
@@ -49,7 +49,7 @@ test('timeline: an answer says where the next one goes on, and the first has wha
   )
   const [bar] = second.bars
   assert(bar?.toMs !== null && (bar?.toMs ?? 0) >= (bar?.fromMs ?? Infinity))
-  // Who was away for long, or asked another owner, is told everything.
+  // A cursor that is too old, or from another coordinator, returns everything.
   bench.clock.step(2 * MINUTE_MS)
   bench.owner.timeline.beat(bench.clock.nowMs())
   assert.deepEqual(
@@ -59,7 +59,7 @@ test('timeline: an answer says where the next one goes on, and the first has wha
   assert.equal((await bench.problem('GET', '/api/timeline?after=x')).code, 'MESH0002')
 })
 
-test('history: samples are means of their step; what ended is counted once', () => {
+test('history: samples are averages over their interval, and finished jobs are counted once', () => {
   const history = new History()
   const ended = new Map<string, number>()
   const look = (atS: number, busy: number, built: number) => {
@@ -92,7 +92,7 @@ test('history: samples are means of their step; what ended is counted once', () 
     assert.throws(() => history.view(minutes), { code: 'MESH0002' })
 })
 
-test('history: a day is kept, and no more', () => {
+test('history: only the last day is kept', () => {
   const history = new History()
   for (let at = 0; at < 2 * 86_400; at += 60)
     history.take(at * 1000, {

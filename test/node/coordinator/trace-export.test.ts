@@ -1,4 +1,4 @@
-/** What a collector of traces is sent, by a node that the test stands beside. */
+/** The spans that a node sends to a fake trace collector. */
 import assert from 'node:assert/strict'
 import { once } from 'node:events'
 import { createServer } from 'node:http'
@@ -75,14 +75,14 @@ async function endedRequest(bench: Bench, traceparent?: string) {
   return { ...request, wire: { ...request.wire, ...(traceparent && { traceparent }) } }
 }
 
-test('trace-export: a request is a span of the trace that its user has, with its runs below it', async (t) => {
+test("trace-export: a request is a span in its user's trace, with its attempts as children", async (t) => {
   await using bench = await Bench.open()
   const collector = await openCollector(t)
   const deps = { clock: bench.clock, log, name: 'root', version: '1' }
   await using traces = new TraceExport(deps, `http://ann:se%20cret@${collector.host}/`)
   const request = await endedRequest(bench, `00-${'a'.repeat(32)}-${'b'.repeat(16)}-01`)
   traces.take(bench.owner, request, 'root')
-  // The same end is told again when something of it is learnt later.
+  // A request may be reported again when later details arrive.
   traces.take(bench.owner, request, 'root')
   await until('the spans', async () => {
     bench.clock.step(1)
@@ -113,7 +113,7 @@ test('trace-export: a request is a span of the trace that its user has, with its
   assert.equal(collector.got.length, 1)
 })
 
-test('trace-export: a collector that is busy is asked again, and one that refuses is not', async (t) => {
+test('trace-export: retries after 429 and 5xx, but not after 400', async (t) => {
   await using bench = await Bench.open()
   const request = await endedRequest(bench)
   const clock = new ManualClock()
@@ -133,7 +133,7 @@ test('trace-export: a collector that is busy is asked again, and one that refuse
   assert.deepEqual(await send([500, 500, 500, 500]), [4, false])
 })
 
-test('trace-export: what a collector says of spans that it refuses is in the log, and they do not count as sent', async (t) => {
+test("trace-export: rejected spans are logged with the collector's message and not counted as sent", async (t) => {
   await using bench = await Bench.open()
   const request = await endedRequest(bench)
   const refusal = async (statuses: number[], answer: object) => {

@@ -1,4 +1,4 @@
-/** Results that a subtree made without its root are offered to it when it knows who made them, and not before. */
+/** Results built without the root are sent to it only once it knows their signers. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { Unshared } from '../../../src/node/coordinator/uplink/unshared.ts'
@@ -13,7 +13,7 @@ function resultOf(builder: string): SignedResult {
   return countersignResult(signResult(result, signer), OWNER)
 }
 
-test('unshared: a result waits until its builder and its owner are known above', async () => {
+test('unshared: a result is held until the parent knows its builder and its coordinator', async () => {
   const unshared = new Unshared()
   const [here, away] = [resultOf('here'), resultOf('away')]
   unshared.add([here, away])
@@ -38,7 +38,7 @@ test('unshared: a result waits until its builder and its owner are known above',
   assert.deepEqual([told, unshared.size], [[here, away], 0])
 })
 
-test('unshared: what could not be told is told another time', async () => {
+test('unshared: results are sent again after a failed send', async () => {
   const unshared = new Unshared()
   const result = resultOf('here')
   unshared.add([result])

@@ -1,4 +1,4 @@
-/** When a single machine speaks to its parent: outcomes and room soon, the progress of attempts later. */
+/** When a worker syncs with its parent: soon for outcomes and capacity, later for progress. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { UplinkSession } from '../../../src/node/coordinator/uplink/uplink-session.ts'
@@ -13,7 +13,7 @@ const outcomeOf = (attempt: string): FinishedAttempt => ({
   bytes: { local: 0, peer: 0, mirror: 0 },
 })
 
-/** A machine that has spoken at the time 0. */
+/** Returns a worker session that last synced at time 0. */
 function machine(leasesAhead: number) {
   const now: SyncMessage = {
     ...{ type: 'sync', seq: 0, ackSeq: 0, state: 'ready', note: '', environments: [] },
@@ -36,7 +36,7 @@ for (const [leasesAhead, progressMs, outcomeMs] of [
   [7, 1_000, 100],
   [8, 1_000, 200],
 ] as const) {
-  test(`uplink pace: with ${leasesAhead} leases ahead progress waits ${progressMs} ms, and an outcome takes it along`, () => {
+  test(`uplink pace: with ${leasesAhead} leases queued, progress is delayed ${progressMs} ms or sent with the next outcome`, () => {
     const { now, session } = machine(leasesAhead)
     assert.equal(session.waitMs(5), Infinity)
     now.running = [{ attempt: 'a', phase: 'leased', phases: {} }]
@@ -52,7 +52,7 @@ for (const [leasesAhead, progressMs, outcomeMs] of [
     assert.equal(session.sync(4_000)?.finished.length, 1, 'a heartbeat repeats it')
   })
 
-  test(`uplink pace: with ${leasesAhead} leases ahead other room or another state is as urgent as an outcome`, () => {
+  test(`uplink pace: with ${leasesAhead} leases queued, a capacity or state change is as urgent as an outcome`, () => {
     for (const change of [{ state: 'draining' }, { capacity: { cpus: 0 } }]) {
       const { now, session } = machine(leasesAhead)
       Object.assign(now, change)

@@ -62,7 +62,7 @@ export async function openScene(checks: readonly string[] = []): Promise<Scene> 
   const worker = new Worker(
     {
       ...{ clock, log, store, trees, executor, signer: BUILDER, onChange() {} },
-      // Nothing is fetched, so a job has only the inputs that were carried.
+      // Nothing is fetched, so a job has only the inputs that were sent inline.
       obtain: async () => ({ peer: 0, mirror: 0, local: 0 }),
       hold: () => new DisposableStack(),
       checks: acceptanceChecks({ executor, onNote() {} }, { paths: checks, node: 'w1' }),

@@ -35,7 +35,7 @@ async function assertBounces(scene: Scene, sent: OutgoingJob, holder?: string): 
   assert.deepEqual(await outcome, { kind: 'bounced' }, sent.derivation.name)
 }
 
-test('jobs carry their inputs and small outputs, and the root gets one report for all', async () => {
+test('direct jobs send inputs and small outputs inline, and are reported to the root in one batch', async () => {
   await using scene = await openScene()
   const link = scene.connect()
   const inputs = await inputsWith(scene, 'source')
@@ -115,7 +115,7 @@ test('without the root a slot serves jobs until its lease expires, and reports t
   assert.deepEqual(finishedIn(scene), ['early built', 'late built'])
 })
 
-test('a recall, fewer CPUs, other programs and a drain each end a slot after its current job', async () => {
+test('a recall, fewer CPUs, a changed userland and a drain each end a slot after its current job', async () => {
   await using scene = await openScene()
   const link = scene.connect()
   const causes: ((attempt: string) => void)[] = [
@@ -139,7 +139,7 @@ test('a recall, fewer CPUs, other programs and a drain each end a slot after its
   }
 })
 
-test('a long job has a live log and keeps its lease, and the client, a report or the granter can kill it', async () => {
+test('a long job has a live log, keeps its lease, and can be killed by the client, a report response or the scheduler', async () => {
   await using scene = await openScene()
   const link = scene.connect()
   const slot = scene.grant()
@@ -187,7 +187,7 @@ test('a broken stream drops queued jobs and finishes running ones; a failure is 
   assert.deepEqual(finishedIn(scene), ['current built', 'bad failed'])
 })
 
-test('acceptance checks can refuse the job of a slot', async () => {
+test('acceptance checks can refuse a job in a slot', async () => {
   await using scene = await openScene(['/bin/false'])
   scene.grant()
   assert.deepEqual(await scene.connect().run(job('unwelcome'), never), { kind: 'reported' })

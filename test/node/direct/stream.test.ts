@@ -19,7 +19,7 @@ import { hello } from '../hosts.ts'
 import { ManualClock } from '../manual-clock.ts'
 import { job } from './samples.ts'
 
-test('a compile carries new listings and sources, but no system header and nothing twice', async () => {
+test('a compile sends new listings and sources inline, but no system headers and no blob twice', async () => {
   const store = openMemoryBlobStore()
   const file = async (text: string): Promise<Entry> => ({
     kind: 'file',
@@ -94,7 +94,7 @@ test('the result of another job or another node is refused', () => {
   assert.throws(() => outcomeOf(answer, { ...asked, worker: OWNER.peerId }), { code: 'MESH0210' })
 })
 
-test('a tunnel authenticates both ends, hides its frames, and ends at a repeated one', async () => {
+test('a tunnel authenticates both ends, encrypts its frames, and closes on a replayed frame', async () => {
   const [near, far] = memoryChannels()
   const passed: Uint8Array[] = []
   const recorded: FrameChannel = {

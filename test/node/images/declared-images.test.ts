@@ -1,4 +1,4 @@
-/** Directories that a node's configuration declares as images: read, held, told and named. */
+/** Images that a node's configuration declares: ingestion, pinning, advertising and publishing. */
 import assert from 'node:assert/strict'
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -28,7 +28,7 @@ async function until(is: () => boolean): Promise<void> {
   while (!is()) await new Promise(setImmediate)
 }
 
-test('declared-images: read into the store, held there, told, and named once the owner answers', async () => {
+test('declared-images: are stored, pinned and advertised, and published once the coordinator responds', async () => {
   const clock = new ManualClock()
   await using workers = openFileWorkers({ clock: systemClock(), log })
   await using store = await openFsBlobStore(
@@ -81,7 +81,7 @@ test('declared-images: read into the store, held there, told, and named once the
   assert.deepEqual(heldDigests(), [])
 })
 
-test('declared-images: a directory that is not there yet is waited for; a refused name is not asked for again', async () => {
+test('declared-images: a missing directory is retried, but a rejected name is not', async () => {
   const clock = new ManualClock()
   await using workers = openFileWorkers({ clock: systemClock(), log })
   await using store = await openFsBlobStore(
@@ -106,7 +106,7 @@ test('declared-images: a directory that is not there yet is waited for; a refuse
   images.start()
   assert.deepEqual(images.ready, [])
   make('later')
-  // The store has timers of its own: which of them is the wait does not matter.
+  // Keep stepping, because the store's timers cannot be told apart from the retry timer.
   await until(() => {
     clock.step(60_000)
     return asks > 0

@@ -1,4 +1,4 @@
-/** Names of images at their owner: versions, limits, what a restart and a compaction keep. */
+/** Image names at the coordinator: versions, limits, and persistence across restart and compaction. */
 import assert from 'node:assert/strict'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -30,7 +30,7 @@ const call = (body: unknown): Parameters<ImageApi['put']>[1] => ({
   hops: 0,
 })
 
-/** The API over a table that facts change, which are kept. */
+/** An image API on an in-memory table, which collects its journal records. */
 class Names {
   readonly images = new Images()
   readonly facts: ImageFact[] = []
@@ -52,7 +52,7 @@ class Names {
 const codeOf = (code: string) => (error: unknown) =>
   error instanceof MeshError && error.code === code
 
-test('image-api: a name gets a tree, then another; what is said again is nothing new', async () => {
+test("image-api: a new tree increments a name's version, and repeating a put changes nothing", async () => {
   const names = new Names()
   const first = await names.api.put('cc', call(order('one')))
   assert.deepEqual([first.version, first.by, first.stores], [1, 'dev/local', ['s1']])
@@ -64,7 +64,7 @@ test('image-api: a name gets a tree, then another; what is said again is nothing
   assert.equal(names.changes, 4)
 })
 
-test('image-api: a reference names an image in each of its spellings', async () => {
+test('image-api: equivalent forms of a registry reference find the same image', async () => {
   const { api } = new Names()
   await api.put('docker.io/library/debian:12', call(order('one')))
   assert.partialDeepStrictEqual(api.find('debian:12'), {
@@ -79,7 +79,7 @@ test('image-api: a reference names an image in each of its spellings', async () 
   assert.deepEqual(api.list(), [])
 })
 
-test('image-api: other variables or another system are another image, which not everybody may put', async () => {
+test('image-api: changing the variables or system makes a new version, which other clients may not do', async () => {
   const { api } = new Names()
   await api.put('cc', call(order('one')))
   const env = { CC: 'gcc' }
@@ -99,7 +99,7 @@ test('image-api: other variables or another system are another image, which not 
     )
 })
 
-test('image-api: what is only to be new leaves another tree alone', async () => {
+test('image-api: a put with isNew does not replace a different tree', async () => {
   const names = new Names()
   await names.api.put('cc', call(order('one')))
   await names.api.put('cc', call(order('one', { isNew: true })))
@@ -107,7 +107,7 @@ test('image-api: what is only to be new leaves another tree alone', async () => 
   assert.equal(names.api.find('cc').version, 1)
 })
 
-test('image-api: an unknown name is told with the nearest; a removed one is unknown', async () => {
+test('image-api: an unknown name gets a suggestion, and a removed name is unknown', async () => {
   const names = new Names()
   assert.throws(
     () => names.api.find('cc'),
@@ -124,7 +124,7 @@ test('image-api: an unknown name is told with the nearest; a removed one is unkn
 })
 const hintsOf = (error: unknown): string => (error instanceof MeshError ? error.hints.join() : '')
 
-test('image-api: bad names, bad orders and one name too many are refused', async () => {
+test('image-api: invalid names, invalid bodies and names beyond the limit are rejected', async () => {
   const names = new Names()
   for (const name of ['', 'A', '../x', '__proto__', 'x'.repeat(65)])
     await assert.rejects(names.api.put(name, call(order('one'))), codeOf('MESH0210'), name)
@@ -135,7 +135,7 @@ test('image-api: bad names, bad orders and one name too many are refused', async
   assert.equal((await names.api.put('image-7', call(order('two')))).version, 2)
 })
 
-test('image-api: replaying the journal, and what a compaction leaves of it, gives the same names', async () => {
+test('image-api: replaying the journal gives the same names before and after compaction', async () => {
   const directory = mkdtempSync(join(tmpdir(), 'mesh-names-'))
   try {
     const names = new Names()

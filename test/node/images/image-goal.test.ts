@@ -1,4 +1,4 @@
-/** Images are brought to store nodes and stay there, whoever goes, comes back or fails in between. */
+/** Images are replicated to store nodes and stay replicated while nodes leave, return or fail. */
 import assert from 'node:assert/strict'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -30,7 +30,7 @@ interface Store {
   readonly has: Set<Digest>
 }
 
-/** An owner, and store nodes with pins on the disk. */
+/** A coordinator, and store nodes with on-disk pins. */
 class Mesh {
   readonly clock = new StepClock()
   readonly images = new Images()
@@ -39,7 +39,7 @@ class Mesh {
   copies = 0
   canCopy = true
   canHold = true
-  /** Names of those without room. */
+  /** Names of the store nodes whose disk is full. */
   readonly full = new Set<string>()
   #version = 0
   readonly replicator = replicatorOn(this.clock)
@@ -132,7 +132,7 @@ class Mesh {
   }
 }
 
-test('image-goal: without a store node an image is found where it was put, also by a new owner', async () => {
+test('image-goal: without a store node an image is located at its origin, even by a new coordinator', async () => {
   const mesh = new Mesh()
   const digest = mesh.name('a')
   mesh.keeper.nameOrigins()
@@ -142,7 +142,7 @@ test('image-goal: without a store node an image is found where it was put, also 
   assert.deepEqual(mesh.providers.get(digest), [peerOf('dev')])
 })
 
-test('image-goal: store nodes without room take no image from those that have it, and give way', async () => {
+test('image-goal: full store nodes do not displace existing copies, and other nodes are chosen', async () => {
   const mesh = new Mesh()
   mesh.start('s1')
   const digests = ['a', 'b', 'c', 'd', 'e', 'f'].map((name) => mesh.name(name))
@@ -156,7 +156,7 @@ test('image-goal: store nodes without room take no image from those that have it
   for (const digest of digests) assert.deepEqual(mesh.keepersOf(digest), ['s1', 's2'])
 })
 
-test('image-goal: each image goes to two store nodes, which pin it; once is enough', async () => {
+test('image-goal: each image is copied once to two store nodes, which pin it', async () => {
   const mesh = new Mesh()
   mesh.start('s1', 's2', 's3', 's4')
   const digests = ['a', 'b', 'c', 'd', 'e', 'f'].map((name) => mesh.name(name))
@@ -168,7 +168,7 @@ test('image-goal: each image goes to two store nodes, which pin it; once is enou
   assert.equal(mesh.copies, 12)
   await mesh.keeper.repair(never)
   assert.equal(mesh.copies, 12)
-  // Somebody removes a pin and a copy: it is noticed, though not at once.
+  // A removed pin and copy are noticed eventually.
   const [first] = digests
   assert(first !== undefined)
   const robbed = mesh.store(mesh.keepersOf(first)[0] ?? '')
@@ -177,7 +177,7 @@ test('image-goal: each image goes to two store nodes, which pin it; once is enou
   mesh.clock.step(600_000)
   await mesh.keeper.repair(never)
   assert.equal(mesh.keepersOf(first).length, 2)
-  // A new owner, or one that was restarted, asks once more, and nothing moves.
+  // A new or restarted coordinator checks again, and moves nothing.
   const before = digests.map((digest) => mesh.keepersOf(digest))
   mesh.keeper = mesh.open()
   await mesh.keeper.repair(never)
@@ -187,7 +187,7 @@ test('image-goal: each image goes to two store nodes, which pin it; once is enou
   )
 })
 
-test('image-goal: a name that means another tree lets the old one go; pins of people stay', async () => {
+test('image-goal: replacing an image unpins its old tree and leaves other pins alone', async () => {
   const mesh = new Mesh()
   mesh.start('s1')
   const { pins } = mesh.store('s1')
@@ -214,7 +214,7 @@ test('image-goal: a name that means another tree lets the old one go; pins of pe
   assert.deepEqual(mesh.keeper.of(fresh).stores, [])
 })
 
-test('image-goal: what cannot be copied or kept is told, and tried again', async () => {
+test('image-goal: a failed copy or pin is reported and retried', async () => {
   const mesh = new Mesh()
   const digest = mesh.name('cc')
   await mesh.keeper.repair(never)
@@ -236,7 +236,7 @@ test('image-goal: what cannot be copied or kept is told, and tried again', async
   assert.deepEqual(mesh.keeper.of(digest), { stores: ['s1'], problem: undefined })
 })
 
-test('image-goal: a store node that goes is replaced; when it is back it lets go what it need not keep', async () => {
+test('image-goal: a lost store node is replaced, and the extra copy is unpinned when it returns', async () => {
   const mesh = new Mesh()
   mesh.start('s1', 's2', 's3')
   const digest = mesh.name('cc')
@@ -247,12 +247,12 @@ test('image-goal: a store node that goes is replaced; when it is back it lets go
   await mesh.keeper.repair(never)
   assert.equal(mesh.keepersOf(digest).length, 2)
   mesh.stores.set(peerOf(gone), store)
-  // First it shows that it has the image; then its stand-in lets go.
+  // The first round confirms the returned copy, and the second unpins the replacement.
   for (let round = 0; round < 2; round++) await mesh.keeper.repair(never)
   assert.equal(mesh.keepersOf(digest).length, 2)
 })
 
-test('image-goal: a store node that replaces another gets the image without waiting for a round', async () => {
+test('image-goal: a new store node gets the image without waiting for the periodic repair', async () => {
   const mesh = new Mesh()
   mesh.start('s1', 's2')
   const digest = mesh.name('a')

@@ -111,7 +111,7 @@ test('image-pulls: a tag is resolved again after a while, but not within a build
   assert.equal(root.pullCount, 2)
 })
 
-test('image-pulls: builds go on with the earlier image while the registry is silent', async () => {
+test('image-pulls: builds use the previous image while the registry does not respond', async () => {
   const root = new Root()
   await root.ask(TOOLS)
   root.registry = silent
@@ -123,7 +123,7 @@ test('image-pulls: builds go on with the earlier image while the registry is sil
   assert.match(warnings.join(), /registry.test did not answer within 5 s/)
 })
 
-test('image-pulls: the retries of a build do not reach a registry that has failed', async () => {
+test('image-pulls: a failed pull is cached briefly, so that retries do not reach the registry', async () => {
   const root = new Root()
   root.registry = () => Promise.reject(new MeshError('MESH0608', 'no such tag'))
   for (let count = 0; count < 3; count++)
@@ -134,7 +134,7 @@ test('image-pulls: the retries of a build do not reach a registry that has faile
   assert.equal(await root.labelOf(TOOLS), 'pushed')
 })
 
-test('image-pulls: one member cannot take all pulls', async () => {
+test('image-pulls: concurrent pulls are limited per member', async () => {
   const root = new Root()
   root.registry = silent
   for (let tag = 0; tag < 16; tag++) await root.ask(`registry.test/many:${tag}`)
@@ -142,7 +142,7 @@ test('image-pulls: one member cannot take all pulls', async () => {
   assert.notEqual((await root.ask(TOOLS, {}, 'other/local')).progress, undefined)
 })
 
-test('image-pulls: the least recently used image loses its name', async () => {
+test('image-pulls: the least recently used pulled image is evicted', async () => {
   const root = new Root()
   for (let tag = 0; tag <= PULLED_IMAGES_MAX; tag++) {
     await root.ask(`registry.test/many:${tag}`)
@@ -154,7 +154,7 @@ test('image-pulls: the least recently used image loses its name', async () => {
   assert.equal(root.pullCount, PULLED_IMAGES_MAX + 1)
 })
 
-test('image-pulls: an image that was put is not pulled, and a client cannot hide a pulled one', async () => {
+test('image-pulls: an uploaded image is not pulled, and a client cannot replace or remove a pulled one', async () => {
   const root = new Root()
   await root.api.put('registry.test/put:1', callOf(filesOf('mine')))
   assert.equal(await root.labelOf('docker://registry.test/put:1'), 'mine')

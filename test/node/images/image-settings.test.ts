@@ -18,7 +18,7 @@ const read = (text: string): Resolution =>
     },
   )
 
-test('image-settings: images are declared with names, absolute paths and what they are for', () => {
+test('image-settings: images are declared with a name, an absolute path and an optional system', () => {
   const { config, problems } = read(`[[worker.image]]
 name = "debian-12"
 path = "/srv/debian"
@@ -46,7 +46,7 @@ const BAD: readonly (readonly [text: string, message: RegExp, where: string])[] 
   ],
 ]
 for (const [text, message, where] of BAD)
-  test(`image-settings: ${message.source} is told with its line`, () => {
+  test(`image-settings: ${message.source} is reported with its line`, () => {
     const { config, problems } = read(`[[worker.image]]\n${text}\n`)
     assert.equal(config, undefined)
     assert.match(problems[0]?.message ?? '', message)

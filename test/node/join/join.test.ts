@@ -28,7 +28,7 @@ import { startNode, tokenFrom } from '../nodes-here.ts'
 const changed = (text: string, change: Partial<JoinToken>): string =>
   encodeJoinToken({ ...decodeJoinToken(text), ...change })
 
-test('join: the token may come from a pipe, and what it gave is told and kept', async (t) => {
+test('join: reads the token from stdin, then prints and stores the membership', async (t) => {
   const root = await startNode(t, 'root')
   const input = `${await tokenFrom(t, root, ['worker'], { tags: ['release'] })}\n`
   const arm = machine(t, { input })
@@ -37,21 +37,21 @@ test('join: the token may come from a pipe, and what it gave is told and kept', 
     told,
     /^mesh \w{4}-\w{4}, root root at \/ip4\/127\.0\.0\.1\/tcp\/\d+: identity proved \(pinned key matches\)\njoined as worker "arm-1" \(\w{4}-\w{4}\), tag release\nnext: mesh-node --data /,
   )
-  // What it says next starts this node, at boot as well.
+  // The suggested command installs a service for this node.
   const [, boot = ''] = /start it at boot, too: mesh-node (.*)\n/.exec(told) ?? []
   assert.equal(boot, `install-service --data ${arm.data}`)
   const unit = await arm.run('install-service', '--print')
   assert.match(unit, new RegExp(`^ExecStart=\\S+ run --data=${arm.data}$`, 'm'))
   const membership = await readMembership(identityDirectory(arm.data))
   assert.deepEqual(membership?.parents, root.ready.listen)
-  // What the configuration leaves open comes from there.
+  // Roles, name and parents come from the membership.
   const shown = await arm.check('--name', 'other')
   assert.match(shown, /^roles = \["worker"\] +# the mesh that it has joined$/m)
   assert.match(shown, /^name = "arm-1" +# the mesh that it has joined$/m)
   assert.match(shown, /^parents = \["\/ip4\/127\..*# the mesh that it has joined$/m)
 })
 
-test('join: another root than that of the token, and nobody at all, are told apart', async (t) => {
+test('join: a wrong root and an unreachable root give different errors', async (t) => {
   const [root, other] = [await startNode(t, 'root'), await startNode(t, 'other')]
   const token = await tokenFrom(t, root, ['worker'])
   const { peerId } = other.ready
@@ -72,11 +72,11 @@ test('join: another root than that of the token, and nobody at all, are told apa
     code: 'MESH0120',
     message: 'the join token names no address for nodes',
   })
-  // None of them has used it up.
+  // The failed tries have not consumed the token.
   assert.match(await machine(t).join(token), /joined as worker/)
 })
 
-test('join: a node that runs is to be stopped first, not to get another directory', async (t) => {
+test('join: fails with a hint to stop the node if its data directory is in use', async (t) => {
   const root = await startNode(t, 'root')
   const token = await tokenFrom(t, root, ['worker'])
   const taken = machine(t)
@@ -90,7 +90,7 @@ test('join: a node that runs is to be stopped first, not to get another director
   })
 })
 
-test('join: a service that runs the node already is stopped meanwhile, and runs again in any case', async (t) => {
+test('join: --service stops a running service and starts it again, even on failure', async (t) => {
   const root = await startNode(t, 'root')
   const token = await tokenFrom(t, root, ['worker'])
   using place = temporaryDirectory()
@@ -111,7 +111,7 @@ test('join: a service that runs the node already is stopped meanwhile, and runs 
   assert.deepEqual(await orders(), ['stop mesh-node', 'restart mesh-node'])
 })
 
-test('join: what the root refuses is told with its words', async (t) => {
+test("join: the root's reason for rejecting a token is shown", async (t) => {
   const root = await startNode(t, 'root')
   const token = await tokenFrom(t, root, ['worker'])
   await machine(t).join(token, '--name', 'first')
@@ -128,7 +128,7 @@ test('join: what the root refuses is told with its words', async (t) => {
   await assert.rejects(machine(t).join(token.slice(0, -1)), { code: 'MESH0110' })
 })
 
-test('join: a new key is taken with its membership, or neither of them', async (t) => {
+test('join: --new-key replaces the key and the membership atomically', async (t) => {
   const root = await startNode(t, 'root')
   const arm = machine(t)
   const used = await tokenFrom(t, root, ['worker'])
@@ -140,7 +140,7 @@ test('join: a new key is taken with its membership, or neither of them', async (
   await assert.rejects(arm.join(used, '--new-key'), { code: 'MESH0111' })
   assert.deepEqual(await filesNow(), before)
 
-  // Ended when it had its certificate, before the old key was replaced, and then after that.
+  // Simulate crashes after the certificate was issued: before the old key was replaced, and after.
   const token = await tokenFrom(t, root, ['store'])
   const { peerId } = await openNextIdentity({ random: systemRandom() }, { directory: arm.data })
   assert.match(await arm.join(token, '--new-key'), /\njoined as store "arm-1-2" /)
@@ -157,7 +157,7 @@ test('join: a new key is taken with its membership, or neither of them', async (
   assert.deepEqual(await filesNow(), [key, membership])
 })
 
-test('join: a node leaves its mesh only when it is told to', async (t) => {
+test('join: switching to another mesh requires --force', async (t) => {
   const [root, other] = [await startNode(t, 'root'), await startNode(t, 'other')]
   const arm = machine(t)
   await arm.join(await tokenFrom(t, root, ['worker']))
@@ -175,7 +175,7 @@ test('join: a node leaves its mesh only when it is told to', async (t) => {
   assert.notEqual(await arm.nameNow(), mesh)
 })
 
-test('join: the root of others does not leave them alone by mistake', async (t) => {
+test('join: a root that has members refuses to join another mesh', async (t) => {
   const [root, other] = [await startNode(t, 'root'), await startNode(t, 'other')]
   await machine(t).join(await tokenFrom(t, root, ['worker']))
   const elsewhere = await tokenFrom(t, other, ['worker'])
@@ -184,21 +184,21 @@ test('join: the root of others does not leave them alone by mistake', async (t) 
     code: 'MESH0604',
     message: 'this node is the root of a mesh with 1 other member, arm-1 among them',
   })
-  // One that was alone has nobody to leave.
+  // A root without members may join.
   await other.stop()
   const alone = await startNode(t, 'alone')
   const token = await tokenFrom(t, alone, ['worker'])
   assert.match(await machine(t).join(token, '--data', other.directory), /joined as worker/)
 })
 
-test('join: at its first start a machine takes the token from a file, and never again', async (t) => {
+test('join: --join-token-file is read only at the first start', async (t) => {
   const root = await startNode(t, 'root')
   const cloud = machine(t)
   const file = join(cloud.directory, 'token')
   const argv = ['--data', cloud.data, '--join-token-file', file]
   const config = loadConfig(argv, {}, cloud.system.io)
   await assert.rejects(joinAtStart(config, cloud.system), { code: 'MESH0104', where: file })
-  // So a shell leaves it where the command for the token has failed.
+  // A shell leaves such a file if the command that should print the token fails.
   await writeFile(file, '\n')
   await assert.rejects(joinAtStart(config, cloud.system), { code: 'MESH0110', where: file })
   await writeFile(file, await tokenFrom(t, root, ['worker']))
@@ -218,7 +218,7 @@ test('join: at its first start a machine waits for a root that does not answer y
   await writeFile(file, changed(token, { places: [['127.0.0.1', 1, 0]] }))
   const argv = ['--data', cloud.data, '--join-token-file', file]
   const config = loadConfig(argv, {}, cloud.system.io)
-  // systemd makes the next start itself.
+  // Under systemd the node exits instead, and is restarted.
   const service = { ...cloud.system, env: { NOTIFY_SOCKET: '/run/notify' } }
   await assert.rejects(joinAtStart(config, service), { code: 'MESH0120' })
   const told: string[] = []
@@ -234,7 +234,7 @@ test('join: at its first start a machine waits for a root that does not answer y
   )
 })
 
-test('join: without a token on stdin it says so; bad usage is named', async (t) => {
+test('join: a missing token and extra arguments are reported', async (t) => {
   await assert.rejects(machine(t).join(), {
     code: 'MESH0110',
     message: 'there is no join token',

@@ -1,11 +1,11 @@
-/** Connections of strangers: how many may try, and who pays for it. */
+/** Rate limits for unauthenticated connections. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { Arrivals, ARRIVALS_MAX } from '../../../src/node/links/arrivals.ts'
 
 const nobody = (): void => assert.fail('somebody had to go')
 
-/** Those of `count` that are let in. */
+/** Tries `count` connections and returns the admitted ones. */
 function come(
   arrivals: Arrivals<object>,
   from: { readonly address: string; readonly count: number; readonly nowMs: number },
@@ -18,14 +18,14 @@ function come(
   })
 }
 
-test('arrivals: strangers of one address get a burst and a few a second, others are let in as before', () => {
+test('arrivals: unauthenticated connections are rate-limited per address', () => {
   const arrivals = new Arrivals()
   assert.equal(come(arrivals, { address: '192.0.2.1', count: 2_000, nowMs: 0 }).length, 200)
   assert.equal(come(arrivals, { address: '192.0.2.1', count: 2_000, nowMs: 5_000 }).length, 50)
   assert.equal(come(arrivals, { address: '192.0.2.2', count: 1, nowMs: 5_000 }).length, 1)
 })
 
-test('arrivals: 500 nodes behind one address come back again and again, and pay nothing', () => {
+test('arrivals: 500 members behind one address can reconnect repeatedly without being limited', () => {
   const arrivals = new Arrivals()
   for (let round = 0; round < 10; round++)
     for (let node = 0; node < 500; node++) {
@@ -35,7 +35,7 @@ test('arrivals: 500 nodes behind one address come back again and again, and pay 
     }
 })
 
-test('arrivals: a member that does nothing but come back pays like a stranger', () => {
+test('arrivals: a member that reconnects in a loop is rate-limited too', () => {
   const arrivals = new Arrivals()
   let count = 0
   for (let connection = {}; arrivals.admit(connection, '192.0.2.1', 0, nobody); connection = {}) {
@@ -45,7 +45,7 @@ test('arrivals: a member that does nothing but come back pays like a stranger', 
   assert.equal(count, 216)
 })
 
-test('arrivals: where all places are taken, one that says nothing makes room, and nobody else', () => {
+test('arrivals: at the limit, only a connection that has been silent for 2 s is evicted', () => {
   const arrivals = new Arrivals<{ readonly at: number }>()
   for (let at = 0; at < ARRIVALS_MAX; at++)
     assert(arrivals.admit({ at }, `192.0.2.${at}`, at === 0 ? 0 : 1_000, nobody))

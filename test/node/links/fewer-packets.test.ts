@@ -5,7 +5,7 @@ import { test } from 'node:test'
 import type { FrameChannel } from '../../../src/wire/codec/frame-channel.ts'
 import { host, never, PROTOCOL, until } from '../hosts.ts'
 
-test('links: a small frame is one write, and many windows of them arrive', async (t) => {
+test('links: a small frame is one socket write, and a stream continues past its flow control window', async (t) => {
   await using listener = await host(23)
   await using dialer = await host(24, { listen: [] })
   const accepted: FrameChannel[] = []

@@ -1,4 +1,4 @@
-/** What one peer that has dialled this node may take of it, over real connections. */
+/** Limits on inbound peers, over real connections. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { StreamMessageEvent, type Connection, type MessageStream } from '@libp2p/interface'
@@ -14,7 +14,7 @@ import { StepClock, turnOver } from '../../store/support.ts'
 import { host, PROTOCOL, until } from '../hosts.ts'
 import { politeNoise } from '../polite-noise.ts'
 
-test('guests: of the connections of one peer the oldest end, and streams count on all of them together', async () => {
+test("guests: a peer's oldest connections are closed at the limit, and its stream limit spans all of them", async () => {
   await using listener = await host(31)
   let streamCount = 0
   await listener.handle(PROTOCOL, { frameBytesMax: 1024, streamsMax: 4 }, (channel) => {
@@ -40,7 +40,7 @@ test('guests: of the connections of one peer the oldest end, and streams count o
   )
   await until(() => streams.filter(({ status }) => status === 'open').length === 4)
   assert.equal(streamCount, 4)
-  // Whoever lets go of one may open another.
+  // Closing streams frees capacity for new ones.
   for (const stream of streams) stream.abort(new Error('enough'))
   await until(() => streamCount === 0)
   await connections[10]?.newStream(PROTOCOL)
@@ -48,7 +48,7 @@ test('guests: of the connections of one peer the oldest end, and streams count o
   await peer.stop()
 })
 
-test('guests: who dials in a loop is kept waiting, and has its turn when there is one', async () => {
+test('guests: connections from a dial loop are delayed, then admitted as the rate allows', async () => {
   const clock = new StepClock()
   const { gater } = new Guests({ clock, log: pino({ level: 'silent' }) }, {})
   const denied: boolean[] = []
@@ -71,7 +71,7 @@ test('guests: who dials in a loop is kept waiting, and has its turn when there i
   assert.deepEqual(denied, [...Array(20).fill(false), ...Array(10).fill(true)])
 })
 
-test('paced-muxer: bytes of a peer in debt are taken in piece by piece, none is lost, and the rest stays away', async () => {
+test('paced-muxer: input from a peer over its time budget is throttled without loss', async () => {
   const clock = new StepClock()
   let workedMs = 0
   const shares = new TimeShares(
@@ -93,7 +93,7 @@ test('paced-muxer: bytes of a peer in debt are taken in piece by piece, none is 
           for (const byte of data.subarray()) sum += byte
           workedMs += 20
         })
-        // Of a connection on which nothing is said.
+        // Return a muxer for a dummy connection.
         return plain.createStreamMuxer(multiaddrConnectionPair()[0])
       },
     },
@@ -130,7 +130,7 @@ test('paced-muxer: bytes of a peer in debt are taken in piece by piece, none is 
   assert.equal(sum, 20_001, 'nobody is left for what an ended connection had to say')
 })
 
-test('paced-muxer: a peer that talks and does not read is cut off', async () => {
+test('paced-muxer: a peer that sends but never reads is disconnected', async () => {
   const clock = new StepClock()
   const shares = new TimeShares(
     { clock, exactMs: () => 0, threadMs: () => 0 },
@@ -149,7 +149,7 @@ test('paced-muxer: a peer that talks and does not read is cut off', async () => 
   listener.addEventListener('message', () => (heardCount += 1))
   const say = async (): Promise<void> => {
     const before = heardCount
-    // A ping of yamux: it is answered.
+    // Send a yamux ping, which requires a response.
     dialler.send(Buffer.from([0, 2, 0, 1, 0, 0, 0, 0, 0, 0, 0, 7]))
     await until(() => heardCount > before || listener.status !== 'open')
   }
@@ -159,7 +159,7 @@ test('paced-muxer: a peer that talks and does not read is cut off', async () => 
     clock.step(60_000)
     await say()
     assert.equal(listener.status, 'open')
-    // It has read something, and is slow.
+    // Simulate a slow peer that still reads.
     if (round < 2) listener.dispatchEvent(new Event('drain'))
     listener.writableNeedsDrain = true
   }

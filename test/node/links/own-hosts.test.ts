@@ -1,4 +1,4 @@
-/** What a machine tells others of its addresses: what they can use, the best one first. */
+/** The addresses that a machine advertises: only usable ones, best first. */
 import assert from 'node:assert/strict'
 import type { NetworkInterfaceInfo } from 'node:os'
 import { test } from 'node:test'
@@ -23,7 +23,7 @@ const INTERFACES = {
   usb0: [address('169.254.1.1')],
 }
 
-test('own-hosts: neither loopback nor link-local, the default route first', () => {
+test("own-hosts: loopback and link-local addresses are omitted, and the default route's comes first", () => {
   assert.deepEqual(hostsOf({ interfaces: INTERFACES, defaults: ['eth0'] }), [
     '192.0.2.7',
     '172.17.0.1',
@@ -32,7 +32,7 @@ test('own-hosts: neither loopback nor link-local, the default route first', () =
   assert.deepEqual(hostsOf({ interfaces: { lo: INTERFACES.lo }, defaults: [] }), [])
 })
 
-test('own-hosts: the default routes of proc(5), the cheapest first', () => {
+test('own-hosts: default routes are parsed from /proc and sorted by metric', () => {
   const ipv4 = `Iface	Destination	Gateway 	Flags	RefCnt	Use	Metric	Mask		MTU	Window	IRTT
 wlan0	00000000	0100000A	0003	0	0	600	00000000	0	0	0
 eth0	00000000	010200C0	0003	0	0	100	00000000	0	0	0
@@ -45,7 +45,7 @@ ${zeros} 00 ${zeros} 00 ${zeros} ffffffff 00000001 00000000 00200200       lo
   assert.deepEqual(parseDefaultRoutes(ipv4, ipv6), ['eth0', 'wlan0', 'eth1'])
 })
 
-test('own-hosts: what only this machine can use is told where there is nothing else', () => {
+test('own-hosts: loopback is advertised only if there is no other address', () => {
   const same = (text: string): string => text
   assert.deepEqual(
     forOthers(['127.0.0.1', 'fe80::1', '10.0.0.2', '10.0.0.1'], same, ['10.0.0.1']),
@@ -54,7 +54,7 @@ test('own-hosts: what only this machine can use is told where there is nothing e
   assert.deepEqual(forOthers(['127.0.0.1'], same, []), ['127.0.0.1'])
 })
 
-test('addresses: one reader for all places where one is written', () => {
+test('addresses: HOST:PORT and multiaddr forms are parsed and converted', () => {
   const places: Record<string, [string, number]> = {
     '192.0.2.7:7421': ['192.0.2.7', 7421],
     'root.lan:7421': ['root.lan', 7421],

@@ -119,7 +119,7 @@ async function failure(promise: Promise<unknown>): Promise<MeshError> {
   return assert.fail('it did not fail')
 }
 
-test('peer-link: both ends know what the other said first', async () => {
+test("peer-link: each end receives the other's hello", async () => {
   const { child, parent } = await links()
   assert.equal(child.peerId, PARENT)
   assert.equal(child.remote.record.name, 'parent')
@@ -147,7 +147,7 @@ const FIRST_FRAMES: readonly (readonly [string, Uint8Array, string, RegExp])[] =
   ['one that sends noise', Buffer.from('GET / HTTP/1.1\r\n'), 'MESH0210', /not dag-cbor/],
 ]
 for (const [what, frame, code, message] of FIRST_FRAMES) {
-  test(`peer-link: no link with ${what}`, async () => {
+  test(`peer-link: the handshake fails with ${what}`, async () => {
     const [channel, peer] = memoryChannels({ remotePeers: [PARENT, CHILD] })
     await peer.send(frame)
     const error = await failure(
@@ -162,7 +162,7 @@ for (const [what, frame, code, message] of FIRST_FRAMES) {
   })
 }
 
-test('peer-link: a peer that hangs up before its hello is told as away', async () => {
+test('peer-link: a peer that hangs up before its hello is reported as unreachable', async () => {
   const [channel, peer] = memoryChannels({ remotePeers: [PARENT, CHILD] })
   peer.close()
   const error = await failure(
@@ -175,7 +175,7 @@ test('peer-link: a peer that hangs up before its hello is told as away', async (
   assert.equal(error.message, `${PARENT} hung up before its hello`)
 })
 
-test('peer-link: a peer that never says hello is given up after 10 s, and an abort ends the wait', async () => {
+test('peer-link: waiting for a hello times out after 10 s and can be aborted', async () => {
   const clock = new StepClock()
   const [channel, peer] = memoryChannels()
   const opening = failure(
@@ -200,7 +200,7 @@ test('peer-link: a peer that never says hello is given up after 10 s, and an abo
   await other.closed
 })
 
-test('peer-link: of the states asked for in one tick the last one is made, once', async () => {
+test('peer-link: of the sync messages requested in one tick, only the last is built and sent', async () => {
   const got: string[] = []
   const { child, parent } = await links({
     parent: { ...REFUSE, onSync: ({ seq }) => got.push(`sync ${seq}`) },
@@ -220,7 +220,7 @@ test('peer-link: of the states asked for in one tick the last one is made, once'
   assert.equal(made, 1)
 })
 
-test('peer-link: while the peer does not read, states are neither made nor queued', async () => {
+test('peer-link: sync messages are neither built nor queued while the peer does not read', async () => {
   const { link, peer } = await halfLink()
   let made = 0
   const big = 'x'.repeat(1000)
@@ -242,7 +242,7 @@ test('peer-link: while the peer does not read, states are neither made nor queue
   link.close('done')
 })
 
-test('peer-link: a call gets its answer, errors come with code, text and hints', async () => {
+test('peer-link: a call returns its response, or an error with code, message and hints', async () => {
   const calls: string[] = []
   const { child, parent } = await links({
     parent: {
@@ -277,7 +277,7 @@ test('peer-link: a call gets its answer, errors come with code, text and hints',
   assert.equal(wrong.code, 'MESH0210')
 })
 
-test('peer-link: an error that has to be cut is told, wherever the cut falls', async () => {
+test('peer-link: a long error is truncated safely, even inside a surrogate pair', async () => {
   for (const before of ['', 'x']) {
     const text = before + '🎉'.repeat(10_000)
     const { child } = await links({
@@ -292,7 +292,7 @@ test('peer-link: an error that has to be cut is told, wherever the cut falls', a
   }
 })
 
-test('peer-link: the unknown code of a newer peer is shown as it came', async () => {
+test('peer-link: an unknown error code from a newer peer is kept in the message', async () => {
   const { link, peer } = await halfLink()
   const calling = failure(link.call(EVENTS, ApiAnswer, { signal: never }))
   const call = await receive(peer)
@@ -311,7 +311,7 @@ test('peer-link: the unknown code of a newer peer is shown as it came', async ()
   )
 })
 
-test('peer-link: a stream of answers is complete, and its end is told', async () => {
+test('peer-link: a response stream delivers all its messages and ends', async () => {
   const { child } = await links({
     parent: {
       async *onCall() {
@@ -327,7 +327,7 @@ test('peer-link: a stream of answers is complete, and its end is told', async ()
   )
 })
 
-test('peer-link: a stream that fails gives what it had, then the error', async () => {
+test('peer-link: a failing stream delivers its earlier messages before the error', async () => {
   const { child } = await links({
     parent: {
       async *onCall() {
@@ -341,7 +341,7 @@ test('peer-link: a stream that fails gives what it had, then the error', async (
   assert.equal((await failure(stream.next())).code, 'MESH0601')
 })
 
-test('peer-link: the answerer waits for the channel, and stops when the caller leaves or aborts', async () => {
+test('peer-link: a streaming handler gets backpressure, and stops when the caller leaves or aborts', async () => {
   let yielded = 0
   const ended: string[] = []
   const handlers: LinkHandlers = {
@@ -375,7 +375,7 @@ test('peer-link: the answerer waits for the channel, and stops when the caller l
   pair.child.close('done')
 })
 
-test('peer-link: a caller that does not read its answers loses that call, not the link', async () => {
+test('peer-link: a caller that reads too slowly fails its call but keeps the link', async () => {
   const { child } = await links({
     parent: {
       async *onCall() {
@@ -392,7 +392,7 @@ test('peer-link: a caller that does not read its answers loses that call, not th
   assert.equal((await child.call(EVENTS, ApiAnswer, { signal: never })).body, '')
 })
 
-test('peer-link: calls under way are bounded on both sides', async () => {
+test('peer-link: concurrent calls are limited on both sides', async () => {
   const { child } = await links({ parent: { onCall: () => new Promise(() => {}) } })
   const stop = new AbortController()
   const calls = Array.from({ length: 1024 }, () =>
@@ -410,7 +410,7 @@ test('peer-link: calls under way are bounded on both sides', async () => {
   assert((await Promise.all(calls.slice(0, 256))).every(({ code }) => code === 'MESH0505'))
 })
 
-test('peer-link: when the link closes, own calls fail and served ones are aborted', async () => {
+test('peer-link: closing the link fails outgoing calls and aborts incoming ones', async () => {
   const aborted = Promise.withResolvers<void>()
   const { child, parent } = await links({
     parent: {
@@ -449,7 +449,7 @@ for (const [what, frame, message] of BAD_FRAMES) {
   })
 }
 
-test('peer-link: the same call id twice at once closes the link', async () => {
+test('peer-link: reusing the ID of an active call closes the link', async () => {
   const { link, peer } = await halfLink({ onCall: () => new Promise(() => {}) })
   await post(peer, { type: 'call', id: 5, call: EVENTS })
   await post(peer, { type: 'call', id: 5, call: EVENTS })
@@ -481,7 +481,7 @@ test('peer-link: an answer too large for a frame fails its call only', async () 
   assert.equal((await child.call(api, ApiAnswer, { signal: never })).body, 'ok')
 })
 
-test('peer-link: 30 s of silence close the link and its connection, a word in between does not', async () => {
+test('peer-link: 30 s of silence close the link and its connection, and any message resets the timer', async () => {
   const { link, channel, peer, clock } = await halfLink()
   let isHungUp = false
   channel.hangUp = () => {
@@ -500,7 +500,7 @@ test('peer-link: 30 s of silence close the link and its connection, a word in be
   assert(isHungUp)
 })
 
-test('peer-link: a process that stood still does not blame its peer', async () => {
+test('peer-link: a pause of the local process does not count as silence of the peer', async () => {
   const { link, clock } = await halfLink()
   clock.stand(3_600_000)
   let isClosed = false
@@ -523,7 +523,7 @@ test('peer-link: a handler that throws closes the link with its reason', async (
   assert.match(await link.closed, /cannot take it/)
 })
 
-test('peer-link: what is asked for in the handlers callback is already heard by the peer', async () => {
+test('peer-link: a sync requested while the handlers are being created reaches the peer', async () => {
   const clock = new StepClock()
   const channels = memoryChannels({ remotePeers: [PARENT, CHILD] })
   const got = Promise.withResolvers<number>()

@@ -1,4 +1,4 @@
-/** Whoever has had more than its share of this thread's time waits, and nobody else does. */
+/** Only peers that exceed their share of the main thread's time are delayed. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { TimeShares } from '../../../src/node/links/time-shares.ts'
@@ -6,7 +6,7 @@ import { StepClock, turnOver } from '../../store/support.ts'
 
 const SHARE = { perSecond: 250, burst: 100 }
 
-/** `work` takes time; `shares` sees it. */
+/** Returns time shares on a fake clock. `work` adds CPU time, and `stand` adds paused time. */
 function open(weightOf?: (key: string) => number) {
   const clock = new StepClock()
   let workedMs = 0
@@ -21,7 +21,7 @@ function open(weightOf?: (key: string) => number) {
   return { clock, shares, work, stand }
 }
 
-test('time-shares: all that follows without waiting is counted, and what others do is not', async () => {
+test("time-shares: a peer is charged for its turn's microtasks, but not for later turns", async () => {
   const { shares, work } = open()
   shares.begin('a')
   work(40)
@@ -29,7 +29,7 @@ test('time-shares: all that follows without waiting is counted, and what others 
     .then(() => work(40))
     .then(() => Promise.resolve())
     .then(() => work(70))
-  // Of the same turn: it is the work of the first one.
+  // Work in the same turn is charged to the first peer.
   shares.begin('b')
   assert.equal(shares.waitMs('a'), 0, 'nobody pays before the work is done')
   await turnOver()
@@ -39,7 +39,7 @@ test('time-shares: all that follows without waiting is counted, and what others 
   assert.equal(shares.waitMs('b'), 0)
 })
 
-test('time-shares: a process that stands still in a turn costs its peer 50 ms, however long that takes', async () => {
+test('time-shares: a process pause of any length costs the current peer 50 ms', async () => {
   const { shares, work, stand } = open()
   shares.begin('a')
   work(99)
@@ -48,7 +48,7 @@ test('time-shares: a process that stands still in a turn costs its peer 50 ms, h
   assert.equal(shares.waitMs('a'), (50 * 1000) / 250)
 })
 
-test('time-shares: who has time left has the next turn, who is in debt waits until it is paid', async () => {
+test('time-shares: a peer with budget runs next, and one over budget waits for it to refill', async () => {
   const { clock, shares, work } = open()
   const turns: string[] = []
   const take = (key: string, ms: number): Promise<void> =>
@@ -71,7 +71,7 @@ test('time-shares: who has time left has the next turn, who is in debt waits unt
   assert.deepEqual(turns, ['a', 'b', 'a'])
 })
 
-test('time-shares: a weight of 3 is three times as much, and nobody waits for long at a time', async () => {
+test('time-shares: weights scale the budget, and each wait is capped', async () => {
   const { shares, work } = open((key) => (key === 'relay' ? 3 : 1))
   for (const key of ['relay', 'leaf']) {
     shares.begin(key)

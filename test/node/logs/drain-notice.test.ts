@@ -1,10 +1,10 @@
-/** Who stops a node is told for what it waits. */
+/** Progress messages while a stopping node waits for its builds. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { noticeDrain } from '../../../src/node/process/drain-notice.ts'
 import { ManualClock } from '../manual-clock.ts'
 
-test('drain-notice: told at once, when it changes, and every five seconds', () => {
+test('drain-notice: is printed at once, on each change, and every five seconds', () => {
   const clock = new ManualClock()
   const told: string[] = []
   let running = 2
@@ -28,7 +28,7 @@ test('drain-notice: told at once, when it changes, and every five seconds', () =
   assert.deepEqual(clock.pendingMs(), [])
 })
 
-test('drain-notice: nothing is said where nothing runs, and no timer is left behind', () => {
+test('drain-notice: prints nothing without running builds, and leaves no timer behind', () => {
   const clock = new ManualClock()
   const told: string[] = []
   const tell = (text: string): number => told.push(text)

@@ -24,7 +24,7 @@ const boundariesOf = (records: readonly Buffer[]): Set<number> => {
   return new Set(records.map(({ byteLength }) => (at += byteLength) - byteLength))
 }
 
-test('tail-start: three lines cost a piece of the end, not the log', async () => {
+test('tail-start: finding the last three lines reads only the end of the log', async () => {
   const { start, readBytes } = await startOf(LOG, 3)
   assert(start > LOG.byteLength - 1024 * 1024)
   assert(boundariesOf(LINES).has(start))
@@ -37,8 +37,8 @@ test('tail-start: a line that began long ago is read from its beginning', async 
   assert.equal((await startOf(log, 1)).start, 0)
 })
 
-test('tail-start: a build that prints records is not believed', () => {
-  // Each false one leads into the next, and the last one to the very end.
+test('tail-start: build output that imitates log records is not mistaken for them', () => {
+  // The forged records form a valid chain up to the end of the log.
   const forged = record(Buffer.concat([record('forged\n', 'mesh'), record('forged\n', 'mesh')]))
   const honest = Array.from({ length: 3_000 }, (_, at) => record(`honest ${at}\n`.repeat(5)))
   const records = [...honest, ...Array.from({ length: 100 }, () => forged)]

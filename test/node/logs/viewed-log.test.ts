@@ -1,4 +1,4 @@
-/** Parts of logs: the right lines, whatever pieces the log came in, and safe against hostile expressions. */
+/** Filtered views of logs: correct for any chunking, and safe against malicious regular expressions. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
@@ -17,13 +17,13 @@ import { ManualClock } from '../manual-clock.ts'
 const clock = systemClock()
 const searches = new LineSearches({ clock })
 const deps = { searches, nowMs: () => clock.nowMs() }
-/** For expressions that end: however slow the machine is, they have the time. */
+/** Searches with a stopped clock, so that they never time out on a slow machine. */
 const patient: ViewDeps = {
   searches: new LineSearches({ clock: new ManualClock() }),
   nowMs: () => 0,
 }
 
-/** Searches here, for expressions that are known to be harmless. */
+/** Searches on the main thread, for patterns that are known to be harmless. */
 const here: ViewDeps = {
   nowMs: () => 0,
   searches: {
@@ -100,7 +100,7 @@ const LOG = encoded([
   record('mesh', 'failed: exit 1 (MESH0401)\n', 50),
 ])
 
-test('viewed-log: streams and times', async () => {
+test('viewed-log: records are filtered by stream and by time', async () => {
   assert.deepEqual((await see(LOG, { streams: ['stderr'] })).records, [
     'stderr: warn',
     'stderr: ing\n',
@@ -112,7 +112,7 @@ test('viewed-log: streams and times', async () => {
   assert.deepEqual((await see(LOG, { streams: ['mesh'], sinceMs: 51 })).records, [])
 })
 
-test('viewed-log: an expression finds whole lines, through pieces and colours', async () => {
+test('viewed-log: grep matches whole lines across chunks and colour codes', async () => {
   for (const pieceBytes of [1, 7, 64 * 1024]) {
     const options = { pieceBytes }
     assert.deepEqual((await see(LOG, { grep: '^two$' }, options)).records, ['stdout: two\n'])
@@ -127,7 +127,7 @@ test('viewed-log: an expression finds whole lines, through pieces and colours', 
   }
 })
 
-test('viewed-log: the last lines, of all or of what is found', async () => {
+test('viewed-log: tail returns the last lines, or the last matches with grep', async () => {
   for (const pieceBytes of [1, 64 * 1024]) {
     assert.deepEqual((await see(LOG, { tail: 2 }, { pieceBytes })).records, [
       'stdout: no end',
@@ -140,7 +140,7 @@ test('viewed-log: the last lines, of all or of what is found', async () => {
   assert.equal((await see(LOG, { tail: 100_000 })).records.length, 6)
 })
 
-test('viewed-log: after the last lines all follows that comes', async () => {
+test('viewed-log: output appended after the tail is streamed in full', async () => {
   const first = encoded([record('stdout', 'a\nb\nc\nd')])
   const log = Buffer.concat([first, encoded([record('stdout', 'e\nf\n'), record('stderr', 'g')])])
   for (const pieceBytes of [1, 5, 64 * 1024]) {
@@ -154,7 +154,7 @@ test('viewed-log: after the last lines all follows that comes', async () => {
   }
 })
 
-test('viewed-log: an expression that backtracks for ever costs a second, not the node', async () => {
+test('viewed-log: a catastrophically backtracking pattern times out without blocking the event loop', async () => {
   const log = encoded([record('stdout', 'fine a\n'), record('stdout', `${'a'.repeat(60)}!\n`)])
   let turns = 0
   const ticking = setInterval(() => (turns += 1), 5)
@@ -167,7 +167,7 @@ test('viewed-log: an expression that backtracks for ever costs a second, not the
   )
 })
 
-test('viewed-log: a search that finds too much says where to go on', async () => {
+test('viewed-log: a search with too many matches stops with an offset to resume from', async () => {
   const many = record('stdout', 'x\n'.repeat(30_000))
   const log = encoded(Array.from({ length: 6 }, () => many))
   const first = await see(log, { grep: 'x' })
@@ -179,7 +179,7 @@ test('viewed-log: a search that finds too much says where to go on', async () =>
   assert.deepEqual((await see(log, { grep: 'x', tail: 1 })).records, ['stdout: x\n'])
 })
 
-test('viewed-log: more searches than threads wait for their turn, too many are refused', async () => {
+test('viewed-log: searches queue for a thread, and are rejected when the queue is full', async () => {
   const few = new LineSearches({ clock })
   const begin = (reader: string): Promise<LineSearch> =>
     few.open({ source: 'x', flags: '' }, reader)
@@ -190,7 +190,7 @@ test('viewed-log: more searches than threads wait for their turn, too many are r
   for (const next of waiting) await (await next)[Symbol.asyncDispose]()
 })
 
-test('viewed-log: who searches without end takes turns with others', async () => {
+test("viewed-log: one user's flood of searches does not starve another user", async () => {
   const few = new LineSearches({ clock })
   const begin = (reader: string): Promise<LineSearch> =>
     few.open({ source: 'x', flags: '' }, reader)
@@ -199,13 +199,13 @@ test('viewed-log: who searches without end takes turns with others', async () =>
   await assert.rejects(begin('mallory'), { code: 'MESH0211', message: /8 wait, 8 of them yours/ })
   const mine = begin('ann')
   await first?.[Symbol.asyncDispose]()
-  // It came last, and is next.
+  // Ann's search was queued last, but runs next.
   await (await mine)[Symbol.asyncDispose]()
   for (const search of others) await search[Symbol.asyncDispose]()
   for (const next of flood) await (await next)[Symbol.asyncDispose]()
 })
 
-test('viewed-log: who begins anew at a position and leaves out what came after it misses nothing', async () => {
+test('viewed-log: a reader that resumes from its last position misses no record', async () => {
   const texts = fc.array(
     fc.tuple(
       fc.constantFrom<LogStream>('stdout', 'stderr'),

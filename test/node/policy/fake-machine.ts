@@ -1,4 +1,4 @@
-/** A directory that looks like the root of a machine to sensors. */
+/** A fake root directory for the sensors to read. */
 import { mkdirSync, mkdtempSync, rmSync, utimesSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
@@ -12,7 +12,7 @@ export class FakeMachine implements Disposable {
     writeFileSync(full, text)
   }
 
-  /** Somebody typed at `/dev/NAME` then. */
+  /** Simulates input on the terminal `/dev/NAME` at `atWallMs`. */
   typed(name: string, atWallMs: number): void {
     this.write(`dev/${name}`, '')
     utimesSync(join(this.root, 'dev', name), atWallMs / 1000, atWallMs / 1000)

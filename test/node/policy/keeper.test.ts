@@ -1,4 +1,4 @@
-/** A node held to its policy: when it looks, what it tells, and what people set. */
+/** The controller of a node's resource policy: sampling, status notes and manual overrides. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { pino } from 'pino'
@@ -60,10 +60,10 @@ class Kept implements Disposable {
   }
 }
 
-/** Lets what was answered already be taken in. */
+/** Lets pending promises settle. */
 const settle = (): Promise<void> => new Promise((resolve) => setImmediate(resolve))
 
-test('keeper: a dedicated machine is looked at once, and never again', async () => {
+test('policy controller: a dedicated machine is sampled only once', async () => {
   using kept = new Kept(DEDICATED)
   await kept.keeper.start()
   assert.deepEqual([kept.cpus, kept.changes, kept.clock.pendingMs()], [16, 0, []])
@@ -76,7 +76,7 @@ test('keeper: a dedicated machine is looked at once, and never again', async () 
   })
 })
 
-test('keeper: whoever comes home is seen at the next look, and told of with the reason', async () => {
+test('policy controller: a returning user is detected at the next sample and given as the reason', async () => {
   using kept = new Kept(IDLE)
   assert.equal(kept.cpus, 1, 'nothing was looked at yet')
   await kept.keeper.start()
@@ -90,13 +90,13 @@ test('keeper: whoever comes home is seen at the next look, and told of with the 
   assert.equal(kept.looks, 3)
 })
 
-test('keeper: what a person set holds for its time, and the policy again afterwards', async () => {
+test('policy controller: a manual CPU limit overrides the policy until it expires', async () => {
   using kept = new Kept(DEDICATED)
   await kept.keeper.start()
   kept.keeper.setSlots({ cpus: 4, leftMs: 2 * HOUR })
   assert.deepEqual([kept.cpus, kept.changes], [4, 1])
   assert.equal(kept.keeper.note.reason, 'set with mesh slots; until 02:00')
-  // It is told again and again, with less time left.
+  // The same limit is resent with less time left.
   await kept.step(HOUR)
   kept.keeper.setSlots({ cpus: 4, leftMs: HOUR })
   assert.deepEqual([kept.cpus, kept.changes], [4, 1])
@@ -110,7 +110,7 @@ test('keeper: what a person set holds for its time, and the policy again afterwa
   assert.equal(kept.cpus, 16, 'it was over when it was heard of')
 })
 
-test('keeper: hours are told with their end, and hold from minute to minute', async () => {
+test('policy controller: time windows apply on schedule, and the note shows when they end', async () => {
   using kept = new Kept({
     ...DEDICATED,
     // The clock begins on Thursday, 1 January 1970, at midnight.
@@ -129,7 +129,7 @@ test('keeper: hours are told with their end, and hold from minute to minute', as
   assert.equal(kept.keeper.note.reason, 'all of it is for builds; other hours from thu 09:00')
 })
 
-test('keeper: a machine that gets processors gives them to its builds', async () => {
+test('policy controller: CPUs added to the machine are offered to builds', async () => {
   using kept = new Kept(DEDICATED)
   await kept.keeper.start()
   kept.cpusOfMachine = 24
@@ -137,7 +137,7 @@ test('keeper: a machine that gets processors gives them to its builds', async ()
   assert.deepEqual([kept.cpus, kept.changes, kept.keeper.note.of], [24, 1, 24])
 })
 
-test('keeper: another configuration holds at once', async () => {
+test('policy controller: a new policy applies at once', async () => {
   using kept = new Kept(DEDICATED)
   await kept.keeper.start()
   kept.reading = ANN
@@ -151,7 +151,7 @@ test('keeper: another configuration holds at once', async () => {
   assert.deepEqual(kept.clock.pendingMs(), [])
 })
 
-test('keeper: sensors that fail are said, and looked at again', async () => {
+test('policy controller: a sensor failure gives the minimum of CPUs and is shown as the reason', async () => {
   using kept = new Kept(IDLE)
   await kept.keeper.start()
   const failing = new PolicyKeeper(
@@ -170,7 +170,7 @@ test('keeper: sensors that fail are said, and looked at again', async () => {
   failing[Symbol.dispose]()
 })
 
-test('keeper: one that is over looks no more', async () => {
+test('policy controller: stops sampling after disposal', async () => {
   const kept = new Kept(IDLE)
   await kept.keeper.start()
   kept[Symbol.dispose]()

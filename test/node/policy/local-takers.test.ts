@@ -1,11 +1,11 @@
-/** Builds outside of the mesh that take processors of a node. */
+/** Local builds outside the mesh that reserve CPUs of a node. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
 import { sharesOf, TakerPool } from '../../../src/node/worker/local-takers.ts'
 import { MeshError } from '../../../src/base/errors.ts'
 
-test('local takers: what one takes is no longer there, and is back when it ends', () => {
+test('local builds: CPUs are reserved until the build ends', () => {
   let changes = 0
   const pool = new TakerPool(8)
   pool.follow(() => (changes += 1))
@@ -16,7 +16,7 @@ test('local takers: what one takes is no longer there, and is back when it ends'
   assert.deepEqual([pool.taken, changes], [0, 2])
 })
 
-test('local takers: builds of the mesh keep one processor each, and takers share the rest equally', () => {
+test('local builds: each mesh build keeps one CPU, and local builds share the rest equally', () => {
   const pool = new TakerPool(8)
   pool.setPool(8, 2)
   const heard: number[] = []
@@ -33,7 +33,7 @@ test('local takers: builds of the mesh keep one processor each, and takers share
   assert.deepEqual([one.cpus, heard.at(-1)], [8, 8])
 })
 
-test('local takers: there is a limit to their number, and it is named', () => {
+test('local builds: more than 64 are rejected', () => {
   const pool = new TakerPool(8)
   for (let count = 0; count < 64; count += 1) pool.take({ cpus: 1 })
   assert.throws(
@@ -42,7 +42,7 @@ test('local takers: there is a limit to their number, and it is named', () => {
   )
 })
 
-test('local takers: the sum is within what there is, unless each has but one', () => {
+test('local builds: the shares fit the available CPUs, but each gets at least one', () => {
   fc.assert(
     fc.property(
       fc.nat(64),

@@ -43,7 +43,7 @@ to = "24:00"
 policy = "dedicated"
 `
 
-test('policy settings: without any the whole machine is for builds', () => {
+test('policy settings: by default the whole machine is used for builds', () => {
   const { config } = resolved('')
   assert.deepEqual(config?.policy, {
     name: 'dedicated',
@@ -53,7 +53,7 @@ test('policy settings: without any the whole machine is for builds', () => {
   assert.equal(config?.machineRoot, '/')
 })
 
-test('policy settings: a policy with its owner’s part and its hours', () => {
+test("policy settings: the policy, the workstation user's limits and time windows are parsed", () => {
   assert.deepEqual(resolved(FULL).problems, [])
   assert.deepEqual(resolved(FULL).config?.policy, {
     name: 'when-idle',
@@ -65,13 +65,13 @@ test('policy settings: a policy with its owner’s part and its hours', () => {
   })
 })
 
-test('policy settings: flags come before the file', () => {
+test('policy settings: flags override the file', () => {
   const { config } = resolved(FULL, ['--policy', 'disabled', '--machine-root', '/host'])
   assert.deepEqual([config?.policy.name, config?.machineRoot], ['disabled', '/host'])
   assert.equal(config?.policy.owner.cpus, 2)
 })
 
-test('policy settings: what is shown means the same', () => {
+test('policy settings: the printed settings parse to the same policy', () => {
   const { config } = resolved(FULL)
   assert.ok(config !== undefined)
   const shown = `[worker]\npolicy = "when-idle"\n${shownPolicy(config.policy).join('\n')}\n`
@@ -115,7 +115,7 @@ const wrong: readonly (readonly [name: string, text: string, message: RegExp, wh
   ],
 ]
 for (const [name, text, message, where] of wrong)
-  test(`policy settings: a wrong ${name} is refused where it stands`, () => {
+  test(`policy settings: an invalid ${name} is rejected with its position`, () => {
     const [problem] = resolved(text).problems
     assert.ok(problem !== undefined)
     assert.deepEqual(
@@ -127,7 +127,7 @@ for (const [name, text, message, where] of wrong)
     if (where !== '') assert.equal(problem.where, `/etc/mesh/mesh.toml:${where}`)
   })
 
-test('policy settings: days and hours as people write them', () => {
+test('policy settings: days and times are accepted in common notations', () => {
   assert.deepEqual(parseDays('mon-wed,sun'), [0, 1, 2, 6])
   assert.deepEqual(parseDays('fri-mon'), [0, 4, 5, 6])
   assert.deepEqual(parseDays('sat, sun'), [5, 6])

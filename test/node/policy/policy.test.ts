@@ -1,4 +1,4 @@
-/** How much of a machine is for builds: what each policy makes of what is seen. */
+/** How each policy turns sensor readings into the resources offered to builds. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
@@ -44,7 +44,7 @@ function settings(more: Partial<PolicySettings> = {}): PolicySettings {
   }
 }
 
-/** One machine under one policy, looked at every two seconds. */
+/** A machine under one policy, sampled every two seconds. */
 class Looked {
   readonly settings: PolicySettings
   nowMs = 0
@@ -79,7 +79,7 @@ class Looked {
   }
 }
 
-test('policy: a dedicated machine gives all, whoever is there and whatever runs', () => {
+test('policy: dedicated offers the whole machine regardless of users and load', () => {
   const looked = new Looked(settings({ name: 'dedicated' }))
   const { cpus, memoryBytes, cause } = looked.see({
     presence: ann(0),
@@ -90,11 +90,11 @@ test('policy: a dedicated machine gives all, whoever is there and whatever runs'
   assert.deepEqual([cpus, memoryBytes, cause], [16, 32 * GIB, 'all'])
 })
 
-test('policy: a disabled one gives nothing', () => {
+test('policy: disabled offers no CPUs', () => {
   assert.equal(new Looked(settings({ name: 'disabled' })).see().cpus, 0)
 })
 
-test('policy: whoever comes home has their processors at the next look, and builds have all once they are away', () => {
+test('policy: when-idle yields CPUs as soon as a user is active, and offers all once they are idle', () => {
   const looked = new Looked(settings())
   assert.equal(looked.see().cpus, 16)
   const home = looked.see({ presence: ann(400) })
@@ -105,12 +105,12 @@ test('policy: whoever comes home has their processors at the next look, and buil
   assert.equal(looked.see({ presence: ann(600_000) }).cpus, 16)
 })
 
-test('policy: somebody of whom no idle time is known counts as there', () => {
+test('policy: a user with an unknown idle time counts as active', () => {
   const { cpus, reason } = new Looked(settings()).see({ presence: ann(undefined) })
   assert.deepEqual([cpus, reason], [2, 'ann is logged in (tty2)'])
 })
 
-test('policy: where nothing tells whether somebody is there, that is said and not guessed', () => {
+test('policy: unknown presence offers the minimum and reports why', () => {
   const { cpus, cause, reason } = new Looked(settings()).see({
     presence: { kind: 'unknown' },
     missing: ['no logind', 'no console'],
@@ -121,7 +121,7 @@ test('policy: where nothing tells whether somebody is there, that is said and no
   assert.equal(first.reason, 'checking for an interactive user')
 })
 
-test('policy: a machine that is busy with other things is the owner’s until it was quiet for a minute', () => {
+test('policy: load from other processes limits builds until a minute after it ends', () => {
   const looked = new Looked(settings())
   assert.equal(looked.see().cpus, 16)
   assert.equal(looked.see({ foreignCpus: 8 }, 2000).cpus, 2, 'the second look')
@@ -130,13 +130,13 @@ test('policy: a machine that is busy with other things is the owner’s until it
   assert.deepEqual([cpus, cause], [16, 'all'])
 })
 
-test('policy: while the use of others is being measured for the first time, the least is given', () => {
+test('policy: the minimum is offered until other load has first been measured', () => {
   const looked = new Looked(settings())
   assert.deepEqual([looked.see({ foreignCpus: 'soon' }).cause], ['unknown'])
   assert.equal(looked.see({ foreignCpus: 0 }).cpus, 16)
 })
 
-test('policy: on its battery, and short of memory, a machine is its owner’s', () => {
+test('policy: battery power and memory pressure limit builds', () => {
   const looked = new Looked(settings())
   assert.deepEqual(looked.see({ isOnBattery: true }).cause, 'battery')
   const fine = settings({ owner: { ...settings().owner, isBatteryFine: true } })
@@ -147,7 +147,7 @@ test('policy: on its battery, and short of memory, a machine is its owner’s', 
   assert.equal(looked.see({ memoryBytes: -1 }).cause, 'memory', 'nothing is free')
 })
 
-test('policy: proportional gives what others leave, less at once and more after a while', () => {
+test('policy: proportional offers the unused CPUs, shrinking quickly and growing slowly', () => {
   const looked = new Looked(settings({ name: 'proportional' }))
   assert.equal(looked.see().cpus, 16)
   const later = looked.see({ foreignCpus: 10 }, 4000)
@@ -160,7 +160,7 @@ test('policy: proportional gives what others leave, less at once and more after 
   assert.equal(looked.see({ foreignCpus: 16 }, 60_000).cpus, 2, 'the least')
 })
 
-test('policy: free memory is told in large steps, and the owner’s limit holds while they are there', () => {
+test('policy: offered memory changes in large steps, and is capped while a user is active', () => {
   const looked = new Looked(settings())
   assert.equal(looked.see({ memoryBytes: 20 * GIB }).memoryBytes, 20 * GIB)
   assert.equal(looked.see({ memoryBytes: 19 * GIB }).memoryBytes, 20 * GIB, 'by less than a step')
@@ -170,7 +170,7 @@ test('policy: free memory is told in large steps, and the owner’s limit holds 
   assert.equal(limited.see().memoryBytes, 31 * GIB)
 })
 
-test('policy: hours have a limit or a policy of their own; the first that holds counts', () => {
+test('policy: the first matching time window sets its CPU limit or policy', () => {
   const looked = new Looked(
     settings({
       name: 'dedicated',
@@ -187,7 +187,7 @@ test('policy: hours have a limit or a policy of their own; the first that holds 
   assert.equal(looked.see().cpus, 16)
 })
 
-test('policy: what a person set comes before all, but never beyond the machine', () => {
+test("policy: a manual limit overrides everything, up to the machine's CPU count", () => {
   const looked = new Looked(settings({ name: 'disabled' }))
   looked.override = { cpus: 5, untilMs: null }
   assert.deepEqual([looked.see().cpus, looked.see().cause], [5, 'person'])
@@ -216,7 +216,7 @@ const seen = fc.record({
   isOnBattery: fc.constantFrom(undefined, false, true),
 })
 
-test('policy: whatever is seen, processors and memory are within 0 and the machine’s', () => {
+test("policy: for any readings, CPUs and memory stay between 0 and the machine's size", () => {
   fc.assert(
     fc.property(
       fc.constantFrom(...POLICIES),
@@ -238,7 +238,7 @@ test('policy: whatever is seen, processors and memory are within 0 and the machi
   )
 })
 
-test('policy: whatever others do, what is left to builds rises and falls no faster than it may', () => {
+test('policy: for any load, changes of the CPU count are rate-limited', () => {
   fc.assert(
     fc.property(
       fc.array(fc.double({ min: 0, max: 16, noNaN: true }), { maxLength: 100 }),
@@ -264,7 +264,7 @@ test('policy: whatever others do, what is left to builds rises and falls no fast
   )
 })
 
-test('policy: a steady load of others makes builds neither grow nor shrink once it has settled', () => {
+test('policy: under a steady load the CPU count settles and does not oscillate', () => {
   fc.assert(
     fc.property(fc.double({ min: 0, max: 16, noNaN: true }), (foreignCpus) => {
       const looked = new Looked(settings({ name: 'proportional' }))

@@ -1,4 +1,4 @@
-/** What is seen of a machine: of made-up ones, and of this one. */
+/** The sensors, on fake machines and on this one. */
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -29,7 +29,7 @@ async function presenceAt(
   return { presence: await readPresence({ files, ask }, NOW, missing), missing }
 }
 
-test('presence: of all terminals the one that was typed at last, with the name of its session', async () => {
+test("presence: reports the most recently used terminal and its session's user", async () => {
   using machine = new FakeMachine()
   machine.typed('tty1', NOW - 3_600_000)
   machine.typed('tty2', NOW - 4_000)
@@ -40,7 +40,7 @@ test('presence: of all terminals the one that was typed at last, with the name o
   assert.deepEqual(missing, [])
 })
 
-test('presence: consoles that only the system has touched since the boot are nobody', async () => {
+test('presence: consoles that were touched only during boot do not count as a user', async () => {
   using machine = new FakeMachine()
   for (const [index, name] of ['tty1', 'ttyS0', 'tty2', 'tty63'].entries())
     machine.typed(name, NOW - 60_000 + index * 1000)
@@ -52,7 +52,7 @@ test('presence: consoles that only the system has touched since the boot are nob
   assert.deepEqual([presence.where, presence.idleMs], ['tty1', 8_000])
 })
 
-test('presence: a remote login and a window count, known by whose they are', async () => {
+test('presence: a pseudo-terminal counts, attributed to its owner', async () => {
   using machine = new FakeMachine()
   machine.typed('tty1', NOW - 3_600_000)
   machine.typed('pts/7', NOW - 60_000)
@@ -65,7 +65,7 @@ test('presence: a remote login and a window count, known by whose they are', asy
   assert.deepEqual(missing, ['no logind: there is no /run/systemd/sessions'])
 })
 
-test('presence: greeters, closed sessions and the manager of a user are nobody', async () => {
+test('presence: greeter, closing and manager sessions do not count', async () => {
   using machine = new FakeMachine()
   machine.session('c1', { USER: 'gdm', CLASS: 'greeter', TYPE: 'wayland', SEAT: 'seat0' })
   machine.session('4', { USER: 'ann', STATE: 'closing', TYPE: 'x11' })
@@ -73,7 +73,7 @@ test('presence: greeters, closed sessions and the manager of a user are nobody',
   assert.deepEqual((await presenceAt(machine)).presence, { kind: 'nobody' })
 })
 
-test('presence: a desktop is idle since logind says so, and in use while it says nothing', async () => {
+test("presence: a desktop's idle time comes from logind, and is unknown without a response", async () => {
   using machine = new FakeMachine()
   machine.session('3', { USER: 'ann', TYPE: 'wayland', SEAT: 'seat0', TTY: 'tty2' })
   machine.typed('tty2', NOW - 9_000_000)
@@ -102,7 +102,7 @@ test('presence: a desktop is idle since logind says so, and in use while it says
   assert.deepEqual(silent.missing, ['cannot detect whether ann is idle (wayland on seat0)'])
 })
 
-test('presence: a container with terminals of its own only does not know', async () => {
+test('presence: is unknown in a container that has only its own pseudo-terminals', async () => {
   using machine = new FakeMachine()
   machine.typed('pts/0', NOW)
   const { presence, missing } = await presenceAt(machine)
@@ -110,7 +110,7 @@ test('presence: a container with terminals of its own only does not know', async
   assert.match(missing.join('; '), /no logind.*no console/)
 })
 
-test('presence: names of users and terminals that are no names lead nowhere', async () => {
+test('presence: malformed session files and terminal names are ignored', async () => {
   using machine = new FakeMachine()
   machine.write('run/systemd/sessions/2.ref', 'x')
   machine.session('2', { USER: 'ann', TYPE: 'tty', TTY: '../etc/absent' })
@@ -120,7 +120,7 @@ test('presence: names of users and terminals that are no names lead nowhere', as
 const stat = (busy: number): string =>
   `cpu  ${busy} 0 0 900 50 0 0 70 30 0\ncpu0 1 1\ncpu1 1 1\nintr 1\n`
 
-test('foreign cpu: all that was used less what is ours, in processors', () => {
+test("foreign cpu: is the machine's CPU use minus that of our own processes", () => {
   using machine = new FakeMachine()
   const foreign = new ForeignCpu(new MachineFiles(machine.root))
   const missing: string[] = []
@@ -128,7 +128,7 @@ test('foreign cpu: all that was used less what is ours, in processors', () => {
     new Map([[1, ticks], ...(other === undefined ? [] : [[2, other] satisfies [number, number]])])
   machine.write('proc/stat', stat(1000))
   assert.deepEqual(foreign.read(own(0), 0, missing), { cpus: 2, foreignCpus: 'soon' })
-  // 400 ticks in 2 s are two processors; all of it is ours.
+  // 400 ticks in 2 s are two CPUs, all used by our processes.
   machine.write('proc/stat', stat(1400))
   assert.equal(foreign.read(own(400), 2000, missing).foreignCpus, 0)
   machine.write('proc/stat', stat(1800))
@@ -140,7 +140,7 @@ test('foreign cpu: all that was used less what is ours, in processors', () => {
     1,
     'a process of ours was lost sight of',
   )
-  // One that came with a past of its own, and has used half a processor since.
+  // A new process of ours, whose earlier CPU time must not count, then uses half a CPU.
   foreign.read(own(100, 5000), 8000, missing)
   machine.write('proc/stat', stat(2200))
   assert.equal(foreign.read(own(100, 5100), 10_000, missing).foreignCpus, 0.5)
@@ -154,7 +154,7 @@ test('foreign cpu: all that was used less what is ours, in processors', () => {
 })
 
 test(
-  'foreign cpu: what our own builds use is ours, ended ones included',
+  'foreign cpu: the CPU time of our descendants includes exited ones',
   { skip: process.platform === 'linux' ? false : 'needs /proc of Linux' },
   async () => {
     const before = usageBelow(process.pid)
@@ -176,7 +176,7 @@ test(
   },
 )
 
-test('own processes: names with blanks and parentheses, children of any thread', () => {
+test('own processes: names with spaces and parentheses are parsed, and children of all threads are found', () => {
   using machine = new FakeMachine()
   const proc = (pid: number, name: string, times: string, rss: number, kids: string): void => {
     machine.write(
@@ -193,7 +193,7 @@ test('own processes: names with blanks and parentheses, children of any thread',
   assert.equal(pageBytes(500 * 16_384, machine.root, 10), 16_384)
 })
 
-test('memory: what is free and what builds have, less what is left to others', () => {
+test('memory: builds may use the available memory plus their own, minus a reserve', () => {
   using machine = new FakeMachine()
   const files = new MachineFiles(machine.root)
   const missing: string[] = []
@@ -216,7 +216,7 @@ test('memory: what is free and what builds have, less what is left to others', (
   assert.equal(missing.length, 2)
 })
 
-test('battery: discharging with no mains, but not that of a mouse', () => {
+test('battery: counts only a discharging system battery without mains power', () => {
   using machine = new FakeMachine()
   const files = new MachineFiles(machine.root)
   assert.equal(isOnBattery(files), undefined)
@@ -236,7 +236,7 @@ test('battery: discharging with no mains, but not that of a mouse', () => {
   assert.equal(isOnBattery(files), false)
 })
 
-test('sensors: a policy that asks for nothing reads nothing, and an empty machine is told of as that', async () => {
+test('sensors: the dedicated policy reads no sensors, and missing sensors are listed', async () => {
   using machine = new FakeMachine()
   mkdirSync(join(machine.root, 'proc'))
   const read = openSensors({ clock: systemClock() }, { root: machine.root })

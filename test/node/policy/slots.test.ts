@@ -1,4 +1,4 @@
-/** One machine between the builds of the mesh, those beside it, and its owner. */
+/** Dividing a machine among mesh builds, local builds and its interactive user. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import type { PolicyWire } from '../../../src/wire/machines/policy.ts'
@@ -15,7 +15,7 @@ class Machine {
     reason: 'no interactive user',
   }
   readonly takers = new TakerPool(8)
-  /** As the worker was told last. */
+  /** The CPU limit that the worker last received. */
   told: number | undefined
   buildCount = 0
   changes = 0
@@ -46,12 +46,12 @@ class Machine {
   }
 }
 
-test('slots: where all is for builds, the scheduler divides it', () => {
+test('slots: the worker has no local limit if the whole machine is offered', () => {
   const machine = new Machine()
   assert.deepEqual([machine.slots.offered.cpus, machine.told], [8, undefined])
 })
 
-test('slots: what a policy leaves is offered, and the worker holds its builds to it', () => {
+test("slots: the policy's share is offered and enforced by the worker", () => {
   const machine = new Machine()
   machine.decide({ cpus: 2, memoryBytes: 512, cause: 'owner' })
   assert.deepEqual(machine.slots.offered, { cpus: 2, memoryBytes: 512, diskBytes: 1024 })
@@ -62,7 +62,7 @@ test('slots: what a policy leaves is offered, and the worker holds its builds to
   assert.equal(machine.told, undefined)
 })
 
-test('slots: a build beside the mesh takes its processors from both the offer and what runs', () => {
+test("slots: a local build reduces both the offer and the worker's limit", () => {
   const machine = new Machine()
   machine.buildCount = 2
   machine.slots.refresh()
@@ -76,7 +76,7 @@ test('slots: a build beside the mesh takes its processors from both the offer an
   )
 })
 
-test('slots: a policy keeps the machine for its owner, whose own builds it does not limit', () => {
+test("slots: the policy does not limit the user's own local builds", () => {
   const machine = new Machine()
   machine.decide({ cpus: 1, cause: 'owner' })
   machine.buildCount = 3
@@ -86,7 +86,7 @@ test('slots: a policy keeps the machine for its owner, whose own builds it does 
   assert.deepEqual([machine.slots.offered.cpus, machine.told], [1, 1])
 })
 
-test('slots: what a person sets is for both', () => {
+test('slots: a manual limit applies to both mesh builds and local builds', () => {
   const machine = new Machine()
   using taking = machine.takers.take({ cpus: 16 })
   assert.equal(taking.cpus, 8)

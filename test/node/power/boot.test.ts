@@ -1,4 +1,4 @@
-/** What machines are told and given that start from the network. */
+/** Network boot: DHCP offers, TFTP and cpio archives. */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { randomBytes } from 'node:crypto'
@@ -18,7 +18,7 @@ import { freePort, until } from '../../e2e/meshes.ts'
 import { lacks } from '../../support/needs.ts'
 import { ManualClock } from '../manual-clock.ts'
 
-/** As a network card asks that has PXE of its own. */
+/** Returns a DHCP packet as a PXE network card sends it. */
 function question(options: readonly (readonly [code: number, value: Uint8Array])[]): Buffer {
   const head = Buffer.alloc(236)
   Buffer.from([1, 1, 6, 0, 0xde, 0xad, 0xbe, 0xef]).copy(head)
@@ -29,7 +29,7 @@ function question(options: readonly (readonly [code: number, value: Uint8Array])
 const PXE = Buffer.from('PXEClient:Arch:00000:UNDI:002001')
 const SEARCH = Buffer.from([1])
 
-test('boot: a machine that searches is offered a file, and its address is left to others', () => {
+test('boot: a PXE discover is offered a boot file but no IP address', () => {
   const asked = readQuestion(
     question([
       [53, SEARCH],
@@ -49,7 +49,7 @@ test('boot: a machine that searches is offered a file, and its address is left t
   assert(answer.includes(Buffer.from([53, 1, 2, 54, 4, 10, 9, 0, 1, 60, 9])))
 })
 
-test('boot: iPXE is known by its class; other questions are none, however they are cut', () => {
+test('boot: iPXE is detected by its user class, and other or truncated packets are ignored', () => {
   const packet = question([
     [53, Buffer.from([3])],
     [60, PXE],
@@ -72,7 +72,7 @@ test('boot: iPXE is known by its class; other questions are none, however they a
 })
 
 test(
-  'boot: a client fetches a loader by TFTP, with blocks of every size, and nothing else',
+  'boot: TFTP serves the loader at any block size, and no other file',
   { skip: lacks('/bin/busybox') },
   async (t) => {
     const directory = mkdtempSync(join(tmpdir(), 'mesh-tftp-'))
@@ -99,7 +99,7 @@ test(
   },
 )
 
-test('boot: an archive is what cpio reads', { skip: lacks('/bin/busybox') }, async (t) => {
+test('boot: cpio unpacks the generated archive', { skip: lacks('/bin/busybox') }, async (t) => {
   const directory = mkdtempSync(join(tmpdir(), 'mesh-cpio-'))
   t.after(() => rmSync(directory, { recursive: true }))
   const parts: Uint8Array[] = []

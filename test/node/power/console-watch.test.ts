@@ -1,4 +1,4 @@
-/** What a machine prints last tells why it does not come up, long before its time is over. */
+/** Detects boot failures from a machine's console output, long before the boot timeout. */
 import assert from 'node:assert/strict'
 import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -19,7 +19,7 @@ function consoleOf(t: TestContext, script: string, clock: Clock = systemClock())
   return { directory, line: openConsole(program, 'ipmi:10.0.0.7', target, deps) }
 }
 
-test('console: lines of firmware, boot loaders and kernels are known; what a good start prints is not', () => {
+test('console: fatal messages of firmware, boot loaders and kernels are recognized, and normal output is not', () => {
   for (const line of [
     '[    2.1] Kernel panic - not syncing: VFS: Unable to mount root fs on unknown-block(0,0)',
     'grub rescue> ',
@@ -32,7 +32,7 @@ test('console: lines of firmware, boot loaders and kernels are known; what a goo
   assert.deepEqual(fatalIn(good), { line: undefined, rest: 'ci-a login: ' })
 })
 
-test('console: a panic is found as it comes, and the program is ended', async (t) => {
+test('console: a panic is detected at once, and the console program is killed', async (t) => {
   const { directory, line } = consoleOf(
     t,
     'echo $$ > pid; echo "$power_mode $power_address $power_user"; printf "Kernel pa"; sleep 0.2; echo "nic - not syncing"; sleep 1000',
@@ -42,11 +42,11 @@ test('console: a panic is found as it comes, and the program is ended', async (t
   assert.throws(() => process.kill(pid, 0), { code: 'ESRCH' })
 })
 
-test('console: a machine that says nothing for long does not start; a program that ends tells nothing', async (t) => {
+test('console: five minutes of silence is a failure, but an exit of the console program is not', async (t) => {
   const clock = new ManualClock()
   const { directory, line } = consoleOf(t, 'echo on; : > begun; sleep 1000', clock)
   await until('the console', async () => (existsSync(join(directory, 'begun')) ? true : undefined))
-  // The output may still be on its way; each piece begins the time anew.
+  // Keep stepping, because late output resets the timer.
   const stepping = setInterval(() => clock.step(60_000), 20)
   t.after(() => clearInterval(stepping))
   assert.equal(await line, 'it has printed nothing for 5 minutes')
