@@ -1,7 +1,7 @@
 /**
- * What the walls around a build cost: a build that does nothing by each executor, beside the programs that
- * people take for it; many inputs, where bubblewrap gets slow; and a tree of 10,000 files laid out, beside
- * `cp -al`. All are started in turns, so that a busy machine slows them alike.
+ * Measures sandbox overhead: a no-op build on each executor against comparable tools, builds with many inputs against
+ * bubblewrap, and materializing 10,000 files against `cp -al`. Runs are interleaved, so that machine load affects all
+ * equally.
  */
 import { spawn } from 'node:child_process'
 import { chmod, mkdir, mkdtemp, writeFile } from 'node:fs/promises'
@@ -55,7 +55,7 @@ class Bench {
     this.#directory = directory
   }
 
-  /** Milliseconds from the order to the end. */
+  /** Runs one build and returns its wall time in milliseconds. */
   async build(more: Partial<BuildSpec>, code = 0): Promise<number> {
     const attempt = `a-${this.#count++}`
     const directory = join(this.#directory, attempt)
@@ -80,7 +80,7 @@ class Bench {
   }
 }
 
-/** Medians of ways to do a thing, taken in turns. */
+/** Runs the alternatives interleaved, and returns the median time of each. */
 async function inTurns(
   ways: Readonly<Record<string, () => Promise<number>>>,
   rounds: number,
@@ -89,7 +89,7 @@ async function inTurns(
   for (let round = -1; round < rounds; round++)
     for (const { way, taken } of samples) {
       const ms = await way()
-      // The first of each is slower than all that follow.
+      // Discard the warm-up round.
       if (round >= 0) taken.push(ms)
     }
   return Object.fromEntries(samples.map(({ name, taken }) => [name, median(taken)]))

@@ -27,7 +27,7 @@ const FAILOVERS = 20
 const MOVES = 5
 const NAMES = ['r1', 'r2', 'r3']
 
-/** A proxy between one root and etcd. While it is cut, nothing gets through and no connection ends. */
+/** A proxy between one root and etcd. While cut, it drops all data but keeps connections open. */
 class EtcdProxy implements Disposable {
   readonly urls: string[] = []
   readonly #sockets = new Set<Socket>()
@@ -159,7 +159,7 @@ export const subject: Subject = {
       }
     }
     await untilWhole()
-    // A former leader answers for a moment longer, so the roots are not asked who leads.
+    // A former leader still responds for a moment, so track the leader here instead of querying the roots.
     let leading = (await roots.leader()).name
     for (let round = 0; round < MOVES && !calm.signal.aborted; round++) {
       await untilWhole()

@@ -1,7 +1,6 @@
 /**
- * What one user's flood does to another: `a` submits 10,000 jobs at once, `b` submits a few every minute.
- * Then how the machines are shared when `b` floods too, some time later. The peer is a queue of all in the
- * order of their coming.
+ * Measures fair sharing: user `a` submits 10,000 jobs at once, while `b` submits a few every minute or floods the queue
+ * later. The baseline is a single FIFO queue.
  */
 import { Dice } from '../test/sim/dice.ts'
 import { waitsByBestFit, type Arrival } from './farm/fit-anchor.ts'
@@ -24,13 +23,13 @@ const MEDIAN_MS = 60_000
 const SPREAD = 0.5
 const MINUTE_MS = 60_000
 const HOUR_MS = 60 * MINUTE_MS
-/** `b` submits a few for so long, floods so long after `a`, and is then watched for so long. */
+/** Duration of `b`'s trickle, delay before `b`'s flood, and duration of the observation after that flood. */
 const TIMES = {
   quick: { trickleMs: 20 * MINUTE_MS, laterMs: 30 * MINUTE_MS, watchMs: 90 * MINUTE_MS },
   long: { trickleMs: HOUR_MS, laterMs: HOUR_MS, watchMs: 3 * HOUR_MS },
 }
 type Times = (typeof TIMES)[Context['scale']]
-/** Who has not begun by then waited at least so long. */
+/** Extra simulated time at the end. A job that has still not started counts as having waited this long. */
 const TAIL_MS = 10 * MINUTE_MS
 const SHARE_BUCKET_MS = 15 * MINUTE_MS
 const SEED = 1
@@ -38,7 +37,7 @@ const SEED = 1
 const durations = (dice: Dice, count: number): number[] =>
   Array.from({ length: count }, () => Math.round(lognormal(dice, MEDIAN_MS, SPREAD)))
 
-/** Waits of `b`, who submits `batch` jobs every minute into the flood of `a`. */
+/** Returns the wait times of `b`, who submits `batch` jobs every minute during `a`'s flood. */
 function trickle(
   batch: number,
   { trickleMs }: Times,
@@ -71,7 +70,7 @@ function trickle(
   return { mesh, fifo: fifo.map((wait) => wait ?? 24 * HOUR_MS) }
 }
 
-/** Share of `b` in what was begun, by quarter of an hour since its own flood. */
+/** Returns `b`'s share of started jobs for each 15 minutes after `b`'s own flood. */
 function twoFloods({ laterMs, watchMs }: Times): number[] {
   const dice = new Dice(SEED)
   const farm = new MeshFarm(MACHINES)

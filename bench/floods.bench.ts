@@ -1,7 +1,6 @@
 /**
- * What good peers lose while a member of the mesh does its worst: jobs through a root and two workers, and answers
- * of the root. All is on one machine, where a flood takes processor time as well: so it is compared, by turns, with a
- * process that takes as much of that and leaves the mesh alone.
+ * Measures the loss in job throughput and API responses while a hostile member floods the root. Everything shares one
+ * machine, so the baseline is a process that uses as much CPU time as the flood but sends nothing.
  */
 import { execFileSync, fork, type ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
@@ -18,20 +17,20 @@ import { independentGraph } from './independent-graph.ts'
 import { ownCpuSeconds, residentBytes } from './processes.ts'
 import { figure, median, type Figures, type Subject } from './subject.ts'
 
-/** More than are done while one flood is measured. */
+/** More jobs than can finish during one measurement. */
 const JOBS = 5_000
 const TURN_MS = 4_000
 const TURNS = { quick: 3, long: 15 }
-/** Before each turn: until the flood has used up what it may have at once, and more after a rest. */
+/** Delay before each measurement, in which the flood uses up its burst allowance. */
 const SETTLE_MS = 3_000
 
-/** Per second. */
+/** Throughput per second. */
 interface Rates {
   readonly jobs: number
   readonly answers: number
 }
 
-/** Peers that do what peers are for. */
+/** The legitimate workload. */
 class Good {
   readonly #cluster: Cluster
   readonly #root: Daemon
@@ -44,7 +43,7 @@ class Good {
     this.#dev = dev
   }
 
-  /** Has the workers at it. */
+  /** Submits enough jobs to keep the workers busy. */
   async begin(salt: string): Promise<void> {
     const file = join(this.#cluster.directory, 'graph.json')
     await writeFile(file, independentGraph(JOBS, ': > "$out"', salt))
@@ -75,19 +74,19 @@ class Good {
   }
 }
 
-/** To one processor: what the root loses there is what it is made to do, and not what others do besides. */
+/** Pins a process to one CPU, so that the root's slowdown reflects only its own extra work. */
 const bind = (pid: number, processor: 0 | 1): void => {
   execFileSync('taskset', ['--all-tasks', '--cpu-list', '--pid', String(processor), String(pid)])
 }
 
-/** In a session of its own, or a kernel that groups by them takes its processor time from whoever asks here. */
+/** Forks a script in a new session, so that kernel autogrouping does not charge its CPU time to this process. */
 const start = (file: string, ...args: readonly string[]): ChildProcess =>
   fork(join(import.meta.dirname, file), args, {
     detached: true,
     stdio: ['ignore', 'inherit', 'inherit', 'ipc'],
   })
 
-/** Two processes on this machine, one of which runs: a hostile member, or one that is as busy with itself. */
+/** A hostile member and an equally busy baseline process, of which only one runs at a time. */
 class Neighbours {
   readonly #hostile: ChildProcess
   readonly #busy = start('busy-process.ts')
@@ -104,7 +103,7 @@ class Neighbours {
     await once(this.#hostile, 'message')
   }
 
-  /** What `work` gives beside the flood, and then what it gives beside the other one. */
+  /** Runs `work` during the flood and then during the baseline, and returns both results. */
   async beside<T>(work: () => Promise<T>): Promise<readonly [T, T]> {
     const hostile = await this.#beside(this.#hostile, this.#busy, work)
     this.#busy.send(Math.min(1, hostile.cpuShare))

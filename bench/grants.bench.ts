@@ -1,9 +1,9 @@
 /**
- * Durable grants per second: a real owner with its journal on a real disk, and nodes that end whatever
- * they are granted at once. What the nodes do themselves does not count: it is subtracted from the time.
+ * Measures durable grants per second with a real coordinator and disk, and fake nodes that finish grants immediately.
+ * The nodes' own time is subtracted.
  *
- * Every grant is on the disk before its node hears of it; writes are grouped. The peer of the facts is the
- * same disk without us: batches of 100 puts of the same size, each synced.
+ * Each grant is synced, with group commit, before it is sent. The baseline for journal records is synced batches of 100
+ * equally sized puts on the same disk.
  */
 import { mkdtemp, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
@@ -31,28 +31,28 @@ import {
 } from './subject.ts'
 import { loneDriver } from './lone-driver.ts'
 
-/** Processors of each node: what it takes in one message. */
+/** CPUs per node, which is also the number of grants per message. */
 const CPUS = 32
 const JOBS = { quick: 6_000, long: 60_000 }
 /** A quick measurement takes a second, and the speed of shared cores changes within seconds. */
 const ROUNDS = { quick: 3, long: 1 }
-/** Derivations of one request. */
+/** Number of derivations per request. */
 const BATCH = 2_000
 const NODE_COUNTS = { quick: [1, 16, 256], long: [1, 4, 16, 64, 256, 1_024] }
 const RAW_MS = 1_500
 const RAW_BATCH = 100
 
-/** What became of the time. */
+/** Breakdown of the elapsed time. */
 interface Outcome {
   readonly grants: number
   readonly wallMs: number
-  /** Of the nodes, which elsewhere have machines of their own. */
+  /** Time spent in the fake nodes, which in production run on other machines. */
   readonly nodesMs: number
   readonly schedulerMs: number
   readonly framesMs: number
   /** Checking the builder's signature. */
   readonly verifyMs: number
-  /** Waiting for results to be stored, which comes before the facts that name them; summed over all of them. */
+  /** Total time spent waiting for results to be stored, which precedes their journal records. */
   readonly commitMs: number
   readonly encodeMs: number
   /** Writes overlap with everything else. */
@@ -62,7 +62,7 @@ interface Outcome {
   readonly factBytes: number
 }
 
-/** Counts what passes through, and how long it takes. */
+/** A journal wrapper that counts and times writes. */
 class MeteredJournal implements Journal {
   readonly #inner: Journal
   encodeMs = 0
@@ -85,7 +85,7 @@ class MeteredJournal implements Journal {
   }
   async append(facts: readonly Fact[]): Promise<void> {
     const startedAt = performance.now()
-    // All encoding is done before the first wait.
+    // `append` does all its encoding synchronously.
     const written = this.#inner.append(facts)
     const encodedAt = performance.now()
     await written
@@ -145,7 +145,7 @@ async function measure(
     const request = requestWire(`request ${from}`, derivations, { wanted, keepGoing: true })
     await owner.submit(request)
   }
-  // Every job is looked up in the cache before it waits.
+  // Wait until all cache lookups have finished.
   while (owner.scheduler.state.jobs.values().some(({ phase }) => phase === 'lookup'))
     await new Promise((resolve) => void setImmediate(resolve))
   await owner.synced()
@@ -197,7 +197,7 @@ async function measure(
   }
 }
 
-/** With 256 nodes and their messages, on any engine. Closes the journal. */
+/** Measures grants per second on any journal, with 256 nodes and encoded messages. Closes the journal. */
 export async function grantsPerSecond(directory: string, journal: Journal): Promise<number> {
   const { grants, wallMs, nodesMs } = await measure(directory, journal, 20_000, 256, MODES[1])
   return (grants / (wallMs - nodesMs)) * 1_000
@@ -260,7 +260,7 @@ async function round({ log, scale, signal }: Context): Promise<Figures> {
           figures[`${name}, messages`] = figure((100 * outcome.framesMs) / ownMs, '% of the time')
         if (mode.outcome === 'built') {
           figures[`${name}, verifying`] = figure((100 * outcome.verifyMs) / ownMs, '% of the time')
-          // Several are waited for at once.
+          // These waits overlap, so report a time per result instead of a percentage.
           figures[`${name}, storing a result`] = figure(
             (outcome.commitMs * 1_000) / outcome.grants,
             'us',

@@ -5,7 +5,7 @@ import { PROGRAMS } from '../test/support/programs.ts'
 import { cpuSeconds, residentBytes, wakeUps } from './processes.ts'
 import { figure, timed, type Subject } from './subject.ts'
 
-/** What the start has left behind is tidied up within this time. */
+/** Time for cleanup after startup to finish. */
 const SETTLE_MS = 45_000
 const IDLE_MS = 30_000
 

@@ -1,6 +1,6 @@
 /**
- * What it takes to have mesh on a machine: the size of its packages, and the time from one pasted line on a bare Debian to
- * the first build there. Needs MESH_TEST_BARE, see scripts/bare-userland.sh.
+ * Measures package sizes, and the time from the install command on a bare Debian to the first build. Needs
+ * MESH_TEST_BARE; see scripts/bare-userland.sh.
  */
 import { execFileSync, spawn } from 'node:child_process'
 import { copyFileSync, mkdirSync, readdirSync, statSync } from 'node:fs'
@@ -40,7 +40,7 @@ export const subject: Subject = {
     const [line = ''] = /^ +curl .*$/m.exec(stdout) ?? []
     const joins = line.trim().replace('--service', '--run --name bare')
     log('a bare machine joins')
-    // The root makes the file when the first machine asks; that is not what this one waits for.
+    // The root builds this file on first request. Provide it in advance, to keep that out of the measurement.
     const kind = execFileSync('uname', ['-m'], { encoding: 'utf8' }).trim()
     mkdirSync(join(root.directory, 'programs'), { recursive: true })
     copyFileSync(
@@ -51,7 +51,7 @@ export const subject: Subject = {
       const [program = '', ...args] = [...star.at(0), ...inside(machine, `cd /root && ${joins}`)]
       const node = spawn(program, args, { stdio: 'ignore' })
       signal.addEventListener('abort', () => node.kill('SIGKILL'), { once: true })
-      // It waits for somebody who can do it.
+      // The job waits until the new worker has joined.
       const ran = await cluster.mesh(root, ['run', '--', 'true'])
       if (ran.code !== 0) throw new Error(ran.stderr)
       node.kill('SIGKILL')

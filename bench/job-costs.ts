@@ -1,4 +1,4 @@
-/** What the jobs of a graph cost on their way through a root and two workers: CPU time by process, and median time by step. */
+/** Measures the cost of a job on a root and two workers: CPU time by process, and median wall time by phase. */
 import { z } from 'zod'
 import { lastJson, openCluster, type Cluster } from '../scripts/cluster.ts'
 import { startSmallMesh, submit, type SmallMesh } from '../scripts/small-mesh.ts'
@@ -15,7 +15,7 @@ const WARMING_COMMANDS = 4
 
 export interface Workload {
   readonly jobCount: number
-  /** Writes a graph into the directory, of which no earlier round has built anything, and returns its file. */
+  /** Writes an uncached graph into the directory, and returns its path. */
   readonly write: (directory: string, round: number) => Promise<string>
   /** Milliseconds of the same jobs without a mesh. */
   readonly bare?: (() => Promise<number>) | undefined
@@ -25,7 +25,7 @@ const PROCESSES = ['root', 'workers', 'executors', 'builds', 'entry', 'client'] 
 const OF_MESH = ['root', 'workers', 'executors'] as const
 const STEPS = ['fetch', 'build', 'upload'] as const
 
-/** Seconds so far. */
+/** Cumulative CPU seconds by process. */
 type Spent = Readonly<Record<(typeof PROCESSES)[number], number>>
 
 class Measurement {
@@ -34,7 +34,7 @@ class Measurement {
   readonly cpuMs = new Map<string, number[]>()
   readonly stepMs = new Map<string, number[]>()
   readonly wallMs: number[] = []
-  /** From the request's arrival to its end: without the start and the end of the client. */
+  /** Durations of the requests, excluding client startup and exit. */
   readonly requestMs: number[] = []
 
   constructor(cluster: Cluster, mesh: SmallMesh) {
@@ -50,7 +50,7 @@ class Measurement {
     const wallMs = await timedFromNow(submitting)
     const { request, wallMs: requestMs } = await submitting
     const after = this.#spent()
-    // The first round compiles the code of the daemons.
+    // The first round warms up the daemons' JIT.
     if (round === 0) return
     this.wallMs.push(wallMs)
     this.requestMs.push(requestMs)
@@ -63,7 +63,7 @@ class Measurement {
       for (const step of STEPS) add(this.stepMs, step, phases[step] ?? 0)
   }
 
-  /** Wall times of further rounds, sent as users send one request after another, and of the bare jobs between them. */
+  /** Returns the wall times of more rounds sent through a warm client, interleaved with bare runs. */
   async warmRounds(
     { write }: Workload,
     bare: () => Promise<number>,
@@ -140,7 +140,7 @@ export async function jobCosts(workload: Workload, { signal, log }: Context): Pr
           ),
         }),
     'CPU time of a job, all': figure(sum([...cpuMs.values()].map(median)), 'ms'),
-    // Without the builds themselves, and what the caller pays.
+    // Excludes the builds themselves, the client and the entry node.
     'CPU time of a job, mesh': figure(
       sum(OF_MESH.map((name) => median(cpuMs.get(name) ?? []))),
       'ms',

@@ -1,8 +1,8 @@
 /**
- * Job control of running builds: how soon more and fewer jobs take effect in make and ninja, how fairly two
- * builds share the tokens of a node, and what it costs a build that needs none of it.
+ * Measures the jobserver: how quickly make and ninja follow a changed job count, how fairly two builds share a node's
+ * tokens, and the overhead for a trivial build.
  *
- * GNU make 4.4 and ninja 1.13 are measured where MESH_NEWER_TOOLS names them (scripts/newer-tools.sh).
+ * GNU make 4.4 and ninja 1.13 are included if MESH_NEWER_TOOLS has them (scripts/newer-tools.sh).
  */
 import { Builds } from '../test/build/builds.ts'
 import {
@@ -28,10 +28,10 @@ const JOB_SECONDS = 0.2
 const FEW = 2
 const MANY = 8
 const ROUNDS = 3
-/** Jobs that must begin without more than FEW at once before that counts as reached. */
+/** Number of jobs that must start at a concurrency of at most FEW before shrinking counts as complete. */
 const SETTLED_JOBS = 10
 const TRIVIAL_BUILDS = 30
-/** A tool that never gets there is told as such. */
+/** Timeout for a tool to reach the target concurrency. */
 const PATIENCE_MS = 30_000
 
 async function when(what: string, signal: AbortSignal, is: () => boolean): Promise<void> {
@@ -44,7 +44,7 @@ async function when(what: string, signal: AbortSignal, is: () => boolean): Promi
   }
 }
 
-/** Milliseconds until FEW jobs have become MANY, and MANY no more than FEW. */
+/** Measures the time to grow from FEW to MANY concurrent jobs, and to shrink back. */
 async function latencies(builds: Builds, tool: WorkTool, { signal, log }: Context) {
   const { script, path, inputs } = parallelWork(tool, { jobs: 5000, seconds: JOB_SECONDS })
   const env = { PATH: path, HOME: '/build/home' }
@@ -80,7 +80,7 @@ async function latencies(builds: Builds, tool: WorkTool, { signal, log }: Contex
   return { growMs: median(growMs), shrinkMs: median(shrinkMs) }
 }
 
-/** Jobs per second of two builds that both want all, and of one beside a build that wants nothing. */
+/** Measures the throughput ratio of two competing builds, and the time until an idle build's tokens are lent. */
 async function fairness(builds: Builds, { signal }: Context) {
   const { script } = parallelWork('make', { jobs: 5000, seconds: 0.1 })
   const half = { jobs: MANY / 2, jobsMost: MANY }
@@ -102,7 +102,7 @@ async function fairness(builds: Builds, { signal }: Context) {
   return { share: Math.min(a, b) / Math.max(a, b), lentMs }
 }
 
-/** Of a build that does nothing, with job control and without, by turns. */
+/** Times a no-op build with and without job control, alternately. */
 async function costs(builds: Builds) {
   const withMs: number[] = []
   const withoutMs: number[] = []

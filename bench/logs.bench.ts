@@ -1,6 +1,6 @@
 /**
- * What logs cost: the processor time of a node whose eight builds print 10 MB/s each, which nobody reads; of
- * its daemon alone and of its executor; and with three readers who follow one of them from another node.
+ * Measures the CPU cost of logs, in daemons and executors, while eight builds print 10 MB/s each: without readers, and
+ * with three readers that follow one log from another node.
  */
 import { readdirSync, statSync } from 'node:fs'
 import { writeFile } from 'node:fs/promises'
@@ -18,10 +18,10 @@ import { figure, timed, type Context, type Figures, type Subject } from './subje
 const BUILDS = 8
 const READERS = 3
 const WINDOW_MS = 5_000
-/** Each build prints for so long: two windows, and what starting takes. */
+/** Printing time of each build, enough for startup and two measurement windows. */
 const PRINT_S = 40
 
-/** 100 kB in lines of 100 bytes each 10 ms, however late it woke up. */
+/** A Perl script that prints 100 kB in 100-byte lines every 10 ms, catching up after delays. */
 const SCRIPT = `use Time::HiRes qw(time sleep); my $block = ("x" x 99 . "\\n") x 1000; my $end = time + ${PRINT_S}; my $at = time; while (time < $end) { syswrite STDOUT, $block; $at += 0.01; my $left = $at - time; sleep $left if $left > 0 } open my $out, ">", $ENV{out}; print $out "done"`
 
 function graph(): string {
@@ -42,23 +42,23 @@ async function jobsOf(daemon: Daemon): Promise<JobView[]> {
   return z.array(JobView).parse(JSON.parse(await askDaemon(daemon, 'GET', '/api/jobs')))
 }
 
-/** Follows a log and counts what comes; ends when the signal aborts. */
+/** Follows a log and counts its bytes until the signal aborts. */
 function follow(daemon: Daemon, job: string, signal: AbortSignal): { bytes: number } {
   const counted = { bytes: 0 }
   const path = `/api/jobs/${job}/log?follow=1`
   get({ socketPath: daemon.file.socket, path, agent: false, signal }, (response) => {
     response.on('data', (piece: Buffer) => (counted.bytes += piece.byteLength))
     response.on('error', () => {
-      // It was left.
+      // Expected when the signal aborts.
     })
   }).on('error', () => {
-    // It was left.
+    // Expected when the signal aborts.
   })
   return counted
 }
 
 interface Used {
-  /** Processor seconds per second. */
+  /** CPU seconds per second. */
   readonly all: number
   readonly daemon: number
   /** MB/s. */
@@ -68,7 +68,7 @@ interface Used {
 const ownSeconds = (pids: readonly number[]): number =>
   pids.reduce((sum, pid) => sum + ownCpuSeconds(pid), 0)
 
-/** What the logs of all builds that run have together. */
+/** Returns the total log size of all running builds. */
 function spooledBytes(workers: readonly Daemon[]): number {
   return workers
     .map(({ directory }) => join(directory, 'build'))
@@ -92,7 +92,7 @@ async function use(workers: readonly Daemon[], signal: AbortSignal): Promise<Use
 
 async function measure(cluster: Cluster, { signal, log }: Context): Promise<Figures> {
   const root = await cluster.start({ name: 'root', role: 'root' })
-  // A node offers no more processors than it has: a small machine needs several for eight builds.
+  // A node offers at most the machine's CPUs, so a small machine needs several nodes for eight builds.
   const each = Math.min(BUILDS, availableParallelism())
   const workers = await Promise.all(
     Array.from({ length: Math.ceil(BUILDS / each) }, (_, at) =>

@@ -1,10 +1,9 @@
 /**
- * How long graphs take on machines of different speeds, as a ratio to what no schedule can beat: the
- * production scheduler beside the policies of other systems, over the same machines, links and messages.
+ * Measures makespan, relative to a lower bound, on machines of mixed speeds. Compares the production scheduler with
+ * other systems' policies on the same simulated site.
  *
- * Each graph is built twice. In the first run nothing is learnt and every duration is off by a lognormal
- * factor; in the second everybody estimates by what the first one showed. The bound counts neither
- * transfers nor messages, so that 1.00 is out of reach where those matter.
+ * Each graph runs twice: first without estimates and with durations perturbed by a lognormal factor, then with
+ * estimates from the first run. The bound ignores transfers and messages, so 1.00 may be unreachable.
  */
 import { Dice } from '../test/sim/dice.ts'
 import { ANCHORS, runAnchor } from './farm/anchors.ts'
@@ -27,9 +26,9 @@ import {
   type Subject,
 } from './subject.ts'
 
-/** Of the machines, in turn. */
+/** Machine speeds, assigned round-robin. */
 const SPEEDS = [1, 1, 1, 2, 2, 4]
-/** By how much the duration of one run is off from that of another. */
+/** Sigma of the lognormal variation in durations between runs. */
 const SIGMA = 0.4
 const RANDOM_TASKS = 2000
 const RECORDED = ['leveldb', 'git', 'packages', 'nix']
@@ -40,7 +39,7 @@ const MESH = 'mesh'
 interface Scenario {
   readonly name: string
   readonly machineCounts: readonly number[]
-  /** Of each machine. */
+  /** CPUs per machine. */
   readonly cpus: number
   readonly seeds: readonly number[]
   graph(dice: Dice): TaskGraph
@@ -68,7 +67,7 @@ function scenarios(scale: Context['scale']): Scenario[] {
   ]
 }
 
-/** By policy and run: makespan / bound, one for each seed. */
+/** Makespan / bound for each seed, keyed by run and policy. */
 type Ratios = Map<string, number[]>
 
 function add(ratios: Ratios, policy: string, run: Run, ratio: number): void {

@@ -14,7 +14,7 @@ const BLOBS_PER_BATCH = 2_000
 
 export class ManyInputs {
   readonly #client: RemoteClient
-  /** By hash. */
+  /** Blobs by hash. */
   readonly #blobs = new Map<string, { readonly digest: Uint8Array; readonly data: Uint8Array }>()
   readonly #toolchain: Uint8Array
   #runCount = 0
@@ -30,7 +30,7 @@ export class ManyInputs {
     this.#toolchain = this.#add(encode(set(proto.DIRECTORY.directories, directories)))
   }
 
-  /** Milliseconds until the result of a new command, whose inputs are the many files and one with this text. */
+  /** Runs a new command on all the files plus one containing `source`. Returns the elapsed milliseconds. */
   run(source: string): Promise<number> {
     const root = this.#add(
       encode(

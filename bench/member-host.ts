@@ -33,7 +33,7 @@ export async function joined(token: string, name: string, signal: AbortSignal): 
   return { identity, name, membership }
 }
 
-/** The network side of a member. */
+/** Opens a libp2p host for the member. */
 export function hostOf(
   { identity, name, membership }: Member,
   listen: readonly string[],

@@ -1,7 +1,7 @@
 /**
- * What membership costs: a connection with the first words of both ends beside one of bare noise, joins by token,
- * memory of a root per child, and how long 500 children take to be back after `kill -9` of their root. The children
- * are links without a daemon around them; the root is a real one.
+ * Measures membership costs: the handshake against a bare Noise connection, joins by token, root memory per child, and
+ * the time for 500 children to reconnect after `kill -9` of the root. The root is a real daemon; the children are bare
+ * links.
  */
 import { createServer } from 'node:net'
 import { once } from 'node:events'
@@ -33,7 +33,7 @@ const random = systemRandom()
 const log = pino({ level: 'silent' })
 const deps = { clock, random, log }
 
-/** It knows what the root knows. */
+/** Responds to the root's trust call as a child that is up to date. */
 function answered(call: Call): Promise<Uint8Array<ArrayBuffer>> {
   if (call.method !== 'trust') return Promise.reject(new Error(`the root asks for ${call.method}`))
   return Promise.resolve(encodeObject(Trusted, { known: call.known, facts: [] }))
@@ -96,7 +96,7 @@ async function until(is: () => boolean | Promise<boolean>, signal: AbortSignal):
   }
 }
 
-/** Dials one peer again and again: median ms of a connection that can be used. */
+/** Dials repeatedly, and returns the median milliseconds until a connection is usable. */
 async function dialMs(dial: () => Promise<() => Promise<unknown>>): Promise<number> {
   const samples: number[] = []
   for (let at = 0; at < DIALS; at++) {
@@ -111,7 +111,7 @@ async function dialMs(dial: () => Promise<() => Promise<unknown>>): Promise<numb
   return median(samples)
 }
 
-/** The same stack without first words. */
+/** Measures the same libp2p stack without mesh's handshake. */
 async function bareDialMs(): Promise<number> {
   const options = {
     transports: [tcp()],
@@ -192,7 +192,7 @@ async function measure({ signal, log: say }: Context) {
     stack.use(await child(member, `${listen}/p2p/${root.file.peerId}`)),
   )
   await until(() => children.every((one) => one.isLinked()), signal)
-  await delay(5_000) // for the collector
+  await delay(5_000) // let garbage collection run
   const childBytes = (residentBytes(root.pid) - idleBytes) / CHILDREN
   say(`${CHILDREN} are connected: ${Math.round(childBytes / 1024)} KiB of the root each`)
 

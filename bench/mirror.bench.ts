@@ -1,7 +1,4 @@
-/**
- * What a dead mirror costs a node that has a good one besides, and what sixteen readers at once cost the
- * origin behind a mirror node.
- */
+/** Measures the latency that a dead mirror adds, and the origin's traffic when 16 readers pull through a mirror node. */
 import { randomBytes } from 'node:crypto'
 import { mkdir, writeFile } from 'node:fs/promises'
 import { createServer, type Server } from 'node:net'
@@ -29,7 +26,7 @@ async function addBlob(directory: string): Promise<Entry> {
   return { kind: 'file', digest, size: BLOB_BYTES, executable: false }
 }
 
-/** Takes connections and never answers. */
+/** Starts a server that accepts connections and never responds. */
 async function openBlackHole(): Promise<Server> {
   const server = createServer((socket) => socket.on('error', () => socket.destroy()))
   server.listen(0, '127.0.0.1')
@@ -43,7 +40,7 @@ function portOf(server: Server): number {
   return address.port
 }
 
-/** Milliseconds of each fetch by a new node with these mirrors, one after the other. */
+/** Starts a node with these mirrors, and returns the milliseconds of each sequential fetch. */
 async function latencies(
   cluster: Cluster,
   name: string,
@@ -83,7 +80,7 @@ async function deadMirror(cluster: Cluster, program: string): Promise<Figures> {
   }
 }
 
-/** Many readers of a mirror node that has nothing at first. */
+/** Measures concurrent readers of an empty mirror node. */
 async function pullThrough(cluster: Cluster): Promise<Figures> {
   const origin = await cluster.start({ name: 'origin', role: 'root,store' })
   const mirror = await cluster.start({

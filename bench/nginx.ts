@@ -1,4 +1,4 @@
-/** A stock nginx that serves a directory: the peer of the benches that move bytes. */
+/** A stock nginx that serves a directory, as the baseline of transfer benchmarks. */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdir, writeFile } from 'node:fs/promises'
@@ -6,14 +6,14 @@ import { join } from 'node:path'
 import { run, until } from '../scripts/cluster.ts'
 import { freePort } from '../scripts/free-port.ts'
 
-/** Its modules keep bodies in these; under its own directory it needs neither root nor an installation. */
+/** nginx's temporary directories. Relocating them lets it run without root or an installation. */
 const TEMPORARY = ['client_body', 'proxy', 'fastcgi', 'uwsgi', 'scgi']
 
 const SELF_SIGNED =
   'openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=bench'
 const WEBDAV = 'dav_methods PUT; create_full_put_path on; client_max_body_size 0;'
 
-/** Undefined where it is not installed. */
+/** Returns the path of nginx, or undefined if it is not installed. */
 export async function findNginx(): Promise<string | undefined> {
   const { code, stdout } = await run('/bin/sh', ['-c', 'PATH=$PATH:/usr/sbin command -v nginx'])
   return code === 0 ? stdout.trim() : undefined
@@ -23,18 +23,18 @@ export interface Nginx extends AsyncDisposable {
   readonly url: string
 }
 
-/** Resolves when it answers. `directory` is what it serves, and must be readable for everybody. */
+/** Starts nginx and waits until it responds. The served `directory` must be world-readable. */
 export async function startNginx(options: {
   readonly program: string
   readonly directory: string
-  /** For its configuration and its logs. */
+  /** Directory for the configuration and logs. */
   readonly scratch: string
   readonly address?: string
   /** Takes uploads by WebDAV. */
   readonly isWritable?: boolean
   /** Serves HTTPS, with a self-signed certificate. */
   readonly hasTls?: boolean
-  /** Makes the command after it run elsewhere. */
+  /** Command prefix, for example to enter a network namespace. */
   readonly within?: readonly string[]
 }): Promise<Nginx> {
   const {

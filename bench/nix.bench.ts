@@ -1,4 +1,4 @@
-/** Derivations of Nix: what one costs on the mesh, beside Nix on the same machine, and how fast a node is as a cache. */
+/** Measures the cost of a Nix derivation on the mesh against local Nix, and a node's speed as a binary cache. */
 import { randomBytes } from 'node:crypto'
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -30,7 +30,7 @@ const SCANNED_MIB = 32
 const MANY = `{ n, tag, sleep }:
 with import ./prelude.nix;
 builtins.genList (i: mk "t-\${tag}-\${toString i}" { } "\${bb} sleep \${sleep}; echo \${toString i} > $out") n`
-/** Each takes a few others, as packages do. */
+/** A package-like graph in which each derivation has a few dependencies. */
 const GRAPH = `{ n }:
 with import ./prelude.nix; let
   all = builtins.genList (i: mk "g-\${toString i}" {
@@ -64,7 +64,7 @@ export const subject: Subject = {
   },
 }
 
-/** Median milliseconds of one derivation, of many that are submitted at once. */
+/** Measures the median milliseconds per derivation when many are submitted at once. */
 async function costs(workerCount: number, { signal, log }: Context) {
   await using cluster = await openCluster('mesh-bench', { signal, programs: PROGRAMS })
   const { dev } = await startSmallMesh(cluster, { workerCount })
@@ -117,7 +117,7 @@ async function costs(workerCount: number, { signal, log }: Context) {
   return result
 }
 
-/** What the root has to do with builds of others, and how soon one begins. */
+/** Measures the root's traffic per build, and the delay from submission to start. */
 async function dispatching({ signal }: Context) {
   await using cluster = await openCluster('mesh-bench', { signal, programs: PROGRAMS })
   const { dev, root } = await startSmallMesh(cluster)
@@ -144,7 +144,7 @@ async function dispatching({ signal }: Context) {
   }
 }
 
-/** How fast a graph is read, with all of its paths checked. */
+/** Measures how fast derivations are read and their paths verified. */
 async function reading({ signal }: Context) {
   await using cluster = await openCluster('mesh-bench', { signal, programs: PROGRAMS })
   const nix = new Nix(cluster.directory)
@@ -158,7 +158,7 @@ async function reading({ signal }: Context) {
   return { 'derivations read and checked': figure(READ / (median(samples) / 1000), '/s') }
 }
 
-/** One node as a binary cache, beside nginx with the same files. */
+/** Compares one node as a binary cache with nginx serving the same files. */
 async function serving(nginx: string, { signal }: Context) {
   await using cluster = await openCluster('mesh-bench', { signal, programs: PROGRAMS })
   const node = await cluster.start({ name: 'one', role: 'root,store' })
@@ -199,7 +199,7 @@ async function copyToNode(nix: Nix, node: Daemon, paths: readonly string[]): Pro
   if (code !== 0) throw new Error(stderr)
 }
 
-/** MiB per second of an archive, by curl. */
+/** Measures an archive's download rate with curl, in MiB/s. */
 async function rate(url: string, hash: string): Promise<number> {
   const { body } = await request(`${url}/${hash}.narinfo`)
   const archive = /^URL: (.*)$/m.exec(await body.text())?.[1] ?? ''
@@ -214,7 +214,7 @@ async function rate(url: string, hash: string): Promise<number> {
   return BIG_MIB / (median(samples) / 1000)
 }
 
-/** Answers per second. */
+/** Measures narinfo responses per second. */
 async function hits(url: string, hashes: readonly string[]): Promise<number> {
   const { origin, pathname } = new URL(url)
   const pool = new Pool(origin, { connections: HITS_AT_ONCE })
@@ -234,7 +234,7 @@ async function hits(url: string, hashes: readonly string[]): Promise<number> {
   return HITS / (tookMs / 1000)
 }
 
-/** How fast outputs are searched for what they refer to. */
+/** Measures how fast outputs are scanned for references. */
 function scanning() {
   const digits = '0123456789abcdfghijklmnpqrsvwxyz'
   const wanted = new WantedHashes(

@@ -1,4 +1,4 @@
-/** What a job that does nothing costs, by process and by step, beside the sandbox alone. */
+/** Measures the cost of a no-op job by process and by phase, against the bare sandbox. */
 import { writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { independentGraph } from './independent-graph.ts'
@@ -6,7 +6,7 @@ import { jobCosts } from './job-costs.ts'
 import { openSandboxLoop } from './sandbox-loop.ts'
 import type { Subject } from './subject.ts'
 
-/** A few hundred jobs leave most code of the daemons unoptimized, and the start of the client weighs on them. */
+/** In the quick run, most daemon code is not yet JIT-optimized, and client startup is significant. */
 const JOBS = { quick: 150, long: 1_500 }
 const COMMAND = ': > "$out"'
 

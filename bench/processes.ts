@@ -1,4 +1,4 @@
-/** What processes take: processor time and memory from /proc, traffic from `ss`. */
+/** Resource usage of processes: CPU time and memory from /proc, traffic from `ss`. */
 import { execFileSync } from 'node:child_process'
 import { readdirSync, readFileSync } from 'node:fs'
 import { hasCode } from '../src/base/errors.ts'
@@ -21,11 +21,11 @@ function secondsOf(pid: number): { readonly own: number; readonly ended: number 
 /** User and system seconds of the process itself, without its children. */
 export const ownCpuSeconds = (pid: number): number => secondsOf(pid).own
 
-/** The children of a process, and the sweeper of one that is a spawner: not the builds. */
+/** Returns a process's children and any spawner's sweeper, but not the builds. */
 const helpersOf = (pid: number): number[] =>
   childrenOf(pid).flatMap((child) => [child, sweeperOf(child) ?? []].flat())
 
-/** Below a process: seconds of its helpers that live, and of all processes that ended. */
+/** Returns the CPU seconds of a process's running helpers and of its exited descendants. */
 export function cpuSecondsBelow(pid: number): { readonly living: number; readonly ended: number } {
   const children = helpersOf(pid).map(secondsOf)
   return {
@@ -40,7 +40,7 @@ export function cpuSeconds(pids: readonly number[]): number {
   return pids.flatMap(family).reduce((sum, pid) => sum + ownCpuSeconds(pid), 0)
 }
 
-/** How often a thread of the process or of a helper has waited, and so was woken, since it began. */
+/** Returns the total voluntary context switches of the process and its helpers. */
 export function wakeUps(pid: number): number {
   const threads = family(pid).flatMap((member) =>
     readdirSync(`/proc/${member}/task`).map((thread) => `/proc/${member}/task/${thread}/status`),
@@ -61,7 +61,7 @@ export function residentBytes(pid: number): number {
   }, 0)
 }
 
-/** Those that have a word of their command line that begins like this. */
+/** Returns the pids of processes with an argument that starts with `beginning`. */
 export function processesOf(beginning: string): number[] {
   return readdirSync('/proc')
     .filter((name) => /^\d+$/.test(name))
@@ -71,13 +71,13 @@ export function processesOf(beginning: string): number[] {
         const words = readFileSync(`/proc/${pid}/cmdline`, 'utf8').split('\0')
         return words.some((word) => word.startsWith(beginning))
       } catch (error) {
-        if (hasCode(error, 'ENOENT', 'ESRCH')) return false // it has ended
+        if (hasCode(error, 'ENOENT', 'ESRCH')) return false // the process has exited
         throw error
       }
     })
 }
 
-/** What the TCP connections that the process has now have sent and received. */
+/** Returns the bytes sent and received on the process's open TCP connections. */
 export function connectionBytes(pid: number): number {
   const lines = execFileSync('ss', ['-tinpOH'], { encoding: 'utf8' }).split('\n')
   const own = lines.filter((line) => line.includes(`pid=${pid},`))

@@ -1,7 +1,6 @@
 /**
- * How long a tree of real daemons takes to be itself again after `kill -9` of a leaf, a node in the middle
- * and the root: until what ran there runs again, or is known again to run. The killed one is started again
- * at once where that is what heals.
+ * Measures the time until jobs run again, or are adopted, after `kill -9` of a leaf, a relay and the root. Uses real
+ * daemons, and restarts a killed node immediately if recovery needs it.
  */
 import { mkdirSync, writeFileSync } from 'node:fs'
 import { createServer } from 'node:net'
@@ -18,7 +17,7 @@ const POLL_MS = 20
 const WAIT_MS_MAX = 60_000
 const WORKER = { role: 'worker,store', listen: 'none', args: ['--isolation', 'host'] } as const
 
-/** Asks until the answer will do; a daemon that is away is asked again. */
+/** Polls the daemon, retrying connection errors, until the response satisfies `is`. */
 async function until<T>(
   what: string,
   daemon: Daemon,

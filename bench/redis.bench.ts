@@ -1,8 +1,8 @@
 /**
- * Redis from nothing on two workers of one processor each: as a graph, and by `make` with `mesh cc`. Peers are `make -j2`
- * and, where they are installed, distcc and icecc. All of them share the processors of this machine and build in turns.
+ * Measures a clean build of Redis on two one-CPU workers, as a graph and with `mesh cc`. Baselines are `make -j2` and,
+ * if installed, distcc and icecc. The builds alternate on this machine's CPUs.
  *
- * The sources come from the machine's Debian archive; without it there are no figures.
+ * Needs access to the Debian archive for the sources.
  */
 import { cp, rm } from 'node:fs/promises'
 import { join } from 'node:path'

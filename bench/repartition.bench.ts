@@ -1,9 +1,9 @@
 /**
- * What it brings that a big job takes the processors of its machine that become free: a job that takes 40
- * minutes on all of a machine, beside 500 small ones, on four machines of eight processors.
+ * Measures the benefit of giving freed CPUs to a big job: one job that needs a whole machine for 40 minutes, and 500
+ * small jobs, on four 8-CPU machines.
  *
- * Beside it the same jobs where nothing was learnt of the wide one: then nothing tells that it is big, and it
- * has its least while anything waits. The bound is its time with a whole machine from the start.
+ * In the baseline the wide job has no estimate, so it keeps its minimum CPUs while other jobs wait. The lower bound is
+ * its time on a dedicated machine.
  */
 import { MalleableWorld } from '../test/scheduler/malleable-world.ts'
 import { derivation } from '../test/scheduler/samples.ts'
@@ -24,7 +24,7 @@ interface Ends {
   readonly meanSmall: number
 }
 
-/** In minutes. `isShared`: the small ones are another user's. */
+/** Returns finish times in minutes. With `isShared`, the small jobs belong to another user. */
 function endsOf(isKnown: boolean, isShared: boolean): Ends {
   const farm = new MalleableWorld()
   const dice = new Dice(SEED)

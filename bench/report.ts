@@ -1,4 +1,4 @@
-/** What becomes of figures: a table for whoever waits, and a file that says of which commit and machine they are. */
+/** Prints benchmark results as a table, and stores them with the commit and the machine. */
 import { execFileSync } from 'node:child_process'
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { cpus } from 'node:os'
@@ -40,7 +40,7 @@ function commitOf(): string {
   }
 }
 
-/** To be asked for before anything is measured: the checkout may change meanwhile. */
+/** Returns the commit, date and machine. Call this before measuring, because the checkout may change. */
 export function circumstances(): Readonly<Record<string, string | number>> {
   return {
     commit: commitOf(),
@@ -72,7 +72,7 @@ export function printTable(name: string, figures: Figures): void {
   console.log()
 }
 
-/** Writes `results/FILE.json`, and gives the same as one line. */
+/** Writes `results/FILE.json`, and returns the same JSON on one line. */
 export function writeResults(
   file: string,
   results: { readonly subject: string; readonly figures: Figures } & Readonly<
@@ -84,7 +84,7 @@ export function writeResults(
   return JSON.stringify(results)
 }
 
-/** What `writeResults` wrote, for measurements that are done in parts; none when there is no such file. */
+/** Returns the figures stored by `writeResults`, or none if the file does not exist. */
 export const readFigures = (file: string): Figures => readResults(file).figures
 
 /** Adds the stored figures that were not measured again. `earlier` has the commit and the CPU of each. */

@@ -1,4 +1,4 @@
-/** How soon a store of a million blobs is ready again: after an orderly stop, a kill, and without its index. */
+/** Measures the startup time of a store with a million blobs: after a clean stop, after a kill, and without its index. */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdirSync, writeFileSync } from 'node:fs'
@@ -14,7 +14,7 @@ import { figure, timed, type Subject } from './subject.ts'
 
 const BLOBS = 1_000_000
 const BLOBS_PER_TURN = 1_000
-/** Put by the process that is killed. */
+/** Number of blobs stored just before the kill. */
 const UNSYNCED = 1_000
 
 const open = (directory: string): Promise<FsBlobStore> =>
@@ -33,7 +33,7 @@ for (let at = 0; at < ${UNSYNCED}; at++) await store.put(Buffer.from('killed ' +
 process.kill(process.pid, 'SIGKILL')
 `
 
-/** Blobs as they are on the disk, without a store. */
+/** Writes blob files directly, bypassing the store. */
 async function makeFiles(directory: string, signal: AbortSignal): Promise<void> {
   for (let prefix = 0; prefix < 256; prefix++)
     mkdirSync(join(directory, 'blob', prefix.toString(16).padStart(2, '0')), { recursive: true })
@@ -46,12 +46,12 @@ async function makeFiles(directory: string, signal: AbortSignal): Promise<void> 
       signal.throwIfAborted()
     }
   }
-  // So that the files are believed, as those of a store that was in order.
+  // A clean checkpoint makes the store trust the files without hashing them.
   const checkpoint = JSON.stringify({ atWallMs: Date.now(), clean: true })
   writeFileSync(join(directory, 'checkpoint.json'), checkpoint)
 }
 
-/** Opening, then what an unclean stop left, then a look at all blobs as garbage collection takes it. */
+/** Times opening, crash recovery, and a full scan like that of garbage collection. */
 async function restart(
   directory: string,
 ): Promise<{ readyMs: number; recoveredMs: number; usageMs: number }> {
@@ -92,7 +92,7 @@ export const subject: Subject = {
         'ready without an index': figure(rebuilt.readyMs / 1000, 's'),
       }
     } finally {
-      // Many times as fast as doing it here.
+      // rm(1) is many times faster than `fs.rm`.
       await once(spawn('rm', ['-rf', directory], { stdio: 'inherit' }), 'exit')
     }
   },

@@ -1,4 +1,4 @@
-/** The least that sealed jobs can cost: two shells that start the sandbox helper again and again, and nothing else. */
+/** A lower bound on the cost of hermetic jobs: two shells that only run the sandbox helper in a loop. */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { existsSync } from 'node:fs'
@@ -16,17 +16,17 @@ import {
 import { helperCommand } from '../src/build/sandbox/helper-command.ts'
 import { timed } from './subject.ts'
 
-/** As many as the small mesh has workers. */
+/** Equal to the number of workers in the small mesh. */
 const LANES = 2
-/** The helper reads its order from the file. Its report is lost, which needs a socket. */
+/** The helper reads its command from a file. Its report would need a socket, and is discarded. */
 const LOOP = 'read go; for order in "$1"/order-*; do "$0" 3<"$order" || exit; done'
 
 export interface SandboxLoop extends AsyncDisposable {
-  /** Milliseconds for so many runs of a shell command. */
+  /** Runs a shell command `count` times, and returns the elapsed milliseconds. */
   run(count: number, command: string): Promise<number>
 }
 
-/** Undefined where the helper cannot be compiled. */
+/** Prepares the loop. Returns undefined if the helper cannot be compiled. */
 export async function openSandboxLoop(): Promise<SandboxLoop | undefined> {
   await using stack = new AsyncDisposableStack()
   const directory = await mkdtemp(join(tmpdir(), 'mesh-loop-'))

@@ -1,7 +1,6 @@
 /**
- * A tree of 10,000 files of 4 KiB from a node to another: found, sent, checked and stored, and how many
- * questions that took. Beside it, nginx and one curl with a connection that is kept, which checks and
- * indexes nothing.
+ * Measures the rate and lookup count of transferring 10,000 files of 4 KiB between nodes. The baseline is nginx and one
+ * curl with keep-alive, which neither verifies nor indexes.
  */
 import { randomBytes } from 'node:crypto'
 import { mkdir, writeFile } from 'node:fs/promises'
@@ -18,7 +17,7 @@ const FILE_BYTES = 4096
 const DIRECTORIES = 100
 const ROUNDS = 3
 
-/** Paths of the files below `directory`. */
+/** Creates the files, and returns their paths relative to `directory`. */
 async function makeTree(directory: string): Promise<string[]> {
   const paths: string[] = []
   for (let at = 0; at < DIRECTORIES; at++) {

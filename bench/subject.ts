@@ -1,23 +1,23 @@
-/** What a bench measures and how it says so: one file `bench/<subject>.bench.ts` exports a `subject`. */
+/** Types and helpers for benchmarks. Each `bench/<subject>.bench.ts` exports a `subject`. */
 
 export interface Figure {
   readonly value: number
   readonly unit: string
-  /** The same measured for a peer in the same run, or in words what others report. */
+  /** The baseline's value from the same run, or a text that cites published results. */
   readonly peer?: number | string
-  /** value / peer, or what the name of the figure says. */
+  /** value / peer, unless the figure's name says otherwise. */
   readonly ratio?: number
 }
 
-/** By name, in the order of the table. */
+/** Figures by name, in table order. */
 export type Figures = Readonly<Record<string, Figure>>
 
 export interface Context {
-  /** Ends the run; whoever is interrupted stops what it started. */
+  /** Aborts the run. The benchmark must then stop the processes that it started. */
   readonly signal: AbortSignal
-  /** What is being done, for the person who waits. */
+  /** Prints a progress message. */
   readonly log: (line: string) => void
-  /** `quick` ends within a few minutes; `long` takes what it needs. Many subjects know one size only. */
+  /** `quick` finishes within a few minutes, and `long` has no limit. Many subjects have only one size. */
   readonly scale: 'quick' | 'long'
 }
 
@@ -30,7 +30,7 @@ export interface Subject {
 export const CASES = process.env['BENCH_CASES'] ?? ''
 export const isChosen = (name: string): boolean => new RegExp(CASES).test(name)
 
-/** A figure next to the same of a peer; there is no ratio to nothing. */
+/** Returns a figure with its baseline and their ratio. The ratio is omitted if the baseline is 0. */
 export function compared(value: number, unit: string, peer: number): Figure {
   const both = { value: rounded(value), unit, peer: rounded(peer) }
   return peer === 0 ? both : { ...both, ratio: rounded(value / peer) }
@@ -55,7 +55,7 @@ export function quantile(samples: readonly number[], share: number): number {
 
 export const median = (samples: readonly number[]): number => quantile(samples, 0.5)
 
-/** Of rounds with the same figures: each has the median of its values, beside the median of its peer's. */
+/** Returns the median of each figure and of its baseline across rounds. */
 export function mediansOf(rounds: readonly Figures[]): Figures {
   const figures = Object.entries(rounds[0] ?? {}).map(([name, { unit }]): [string, Figure] => {
     const all = rounds.flatMap((round) => round[name] ?? [])
@@ -76,8 +76,8 @@ export async function timed(work: () => Promise<unknown>): Promise<number> {
   return performance.now() - started
 }
 
-/** Milliseconds that a program takes which has just been started: without the fork of this large process, 5 ms and more. */
+/** Times a program that has just been spawned. This excludes forking this large process, which takes 5 ms or more. */
 export const timedFromNow = (running: Promise<unknown>): Promise<number> => timed(() => running)
 
-/** Lets an interrupt arrive between pieces of work that never wait. */
+/** Yields to the event loop, so that signals are handled during synchronous work. */
 export const breathe = (): Promise<void> => new Promise((resolve) => void setImmediate(resolve))

@@ -1,20 +1,19 @@
 /**
- * What a root hears and says per second while all machines below it build jobs of a minute, in trees of
- * height 2 (all machines are its children), 3 and 4. Schedulers and messages are those of production, time
- * is virtual; bytes are those of the encoded messages, before encryption.
+ * Measures the root's message traffic while all machines run one-minute jobs, in trees of height 2 (flat), 3 and 4.
+ * Uses production schedulers and messages in virtual time. Byte counts are before encryption.
  */
 import { NodeTree } from './farm/node-tree.ts'
 import { breathe, figure, type Context, type Figure, type Subject } from './subject.ts'
 
 const LEAVES: Readonly<Record<Context['scale'], number>> = { quick: 1_000, long: 10_000 }
-/** Until every machine has work. */
+/** Time until every machine has work. */
 const SETTLE_MS = 40_000
 const MEASURE_MS = 20_000
-/** Jobs of one request. */
+/** Number of jobs per request. */
 const BATCH = 10_000
 const SEED = 1
 
-/** About as many children at every level. */
+/** Returns roughly equal fan-outs for all levels. */
 function fanoutsOf(leaves: number, height: number): number[] {
   const fanouts: number[] = []
   let left = leaves
@@ -36,7 +35,7 @@ export const subject: Subject = {
       const fanouts = fanoutsOf(LEAVES[scale], height)
       const startedAt = performance.now()
       const tree = new NodeTree({ fanouts, seed: SEED })
-      // More than all of them can take until the end.
+      // Submit more jobs than the machines can start during the run.
       const jobs = 3 * tree.leafCount
       for (let from = 0; from < jobs; from += BATCH)
         tree.submit(`request ${from}`, Math.min(BATCH, jobs - from))

@@ -1,8 +1,8 @@
 /**
- * The next version of a tree: a node that has typescript 5.9.2 unpacked fetches 5.9.3. The share of its
- * bytes that had to move, against fetching each changed file whole.
+ * Measures the share of bytes transferred when a node that has TypeScript 5.9.2 fetches 5.9.3, against fetching each
+ * changed file whole.
  *
- * Both come from the npm registry; without it there are no figures.
+ * Needs access to the npm registry.
  */
 import { mkdir, readdir, readFile } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -23,7 +23,7 @@ async function unpack(cluster: Cluster, version: string): Promise<string> {
   return join(directory, 'package')
 }
 
-/** Puts the tree at the origin and has the peer fetch it; gives the blob bytes that the peer received. */
+/** Stores the tree at the origin and fetches it on the peer. Returns the blob bytes received. */
 async function move(
   cluster: Cluster,
   origin: Daemon,
@@ -39,7 +39,7 @@ async function move(
   return (await metric(peer, 'mesh_transfer_bytes', 'received')) - before
 }
 
-/** Sizes of the files below, by digest. */
+/** Returns the sizes of the files under `directory`, by digest. */
 async function filesOf(directory: string): Promise<Map<string, number>> {
   const sizes = new Map<string, number>()
   for (const entry of await readdir(directory, { recursive: true, withFileTypes: true }))

@@ -102,7 +102,7 @@ export const subject: Subject = {
     writeInputs(desk)
     for (const [name, [path, script]] of Object.entries(WITH_DATA)) {
       log(name)
-      /** As the worker counts it: without the upload of the inputs and the storing of the outputs. */
+      /** Returns the worker's build phase, which excludes uploading inputs and storing outputs. */
       const buildMs = async (...more: readonly string[]): Promise<number> => {
         await job(script, `inputs.given = { path = "${path}" }`, ...more)
         return (await desk.job('job')).attempts[0]?.phases.build ?? Number.NaN

@@ -1,4 +1,4 @@
-/** What the mesh adds to the start of a machine, when a job waits for one that sleeps. */
+/** Measures the delay that mesh adds to the boot time when a job wakes a sleeping machine. */
 import { mkdirSync, readFileSync, statSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
@@ -17,7 +17,7 @@ export const subject: Subject = {
     const root = await cluster.start({ name: 'root', role: 'root,store' })
     const options: DaemonOptions = { name: 'sleeper', role: 'worker', parents: [root] }
     let worker = await cluster.start(options)
-    // The switch of the machine is a program: it writes down when the power went on and off.
+    // The fake power switch is a script that writes the requested state to a file.
     const power = join(root.directory, 'power')
     const plug = join(root.directory, 'plug')
     mkdirSync(power)
@@ -37,7 +37,7 @@ export const subject: Subject = {
       await until('the machine to sleep', async () =>
         (await mesh('nodes')).includes('sleeping') ? true : undefined,
       )
-      // Two commands for one machine are some seconds apart.
+      // Power commands for one machine must be a few seconds apart.
       await delay(QUIET_MS, undefined, { signal })
       const file = join(cluster.directory, `job-${round}.mesh.toml`)
       writeFileSync(
@@ -60,7 +60,7 @@ export const subject: Subject = {
   },
 }
 
-/** When the switch was told to switch the machine on. */
+/** Waits for the power-on command, and returns its time. */
 async function poweredOn(plug: string, signal: AbortSignal): Promise<number> {
   while (readFileSync(plug, 'utf8') !== 'on\n') await delay(5, undefined, { signal })
   return statSync(plug).mtimeMs

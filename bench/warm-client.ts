@@ -1,4 +1,4 @@
-/** A warm process of `mesh` that belongs to one cluster alone. */
+/** A resident `mesh` client that is private to one cluster. */
 import { join } from 'node:path'
 import type { Cluster } from '../scripts/cluster.ts'
 import { processesOf } from './processes.ts'

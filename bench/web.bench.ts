@@ -1,6 +1,6 @@
 /**
- * The dashboard in Debian's Chromium: what is loaded, how soon there is something to read, how long a frame of the task
- * stream takes with 20,000 bars in sight, and what a browser that watches costs the daemon.
+ * Measures the dashboard in Chromium: asset size, time to first content, frame time of the task stream with 20,000
+ * visible bars, and the daemon's cost per connected browser.
  */
 import { setTimeout as delay } from 'node:timers/promises'
 import { chromium, type Browser, type Page } from 'playwright-core'
@@ -23,18 +23,18 @@ import {
 
 const BARS = 20_000
 const REQUEST_JOBS = 10_000
-/** Few machines: all that they did is in sight. */
+/** Few enough machines that all their bars are visible. */
 const NODES = 4
 const CPUS = 4
 const FRAMES_MS = 10_000
 const WATCHERS = 5
 const WATCH_MS = 10_000
-/** A daemon reserves room on its disk a minute after its start. */
+/** A daemon reserves disk space a minute after its start. */
 const SETTLED_MS = 70_000
 const WARM_MS = 10_000
 const LOADS = 9
 
-/** Times each frame that the page draws by itself. */
+/** A script that times each animation frame callback. */
 const TIMING = `window.frames_ = []
 const plain = requestAnimationFrame
 window.requestAnimationFrame = (draw) => plain((at) => {
@@ -54,7 +54,7 @@ async function enter(browser: Browser, link: string): Promise<Page> {
 async function fill({ bench }: BigMesh, { signal }: Context): Promise<void> {
   const { owner } = bench
   const self = { peerId: 'root', name: 'root' }
-  // An owner forgets finished requests; whoever looks already keeps what ran.
+  // Open the timeline first, so that it keeps the runs of requests that are later evicted.
   owner.timeline.view('', bench.owner.moment())
   for (let at = 0; at < NODES; at++)
     new PullingNode(

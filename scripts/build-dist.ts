@@ -1,4 +1,4 @@
-/** Makes `dist/` of a package: the programs in a few files, and those in C for each machine that can be compiled for. */
+/** Builds a package's `dist/`: the bundled programs, and the C programs for each architecture that has a compiler. */
 import { mkdtempSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { compileProgram, CROSS_COMPILERS, findCompiler } from '../src/install/c-program.ts'

@@ -1,4 +1,4 @@
-/** Makes `dist/` for the package: what `build-dist.ts` makes, and the declarations of the sources. */
+/** Builds `dist/` for the npm package: the output of `build-dist.ts` plus type declarations. */
 import { spawnSync } from 'node:child_process'
 import { cpSync, rmSync } from 'node:fs'
 import { join } from 'node:path'

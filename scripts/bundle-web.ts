@@ -1,6 +1,6 @@
 /**
- * Joins what browsers load, `src/web`, to one script and one style sheet. As a program it writes them into the directory
- * that it is given: a daemon that runs from a checkout has them made when somebody opens its first page.
+ * Bundles `src/web` into one script and one style sheet. Run as a program, it writes them to the given directory; a
+ * daemon in a checkout does this on the first page request.
  */
 import { dirname, join } from 'node:path'
 import { build, stop } from 'esbuild'

@@ -1,8 +1,8 @@
 /**
- * Makes an installation of mesh that has few files: `bin/`, and `dist/` with all modules and packages joined.
+ * Bundles mesh and its packages into an installation with `bin/` and a few files in `dist/`.
  *
- * A daemon from it is ready in half the time, since Node resolves a dozen modules instead of 800. The packages that
- * stay outside are resolved from the place of the installation, which must be below a checkout.
+ * A bundled daemon starts in half the time, because Node resolves a dozen modules instead of 800. The installation must
+ * be inside a checkout, so that external packages resolve.
  */
 import { cpSync, globSync, readFileSync, rmSync } from 'node:fs'
 import { readFile } from 'node:fs/promises'
@@ -10,7 +10,7 @@ import { dirname, join, relative } from 'node:path'
 import { build, stop, type BuildOptions, type Plugin } from 'esbuild'
 import { bundleWeb } from './bundle-web.ts'
 
-/** It is loaded only where a person reads the log. */
+/** pino-pretty is loaded only for human-readable logs. */
 const EXTERNAL = ['pino-pretty']
 
 const FOR_NODE = {
@@ -23,10 +23,10 @@ const FOR_NODE = {
   logLevel: 'warning',
 } as const satisfies BuildOptions
 
-/** What a module starts as a thread or a process of its own: a file beside it. */
+/** Matches a reference to a sibling file that a module starts as a thread or process. */
 const STARTED = /import\.meta\.dirname, `([\w-]+)\$\{extname\(import\.meta\.filename\)\}`/g
 
-/** Each file of the bundle knows the URL of `dist/`, from which a module has the place that it would have without the bundle. */
+/** Code for `$place`, which gives a bundled module the `import.meta` that it would have unbundled. */
 const PLACE = `const $place = (path) => {
   const url = new URL(path, $dist)
   const filename = decodeURIComponent(url.pathname)
@@ -42,10 +42,7 @@ const SCRIPT_BANNER = `(function (require, $url, $import) {
 const $dist = new URL('..', $url)
 ${PLACE}`
 
-/**
- * Bundles the checkout `root` into the directory `out`, and replaces what is there. The modules of `more`, by their
- * names in `dist/`, join the programs.
- */
+/** Bundles the checkout `root` into `out`, replacing its contents. `more` maps names in `dist/` to extra entry points. */
 export async function bundle(
   root: string,
   out: string,
@@ -103,11 +100,11 @@ async function bundleScript(main: string, script: string, plugins: Plugin[]): Pr
   })
 }
 
-/** A module whose name is known only when the program runs, such as a generator, is no part of the script. */
+/** Rewrites computed imports, such as that of a generator, so that they are resolved at run time. */
 const importsOfScript = (text: string): string =>
   text.replaceAll(/\bawait import\((?!\s*')/g, 'await $$import(')
 
-/** The module that loads the native code of Level looks for it beside itself, so it stays in its package. */
+/** Keeps Level's binding external, because it loads native code relative to its own path. */
 const levelBinding: Plugin = {
   name: 'level binding',
   setup(hooks) {

@@ -1,6 +1,6 @@
 /**
- * Real daemons on this machine, each with a data directory of its own: for the demo, the benches and
- * the end-to-end tests. Everything it starts is stopped when it is disposed, whatever happened before.
+ * Runs local daemons with separate data directories, for the demo, benchmarks and end-to-end tests. Disposing a cluster
+ * stops all its processes.
  */
 import { spawn, type ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
@@ -15,27 +15,27 @@ import { NODE_FILE, NodeFile } from '../src/wire/machines/node-file.ts'
 /** The programs of this checkout. */
 const BIN = join(import.meta.dirname, '../bin')
 
-/** Long enough for a machine that is busy with other things. */
+/** Startup timeout, long enough for a busy machine. */
 const READY_MS_MAX = 60_000
-/** From SIGTERM to SIGKILL. */
+/** Grace period between SIGTERM and SIGKILL. */
 const STOP_MS_MAX = 10_000
 const LOG_LINES_SHOWN = 20
-/** How often a condition that has no event is looked at again. */
+/** Initial polling interval. */
 const POLL_MS = 50
-/** What takes long is asked for less often: each question costs the daemon more than its work. */
+/** Maximum polling interval. Polling backs off because each query costs the daemon CPU time. */
 const POLL_MS_MAX = 250
 
 export interface DaemonOptions {
-  /** Of its data directory as well. */
+  /** Name of the node and of its data directory. */
   readonly name: string
-  /** Comma-separated; left out for a node that has joined, which knows its name, roles and parents. */
+  /** Comma-separated roles. Omit for a joined node, which has stored its name, roles and parents. */
   readonly role?: string
   readonly parents?: readonly Daemon[]
   /** A multiaddr, or `none` to dial out only. Default: a free port of 127.0.0.1. */
   readonly listen?: string
   readonly cpus?: number
   readonly args?: readonly string[]
-  /** A command that becomes the one that follows it, such as `nsenter --net=FILE`. */
+  /** A command prefix that execs the daemon, such as `nsenter --net=FILE`. */
   readonly within?: readonly string[]
   /** A directory that holds `mesh-node`. Default: that of the cluster. */
   readonly programs?: string
@@ -45,30 +45,30 @@ export interface Daemon {
   readonly name: string
   readonly directory: string
   readonly pid: number
-  /** What it wrote when it was ready. */
+  /** The `node.json` that the daemon wrote when it became ready. */
   readonly file: NodeFile
-  /** SIGTERM, and SIGKILL when that does not end it in time. Harmless when it has ended. */
+  /** Sends SIGTERM, then SIGKILL after a timeout. Does nothing if the daemon has exited. */
   stop(): Promise<void>
   /** SIGKILL; resolves when the process is gone. */
   kill(): Promise<void>
 }
 
 export interface Finished {
-  /** 128 + N for signal N, as a shell would say. */
+  /** The exit code, or 128 if a signal ended the process. */
   readonly code: number
   readonly stdout: string
-  /** Empty when it was shown as it came. */
+  /** Empty if `isShown` was set. */
   readonly stderr: string
 }
 
 export interface Cluster extends AsyncDisposable {
-  /** Holds the data directories and logs, and what else the caller puts there. */
+  /** Temporary directory for data directories, logs and the caller's files. */
   readonly directory: string
   /** Resolves when the daemon is ready; throws with its last log lines when it is not. */
   start(options: DaemonOptions): Promise<Daemon>
   /** Runs `mesh` against a daemon. */
   mesh(daemon: Daemon, args: readonly string[], options?: RunOptions): Promise<Finished>
-  /** Leaves all as it is when the cluster is disposed. */
+  /** Disables the cleanup on disposal. */
   keep(): void
 }
 
@@ -80,15 +80,12 @@ export interface ClusterOptions {
 
 export interface RunOptions {
   readonly env?: Readonly<Record<string, string>>
-  /** Show stderr on our own as it comes. */
+  /** Whether to inherit stderr instead of capturing it. */
   readonly isShown?: boolean
   readonly cwd?: string
 }
 
-/**
- * Our environment without settings that a person made for another daemon. No command leaves a warm process behind, and
- * every compile is sent to the mesh.
- */
+/** Returns the environment without the user's MESH_ settings, and with the warm client and local compiles disabled. */
 export function cleanEnv(more: Readonly<Record<string, string>> = {}): NodeJS.ProcessEnv {
   const own = Object.entries(process.env).filter(
     ([name]) => !name.startsWith('MESH_') || name === 'MESH_IGNORE_CHANGES',
@@ -167,7 +164,7 @@ function spawnDaemon(base: string, options: DaemonOptions & { readonly programs:
   const log = `${directory}.log`
   mkdirSync(directory, { recursive: true, mode: 0o700 })
   const output = openSync(log, 'a')
-  // A session of its own: ^C reaches whoever runs the cluster, who then stops its daemons in order.
+  // Use a new session, so that ^C reaches only this script, which then stops the daemons in order.
   const launcher = join(options.programs, 'mesh-node')
   const [program, ...rest] = [...(options.within ?? []), launcher]
   const child = spawn(program, [...rest, ...argumentsOf(directory, options)], {
@@ -269,7 +266,7 @@ export async function run(
   return { code: child.exitCode ?? 128, stdout, stderr }
 }
 
-/** The one JSON value that `--json` prints as its last line. Throws with stderr when there is none. */
+/** Parses the last line of `--json` output. Throws with the output if that line is not JSON. */
 export function lastJson({ code, stdout, stderr }: Finished): unknown {
   const line = stdout.trimEnd().split('\n').at(-1) ?? ''
   if (!/^[[{]/.test(line))
@@ -277,7 +274,7 @@ export function lastJson({ code, stdout, stderr }: Finished): unknown {
   return JSON.parse(line)
 }
 
-/** Looks again until `probe` has an answer, and fails after `limitMs` with what was waited for. */
+/** Polls until `probe` returns a value. Throws after `limitMs`, naming `what`. */
 export async function until<T>(
   what: string,
   probe: () => Promise<T | undefined>,
@@ -292,7 +289,7 @@ export async function until<T>(
   }
 }
 
-/** The signals by which a person or a supervisor ends a script, as one abort signal. */
+/** Returns a signal that aborts on SIGINT, SIGTERM or SIGHUP. */
 export function interruptSignal(): AbortSignal {
   const controller = new AbortController()
   for (const name of ['SIGINT', 'SIGTERM', 'SIGHUP'] as const)

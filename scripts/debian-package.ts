@@ -27,9 +27,9 @@ import { pinnedNode, sourceDate, VERSION, withArch } from './packaging.ts'
 
 const ROOT = join(import.meta.dirname, '..')
 const DEBIAN = join(ROOT, 'contrib/debian')
-/** How it is compressed; a test has no use for a small file. */
+/** Compression flags. Tests turn compression off. */
 const PACKED = process.env['MESH_PACKAGE_LEVEL'] === '0' ? ['-Znone'] : ['-Zxz', '-z6']
-/** `dist/` that is there already: a test has bundled the programs before. */
+/** A prebuilt `dist/`, which tests pass in. */
 const MADE = process.env['MESH_PACKAGE_DIST']
 const ARCHES = { x64: 'amd64', arm64: 'arm64' } as const
 
@@ -75,7 +75,7 @@ try {
   const changes = `mesh (${VERSION}) unstable; urgency=medium\n\n  * See CHANGELOG.md of the sources.\n\n -- mesh <mesh@buildmesh.example>  ${sourceDate().toUTCString().replace('GMT', '+0000')}\n`
   put('usr/share/doc/mesh/changelog.gz', gzipSync(changes, { level: 9 }))
 
-  // What `du` counts hangs on the file system.
+  // Sum the sizes here, because the result of `du` depends on the file system.
   const sizeKib = readdirSync(stage, { recursive: true })
     .map((path) => lstatSync(join(stage, String(path))))
     .reduce((sum, entry) => sum + (entry.isFile() ? Math.ceil(entry.size / 1024) : 1), 0)
@@ -90,7 +90,7 @@ try {
   for (const name of ['postinst', 'prerm', 'postrm'])
     put(`DEBIAN/${name}`, readFileSync(join(DEBIAN, name)), 0o755)
   const target = resolve(out, `mesh_${VERSION}_${ARCHES[arch]}.deb`)
-  // dpkg-deb gives all files that time, and no owner of this machine.
+  // For reproducibility, all files get the source date and root as their owner.
   execFileSync('dpkg-deb', ['--root-owner-group', ...PACKED, '--build', stage, target], {
     env: { ...process.env, SOURCE_DATE_EPOCH: String(Math.floor(sourceDate().getTime() / 1000)) },
     stdio: ['ignore', 'ignore', 'inherit'],

@@ -1,9 +1,9 @@
 /**
- * `npm run demo -- [--json] [--keep] [--example leveldb|text]`: a mesh of four daemons on this machine
- * builds a real library, and tells what happened.
+ * `npm run demo -- [--json] [--keep] [--example leveldb|text]` builds a real library on four local daemons and prints a
+ * summary.
  *
- * `root` schedules and stores nothing, `dev` is a developer's machine, `w1` and `w2` build with one
- * processor each. Data directories and ports are fresh, and everything is stopped at the end.
+ * `root` only schedules, `dev` is a developer's machine, and `w1` and `w2` are one-CPU workers. Data directories and
+ * ports are fresh, and all daemons are stopped at the end.
  */
 import { accessSync, constants } from 'node:fs'
 import { appendFile, cp, readFile, writeFile } from 'node:fs/promises'
@@ -22,7 +22,7 @@ const EXAMPLES = join(import.meta.dirname, '../examples')
 interface Staged {
   readonly file: string
   readonly env: Readonly<Record<string, string>>
-  /** The output that a person wants to see. */
+  /** The output to show to the user. */
   readonly result: string
   readonly edits: readonly { readonly what: string; apply(): Promise<void> }[]
 }
@@ -80,7 +80,7 @@ function isExecutable(path: string): boolean {
     accessSync(path, constants.X_OK)
     return true
   } catch {
-    return false // whatever keeps it from being run, it cannot be used
+    return false // any error makes the file unusable
   }
 }
 class Failed extends Error {

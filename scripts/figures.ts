@@ -11,7 +11,7 @@ const MISSED = ', **missed**'
 const SCALES: Readonly<Record<string, number>> = { s: 1_000, kB: 1_000 }
 const SUMMARY = /(<!-- npm run figures -->).*(<!-- end of figures -->)/s
 
-/** The page with the figures that the last column of its tables names, as `subject: name of the figure`. */
+/** Fills in the page's tables. The last column of each row names its figure as `subject: name`. */
 export function withFigures(page: string): string {
   return page
     .split('\n')
@@ -29,7 +29,7 @@ export function withFigures(page: string): string {
     .join('\n')
 }
 
-/** The README with its paragraph of figures, which stands between two markers. */
+/** Returns the README with an updated paragraph of figures between its two markers. */
 export function withSummary(readme: string): string {
   if (!SUMMARY.test(readme)) throw new Error('README.md has no markers for its figures')
   const ratio = (subject: string, name: string): string => {

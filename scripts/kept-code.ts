@@ -1,11 +1,11 @@
 /**
- * Loads the script of a program in a bundle with the code that an earlier process compiled.
+ * Loads a bundled script with a V8 code cache from an earlier process.
  *
- * What Node keeps of a module by itself are the functions that run while it is loaded. The code that is kept here comes
- * from a process that has done its work, so it has the functions that each start calls.
+ * Node's own compile cache holds only functions that run at load time. This cache is written after the process has done
+ * real work, so it also covers lazily compiled functions.
  */
 
-// An `import` of these would load all that they load on demand, such as the streams of node:fs.
+// An `import` of these built-ins would also load their lazy parts, such as the streams of node:fs.
 const { readFileSync, renameSync, writeFileSync } = process.getBuiltinModule('node:fs')
 const { createRequire, getCompileCacheDir } = process.getBuiltinModule('node:module')
 const { Script } = process.getBuiltinModule('node:vm')
@@ -15,11 +15,11 @@ const SUM_BYTES = 4
 
 export interface Compiled {
   readonly run: () => void
-  /** Writes the file with the compiled code, where none fits the script. The caller knows when the process has compiled enough. */
+  /** Writes the code cache; undefined if that is not needed. Call this once the process has warmed up. */
   readonly keep: (() => void) | undefined
 }
 
-/** `name` names the file with the compiled code. */
+/** Compiles the script, using the code cache file `name` if it is valid. */
 export function loadScript(url: URL, name: string): Compiled {
   const directory = getCompileCacheDir()
   const path = directory === undefined ? undefined : `${directory}/${name}`
@@ -32,7 +32,7 @@ export function loadScript(url: URL, name: string): Compiled {
     ...(cachedData === undefined ? {} : { cachedData }),
   })
   const isKept = path === undefined || script.cachedDataRejected === false
-  // No closure here may hold the text or the code: each takes 4 MiB of a daemon.
+  // Avoid closures, which would retain the source and the cached code, 4 MiB each in a daemon.
   return {
     run: runScript.bind(undefined, script, url),
     keep: isKept ? undefined : keepCode.bind(undefined, script, path, sourceSum),
@@ -42,7 +42,7 @@ export function loadScript(url: URL, name: string): Compiled {
 type Script = InstanceType<typeof Script>
 
 function runScript(script: Script, url: URL): void {
-  // A script's own import() is an experimental feature of Node, which would say so to the user.
+  // Pass in `import`, because import() in a vm script is experimental and prints a warning.
   script.runInThisContext()(createRequire(url), url, (module: string) => import(module))
 }
 
@@ -50,14 +50,14 @@ function readKept(path: string): Buffer | undefined {
   try {
     return readFileSync(path)
   } catch {
-    // No code is kept yet at the first start.
+    // There is no cache at the first start.
     return undefined
   }
 }
 
 /**
- * V8 verifies neither that the code is whole nor that it is of this source, so a sum of both follows it. Code that does
- * not begin the buffer would be copied by V8.
+ * Returns the cached code if its checksum matches, since V8 checks neither integrity nor source. The checksum is a
+ * suffix because V8 would copy code at a nonzero offset.
  */
 function codeOf(kept: Buffer, sourceSum: number): Buffer | undefined {
   const code = kept.subarray(0, -SUM_BYTES)

@@ -1,28 +1,28 @@
 /**
- * Hosts on one switch, each a network namespace with a link of its own whose rate can be limited both
- * ways: on a machine with few cores an unlimited transfer would measure the processors, not the network.
+ * Network namespaces on one switch, with optional rate limits in both directions. With few cores, an unlimited transfer
+ * would measure the CPUs instead of the network.
  */
 import { spawnSync } from 'node:child_process'
 
 export interface Lan extends Disposable {
   address(host: number): string
-  /** What makes the command after it run on the host. */
+  /** Returns a command prefix that runs a command on the host. */
   at(host: number): readonly string[]
-  /** The same for the switch, which has the devices `bridge`, `port0`, `port1` and so on. */
+  /** Command prefix for the switch, which has the devices `bridge`, `port0`, `port1` and so on. */
   readonly atSwitch: readonly [string, string]
-  /** As behind a NAT: only answers to what the host began get in. */
+  /** Blocks inbound connections to the host, as NAT would. */
   hide(host: number): void
-  /** From now on nothing gets from one of the two groups to the other, and nobody is told. */
+  /** Partitions two groups of hosts, silently dropping their packets. */
   part(some: readonly number[], others: readonly number[]): void
-  /** Ends what `part` began. */
+  /** Heals the partition. */
   join(): void
   /** Changes the rate at which the host sends. */
   limitUpload(host: number, mbitPerS: number): void
-  /** What the host has sent over its link so far, headers included. */
+  /** Returns the bytes that the host has sent, including headers. */
   sentBytes(host: number): number
 }
 
-/** Needs root. Throws with what ip(8) or tc(8) says when it may not be done here. */
+/** Creates the network. Needs root; throws the error of ip(8) or tc(8) on failure. */
 export function openLan(options: { readonly hosts: number; readonly mbitPerS?: number }): Lan {
   const name = (what: string | number): string => `mesh-${process.pid}-lan-${what}`
   const made: string[] = []

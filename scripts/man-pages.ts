@@ -8,12 +8,12 @@ import {
 } from '../src/client/invocation/command.ts'
 import { nodeHelp } from '../src/node/program/commands/node-help.ts'
 
-/** By file name. */
+/** Returns the man pages by file name. */
 export function manPages(version: string): Readonly<Record<string, string>> {
   return { 'mesh.1': meshPage(version), 'mesh-node.8': nodePage(version) }
 }
 
-/** Text that roff would read as something else. */
+/** Escapes text for roff. */
 const plain = (text: string): string =>
   text
     .replaceAll('\\', String.raw`\e`)
@@ -79,7 +79,7 @@ const optionLines = ({ name, short, value, text }: OptionSpec): string[] => [
   plain(text),
 ]
 
-/** Its help is a page already. */
+/** Returns the man page of mesh-node, which is its help text verbatim. */
 const nodePage = (version: string): string =>
   `${[
     ...headOf('mesh-node', 8, version, 'the daemon of a build mesh'),

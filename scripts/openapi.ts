@@ -11,7 +11,7 @@ import type { Content, Permission, Route } from '../src/node/routes/route.ts'
 import { DigestHex } from '../src/wire/core/digest.ts'
 import { jsonSchemaOf, namedSchemas, schemaUri } from './openapi-schemas.ts'
 
-/** What the variables of the paths mean, by the segment before them or by their name. */
+/** Descriptions of path variables, keyed by name or by preceding segment and name. */
 const PATH_VARIABLES: Readonly<Record<string, z.ZodType>> = {
   'requests/{id}': z.string().describe('The id of a request, or a unique prefix of it.'),
   'jobs/{id}': z.string().describe('The id of a job, or a unique prefix of it.'),
@@ -28,7 +28,7 @@ const TAG_TEXTS: Readonly<Record<string, string>> = {
   Internal: 'Nodes and `mesh` use these routes among themselves.',
 }
 
-/** Who may call a route. `roles` is absent where roles do not decide. */
+/** Describes who may call a route. `roles` is absent if access does not depend on roles. */
 function accessOf(permission: Permission): { text: string; roles?: readonly Role[] } {
   if (permission === 'public') return { text: 'Needs no credentials. Served on the TCP port only.' }
   if (permission === 'machine') return { text: 'Served on the Unix sockets only.' }

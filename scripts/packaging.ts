@@ -1,4 +1,4 @@
-/** What the scripts that make packages share: the version, the time of the sources, and the Node for each machine. */
+/** Shared by the packaging scripts: the version, the source date, and the Node binary for each architecture. */
 import { execFileSync } from 'node:child_process'
 import { existsSync, mkdtempSync, readFileSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -13,7 +13,7 @@ const { version, optionalDependencies } = z
   .parse(JSON.parse(readFileSync(join(ROOT, 'package.json'), 'utf8')))
 export const VERSION = version
 
-/** Of the last commit, or as SOURCE_DATE_EPOCH says. */
+/** Returns SOURCE_DATE_EPOCH, or else the time of the last commit. */
 export function sourceDate(): Date {
   const seconds =
     process.env['SOURCE_DATE_EPOCH'] ??
@@ -21,7 +21,7 @@ export function sourceDate(): Date {
   return new Date(Number(seconds) * 1000)
 }
 
-/** The two operands of these scripts. */
+/** Parses a packaging script's arguments: the output path and the architecture. */
 export function withArch(
   [out, arch = process.arch]: readonly string[],
   usage: string,
@@ -30,7 +30,7 @@ export function withArch(
   throw new Error(`usage: ${usage} [x64|arm64]`)
 }
 
-/** That of the checkout; for another machine than this one it comes from the registry. */
+/** Returns the checkout's pinned Node binary, downloading it from npm for another architecture. */
 export function pinnedNode(arch: Arch): Disposable & { readonly path: string } {
   const own = join(ROOT, NODE_PROGRAMS[arch])
   if (existsSync(own)) return { path: own, [Symbol.dispose]() {} }

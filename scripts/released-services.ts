@@ -1,4 +1,4 @@
-/** Has the programs of a release write named caches, a bucket, a VM policy, backups and the state in etcd. */
+/** Uses a released version to create fixtures: named caches, a bucket, a VM policy, backups and etcd state. */
 import assert from 'node:assert/strict'
 import { mkdirSync, renameSync, writeFileSync } from 'node:fs'
 import { writeFile } from 'node:fs/promises'
@@ -11,7 +11,7 @@ import { startS3Server } from '../test/support/s3-server.ts'
 import { run, until, type Cluster, type Daemon } from './cluster.ts'
 import { freePort } from './free-port.ts'
 
-/** The longest life of certificates, tokens and cache entries. */
+/** The maximum lifetime of certificates, tokens and cache entries. */
 const LIFE = '3650d'
 const FILES = {
   'root.toml': `[trust]\ncertificate-life = "${LIFE}"\nvm-members = ["pr-*"]\n`,

@@ -18,7 +18,7 @@ import { leaveServices } from './released-services.ts'
 
 const ROOT = join(import.meta.dirname, '..')
 const FIXTURES = join(ROOT, 'test/fixtures/released')
-/** A certificate that ended would shut the worker of the data directories out. The longest life there is. */
+/** Use the maximum lifetime, because an expired certificate would lock out the fixture's worker. */
 const ROOT_ARGS = ['--certificate-life', '3650d']
 const RELEASE = RELEASED_COMMIT.slice(0, 7)
 const PACKED = ['bin', 'dist', 'package.json']
@@ -44,7 +44,7 @@ needs.features = ["gate"]
 run.credentials = ["npm"]
 `
 
-/** What `mesh submit --json` says of the first derivation, as far as it is used here. */
+/** The fields of `mesh submit --json` that this script reads. */
 const Good = z.looseObject({
   outputs: z.object({ good: z.object({ out: z.looseObject({ cid: z.string() }) }) }),
 })
@@ -88,7 +88,7 @@ try {
   })
   command('npm', ['ci', '--ignore-scripts', '--no-audit', '--no-fund'], { cwd: source })
   const program = join(scratch, 'program')
-  // As its own package has it: without the compiled helpers, benches would compare with a slower program.
+  // Use the release's own build script. Without its compiled helpers, benchmarks would compare with a slower program.
   command(process.execPath, ['scripts/build.ts'], { cwd: source })
   for (const path of PACKED)
     cpSync(join(source, path), join(program, path), {
@@ -100,7 +100,7 @@ try {
   symlinkSync(join(source, 'node_modules'), join(program, 'node_modules'))
   await using cluster = await openCluster('mesh-released', { programs: join(program, 'bin') })
   await leaveData(cluster, join(program, 'bin'))
-  // The rest is of running daemons, or compiled for this machine.
+  // `LEFT_OUT` omits runtime files and binaries compiled for this machine.
   pack(
     cluster.directory,
     `data-${RELEASE}`,
@@ -115,8 +115,8 @@ try {
 }
 
 /**
- * A root, and a worker that joined it: one request is done, one failed, one waits. `told.json` holds what the client
- * said of them.
+ * Creates the data of a root and a worker with a done, a failed and a waiting request. `told.json` records the client's
+ * output.
  */
 async function leaveData(cluster: Cluster, programs: string): Promise<void> {
   const { directory } = cluster

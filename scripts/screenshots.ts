@@ -1,6 +1,6 @@
 /**
- * `npm run screenshots`: makes the pictures of docs/dashboard.md. A small mesh on this machine builds LevelDB with make and
- * as a graph, then a version of it with a mistake, and Debian's Chromium looks at it.
+ * `npm run screenshots` generates the images of docs/dashboard.md with Chromium. A local mesh builds LevelDB with make,
+ * as a graph, and with a compile error.
  */
 import { appendFile, cp, mkdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -91,7 +91,7 @@ async function picture(page: Page, path: string, text: string, name: string): Pr
   await page.goto(new URL(path, url).href)
   await page.getByText(text).first().waitFor()
   if (text === 'First error') await page.getByText(text).click()
-  // Pictures are drawn in the frames after the answers.
+  // Charts are drawn a few frames after their data arrives.
   await page.waitForTimeout(1_500)
   await page.screenshot({ path: join(PICTURES, `${name}.png`) })
   console.log(`docs/images/${name}.png`)

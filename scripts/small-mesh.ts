@@ -5,7 +5,7 @@ import { EXIT } from '../src/base/errors.ts'
 import { Bytes, NodeView } from '../src/wire/api/api.ts'
 import { lastJson, until, type Cluster, type Daemon, type DaemonOptions } from './cluster.ts'
 
-/** What `mesh submit --json` prints, as far as the demo reads it; the rest is passed on as it is. */
+/** The fields of `mesh submit --json` that the demo reads. Other fields pass through. */
 export const Submitted = z.looseObject({
   request: z.string(),
   state: z.string(),
@@ -24,7 +24,7 @@ export interface SmallMesh {
   readonly canSeal: boolean
 }
 
-/** Two network namespaces: the words that enter each, and its address. */
+/** Two network namespaces, each with a command prefix that enters it and an address. */
 export type Hosts = Readonly<
   Record<'farm' | 'developer', { readonly within: readonly string[]; readonly address: string }>
 >
@@ -33,7 +33,7 @@ export interface Layout {
   readonly workerCount?: number
   /** CPUs of each worker. */
   readonly cpus?: number
-  /** The words before each worker on loopback. */
+  /** Command prefix for each worker on loopback. */
   readonly within?: readonly string[]
   /** Default: all nodes are on loopback. */
   readonly hosts?: Hosts
@@ -85,7 +85,7 @@ export async function startSmallMesh(
 /** Where `submit` puts outputs, below the directory of the cluster. */
 export const RESULT = 'result'
 
-/** `mesh submit` did not end with 0. */
+/** Thrown when `mesh submit` exits with a nonzero code. */
 export class SubmitFailed extends Error {
   readonly exit: number
   constructor(message: string, exit: number) {

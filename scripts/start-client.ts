@@ -1,6 +1,6 @@
 /**
- * Starts `mesh` of a bundle: the script `main.cjs` beside this module. Each command has compiled code of its own, from its
- * first run that succeeded, so there are no more such files than commands.
+ * Starts the bundled `mesh` from `main.cjs`. Each command has its own code cache, written only after a successful run
+ * so that typos create no files.
  */
 import { loadScript } from './kept-code.ts'
 

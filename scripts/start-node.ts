@@ -1,7 +1,7 @@
-/** Starts `mesh-node` of a bundle: the script `main.cjs` beside this module. */
+/** Starts the bundled `mesh-node` from `main.cjs`. */
 import { loadScript } from './kept-code.ts'
 
-/** A daemon is ready by then. */
+/** Delay before writing the code cache, long enough for the daemon to be ready. */
 const KEEP_AFTER_MS = 5_000
 
 const { run, keep } = loadScript(new URL('main.cjs', import.meta.url), 'mesh-node')

@@ -1,7 +1,7 @@
 /** Starts the resident client of a bundle: the script `cli/resident.cjs`. The first compiles of a build wait for this. */
 import { loadScript } from './kept-code.ts'
 
-/** The first commands have run by then. */
+/** Delay before writing the code cache, long enough for the first commands to run. */
 const KEEP_AFTER_MS = 5_000
 
 const name = `mesh-resident.${process.argv[3] ?? 'any'}`

@@ -1,6 +1,6 @@
 /**
- * The policies that other systems follow, as plain list schedulers over the same machines, messages and
- * transfers: an order of what is ready, and a choice among the machines that are free.
+ * Baseline policies of other systems, as list schedulers on the same simulated site. Each is a task order and a
+ * placement rule.
  */
 import type { Dice } from '../../test/sim/dice.ts'
 import { SimClock } from '../../test/sim/sim-clock.ts'
@@ -9,10 +9,10 @@ import { criticalPaths, type TaskGraph } from './task-graph.ts'
 
 export interface Anchor {
   readonly name: string
-  /** Who does so. */
+  /** Systems that use this policy. */
   readonly like: string
   readonly order: 'first come' | 'longest' | 'critical path'
-  /** `hold`: whoever is predicted to end it first, which may be one that is busy still. */
+  /** `hold` picks the machine with the earliest predicted finish, even if it is still busy. */
   readonly place: 'any' | 'fastest' | 'hold'
 }
 
@@ -34,7 +34,7 @@ export const ANCHORS: readonly Anchor[] = [
   },
 ]
 
-/** Runs the graph; gives the virtual milliseconds to its end. `estimates` are at speed 1, undefined while nothing is learnt. */
+/** Returns the graph's makespan in virtual milliseconds. `estimates` are durations at speed 1, if known. */
 export function runAnchor(
   anchor: Anchor,
   graph: TaskGraph,
@@ -45,12 +45,12 @@ export function runAnchor(
   return new ListRun(anchor, graph, machines, estimates, dice).run()
 }
 
-/** One processor of a machine. */
+/** One CPU of a machine. */
 interface Slot {
   readonly machine: number
   readonly speed: number
   isFree: boolean
-  /** As predicted. */
+  /** Predicted time at which the slot becomes free. */
   freeAtMs: number
 }
 
@@ -63,7 +63,7 @@ class ListRun {
   readonly #dice: Dice
   readonly #estimates: readonly number[]
   readonly #isLearnt: boolean
-  /** The smallest goes first. */
+  /** Rank of each task; the lowest starts first. */
   readonly #ranks: readonly number[]
   readonly #missing: number[]
   readonly #dependents: readonly number[][]

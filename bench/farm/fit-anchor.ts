@@ -1,17 +1,17 @@
 /**
- * What systems without reservations do with a stream of jobs of different sizes: who came first of those
- * that fit goes to the machine that it fills best. In virtual time, with no messages and no transfers.
+ * A baseline scheduler without reservations: the oldest job that fits goes to the best-fitting machine. Runs in virtual
+ * time, without messages or transfers.
  */
 import { SimClock } from '../../test/sim/sim-clock.ts'
 
 export interface Arrival {
   readonly atMs: number
-  /** On a processor of speed 1. */
+  /** Duration on a CPU of speed 1. */
   readonly ms: number
   readonly cpus: number
 }
 
-/** How long each waited for its start, in the order of `arrivals`; undefined for those not begun by `endMs`. */
+/** Returns each arrival's wait time, or undefined if it has not started by `endMs`. */
 export function waitsByBestFit(
   arrivals: readonly Arrival[],
   machines: readonly { readonly cpus: number }[],
@@ -21,7 +21,7 @@ export function waitsByBestFit(
   const startMs = clock.nowMs()
   const free = machines.map(({ cpus }) => cpus)
   const waits: (number | undefined)[] = arrivals.map(() => undefined)
-  /** By processors asked for: indexes of those that wait, the first first. */
+  /** FIFO queues of arrival indexes, by requested CPU count. */
   const queues = new Map<number, number[]>()
   const heads = new Map<number, number>()
 
@@ -64,7 +64,7 @@ export function waitsByBestFit(
   return waits
 }
 
-/** The machine with the fewest free processors that are enough. */
+/** Returns the machine with the fewest free CPUs that still fits the job. */
 function bestFit(free: readonly number[], cpus: number): number | undefined {
   let best: number | undefined
   for (const [machine, has] of free.entries())

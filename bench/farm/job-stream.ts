@@ -1,15 +1,15 @@
-/** Jobs that come one by one, as the farm's scheduler gets them: each a request of its own. */
+/** Helpers that submit a stream of jobs to a simulated farm as separate requests. */
 import type { RequestWire } from '../../src/wire/work/journal-records.ts'
 import type { Dice } from '../../test/sim/dice.ts'
 import type { MeshFarm } from './mesh-farm.ts'
 import type { TaskGraph } from './task-graph.ts'
 
-/** Of an exponential distribution. */
+/** Samples an exponential distribution. */
 export function exponential(dice: Dice, mean: number): number {
   return -mean * Math.log(1 - dice.fraction())
 }
 
-/** `count` independent jobs of one kind; equal kinds are learnt from together. */
+/** Returns one independent task per duration. Graphs of the same `kind` share estimates. */
 export function independentTasks(
   kind: string,
   durationsMs: readonly number[],
@@ -26,7 +26,7 @@ export function independentTasks(
   return { name: kind, tasks }
 }
 
-/** Submits at a time of its own; several at one time keep their order. */
+/** Schedules a submission for `atMs`. Simultaneous submissions keep their order. */
 export function submitAt(
   farm: MeshFarm,
   atMs: number,
@@ -34,7 +34,7 @@ export function submitAt(
   options: {
     readonly user: string
     readonly salt: string
-    /** Told before anything of it begins. */
+    /** Called before any job of the request starts. */
     readonly onSubmitted?: (request: RequestWire) => void
   },
 ): void {

@@ -1,9 +1,7 @@
 /**
- * The production scheduler over the machines of a site, in virtual time: it gets the events that the
- * daemon gives it, and its machines do what it tells them, one message late.
+ * Runs the production scheduler on a simulated site in virtual time, with message latency.
  *
- * Every fact counts as durable COMMIT_MS after it was made; nobody fails or lies, and machines go away only when
- * they are told to.
+ * A journal record is durable after COMMIT_MS. There are no failures, and machines leave only when switched off.
  */
 import type { Timer } from '../../src/base/clock.ts'
 import type { Desired, Effect, Event, Grant, Moment } from '../../src/scheduler/state/events.ts'
@@ -30,10 +28,10 @@ import { SimClock } from '../../test/sim/sim-clock.ts'
 import { COMMIT_MS, LATENCY_MS, Site, type Machine, type Run } from './site.ts'
 import { salted, type Source, type Task, type TaskGraph } from './task-graph.ts'
 
-/** What each build is seen to use. */
+/** Reported peak memory of every build. */
 const RSS_BYTES = 200 * 2 ** 20
 const MACHINE_MEMORY_BYTES = 64 * GIB
-/** As many as the owner's table keeps. */
+/** Same limit as in the coordinator's provider table. */
 const PROVIDERS_MAX = 8
 const ENVIRONMENT = environment()
 
@@ -47,7 +45,7 @@ export interface Start {
   readonly request: string
   readonly name: string
   readonly atMs: number
-  /** Since its request was submitted. */
+  /** Time since the request was submitted. */
   readonly waitMs: number
 }
 
@@ -57,7 +55,7 @@ export class MeshFarm {
   readonly scheduler: Scheduler
   readonly #nodes: FarmNode[] = []
   readonly #byPeer = new Map<string, FarmNode>()
-  /** By request and derivation. */
+  /** Tasks by request id and derivation name. */
   readonly #works = new Map<string, Work>()
   readonly #blobs = new Map<Digest, string>()
   readonly #submittedAtMs = new Map<string, number>()
@@ -66,9 +64,9 @@ export class MeshFarm {
   #timer: Timer | undefined
   #timerAtMs = Number.POSITIVE_INFINITY
   #eventCount = 0
-  /** Idle machines send no heartbeats: for long times. */
+  /** Whether idle machines skip heartbeats, which speeds up long simulations. */
   isQuiet = false
-  /** Told of each attempt as it is granted. */
+  /** Called when an attempt is granted. */
   onStart: (start: Start) => void = () => {}
 
   constructor(machines: readonly Machine[]) {
@@ -86,12 +84,12 @@ export class MeshFarm {
     }
   }
 
-  /** Events that the scheduler was given. */
+  /** Number of events applied to the scheduler. */
   get eventCount(): number {
     return this.#eventCount
   }
 
-  /** Its machine goes off, or comes back. */
+  /** Powers a machine on or off. */
   switch(at: number, isOn: boolean): void {
     const node = this.#nodes[at]
     if (node === undefined) throw new RangeError(`there is no machine ${at}`)
@@ -183,7 +181,7 @@ export class MeshFarm {
     })
   }
 
-  /** `salt` parts what would otherwise be one job. */
+  /** Submits a graph. Different salts keep identical tasks from sharing a job. */
   submit(graph: TaskGraph, options: { readonly user: string; readonly salt: string }): RequestWire {
     const taken = new Set(graph.tasks.flatMap(({ after }) => after))
     const wanted = graph.tasks.filter((_, at) => !taken.has(at)).map(({ name }) => name)
@@ -225,7 +223,7 @@ export class MeshFarm {
     return { ...derivation(task.name, { cpus: task.cpus }), inputs }
   }
 
-  /** Lets the time pass until every step of the request has its outputs. */
+  /** Advances the clock until every step of the request has its outputs. */
   runUntilDone(request: RequestWire): void {
     while ((this.#unfinished.get(request.id) ?? 0) > 0)
       if (!this.clock.step(Number.MAX_SAFE_INTEGER)) throw new Error('the request does not end')
@@ -235,7 +233,7 @@ export class MeshFarm {
     while (this.clock.step(atMs));
   }
 
-  /** What a granted attempt does. */
+  /** Returns the task that a grant runs. */
   workOf(grant: Grant): Work | undefined {
     for (const step of grant.attempt.job.shownBy) {
       const work = this.#works.get(`${step.request.wire.id}/${step.derivation.name}`)
@@ -254,7 +252,7 @@ interface Running {
   readonly run: Run
 }
 
-/** A machine as the scheduler sees it: says what is, does what should be. */
+/** A simulated worker that reports its state and applies the desired state. */
 class FarmNode {
   readonly at: number
   readonly peerId: string
@@ -282,7 +280,7 @@ class FarmNode {
     const record = {
       peerId: this.peerId,
       name: `m${this.at}`,
-      // What it makes stays with it: together with the client's copy that is enough of them.
+      // The worker's store and the client's copy are two replicas, so no replication is needed.
       roles: ['worker' as const, 'store' as const],
       addresses: [`/ip4/10.0.${this.at >> 8}.${this.at & 255}/tcp/7421`],
       http: null,
@@ -294,7 +292,7 @@ class FarmNode {
     this.#beat()
   }
 
-  /** It has nothing to do. */
+  /** Powers off the machine, which must be idle. */
   down(): void {
     if (this.#running.size > 0) throw new Error('a machine is switched off in its work')
     this.#beating?.cancel()
@@ -305,14 +303,14 @@ class FarmNode {
     const { clock } = this.#farm
     const dueMs = Math.max(0, this.#saidAtMs + HEARTBEAT_MS - clock.nowMs())
     this.#beating = clock.setTimer(dueMs === 0 ? HEARTBEAT_MS : dueMs, () => {
-      // Who has nothing to do has nothing to say.
+      // In quiet mode, idle machines skip heartbeats.
       const isDue = clock.nowMs() >= this.#saidAtMs + HEARTBEAT_MS
       if (isDue && (this.#running.size > 0 || !this.#farm.isQuiet)) this.#say()
       this.#beat()
     })
   }
 
-  /** Its whole state, once for all that happens at one moment. */
+  /** Sends a full state report, coalescing simultaneous changes. */
   #say(): void {
     if (this.#isSaying) return
     this.#isSaying = true

@@ -1,9 +1,8 @@
 /**
- * A tree of nodes in virtual time: the root and the middles are production schedulers that speak the
- * production messages, the leaves do what they are told. What passes the root's links is counted.
+ * A tree of nodes in virtual time, which counts the traffic on the root's links. The root and relays run production
+ * schedulers and messages, and the leaves are fake workers.
  *
- * Leaves answer as a worker of its own does. Results are not signed by those who send them, only as long
- * as signed ones; no connection breaks.
+ * Results have the size of signed results but are not signed by their senders. No connection breaks.
  */
 import type { Timer } from '../../src/base/clock.ts'
 import { desiredMessage } from '../../src/node/coordinator/children/desired-message.ts'
@@ -47,19 +46,19 @@ const NO_HINTS = { hints: [], peers: [] }
 const MEDIAN_MS = 60_000
 const SPREAD = 0.5
 
-/** What crossed the root's links. */
+/** Traffic on the root's links. */
 export interface Traffic {
   messages: number
   bytes: number
 }
 
 export interface TreeOptions {
-  /** Children of the root, of each of those, and so on; the last are leaves of one processor. */
+  /** Number of children per node at each level. The last level consists of one-CPU leaves. */
   readonly fanouts: readonly number[]
   readonly seed: number
 }
 
-/** Whoever is told what should be. */
+/** A child node, which receives desired states. */
 interface Below {
   readonly peerId: string
   orders(message: DesiredMessage): void
@@ -69,13 +68,13 @@ export class NodeTree {
   readonly clock = new SimClock()
   readonly dice: Dice
   readonly signer = newSigner()
-  /** By attempt, as the root would open them. */
+  /** Decoded results by attempt id. */
   readonly results = new Map<string, ActionResult>()
   readonly traffic: Readonly<Record<'in' | 'out', Traffic>> = {
     in: { messages: 0, bytes: 0 },
     out: { messages: 0, bytes: 0 },
   }
-  /** Spent by the root's scheduler, on the machine's own clock. */
+  /** Real time spent in the root's scheduler. */
   rootMs = 0
   finishedCount = 0
   readonly #root: InnerNode
@@ -97,7 +96,7 @@ export class NodeTree {
       if (rest.length === 0) {
         this.#leafCount += 1
         const leaf = new Leaf(this, name, parent)
-        // Nobody starts all machines in one moment, and their heartbeats do not beat as one.
+        // Stagger the starts, so that heartbeats are not synchronized.
         this.clock.setTimer(this.dice.between(0, HEARTBEAT_MS), () => leaf.start())
       } else {
         const middle = new InnerNode(this, name, parent)
@@ -127,7 +126,7 @@ export class NodeTree {
     this.finishedCount = 0
   }
 
-  /** A message on a link of `node`; those of the root are counted. */
+  /** Counts a message if `node` is the root. */
   pass(node: InnerNode, direction: 'in' | 'out', message: WorkMessage): void {
     if (node !== this.#root) return
     const traffic = this.traffic[direction]
@@ -144,7 +143,7 @@ function recordOf(peerId: string, name: string): PeerRecord {
   return { peerId, name, roles: ['worker'], addresses: ['/ip4/10.0.0.7/tcp/7421'], http: null }
 }
 
-/** The root or a middle. */
+/** The root or a relay. */
 class InnerNode implements Below {
   readonly name: string
   readonly peerId: string
@@ -231,7 +230,7 @@ class InnerNode implements Below {
     this.#tree.clock.setTimer(HEARTBEAT_MS, () => this.#beat())
   }
 
-  // ---- to those below
+  // ---- children
 
   #ask(peerId: string): void {
     if (this.#asked.has(peerId)) return
@@ -259,7 +258,7 @@ class InnerNode implements Below {
     this.apply({ type: 'sync', peerId, message, results })
   }
 
-  // ---- to the one above
+  // ---- parent
 
   orders(message: DesiredMessage): void {
     const heard = this.#session?.take(message, this.#tree.clock.nowMs())
@@ -302,7 +301,7 @@ class InnerNode implements Below {
   }
 }
 
-/** A machine with one processor. */
+/** A worker with one CPU. */
 class Leaf implements Below {
   readonly name: string
   readonly peerId: string

@@ -1,6 +1,6 @@
 /**
- * Nodes in the process of a real owner: each takes what it is granted, ends it at once and says so. What
- * they do themselves is timed apart, since elsewhere it is done by other machines.
+ * Fake workers in a real coordinator's process, which finish each grant immediately. Their own work is timed
+ * separately, because in production it runs on other machines.
  */
 import { generateKeyPairSync } from 'node:crypto'
 import { desiredMessage } from '../../src/node/coordinator/children/desired-message.ts'
@@ -33,7 +33,7 @@ export interface Pulling {
   /** `frames`: messages are encoded and decoded as on a connection. */
   readonly messages: 'objects' | 'frames'
   readonly cpus: number
-  /** Peer id and name of the owner. */
+  /** The coordinator's identity. */
   readonly self: { readonly peerId: string; readonly name: string }
 }
 
@@ -47,9 +47,9 @@ export class PullingNode {
   #heardSeq = 0
   #isAsked = false
   #isStopped = false
-  /** Spent on what a node does on its own machine. */
+  /** Time spent on worker-side work. */
   ownMs = 0
-  /** Spent on encoding and decoding at the owner. */
+  /** Time spent on encoding and decoding at the coordinator. */
   framesMs = 0
   grantCount = 0
 
@@ -76,7 +76,7 @@ export class PullingNode {
     this.#isStopped = true
   }
 
-  /** As a link does: several changes of one turn are one message. */
+  /** Coalesces the changes of one event loop turn into one message, as a real link does. */
   #ask(): void {
     if (this.#isAsked || this.#isStopped) return
     this.#isAsked = true

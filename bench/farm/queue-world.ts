@@ -1,8 +1,8 @@
 /**
- * A scheduler in memory with as many nodes and waiting jobs as wanted, and the time that each event takes.
+ * An in-memory scheduler with any number of nodes and queued jobs, which times each event.
  *
- * Jobs are of a few hundred requirement classes and some users; nodes are of a dozen kinds, most of which
- * can run most classes. A node ends one attempt in each of its messages, and gets another.
+ * Jobs span a few hundred requirement classes and several users. Nodes are of a dozen kinds, most of which can run most
+ * classes. Each node message finishes one attempt.
  */
 import type { Desired, Effect, Event, Grant, Moment } from '../../src/scheduler/state/events.ts'
 import { Scheduler } from '../../src/scheduler/scheduler.ts'
@@ -20,12 +20,12 @@ import {
 } from '../../test/scheduler/samples.ts'
 import type { Dice } from '../../test/sim/dice.ts'
 
-/** Derivations of one request. */
+/** Number of derivations per request. */
 const BATCH = 10_000
-/** Of every job on a node of speed 1; as many run at once as there is room for. */
+/** Duration of every job on a node of speed 1. */
 const JOB_MS = 1_000
 const SPEEDS = [1, 1.5, 2, 4]
-/** How often the scheduler looks at all that waits. */
+/** Interval of the scheduler's sweep over all waiting jobs. */
 const SWEEP_MS = 5_000
 const USERS = 20
 const ENVIRONMENT = environment({ features: ['kvm', 'gpu'] })
@@ -67,8 +67,8 @@ export class QueueWorld {
   queuedCount = 0
   grantCount = 0
   /**
-   * Processor time of this thread in all events so far. It is counted in clock ticks, so only sums say
-   * something; but they do so on a machine that others use too.
+   * Total thread CPU time of all events. Its resolution is a clock tick, so only sums are meaningful, but other load on
+   * the machine does not distort it.
    */
   processorUs = 0
 
@@ -82,7 +82,7 @@ export class QueueWorld {
     return { nowMs, wallMs: 1_700_000_000_000 + nowMs, ownBlobBytes: 0 }
   }
 
-  /** Gives the microseconds that the scheduler took. */
+  /** Applies an event and returns the elapsed microseconds. */
   #apply(event: Event): number {
     this.#nowMs += 0.05
     const startedCpuUs = threadUs()
@@ -106,7 +106,7 @@ export class QueueWorld {
     }
   }
 
-  /** Nodes that are there and have no room yet; gives how many it came to within the budget. */
+  /** Connects nodes that do not accept jobs yet. Returns the number connected within the budget. */
   addNodes(count: number, budgetMs: number): number {
     const untilMs = performance.now() + budgetMs
     for (let at = 0; at < count; at++) {
@@ -157,7 +157,7 @@ export class QueueWorld {
     return this.#apply({ type: 'sync', peerId: node.peerId, message, results: node.results })
   }
 
-  /** Submits until so many wait, or the budget is spent; gives the microseconds that each took to be enqueued. */
+  /** Submits jobs until `count` are queued or the budget is spent. Returns each enqueue time in microseconds. */
   fill(count: number, budgetMs: number): number[] {
     const untilMs = performance.now() + budgetMs
     const tookUs: number[] = []
@@ -196,7 +196,7 @@ export class QueueWorld {
     })
   }
 
-  /** A node with the room that its size gives it says that it is ready. */
+  /** Makes a node report ready, with its full capacity. */
   open(at: number): void {
     const node = this.#nodes[at]
     if (node === undefined) return
@@ -204,7 +204,7 @@ export class QueueWorld {
     this.#receive(node)
   }
 
-  /** Microseconds of the re-match that insures against a lost wake-up. */
+  /** Runs the periodic sweep and returns its CPU time in microseconds. */
   sweep(): number {
     this.#nowMs += SWEEP_MS
     const before = this.processorUs
@@ -212,7 +212,7 @@ export class QueueWorld {
     return this.processorUs - before
   }
 
-  /** A node that runs something ends its oldest attempt: the microseconds until the scheduler has decided what comes next, and those of telling it. */
+  /** Finishes a random busy node's oldest attempt. Returns the time to decide and the time to build the response. */
   turn(): { readonly applyUs: number; readonly desiredUs: number; readonly grants: number } {
     const running = this.#nodes.length
     let node: QueueNode | undefined
@@ -230,7 +230,7 @@ export class QueueWorld {
     const wallMs = Math.round(JOB_MS / speedOf(node))
     const result = { ...resultOf(grant), usage: { wallMs, cpuMs: wallMs, maxRssBytes: 2 ** 20 } }
     node.running.delete(id)
-    // So that each attempt takes about as long as it says that it took.
+    // Advance the clock so that attempts take about their reported duration.
     this.#nowMs += JOB_MS / this.#runningCount
     this.#runningCount -= 1
     node.results.set(id, result)
@@ -251,7 +251,7 @@ export class QueueWorld {
     return { applyUs, desiredUs, grants }
   }
 
-  /** Does what time has come for, and tells all whom it concerns. */
+  /** Fires due deadlines and delivers the changed desired states. */
   passTime(): void {
     if ((this.scheduler.nextDeadlineMs() ?? Number.POSITIVE_INFINITY) > this.#nowMs) return
     this.#apply({ type: 'tick' })

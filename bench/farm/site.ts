@@ -1,23 +1,23 @@
 /**
- * The machines of a farm in virtual time: links that carry one transfer after the other, blobs that stay
- * where they were made or fetched, and processors that run tasks. Who runs what is for others to say.
+ * Simulates a farm's hardware in virtual time: links that carry one transfer at a time, blob storage, and CPUs. The
+ * caller does the scheduling.
  */
 import type { Timer } from '../../src/base/clock.ts'
 import type { SimClock } from '../../test/sim/sim-clock.ts'
 import type { Task, TaskGraph } from './task-graph.ts'
 
-/** One way, between any two machines. */
+/** One-way latency between any two machines. */
 export const LATENCY_MS = 1
-/** What the scheduler takes until a decision is on its disk. */
+/** Time until a scheduler decision is on disk. */
 export const COMMIT_MS = 2
 /** 1 Gbit/s in each direction. */
 const LINK_BYTES_PER_MS = 125_000
-/** Who has the sources, and nothing else to do. */
+/** Index of the machine that holds the sources and runs no tasks. */
 const SUBMITTER = -1
 
 export interface Machine {
   readonly cpus: number
-  /** Of each processor; 1 is the reference. */
+  /** Relative speed of each CPU; 1 is the reference. */
   readonly speed: number
 }
 
@@ -30,9 +30,9 @@ export interface Run {
 export class Site {
   readonly machines: readonly Machine[]
   readonly #clock: SimClock
-  /** By blob and machine: when it is there. */
+  /** Arrival time of each blob at each machine. */
   readonly #held = new Map<string, Map<number, number>>()
-  /** By machine: when its link is free, out and in. */
+  /** Time at which each machine's uplink and downlink become free. */
   readonly #outFreeAtMs = new Map<number, number>()
   readonly #inFreeAtMs = new Map<number, number>()
 
@@ -50,7 +50,7 @@ export class Site {
     return holders
   }
 
-  /** Fetches what the machine has not, builds, and tells the end. Reserving room is the caller's. */
+  /** Fetches missing inputs, runs the task and calls `onEnd`. The caller reserves the CPUs. */
   begin(at: number, graph: TaskGraph, task: Task, onEnd: () => void): Run {
     const machine = this.machines[at]
     if (machine === undefined) throw new RangeError(`there is no machine ${at}`)
@@ -72,7 +72,7 @@ export class Site {
     return { fetchMs: readyAtMs - now, buildMs, cancel: () => timer.cancel() }
   }
 
-  /** When the blob is there. It comes from whoever can send it soonest; several share a link by taking turns. */
+  /** Transfers a blob from the holder that can send it soonest, and returns its arrival time. */
   #fetch(to: number, blob: string, bytes: number): number {
     const holders = this.#held.get(blob)
     const there = holders?.get(to)

@@ -1,21 +1,21 @@
-/** Machines that sleep and wake in virtual time, as the mesh wants it or by another rule, with the production scheduler. */
+/** Simulates machines that sleep and wake under a power rule, with the production scheduler. */
 import { Scaler, type Decision, type Scaled } from '../../src/node/power/scaler.ts'
 import { MeshFarm } from './mesh-farm.ts'
 import type { Machine } from './site.ts'
 
 const MINUTE_MS = 60_000
-/** At work, and idle as a share of that. A machine that sleeps draws next to nothing. */
+/** Returns the power draw at full load. An idle machine draws `IDLE_SHARE` of that. */
 const wattsOf = ({ cpus }: Machine): number => 50 + 10 * cpus
 const IDLE_SHARE = 0.5
 const ASLEEP_WATTS = 3
 export const BOOT_MS = 90_000
 export const POLICY = { idleMs: 15 * MINUTE_MS, waitMs: MINUTE_MS, awake: 0 }
-/** As of the daemon. */
+/** Polling interval of the daemon's autoscaler. */
 const LOOK_MS = 4_000
-/** As HTCondor is delivered. */
+/** HTCondor's default interval. */
 const ROOSTER_MS = 5 * MINUTE_MS
 
-/** `rooster`: one machine for each waiting job, every five minutes. */
+/** Power rule. `rooster` wakes one machine per waiting job every five minutes. */
 export type Rule = 'on' | 'rooster' | 'mesh'
 
 export interface Switched {
@@ -30,7 +30,7 @@ export class SleepingFarm {
   readonly #machines: readonly Machine[]
   readonly #scaler = new Scaler()
   readonly #rule: Rule
-  /** When each machine that was woken will be there. */
+  /** Time at which each waking machine finishes booting. */
   readonly #wakingUntilMs = new Map<number, number>()
   readonly #asleep = new Set<number>()
   readonly #names: ReadonlyMap<string, number>
@@ -51,7 +51,7 @@ export class SleepingFarm {
     return this.#joules / 3.6e6
   }
 
-  /** Lets so much time pass; others get their turn now and then. */
+  /** Simulates `ms` of virtual time, yielding to the event loop periodically. */
   async live(ms: number, breathe: () => Promise<void>): Promise<void> {
     const { clock } = this.farm
     const endMs = clock.nowMs() + ms
@@ -85,7 +85,7 @@ export class SleepingFarm {
     const nowMs = this.farm.clock.nowMs()
     const pressures = this.#asleep.size > 0 ? explainer.pressures(nowMs) : []
     const scaled = this.#scaled()
-    // Both know in the same way when a machine is idle.
+    // Both rules use the same idle detection.
     let decisions: readonly Decision[] = this.#scaler.look(scaled, pressures, POLICY, nowMs)
     if (this.#rule === 'rooster') {
       let waiting = pressures.reduce((sum, { count }) => sum + count, 0)
@@ -118,7 +118,7 @@ export class SleepingFarm {
     this.farm.apply({ type: 'power', peerId, state: 'sleeping', note: 'it sleeps' })
   }
 
-  /** Energy since the last time. */
+  /** Adds the energy used since the last call. */
   #count(): void {
     const nowMs = this.farm.clock.nowMs()
     const seconds = (nowMs - this.#countedAtMs) / 1_000

@@ -119,7 +119,7 @@ export class Build {
   }
 }
 
-/** A worker that keeps its slots: a run is shorter than the life of a slot, and has room for all builds. */
+/** A worker that never returns its slots: the benchmark is shorter than a slot's lifetime, and all builds fit. */
 export class SlotWorker {
   readonly #farm: SlotFarm
   readonly #signer = newSigner()

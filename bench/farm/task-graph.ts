@@ -1,10 +1,10 @@
-/** Graphs of tasks as the farm runs them: random ones, recorded ones, and what no schedule can beat. */
+/** Random and recorded task graphs for the simulated farm, and a lower bound on their makespan. */
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { z } from 'zod'
 import type { Dice } from '../../test/sim/dice.ts'
 
-/** Something that a task reads and the submitter has. */
+/** An input file that the submitter provides. */
 export interface Source {
   readonly name: string
   readonly bytes: number
@@ -12,12 +12,12 @@ export interface Source {
 
 export interface Task {
   readonly name: string
-  /** On a processor of speed 1. */
+  /** Duration on a CPU of speed 1. */
   readonly ms: number
   readonly cpus: number
   readonly outputBytes: number
   readonly sources: readonly Source[]
-  /** Indexes of earlier tasks whose outputs it reads. */
+  /** Indexes of the task's dependencies. */
   readonly after: readonly number[]
 }
 
@@ -26,7 +26,7 @@ export interface TaskGraph {
   readonly tasks: readonly Task[]
 }
 
-/** `tasks`: name, milliseconds, bytes of the output, bytes of its own source, whether it reads the shared sources, indexes of what it comes after. */
+/** A recorded graph. Each task is [name, ms, output bytes, source bytes, reads shared sources, dependency indexes]. */
 const Recorded = z.object({
   name: z.string(),
   origin: z.string(),
@@ -44,7 +44,7 @@ const Recorded = z.object({
   ),
 })
 
-/** A graph of bench/graphs. */
+/** Loads a recorded graph from bench/graphs. */
 export function loadGraph(name: string): TaskGraph {
   const path = join(import.meta.dirname, '../graphs', `${name}.json`)
   const recorded = Recorded.parse(JSON.parse(readFileSync(path, 'utf8')))
@@ -62,7 +62,7 @@ export function loadGraph(name: string): TaskGraph {
   return { name: recorded.name, tasks }
 }
 
-/** Of a lognormal distribution. */
+/** Samples a lognormal distribution. */
 export function lognormal(dice: Dice, median: number, sigma: number): number {
   const radius = Math.sqrt(-2 * Math.log(1 - dice.fraction()))
   return median * Math.exp(sigma * radius * Math.cos(2 * Math.PI * dice.fraction()))
@@ -74,7 +74,7 @@ const SPREAD = 1.3
 const OUTPUT_BYTES = 256 * 1024
 const SOURCE_BYTES = 32 * 1024
 
-/** Each task comes after up to three of the hundred before it; durations and sizes have long tails. */
+/** Returns a graph with long-tailed durations and sizes. Each task depends on up to three of the previous 100. */
 export function randomGraph(dice: Dice, count: number): TaskGraph {
   const tasks = Array.from({ length: count }, (_, at): Task => {
     const after = new Set<number>()
@@ -92,7 +92,7 @@ export function randomGraph(dice: Dice, count: number): TaskGraph {
   return { name: 'random', tasks }
 }
 
-/** The same graph on another day: each duration is off by a lognormal factor. */
+/** Returns the graph with each duration scaled by a random lognormal factor. */
 export function perturbed(graph: TaskGraph, dice: Dice, sigma: number): TaskGraph {
   const tasks = graph.tasks.map((task) => ({
     ...task,
@@ -101,7 +101,7 @@ export function perturbed(graph: TaskGraph, dice: Dice, sigma: number): TaskGrap
   return { name: graph.name, tasks }
 }
 
-/** The same graph with blobs of its own: nothing of an earlier one is of use to it. */
+/** Returns the graph with renamed blobs, so that it shares none with earlier runs. */
 export function salted(graph: TaskGraph, salt: string): TaskGraph {
   const tasks = graph.tasks.map((task) => ({
     ...task,
@@ -111,7 +111,7 @@ export function salted(graph: TaskGraph, salt: string): TaskGraph {
   return { name: graph.name, tasks }
 }
 
-/** By task: the sum of `weights` on the heaviest way from its start to the end of the graph. */
+/** Returns each task's critical path length under `weights`. */
 export function criticalPaths(graph: TaskGraph, weights: readonly number[]): number[] {
   const paths = Array.from(graph.tasks, (): number => 0)
   for (let at = graph.tasks.length - 1; at >= 0; at--) {
@@ -123,7 +123,7 @@ export function criticalPaths(graph: TaskGraph, weights: readonly number[]): num
   return paths
 }
 
-/** No schedule is shorter, even where transfers and messages cost nothing. */
+/** Returns a lower bound on the makespan, ignoring transfers and messages. */
 export function lowerBoundMs(
   graph: TaskGraph,
   machines: readonly { readonly cpus: number; readonly speed: number }[],

@@ -1,6 +1,6 @@
 /**
- * Redis as one derivation for each object, archive and program. `make -n` tells the commands.
- * REDIS is the directory of the sources, MAKE_ARGUMENTS what `make` would be told.
+ * A graph of Redis with one derivation per object, archive and program, from the output of `make -n`. REDIS is the
+ * source directory, and MAKE_ARGUMENTS holds the arguments for `make`.
  */
 import { execFile } from 'node:child_process'
 import { dirname, join, relative, resolve } from 'node:path'
@@ -9,10 +9,10 @@ import { compilerInputs, defineGraph } from '@buildmesh/mesh/api'
 
 const TOP = resolve(process.env['REDIS'] ?? 'redis')
 
-/** Paths are those below the sources. */
+/** A build step. Paths are relative to the source directory. */
 interface Step {
   readonly directory: string
-  /** Without its output. */
+  /** The command without its output argument. */
   readonly command: string
   readonly output: string
   readonly isUnit: boolean
@@ -48,7 +48,7 @@ async function readSteps(): Promise<Step[]> {
   return [...steps.values()]
 }
 
-/** Of a command of this Makefile, in which no word has a blank. */
+/** Splits a command into words. No argument in this Makefile contains a space. */
 const wordsOf = (command: string): string[] =>
   command.split(/\s+/).map((word) => word.replaceAll(/['\\]/g, ''))
 
