@@ -1,4 +1,4 @@
-/** What scripts rely on: forms of `--json`, node.json and its life, signals. */
+/** Tests the interfaces that scripts rely on: `--json` formats, the lifecycle of node.json, and signals. */
 import assert from 'node:assert/strict'
 import { existsSync, readFileSync, statSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -20,19 +20,22 @@ async function printed(desk: Desk, ...args: readonly string[]): Promise<unknown>
 
 const keysOf = (value: unknown): string[] => Object.keys(z.looseObject({}).parse(value)).toSorted()
 
-test('contracts: what submit, jobs, nodes, put and get print', { timeout: 120_000 }, async (t) => {
-  await using mesh = await openMesh(t)
-  const alone = await mesh.start({
-    name: 'alone',
-    role: 'root,worker,store',
-    cpus: 2,
-    args: ['--isolation', 'host'],
-  })
-  const desk = mesh.desk(alone)
-  desk.write('text', 'hello\n')
-  desk.write(
-    'graph.mesh.toml',
-    `mesh = 1
+test(
+  'contracts: output formats of submit, jobs, nodes, put and get',
+  { timeout: 120_000 },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const alone = await mesh.start({
+      name: 'alone',
+      role: 'root,worker,store',
+      cpus: 2,
+      args: ['--isolation', 'host'],
+    })
+    const desk = mesh.desk(alone)
+    desk.write('text', 'hello\n')
+    desk.write(
+      'graph.mesh.toml',
+      `mesh = 1
 [defaults]
 sealed = false
 [derivation.tool]
@@ -48,83 +51,84 @@ inputs.tool = { output = "tool" }
 builder = "/bin/sh"
 args = ["-c", 'exit 1']
 `,
-  )
-  const ended = await desk.mesh(
-    'submit',
-    'graph.mesh.toml',
-    '-A',
-    'tool',
-    '-A',
-    'link',
-    '-o',
-    'made',
-    '--json',
-  )
-  assert.equal(ended.code, 0, ended.stderr)
-  const told = submitted(ended)
-  const { link, tool } = told.outputs
-  assert.deepEqual(link, { out: { kind: 'symlink', target: 'elsewhere', executable: false } })
-  assert.deepEqual(keysOf(tool), ['doc', 'out'])
-  assert.deepEqual(tool?.['out'], {
-    cid: cidOf(sha256('#!/bin/sh\n')),
-    kind: 'file',
-    executable: true,
-  })
-  assert.deepEqual(
-    [told.state, told.jobs, told.bytes.root, told.ranLocally],
-    ['done', { built: 2, cached: 0, failed: 0, cancelled: 0 }, 0, 2],
-  )
-  assert.equal(desk.read('made/tool.doc/text'), 'hello\n')
-  assert.equal(statSync(join(desk.directory, 'made/tool')).mode & 0o111, 0o111)
-  // It replaces what it wrote, and nothing else.
-  assert.equal((await desk.mesh('submit', 'graph.mesh.toml', '-A', 'tool', '-o', 'made')).code, 0)
-  desk.write('mine/tool', 'mine')
-  const refused = await desk.mesh('submit', 'graph.mesh.toml', '-A', 'tool', '-o', 'mine')
-  assert.equal(refused.code, 2, refused.stderr)
-  assert.equal(desk.read('mine/tool'), 'mine')
+    )
+    const ended = await desk.mesh(
+      'submit',
+      'graph.mesh.toml',
+      '-A',
+      'tool',
+      '-A',
+      'link',
+      '-o',
+      'made',
+      '--json',
+    )
+    assert.equal(ended.code, 0, ended.stderr)
+    const told = submitted(ended)
+    const { link, tool } = told.outputs
+    assert.deepEqual(link, { out: { kind: 'symlink', target: 'elsewhere', executable: false } })
+    assert.deepEqual(keysOf(tool), ['doc', 'out'])
+    assert.deepEqual(tool?.['out'], {
+      cid: cidOf(sha256('#!/bin/sh\n')),
+      kind: 'file',
+      executable: true,
+    })
+    assert.deepEqual(
+      [told.state, told.jobs, told.bytes.root, told.ranLocally],
+      ['done', { built: 2, cached: 0, failed: 0, cancelled: 0 }, 0, 2],
+    )
+    assert.equal(desk.read('made/tool.doc/text'), 'hello\n')
+    assert.equal(statSync(join(desk.directory, 'made/tool')).mode & 0o111, 0o111)
+    // The command overwrites only outputs that it wrote itself.
+    assert.equal((await desk.mesh('submit', 'graph.mesh.toml', '-A', 'tool', '-o', 'made')).code, 0)
+    desk.write('mine/tool', 'mine')
+    const refused = await desk.mesh('submit', 'graph.mesh.toml', '-A', 'tool', '-o', 'mine')
+    assert.equal(refused.code, 2, refused.stderr)
+    assert.equal(desk.read('mine/tool'), 'mine')
 
-  const jobs = z.array(JobView).parse(await printed(desk, 'jobs'))
-  assert.deepEqual(
-    new Set(jobs.map(({ name, cached }) => `${name} ${cached}`)),
-    new Set(['tool true', 'tool false', 'link false']),
-  )
-  const [attempt] = jobs.find(({ name }) => name === 'link')?.attempts ?? []
-  for (const key of [
-    'n',
-    'node',
-    'host',
-    'arch',
-    'platform',
-    'environment',
-    'action',
-    'state',
-    'startedAt',
-    'endedAt',
-    'phases',
-    'usage',
-  ])
-    assert(keysOf(attempt).includes(key), key)
-  const requests = z.array(RequestView).parse(await printed(desk, 'jobs', '--requests'))
-  assert.deepEqual(
-    requests.map(({ state }) => state),
-    ['done', 'done'],
-  )
-  const [node] = z.array(NodeView).parse(await printed(desk, 'nodes'))
-  assert.deepEqual(
-    [node?.name, node?.peerId, node?.state, node?.parent],
-    ['alone', alone.file.peerId, 'ready', null],
-  )
+    const jobs = z.array(JobView).parse(await printed(desk, 'jobs'))
+    assert.deepEqual(
+      new Set(jobs.map(({ name, cached }) => `${name} ${cached}`)),
+      new Set(['tool true', 'tool false', 'link false']),
+    )
+    const [attempt] = jobs.find(({ name }) => name === 'link')?.attempts ?? []
+    for (const key of [
+      'n',
+      'node',
+      'host',
+      'arch',
+      'platform',
+      'environment',
+      'action',
+      'state',
+      'startedAt',
+      'endedAt',
+      'phases',
+      'usage',
+    ])
+      assert(keysOf(attempt).includes(key), key)
+    const requests = z.array(RequestView).parse(await printed(desk, 'jobs', '--requests'))
+    assert.deepEqual(
+      requests.map(({ state }) => state),
+      ['done', 'done'],
+    )
+    const [node] = z.array(NodeView).parse(await printed(desk, 'nodes'))
+    assert.deepEqual(
+      [node?.name, node?.peerId, node?.state, node?.parent],
+      ['alone', alone.file.peerId, 'ready', null],
+    )
 
-  const put = await desk.mesh('put', 'text')
-  assert.equal(put.stdout, `${cidOf(sha256('hello\n'))}\n`)
-  const got = await desk.mesh('get', put.stdout.trim(), '-o', 'copy')
-  assert.deepEqual([got.code, desk.read('copy')], [0, 'hello\n'])
-  assert.equal((await desk.mesh('cat', put.stdout.trim())).stdout, 'hello\n')
-  const tree = await desk.mesh('put', 'made/tool.doc')
-  assert.equal(tree.stdout.trim(), tool?.['doc']?.cid)
-})
+    const put = await desk.mesh('put', 'text')
+    assert.equal(put.stdout, `${cidOf(sha256('hello\n'))}\n`)
+    const got = await desk.mesh('get', put.stdout.trim(), '-o', 'copy')
+    assert.deepEqual([got.code, desk.read('copy')], [0, 'hello\n'])
+    assert.equal((await desk.mesh('cat', put.stdout.trim())).stdout, 'hello\n')
+    const tree = await desk.mesh('put', 'made/tool.doc')
+    assert.equal(tree.stdout.trim(), tool?.['doc']?.cid)
+  },
+)
 
-/** A daemon whose exit code is wanted. */
+/** A daemon whose exit code the test checks. */
 interface Watched {
   readonly directory: string
   readonly ended: Promise<Finished>
@@ -150,7 +154,7 @@ async function watch(directory: string, ...args: readonly string[]): Promise<Wat
   return { directory, ended, file }
 }
 
-test('contracts: node.json tells of a daemon that is there', { timeout: 120_000 }, async (t) => {
+test('contracts: node.json describes the running daemon', { timeout: 120_000 }, async (t) => {
   await using mesh = await openMesh(t)
   const client = {
     name: 'node',

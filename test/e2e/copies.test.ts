@@ -1,4 +1,4 @@
-/** Data directories that were copied: two machines are one node to the mesh, and both say so. */
+/** Tests copied data directories, which give two machines the same node identity. */
 import assert from 'node:assert/strict'
 import { spawnSync } from 'node:child_process'
 import { join } from 'node:path'
@@ -9,7 +9,7 @@ import { MESH_NODE } from '../support/programs.ts'
 import { openMesh, until } from './meshes.ts'
 
 test(
-  'copies: of two machines with one identity one goes on, and the other is told what to do',
+  'copies: of two machines with the same identity, one keeps running and the other gets a helpful error',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -49,7 +49,7 @@ test(
       await desk.untilReady('w1', 'w2')
     })
 
-    await t.test('copies: a root does not start beside the one that it is a copy of', async () => {
+    await t.test('copies: a copy of a root refuses to start while the original runs', async () => {
       copy('root', 'root-copy')
       const start = ['--data', at('root-copy'), '--listen', '127.0.0.1:0', '--http', 'none']
       const refused = await run(MESH_NODE, start)

@@ -1,6 +1,6 @@
 /**
- * One derivation for another system, built both ways: by the cross compiler of the machine, and with no
- * cross compiler in an emulated userland. Both programs run, and the attempts say which way they were made.
+ * Builds one derivation for another system in two ways: with the host's cross compiler, and in an emulated userland.
+ * Both programs must run, and each attempt must record which way was used.
  */
 import assert from 'node:assert/strict'
 import { cp } from 'node:fs/promises'
@@ -24,7 +24,7 @@ host = "x86_64-linux"
 image = []
 env = { CC = "aarch64-linux-gnu-gcc" }
 `
-/** The compiler is a program of the machine, in the middle of an emulated userland. */
+/** Uses a native cross compiler inside an emulated userland. */
 const QUICK = `mesh = 1
 [derivation.quick]
 system = "aarch64-linux"
@@ -43,19 +43,19 @@ env = { CC = "aarch64-linux-gnu-gcc" }
 /** `e_machine` of x86-64 (elf(5)). */
 const X86_64 = '3e'
 
-/** Without a header, which an emulated compiler reads slowly. */
+/** Includes no headers, because an emulated compiler reads them slowly. */
 const SOURCE = `int printf(const char *, ...);
 int main(void) { printf("hello of %d bits\\n", 8 * (int)sizeof(void *)); return 0; }
 `
 
-/** Most of a userland that no compiler reads: devices, documents, headers, sanitizers, tables of characters. */
+/** Large parts of a userland that the compiler does not need: devices, docs, headers, sanitizers, charset tables. */
 const UNREAD =
   /^\/(?:dev|var|usr\/(?:share|include)|usr\/lib\/[^/]+\/(?:gconv|gprofng|ldscripts|perl[^/]*))(?:\/|$)|\/(?:lto|lib[a-z]*san|libgprofng|libstdc)|-lto-dump|-dwp|\.gold$/
-/** Of two hundred programs those of the compiler, of the derivations and of `mesh run`. */
+/** The programs that the compiler, the derivations and `mesh run` need. */
 const USED =
   /^\/usr\/bin\/(?:sh|dash|chmod|cp|find|head|mkdir|mv|od|sed|sort|tail|touch|uname|(?:aarch64-linux-gnu-)?(?:gcc|as|ld)(?:-\d+|\.bfd)?)$/
 
-/** Copies what a compiler needs: images are hashed, sent and laid out file by file. */
+/** Copies only the files the compiler needs, because images are hashed, sent and materialized file by file. */
 async function copyCompiler(userland: string, to: string): Promise<void> {
   const isRead = (path: string): boolean => {
     const inside = path.slice(userland.length)
@@ -69,7 +69,7 @@ const skip =
     ? lacks('an arm64 userland', 'aarch64-linux-gnu-gcc', 'qemu-aarch64-static')
     : 'this machine is not x86_64'
 
-/** The program runs in an emulated image, and says what it is. */
+/** Runs the built program in an emulated image and returns its output. */
 async function runs(desk: Desk, directory: string): Promise<string> {
   const ran = await desk.mesh(
     'run',
@@ -84,7 +84,7 @@ async function runs(desk: Desk, directory: string): Promise<string> {
   return ran.stdout
 }
 
-/** The machine's own cross compiler, laid over the emulated userland, takes the place of the emulated one. */
+/** Checks that the host's cross compiler, layered over the emulated userland, replaces the emulated compiler. */
 async function replaces(desk: Desk): Promise<void> {
   const captured = await desk.mesh(
     'image',
@@ -131,7 +131,7 @@ test(
         args: ['--system', systems],
       })
       await desk.untilReady(way)
-      // Another source each time: what either way gave would do for the other.
+      // Change the source each time. Otherwise the second build would be a cache hit.
       desk.write('src/hello.c', `// ${way}\n${SOURCE}`)
       desk.write('graph.mesh.toml', GRAPH)
       const built = await desk.mesh('submit', 'graph.mesh.toml', '--json', '-o', way)
@@ -144,7 +144,7 @@ test(
       assert.match(attempt?.environment ?? '', way === 'cross' ? /namespace/ : /image/)
       made.set(way, desk.read(`${way}/hello/built-on`).trim())
 
-      // A machine that runs both has it from the cache, for the mesh keeps what either way gave.
+      // The result is cached whichever way it was built.
       const again = await desk.mesh('submit', 'graph.mesh.toml', '--json', '-o', way)
       assert.equal(
         submitted(again).jobs.cached,

@@ -1,4 +1,4 @@
-/** Inputs between machines go over TLS, to those who belong to the mesh and to nobody else. */
+/** Tests that blobs travel between machines over TLS, and only to members of the mesh. */
 import assert from 'node:assert/strict'
 import { randomBytes } from 'node:crypto'
 import { rmSync } from 'node:fs'
@@ -14,7 +14,7 @@ import { openMesh, submitted, until, type Daemon } from './meshes.ts'
 
 const MADE_BYTES = 5 * 1024 * 1024
 
-/** What is used needs more processors than the node has that makes it. */
+/** The consuming jobs need more CPUs than the producing node has. */
 const GRAPH = `mesh = 1
 ${[1, 2]
   .map(
@@ -31,18 +31,18 @@ needs = { cpus = 2 }
   )
   .join('')}`
 
-/** Nothing in it repeats: equal parts would travel once. */
+/** Returns the digest of a produced blob. Its content never repeats, because equal chunks would be sent only once. */
 function blobOf(at: number): string {
   let text = ''
   for (let line = at * 10_000_000; text.length < MADE_BYTES; line++) text += `${line}\n`
   return sha256(text.slice(0, MADE_BYTES))
 }
 
-/** curl at a machine, whose command prefix is given. */
+/** Runs curl on the machine with the given command prefix. */
 const curl = (prefix: readonly string[], ...args: readonly string[]): Promise<Finished> =>
   run('env', [...prefix, 'curl', '-sk', '--max-time', '10', ...args])
 
-/** The status of an answer and the first of its body. */
+/** Returns the response status and the start of the body. */
 async function get(prefix: readonly string[], url: string): Promise<[number, string]> {
   const { stdout } = await curl(prefix, '--max-filesize', '400', '-w', '\n%{http_code}', url)
   const lines = stdout.trimEnd().split('\n')
@@ -71,7 +71,7 @@ test(
       listen: '/ip4/0.0.0.0/tcp/0',
       args: ['--allow', 'any', '--http', 'none'],
     })
-    /** Nobody can dial it over libp2p: what is fetched from it goes over HTTP. */
+    /** The node has no libp2p listener, so all fetches from it use HTTP. */
     const startMaker = (http: string): Promise<Daemon> =>
       mesh.start({
         name: 'maker',
@@ -120,7 +120,7 @@ test(
     const sent = (await sentBytes(star.at(0), `http://${base}`)) - before
     assert(sent >= MADE_BYTES && sent < 1.5 * MADE_BYTES, `${sent} bytes sent`)
 
-    // Whoever has no token gets nothing: not over TLS, and not without.
+    // Requests without a token are rejected, with or without TLS.
     const path = `/cas/${blobOf(1)}`
     assert.deepEqual(await get(star.at(0), `https://${base}${path}`), [
       401,
@@ -131,7 +131,7 @@ test(
     assert.equal((await get(star.atHub, `http://127.0.0.1:${portOf(maker)}${path}`))[0], 200)
     assert.equal((await get(star.at(0), `https://${base}/healthz`))[0], 200)
 
-    // The same address, another certificate: its new record says so.
+    // Restart on the same address with a new certificate, which the node's new record announces.
     await maker.stop()
     rmSync(join(maker.directory, 'identity', 'tls.pem'))
     await startMaker(`0.0.0.0:${portOf(maker)}`)
@@ -152,7 +152,7 @@ test(
 )
 
 test(
-  'data-plane: a node below another has its tokens from the root, by way of that one',
+  'data-plane: a node gets its tokens from the root through its parent',
   { skip: lacks('curl'), timeout: 120_000 },
   async (t) => {
     const address = Object.values(networkInterfaces())
@@ -166,7 +166,7 @@ test(
     const args = ['--http', 'none']
     const root = await mesh.start({ name: 'root', role: 'root', args })
     const middle = await mesh.start({ name: 'middle', role: 'client', parents: [root], args })
-    // Neither can be dialled: the one way between the two is HTTPS.
+    // Neither node has a libp2p listener, so HTTPS is the only route between them.
     const store = await mesh.start({
       name: 'store',
       role: 'store',
@@ -196,14 +196,14 @@ test(
     assert.equal(taker.read('copy'), giver.read('file'))
     assert((await sentBytes([], store.file.http)) >= MADE_BYTES)
 
-    // Small files are found as well, and what is in a directory where that is.
+    // Small files are found too. The contents of a directory are fetched from the node that has the directory.
     taker.write('tree/below/small', 'of a client')
     const tree = (await taker.mesh('put', 'tree')).stdout.trim()
     const client = mesh.desk(middle)
     const shown = await client.mesh('cat', `${tree}/below/small`)
     assert.deepEqual([shown.code, shown.stdout, shown.stderr], [0, 'of a client', ''])
 
-    // Whoever gets nothing reads who has it.
+    // A failed fetch reports which node has the blob.
     giver.write('other', 'only there')
     const other = (await giver.mesh('put', 'other')).stdout.trim()
     await store.stop()

@@ -1,4 +1,4 @@
-/** Two people ask for the same at the same time, at different nodes: each job is built once. */
+/** Tests that each job is built once when two users submit the same graph concurrently on different nodes. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { openMesh, submitted } from './meshes.ts'
@@ -36,7 +36,7 @@ test(
     const desk = mesh.desk(ann)
     const other = mesh.desk(bob)
     await desk.untilReady('w1', 'w2')
-    // Each output holds the time at which it was made: equal ones were made once.
+    // Each output contains its build time, so equal outputs come from the same execution.
     const ends = await Promise.all([
       desk.mesh('submit', desk.write('graph.mesh.toml', GRAPH), '--json'),
       desk.mesh('submit', 'graph.mesh.toml', '--json', '-o', 'second'),

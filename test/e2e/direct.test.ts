@@ -12,10 +12,10 @@ import { printed } from './roots/several-roots.ts'
 
 const options = { timeout: 180_000 }
 const WORKER = { role: 'worker', cpus: 2, args: ['--isolation', 'host'] }
-/** Only the answer of a worker has blobs. */
+/** Only a direct response from a worker contains blobs. */
 const isDirect = ({ blobs }: Ending) => blobs !== undefined
 
-test('direct: jobs have their logs, failures, cancels and cache entries', options, async (t) => {
+test('direct: jobs support logs, failures, cancellation and caching', options, async (t) => {
   await using mesh = await openMesh(t)
   const root = await mesh.start({ name: 'root', role: 'root' })
   const [dev] = await Promise.all([
@@ -114,7 +114,7 @@ test(
   },
 )
 
-test('direct: a revoked member gets no further job run in its slots', options, async (t) => {
+test('direct: a revoked member can no longer run jobs in its slots', options, async (t) => {
   await using mesh = await openMesh(t)
   const root = await mesh.start({ name: 'root', role: 'root' })
   await joinRoot(mesh, root, { name: 'w1', role: 'worker' })
@@ -170,7 +170,7 @@ test(
     await root.kill()
     desk.write('gate', '')
     assert(isDirect(await running))
-    // The client is back at the root before the worker is.
+    // Make the client reconnect to the root before the worker does.
     process.kill(worker.pid, 'SIGSTOP')
     await mesh.start(ofRoot)
     await desk.untilReady('dev')

@@ -47,7 +47,7 @@ const BASE = String.raw`
   openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=registry \
     -addext subjectAltName=IP:127.0.0.1 -keyout key.pem -out cert.pem`
 
-/** Returns true if it has taken the request. */
+/** Returns true if it handled the request. */
 type Fault = (request: IncomingMessage, response: ServerResponse) => boolean
 
 /** A server in front of a registry. */

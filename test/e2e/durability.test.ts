@@ -1,4 +1,4 @@
-/** What was asked for outlives the nodes that made it, and what vanishes all the same is made again. */
+/** Tests that requested outputs outlive the nodes that built them, and that lost outputs are rebuilt. */
 import assert from 'node:assert/strict'
 import { createHash } from 'node:crypto'
 import { existsSync, rmSync, writeFileSync } from 'node:fs'
@@ -48,7 +48,7 @@ const worker = (
   })
 
 test(
-  'durability: what is done is on two stores, and outlives the one that made it',
+  'durability: finished outputs are on two stores and survive the loss of the node that built them',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -75,7 +75,7 @@ test(
 )
 
 test(
-  'durability: a second store that comes later gets what is done',
+  'durability: finished outputs are replicated to a second store that joins later',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -107,7 +107,7 @@ for (const [who, isElsewhere] of [
   ['the node that has lost it', false],
 ] as const)
   test(
-    `durability: a removed blob that ${who} needs is made again`,
+    `durability: a deleted blob that ${who} needs is rebuilt`,
     { timeout: 120_000 },
     async (t) => {
       await using mesh = await openMesh(t)
@@ -150,7 +150,7 @@ sealed = false
   )
 
 test(
-  'durability: a stored result whose bytes are gone is built again',
+  'durability: a cached result whose blobs are missing is rebuilt',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)

@@ -1,4 +1,4 @@
-/** A member with a valid certificate does its worst, one thing after the other, and others get their work done. */
+/** Tests that other users' builds finish while a member with a valid certificate runs one flood after another. */
 import assert from 'node:assert/strict'
 import { fork, type ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
@@ -10,7 +10,7 @@ import { lastJson } from '../../scripts/cluster.ts'
 import { FLOODS } from '../hostile/floods.ts'
 import { openMesh, startPair, submitted, type Daemon, type Mesh } from './meshes.ts'
 
-/** What the root may grow by, whatever it is sent. Unbounded it has this within seconds. */
+/** The limit on the root's memory growth. Without bounds on its input, the root reaches this within seconds. */
 const GROWTH_BYTES_MAX = 1024 ** 3
 
 const graph = (name: string): string => `mesh = 1
@@ -35,7 +35,7 @@ async function hostileMember(mesh: Mesh, root: Daemon): Promise<ChildProcess & D
 }
 
 test(
-  'floods: work goes on beside a hostile member, and the root neither grows nor falls',
+  'floods: builds continue during floods from a hostile member, and the root stays up with bounded memory',
   { timeout: 240_000 },
   async (t) => {
     await using mesh = await openMesh(t)

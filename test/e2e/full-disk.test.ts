@@ -1,4 +1,4 @@
-/** Disks that fill up: a worker's job goes elsewhere, an owner waits for room rather than forget. */
+/** Tests full disks: a worker's job is retried elsewhere, and a coordinator waits for space instead of losing state. */
 import assert from 'node:assert/strict'
 import { spawnSync } from 'node:child_process'
 import { rmSync, statSync } from 'node:fs'
@@ -14,7 +14,7 @@ import { MESH_NODE } from '../support/programs.ts'
 const NO_MOUNT = 'no small file system can be mounted here'
 
 test(
-  'full-disk: what does not fit at one worker is built at another',
+  "full-disk: a job that fills one worker's disk is retried on another",
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -45,7 +45,7 @@ args = ["-c", 'echo fits > $out']
     assert.match(failures[0]?.message ?? '', /3 attempts failed.*the disk of w1 is full/)
     await mesh.start({ ...w1, name: 'w2', cpus: 4 })
     await desk.untilReady('w1', 'w2')
-    // The first attempt is to be at w1, whichever of the two would be faster.
+    // Force the first attempt onto w1, whichever worker is faster.
     assert.equal((await desk.mesh('drain', 'w2')).code, 0)
     writeGraph(20)
     const following = desk.follow('submit', 'graph.mesh.toml', '--json')
@@ -68,48 +68,55 @@ args = ["-c", 'echo fits > $out']
   },
 )
 
-test('full-disk: an owner without room waits for it', { timeout: 120_000 }, async (t) => {
-  await using mesh = await openMesh(t)
-  const data = join(mesh.directory, 'root')
-  using small = mountTmpfs(data, 'size=24m')
-  if (small === undefined) return t.skip(NO_MOUNT)
-  const root = await mesh.start({ name: 'root', role: 'root' })
-  await mesh.start({ name: 'w1', role: 'worker,store', listen: 'none', cpus: 4, parents: [root] })
-  const desk = mesh.desk(root)
-  await desk.untilReady('w1')
-  const token = (await desk.mesh('token', 'create', '--uses', '2', '--quiet')).stdout.trim()
-  await run(MESH_NODE, [
-    'join',
-    '--data',
-    join(mesh.directory, 'stolen'),
-    '--name',
-    'stolen',
-    token,
-  ])
-  const filler = join(data, 'filler')
-  spawnSync('dd', ['if=/dev/zero', `of=${filler}`, 'bs=4096'])
-  desk.write(
-    'graph.mesh.toml',
-    // Longer than what a page of the journal may have room for.
-    `mesh = 1\n[derivation.a]\nbuilder = "/bin/sh"\nargs = ["-c", 'echo a > $out', "${'x'.repeat(9_000)}"]\n`,
-  )
-  const following = desk.follow('submit', 'graph.mesh.toml', '--json')
-  const status = await until('the owner to tell', async () => {
-    const now = await desk.ask(Status, '/api/status')
-    return now !== undefined && now.problems.length > 0 ? now : undefined
-  })
-  assert.match(status.problems.join(), /journal.*no space|journal.*ENOSPC/i)
-  const refused = await desk.mesh('nodes', 'revoke', 'stolen', '--json')
-  assert.deepEqual([refused.code, problem(refused).code], [73, 'MESH0503'])
-  assert.match(problem(refused).message, /^stolen is revoked .* root could not store that: ENOSPC/)
-  rmSync(filler)
-  const ended = await following.ended
-  assert.equal(ended.code, 0, ended.stderr)
-  assert.equal((await desk.mesh('nodes', 'revoke', 'stolen')).code, 0)
-  assert.deepEqual((await desk.ask(Status, '/api/status'))?.problems, [])
-})
+test(
+  'full-disk: a coordinator with a full disk waits for free space',
+  { timeout: 120_000 },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const data = join(mesh.directory, 'root')
+    using small = mountTmpfs(data, 'size=24m')
+    if (small === undefined) return t.skip(NO_MOUNT)
+    const root = await mesh.start({ name: 'root', role: 'root' })
+    await mesh.start({ name: 'w1', role: 'worker,store', listen: 'none', cpus: 4, parents: [root] })
+    const desk = mesh.desk(root)
+    await desk.untilReady('w1')
+    const token = (await desk.mesh('token', 'create', '--uses', '2', '--quiet')).stdout.trim()
+    await run(MESH_NODE, [
+      'join',
+      '--data',
+      join(mesh.directory, 'stolen'),
+      '--name',
+      'stolen',
+      token,
+    ])
+    const filler = join(data, 'filler')
+    spawnSync('dd', ['if=/dev/zero', `of=${filler}`, 'bs=4096'])
+    desk.write(
+      'graph.mesh.toml',
+      // Too long to fit in the rest of the journal's last page.
+      `mesh = 1\n[derivation.a]\nbuilder = "/bin/sh"\nargs = ["-c", 'echo a > $out', "${'x'.repeat(9_000)}"]\n`,
+    )
+    const following = desk.follow('submit', 'graph.mesh.toml', '--json')
+    const status = await until('the owner to tell', async () => {
+      const now = await desk.ask(Status, '/api/status')
+      return now !== undefined && now.problems.length > 0 ? now : undefined
+    })
+    assert.match(status.problems.join(), /journal.*no space|journal.*ENOSPC/i)
+    const refused = await desk.mesh('nodes', 'revoke', 'stolen', '--json')
+    assert.deepEqual([refused.code, problem(refused).code], [73, 'MESH0503'])
+    assert.match(
+      problem(refused).message,
+      /^stolen is revoked .* root could not store that: ENOSPC/,
+    )
+    rmSync(filler)
+    const ended = await following.ended
+    assert.equal(ended.code, 0, ended.stderr)
+    assert.equal((await desk.mesh('nodes', 'revoke', 'stolen')).code, 0)
+    assert.deepEqual((await desk.ask(Status, '/api/status'))?.problems, [])
+  },
+)
 
-test('full-disk: a node starts there with its spare room, and says why it cannot without', async (t) => {
+test('full-disk: a node starts on a full disk using its reserve, and explains why it cannot start without one', async (t) => {
   await using mesh = await openMesh(t)
   const data = join(mesh.directory, 'n')
   using small = mountTmpfs(data, 'size=40m')
@@ -143,7 +150,7 @@ test('full-disk: a node starts there with its spare room, and says why it cannot
 })
 
 test(
-  'full-disk: a node without room says so, and takes no work until it has some',
+  'full-disk: a node reports a full disk and takes no jobs until space is freed',
   { timeout: 180_000 },
   async (t) => {
     await using mesh = await openMesh(t)

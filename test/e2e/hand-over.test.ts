@@ -116,7 +116,7 @@ test(
 )
 
 test(
-  'hand-over: a released store node takes blobs, and cannot be checked',
+  'hand-over: a store node of the released version accepts blobs, but is too old to be checked',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)

@@ -1,4 +1,4 @@
-/** All that a build can read on its worker decides whether its result is a cache hit. */
+/** Tests that every host file a build can read affects whether its result is a cache hit. */
 import assert from 'node:assert/strict'
 import { mkdirSync, statSync, utimesSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
@@ -50,7 +50,7 @@ class Machine {
 
 const tool = (version: string): string => `#!/bin/sh\necho ${version} > "\${out:-/dev/stdout}"\n`
 
-/** Makes a change, and waits until the root has heard of it: under load it could hear of the next request first. */
+/** Makes a change and waits until it is reported to the root. Under load, the next request could arrive first. */
 async function change(desk: Desk, make: () => void): Promise<void> {
   const reports = async (): Promise<string | undefined> => {
     const nodes = (await desk.ask(z.array(NodeView), '/api/nodes')) ?? []
@@ -137,7 +137,7 @@ test('host files: below a relay, a job goes to the worker with its tool', option
   assert.deepEqual(await build(desk, keys(3)), ['v2', false])
 })
 
-test('host files: the builder of a build without a sandbox counts wherever it is', async (t) => {
+test('host files: changing the builder of an unsandboxed build is a cache miss, wherever the builder is installed', async (t) => {
   await using mesh = await openMesh(t)
   const desk = mesh.desk(
     await mesh.start({

@@ -1,4 +1,4 @@
-/** Images in a mesh of real processes: put, named, kept, used, captured, and there again after the root was killed. */
+/** Tests images with real daemons: import, naming, retention, use, capture, and recovery after the root is killed. */
 import assert from 'node:assert/strict'
 import { execFileSync, spawnSync } from 'node:child_process'
 import { mkdirSync, writeFileSync } from 'node:fs'
@@ -17,7 +17,7 @@ const view = (ended: { code: number; stdout: string; stderr: string }): ImageVie
 }
 
 test(
-  'images: names survive the root, trees are kept on the store node, derivations are built in them',
+  'images: names survive a root crash, trees are kept on the store node, and derivations build in them',
   { timeout: 240_000 },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -31,14 +31,14 @@ test(
     })
     const desk = mesh.desk(root)
     const [node] = await desk.untilReady('w1')
-    // A shell and what every machine has.
+    // Capture a shell and the base tools.
     const captured = await desk.mesh('image', 'capture', 'sh', '--name', 'base', '--json')
     assert.equal(captured.code, 0, captured.stderr)
     const base = await desk.ask(ImageView, '/api/images/base')
     assert.deepEqual([base?.stores, base?.from.name, base?.version], [['w1'], 'root', 1])
     assert.equal(base?.system, node?.environments[0]?.system)
 
-    // A directory, and the same as an archive, from the other end of the mesh.
+    // Import a directory on one node, and the same content as an archive on the other.
     const other = mesh.desk(w1)
     mkdirSync(join(other.directory, 'layer/opt'), { recursive: true })
     writeFileSync(join(other.directory, 'layer/opt/word'), 'from the layer\n')
@@ -60,7 +60,7 @@ test(
     )
     assert.deepEqual([again.digest, again.version], [put.digest, 1])
 
-    // Names of children of the root are those of the root, which is killed without a word.
+    // Child nodes get image names from the root, so they cannot list images after the root is killed.
     await root.kill()
     const cut = await other.mesh('image', 'ls', '--json')
     assert.equal(cut.code === 0, false, 'names were told without the root')
@@ -80,7 +80,7 @@ test(
       return known?.every(({ stores }) => stores[0] === 'w1') === true ? true : undefined
     })
 
-    // Nothing of it may go.
+    // The images must be pinned.
     const unknown = await other.mesh('run', '--image', 'bas', '--', 'true')
     assert.match(unknown.stderr, /there is no image "bas"[\s\S]*did you mean base/)
     const pins = await other.mesh('pin')
@@ -148,7 +148,7 @@ $(out)/lto: main.c ; gcc -flto -O2 -o $@ main.c -lm
 `
 
 test(
-  'images: captured compilers give bit for bit what they give on the host',
+  'images: captured compilers produce the same bytes as on the host',
   { skip: lacks('gcc', 'g++', 'make'), timeout: 240_000 },
   async (t) => {
     await using mesh = await openMesh(t)

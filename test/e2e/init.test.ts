@@ -1,4 +1,4 @@
-/** The wizard as people meet it: in a real terminal, without one, ended by ^C, and by its own command again. */
+/** Tests the setup wizard: in a real terminal, without one, interrupted by ^C, and rerun with the command it prints. */
 import assert from 'node:assert/strict'
 import { execFileSync, spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -20,17 +20,17 @@ interface Ended {
   readonly stderr: string
 }
 
-/** What a terminal got, without colours and cursor movements. */
+/** Strips colours and cursor movements from terminal output. */
 // oxlint-disable-next-line no-control-regex
 const plain = (text: string): string => text.replaceAll(/\x1b\[[0-9;?]*[A-Za-z]|\r/g, '')
 
-/** The last question that was asked, as soon as it waits for its answer. */
+/** Matches a prompt that is waiting for input. */
 const PROMPT = / {2}\[[^\]\n]+\] $/
 
-/** Without it each process compiles all that it loads, since the cache of a person is empty. */
+/** Shares the compile cache. The test user's own cache is empty, so each process would recompile everything. */
 const COMPILED = { NODE_COMPILE_CACHE: process.env['NODE_COMPILE_CACHE'] ?? '' }
 
-/** The machine is measured with each number of processors that it has: here it has one. */
+/** Calibration measures each CPU count, so restrict it to one CPU. */
 const ONE_CPU = [
   '--cpu-list',
   /^Cpus_allowed_list:\t(\d+)/m.exec(readFileSync('/proc/self/status', 'utf8'))?.[1] ?? '0',
@@ -53,7 +53,7 @@ class Person implements Disposable {
     return [MESH_NODE, 'init', '--config', this.config, ...data, ...args].map(quoted).join(' ')
   }
 
-  /** `lines` are typed one at each question; `^C` is that key, at once where no question is waited for. */
+  /** Types one of `lines` at each prompt, where `^C` means that key. With `keyAt`, sends ^C once the output matches. */
   inTerminal(command: string, lines: readonly string[], keyAt?: RegExp): Promise<Ended> {
     const child = spawn('taskset', [...ONE_CPU, 'script', '-qec', command, '/dev/null'], {
       cwd: this.directory,
@@ -70,7 +70,7 @@ class Person implements Disposable {
         answered = now.length
         child.stdin.write('\u0003')
       }
-      // The terminal shows again what was typed: a question counts once.
+      // The terminal echoes input, so take care to answer each prompt only once.
       if (keyAt !== undefined || !PROMPT.test(now.slice(answered))) return
       // A question without an answer would keep the process, and so the whole test run, waiting.
       const line = left.shift() ?? '^C'
@@ -95,14 +95,14 @@ class Person implements Disposable {
     return readFileSync(this.config, 'utf8')
   }
 
-  /** That a daemon would take it. */
+  /** Checks that a daemon would accept the config file. */
   check(): string {
     return execFileSync(MESH_NODE, ['config', 'check', '--config', this.config], {
       env: this.#env,
     }).toString()
   }
 
-  /** All but the compiled code that Node keeps. */
+  /** Lists the user's files, except Node's compile cache. */
   files(): string[] {
     return readdirSync(this.directory).filter((name) => name !== 'cache')
   }
@@ -127,7 +127,7 @@ function ended(child: ReturnType<typeof spawn>, stdout: () => string): Promise<E
 const ID = '12D3KooWGatU38nUxa2UFZ9hKsn9ZEjVQZbXrBVcqZMfXhvBVrBe'
 
 test(
-  'init: answers in a terminal, wrong ones too, then the same by its own command',
+  'init: prompts in a terminal, rejects invalid answers, and prints a command that writes the same config',
   inTerminal,
   async () => {
     using ann = new Person()
@@ -164,7 +164,7 @@ test(
 
     const command = /^ {2}(mesh-node init --yes (?:.*\\\n)*.*)$/m.exec(said.stdout)?.[1] ?? ''
     rmSync(ann.config)
-    // A terminal of 80 columns does not cut a line: it only shows it in two.
+    // An 80-column terminal wraps long lines only for display, so the command is intact.
     const again = await ann.run(command.replace('mesh-node', quoted(MESH_NODE)))
     assert.equal(again.code, 0, again.stderr)
     assert.deepEqual(parse(ann.read()), parse(written))
@@ -172,7 +172,7 @@ test(
 )
 
 test(
-  'init: a file that is there is replaced only by somebody who says so',
+  'init: replaces an existing config file only after confirmation or with --force',
   inTerminal,
   async () => {
     using ann = new Person()
@@ -193,18 +193,14 @@ test(
   },
 )
 
-test(
-  'init: ^C leaves nothing behind, at a question and while it measures',
-  inTerminal,
-  async () => {
-    using ann = new Person()
-    const asked = await ann.inTerminal(ann.command(), ['', '', '^C'])
-    assert.deepEqual([asked.code, ann.files()], [130, []], asked.stdout)
-    assert.match(asked.stdout, /nothing was written/)
-    const measuring = await ann.inTerminal(ann.command(), [], /at once/)
-    assert.deepEqual([measuring.code, ann.files()], [130, []], measuring.stdout)
-  },
-)
+test('init: ^C at a prompt or during calibration leaves no files behind', inTerminal, async () => {
+  using ann = new Person()
+  const asked = await ann.inTerminal(ann.command(), ['', '', '^C'])
+  assert.deepEqual([asked.code, ann.files()], [130, []], asked.stdout)
+  assert.match(asked.stdout, /nothing was written/)
+  const measuring = await ann.inTerminal(ann.command(), [], /at once/)
+  assert.deepEqual([measuring.code, ann.files()], [130, []], measuring.stdout)
+})
 
 test('init: without a terminal it says which flags to use', { timeout: 60_000 }, async () => {
   using ann = new Person()
@@ -215,20 +211,24 @@ test('init: without a terminal it says which flags to use', { timeout: 60_000 },
     assert(stderr.includes(flag), `${flag} is not named`)
 })
 
-test('init: --yes takes what is proposed, and --json tells it', { timeout: 60_000 }, async () => {
-  using ann = new Person()
-  const { code, stdout } = await ann.run(
-    ann.command('--yes', '--json', '--cpus', '1', '--for', 'java'),
-  )
-  assert.equal(code, 0)
-  const lines = stdout.trimEnd().split('\n')
-  assert.equal(lines.length, 1)
-  const told = JSON.parse(lines[0] ?? '')
-  assert.deepEqual([told.v, told.path, told.toml], [1, ann.config, ann.read()])
-  assert.match(told.command, /^mesh-node init --yes --config \S+ --for java .*--cpus 1/)
-  assert(told.proposals.length > 4)
-  assert.match(ann.check(), /^cpus = 1 /m)
-})
+test(
+  'init: --yes accepts the proposed settings, and --json prints them',
+  { timeout: 60_000 },
+  async () => {
+    using ann = new Person()
+    const { code, stdout } = await ann.run(
+      ann.command('--yes', '--json', '--cpus', '1', '--for', 'java'),
+    )
+    assert.equal(code, 0)
+    const lines = stdout.trimEnd().split('\n')
+    assert.equal(lines.length, 1)
+    const told = JSON.parse(lines[0] ?? '')
+    assert.deepEqual([told.v, told.path, told.toml], [1, ann.config, ann.read()])
+    assert.match(told.command, /^mesh-node init --yes --config \S+ --for java .*--cpus 1/)
+    assert(told.proposals.length > 4)
+    assert.match(ann.check(), /^cpus = 1 /m)
+  },
+)
 
 test('calibrate: measures, proposes, and leaves nothing behind', { timeout: 60_000 }, async () => {
   using ann = new Person()

@@ -1,6 +1,6 @@
 /**
- * What people install, outside of a checkout: npm prepares the package as it does for a git dependency, and
- * installs that one into a project and for the whole machine.
+ * Tests the installed package outside a checkout. npm prepares it as it does a git dependency, then installs it into a
+ * project and globally.
  */
 import assert from 'node:assert/strict'
 import { cpSync, existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
@@ -13,9 +13,9 @@ import { lacks } from '../support/needs.ts'
 
 const ROOT = join(import.meta.dirname, '../..')
 const LEFT_OUT = new Set(['.git', 'node_modules', 'dist', 'result', '.demo'])
-/** Tools of the checkout that nothing of the package is made with. npm would install them to prepare it. */
+/** Development tools that the package build does not need. npm would otherwise install them to prepare it. */
 const FOR_CHECKS = /^(?:axe-core|fast-check|knip|oxfmt|oxlint|oxlint-tsgolint|playwright-core)$/
-/** npm downloads some 60 MB where nothing is in its cache. */
+/** npm downloads about 60 MB when its cache is empty. */
 const TIMEOUT_MS = 600_000
 
 const GENERATOR = `import { defineGraph } from '@buildmesh/mesh/api'
@@ -27,7 +27,7 @@ export default defineGraph((g) => {
 let directory: string
 let packed: string
 
-/** The npm of the machine, as in a shell: neither the pinned Node nor what `npm run` sets is seen by it. */
+/** Runs the system's npm as a shell would, without the pinned Node or the variables that `npm run` sets. */
 async function npm(cwd: string, ...args: readonly string[]): Promise<Finished> {
   const path = (process.env['PATH'] ?? '').split(delimiter)
   const env = { PATH: path.filter((place) => !place.includes('node_modules')).join(delimiter) }
@@ -44,8 +44,8 @@ async function git(cwd: string, ...args: readonly string[]): Promise<void> {
 }
 
 /**
- * Writes into a lock file where the archive of each package is. The checkout leaves that open, for other registries, and
- * npm reads all that the registry has of a package to find out: megabytes for each of two hundred.
+ * Adds each package's tarball URL to a lock file. The checkout omits the URLs to support other registries. Without
+ * them, npm downloads megabytes of metadata for each of two hundred packages.
  */
 async function nameArchives(path: string): Promise<void> {
   const { stdout: registry } = await run('npm', ['config', 'get', 'registry'])
@@ -89,7 +89,7 @@ before(
 
 after(() => rm(directory, { recursive: true, force: true }))
 
-/** A node of the installed package builds what its client sends, also from a generator in a new project. */
+/** Checks that the installed daemon and CLI can run a build, including one from a generator in a new project. */
 async function builds(programs: string, project: string): Promise<void> {
   await using cluster = await openCluster('mesh-installed', { programs })
   const { file } = await cluster.start({ name: 'only', role: 'root,worker' })
@@ -103,7 +103,7 @@ async function builds(programs: string, project: string): Promise<void> {
   assert.equal(readFileSync(join(project, 'result/hello'), 'utf8'), 'installed\n')
 }
 
-/** As `npm init --yes` makes it. */
+/** Creates a project as `npm init --yes` does. */
 function newProject(name: string): string {
   const project = join(directory, name)
   mkdirSync(project)
@@ -112,33 +112,40 @@ function newProject(name: string): string {
   return project
 }
 
-test('install: in a project, which keeps its own Node', { skip, timeout: TIMEOUT_MS }, async () => {
-  const project = newProject('project')
-  await npm(project, 'install', packed)
-  const programs = join(project, 'node_modules/.bin')
-  assert(!existsSync(join(programs, 'node')))
-  // What is joined into the programs is not installed once more.
-  assert(!existsSync(join(project, 'node_modules/libp2p')))
-  const manifest = readFileSync(join(project, 'node_modules/@buildmesh/mesh/package.json'), 'utf8')
-  assert.equal(manifest, readFileSync(join(directory, 'repository/package.json'), 'utf8'))
-  assert.doesNotMatch(manifest, /"(?:pre|post)?install":/)
-  await builds(programs, project)
-  // "source" is a usual name for a condition; nothing of ours may hang on it.
-  const question =
-    "import('@buildmesh/mesh/api').then((api) => console.log(typeof api.defineGraph))"
-  const asked = await run(process.execPath, ['--conditions=source', '-e', question], {
-    cwd: project,
-  })
-  assert.equal(asked.stdout, 'function\n', asked.stderr)
-})
+test(
+  "install: works in a project without replacing the project's Node",
+  { skip, timeout: TIMEOUT_MS },
+  async () => {
+    const project = newProject('project')
+    await npm(project, 'install', packed)
+    const programs = join(project, 'node_modules/.bin')
+    assert(!existsSync(join(programs, 'node')))
+    // Bundled dependencies are not installed separately.
+    assert(!existsSync(join(project, 'node_modules/libp2p')))
+    const manifest = readFileSync(
+      join(project, 'node_modules/@buildmesh/mesh/package.json'),
+      'utf8',
+    )
+    assert.equal(manifest, readFileSync(join(directory, 'repository/package.json'), 'utf8'))
+    assert.doesNotMatch(manifest, /"(?:pre|post)?install":/)
+    await builds(programs, project)
+    // "source" is a common export condition, so the package must not depend on it.
+    const question =
+      "import('@buildmesh/mesh/api').then((api) => console.log(typeof api.defineGraph))"
+    const asked = await run(process.execPath, ['--conditions=source', '-e', question], {
+      cwd: project,
+    })
+    assert.equal(asked.stdout, 'function\n', asked.stderr)
+  },
+)
 
-test('install: for the whole machine', { skip, timeout: TIMEOUT_MS }, async () => {
+test('install: works globally', { skip, timeout: TIMEOUT_MS }, async () => {
   const prefix = join(directory, 'prefix')
   await npm(directory, 'install', '--global', '--prefix', prefix, packed)
   await builds(join(prefix, 'bin'), newProject('elsewhere'))
 })
 
-test('install: -g from git, for which npm installs no tools, says what to do instead', async () => {
+test('install: a global install from git fails and suggests an alternative, because npm installs no build tools', async () => {
   const cwd = newProject('clone')
   const env = { npm_package_resolved: 'git+file:///mesh.git' }
   const ended = await run(join(ROOT, 'scripts/prepare.sh'), [], { cwd, env })

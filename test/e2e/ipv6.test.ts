@@ -1,4 +1,4 @@
-/** A mesh of machines with IPv6 alone: from the first commands of the documents to a build and its output. */
+/** Tests an IPv6-only mesh, from the documented setup commands to a build and its output. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { Workplace } from '../cli/mesh-process.ts'
@@ -13,7 +13,7 @@ inputs.src = { path = "./src" }
 `
 
 test(
-  'ipv6: machines join by a token, build for each other, and people log in',
+  'ipv6: machines join with a token and build for each other, and users log in',
   { timeout: 120_000 },
   async (t) => {
     const star = starFor(t, 2, 'ipv6')

@@ -1,4 +1,4 @@
-/** A sealed build on a whole node: what it can reach of the machine, of the store and of other builds. */
+/** Tests what a sandboxed build on a real node can access of the host, the store and other builds. */
 import assert from 'node:assert/strict'
 import { createHash } from 'node:crypto'
 import { readdirSync, readFileSync, statSync } from 'node:fs'
@@ -7,7 +7,7 @@ import { test } from 'node:test'
 import { lacks } from '../support/needs.ts'
 import { openMesh } from './meshes.ts'
 
-/** Tells on stdout whatever works that must not. */
+/** Returns a script that prints every forbidden action that succeeds. */
 const snoop = (data: string): string => `
 could() { echo "could $1"; }
 for place in ${data} ${data}/store ${data}/store/blob ${data}/build ${data}/trees / /usr /etc /bin /build /build/in /proc /proc/sys; do
@@ -33,7 +33,7 @@ const connect = (port: string): string =>
   `bash -c "exec 3<>/dev/tcp/127.0.0.1/${port}" 2> /dev/null && echo reached > $out || echo not reached > $out`
 
 test(
-  'isolation: a sealed build reaches nothing that was not declared',
+  'isolation: a sandboxed build can access nothing that was not declared',
   { skip: lacks('cc'), timeout: 120_000 },
   async (t) => {
     process.env['OUTER_SECRET'] = 'the environment of the daemon'
@@ -89,7 +89,7 @@ env = { OWN = "mine" }
       ['done\n', 'done\n'],
     )
     assert.equal(desk.read('result/offline'), 'not reached\n')
-    // With a network the same port is there, and the proxies of the machine are known.
+    // With network access, the same port is reachable and the host's proxy variables are set.
     assert.equal(desk.read('result/online'), 'reached\nby proxy.example:3128\n')
     const variables = Object.fromEntries(
       desk
@@ -120,7 +120,7 @@ env = { OWN = "mine" }
     })
     assert.doesNotMatch((await desk.mesh('logs', 'environment')).stdout, /OUTER_SECRET|MESH_SOCKET/)
 
-    // Every blob is still what its name says.
+    // Every blob still matches its digest.
     const blobs = join(alone.directory, 'store', 'blob')
     const files = readdirSync(blobs, { recursive: true, encoding: 'utf8' }).map((name) =>
       join(blobs, name),

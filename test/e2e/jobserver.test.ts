@@ -1,4 +1,4 @@
-/** Builds of a person's own beside the mesh: they share the machine with each other and with the mesh, live. Needs two processors. */
+/** Tests that a user's local builds dynamically share CPUs with each other and with mesh builds. Needs two CPUs. */
 import assert from 'node:assert/strict'
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
@@ -14,7 +14,7 @@ const DESK = {
   args: ['--isolation', 'host'],
 }
 
-/** Prints the number whenever it is another, until there is a file `go`. */
+/** Prints the job count whenever it changes, until the file `go` exists. */
 const WATCH = `last=
 until [ -e go ]; do
   now=$(cat $MESH_JOBS_FILE)
@@ -23,7 +23,7 @@ until [ -e go ]; do
 done
 exit 7`
 
-/** A build of the mesh that takes what it is given for as long as nobody says go. */
+/** A mesh build that holds the CPUs it is granted until the file `go` exists. */
 const graph = (place: string): string => `mesh = 1
 [derivation.busy]
 builder = "/bin/sh"
@@ -34,13 +34,13 @@ needs.cpus = { min = 1, max = 2 }
 `
 
 test(
-  'jobserver: local builds and those of the mesh have the processors of a node between them',
+  "jobserver: local builds and mesh builds share a node's CPUs",
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
     const node = await mesh.start(DESK)
     const desk = mesh.desk(node)
-    // What a killed one leaves goes with the desk.
+    // This way, files left by a killed jobserver are deleted with the test directory.
     desk.env['TMPDIR'] = desk.directory
     await desk.untilReady('desk')
     const free = async (): Promise<number | undefined> =>
@@ -52,13 +52,13 @@ test(
     await until('the first one has all', told('jobs 2\n'))
     await until('the node offers nothing', async () => ((await free()) === 0 ? true : undefined))
 
-    // Another one gets half, and gives it back when it is killed.
+    // A second local build gets half of the CPUs, and releases them when it is killed.
     const sleep = uniqueSleep()
     const second = desk.follow('jobserver', '-j', '8', '--', 'sleep', sleep)
     await until('each has half', told('jobs 2\njobs 1\n'))
     assert(second.child.pid !== undefined)
     process.kill(second.child.pid, 'SIGKILL')
-    // Its command goes on, as that of any wrapper that is killed; but it counts no more.
+    // As with any killed wrapper, its command keeps running, but no longer holds CPUs.
     for (const pid of await processesWith(sleep)) process.kill(pid, 'SIGKILL')
     await until('it has all again', told('jobs 2\njobs 1\njobs 2\n'))
 
@@ -70,7 +70,7 @@ test(
 )
 
 test(
-  'jobserver: a build of the mesh keeps one CPU beside a local build, and has all of them again after it',
+  'jobserver: a mesh build keeps one CPU during a local build, and gets all CPUs back afterwards',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -96,7 +96,7 @@ test(
 )
 
 test(
-  'jobserver: a daemon that goes away ends nothing, and one that comes back is asked again',
+  'jobserver: a local build survives a daemon crash and reconnects after the restart',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)

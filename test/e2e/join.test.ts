@@ -1,4 +1,4 @@
-/** A mesh whose members join by tokens: machines, people, CI, and those who were cut off. */
+/** Tests joining with tokens: machines, users, CI, and revoked members. */
 import assert from 'node:assert/strict'
 import { chmod, chown, mkdtemp, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
@@ -17,7 +17,7 @@ import { openMesh, problem, until, type Daemon } from './meshes.ts'
 import { MESH, MESH_NODE } from '../support/programs.ts'
 
 const SECRET = 'hunter2-is-no-password'
-/** Of nobody on this machine. */
+/** Ids that no account on this machine has. */
 const USER = 61_234
 const GROUP = 61_235
 
@@ -41,7 +41,7 @@ run.credentials = ["npm"]
 `
 
 test(
-  'join: machines and people join by tokens, and are cut off',
+  'join: machines and users join with tokens and can be revoked',
   { timeout: 240_000 },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -64,7 +64,7 @@ test(
       assert.equal(code, 0, stderr)
       return stdout.trim()
     }
-    /** `name` is that of the data directory, and what the machine would like to be called. */
+    /** `name` is both the data directory's name and the requested node name. */
     const joinAs = (name: string, token: string, ...more: readonly string[]): Promise<Finished> => {
       const data = join(mesh.directory, name)
       return run(MESH_NODE, ['join', '--json', '--data', data, '--name', name, ...more, token])
@@ -81,17 +81,20 @@ test(
       return mesh.start({ name: 'w1', listen: 'none', args: addressesOf(relay) })
     }
 
-    await t.test('join: what a token gives holds at each start, without flags', async () => {
-      const { roles, tags, root: by } = await joined('w1', await tokenFor('--tag', 'release'))
-      assert.deepEqual([roles, tags, by], [['worker', 'store', 'client'], ['release'], 'root'])
-      assert.deepEqual((await joined('m1', await tokenFor('--role', 'relay'))).roles, ['relay'])
-      relay = await mesh.start({ name: 'm1', isProcess: true })
-      const [middle] = await desk.untilReady('m1')
-      assert.deepEqual([middle?.roles, middle?.parent], [['relay'], 'root'])
-    })
+    await t.test(
+      'join: the roles and tags of a token apply at every start without flags',
+      async () => {
+        const { roles, tags, root: by } = await joined('w1', await tokenFor('--tag', 'release'))
+        assert.deepEqual([roles, tags, by], [['worker', 'store', 'client'], ['release'], 'root'])
+        assert.deepEqual((await joined('m1', await tokenFor('--role', 'relay'))).roles, ['relay'])
+        relay = await mesh.start({ name: 'm1', isProcess: true })
+        const [middle] = await desk.untilReady('m1')
+        assert.deepEqual([middle?.roles, middle?.parent], [['relay'], 'root'])
+      },
+    )
 
     await t.test(
-      'join: a worker behind a relay is given a secret, and nobody else has it',
+      'join: a worker behind a relay receives a secret, and only the root stores it',
       async () => {
         worker = await startWorker()
         await desk.untilReady('w1')
@@ -133,14 +136,14 @@ test(
     )
 
     await t.test(
-      'join: who logged in asks that node also where a daemon runs that is for others',
+      'join: the CLI uses the saved login when the local daemon belongs to another user',
       async () => {
         using person = new Workplace()
         const login = await person.mesh('login', await tokenFor('--role', 'client'))
         assert.equal(login.code, 0, login.stderr)
         assert.doesNotMatch(login.stderr, /first/)
         person.write('data/mesh/node.json', '{}', 0)
-        // The superuser reads such a file too, unless it gives this power up.
+        // The superuser can read the file unless it drops these capabilities.
         if (isPrivileged)
           person.launcher = ['setpriv', '--bounding-set=-dac_override,-dac_read_search']
         const asked = await person.mesh('whoami', '--json')
@@ -149,7 +152,7 @@ test(
     )
 
     await t.test(
-      'join: who logs in beside a node that is asked first is told how to ask the other',
+      'join: login explains how to select the remote node when a local node takes precedence',
       async () => {
         using person = new Workplace({ MESH_DATA: root.directory })
         const login = await person.mesh('login', await tokenFor('--role', 'client'))
@@ -163,7 +166,7 @@ test(
     )
 
     await t.test(
-      'join: a group uses the shared socket as a client, and others not at all',
+      'join: group members use the shared socket as clients, and other users are denied',
       async (inner) => {
         if (!isPrivileged) {
           inner.skip('only root can become somebody else')
@@ -183,7 +186,7 @@ test(
     )
 
     await t.test(
-      'join: a member that was away while the authority changed comes back',
+      'join: a member that was offline during a CA key rotation reconnects',
       async () => {
         const directory = identityDirectory(join(mesh.directory, 'w1'))
         const issuer = async (): Promise<string> => {
@@ -205,7 +208,7 @@ test(
     )
 
     await t.test(
-      'join: an ephemeral machine is forgotten when it stops, and may come back',
+      'join: an ephemeral machine is removed when it stops, and can rejoin',
       async () => {
         const { roles, tags } = await joined('pod', await tokenFor('--ephemeral'))
         assert.deepEqual([roles, tags], [['worker'], ['ephemeral-1h']])
@@ -226,7 +229,7 @@ test(
       },
     )
 
-    await t.test('join: a name that somebody has gets a number', async () => {
+    await t.test('join: a name that is already taken gets a numeric suffix', async () => {
       const data = join(mesh.directory, 'twin')
       const args = ['join', '--data', data, '--name', 'w1', await tokenFor()]
       const { code, stderr } = await run(MESH_NODE, args)
@@ -237,7 +240,7 @@ test(
       )
     })
 
-    await t.test('join: a revoked machine comes back with another key alone', async () => {
+    await t.test('join: a revoked machine can rejoin only with a new key', async () => {
       const revoked = await desk.mesh('nodes', 'revoke', 'w1', '--reason', 'lost')
       assert.equal(revoked.code, 0, revoked.stderr)
       await until('w1 to be cut off', async () => {

@@ -1,4 +1,4 @@
-/** An operator at a mesh of real processes: nodes are drained, a node's own check refuses, a job is held and retried. */
+/** Tests operator actions on real daemons: draining nodes, a node's check script, and holding and retrying jobs. */
 import assert from 'node:assert/strict'
 import { join } from 'node:path'
 import { test } from 'node:test'
@@ -21,7 +21,7 @@ sealed = ${isSealed}`,
     .join('\n')
 
 test(
-  'levers: a drained node is emptied at the deadline, says so itself, and works again',
+  'operator actions: a drained node loses its jobs at the deadline, reports the drain, and can be undrained',
   {
     timeout: 120_000,
   },
@@ -66,7 +66,7 @@ test(
     const [first, second] = (await desk.job('slow')).attempts
     assert.match(first?.error ?? '', /taken back from w1 .*: it is drained by .*: new kernel/)
     assert.equal(second?.node, 'w2')
-    // The node itself says so.
+    // The node's own status shows the drain.
     const own = await until('w1 to hear of it', async () => {
       const status = await mesh.desk(w1).ask(Status, '/api/status')
       return status?.drain === undefined ? undefined : status
@@ -79,7 +79,7 @@ test(
 )
 
 test(
-  'levers: a node’s own check refuses a job, which runs elsewhere; a held job waits; a failed one is retried',
+  "operator actions: a job rejected by a node's check runs elsewhere, a held job waits, and a failed job is retried",
   {
     timeout: 120_000,
   },
@@ -96,7 +96,7 @@ test(
     const worker = { role: 'worker,store', listen: 'none', cpus: 1, parents: [root], args }
     await mesh.start({ name: 'w1', ...worker, args: [...args, '--check', check] })
     await desk.untilReady('w1')
-    // Only what has no walls sees a file of the host.
+    // Only an unsandboxed build can see a host file.
     const parts = {
       licensed: 'echo with a license on $MESH_NODE > $out',
       plain: 'echo on $MESH_NODE > $out',

@@ -1,4 +1,4 @@
-/** Logs as people look at them: from any node, in part, of failures, through restarts, and what is kept of them. */
+/** Tests reading logs: from any node, in part, for failed jobs, across restarts, and with kept build directories. */
 import assert from 'node:assert/strict'
 import { execFileSync, spawnSync } from 'node:child_process'
 import { readFileSync, writeFileSync } from 'node:fs'
@@ -79,7 +79,7 @@ const linesOf = (stdout: string): z.infer<typeof Line>[] =>
     .split('\n')
     .map((line) => Line.parse(JSON.parse(line)))
 
-/** What a command prints that has to succeed. */
+/** Runs a command that must succeed, and returns its stdout. */
 async function printed(at: Desk, ...args: readonly string[]): Promise<string> {
   const { code, stdout, stderr } = await at.mesh(...args)
   assert.equal(code, 0, `mesh ${args.join(' ')}: ${stderr}`)
@@ -102,7 +102,7 @@ test('log-views: a request and its jobs are found by the name of its file', asyn
 })
 
 test(
-  'log-views: parts of a log, live and finished, by every name and from a leaf',
+  "log-views: a leaf node can read parts of a live or finished log by any of the job's names",
   { timeout: 90_000 },
   async () => {
     const gate = join(mesh.directory, 'gate-parts')
@@ -135,7 +135,7 @@ test(
     )
     assert.equal((await submitting.ended).code, 1)
 
-    // Finished: the same from a node that neither ran nor owns it, by every name.
+    // The finished log is readable by every name from a node that neither ran nor coordinates the job.
     const job = await leaf.job('parts')
     const attempt = job.attempts[0]
     assert(attempt !== undefined)
@@ -168,7 +168,7 @@ test(
     const bad = await leaf.mesh('logs', id, '--grep', '(')
     assert.deepEqual([bad.code, /--grep "\(": .*Unterminated group/.test(bad.stderr)], [2, true])
 
-    // Every line says whose it is, and where to go on.
+    // Each line identifies its attempt and has an offset to resume from.
     const lines = linesOf(await printed(leaf, 'logs', id, '--json'))
     const { text: _text, at: _at, stream: _stream, offset, ...head } = lines[0] ?? {}
     assert.deepEqual(
@@ -194,7 +194,7 @@ test(
       rest.map(({ text }) => text),
       lines.slice(1).map(({ text }) => text),
     )
-    // The store has what was printed; a file gets no escapes but on demand.
+    // The stored log keeps escape sequences. Redirected output has them only with --raw.
     assert(lines.some(({ text }) => text.includes('\x1b]0;title\x07')))
     assert(!whole.includes('\x1b'))
     assert(
@@ -204,7 +204,7 @@ test(
 )
 
 test(
-  'log-views: all failed jobs of a request, and nothing of another with the same names',
+  'log-views: --failed shows all failed jobs of a request, but not same-named jobs of another request',
   { timeout: 90_000 },
   async () => {
     const odd = '+A.b-c_9'
@@ -248,7 +248,7 @@ test(
 )
 
 test(
-  'log-views: --keep-failed keeps the directory, which can be brought and run again',
+  'log-views: --keep-failed keeps the build directory, which can be downloaded and rerun',
   { timeout: 90_000 },
   async () => {
     const script =
@@ -261,7 +261,7 @@ test(
     const ended = await leaf.mesh('submit', 'keep.mesh.toml', '--keep-failed', '--json')
     assert.equal(ended.code, 1, ended.stderr)
     const cid = z.string().parse(submitted(ended).failures[0]?.['kept'])
-    // Other nodes hear of a new blob within a moment, and ask again for an unknown one after 5 s.
+    // Other nodes learn of a new blob shortly, and retry the lookup of an unknown blob after 5 s.
     await until('the kept directory to be found', async () => {
       const got = await leaf.mesh('get', cid, '-o', 'kept')
       return got.code === 0 ? true : undefined
@@ -281,7 +281,7 @@ test(
     assert.equal(again.status, 4, again.stderr)
     assert.match(again.stderr, new RegExp(`it's "quoted" ${place}/in`))
     assert.equal(again.stdout, 'the input\n')
-    // Nothing is kept where nobody asked, and the key is the same.
+    // Without --keep-failed nothing is kept. The flag does not change the job key.
     const without = await leaf.mesh('submit', 'keep.mesh.toml', '--json')
     assert.equal(submitted(without).failures[0]?.['kept'], undefined)
     const told = await leaf.mesh('submit', 'keep.mesh.toml', '--keep-failed', '--progress', 'plain')
@@ -290,7 +290,7 @@ test(
 )
 
 test(
-  'log-views: a kept directory runs again with each kind of input, and with what its user has changed',
+  "log-views: a kept directory can be rerun with each kind of input and with the user's edits",
   { timeout: 90_000 },
   async () => {
     leaf.write('again.sh', 'cat Makefile src/a; echo "$from"; ls src; exit 3\n')
@@ -322,45 +322,50 @@ test(
   },
 )
 
-test('log-views: a reader outlives the restart of his own node', { timeout: 90_000 }, async (t) => {
-  const port = await freePort()
-  const start = (): Promise<Daemon> =>
-    mesh.start({
-      name: 'dev',
-      isProcess: true,
-      role: 'client',
-      parents: [root],
-      listen: tcp(port),
-    })
-  const dev = await start()
-  const gate = join(mesh.directory, 'gate-restart')
-  const script = `i=0; until [ -e ${gate} ]; do i=$((i + 1)); echo "count $i"; sleep 0.02; done; echo > $out`
-  desk.write('count.mesh.toml', graph(plain('count', script)))
-  const submitting = desk.follow('submit', 'count.mesh.toml', '--json')
-  await desk.untilJob('count', 'building')
-  const reader = mesh.desk(dev)
-  const following = reader.follow('logs', '-f', 'count')
-  const searching = reader.follow('logs', '-f', 'count', '--grep', '0$')
-  await until('some lines', async () =>
-    following.output.stdout.includes('count 20\n') && searching.output.stdout.includes('count 20\n')
-      ? true
-      : undefined,
-  )
-  await dev.kill()
-  await start()
-  const linesBefore = following.output.stdout.split('\n').length
-  await until('more lines', async () =>
-    following.output.stdout.split('\n').length > linesBefore + 20 ? true : undefined,
-  )
-  writeFileSync(gate, '')
-  assert.equal((await submitting.ended).code, 0)
-  const whole = await printed(desk, 'logs', 'count')
-  assert.deepEqual([(await following.ended).stdout, t.signal.aborted], [whole, false])
-  assert.equal((await searching.ended).stdout, whole.replaceAll(/^.*[1-9]\n/gm, ''))
-})
+test(
+  'log-views: following a log survives a restart of the local node',
+  { timeout: 90_000 },
+  async (t) => {
+    const port = await freePort()
+    const start = (): Promise<Daemon> =>
+      mesh.start({
+        name: 'dev',
+        isProcess: true,
+        role: 'client',
+        parents: [root],
+        listen: tcp(port),
+      })
+    const dev = await start()
+    const gate = join(mesh.directory, 'gate-restart')
+    const script = `i=0; until [ -e ${gate} ]; do i=$((i + 1)); echo "count $i"; sleep 0.02; done; echo > $out`
+    desk.write('count.mesh.toml', graph(plain('count', script)))
+    const submitting = desk.follow('submit', 'count.mesh.toml', '--json')
+    await desk.untilJob('count', 'building')
+    const reader = mesh.desk(dev)
+    const following = reader.follow('logs', '-f', 'count')
+    const searching = reader.follow('logs', '-f', 'count', '--grep', '0$')
+    await until('some lines', async () =>
+      following.output.stdout.includes('count 20\n') &&
+      searching.output.stdout.includes('count 20\n')
+        ? true
+        : undefined,
+    )
+    await dev.kill()
+    await start()
+    const linesBefore = following.output.stdout.split('\n').length
+    await until('more lines', async () =>
+      following.output.stdout.split('\n').length > linesBefore + 20 ? true : undefined,
+    )
+    writeFileSync(gate, '')
+    assert.equal((await submitting.ended).code, 0)
+    const whole = await printed(desk, 'logs', 'count')
+    assert.deepEqual([(await following.ended).stdout, t.signal.aborted], [whole, false])
+    assert.equal((await searching.ended).stdout, whole.replaceAll(/^.*[1-9]\n/gm, ''))
+  },
+)
 
 test(
-  'log-views: who follows a job goes on with its next attempt, and is told what is lost',
+  'log-views: following a job continues with its next attempt and reports the lost part of the log',
   { timeout: 120_000 },
   async () => {
     const gate = join(mesh.directory, 'gate-lost')
@@ -394,9 +399,9 @@ test(
       stdout,
       /^on w2\nmesh: the log breaks off at byte \d+: .*; attempt \d+ on w2: lost, .*\n==> .* attempt \d+ .*<==\non w1\n$/,
     )
-    // A lease that a node in the middle gave back before counts as an attempt as well.
+    // A lease that an intermediate node returned earlier also counts as an attempt.
     const n = /attempt (\d+) on w2/.exec(stdout)?.[1]
-    // Back again, it has the log of what it ran.
+    // After a restart, the worker serves the log of its attempt.
     await start()
     await desk.untilReady('w2')
     assert.equal(

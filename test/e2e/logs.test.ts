@@ -49,7 +49,7 @@ test(
     await until('the first lines', async () =>
       following.output.stdout === 'one\ntwo\n' ? true : undefined,
     )
-    // Live, but not waiting for more: what is there so far, and from any offset.
+    // Without following, a live log returns the output so far, from any offset.
     const soFar = await readLog(id, 0)
     assert.deepEqual(
       new LogDecoder().push(soFar).map(({ stream }) => stream),
@@ -111,7 +111,7 @@ for (const [command, code, out, err] of COMMANDS)
     assert.equal((await desk.jobs())[0]?.cached, code === 0, 'only what succeeded is remembered')
   })
 
-test('logs: mesh run takes files there and brings files back', { timeout: 60_000 }, async () => {
+test('logs: mesh run uploads inputs and downloads outputs', { timeout: 60_000 }, async () => {
   desk.write('src/a.txt', 'in\n')
   desk.write(
     'tool.sh',

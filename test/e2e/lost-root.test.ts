@@ -24,7 +24,7 @@ const untilSaid = (who: string, text: () => string, pattern: RegExp): Promise<bo
   until(`${who} to say ${pattern}`, async () => pattern.test(text()) || undefined)
 
 test(
-  'lost root: no client waits without a word',
+  'lost root: every waiting client reports that the root is unreachable',
   { skip: lacks('gcc'), timeout: 180_000 },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -82,7 +82,7 @@ test(
   },
 )
 
-test('lost root: Nix is told what its build waits for', { timeout: 120_000 }, async (t) => {
+test('lost root: Nix shows why its build is waiting', { timeout: 120_000 }, async (t) => {
   await using mesh = await openMesh(t)
   const nix = openNix(t, mesh.directory)
   if (nix === undefined) return
@@ -97,7 +97,7 @@ test('lost root: Nix is told what its build waits for', { timeout: 120_000 }, as
   await untilSaid('Nix', () => client.output.stderr, /^begun$/m)
   await root.kill()
   await untilSaid('Nix', () => client.output.stderr, LOST)
-  // A client that leaves in the middle of its log costs the node nothing.
+  // The node survives a client that disconnects in the middle of a log.
   client.child.kill('SIGTERM')
   await client.ended
   assert.notEqual(await desk.ask(Status, '/api/status'), undefined)

@@ -1,4 +1,4 @@
-/** Members with valid certificates do the worst that they can think of, to a mesh of real processes. */
+/** Tests a mesh of real daemons against malicious members with valid certificates. */
 import assert from 'node:assert/strict'
 import { once } from 'node:events'
 import { existsSync } from 'node:fs'
@@ -40,7 +40,7 @@ const { signal } = new AbortController()
 const HONEST = 'made by an honest node\n'
 const SECRET = 'hunter2-is-no-password'
 
-/** Its key is its own. */
+/** Each name gives a different job key. */
 const graph = (name: string, feature: string): string =>
   `mesh = 1
 [derivation.${name}]
@@ -73,7 +73,7 @@ async function joined({ mesh, root }: Place, ...roles: readonly string[]): Promi
 
 type Question = readonly [verb: 'GET' | 'POST', path: string, body?: string]
 
-/** The answer to a question or order of the API, in one line. */
+/** Sends an API request and returns the status and body as one line. */
 async function ask(
   link: PeerLink,
   member: HostileMember,
@@ -83,7 +83,7 @@ async function ask(
   return `${status} ${body}`
 }
 
-/** For nodes with the tag "release", and requests of the root's own user. */
+/** Sets a secret for nodes with the tag "release" and for requests from the root's own user. */
 async function keepSecret({ mesh, root }: Place): Promise<void> {
   const operator = mesh.desk(root)
   operator.write('secret', SECRET)
@@ -95,7 +95,7 @@ async function keepSecret({ mesh, root }: Place): Promise<void> {
   assert.equal(kept.code, 0, kept.stderr)
 }
 
-/** Ann's job is in nobody's hands but the hostile member's until `free`. */
+/** Submits a job as Ann that only the hostile member can run until `free` is called. */
 async function lure(
   { mesh, root, desk }: Place,
   name: string,
@@ -111,10 +111,10 @@ async function lure(
   return { ended, free }
 }
 
-/** A worker that says of its leases what it likes. */
+/** A worker that reports arbitrary outcomes for its leases. */
 class BadWorker {
   readonly #leases: Lease[] = []
-  /** Attempts whose end it has told. Those that it neither runs nor has ended are granted again. */
+  /** Attempts it has reported as finished. Attempts that are neither running nor finished are granted again. */
   readonly #ended = new Set<string>()
   #link: PeerLink | undefined
   readonly #environments: SyncMessage['environments']
@@ -173,7 +173,7 @@ class BadWorker {
     })
   }
 
-  /** Says that an attempt has ended so, and wants no more. */
+  /** Reports the outcome of an attempt and stops accepting leases. */
   finish(attempt: string, outcome: AttemptOutcome): void {
     this.#ended.add(attempt)
     const bytes = { local: 0, peer: 0, mirror: 0 }
@@ -184,7 +184,7 @@ class BadWorker {
   }
 }
 
-/** What a worker says that has built the lease. */
+/** Returns a forged result for the lease. */
 function claim({ identity, name }: HostileMember, lease: Lease): ActionResult {
   const { attempt, jobKey, action, userland } = lease
   return {
@@ -212,7 +212,7 @@ test('malice: a submitter', { timeout: 120_000 }, async (t) => {
   const { request } = submitted(ended)
   const { id } = await desk.job('a')
 
-  await t.test('malice: it neither reads nor steers what others have asked for', async () => {
+  await t.test("malice: a submitter cannot read or control other users' requests", async () => {
     const tries: readonly Question[] = [
       ['GET', `/api/jobs/${id}/log-target?attempt=0`],
       ['POST', `/api/requests/${request}/cancel`, '{}'],
@@ -224,21 +224,24 @@ test('malice: a submitter', { timeout: 120_000 }, async (t) => {
       assert.match(await ask(link, mallory, question), /^403 .*"MESH0603"/, question[1])
   })
 
-  await t.test('malice: what it submits is its own, and takes the place of nothing', async () => {
-    const { request: own } = mallory.submit(': > "$out"')
-    await link.call(mallory.sign({ ...own, user: 'ann/local' }), Owner, { signal })
-    await link.call(mallory.sign({ ...own, id: request }), Owner, { signal })
-    const all = (await desk.ask(RequestView.array(), '/api/requests')) ?? []
-    assert.deepEqual(
-      all.map((each) => [each.id, each.user, each.name]),
-      [
-        [own.id, 'mallory', 'flood'],
-        [request, 'ann/local', 'a.mesh.toml'],
-      ],
-    )
-  })
+  await t.test(
+    'malice: a submitter cannot impersonate another user or replace their request',
+    async () => {
+      const { request: own } = mallory.submit(': > "$out"')
+      await link.call(mallory.sign({ ...own, user: 'ann/local' }), Owner, { signal })
+      await link.call(mallory.sign({ ...own, id: request }), Owner, { signal })
+      const all = (await desk.ask(RequestView.array(), '/api/requests')) ?? []
+      assert.deepEqual(
+        all.map((each) => [each.id, each.user, each.name]),
+        [
+          [own.id, 'mallory', 'flood'],
+          [request, 'ann/local', 'a.mesh.toml'],
+        ],
+      )
+    },
+  )
 
-  await t.test('malice: it names a secret that is not for it', async () => {
+  await t.test('malice: a submitter cannot use a secret it has no access to', async () => {
     await keepSecret(place)
     const { request: own } = mallory.submit('cat "$CREDENTIALS_DIRECTORY/npm" > "$out"')
     const derivations = own.graph.derivations.map((each) => ({
@@ -249,7 +252,7 @@ test('malice: a submitter', { timeout: 120_000 }, async (t) => {
     await assert.rejects(link.call(greedy, Owner, { signal }), /npm/)
   })
 
-  await t.test('malice: it says that it builds', async () => {
+  await t.test('malice: a submitter that claims the worker role is disconnected', async () => {
     const posing = await mallory.openPeer({ roles: ['worker'] })
     await posing.closed
   })
@@ -286,16 +289,19 @@ test('malice: a worker', { timeout: 120_000 }, async (t) => {
     })
 })
 
-test('malice: a worker that says it has what it never gives', { timeout: 180_000 }, async (t) => {
-  await using place = await openPlace(t)
-  const { mesh, root, desk } = place
-  await using mallory = await joined(place, 'worker')
-  // What an honest node is like, all members can see.
-  const [honest] = await desk.untilReady('w1')
-  const environments = honest?.environments ?? []
-  const worker = await BadWorker.open(mallory, { claimsAll: true, environments })
-  assert.equal((await mesh.mesh(root, ['drain', 'w1'])).code, 0)
-  const user = `
+test(
+  'malice: a build succeeds although a worker advertises blobs that it never serves',
+  { timeout: 180_000 },
+  async (t) => {
+    await using place = await openPlace(t)
+    const { mesh, root, desk } = place
+    await using mallory = await joined(place, 'worker')
+    // Any member can see an honest node's environments.
+    const [honest] = await desk.untilReady('w1')
+    const environments = honest?.environments ?? []
+    const worker = await BadWorker.open(mallory, { claimsAll: true, environments })
+    assert.equal((await mesh.mesh(root, ['drain', 'w1'])).code, 0)
+    const user = `
 [derivation.user]
 builder = "/bin/sh"
 args = ["-c", 'cat $made > $out']
@@ -303,16 +309,17 @@ inputs.made = { output = "made" }
 sealed = false
 needs.features = ["honest"]
 `
-  const file = desk.write('graph.mesh.toml', graph('made', 'lure') + user)
-  const { ended } = desk.start('submit', file, '--json', '-A', 'user')
-  const lease = await worker.lease('made')
-  const result = signResult(claim(mallory, lease), mallory.identity.signer)
-  worker.finish(lease.attempt, { kind: 'built', result })
-  assert.equal((await mesh.mesh(root, ['undrain', 'w1'])).code, 0)
-  const { code, stderr } = await ended
-  assert.equal(code, 0, stderr)
-  assert.equal(desk.read('result/user'), HONEST)
-})
+    const file = desk.write('graph.mesh.toml', graph('made', 'lure') + user)
+    const { ended } = desk.start('submit', file, '--json', '-A', 'user')
+    const lease = await worker.lease('made')
+    const result = signResult(claim(mallory, lease), mallory.identity.signer)
+    worker.finish(lease.attempt, { kind: 'built', result })
+    assert.equal((await mesh.mesh(root, ['undrain', 'w1'])).code, 0)
+    const { code, stderr } = await ended
+    assert.equal(code, 0, stderr)
+    assert.equal(desk.read('result/user'), HONEST)
+  },
+)
 
 test('malice: a relay', { timeout: 120_000 }, async (t) => {
   await using place = await openPlace(t)
@@ -322,7 +329,7 @@ test('malice: a relay', { timeout: 120_000 }, async (t) => {
   const bobs = await bob.openPeer()
   const link = await mallory.openPeer({ roles: ['relay'] })
 
-  await t.test('malice: it changes what others have signed', async () => {
+  await t.test('malice: a relay cannot modify a signed request', async () => {
     const { request } = bob.submit(': > "$out"')
     const [first] = request.graph.derivations
     assert(first !== undefined)
@@ -332,7 +339,7 @@ test('malice: a relay', { timeout: 120_000 }, async (t) => {
     await assert.rejects(link.call(submission, Owner, { signal }), { code: 'MESH0603' })
   })
 
-  await t.test('malice: it repeats an order', async () => {
+  await t.test('malice: a relay cannot replay a command', async () => {
     const submission = bob.submit('sleep 60')
     const { id } = submission.request
     await bobs.call(submission, Owner, { signal })
@@ -343,37 +350,40 @@ test('malice: a relay', { timeout: 120_000 }, async (t) => {
     assert.equal(repeated.status, 403, repeated.body)
   })
 
-  await t.test('malice: it asks for the passes of others', async () => {
+  await t.test('malice: a relay cannot get tokens for other members', async () => {
     const certificate = sha256('certificate')
     const call = { method: 'token', holder: bob.peerId, certificate } as const
     await assert.rejects(link.call(call, Token, { signal }), { code: 'MESH0603' })
   })
 
-  await t.test('malice: it offers what an unknown node has built', async () => {
-    const { ended, free } = await lure(place, 'offered')
-    const worker = await BadWorker.open(mallory)
-    const lease = await worker.lease('offered')
-    const stranger = await joined(place, 'client')
-    const result = signResult(claim(stranger, lease), stranger.identity.signer)
-    const results = [countersignResult(result, mallory.identity.signer)]
-    worker.finish(lease.attempt, { kind: 'infrastructure', code: 'MESH0504', message: 'no' })
-    await until('the lease is given back', async () => {
-      const { attempts } = await desk.job('offered')
-      return attempts.some(({ state }) => state === 'lost') || undefined
-    })
-    const again = await mallory.openPeer({ roles: ['relay'] })
-    await again.call({ method: 'offer', results }, Done, { signal })
-    await free()
-    const { code, stderr } = await ended
-    assert.equal(code, 0, stderr)
-    assert.equal(desk.read('offered/offered'), HONEST)
-  })
+  await t.test(
+    'malice: a result that a relay offers from an unknown builder is ignored',
+    async () => {
+      const { ended, free } = await lure(place, 'offered')
+      const worker = await BadWorker.open(mallory)
+      const lease = await worker.lease('offered')
+      const stranger = await joined(place, 'client')
+      const result = signResult(claim(stranger, lease), stranger.identity.signer)
+      const results = [countersignResult(result, mallory.identity.signer)]
+      worker.finish(lease.attempt, { kind: 'infrastructure', code: 'MESH0504', message: 'no' })
+      await until('the lease is given back', async () => {
+        const { attempts } = await desk.job('offered')
+        return attempts.some(({ state }) => state === 'lost') || undefined
+      })
+      const again = await mallory.openPeer({ roles: ['relay'] })
+      await again.call({ method: 'offer', results }, Done, { signal })
+      await free()
+      const { code, stderr } = await ended
+      assert.equal(code, 0, stderr)
+      assert.equal(desk.read('offered/offered'), HONEST)
+    },
+  )
 })
 
 test('malice: a mirror', { timeout: 120_000 }, async (t) => {
   await using mesh = await openMesh(t)
   const right = 'the right bytes\n'
-  /** What each says about the size, and gives. */
+  /** The size each mirror advertises, and the bytes it sends. */
   const mirrors: Readonly<Record<string, { size: number; bytes: string | undefined }>> = {
     honest: { size: right.length, bytes: right },
     liar: { size: right.length, bytes: 'the wrong bytes\n' },
@@ -410,16 +420,19 @@ test('malice: a mirror', { timeout: 120_000 }, async (t) => {
     return { desk, got, views }
   }
 
-  await t.test('malice: it gives wrong bytes, or no end of them', async () => {
-    const { desk, got, views } = await get('among', ['boaster', 'liar', 'endless', 'honest'])
-    assert.equal(got.code, 0, got.stderr)
-    assert.equal(desk.read('got'), right)
-    assert.deepEqual([views[0]?.state, views[3]?.state], ['suspended', 'ok'])
-  })
+  await t.test(
+    'malice: a fetch succeeds despite mirrors that send wrong or endless data',
+    async () => {
+      const { desk, got, views } = await get('among', ['boaster', 'liar', 'endless', 'honest'])
+      assert.equal(got.code, 0, got.stderr)
+      assert.equal(desk.read('got'), right)
+      assert.deepEqual([views[0]?.state, views[3]?.state], ['suspended', 'ok'])
+    },
+  )
 
-  await t.test('malice: there is no other', async () => {
+  await t.test('malice: a fetch fails and writes nothing when all mirrors are bad', async () => {
     const { desk, got, views } = await get('alone', ['boaster', 'liar', 'endless'])
-    // The one that seems to be faster is asked first.
+    // The order varies, because the mirror that seems fastest is tried first.
     for (const said of [/"MESH0501"/, /liar\/: sent wrong bytes/, /endless\/: sent more than 16/])
       assert.match(got.stdout, said)
     assert(!existsSync(join(desk.directory, 'got')))

@@ -1,4 +1,4 @@
-/** Whole meshes of real processes for the end-to-end tests, and people who sit at their nodes. */
+/** Helpers for end-to-end tests: meshes of real daemons, and users who run the CLI against them. */
 import assert from 'node:assert/strict'
 import { spawnSync, type ChildProcess } from 'node:child_process'
 import { mkdirSync, readFileSync } from 'node:fs'
@@ -75,7 +75,7 @@ const Problem = z.strictObject({
   }),
 })
 
-/** A person in a directory of their own, at one daemon. */
+/** A user with their own working directory, connected to one daemon. */
 export class Desk extends Workplace {
   readonly #socket: string
   readonly #children: ChildProcess[] = []
@@ -110,7 +110,7 @@ export class Desk extends Workplace {
     super[Symbol.dispose]()
   }
 
-  /** Asks the daemon; undefined when it is away, or says anything but yes. Costs less than a client process. */
+  /** Queries the daemon, which is cheaper than running the CLI. Returns undefined unless it responds with 200. */
   async ask<T>(schema: z.ZodType<T>, path: string): Promise<T | undefined> {
     const answer = await getOverSocket(this.#socket, path)
     return answer?.status === 200 ? schema.parse(JSON.parse(answer.body)) : undefined
@@ -127,7 +127,7 @@ export class Desk extends Workplace {
     return job
   }
 
-  /** Waits until the newest attempt of that job is in one of these states; the job as it is then. */
+  /** Waits until the job's newest attempt is in one of these states, and returns the job. */
   untilJob(name: string, ...states: readonly AttemptView['state'][]): Promise<JobView> {
     return until(`${name} to be ${states.join(' or ')}`, async () => {
       const job = (await this.jobs()).find((candidate) => candidate.name === name)
@@ -141,7 +141,7 @@ export class Desk extends Workplace {
     return (await this.ask(z.array(RequestView), '/api/requests'))?.[0]
   }
 
-  /** Waits until the newest request is as told. */
+  /** Waits until the newest request satisfies the predicate. */
   untilRequest(what: string, is: (request: RequestView) => boolean): Promise<RequestView> {
     return until(`the request to be ${what}`, async () => {
       const request = await this.request()
@@ -149,7 +149,7 @@ export class Desk extends Workplace {
     })
   }
 
-  /** Waits until the daemon says that it takes nothing new. */
+  /** Waits until the daemon reports that it is draining. */
   async untilDraining(): Promise<void> {
     await until('the drain', async () => {
       const status = await this.ask(Status, '/api/status')
@@ -157,7 +157,7 @@ export class Desk extends Workplace {
     })
   }
 
-  /** Waits until the daemon sees these nodes ready; workers among them have said what they offer. */
+  /** Waits until the daemon sees these nodes as ready, and the workers among them have reported their environments. */
   untilReady(...names: readonly string[]): Promise<readonly NodeView[]> {
     return until(`${names.join(', ')} to be ready`, async () => {
       const nodes = (await this.ask(z.array(NodeView), '/api/nodes')) ?? []
@@ -194,12 +194,12 @@ interface Following {
   readonly output: { stdout: string; stderr: string }
 }
 
-/** What `mesh submit --json` told at its end. */
+/** Parses the final output of `mesh submit --json`. */
 export function submitted(ended: Finished): z.infer<typeof Submitted> {
   return Submitted.parse(lastJson(ended))
 }
 
-/** A file system of its own for the data directory of a node; undefined where none may be mounted. */
+/** Mounts a tmpfs for a node's data directory. Returns undefined if mounting fails. */
 export function mountTmpfs(directory: string, options: string): Disposable | undefined {
   mkdirSync(directory, { recursive: true })
   const { status } = spawnSync('mount', ['-t', 'tmpfs', '-o', options, 'tmpfs', directory])
@@ -207,7 +207,7 @@ export function mountTmpfs(directory: string, options: string): Disposable | und
   return { [Symbol.dispose]: () => void spawnSync('umount', ['-l', directory]) }
 }
 
-/** The error that a command told with `--json`. */
+/** Parses the error that a command printed with `--json`. */
 export function problem(ended: Finished): z.infer<typeof Problem>['error'] {
   return Problem.parse(lastJson(ended)).error
 }
@@ -216,19 +216,19 @@ export function problem(ended: Finished): z.infer<typeof Problem>['error'] {
 export const tcp = (port: number): string => `/ip4/127.0.0.1/tcp/${port}`
 
 interface NodeOptions extends DaemonOptions {
-  /** For a test that kills the daemon, sends it signals, or measures it. Others share one. */
+  /** Runs the daemon in its own process, so the test can kill, signal or measure it. Other daemons share a process. */
   readonly isProcess?: boolean
-  /** Also tries programs of other systems, which takes a worker half a second of processor time. */
+  /** Probes for emulators of other systems, which costs a worker half a second of CPU time. */
   readonly hasEmulators?: boolean
 }
 
-/** A cluster, and the people who use it. */
+/** A cluster and its users. */
 export interface Mesh extends Cluster {
   start(options: NodeOptions): Promise<Daemon>
   desk(daemon: Pick<Daemon, 'file'>): Desk
 }
 
-/** A daemon in the process that all those of this file share. */
+/** Starts a daemon in the process shared by all daemons of the test file. */
 async function startHosted(base: string, options: DaemonOptions): Promise<Daemon> {
   const { name } = options
   const directory = join(base, name)
@@ -248,7 +248,7 @@ async function startHosted(base: string, options: DaemonOptions): Promise<Daemon
   }
 }
 
-/** Given its test, the mesh is gone also when that runs out of time and never gets to dispose of it. */
+/** Opens a mesh. If `t` is given, the mesh is also cleaned up when the test times out. */
 export async function openMesh(t?: TestContext): Promise<Mesh> {
   const cluster = await openCluster('mesh-e2e', {
     programs: PROGRAMS,
@@ -283,7 +283,7 @@ export async function openMesh(t?: TestContext): Promise<Mesh> {
   }
 }
 
-/** Below the root: a developer's machine, and the worker `w1`, at which nobody can knock; it has walls if `isSealed`. */
+/** Starts a client node and the worker `w1` under the root. `w1` has no libp2p listener, and is sandboxed if `isSealed`. */
 export async function startPair(
   mesh: Mesh,
   root: Daemon,

@@ -39,7 +39,7 @@ const Submitted = z.object({ request: z.string() })
 const BIG = bytesOf(9_000_000)
 const BIG_DIGEST = sha256(BIG)
 
-/** A tree of all that trees have; the same in every desk. */
+/** Writes a fixed tree with every kind of entry. */
 function writeTree(desk: Desk): void {
   const at = (path: string): string => join(desk.directory, path)
   mkdirSync(at('tree/sub/empty'), { recursive: true })
@@ -64,7 +64,7 @@ function blobsIn(directory: string): string[] {
     .map((entry) => join(entry.parentPath, entry.name))
 }
 
-/** What a daemon counts. */
+/** Reads a metric of a daemon. */
 async function metric(daemon: Daemon, line: string): Promise<number> {
   const { body } = await request(`${daemon.file.http}/metrics`)
   const found = (await body.text()).split('\n').find((text) => text.startsWith(`${line} `))
@@ -94,7 +94,7 @@ async function get(
 
 const sharded = (digest: Digest): string => `/cas/sha256/${digest.slice(0, 2)}/${digest}`
 
-/** What every mirror in nginx answers, whatever is behind it. */
+/** Checks the responses that every nginx mirror must give, whatever its backend. */
 async function answersLikeAMirror(url: string): Promise<void> {
   for (const path of [`/cas/${BIG_DIGEST}`, sharded(BIG_DIGEST)]) {
     const whole = await get(`${url}${path}`, { 'accept-encoding': 'gzip, br' })
@@ -102,7 +102,7 @@ async function answersLikeAMirror(url: string): Promise<void> {
     assert(whole.bytes.equals(BIG), path)
     assert.equal(whole.headers['content-encoding'], undefined)
     assert.match(String(whole.headers['cache-control']), /immutable/)
-    // Across the border of two slices of the cache.
+    // This range spans two cache slices.
     const part = await get(`${url}${path}`, { range: 'bytes=4194300-4194309' })
     assert.deepEqual(
       [part.status, part.headers['content-range'], part.bytes],
@@ -130,7 +130,7 @@ async function answersLikeAMirror(url: string): Promise<void> {
     '/cas/../../etc/passwd',
   ]) {
     const absent = await get(`${url}${path}`)
-    if (path === `/cas/sha256/00/${BIG_DIGEST}` && absent.status === 200) continue // a cache looks at the name alone
+    if (path === `/cas/sha256/00/${BIG_DIGEST}` && absent.status === 200) continue // a cache checks only the file name
     assert([400, 404].includes(absent.status), `${absent.status} for ${path}`)
     assert.doesNotMatch(String(absent.headers['cache-control']), /immutable/)
   }
@@ -156,7 +156,7 @@ test('mirror: an exported directory, behind stock nginx', { timeout: 180_000 }, 
       const { ended } = desk.start('mirror', 'export', place, cid, '--json')
       process.umask(umask)
       const first = Exported.parse(lastJson(await ended))
-      // Three directories, and big, none, and one file that stands under two names.
+      // Three directories, `big`, `none`, and one file with two names.
       assert.deepEqual([first.blobs.written, first.blobs.present], [6, 0])
       const files = blobsIn(place)
       assert.equal(files.length, 6)
@@ -174,7 +174,7 @@ test('mirror: an exported directory, behind stock nginx', { timeout: 180_000 }, 
   )
 
   await t.test(
-    'mirror: an export is repeated for nothing, and mends what is cut short',
+    'mirror: a repeated export skips intact blobs and repairs damaged ones',
     async () => {
       const again = await exported(cid)
       assert.deepEqual([again.blobs.written, again.blobs.present], [0, 6])
@@ -190,7 +190,7 @@ test('mirror: an exported directory, behind stock nginx', { timeout: 180_000 }, 
     },
   )
 
-  await t.test('mirror: an export that is killed leaves nothing half, and goes on', async () => {
+  await t.test('mirror: a killed export leaves no partial blobs and can be resumed', async () => {
     const many = join(desk.directory, 'many')
     mkdirSync(many)
     for (let at = 0; at < 300; at++)
@@ -245,7 +245,7 @@ test('mirror: an exported directory, behind stock nginx', { timeout: 180_000 }, 
     },
   )
 
-  await t.test('mirror: what cannot be exported is told', async () => {
+  await t.test('mirror: invalid exports fail with the right error codes', async () => {
     for (const [args, exit, code] of [
       [['mirror', 'export', place, cidOf(sha256('nowhere'))], 5, 'MESH0601'],
       [['mirror', 'export', place, 'r-nowhere'], 5, 'MESH0601'],
@@ -258,21 +258,26 @@ test('mirror: an exported directory, behind stock nginx', { timeout: 180_000 }, 
     }
   })
 
-  await t.test('mirror: stock nginx serves it', { skip: lacks('nginx') }, async (served) => {
-    await using nginx = await startNginx(mesh.directory, 'static-mirror.conf', {
-      'root /srv/mesh;': `root ${place};`,
-    })
-    await answersLikeAMirror(nginx.url)
-    const absent = await get(`${nginx.url}/cas/${sha256('absent')}`)
-    assert.equal(absent.headers['cache-control'], 'no-store')
-    const [name = ''] = readdirSync(join(place, 'ac'))
-    const result = await get(`${nginx.url}/ac/${name}`)
-    assert.deepEqual([result.status, result.headers['content-type']], [200, 'application/cbor'])
-    await origin.stop()
-    await served.test('mirror: a node gets the tree from it, and tells how it did', () =>
-      getsFrom(mesh, nginx.url, cid),
-    )
-  })
+  await t.test(
+    'mirror: stock nginx serves the exported directory',
+    { skip: lacks('nginx') },
+    async (served) => {
+      await using nginx = await startNginx(mesh.directory, 'static-mirror.conf', {
+        'root /srv/mesh;': `root ${place};`,
+      })
+      await answersLikeAMirror(nginx.url)
+      const absent = await get(`${nginx.url}/cas/${sha256('absent')}`)
+      assert.equal(absent.headers['cache-control'], 'no-store')
+      const [name = ''] = readdirSync(join(place, 'ac'))
+      const result = await get(`${nginx.url}/ac/${name}`)
+      assert.deepEqual([result.status, result.headers['content-type']], [200, 'application/cbor'])
+      await origin.stop()
+      await served.test(
+        'mirror: a node fetches the tree from the mirror and reports statistics',
+        () => getsFrom(mesh, nginx.url, cid),
+      )
+    },
+  )
 })
 
 test(
@@ -371,13 +376,13 @@ test(
       assert.equal((await sentBytes(origin)) - before, BIG.byteLength)
     })
 
-    await t.test('mirror: it answers as a mirror does, and all of it from the cache', async () => {
+    await t.test('mirror: nginx serves all mirror requests from its cache', async () => {
       const before = await sentBytes(origin)
       await answersLikeAMirror(nginx.url)
       assert.equal(await sentBytes(origin), before)
     })
 
-    await t.test('mirror: what was absent is found soon after it is there', async () => {
+    await t.test('mirror: a missing blob is served soon after it is added', async () => {
       const digest = sha256('late\n')
       assert.equal((await get(`${nginx.url}/cas/${digest}`)).status, 404)
       await put(desk, desk.write('late', 'late\n'))
@@ -389,7 +394,7 @@ test(
   },
 )
 
-test('mirror: each is counted as it did, and a silent one is not waited for', async (t) => {
+test('mirror: outcomes are counted per mirror, and an unresponsive mirror does not block a fetch', async (t) => {
   await using mesh = await openMesh(t)
   const bytes = bytesOf(100_000)
   let isSilentAsked = false
@@ -406,7 +411,7 @@ test('mirror: each is counted as it did, and a silent one is not waited for', as
     },
     good: (_, response) => void response.end(bytes),
   }
-  /** Whether the silent one could still answer when the next one was asked. */
+  /** Whether the request to the unresponsive mirror was still open when the next mirror was tried. */
   let wasBeside: boolean | undefined
   const urls: string[] = []
   for (const [name, listener] of Object.entries(listeners)) {
@@ -471,23 +476,26 @@ test('mirror: a node with the role mirror', { timeout: 120_000 }, async (t) => {
     assert.equal(await metric(mirror, 'mesh_mirror_pulls'), 0)
   })
 
-  await t.test('mirror: a whole tree comes through it, and again without the origin', async () => {
-    const fetch = async (name: string): Promise<void> => {
-      const node = await mesh.start({ name, role: 'root,store', args: ['--mirror', url] })
-      const other = mesh.desk(node)
-      const ended = await other.mesh('get', cid, '-o', 'tree')
-      assert.equal(ended.code, 0, ended.stderr)
-      assert(readFileSync(join(other.directory, 'tree/big')).equals(BIG))
-      await node.stop()
-    }
-    await fetch('first')
-    assert.equal((await get(`${url}/cas/${sha256('absent')}`)).status, 404)
-    await origin.kill()
-    await fetch('second')
-    assert.equal((await metric(mirror, 'mesh_mirror_reads{result="absent"}')) >= 0, true)
-  })
+  await t.test(
+    'mirror: a mirror node serves a whole tree, and still does after the origin is killed',
+    async () => {
+      const fetch = async (name: string): Promise<void> => {
+        const node = await mesh.start({ name, role: 'root,store', args: ['--mirror', url] })
+        const other = mesh.desk(node)
+        const ended = await other.mesh('get', cid, '-o', 'tree')
+        assert.equal(ended.code, 0, ended.stderr)
+        assert(readFileSync(join(other.directory, 'tree/big')).equals(BIG))
+        await node.stop()
+      }
+      await fetch('first')
+      assert.equal((await get(`${url}/cas/${sha256('absent')}`)).status, 404)
+      await origin.kill()
+      await fetch('second')
+      assert.equal((await metric(mirror, 'mesh_mirror_reads{result="absent"}')) >= 0, true)
+    },
+  )
 
-  await t.test('mirror: killed and started again it has what it had', async () => {
+  await t.test('mirror: a mirror node keeps its blobs across a kill and restart', async () => {
     await mirror.kill()
     const again = await mesh.start({
       name: 'mirror',
@@ -496,7 +504,7 @@ test('mirror: a node with the role mirror', { timeout: 120_000 }, async (t) => {
       args: ['--mirror', origin.file.http],
     })
     assert((await get(`${again.file.http}/cas/${BIG_DIGEST}`)).bytes.equals(BIG))
-    // Its upstream is away: said at once, and suspended.
+    // The upstream is offline, so a miss returns immediately and the upstream is suspended.
     assert.equal((await get(`${again.file.http}/cas/${sha256('absent')}`)).status, 404)
     const [view] = (await mesh.desk(again).ask(MirrorView.array(), '/api/mirrors')) ?? []
     assert.equal(view?.state, 'suspended')
@@ -511,7 +519,7 @@ test(
     await using mesh = await openMesh(t)
     const root = await mesh.start({ name: 'root', role: 'root' })
     const [shop, mirror] = await Promise.all([
-      // By HTTP alone: of two ways a slow one is helped by the other, and some bytes come twice.
+      // Use HTTP only. With two transports, a slow transfer is hedged and some bytes arrive twice.
       mesh.start({ name: 'shop', role: 'store', listen: 'none', parents: [root] }),
       mesh.start({ name: 'mirror', role: 'mirror', listen: 'none', parents: [root] }),
     ])

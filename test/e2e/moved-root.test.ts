@@ -1,4 +1,4 @@
-/** A root that gets another address is found there by members that joined while it had the old one. */
+/** Tests that members find the root at a new address after joining at the old one. */
 import assert from 'node:assert/strict'
 import { spawnSync } from 'node:child_process'
 import { join } from 'node:path'
@@ -14,7 +14,7 @@ import { MESH_NODE } from '../support/programs.ts'
 const NEW = '10.213.77.1'
 
 test(
-  'moved-root: a member finds it at the address that it told last',
+  'moved-root: a member finds the root at its most recently announced address',
   { skip: lacks('ip'), timeout: 120_000 },
   async (t) => {
     let lan: Lan
@@ -67,7 +67,7 @@ test(
     assert.equal(joined.code, 0, joined.stderr)
     at(0, 'ip', 'addr', 'add', `${NEW}/24`, 'dev', 'eth0')
     at(1, 'ip', 'addr', 'add', '10.213.77.2/24', 'dev', 'eth0')
-    // It is told the new address while the old one is there, as on any machine with two.
+    // The member learns the new address while the old one still works.
     await root.stop()
     const again = await mesh.start({ name: 'root', role: 'root', within: lan.at(0), ...open })
     const w1 = await mesh.start({ name: 'w1', listen: 'none', within: lan.at(1) })

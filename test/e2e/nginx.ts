@@ -14,8 +14,8 @@ interface Nginx extends AsyncDisposable {
 }
 
 /**
- * Starts two workers with a file of contrib/nginx in which each left text, which must be there, is replaced
- * by the right one. The port is put in by itself.
+ * Starts nginx with two workers and a file from contrib/nginx. Every key of `replacements` must occur in the file. A
+ * free port is filled in automatically.
  */
 export async function startNginx(
   directory: string,
@@ -55,7 +55,7 @@ export function balance(
   })
 }
 
-/** The same with any text, which is to listen at that port of 127.0.0.1. */
+/** Starts nginx with the given config text, which must listen on `port` of 127.0.0.1. */
 export async function runNginx(
   directory: string,
   options: {

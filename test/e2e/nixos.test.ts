@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import { lacks } from '../support/needs.ts'
 import { openMesh } from './meshes.ts'
 
-/** Of the machine of the test the node keeps all but /run. */
+/** The node sees the host's file system, except /run. */
 const PROFILE = `set -eu
 mount -t tmpfs none /run
 mkdir -p /run/current-system/sw/bin

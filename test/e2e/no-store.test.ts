@@ -1,4 +1,4 @@
-/** What one machine made or stored, and another one wants, in a mesh without a store node. */
+/** Tests fetching data from another machine in a mesh without a store node. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { openMesh } from './meshes.ts'
@@ -15,7 +15,7 @@ sealed = false
 `
 
 test(
-  'no store: images, logs and outputs of a machine that is there, and of one that has left',
+  'no store: fetching images, logs and outputs from an online machine and from one that has left',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -25,7 +25,7 @@ test(
     const w1 = await mesh.start({ name: 'w1', role: 'worker', parents: [root] })
     const [worker] = await ben.untilReady('w1')
 
-    // Without a name it is found by its CID alone.
+    // An unnamed image can be found only by its CID.
     const captured = await ann.mesh('image', 'capture', 'sh')
     assert.equal(captured.code, 0, captured.stderr)
     const listed = await ben.mesh('ls', captured.stdout.trim())

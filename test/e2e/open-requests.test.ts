@@ -39,7 +39,7 @@ function put(client: Client, name: string, ...derivations: Derivation[]): Promis
   return client.send(RequestView, 'PUT', `/api/requests/${requestId(name)}`, body)
 }
 
-/** Reads a brief stream as far as it is asked to. */
+/** Reads a brief event stream on demand. */
 function follow(t: TestContext, client: Client) {
   const events = client.events(BUILD, t.signal, () => undefined, { isBrief: true })
   const iterator = events[Symbol.asyncIterator]()
@@ -130,7 +130,7 @@ test('open request: each part gets its sources to the worker and its result back
   assert.equal((await follow(t, client).result('two')).node, 'w1', 'a late stream has all results')
 })
 
-test('open request: it goes on after a restart of the root, and one cancel ends all parts', async (t) => {
+test('open request: survives a root restart, and one cancel ends all parts', async (t) => {
   await using mesh = await openMesh(t)
   const options = { name: 'root', role: 'root,store', listen: tcp(await freePort()) }
   const root = await mesh.start(options)
@@ -186,7 +186,7 @@ test("open request: a colleague gets a cache hit from the worker's store, and a 
   assert.equal((await bob.run(...lost)).node, 'w2')
 })
 
-test('open request: while the workers have a queue of its jobs, new ones gather in one part', async (t) => {
+test('open request: new jobs are batched into one part while earlier jobs are queued', async (t) => {
   await using mesh = await openMesh(t)
   const root = await mesh.start({
     name: 'root',
@@ -210,7 +210,7 @@ test('open request: while the workers have a queue of its jobs, new ones gather 
     )
   for (const name of ['a', 'b', 'c', 'd', 'e', 'f', 'g', 'h']) run(name)
   await untilTotal(8)
-  // The answer to this part says that a job runs.
+  // The response to this part reports a running job.
   run('i')
   await turnOver()
   clock.step(500)

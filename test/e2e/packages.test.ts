@@ -1,4 +1,4 @@
-/** mesh on machines that have nothing of it: as one file from the mesh itself, as a Debian package, in a container. */
+/** Tests installing mesh on bare machines: as a single file served by the mesh, as a Debian package, in a container. */
 import assert from 'node:assert/strict'
 import { execFileSync, spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
@@ -15,7 +15,7 @@ import { openMesh } from './meshes.ts'
 const ROOT = join(import.meta.dirname, '../..')
 const timeout = 300_000
 
-/** A machine of its own, until the test ends. */
+/** Creates a bare machine that is removed when the test ends. */
 function newMachine(t: TestContext): BareMachine {
   const machine = openBareMachine()
   t.after(() => machine[Symbol.dispose]())
@@ -56,12 +56,12 @@ test(
     const gone = once(node, 'exit')
     node.kill('SIGKILL')
     await gone
-    // The same machine: it has nothing but the file, and what that has unpacked.
+    // Reuse the machine, which has only the single file and its unpacked contents.
     checkContainer(machine, join(machine.directory, 'root/mesh'))
   },
 )
 
-/** The root file system that the container file makes, and the program that is started there. */
+/** Applies the Containerfile's steps to the machine and checks the entry point. */
 function checkContainer(machine: BareMachine, file: string): void {
   const steps = readFileSync(join(ROOT, 'contrib/container/Containerfile'), 'utf8').split('\n')
   for (const step of steps) {
@@ -79,19 +79,19 @@ function checkContainer(machine: BareMachine, file: string): void {
   const places = runInside(machine, `${asUser} ${entry} --version; ls /var/tmp /tmp`)
   assert.match(places, /^mesh-node \d/)
   assert.doesNotMatch(places, /mesh-1000/)
-  // Further places where it would unpack the same are taken.
+  // Block the other directories that it could unpack into.
   const without =
     'rm -r /usr/lib/*/libstdc++* /var/cache/mesh; touch /var/tmp/mesh-0 /tmp/mesh-0 /run/mesh-0'
   const said = runInside(machine, `${without}; ${entry} --version 2>&1 || test $? = 69`)
   assert.match(said, /^ {2}help: install the package libstdc\+\+6$/m)
 }
 
-/** What lintian says of the program of Node, as npm has it. */
+/** Lintian tags for the Node binary from npm. */
 const SAID_OF_NODE = ['embedded-library', 'hardening-no-pie', 'unstripped-binary-or-object']
 
 /**
- * The same package with another program in the place of Node: lintian reads all words and symbols in that one, which
- * takes longer than all the rest.
+ * Repacks the package with a small program in place of Node. Lintian scans all strings and symbols of the Node binary,
+ * which takes longer than everything else.
  */
 function withSmallNode(packed: string): string {
   const tree = join(dirname(packed), 'tree')

@@ -5,7 +5,7 @@ import { starFor } from '../support/netns.ts'
 import { openMesh, submitted, until } from './meshes.ts'
 
 test(
-  'partition: a worker behind a cut line loses its job to another, and works again afterwards',
+  'partition: a partitioned worker loses its job to another, and works again after reconnecting',
   { timeout: 120_000 },
   async (t) => {
     const star = starFor(t, 1)

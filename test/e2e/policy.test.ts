@@ -1,4 +1,4 @@
-/** A workstation that lends its processors: builds have fewer while its owner is there, and none is killed for that. */
+/** Tests a workstation that lends its CPUs: builds get fewer while its user is active, and none is killed. */
 import assert from 'node:assert/strict'
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -8,7 +8,7 @@ import { NodeView, Top } from '../../src/wire/api/api.ts'
 import { FakeMachine } from '../node/policy/fake-machine.ts'
 import { openMesh, submitted, until, type Daemon, type Mesh } from './meshes.ts'
 
-/** As a tool does that heeds its number of jobs: so many workers at a time, over and over. */
+/** Mimics a tool that respects its job count: runs that many processes per round, repeatedly. */
 const ROUNDS = `until [ -e $PLACE/go ]; do
   n=$(cat $MESH_JOBS_FILE)
   echo "$(date +%s%3N) $n" >> $PLACE/$ME
@@ -54,7 +54,7 @@ function roundsOf(place: string, name: string): Round[] {
     })
 }
 
-/** Waits for a round of the build, after those that it has done, in which it has so many jobs. */
+/** Waits for a new round of the build with the given job count. */
 function untilJobs(place: string, name: string, jobs: number): Promise<Round> {
   const before = roundsOf(place, name).length
   return until(`${name} to have ${jobs} jobs`, async () =>
@@ -81,7 +81,7 @@ async function workstation(mesh: Mesh, machine: FakeMachine, parent?: Daemon) {
   })
   return {
     desk: mesh.desk(node),
-    /** When she typed. */
+    /** Simulates a keystroke and returns its time. */
     comesHome: (): number => {
       const nowMs = Date.now()
       machine.typed('tty2', nowMs)
@@ -92,7 +92,7 @@ async function workstation(mesh: Mesh, machine: FakeMachine, parent?: Daemon) {
 }
 
 test(
-  'policy: a running build shrinks when the owner comes home, and grows when they leave',
+  'policy: a running build gets fewer CPUs when the user returns, and more when they leave',
   { timeout: 120_000 },
   async (t) => {
     using machine = new FakeMachine()
@@ -143,7 +143,7 @@ test(
 )
 
 test(
-  'policy: with fewer processors than builds the last one stands still, and goes on later',
+  'policy: with fewer CPUs than builds, the newest build is paused and resumes later',
   { timeout: 120_000 },
   async (t) => {
     using machine = new FakeMachine()
@@ -158,7 +158,7 @@ test(
     await untilJobs(place, 'one', 1)
 
     comesHome()
-    // One round of it may have been under way: after that, nothing while the other goes on.
+    // The second build may finish its current round. After that, only the first build makes progress.
     await until('the second build to stand still', async () => {
       const before = roundsOf(place, 'two').length
       for (let rounds = 0; rounds < 5; rounds += 1) await untilJobs(place, 'one', 1)

@@ -1,4 +1,4 @@
-/** A machine with nothing on its disk starts from the network, joins, builds, starts something else once, and sleeps. */
+/** Tests that an empty machine boots from the network, joins, builds, boots another target once, and powers off. */
 import assert from 'node:assert/strict'
 import { spawn, spawnSync } from 'node:child_process'
 import { copyFileSync, existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
@@ -13,12 +13,12 @@ import { openMesh, until } from './meshes.ts'
 
 const MAC = '52:54:00:12:34:56'
 const ADDRESS = '10.9.0.1'
-/** Its program, and what it remembers. */
+/** The UEFI firmware's code and variable store. */
 const FIRMWARE = ['/usr/share/OVMF/OVMF_CODE_4M.fd', '/usr/share/OVMF/OVMF_VARS_4M.fd'] as const
 
 /**
- * Says each half second that there is a router for IPv6, which has nothing to tell: iPXE asks for one until it runs out
- * of time. Node has no such sockets.
+ * Sends an empty IPv6 router advertisement every half second. Without one, iPXE waits until it times out. Written in
+ * Perl because Node has no raw sockets.
  */
 const ROUTER = `use Socket qw(:all);
 my $icmp = 58; my $advertisement = 134;
@@ -42,7 +42,7 @@ const skip =
   ) ||
   (!existsSync('/dev/net/tun') && 'needs /dev/net/tun')
 
-/** The longest step of the machine, in which it unpacks and starts mesh, is half a minute of an emulated processor. */
+/** The longest step, unpacking and starting mesh, takes half a minute on an emulated CPU. */
 const SILENT_S_MAX = 300
 
 const textOf = (path: string): string => (existsSync(path) ? readFileSync(path, 'latin1') : '')
@@ -51,8 +51,8 @@ const endOf = (path: string): string =>
   `${path}:\n${existsSync(path) ? stripVTControlCharacters(lastLines(path)) : ''}`
 
 /**
- * Waits for a step as long as the machine goes on: its speed is that of the share of a processor that other tests leave
- * it. Fails with the last lines of its console and of the root's log.
+ * Waits for a step as long as the console shows progress, because the VM's speed depends on the load from other tests.
+ * Fails with the last lines of the console and of the root's log.
  */
 async function whileAlive<T>(step: Promise<T>, console_: string, log: string): Promise<T> {
   let [heard, silentS] = ['', 0]
@@ -80,7 +80,7 @@ test('provision: a bare machine becomes a worker', { skip, timeout: 1_200_000 },
   atHub('ip', 'tuntap', 'add', 'tap0', 'mode', 'tap')
   atHub('ip', 'address', 'add', `${ADDRESS}/24`, 'dev', 'tap0')
   atHub('ip', 'link', 'set', 'tap0', 'up')
-  // Addresses are given by a server of the network, as everywhere.
+  // As on a real network, a separate DHCP server assigns addresses.
   const dhcp = `start 10.9.0.50\nend 10.9.0.60\ninterface tap0\nlease_file ${here}/leases\npidfile ${here}/dhcp.pid\noption subnet 255.255.255.0\n`
   writeFileSync(join(here, 'leases'), '')
   writeFileSync(join(here, 'dhcp.conf'), dhcp)
@@ -89,7 +89,7 @@ test('provision: a bare machine becomes a worker', { skip, timeout: 1_200_000 },
     const server = spawn(program, args, { stdio: 'ignore' })
     t.after(() => server.kill('SIGKILL'))
   }
-  // Nobody else has an address here: it need not ask for two seconds, which the emulated processor waits for at work.
+  // No other host is here, so shorten the two-second ARP check, during which the emulated CPU busy-waits.
   serve('busybox', 'udhcpd', '-f', '-a', '1', join(here, 'dhcp.conf'))
   serve('perl', '-e', ROUTER, String(process.pid))
 
@@ -98,10 +98,10 @@ test('provision: a bare machine becomes a worker', { skip, timeout: 1_200_000 },
     listen: `/ip4/${ADDRESS}/tcp/0`,
     args: ['--http', `${ADDRESS}:0`, '--boot', ADDRESS],
   })
-  // The machine, whose switch is a program.
+  // The VM, which a script powers on and off.
   const [pidFile, console_] = [join(here, 'machine.pid'), join(here, 'console')]
   const stop = `[ ! -e ${pidFile} ] || kill -9 $(cat ${pidFile}); rm -f ${pidFile}`
-  // Before the directory goes that says which process it is.
+  // Kill the VM before the directory with its pid file is deleted.
   using _ = { [Symbol.dispose]: () => void spawnSync('sh', ['-c', stop]) }
   const power = join(root.directory, 'power')
   mkdirSync(power)
@@ -137,7 +137,7 @@ test('provision: a bare machine becomes a worker', { skip, timeout: 1_200_000 },
     await run('machine', 'boot', 'm1', '--once', shell),
     `m1: boot: ${shell} (the firmware)\nm1: off\nm1: on\n`,
   )
-  // What it says first: five seconds later it takes commands.
+  // Wait only for the banner. The prompt appears five seconds later.
   await until(shell, async () => textOf(console_).includes('UEFI Interactive Shell') || undefined)
   assert.match(await run('power', 'off', 'm1'), /^m1: off\n$/)
   assert(!existsSync(pidFile))

@@ -93,38 +93,44 @@ test('registry: the root pulls for the whole mesh', options, async (t) => {
   const first = await shelf.push('public/tools:1', 'one')
   await desk.untilReady('old')
 
-  await t.test('registry: builds at once share a pull, and get whiteouts and Env', async () => {
-    const [greeting, files] = await Promise.all([
-      output(desk, `docker://${tools}:1`),
-      output(operator, `${tools}:1`, 'cd /data; find . | sort; cat linked'),
-    ])
-    assert.equal(greeting, 'hello one\n')
-    assert.equal(files, '.\n./kept\n./linked\n./opaque\n./opaque/new\na\n')
-    assert.equal(downloadsOf(front, shelf.layersOf(first)[0]), 1)
-  })
+  await t.test(
+    'registry: concurrent builds share one pull, and whiteouts and Env are applied',
+    async () => {
+      const [greeting, files] = await Promise.all([
+        output(desk, `docker://${tools}:1`),
+        output(operator, `${tools}:1`, 'cd /data; find . | sort; cat linked'),
+      ])
+      assert.equal(greeting, 'hello one\n')
+      assert.equal(files, '.\n./kept\n./linked\n./opaque\n./opaque/new\na\n')
+      assert.equal(downloadsOf(front, shelf.layersOf(first)[0]), 1)
+    },
+  )
 
-  await t.test('registry: a tag that moves is another build, and a digest stays', async () => {
-    const graph = (image: string): string =>
-      desk.write(
-        'g.mesh.toml',
-        `mesh = 1\n[derivation.a]\nbuilder = "sh"\nargs = ["-c", "greet > $out"]\nneeds.image = "${image}"\n`,
-      )
-    const built = async (image: string): Promise<unknown> => {
-      const ended = await desk.mesh('submit', '--json', graph(image))
-      assert.equal(ended.code, 0, ended.stdout)
-      return [desk.read('result/a'), /"cached":\s*1/.test(ended.stdout) ? 'cached' : 'built']
-    }
-    assert.deepEqual(await built(`${tools}:1`), ['hello one\n', 'built'])
-    const second = await shelf.push('public/tools:1', 'two')
-    const requestCount = front.requests.length
-    assert.deepEqual(await built(`${tools}@${first}`), ['hello one\n', 'cached'])
-    assert.equal(front.requests.length, requestCount)
-    assert.partialDeepStrictEqual(await pull(desk, `${tools}:1`), {
-      pulled: { digest: second },
-      stores: ['old'],
-    })
-    assert.deepEqual(await built(`${tools}:1`), ['hello two\n', 'built'])
-  })
+  await t.test(
+    'registry: a moved tag causes a rebuild, and a digest reference does not',
+    async () => {
+      const graph = (image: string): string =>
+        desk.write(
+          'g.mesh.toml',
+          `mesh = 1\n[derivation.a]\nbuilder = "sh"\nargs = ["-c", "greet > $out"]\nneeds.image = "${image}"\n`,
+        )
+      const built = async (image: string): Promise<unknown> => {
+        const ended = await desk.mesh('submit', '--json', graph(image))
+        assert.equal(ended.code, 0, ended.stdout)
+        return [desk.read('result/a'), /"cached":\s*1/.test(ended.stdout) ? 'cached' : 'built']
+      }
+      assert.deepEqual(await built(`${tools}:1`), ['hello one\n', 'built'])
+      const second = await shelf.push('public/tools:1', 'two')
+      const requestCount = front.requests.length
+      assert.deepEqual(await built(`${tools}@${first}`), ['hello one\n', 'cached'])
+      assert.equal(front.requests.length, requestCount)
+      assert.partialDeepStrictEqual(await pull(desk, `${tools}:1`), {
+        pulled: { digest: second },
+        stores: ['old'],
+      })
+      assert.deepEqual(await built(`${tools}:1`), ['hello two\n', 'built'])
+    },
+  )
 
   await t.test("registry: Docker's types, zstd, and an index of platforms", async () => {
     const docker = await shelf.push('docker:1', 'same', { flags: '--format v2s2' })
@@ -169,30 +175,33 @@ test('registry: the root pulls for the whole mesh', options, async (t) => {
     assert.match(await refusal(desk, `${tools}:none`), /^MESH0608 .* 404 MANIFEST_UNKNOWN/)
   })
 
-  await t.test('registry: passwords and tokens are for the users of a secret', async () => {
-    await shelf.push('team/app:1', 'private')
-    const [withPassword, withToken] = [`${basic}/team/app:1`, `${tokens.host}/team/app:1`]
-    await pull(desk, `${tokens.host}/public/tools:1`)
-    assert.match(await refusal(operator, withPassword), /^MESH0609 .* 401 .* no secret "robot"/)
-    const setSecret = async (login: string, ...args: readonly string[]): Promise<void> => {
-      const script = `echo ${login} | "$0" secret set robot --tag registry "$@"`
-      const ended = await run('/bin/sh', ['-c', script, MESH, ...args], { env: operator.env })
-      assert.equal(ended.code, 0, ended.stderr)
-    }
-    await setSecret('robot:wrong')
-    assert.match(await refusal(operator, withPassword), /^MESH0609 .* secret robot is valid/)
-    await setSecret(LOGIN)
-    const { cid } = await pull(operator, withPassword)
-    assert.equal((await pull(operator, withToken)).cid, cid)
+  await t.test(
+    'registry: only the users of a secret can pull with its password or token',
+    async () => {
+      await shelf.push('team/app:1', 'private')
+      const [withPassword, withToken] = [`${basic}/team/app:1`, `${tokens.host}/team/app:1`]
+      await pull(desk, `${tokens.host}/public/tools:1`)
+      assert.match(await refusal(operator, withPassword), /^MESH0609 .* 401 .* no secret "robot"/)
+      const setSecret = async (login: string, ...args: readonly string[]): Promise<void> => {
+        const script = `echo ${login} | "$0" secret set robot --tag registry "$@"`
+        const ended = await run('/bin/sh', ['-c', script, MESH, ...args], { env: operator.env })
+        assert.equal(ended.code, 0, ended.stderr)
+      }
+      await setSecret('robot:wrong')
+      assert.match(await refusal(operator, withPassword), /^MESH0609 .* secret robot is valid/)
+      await setSecret(LOGIN)
+      const { cid } = await pull(operator, withPassword)
+      assert.equal((await pull(operator, withToken)).cid, cid)
 
-    assert.match(await refusal(desk, withToken), /^MESH0609 .* may not use the secret robot/)
-    assert.doesNotMatch((await desk.mesh('image', 'ls')).stdout, /team/)
-    assert.doesNotMatch((await desk.mesh('image', 'show', withToken, '--json')).stdout, /cid/)
-    await setSecret(LOGIN, '--user', 'dev')
-    assert.equal(await output(desk, withToken), 'hello private\n')
-    for (const text of [LOGIN, btoa(LOGIN)])
-      assert(!readFileSync(`${root.directory}.log`, 'utf8').includes(text))
-  })
+      assert.match(await refusal(desk, withToken), /^MESH0609 .* may not use the secret robot/)
+      assert.doesNotMatch((await desk.mesh('image', 'ls')).stdout, /team/)
+      assert.doesNotMatch((await desk.mesh('image', 'show', withToken, '--json')).stdout, /cid/)
+      await setSecret(LOGIN, '--user', 'dev')
+      assert.equal(await output(desk, withToken), 'hello private\n')
+      for (const text of [LOGIN, btoa(LOGIN)])
+        assert(!readFileSync(`${root.directory}.log`, 'utf8').includes(text))
+    },
+  )
 
   await t.test('registry: hosts must be public or listed, and allowed', async () => {
     assert.match(await refusal(desk, `${unlisted.host}/public/tools:1`), /^MESH0610 .* not public/)

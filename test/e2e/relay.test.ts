@@ -22,7 +22,7 @@ inputs.big = { path = "./big" }
 retries = 0
 `
 const BIG_BYTES = 6 * 1024 * 1024
-/** No part of it is like another: what is equal travels once. */
+/** The content never repeats, because equal chunks would be sent only once. */
 const BIG = Array.from({ length: BIG_BYTES / 64 }, (_, at) => sha256(`${at}`)).join('')
 
 function blobsOf(daemon: Daemon): string[] {
@@ -70,48 +70,56 @@ async function check(
   assert.equal(desk.read('result/loud/big').length, BIG_BYTES)
   assert.equal(submitted(together).bytes.root, 0)
   assert.deepEqual(blobsOf(root), [])
-  // The tree, its directory, its file, the big file; the same of the output, of which the big one is known.
+  // The input tree, its directory, its file and the big file, plus the output's blobs, which share the big file.
   assert(blobsOf(store).length >= 6, 'both ways led through the store')
   return { root, desk, worker }
 }
 
-test('relay: nodes that listen nowhere meet at a store', { timeout: 120_000 }, async (t) => {
-  await using mesh = await openMesh(t)
-  const { root, desk, worker } = await check(mesh, {
-    hub: {},
-    outer: (_machine, parent) => ({
-      args: ['--http', 'none'],
-      parents: parent === undefined ? [] : [parent],
-    }),
-  })
-  const relayed = async (): Promise<number> => {
-    const metrics = await (await fetch(`${root.file.http}/metrics`)).text()
-    return Number(/^mesh_relayed_bytes_total (\d+)$/m.exec(metrics)?.[1])
-  }
-  // The replicator may have copied the blobs of the job before anybody asked, which does not count.
-  const before = await relayed()
-  const cid = await printed(desk, 'put', desk.write('other', BIG.toUpperCase()))
-  await printed(mesh.desk(worker), 'get', cid.trim(), '-o', 'other')
-  await until('the count', async () => (await relayed()) - before >= BIG_BYTES || undefined)
-  assert((await relayed()) < 4 * BIG_BYTES)
-})
+test(
+  'relay: nodes without listeners exchange blobs through a store node',
+  { timeout: 120_000 },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const { root, desk, worker } = await check(mesh, {
+      hub: {},
+      outer: (_machine, parent) => ({
+        args: ['--http', 'none'],
+        parents: parent === undefined ? [] : [parent],
+      }),
+    })
+    const relayed = async (): Promise<number> => {
+      const metrics = await (await fetch(`${root.file.http}/metrics`)).text()
+      return Number(/^mesh_relayed_bytes_total (\d+)$/m.exec(metrics)?.[1])
+    }
+    // The replicator may have copied the blobs of the job before anybody asked, which does not count.
+    const before = await relayed()
+    const cid = await printed(desk, 'put', desk.write('other', BIG.toUpperCase()))
+    await printed(mesh.desk(worker), 'get', cid.trim(), '-o', 'other')
+    await until('the count', async () => (await relayed()) - before >= BIG_BYTES || undefined)
+    assert((await relayed()) < 4 * BIG_BYTES)
+  },
+)
 
-test('relay: nodes in networks of their own meet at a store', { timeout: 120_000 }, async (t) => {
-  const star = starFor(t, 2)
-  if (star === undefined) return
-  await using mesh = await openMesh(t)
-  await check(mesh, {
-    hub: {
-      within: star.atHub,
-      listen: '/ip4/0.0.0.0/tcp/0',
-      args: ['--allow', 'any', '--http', '0.0.0.0:0'],
-    },
-    outer: (machine, root) => {
-      const [, port = ''] = /\/tcp\/(\d+)/.exec(root?.file.listen[0] ?? '') ?? []
-      return {
-        within: star.at(machine),
-        args: ['--allow', 'any', '--parent', `/ip4/${star.hubAddress(machine)}/tcp/${port}`],
-      }
-    },
-  })
-})
+test(
+  'relay: nodes in separate networks exchange blobs through a store node',
+  { timeout: 120_000 },
+  async (t) => {
+    const star = starFor(t, 2)
+    if (star === undefined) return
+    await using mesh = await openMesh(t)
+    await check(mesh, {
+      hub: {
+        within: star.atHub,
+        listen: '/ip4/0.0.0.0/tcp/0',
+        args: ['--allow', 'any', '--http', '0.0.0.0:0'],
+      },
+      outer: (machine, root) => {
+        const [, port = ''] = /\/tcp\/(\d+)/.exec(root?.file.listen[0] ?? '') ?? []
+        return {
+          within: star.at(machine),
+          args: ['--allow', 'any', '--parent', `/ip4/${star.hubAddress(machine)}/tcp/${port}`],
+        }
+      },
+    })
+  },
+)

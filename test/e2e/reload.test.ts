@@ -1,4 +1,4 @@
-/** A node whose machine or configuration changes while it runs: what it offers follows, live. */
+/** Tests that a running node updates what it offers when its machine or configuration changes. */
 import assert from 'node:assert/strict'
 import { execFile } from 'node:child_process'
 import { chmodSync, writeFileSync } from 'node:fs'
@@ -24,7 +24,7 @@ async function untilNode(
 }
 
 test(
-  'reload: a fact that changes and a feature that is held back are told above, and jobs follow',
+  'reload: a changed fact and a withheld feature are reported to the root and affect scheduling',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -41,7 +41,7 @@ test(
     const middle = await mesh.start({ name: 'middle', role: 'store', parents: [root] })
     const w1 = await mesh.start({
       name: 'w1',
-      // It gets a signal.
+      // The test sends it a signal.
       isProcess: true,
       role: 'worker,store',
       listen: 'none',

@@ -59,7 +59,7 @@ for (const [title, rootPrograms, workerPrograms] of [
     assert.equal(await build(mesh.desk(await start()), 'after'), 'w1')
   })
 
-test('restore: a worker says that it refuses a stale root', { timeout: 120_000 }, async (t) => {
+test('restore: a worker reports that it rejects a stale root', { timeout: 120_000 }, async (t) => {
   await using mesh = await openMesh(t)
   const first = await mesh.start({ name: 'root', role: 'root' })
   await first.stop()
@@ -89,7 +89,7 @@ test('restore: a worker says that it refuses a stale root', { timeout: 120_000 }
   assert.equal(await refusal(), undefined)
 })
 
-test('restore: a root learns back whom it has revoked', { timeout: 120_000 }, async (t) => {
+test('restore: a restored root recovers its revocations', { timeout: 120_000 }, async (t) => {
   await using mesh = await openMesh(t)
   const options = { name: 'root', role: 'root', listen: tcp(await freePort()) }
   let root = await mesh.start(options)

@@ -1,4 +1,4 @@
-/** Bits that change on a node's disk: no build is wrong for it, and what was built from them is built again. */
+/** Tests bit rot on a node's disk: corrupt blobs are detected, and results built from them are rebuilt. */
 import assert from 'node:assert/strict'
 import { chmodSync, readFileSync, utimesSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -8,7 +8,7 @@ import { openMesh, problem, submitted, until, type Daemon, type Desk } from './m
 
 const SOURCE = 'source\n'
 
-/** As a disk does it: nothing but the bytes tells of it. */
+/** Corrupts a blob as a disk would, without changing its metadata. */
 function rotSource({ directory }: Pick<Daemon, 'directory'>, source = SOURCE): void {
   const digest = sha256(Buffer.from(source))
   const path = join(directory, 'store/blob', digest.slice(0, 2), digest)
@@ -38,7 +38,7 @@ async function build(desk: Desk, name: string): Promise<readonly [output: string
   return [desk.read(join(out, name)), submitted(ended).jobs.built]
 }
 
-test('rot: a source that was damaged while the node was off makes no wrong output', async (t) => {
+test('rot: a source corrupted while the node was stopped does not cause a wrong output', async (t) => {
   await using mesh = await openMesh(t)
   const options = { name: 'n', role: 'root,worker,store', listen: 'none' }
   const before = await mesh.start(options)
@@ -51,8 +51,8 @@ test('rot: a source that was damaged while the node was off makes no wrong outpu
   // The client sends its own file, since the store has lost it.
   assert.deepEqual(await build(desk, 'b'), [`b\n${SOURCE}`, 1])
 
-  // What comes while a blob is believed may make a wrong output, unless the scrubber is there first. The next process
-  // finds it, with all that was made of it.
+  // Corruption of an already verified blob can cause a wrong output, unless the scrubber finds it first. After a
+  // restart, the node detects it and drops the results built from it.
   rotSource(between)
   await build(desk, 'c')
   await between.stop()
@@ -61,7 +61,7 @@ test('rot: a source that was damaged while the node was off makes no wrong outpu
   assert.deepEqual(await build(desk, 'c'), [`c\n${SOURCE}`, 0])
 })
 
-test('rot: a worker that finds damage has the root forget what it built from it', async (t) => {
+test('rot: when a worker finds a corrupt blob, the root drops the results built from it', async (t) => {
   await using mesh = await openMesh(t)
   const root = await mesh.start({ name: 'root', role: 'root,store' })
   const options = { name: 'w1', role: 'worker', listen: 'none', parents: [root] }
@@ -83,18 +83,18 @@ test('rot: a worker that finds damage has the root forget what it built from it'
   })
 })
 
-test('rot: a client that gets wrong bytes has the store drop them', async (t) => {
+test('rot: the store drops a corrupt blob that a client reports', async (t) => {
   await using mesh = await openMesh(t)
   const node = await mesh.start({ name: 'n', role: 'root,store' })
   const desk = mesh.desk(node)
-  // Smaller ones are hashed whenever they are read.
+  // Smaller blobs are verified on every read.
   const big = SOURCE.repeat(20_000)
   desk.write('big', big)
   const cid = (await desk.mesh('put', 'big')).stdout.trim()
   rotSource(node, big)
   const first = await desk.mesh('get', cid, '-o', 'first', '--json')
   assert.deepEqual([first.code, problem(first).code], [75, 'MESH0502'], first.stdout)
-  // What was hashed a moment ago is not hashed again for a complaint.
+  // A client's report does not make the store rehash a recently verified blob.
   await until('the damaged blob to be dropped', async () => {
     const next = await desk.mesh('get', cid, '-o', 'next', '--json')
     return next.code !== 75 || undefined

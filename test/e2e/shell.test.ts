@@ -1,4 +1,4 @@
-/** `mesh shell`: the place of a job once more, with its inputs, at a person's terminal. */
+/** Tests `mesh shell`, which recreates a job's sandbox and inputs in the user's terminal. */
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -27,7 +27,7 @@ args = ["-c", 'echo x > $out']
 `
 
 test(
-  'shell: the inputs, the environment and the builder of a job that failed',
+  'shell: provides the inputs, environment and builder of a failed job',
   { skip: lacks('cc'), timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -131,7 +131,7 @@ test(
     await shows(/mesh first\$ $/)
     child.stdin.write('sleep 100\n')
     await shows(/sleep 100\r\n$/)
-    // ^C is for what runs in the shell, not for the shell.
+    // ^C interrupts the foreground command, not the shell.
     child.stdin.write('\u0003')
     await shows(/\^C\r\nmesh first\$ $/)
     child.stdin.write('exit 4\n')

@@ -1,4 +1,4 @@
-/** How a node stops: what it runs goes on elsewhere at once, and nothing of it is left. */
+/** Tests node shutdown: running jobs move to other nodes immediately, and nothing is left behind. */
 import assert from 'node:assert/strict'
 import { existsSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { createServer, type Server } from 'node:http'
@@ -24,7 +24,7 @@ interface Small {
   readonly start: (name: 'one' | 'two', ...args: readonly string[]) => Promise<Daemon>
 }
 
-/** A root without a worker, and workers that come when they are called. */
+/** Starts a root without the worker role. The test starts workers on demand. */
 async function smallMesh(t: TestContext): Promise<Small> {
   const mesh = await openMesh(t)
   t.after(() => mesh[Symbol.asyncDispose]())
@@ -88,7 +88,7 @@ for (const [what, sealed, command] of [
     const { mesh, desk, start } = await smallMesh(t)
     const gate = join(mesh.directory, 'gate')
     const mark = uniqueSleep()
-    // The second node finds the gate open; a sealed build sees no file, but the name of its node.
+    // The job must not block on the second node. A sandboxed build cannot see the gate file, so it checks the node name.
     const script = sealed
       ? `if [ "$MESH_NODE" = one ]; then ${command(mark)}; fi; echo > $out`
       : `if [ ! -e ${gate} ]; then ${command(mark)}; fi; echo > $out`
@@ -115,31 +115,35 @@ for (const [what, sealed, command] of [
     assert.deepEqual(await processesWith(mark), [])
     assert.deepEqual(attemptsIn(one), [])
     assert(!existsSync(join(one.directory, 'node.json')))
-    // Its log ended with its true reason, and came along.
+    // The attempt's log is still available and ends with the real reason.
     const log = await desk.mesh('logs', `${job.id}#1`)
     assert.match(log.stdout, /mesh: handed back: the node is stopping \(MESH0108\)\n$/)
   })
 
-test('shutdown: a build that ends in time is waited for', { timeout: 60_000 }, async (t) => {
-  const { mesh, desk, start } = await smallMesh(t)
-  const gate = join(mesh.directory, 'gate')
-  const script = `until [ -e ${gate} ]; do sleep 0.05; done; echo > $out`
-  desk.write('task.mesh.toml', graph(script, false))
-  const one = await start('one', '--isolation', 'host')
-  const submitting = desk.follow('submit', 'task.mesh.toml', '--json')
-  await desk.untilJob('task', 'building')
-  process.kill(one.pid, 'SIGTERM')
-  await until('the notice', async () =>
-    /drain waits for builds/.test(logOf(mesh, 'one')) ? true : undefined,
-  )
-  writeFileSync(gate, '')
-  assert.equal((await submitting.ended).code, 0)
-  await untilGone(one)
-  assert.equal((await desk.job('task')).attempts.length, 1)
-})
+test(
+  'shutdown: waits for a build that finishes before the deadline',
+  { timeout: 60_000 },
+  async (t) => {
+    const { mesh, desk, start } = await smallMesh(t)
+    const gate = join(mesh.directory, 'gate')
+    const script = `until [ -e ${gate} ]; do sleep 0.05; done; echo > $out`
+    desk.write('task.mesh.toml', graph(script, false))
+    const one = await start('one', '--isolation', 'host')
+    const submitting = desk.follow('submit', 'task.mesh.toml', '--json')
+    await desk.untilJob('task', 'building')
+    process.kill(one.pid, 'SIGTERM')
+    await until('the notice', async () =>
+      /drain waits for builds/.test(logOf(mesh, 'one')) ? true : undefined,
+    )
+    writeFileSync(gate, '')
+    assert.equal((await submitting.ended).code, 0)
+    await untilGone(one)
+    assert.equal((await desk.job('task')).attempts.length, 1)
+  },
+)
 
 test(
-  'shutdown: what a worker has built is not lost with it, though the root is away',
+  "shutdown: a worker's outputs survive its shutdown even while the root is offline",
   { timeout: 60_000 },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -228,7 +232,7 @@ test('shutdown: kill -9 while it drains leaves nothing running', { timeout: 60_0
   await until('no process', async () =>
     (await processesWith(mark)).length === 0 ? true : undefined,
   )
-  // What it had printed is found at the next start, with what became of it.
+  // After a restart, the log has the build's output and its outcome.
   const again = await start('one', '--isolation', 'host')
   assert.deepEqual(
     attemptsIn(again).filter((id) => id === job.attempts[0]?.id),
@@ -241,28 +245,32 @@ test('shutdown: kill -9 while it drains leaves nothing running', { timeout: 60_0
   )
 })
 
-test('shutdown: an attempt that fetches is handed back', { timeout: 60_000 }, async (t) => {
-  const { desk, start } = await smallMesh(t)
-  const server = await silentServer()
-  t.after(() => server[Symbol.asyncDispose]())
-  const sha256 = '0'.repeat(64)
-  desk.write(
-    'task.mesh.toml',
-    `mesh = 1\n[sources.it]\nurls = ["${server.url}"]\nsha256 = "${sha256}"\n[derivation.task]\nbuilder = "/bin/true"\ninputs.it = { source = "it" }\n`,
-  )
-  const one = await start('one', '--drain-deadline', '1s')
-  const submitting = desk.follow('submit', 'task.mesh.toml', '--detach', '--json')
-  const said = await submitting.ended
-  assert.equal(said.code, 0, said.stderr + said.stdout)
-  await until('the request', async () => (server.asked() > 0 ? true : undefined))
-  process.kill(one.pid, 'SIGTERM')
-  await untilGone(one)
-  await until('the job to wait again', async () =>
-    (await desk.job('sources.it')).state === 'waiting' ? true : undefined,
-  )
-  assert.match((await desk.job('sources.it')).attempts[0]?.error ?? '', /handed it back/)
-  assert.deepEqual(attemptsIn(one), [])
-})
+test(
+  'shutdown: an attempt that is downloading a source is handed back',
+  { timeout: 60_000 },
+  async (t) => {
+    const { desk, start } = await smallMesh(t)
+    const server = await silentServer()
+    t.after(() => server[Symbol.asyncDispose]())
+    const sha256 = '0'.repeat(64)
+    desk.write(
+      'task.mesh.toml',
+      `mesh = 1\n[sources.it]\nurls = ["${server.url}"]\nsha256 = "${sha256}"\n[derivation.task]\nbuilder = "/bin/true"\ninputs.it = { source = "it" }\n`,
+    )
+    const one = await start('one', '--drain-deadline', '1s')
+    const submitting = desk.follow('submit', 'task.mesh.toml', '--detach', '--json')
+    const said = await submitting.ended
+    assert.equal(said.code, 0, said.stderr + said.stdout)
+    await until('the request', async () => (server.asked() > 0 ? true : undefined))
+    process.kill(one.pid, 'SIGTERM')
+    await untilGone(one)
+    await until('the job to wait again', async () =>
+      (await desk.job('sources.it')).state === 'waiting' ? true : undefined,
+    )
+    assert.match((await desk.job('sources.it')).attempts[0]?.error ?? '', /handed it back/)
+    assert.deepEqual(attemptsIn(one), [])
+  },
+)
 
 /** Accepts requests and never answers. */
 async function silentServer(): Promise<AsyncDisposable & { url: string; asked(): number }> {

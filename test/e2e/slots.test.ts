@@ -1,4 +1,4 @@
-/** Processors of running jobs and nodes at a mesh of real processes, set by a person at the root. */
+/** Tests setting the CPUs of running jobs and nodes from the root, with real daemons. */
 import assert from 'node:assert/strict'
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
@@ -22,7 +22,7 @@ needs.cpus = ${cpus}`,
     )
     .join('\n')
 
-/** Says when it runs, and runs until a file is there. */
+/** Returns a script that signals its start and then waits for a file. */
 const waitFor = (desk: Desk, name: string): string =>
   `: > ${join(desk.directory, `${name}.began`)}; until test -e ${join(desk.directory, `${name}.go`)}; do sleep 0.1; done; echo ok > $out`
 
@@ -34,14 +34,14 @@ async function hasCpus(desk: Desk, name: string, cpus: number): Promise<JobView>
 }
 
 test(
-  'slots: a running job has as many as is said, at once, and another one the place that it gave up',
+  'slots: a new CPU count applies to a running job immediately, and another job gets the freed CPUs',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
     const root = await mesh.start({ name: 'root', role: 'root,store' })
     const desk = mesh.desk(root)
     const args = ['--isolation', 'host']
-    // No machine that runs tests has fewer.
+    // Every test machine has at least two CPUs.
     const worker = { role: 'worker,store', listen: 'none', cpus: 2, parents: [root], args }
     await mesh.start({ name: 'w1', ...worker })
     await desk.untilReady('w1')
@@ -85,7 +85,7 @@ test(
 )
 
 test(
-  'slots: a node gives what is said for as long as is said: nothing is ended, nothing begins, and it has all again',
+  "slots: limiting a node's CPUs kills no jobs, and holds back new ones until the limit is lifted",
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -111,7 +111,7 @@ test(
       return row?.capacity.cpus === 1 ? row : undefined
     })
     assert.deepEqual([node.slots?.cpus, node.slots?.reason], [1, 'at my desk'])
-    // Both go on, and the third does not take the place of the first that ends.
+    // Both jobs keep running, and the third does not start when the first finishes.
     const [first, second] = began()
     assert(first !== undefined && second !== undefined)
     desk.write(`${first}.go`, '')

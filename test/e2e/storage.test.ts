@@ -6,7 +6,7 @@ import { lastJson } from '../../scripts/cluster.ts'
 import { GcReport, Pin, Storage } from '../../src/wire/blobs/storage.ts'
 import { openMesh } from './meshes.ts'
 
-test('storage: what is pinned is told, stays, and may go again', async (t) => {
+test('storage: pinned blobs are listed and kept until they are unpinned', async (t) => {
   await using mesh = await openMesh(t)
   const store = await mesh.start({ name: 's1', role: 'root,store', args: ['--quota', '1 GiB'] })
   const other = await mesh.start({
@@ -23,7 +23,7 @@ test('storage: what is pinned is told, stays, and may go again', async (t) => {
   const storage = async (at: typeof desk): Promise<Storage> =>
     Storage.parse(lastJson(await at.mesh('du', '--json')))
 
-  // Fetched first where it is not.
+  // Pinning on a node that lacks the tree fetches it first.
   const pinned = await far.mesh('pin', cid, '--label', 'release', '--json')
   assert.equal(Pin.parse(lastJson(pinned)).kind, 'dir', pinned.stderr)
   const [pin] = z
@@ -51,7 +51,7 @@ test('storage: what is pinned is told, stays, and may go again', async (t) => {
   assert.match(again.stderr, new RegExp(`^error\\[MESH0601\\]: .* has no pin of ${cid}\n`))
   const nobody = await far.mesh('pin', `bafkrei${'a'.repeat(52)}`)
   assert.equal(nobody.code, 5)
-  // Blobs that come in parts count as well.
+  // Chunked blobs also count toward the quota.
   for (const name of ['a', 'b']) desk.write(`big/${name}`, name.repeat(5 * 2 ** 20))
   const tooBig = await far.mesh('pin', (await desk.mesh('put', 'big')).stdout.trim())
   assert.equal(tooBig.code, 73, tooBig.stderr)
@@ -59,7 +59,7 @@ test('storage: what is pinned is told, stays, and may go again', async (t) => {
   assert.equal((await far.mesh('gc', '--free', 'much')).code, 2)
 })
 
-test('storage: a worker that is full of what a request needs brings it to a store node', async (t) => {
+test('storage: a full worker moves blobs that a request still needs to a store node', async (t) => {
   await using mesh = await openMesh(t)
   const root = await mesh.start({ name: 'root', role: 'root,store' })
   const options = { name: 'w1', role: 'worker', listen: 'none', cpus: 2, parents: [root] }
@@ -71,7 +71,7 @@ test('storage: a worker that is full of what a request needs brings it to a stor
 builder = "/bin/sh"
 args = ["-c", "echo ${at} > $out; head -c 1000000 /dev/zero >> $out"]
 `
-  // The last one needs what was made first, which is at the store node by then.
+  // The last job needs the first output, which has moved to the store node by then.
   const last = `[derivation.last]
 builder = "/bin/sh"
 args = ["-c", "head -n 1 $first > $out"]

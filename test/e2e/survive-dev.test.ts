@@ -65,7 +65,7 @@ test(
 )
 
 test(
-  'survive-dev: what is submitted while the root is away is kept, and done when it is back',
+  'survive-dev: a request submitted while the root is offline is kept and runs when the root returns',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)

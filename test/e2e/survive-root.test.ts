@@ -1,11 +1,11 @@
-/** `kill -9` of the root: what it accepted goes on, what ran is adopted, what was finished stays so. */
+/** Tests `kill -9` of the root: accepted requests continue, running jobs are adopted, and finished jobs stay finished. */
 import assert from 'node:assert/strict'
 import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { freePort, openMesh, startPair, submitted, tcp, until } from './meshes.ts'
 
-/** Plain processes, so that a test can hold them back with files of the host. */
+/** The builds are unsandboxed, so that the test can block them with host files. */
 const GRAPH = (directory: string): string => `mesh = 1
 [defaults]
 sealed = false
@@ -33,7 +33,7 @@ inputs.after = { output = "after" }
 `
 
 test(
-  'survive-root: a killed root comes back and adopts what runs',
+  'survive-root: a killed root restarts and adopts running jobs',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)

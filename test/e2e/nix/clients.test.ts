@@ -15,14 +15,14 @@ import { ask, contextOf, memberOf } from '../../node/nodes-here.ts'
 const builders = (program: string): string =>
   `ssh://localhost?remote-program=${program} x86_64-linux,aarch64-linux - 100 1 big-parallel`
 
-/** Builds as a person would, but for the places of the store and of the daemon. */
+/** Runs nix-build as a user would, except for the locations of the store and the daemon. */
 const buildBy = (nix: Nix, socket: string, ...args: readonly string[]): ReturnType<Nix['run']> =>
   nix.run('nix-build', ['--no-out-link', '-j0', '--builders', builders(MESH_SERVE), ...args], {
     MESH_SOCKET: socket,
   })
 
 test(
-  'nix: nix-build uses the mesh, which sends nothing that it has',
+  'nix: nix-build builds on the mesh without resending objects the mesh already has',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -87,7 +87,7 @@ test(
     assert.equal(fetched.code, 0, fetched.stderr)
     assert.equal(fetched.stdout.trim(), top)
     assert.deepEqual(await other.known(top), await nix.known(top))
-    // Another node asks the owner, and fetches the log from where it is.
+    // Another node queries the coordinator and fetches the log from the node that has it.
     const logged = await other.run('nix', ['log', derivation], {
       NIX_CONFIG: `experimental-features = nix-command\nsubstituters = ${root.file.http}/nix`,
     })
@@ -98,7 +98,7 @@ test(
   },
 )
 
-test('nix: what the mesh has lost is sent again, and a closure is copied from it', async (t) => {
+test('nix: objects the mesh has lost are uploaded again, and a closure can be copied from the mesh', async (t) => {
   await using mesh = await openMesh(t)
   const nix = openNix(t, mesh.directory, { 'require-sigs': 'false' })
   if (nix === undefined) return
@@ -122,14 +122,14 @@ test('nix: what the mesh has lost is sent again, and a closure is copied from it
   assert.match(closure.stdout, /^\S+-it\n\S+-second\n$/, closure.stderr)
 })
 
-test('nix: a build ends with the client that wanted it', { timeout: 60_000 }, async (t) => {
+test('nix: a build is cancelled when its client is killed', { timeout: 60_000 }, async (t) => {
   await using mesh = await openMesh(t)
   const nix = openNix(t, mesh.directory, { 'require-sigs': 'false' })
   if (nix === undefined) return
   const node = await mesh.start({ name: 'one', role: 'root,worker,store' })
   const { socket } = node.file
   const desk = mesh.desk(node)
-  // Killed, so that nobody says anything to the daemon: what passes the words of Nix on, and Nix itself.
+  // Kill the proxy or Nix itself with SIGKILL, so that neither can notify the daemon.
   for (const [program, victim] of [
     [MESH_SERVE, /^\S*mesh-serve-\w+\0/],
     [MESH_SERVE, /^nix-build\0/],
@@ -143,7 +143,7 @@ test('nix: a build ends with the client that wanted it', { timeout: 60_000 }, as
   }
 })
 
-test('nix: a client is told why its build waits, and that the daemon has gone', async (t) => {
+test('nix: the client shows why its build is waiting, and reports a lost daemon', async (t) => {
   await using mesh = await openMesh(t)
   const nix = openNix(t, mesh.directory, { 'require-sigs': 'false' })
   if (nix === undefined) return
@@ -176,7 +176,7 @@ const processesOf = (socket: string, commandLine: RegExp): number[] =>
         try {
           return readFileSync(`/proc/${pid}/${name}`, 'latin1')
         } catch {
-          return '' // it has ended, or is none
+          return '' // exited, or not a process
         }
       }
       return (
@@ -185,7 +185,7 @@ const processesOf = (socket: string, commandLine: RegExp): number[] =>
     })
 
 test(
-  'nix: clients of one derivation share its build, and each has all of its log, also afterwards',
+  'nix: clients of the same derivation share one build, and each gets the full log, even after it ends',
   { timeout: 60_000 },
   async (t) => {
     await using mesh = await openMesh(t)

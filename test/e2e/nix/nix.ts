@@ -14,7 +14,7 @@ interface Ran {
 
 export class Nix {
   readonly directory: string
-  /** What stands before `/nix/store`. */
+  /** The path prefix of `/nix/store`. */
   readonly root: string
   readonly #config: string
 
@@ -73,7 +73,7 @@ export class Nix {
     return { child, output, ended }
   }
 
-  /** Lines of what it prints; it has to succeed. */
+  /** Runs a program that must succeed, and returns its output lines. */
   async lines(program: string, ...args: readonly string[]): Promise<string[]> {
     const { code, stdout, stderr } = await this.run(program, args)
     assert.equal(code, 0, stderr)
@@ -95,7 +95,7 @@ export class Nix {
     return new Map(names.map((name, at) => [name, paths[at] ?? '']))
   }
 
-  /** What Nix itself knows of an object. */
+  /** Returns the hash and references that Nix has recorded for a store path. */
   async known(path: string): Promise<{ readonly hash: string; readonly references: string[] }> {
     const [json = ''] = await this.lines('nix', 'path-info', '--json', path)
     const [{ narHash, references }] = JSON.parse(json)
@@ -106,7 +106,7 @@ export class Nix {
   }
 }
 
-/** Skips the test where there is no Nix; undefined then. */
+/** Opens a Nix store. Skips the test and returns undefined if Nix is unavailable. */
 export function openNix(
   t: TestContext,
   directory: string,

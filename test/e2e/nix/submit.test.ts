@@ -14,7 +14,7 @@ test(
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
-    // As Nix comes from its makers; that of Debian gives builds no shell.
+    // Match upstream Nix. Debian's Nix gives builds no /bin/sh.
     const nix = openNix(t, mesh.directory, { 'sandbox-paths': '/bin/sh=/bin/busybox' })
     if (nix === undefined) return
     const derivations = await nix.instantiate('graph.nix')
@@ -41,13 +41,13 @@ test(
         }
       }
     assert(count > 15, `${count} objects were compared`)
-    // What is written is the object itself.
+    // The result directory contains the store object itself.
     assert.equal(readFileSync(join(desk.directory, 'result/flat.txt'), 'utf8'), 'hello world\n')
     assert.match(
       readFileSync(join(desk.directory, 'result/lib-1.0.dev/h'), 'utf8'),
       /^see \/nix\/store\//,
     )
-    // What exists is looked up, and not built: none of its inputs is needed.
+    // An existing output is looked up instead of built, so its inputs are not needed.
     const again = submitted(
       await desk.mesh('submit', files.at(-1) ?? '', '--json', '--progress', 'quiet'),
     )
@@ -99,7 +99,7 @@ test(
     if (nix === undefined) return
     const path = nix.root + ((await nix.instantiate('refused.nix')).get('builder') ?? '')
     const desk = mesh.desk(await mesh.start({ name: 'one', role: 'root,worker,store' }))
-    // A copy elsewhere is as good, and its outputs are checked as well.
+    // A copy outside the store also works, and its output paths are verified too.
     const copy = desk.write('copy.drv', readFileSync(path))
     assert.equal((await desk.mesh('submit', copy, '--progress', 'quiet')).code, 1)
     writeFileSync(copy, readFileSync(path, 'utf8').replace('/no/such', '/bin/true'))
@@ -109,7 +109,7 @@ test(
   },
 )
 
-test('nix: workers download what is only to be downloaded', { timeout: 60_000 }, async (t) => {
+test('nix: workers run download-only derivations', { timeout: 60_000 }, async (t) => {
   await using mesh = await openMesh(t)
   const nix = openNix(t, mesh.directory)
   if (nix === undefined) return
@@ -145,7 +145,7 @@ test('nix: workers download what is only to be downloaded', { timeout: 60_000 },
 })
 
 test(
-  'nix: what two nodes build differently is told, file by file',
+  "nix: differences between two nodes' outputs are reported per file",
   { timeout: 60_000 },
   async (t) => {
     await using mesh = await openMesh(t)

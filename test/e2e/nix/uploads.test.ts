@@ -8,7 +8,7 @@ import { openMesh, until } from '../meshes.ts'
 import { openNix } from './nix.ts'
 import { hashIn } from '../../../src/nix/store-path.ts'
 
-test('nix: objects are uploaded over HTTP by who may submit', { timeout: 120_000 }, async (t) => {
+test('nix: users who may submit can upload objects over HTTP', { timeout: 120_000 }, async (t) => {
   await using mesh = await openMesh(t)
   const netrc = join(mesh.directory, 'netrc')
   const nix = openNix(t, mesh.directory, { 'require-sigs': 'false', 'netrc-file': netrc })
@@ -45,7 +45,7 @@ test('nix: objects are uploaded over HTTP by who may submit', { timeout: 120_000
       forget,
     )
     assert.equal(sent.code, 0, sent.stderr)
-    // By the address under which it was uploaded, which Nix has remembered.
+    // Nix downloads it from the upload URL, which it has cached.
     await nix.lines('nix-store', '--delete', added)
     const back = await nix.run('nix', ['copy', '--from', cache, added], forget)
     assert.equal(back.code, 0, back.stderr)
@@ -63,36 +63,40 @@ test('nix: objects are uploaded over HTTP by who may submit', { timeout: 120_000
   assert.deepEqual(await other?.known(path), await nix.known(path))
 })
 
-test('nix: an upload that is not what it says is refused', { timeout: 60_000 }, async (t) => {
-  await using mesh = await openMesh(t)
-  const node = await mesh.start({ name: 'root', role: 'root,store' })
-  const password = readFileSync(bearerPath(node.directory), 'latin1').trim()
-  const put = async (name: string, body: string): Promise<string> => {
-    const answer = await fetch(`${node.file.http}/nix/${name}`, {
-      method: 'PUT',
-      headers: { authorization: `Basic ${btoa(`any:${password}`)}` },
-      body,
-    })
-    return `${answer.status} ${await answer.text()}`
-  }
-  const hash = '1b8m03r63zqhnjf7l5wnldhh7c134ap5vpj0850ymkq1iyzicy5s' // of "abc"
-  assert.match(await put(`nar/${hash}.nar`, 'abd'), /^400 .*MESH0502/)
-  assert.match(await put('log/x.drv', 'abc'), /^400 .*neither an archive nor a narinfo/)
-  const object = 'r476ayyzjli06gmk1vawidl41vi86ikl'
-  const info = (url: string): string =>
-    `StorePath: /nix/store/${object}-b\nURL: ${url}\nCompression: none\nNarHash: sha256:${hash}\nNarSize: 3\nReferences: \n`
-  assert.match(
-    await put(`${object}.narinfo`, info(`nar/${hash}.nar`)),
-    /MESH0501.*not uploaded before/,
-  )
-  assert.equal(await put(`nar/${hash}.nar`, 'abc'), '201 ')
-  assert.match(await put(`${object}.narinfo`, info(`nar/${hash}.nar`)), /no archive of Nix/)
-  assert.match(
-    await put(`${'a'.repeat(32)}.narinfo`, info(`nar/${hash}.nar`)),
-    /does not describe the object/,
-  )
-  assert.equal((await fetch(`${node.file.http}/nix/${object}.narinfo`)).status, 404)
-})
+test(
+  'nix: an upload that does not match its hash or narinfo is rejected',
+  { timeout: 60_000 },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const node = await mesh.start({ name: 'root', role: 'root,store' })
+    const password = readFileSync(bearerPath(node.directory), 'latin1').trim()
+    const put = async (name: string, body: string): Promise<string> => {
+      const answer = await fetch(`${node.file.http}/nix/${name}`, {
+        method: 'PUT',
+        headers: { authorization: `Basic ${btoa(`any:${password}`)}` },
+        body,
+      })
+      return `${answer.status} ${await answer.text()}`
+    }
+    const hash = '1b8m03r63zqhnjf7l5wnldhh7c134ap5vpj0850ymkq1iyzicy5s' // of "abc"
+    assert.match(await put(`nar/${hash}.nar`, 'abd'), /^400 .*MESH0502/)
+    assert.match(await put('log/x.drv', 'abc'), /^400 .*neither an archive nor a narinfo/)
+    const object = 'r476ayyzjli06gmk1vawidl41vi86ikl'
+    const info = (url: string): string =>
+      `StorePath: /nix/store/${object}-b\nURL: ${url}\nCompression: none\nNarHash: sha256:${hash}\nNarSize: 3\nReferences: \n`
+    assert.match(
+      await put(`${object}.narinfo`, info(`nar/${hash}.nar`)),
+      /MESH0501.*not uploaded before/,
+    )
+    assert.equal(await put(`nar/${hash}.nar`, 'abc'), '201 ')
+    assert.match(await put(`${object}.narinfo`, info(`nar/${hash}.nar`)), /no archive of Nix/)
+    assert.match(
+      await put(`${'a'.repeat(32)}.narinfo`, info(`nar/${hash}.nar`)),
+      /does not describe the object/,
+    )
+    assert.equal((await fetch(`${node.file.http}/nix/${object}.narinfo`)).status, 404)
+  },
+)
 
 test(
   'nix: a path whose contents no node has is a miss, and is uploaded again',

@@ -1,4 +1,4 @@
-/** Binary caches of others: the mesh takes from them what it lacks, and passes it on. */
+/** Tests upstream binary caches: the mesh fetches missing objects from them and serves them to clients. */
 import assert from 'node:assert/strict'
 import { once } from 'node:events'
 import { existsSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
@@ -43,46 +43,50 @@ async function openCache(
 }
 
 for (const compression of ['xz', 'zstd'])
-  test(`nix: what a cache has is not built (${compression})`, { timeout: 120_000 }, async (t) => {
-    await using mesh = await openMesh(t)
-    const nix = openNix(t, mesh.directory)
-    if (nix === undefined) return
-    const derivations = await nix.instantiate('graph.nix')
-    const top = derivations.get('top') ?? ''
-    const made = await nix.lines('nix-store', '-r', derivations.get('lib') ?? '')
-    await using cache = await openCache(mesh, nix, made, compression)
-    const node = await mesh.start({
-      name: 'one',
-      role: 'root,worker,store',
-      args: ['--upstream', cache.url, '--upstream-key', cache.key],
-    })
-    const desk = mesh.desk(node)
-    const told = submitted(
-      await desk.mesh('submit', nix.root + top, '--json', '--progress', 'quiet'),
-    )
-    assert.equal(told.jobs.failed, 0)
-    const names = (await desk.jobs()).map(({ name }) => name)
-    assert.deepEqual(names.toSorted(), ['flat.txt', 'lib-1.0', 'lib-1.0-dev', 'top', 'tree'])
-    const log = await desk.mesh('logs', 'lib-1.0-dev')
-    assert.match(log.stdout + log.stderr, /fetching http.*\.nar\.(?:xz|zst)/)
-    const [out = ''] = await nix.lines('nix-store', '-r', top)
-    const listed = await desk.mesh('cat', `${told.outputs['top']?.['out']?.cid}/registration`)
-    assert(listed.stdout.includes((await nix.known(out)).hash))
+  test(
+    `nix: objects in an upstream cache are not built (${compression})`,
+    { timeout: 120_000 },
+    async (t) => {
+      await using mesh = await openMesh(t)
+      const nix = openNix(t, mesh.directory)
+      if (nix === undefined) return
+      const derivations = await nix.instantiate('graph.nix')
+      const top = derivations.get('top') ?? ''
+      const made = await nix.lines('nix-store', '-r', derivations.get('lib') ?? '')
+      await using cache = await openCache(mesh, nix, made, compression)
+      const node = await mesh.start({
+        name: 'one',
+        role: 'root,worker,store',
+        args: ['--upstream', cache.url, '--upstream-key', cache.key],
+      })
+      const desk = mesh.desk(node)
+      const told = submitted(
+        await desk.mesh('submit', nix.root + top, '--json', '--progress', 'quiet'),
+      )
+      assert.equal(told.jobs.failed, 0)
+      const names = (await desk.jobs()).map(({ name }) => name)
+      assert.deepEqual(names.toSorted(), ['flat.txt', 'lib-1.0', 'lib-1.0-dev', 'top', 'tree'])
+      const log = await desk.mesh('logs', 'lib-1.0-dev')
+      assert.match(log.stdout + log.stderr, /fetching http.*\.nar\.(?:xz|zst)/)
+      const [out = ''] = await nix.lines('nix-store', '-r', top)
+      const listed = await desk.mesh('cat', `${told.outputs['top']?.['out']?.cid}/registration`)
+      assert(listed.stdout.includes((await nix.known(out)).hash))
 
-    // Another node passes on what it was never asked to build, with the signature of the cache.
-    const mirror = await mesh.start({
-      name: 'mirror',
-      role: 'root,store',
-      args: ['--upstream', cache.url, '--upstream-key', cache.key],
-    })
-    const other = openNix(t, join(mesh.directory, 'other'), { 'trusted-public-keys': cache.key })
-    assert(other)
-    const copy = ['copy', '--from', `${mirror.file.http}/nix`, ...made]
-    assert.equal((await other.run('nix', copy)).code, 0)
-    for (const path of made) assert.deepEqual(await other.known(path), await nix.known(path))
-  })
+      // Another node proxies objects it never built, with the upstream cache's signature.
+      const mirror = await mesh.start({
+        name: 'mirror',
+        role: 'root,store',
+        args: ['--upstream', cache.url, '--upstream-key', cache.key],
+      })
+      const other = openNix(t, join(mesh.directory, 'other'), { 'trusted-public-keys': cache.key })
+      assert(other)
+      const copy = ['copy', '--from', `${mirror.file.http}/nix`, ...made]
+      assert.equal((await other.run('nix', copy)).code, 0)
+      for (const path of made) assert.deepEqual(await other.known(path), await nix.known(path))
+    },
+  )
 
-test('nix: a cache that lies or breaks is told of', { timeout: 120_000 }, async (t) => {
+test('nix: a corrupt or failing upstream cache is reported', { timeout: 120_000 }, async (t) => {
   await using mesh = await openMesh(t)
   const nix = openNix(t, mesh.directory)
   if (nix === undefined) return
@@ -94,7 +98,7 @@ test('nix: a cache that lies or breaks is told of', { timeout: 120_000 }, async 
     const desk = mesh.desk(await mesh.start({ name, role: 'root,worker,store', args }))
     return submitted(await desk.mesh('submit', nix.root + lib, '--json', '--progress', 'quiet'))
   }
-  // What no known key has signed counts as absent.
+  // An object without a trusted signature is a miss.
   const stranger = `other-1:${Buffer.alloc(32, 1).toString('base64')}`
   assert.deepEqual((await submitAt('careful', stranger)).jobs, {
     built: 1,
@@ -103,7 +107,7 @@ test('nix: a cache that lies or breaks is told of', { timeout: 120_000 }, async 
     cancelled: 0,
   })
 
-  // While a cache does not send an archive, the log of the job names it.
+  // While an archive download stalls, the job's log names it.
   const silent = createServer(({ url = '' }, response) => {
     const file = join(cache.directory, url)
     if (!existsSync(file)) response.writeHead(404).end()

@@ -1,4 +1,4 @@
-/** Roots whose etcd goes back or refuses them, and the restrictions that outlast a change of the leader. */
+/** Tests roots whose etcd is rolled back or rejects requests, and restrictions that must survive a leader change. */
 import assert from 'node:assert/strict'
 import { cpSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -88,7 +88,7 @@ test(
     )
 
     await t.test(
-      'with all roots stopped the older state counts, and the status says what is lost',
+      'a restore with all roots stopped uses the older state, and the status reports the lost changes',
       async () => {
         await r1.stop()
         await restore()

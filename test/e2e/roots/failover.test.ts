@@ -270,7 +270,7 @@ test('roots: a mesh outlives its leader', options, async (t) => {
 })
 
 test(
-  'roots: they start alike from one key file, with TLS and a user of etcd',
+  'roots: all roots start from the same key file, with etcd TLS and authentication',
   options,
   async (t) => {
     await using mesh = await openMesh(t)

@@ -1,4 +1,4 @@
-/** Roots that share an etcd, each with ports at which it comes back. */
+/** Roots that share an etcd and keep their ports across restarts. */
 import assert from 'node:assert/strict'
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
