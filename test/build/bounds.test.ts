@@ -20,7 +20,7 @@ function check(what: string, body: (builds: Builds, context: TestContext) => Pro
 const env = { PATH: '/usr/bin:/bin', out: '/build/out/out' }
 
 check(
-  'a fork bomb is told how many processes it may have, and the machine goes on',
+  'a fork bomb reports the process limit and does not affect the host',
   async (builds, context) => {
     const { of, reasons } = builds.executor.controls
     if (of.processes === undefined) return context.skip(reasons.join('; '))
@@ -35,7 +35,7 @@ check(
 )
 
 check(
-  'a build that got by without a refused process is told all the same',
+  'reaching the process limit is reported even if the build succeeds',
   async (builds, context) => {
     const { of, reasons } = builds.executor.controls
     if (of.processes === undefined) return context.skip(reasons.join('; '))
@@ -56,7 +56,7 @@ check('more outputs than allowed', async (builds) => {
   assert((outcome.diskBytes ?? 0) < 500 * MIB)
 })
 
-check('outputs that are all holes are as large as they say', async (builds) => {
+check('sparse outputs count with their apparent size', async (builds) => {
   const { outcome } = await builds.run('truncate -s 1P $out || truncate -s 8T $out', {
     env,
     limits: { ...LIMITS, maxOutputBytes: 5 * MIB },
@@ -89,7 +89,7 @@ check(
   },
 )
 
-check('empty files are not nothing', async (builds) => {
+check('empty files count toward the limit', async (builds) => {
   const { outcome } = await builds.run(
     `mkdir $out; perl -e 'for (1..10000) { open my $f, ">", "$ENV{out}/$_" or die }'`,
     { env, diskLimitBytes: 2 * MIB },
@@ -97,7 +97,7 @@ check('empty files are not nothing', async (builds) => {
   assert.deepEqual(outcome.end, { kind: 'limit', limit: 'disk', value: 2 * MIB })
 })
 
-check('one that opens all the files that it can does not take those of others', async (builds) => {
+check('a build that exhausts its file descriptors does not affect others', async (builds) => {
   const { outcome, stdout } = await builds.run(
     `perl -e 'my @all; for (1..3_000_000) { open my $f, "<", "/dev/null" or last; push @all, $f } print scalar(@all), "\\n"'`,
   )
@@ -106,7 +106,7 @@ check('one that opens all the files that it can does not take those of others', 
   assert.equal(await builds.output('echo still here'), 'still here\n')
 })
 
-check('who holds the pipes open after the end holds nobody up', async (builds) => {
+check('a process that keeps the pipes open does not delay completion', async (builds) => {
   const mark = uniqueSleep()
   const { outcome, stdout } = await builds.run(
     `echo said; (setsid sh -c 'sleep ${mark}; echo never' &); nohup sleep ${mark} & exit 0`,
@@ -117,7 +117,7 @@ check('who holds the pipes open after the end holds nobody up', async (builds) =
   assert.deepEqual(await processesWith(mark), [])
 })
 
-check('frozen, it does nothing and its limits of time stand still', async (builds, context) => {
+check('a frozen build makes no progress and its timeouts are paused', async (builds, context) => {
   const { of, reasons } = builds.executor.controls
   if (of.freeze === undefined) return context.skip(reasons.join('; '))
   const limits = { ...LIMITS, timeoutMs: 4000, maxSilentMs: 2000 }
@@ -146,7 +146,7 @@ check('frozen, it does nothing and its limits of time stand still', async (build
   assert.deepEqual((await build.outcome).end, { kind: 'cancelled' })
 })
 
-check('a line that tells that all is lost ends it at once', async (builds) => {
+check('a fatal log line ends the build immediately', async (builds) => {
   const limits = { ...LIMITS, fatal: ['out of cheese', 'Kernel panic'] }
   // The line comes in pieces, and in the end without a line feed.
   const { outcome, stdout } = await builds.run(
@@ -161,7 +161,7 @@ check('a line that tells that all is lost ends it at once', async (builds) => {
   assert.equal(message, `printed a line that run.fatal names, and was killed: ${line}`)
 })
 
-check('such a line counts also as the last words of a build that ends well', async (builds) => {
+check('a fatal log line also counts as the last line of a successful build', async (builds) => {
   const limits = { ...LIMITS, fatal: ['Kernel panic'] }
   const { outcome } = await builds.run('head -c 500000 /dev/zero; echo; echo Kernel panic', {
     limits,

@@ -118,7 +118,7 @@ for (const method of SEALED_METHODS) {
       await neighbour.build.outcome
     })
 
-    check('who runs it can be neither signalled, traced nor read', async () => {
+    check('a build cannot signal, trace or read the process that runs it', async () => {
       const executor =
         spawnerOf(builds.directory) ??
         childrenOf(process.pid).find((pid) =>
@@ -194,7 +194,7 @@ for (const method of SEALED_METHODS) {
       },
     )
 
-    check('an output that is a link leads nowhere when it is taken over', async () => {
+    check('a symlink output is not followed when it is collected', async () => {
       const host = join(builds.directory, `host-${method}`)
       await mkdir(host, { mode: 0o700 })
       await writeFile(join(host, 'private'), 'private', { mode: 0o600 })
@@ -211,7 +211,7 @@ for (const method of SEALED_METHODS) {
       assert.equal((await lstat(join(ran.directory, 'out/out'))).isSymbolicLink(), true)
     })
 
-    check('nobody on the host runs what it leaves with another identity', async () => {
+    check('files left by a build cannot run as another user on the host', async () => {
       const ran = await builds.run(
         `cp /bin/true /build/out/tool; chmod 6755 /build/out/tool; chmod 2755 /build/out; perl -e 'open my $f, ">", "/build/out/x"; chmod 04755, $f'; mkdir -m 2777 /build/out/d; true`,
       )
@@ -223,7 +223,7 @@ for (const method of SEALED_METHODS) {
     })
 
     check(
-      'what flees by a double fork, a session of its own or a deaf ear dies with it',
+      'processes that double-fork, call setsid or ignore signals die with the build',
       async () => {
         const mark = uniqueSleep()
         const { outcome } = await builds.run(

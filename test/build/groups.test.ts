@@ -267,7 +267,7 @@ class Bench implements AsyncDisposable {
   }
 }
 
-check('all that fork and flee are killed', ['kill'], async (bench) => {
+check('forked and detached processes are killed', ['kill'], async (bench) => {
   const group = bench.open()
   const shell = await bench.shell(
     'for i in 1 2 3 4 5; do (setsid sleep 1000 & exec env -i setsid sh -c "sleep 1000 & sleep 1000") & done; echo up; sleep 1000',
@@ -295,30 +295,34 @@ check(
   },
 )
 
-check('frozen it does nothing, and goes on', ['freeze', 'kill'], async (bench, version) => {
-  const group = bench.open()
-  const shell = await bench.shell('while :; do :; done', group)
-  const ticks = (): number => ticksOf(shell.pid)
-  await until('it runs', () => ticks() > 2)
-  assert.equal(group.freeze(true), true)
-  const stateOf = (): string =>
-    version === 2
-      ? readFileSync(join(group.at.freeze?.path ?? '', 'cgroup.events'), 'utf8')
-      : readFileSync(join(group.at.freeze?.path ?? '', 'freezer.state'), 'utf8')
-  await until('it is frozen', () => /^(?:FROZEN|frozen 1)$/m.test(stateOf()))
-  const before = ticks()
-  // Spin for longer than a tick, during which the frozen process must use no CPU.
-  const begin = process.cpuUsage().user
-  while (process.cpuUsage().user - begin < 100_000) continue
-  assert.equal(ticks(), before)
-  group.freeze(false)
-  await until('it runs again', () => ticks() > before)
-  group.freeze(true)
-  assert.equal(await group.kill(bench.clock), 0, 'what is frozen is killed as well')
-  await group.remove(bench.clock)
-})
+check(
+  'a frozen cgroup makes no progress until it is thawed',
+  ['freeze', 'kill'],
+  async (bench, version) => {
+    const group = bench.open()
+    const shell = await bench.shell('while :; do :; done', group)
+    const ticks = (): number => ticksOf(shell.pid)
+    await until('it runs', () => ticks() > 2)
+    assert.equal(group.freeze(true), true)
+    const stateOf = (): string =>
+      version === 2
+        ? readFileSync(join(group.at.freeze?.path ?? '', 'cgroup.events'), 'utf8')
+        : readFileSync(join(group.at.freeze?.path ?? '', 'freezer.state'), 'utf8')
+    await until('it is frozen', () => /^(?:FROZEN|frozen 1)$/m.test(stateOf()))
+    const before = ticks()
+    // Spin for longer than a tick, during which the frozen process must use no CPU.
+    const begin = process.cpuUsage().user
+    while (process.cpuUsage().user - begin < 100_000) continue
+    assert.equal(ticks(), before)
+    group.freeze(false)
+    await until('it runs again', () => ticks() > before)
+    group.freeze(true)
+    assert.equal(await group.kill(bench.clock), 0, 'what is frozen is killed as well')
+    await group.remove(bench.clock)
+  },
+)
 
-check('more than its memory ends it', ['memory', 'kill'], async (bench) => {
+check('exceeding the memory limit kills the process', ['memory', 'kill'], async (bench) => {
   const group = bench.open({ memoryBytes: 32 * 2 ** 20 })
   const shell = await bench.shell(`perl -e 'my $x = "a" x 200000000'; echo over`, group)
   await once(shell.stdout ?? shell, 'data')
@@ -327,7 +331,7 @@ check('more than its memory ends it', ['memory', 'kill'], async (bench) => {
   await group.remove(bench.clock)
 })
 
-check('a hard limit of processors holds, a share does not', ['cpu', 'kill'], async (bench) => {
+check('a hard CPU limit caps usage, and a CPU share does not', ['cpu', 'kill'], async (bench) => {
   const group = bench.open()
   const throttled = (): number =>
     numberIn(kernelControlFiles.read(join(group.at.cpu?.path ?? '', 'cpu.stat')), 'nr_throttled')

@@ -45,7 +45,7 @@ function contract(
   builds: () => Builds,
   check: (what: string, body: (context: TestContext) => Promise<void>) => void,
 ): void {
-  check('it has pseudo-terminals of its own, and the names of services', async (context) => {
+  check('a build has its own pseudo-terminals and can look up service names', async (context) => {
     const lacking = lacks('script', 'perl', '/etc/services')
     if (lacking !== false) return context.skip(lacking)
     const script = `script -qec 'tty; test -t 0 && stty size' /dev/null; ls /dev/pts; perl -e 'print getservbyname("https", "tcp") ? "known" : "unknown"'`
@@ -244,7 +244,7 @@ function contract(
     assert.equal(await builds().output('echo still here'), 'still here\n')
   })
 
-  check('how the build ended is told apart from what the sandbox met', async () => {
+  check('build failures are distinguished from sandbox errors', async () => {
     const end = async (...argv: string[]): Promise<unknown> =>
       (await builds().run(argv)).outcome.end
     assert.deepEqual(await end('true'), { kind: 'exited', code: 0 })
@@ -305,7 +305,7 @@ function contract(
     },
   )
 
-  check('what the build leaves running dies with it', async () => {
+  check('leftover processes are killed when the build ends', async () => {
     const mark = uniqueSleep()
     const { outcome } = await builds().run(
       `setsid sleep ${mark} </dev/null >/dev/null 2>&1 & (sleep ${mark} &); exit 0`,
@@ -315,7 +315,7 @@ function contract(
     assert(outcome.usage.wallMs < 10_000)
   })
 
-  check('timeout, silence, a flood and a cancel kill all of it and are told', async () => {
+  check('timeout, silence, a log flood and a cancel kill the build and are reported', async () => {
     const mark = uniqueSleep()
     const script = `(setsid sleep ${mark} &) ; trap '' TERM INT HUP; sleep ${mark}`
     const limits = { timeoutMs: 60_000, maxSilentMs: 60_000, maxLogBytes: 4096 }
@@ -341,7 +341,7 @@ function contract(
     assert.deepEqual(await processesWith(mark), [])
   })
 
-  check('limits change while it runs', async () => {
+  check('limits can be changed while the build runs', async () => {
     const { build } = await builds().start('echo begin; sleep 1000', {
       limits: { timeoutMs: 1_000_000, maxSilentMs: 1_000_000, maxLogBytes: 4096 },
     })

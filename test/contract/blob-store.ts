@@ -64,7 +64,7 @@ export function blobStoreContract(name: string, open: () => Promise<BlobStore>):
     })
   }
 
-  withStore('gives back what was put, of any size', async (store) => {
+  withStore('returns stored blobs of any size', async (store) => {
     for (const size of [
       0,
       1,
@@ -108,7 +108,7 @@ export function blobStoreContract(name: string, open: () => Promise<BlobStore>):
     }
   })
 
-  withStore('does not have what was not put', async (store) => {
+  withStore('reports unknown blobs as missing', async (store) => {
     const absent = refOf(text('absent'))
     assert.equal(await store.has(absent.digest), false)
     assert.equal(await store.sizeOf(absent.digest), undefined)
@@ -120,7 +120,7 @@ export function blobStoreContract(name: string, open: () => Promise<BlobStore>):
     assert.deepEqual(await store.missing([absent, present, absent]), [absent])
   })
 
-  withStore('refuses bytes of another name and keeps nothing of them', async (store) => {
+  withStore('rejects bytes that do not match the digest and stores nothing', async (store) => {
     const right = bytesOf(200_000)
     const wrong = Buffer.from(right)
     wrong[199_999] = (wrong[199_999] ?? 0) ^ 1
@@ -149,7 +149,7 @@ export function blobStoreContract(name: string, open: () => Promise<BlobStore>):
     assert.deepEqual(store.stats(), { count: 0, bytes: 0 })
   })
 
-  withStore('takes one blob from many writers at once', async (store) => {
+  withStore('accepts concurrent writes of the same blob', async (store) => {
     const bytes = bytesOf(300_000)
     await Promise.all(Array.from({ length: 8 }, () => store.put(inPieces(bytes), refOf(bytes))))
     assert.deepEqual(store.stats(), { count: 1, bytes: 300_000 })
@@ -181,14 +181,14 @@ export function blobStoreContract(name: string, open: () => Promise<BlobStore>):
     await assert.rejects(store.read(digest, 999), { code: 'MESH0211' })
   })
 
-  withStore('lists what it has', async (store) => {
+  withStore('lists its blobs', async (store) => {
     const refs = [await store.put(text('a')), await store.put(text('bc'))]
     const listed = (await toArray(store.list())).map(({ digest, size }) => ({ digest, size }))
     assert.deepEqual(listed.toSorted(byDigest), refs.toSorted(byDigest))
     assert.deepEqual(store.stats(), { count: 2, bytes: 3 })
   })
 
-  withStore('takes files, moved or copied, and no links', async (store) => {
+  withStore('imports files by move or copy, and rejects links', async (store) => {
     const directory = mkdtempSync(join(tmpdir(), 'mesh-'))
     try {
       for (const size of [0, 10, 700_000]) {

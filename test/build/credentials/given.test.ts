@@ -67,7 +67,7 @@ for (const method of [...SEALED_METHODS, 'none'] as const)
       })
     }
 
-    check('each is a file that only the build can read, with exactly its bytes', async () => {
+    check('each secret is a file with its exact bytes that only the build can read', async () => {
       const all = Buffer.from(Array.from({ length: 1024 }, (_, at) => at % 256))
       const large = randomBytes(CREDENTIAL_BYTES_MAX)
       const output = await builds.output(
@@ -93,7 +93,7 @@ for (const method of [...SEALED_METHODS, 'none'] as const)
       assert.equal(await builds.output('ls $CREDENTIALS_DIRECTORY | wc -l', given(many)), '16\n')
     })
 
-    check('nothing of them is in the log, however it is printed', async () => {
+    check('secrets never appear in the log, however they are printed', async () => {
       const ran = await builds.run(
         `cd "$CREDENTIALS_DIRECTORY"
         cat npm-token signing.key; echo "token=$(cat npm-token)!" >&2
@@ -113,7 +113,7 @@ for (const method of [...SEALED_METHODS, 'none'] as const)
           assert(!printed.includes(secret), `${secret} in ${printed}`)
     })
 
-    check('they are nowhere else on the machine, and gone with the build', async () => {
+    check('secrets are stored nowhere else and are removed with the build', async () => {
       const mark = uniqueSleep()
       const { build, directory } = await builds.start(
         `cat "$CREDENTIALS_DIRECTORY/npm-token" > /dev/null && sleep ${mark}`,
@@ -146,7 +146,7 @@ for (const method of [...SEALED_METHODS, 'none'] as const)
     })
 
     check(
-      'a build without any has no such directory, and one that comes twice is refused',
+      'a build without secrets has no credentials directory, and duplicates are rejected',
       async () => {
         assert.equal(
           await builds.output('ls -d /build/credentials 2>/dev/null || echo none'),

@@ -182,7 +182,7 @@ for (const method of [...SEALED_METHODS, 'none'] as const) {
       else context.skip(whyNot(method, scene.builds))
     })
 
-  check('a build that tells its secret, and fails, leaves nothing of it', async (scene) => {
+  check('a build that prints its secret and fails leaves no trace of it', async (scene) => {
     const script = `
       env; cat "$CREDENTIALS_DIRECTORY/npm-token"; ls /proc; cat /proc/self/environ /proc/$$/cmdline
       cp "$CREDENTIALS_DIRECTORY/npm-token" ~/.npmrc; ln -s "$CREDENTIALS_DIRECTORY" here
