@@ -1,4 +1,4 @@
-/** What people are told when the disk of a data directory keeps a daemon from starting. */
+/** Tests of the errors shown when a disk problem keeps the daemon from starting. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { MeshError } from '../../src/base/errors.ts'
@@ -10,7 +10,7 @@ const withCode = (code: string): Error =>
 const ofDatabase = (text: string): Error =>
   new Error('Database failed to open', { cause: new Error(`IO error: /d/CURRENT: ${text}`) })
 
-test('start-room: a disk that is full, read-only, forbidden or failing is no bug of ours', async () => {
+test('start-room: a full, read-only, inaccessible or failing disk is not reported as an internal error', async () => {
   const told = async (error: Error): Promise<string | undefined> => {
     const found = await startError(error, import.meta.dirname)
     return found instanceof MeshError ? found.code : undefined

@@ -1,4 +1,4 @@
-/** Controllers of machines, for tests: a Redfish service, and the simulator of OpenIPMI. */
+/** Fake BMCs for tests: a Redfish service and the OpenIPMI simulator. */
 import { execFileSync, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
@@ -13,11 +13,11 @@ import { freePort } from '../../e2e/meshes.ts'
 export interface Bmc {
   readonly power: string
   isOn: boolean
-  /** What was asked for. */
+  /** The reset requests received so far. */
   readonly resets: string[]
 }
 
-/** A key and a certificate that no authority has signed. */
+/** Creates a key and a self-signed certificate. */
 function certificate(directory: string) {
   const [key, cert] = [join(directory, 'key.pem'), join(directory, 'cert.pem')]
   execFileSync(
@@ -37,7 +37,7 @@ export async function redfishService(
   t: TestContext,
   directory: string,
   { user, password }: { readonly user: string; readonly password: string },
-  /** Answers requests in the place of the service, where it gives an answer. */
+  /** Overrides the response to a request, unless it returns undefined. */
   instead: (
     line: string,
   ) => readonly [status: number, headers: OutgoingHttpHeaders] | undefined = () => undefined,
@@ -143,7 +143,7 @@ user 2 true "${user}" "${password}" admin 10 none md2 md5 straight
   return { power: `ipmi:127.0.0.1:${port}` }
 }
 
-/** A libvirtd that knows nothing of this machine, with a domain `test` that runs: where it is connected to. */
+/** Starts an isolated libvirtd with a running domain named `test`, and returns its connection URI. */
 export async function testDomain(t: TestContext, directory: string): Promise<string> {
   const home = join(directory, 'libvirt')
   mkdirSync(home)
@@ -162,7 +162,7 @@ export async function testDomain(t: TestContext, directory: string): Promise<str
   const socket = join(home, 'libvirt-sock')
   await until('libvirtd', async () => existsSync(socket) || undefined)
   const uri = `test+unix:///default?socket=${socket}`
-  // The domain is there for as long as somebody is connected.
+  // The domain exists only while a client is connected.
   const guest = spawn('virsh', ['--connect', uri], { stdio: ['pipe', 'pipe', 'ignore'] })
   t.after(() => guest.kill('SIGKILL'))
   guest.stdin.write('uri\n')

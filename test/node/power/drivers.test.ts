@@ -1,4 +1,4 @@
-/** Machines are switched by what switches real ones: ipmitool, Redfish over HTTPS, packets that wake, and scripts. */
+/** Tests of the power drivers against real tools: ipmitool, Redfish over HTTPS, Wake-on-LAN and scripts. */
 import assert from 'node:assert/strict'
 import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
@@ -28,7 +28,7 @@ const driverDeps = (directory: string) => ({
   scripts: directory,
 })
 
-/** A node with a controller, and a root that gives it one command after the other. */
+/** Starts a power controller with a fake root that sends it commands one by one. */
 function beside(t: TestContext, clock: Clock = systemClock()) {
   const directory = mkdtempSync(join(tmpdir(), 'mesh-power-'))
   t.after(() => rmSync(directory, { recursive: true, force: true }))
@@ -36,7 +36,7 @@ function beside(t: TestContext, clock: Clock = systemClock()) {
   mkdirSync(scripts)
   const tasks: object[] = []
   const ended = new Map<string, { isDone: boolean; isOn: boolean | null; note: string }>()
-  /** Those that did not obey; others were not asked. */
+  /** IDs of the commands that reported their machine as broken. */
   const broken = new Set<string>()
   const said: string[] = []
   const controller = new PowerController({
@@ -71,7 +71,7 @@ function beside(t: TestContext, clock: Clock = systemClock()) {
   return { directory, scripts, run, start, outcomeOf, controller, said, broken }
 }
 
-/** What the simulated controller runs: the file `isOn` is there while the machine is on. */
+/** Writes the script that the simulated BMC runs. The file `isOn` exists while the machine is on. */
 function switchedMachine(directory: string) {
   const [machine, isOn] = [join(directory, 'machine'), join(directory, 'on')]
   writeFileSync(
@@ -90,7 +90,7 @@ esac
 }
 
 test(
-  'power: a Redfish service shuts a machine down, and shows what it is',
+  "power: the Redfish driver switches a machine and verifies the service's certificate",
   { skip: lacks('openssl') },
   async (t) => {
     const { directory, run, said } = beside(t)
@@ -106,7 +106,7 @@ test(
       'network',
     )
     assert.equal(bmc.resets.at(-1), 'Once Pxe')
-    // Its certificate is its own: the fingerprint is told, and nothing else is sent.
+    // The certificate is self-signed: the driver reports its fingerprint and sends no request.
     const unknown = await run(`redfish:${bmc.origin}`, 'status')
     assert.equal(unknown.isDone, false)
     assert.match(unknown.note, /no trusted CA has signed the certificate/)
@@ -118,7 +118,7 @@ test(
   },
 )
 
-/** Waits for the pause between two tries, lets it pass, and gives its length. */
+/** Waits for the retry delay to start, advances the clock past it, and returns its length. */
 async function passPause(clock: ManualClock): Promise<number> {
   // The other timer is the five minutes that a command may take.
   const pauseMs = await until('a pause', async () =>
@@ -129,7 +129,7 @@ async function passPause(clock: ManualClock): Promise<number> {
 }
 
 test(
-  'power: a busy Redfish service is asked again, five times, when it says',
+  'power: a request to a busy Redfish service is retried up to five times, honouring Retry-After',
   { skip: lacks('openssl') },
   async (t) => {
     const clock = new ManualClock(Date.parse('2030-01-01T00:00:00Z'))
@@ -153,7 +153,7 @@ test(
 )
 
 test(
-  'power: redirects of a Redfish service are followed within its origin alone',
+  'power: Redfish redirects are followed only within the same origin',
   { skip: lacks('openssl') },
   async (t) => {
     const { directory } = beside(t)
@@ -176,7 +176,7 @@ test(
 )
 
 test(
-  'power: ipmitool switches a machine, with the password in no process list',
+  'power: ipmitool switches a machine without the password on its command line',
   { skip: lacks('ipmi_sim', 'ipmitool') },
   async (t) => {
     const { directory, run } = beside(t)
@@ -233,7 +233,7 @@ test(
   },
 )
 
-test('power: the packet that wakes a machine has its address sixteen times', async (t) => {
+test('power: the Wake-on-LAN packet repeats the MAC address sixteen times', async (t) => {
   const { run, broken } = beside(t)
   const card = createSocket('udp4').bind(0, '127.0.0.1')
   t.after(() => card.close())
@@ -248,7 +248,7 @@ test('power: the packet that wakes a machine has its address sixteen times', asy
   assert.equal(broken.size, 0)
 })
 
-test('power: a script is told as those of Beaker are; what it prints shows no password', async (t) => {
+test("power: a script gets Beaker's environment variables, and the password is masked in its output", async (t) => {
   const { directory, scripts, run, broken } = beside(t)
   const said = join(directory, 'said')
   const line = '$power_mode $power_address $power_id $power_user $power_pass'
@@ -258,7 +258,7 @@ test('power: a script is told as those of Beaker are; what it prints shows no pa
   const off = { isDone: true, isOn: false, note: '' }
   assert.deepEqual(await run('', 'off', { machine }), off)
   assert.equal(readFileSync(said, 'utf8'), `off 10.0.0.9 4 admin ${BMC.password}\n`)
-  // A node that ended while it ran cannot know, and does not do it twice.
+  // A node that crashed during the command cannot know the outcome, and does not repeat the command.
   rmSync(said)
   const again = await run('', 'off', { machine, isAgain: true })
   assert.match(again.note, /nobody knows whether "off" was done/)
@@ -270,7 +270,7 @@ test('power: a script is told as those of Beaker are; what it prints shows no pa
   )
 })
 
-test('power: a hung script ends with all that it started', async (t) => {
+test('power: a hung script is killed with all its child processes', async (t) => {
   const clock = new ManualClock()
   const { directory, scripts, start, outcomeOf } = beside(t, clock)
   const pids = join(directory, 'pids')
@@ -291,7 +291,7 @@ test('power: a hung script ends with all that it started', async (t) => {
   )
 })
 
-test('power: an orderly end waits for what runs, and tells of it', async (t) => {
+test('power: a graceful shutdown waits for running commands and reports their outcome', async (t) => {
   const { scripts, directory, start, controller, outcomeOf } = beside(t)
   const go = join(directory, 'go')
   const script = `#!/bin/sh\ntouch ${go}.asked\nuntil [ -e ${go} ]; do sleep 0.05; done\n`

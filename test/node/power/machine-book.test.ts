@@ -1,4 +1,4 @@
-/** The root's book of machines: what is done when, on a clock that is stepped. */
+/** Tests of the root's machine registry and its queue of power commands, on a manual clock. */
 import assert from 'node:assert/strict'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -26,7 +26,7 @@ async function openBook(t: TestContext, powers: Readonly<Record<string, string>>
   return { book, clock, open }
 }
 
-/** What the node beside all machines is to do, as `on a`. */
+/** Returns the commands that are due for the controlling node, formatted like `on a`. */
 async function taken(book: MachineBook, report: Parameters<MachineBook['take']>[0] = NOTHING) {
   const { due, againMs } = await book.take(
     report,
@@ -49,7 +49,7 @@ const order = (
   ...machines: string[]
 ) => book.order({ machines, force: false }, 'ann', () => ({ action }))
 
-test('machines: one command for a machine, and for a power strip, at a time', async (t) => {
+test('machines: only one command runs at a time per machine and per power strip', async (t) => {
   const { book, clock } = await openBook(t, {
     a: 'fence:apc@10.0.0.1',
     b: 'fence:apc@10.0.0.1',
@@ -61,7 +61,7 @@ test('machines: one command for a machine, and for a power strip, at a time', as
   const [a = '', c = ''] = first.ids
   assert.deepEqual((await taken(book, { ...NOTHING, running: [a, c] })).words, [])
   assert.deepEqual((await taken(book, { ...ended(a), running: [c] })).words, ['on b'])
-  // The machine itself is left alone for a while, its neighbours on the strip are not.
+  // The quiet period applies to the machine itself, not to other machines on the strip.
   await order(book, 'off', 'a')
   const b = book.commands.find(({ machine }) => machine === 'b')?.id
   const early = await taken(book, { ...ended(b), running: [c] })
@@ -70,7 +70,7 @@ test('machines: one command for a machine, and for a power strip, at a time', as
   assert.deepEqual((await taken(book, { ...NOTHING, running: [c] })).words, ['off a'])
 })
 
-test('machines: a cycle is off and on, and ends with a failed off', async (t) => {
+test('machines: a power cycle runs off and then on, and stops if off fails', async (t) => {
   const { book, clock } = await openBook(t, { a: 'ipmi:10.0.0.1' })
   await order(book, 'cycle', 'a')
   const { words, ids } = await taken(book)
@@ -101,11 +101,11 @@ test('machines: a cycle is off and on, and ends with a failed off', async (t) =>
   assert.equal((await order(book, 'on', 'a')).length, 1)
 })
 
-test('machines: after a crash of its node nothing is repeated blindly', async (t) => {
+test('machines: a command is marked as a retry after the controlling node crashes', async (t) => {
   const { book, open } = await openBook(t, { a: 'ipmi:10.0.0.1' })
   await order(book, 'off', 'a')
   assert.deepEqual((await taken(book)).words, ['off a'])
-  // The answer was lost: the node has begun nothing.
+  // The response was lost, so the node has not started the command.
   assert.deepEqual((await taken(book)).words, ['off a'])
   const afterwards = { ...NOTHING, boot: 'b-2' }
   assert.deepEqual((await taken(book, afterwards)).words, ['again off a'])
@@ -122,7 +122,7 @@ test('machines: after a crash of its node nothing is repeated blindly', async (t
   )
 })
 
-test('machines: while its node is away orders do not pile up, and grow old', async (t) => {
+test('machines: while the controlling node is offline, commands are deduplicated and expire after a day', async (t) => {
   const { book, clock } = await openBook(t, { a: 'wol:52-54-00-12-34-56' })
   const [first] = await order(book, 'on', 'a')
   for (let at = 0; at < 100; at += 1) await order(book, 'on', 'a')
@@ -141,7 +141,7 @@ test('machines: while its node is away orders do not pile up, and grow old', asy
   assert.deepEqual(book.find('a').macs, ['52:54:00:12:34:56'])
 })
 
-test('machines: a node switches its own alone, and nothing before its jobs have ended', async (t) => {
+test('machines: a node switches only its own machines, and only after their jobs have finished', async (t) => {
   const { book } = await openBook(t, { a: 'ipmi:10.0.0.1' })
   await order(book, 'off', 'a')
   assert.deepEqual(

@@ -1,4 +1,4 @@
-/** One start of another system: with the real programs of GRUB, and stand-ins for what asks the disk and the firmware. */
+/** Tests of one-time boot selection, with the real GRUB tools and fakes for the disk and firmware queries. */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
@@ -59,7 +59,7 @@ function openMachine(
   }
 }
 
-test('next-boot: entries of GRUB have titles and ids, those of submenus too', () => {
+test('next-boot: parses the titles and ids of GRUB entries, including submenus', () => {
   assert.deepEqual(entriesOfGrub(CONFIG), [
     { id: 'gnulinux-simple-1', title: 'Debian GNU/Linux' },
     { id: 'gnulinux-advanced-1>gnulinux-6.1', title: 'Debian, with Linux 6.1' },
@@ -67,15 +67,19 @@ test('next-boot: entries of GRUB have titles and ids, those of submenus too', ()
   ])
 })
 
-test('next-boot: GRUB is told what to start once', { skip: lacks('grub-reboot') }, async (t) => {
-  const { start, chosen } = openMachine(t)
-  assert.equal(await start('Debian, with Linux 6.1'), 'Debian, with Linux 6.1 (GRUB)')
-  assert.equal(chosen(), 'next_entry=gnulinux-advanced-1>gnulinux-6.1')
-  assert.equal(await start('other'), 'Other (GRUB)')
-  assert.equal(chosen(), 'next_entry=other')
-})
+test(
+  'next-boot: sets the GRUB entry for the next boot',
+  { skip: lacks('grub-reboot') },
+  async (t) => {
+    const { start, chosen } = openMachine(t)
+    assert.equal(await start('Debian, with Linux 6.1'), 'Debian, with Linux 6.1 (GRUB)')
+    assert.equal(chosen(), 'next_entry=gnulinux-advanced-1>gnulinux-6.1')
+    assert.equal(await start('other'), 'Other (GRUB)')
+    assert.equal(chosen(), 'next_entry=other')
+  },
+)
 
-test('next-boot: what the machine would stay in is refused', async (t) => {
+test('next-boot: fails if GRUB could not reset the entry after one boot', async (t) => {
   for (const [options, why] of [
     [
       { abstraction: 'lvm' },
@@ -87,7 +91,7 @@ test('next-boot: what the machine would stay in is refused', async (t) => {
     await assert.rejects(openMachine(t, options).start('Other'), { code: 'MESH0604', message: why })
 })
 
-test('next-boot: the firmware knows its entries by their names', async (t) => {
+test('next-boot: selects a firmware boot entry by name', async (t) => {
   const list = `[ $# = 0 ] || { echo "$@" > "$(dirname "$0")/../asked"; exit; }
 printf 'BootCurrent: 0001\\nBootOrder: 0001,0004\\nBoot0001* debian\\tHD(1)\\nBoot0004* Rescue disk\\tHD(2)\\n'`
   const machine = openMachine(t, { config: '', efibootmgr: list })

@@ -1,4 +1,4 @@
-/** What is done with a machine that obeys in part. */
+/** Tests of power commands on a machine that ignores some of them. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { systemRandom } from '../../../src/base/random.ts'
@@ -7,7 +7,7 @@ import type { PowerDriver } from '../../../src/node/power/driver.ts'
 import { turnOver } from '../../store/support.ts'
 import { ManualClock } from '../manual-clock.ts'
 
-test('obey: a system that does not shut down is switched off, and that is told', async () => {
+test('obey: a machine that ignores a shutdown is powered off, with a note', async () => {
   const clock = new ManualClock()
   const sent: string[] = []
   const driver: PowerDriver = {

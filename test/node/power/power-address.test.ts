@@ -1,9 +1,9 @@
-/** How people write where a machine is switched. */
+/** Tests of parsing power addresses. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { parsePower, placeOf } from '../../../src/node/power/power-address.ts'
 
-test('power-address: the usual spellings', () => {
+test('power-address: parses the common formats', () => {
   assert.deepEqual(parsePower('ipmi:10.0.0.7'), { kind: 'ipmi', host: '10.0.0.7', port: 623 })
   assert.deepEqual(parsePower('ipmi:[fe80::1]:6230'), {
     kind: 'ipmi',
@@ -36,12 +36,12 @@ test('power-address: the usual spellings', () => {
   })
 })
 
-test('power-address: one power strip is one place', () => {
+test('power-address: addresses on the same power strip map to the same device', () => {
   assert.equal(placeOf(parsePower('fence:apc@pdu')), placeOf(parsePower('fence:apc_snmp@pdu')))
   assert.notEqual(placeOf(parsePower('ipmi:a')), placeOf(parsePower('ipmi:b')))
 })
 
-test('power-address: nothing that a program would take for an option or a command', () => {
+test('power-address: rejects text that could inject an option or a command', () => {
   for (const text of [
     ...['ipmi:-x', 'ipmi:', 'ipmi:a b', 'virsh:--help', 'virsh:qemu+ssh://h/s?command=/x#b'],
     ...['fence:../x@pdu', 'script:/usr/bin/id', 'script:../x', 'script:-x', 'wol:12:34'],

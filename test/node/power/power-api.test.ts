@@ -1,4 +1,4 @@
-/** What the root says and does about machines: with nodes that come and go, on a clock that is stepped. */
+/** Tests of the root's power API and autoscaling, with nodes that connect and disconnect, on a manual clock. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { z } from 'zod'
@@ -22,7 +22,7 @@ const MINUTE_MS = 60_000
 
 type Ended = { id: string; isOn?: boolean | null; isDone?: boolean; isBroken?: boolean }
 
-/** The node beside machines asks what to do. */
+/** Polls for power commands as the controlling node. */
 async function work(
   bench: Bench,
   node: string,
@@ -50,13 +50,13 @@ const commands = async (bench: Bench) =>
     ({ action, machine, by, state }) => `${action} ${machine} by ${by}: ${state}`,
   )
 
-/** Some time passes, and with it heartbeats. */
+/** Advances the clock and runs a heartbeat. */
 async function pass(bench: Bench, ms: number): Promise<void> {
   bench.clock.step(ms)
   await bench.api.power.beat()
 }
 
-/** Nodes that were there, and whose machines were switched off. */
+/** Connects the nodes, registers their machines and powers them off. */
 async function sleeping(bench: Bench, names: readonly string[], more: object = {}): Promise<void> {
   for (const name of names) {
     bench.node(name)
@@ -79,7 +79,7 @@ async function sleeping(bench: Bench, names: readonly string[], more: object = {
   await pass(bench, MINUTE_MS)
 }
 
-test('power: a machine that does not come back is broken, and waiting jobs are told so', async () => {
+test('power: a machine that fails to boot is marked broken, and waiting jobs show that reason', async () => {
   await using bench = await Bench.open()
   await sleeping(bench, ['a'])
   await bench.submit('r', [derivation('job')])
@@ -117,7 +117,7 @@ test('power: a machine that could not be switched off counts as broken while its
   assert.equal(await brokenCount(), 1)
 })
 
-test('power: jobs wake one machine, the strongest, and none that somebody has drained', async () => {
+test('power: waiting jobs wake only the most powerful machine, and never a drained machine', async () => {
   await using bench = await Bench.open()
   await sleeping(bench, ['a', 'b', 'c'], { wake: true })
   await bench.answer('POST', '/api/nodes/drain', { selector: 'name=a' })
@@ -130,7 +130,7 @@ test('power: jobs wake one machine, the strongest, and none that somebody has dr
   assert.match(woken[0] ?? '', /^on [bc] by autoscale: waiting$/)
 })
 
-test('power: no other machine is woken for jobs while one is given its system', async () => {
+test('power: jobs wake no further machine while one is being provisioned', async () => {
   await using bench = await Bench.open()
   await sleeping(bench, ['a', 'b'], { wake: true })
   const image = {
@@ -150,7 +150,7 @@ test('power: no other machine is woken for jobs while one is given its system', 
   assert.match(scaled.find(({ name }) => name === 'a')?.why ?? '', /^it is back in about /)
 })
 
-test('power: a machine without `wake` stays off, whoever waits', async () => {
+test('power: a machine without `wake` stays off even if jobs are waiting', async () => {
   await using bench = await Bench.open()
   await sleeping(bench, ['a'])
   await bench.submit('r', [derivation('job')])
@@ -158,7 +158,7 @@ test('power: a machine without `wake` stays off, whoever waits', async () => {
   assert.deepEqual(await commands(bench), ['off a by ann: done'])
 })
 
-test('power: the password is for nodes with its tag, and a node switches its own machines alone', async () => {
+test("power: only nodes with the secret's tag get the password, and a node switches only its own machines", async () => {
   await using bench = await Bench.open()
   const secret = { tag: 'power', users: [], value: Buffer.from('geheim').toString('base64') }
   assert.equal((await bench.answer('POST', '/api/secrets/bmc', secret)).status, 200)
@@ -175,7 +175,7 @@ test('power: the password is for nodes with its tag, and a node switches its own
 
 const scale = (bench: Bench) => bench.call(ScaleView, 'GET', '/api/autoscale')
 
-test('power: idle machines go to sleep when somebody has asked for it, but for some that stay on', async () => {
+test('power: with autoscaling enabled, idle machines are powered off unless they are still needed', async () => {
   await using bench = await Bench.open()
   for (const name of ['a', 'b']) {
     bench.node(name)
@@ -185,7 +185,7 @@ test('power: idle machines go to sleep when somebody has asked for it, but for s
     for (let at = 0; at < 3 * minutes; at += 1) {
       for (const name of ['a', 'b']) bench.tell(name)
       await pass(bench, MINUTE_MS / 3)
-      // What is saved is saved between two heartbeats.
+      // Lets pending writes finish between heartbeats.
       await turnOver()
     }
   }
@@ -217,7 +217,7 @@ test('power: idle machines go to sleep when somebody has asked for it, but for s
   assert.deepEqual(await commands(bench), ['off b by autoscale: waiting'])
 })
 
-test('power: a worker that keeps blobs sleeps as well where another store node stays on', async () => {
+test('power: a worker with the store role is powered off only if another store node stays on', async () => {
   await using bench = await Bench.open()
   for (const name of ['a', 'b']) {
     bench.node(name, ['worker', 'store'])
@@ -240,7 +240,7 @@ test('power: a worker that keeps blobs sleeps as well where another store node s
   ])
 })
 
-test('power: a machine that is switched by hand keeps no other one from being woken', async () => {
+test('power: a manually switched machine does not prevent waking another machine', async () => {
   await using bench = await Bench.open()
   await sleeping(bench, ['a'])
   await sleeping(bench, ['b'], { wake: true })
@@ -251,7 +251,7 @@ test('power: a machine that is switched by hand keeps no other one from being wo
   assert.equal(told[0], 'it is switched by hand')
 })
 
-test('power: a machine that is removed leaves the others their commands', async () => {
+test('power: removing a machine keeps the commands of other machines', async () => {
   await using bench = await Bench.open()
   await sleeping(bench, ['a', 'b'])
   await bench.call(MachineView, 'POST', '/api/machines/a/remove', {})
@@ -263,7 +263,7 @@ test('power: a machine that is removed leaves the others their commands', async 
   )
 })
 
-test('power: a machine that is being woken is not drained any more when it comes back', async () => {
+test('power: waking a machine ends its drain', async () => {
   await using bench = await Bench.open()
   await sleeping(bench, ['a'])
   const drained = async () => (await bench.call(z.array(DrainView), 'GET', '/api/drains')).length
@@ -273,7 +273,7 @@ test('power: a machine that is being woken is not drained any more when it comes
   assert.equal(await drained(), 0)
 })
 
-test('power: who ends the drain of a machine that is to go off keeps it on', async () => {
+test('power: undraining a machine cancels its pending power-off', async () => {
   await using bench = await Bench.open()
   bench.node('a')
   await bench.call(MachineView, 'POST', '/api/machines/a', { power: 'ipmi:a' })
@@ -290,7 +290,7 @@ test('power: who ends the drain of a machine that is to go off keeps it on', asy
   )
 })
 
-test('power: a machine whose node is gone does not count as one that is on', async () => {
+test('power: a machine whose node is offline does not count as awake', async () => {
   await using bench = await Bench.open()
   await sleeping(bench, ['a'], { wake: true })
   bench.node('b')
@@ -305,10 +305,10 @@ test('power: a machine whose node is gone does not count as one that is on', asy
   assert.deepEqual(await beats(), ['on a by autoscale: waiting'])
 })
 
-test('power: at the hours that somebody names machines are on before there is work', async () => {
+test('power: machines are woken during the configured hours even without jobs', async () => {
   await using bench = await Bench.open()
   await sleeping(bench, ['a', 'b'], { wake: true })
-  // By the clock on the wall here.
+  // In local time.
   const hour = new Date(bench.clock.wallMs()).getHours()
   const hours = `${(hour + 1) % 24}:00-${(hour + 3) % 24}:00`
   const set = await bench.call(ScaleView, 'POST', '/api/autoscale', { hours, awake: 1 })
@@ -326,11 +326,11 @@ test('power: at the hours that somebody names machines are on before there is wo
   assert.deepEqual(none.hours, [])
 })
 
-test('power: machines that are on are left to do what they can do soon', async () => {
+test('power: no machine is woken if the running machines will finish the jobs soon', async () => {
   await using bench = await Bench.open()
   await sleeping(bench, ['a', 'b'], { wake: true })
   bench.node('c')
-  // Four at once take 10 s each.
+  // Four jobs run at once, at 10 s each.
   const jobs = Array.from({ length: 5 }, (_, at) => derivation(`job-${at}`))
   await bench.submit('r', jobs)
   for (let beat = 0; beat < 4; beat += 1) {
@@ -341,7 +341,7 @@ test('power: machines that are on are left to do what they can do soon', async (
     (await commands(bench)).filter((line) => line.startsWith('on ')),
     [],
   )
-  // Nobody knows how long they take; the last has waited too long by now.
+  // The duration of the jobs is unknown, and the last job has now waited too long.
   for (let beat = 0; beat < 60; beat += 1) {
     bench.tell('c')
     await pass(bench, 4_000)
@@ -350,10 +350,10 @@ test('power: machines that are on are left to do what they can do soon', async (
   assert.deepEqual(woken, ['on a by autoscale: waiting'])
 })
 
-test('power: a machine that does not come back from another system is restarted once, then broken', async () => {
+test('power: a machine that fails to boot another system is restarted once, then marked broken', async () => {
   await using bench = await Bench.open()
   const ended = async (action: string): Promise<void> => {
-    // Its node takes no new jobs from the first question on.
+    // The first poll starts draining the node.
     if (action === 'off') await work(bench, 'root')
     const given = await work(bench, action === 'boot' ? 'a' : 'root')
     assert.deepEqual(
@@ -371,7 +371,7 @@ test('power: a machine that does not come back from another system is restarted 
   bench.node('a')
   await pass(bench, MINUTE_MS)
   await bench.call(z.array(PowerView), 'POST', '/api/machines/a/boot', { entry: 'Other' })
-  // The machine itself changes its boot loader; whoever switches it does the rest.
+  // The machine's own node sets the boot entry; the controlling node does the power cycle.
   assert.deepEqual(await work(bench, 'root'), [])
   await ended('boot')
   await ended('off')
@@ -386,7 +386,7 @@ test('power: a machine that does not come back from another system is restarted 
   assert.equal((await machines(bench))[0]?.state, 'broken')
 })
 
-test('power: the console of a machine that starts tells why it is broken, and that of a running one does not', async () => {
+test('power: a console error marks a machine as broken only while it boots', async () => {
   await using bench = await Bench.open()
   await sleeping(bench, ['a'])
   const line = 'Kernel panic'

@@ -1,4 +1,4 @@
-/** The key of a node: made once, kept private, the same peer id as libp2p's. */
+/** Tests of the node key: created once, kept private, and with the same peer id as in libp2p. */
 import assert from 'node:assert/strict'
 import { chmod, mkdtemp, readFile, rm, stat, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
@@ -18,7 +18,7 @@ async function temporary() {
   return { directory, [Symbol.asyncDispose]: () => rm(directory, { recursive: true }) }
 }
 
-test('identity: made at the first start, the same ever after, for its owner alone', async () => {
+test('identity: the key is created at the first start, reused afterwards, and readable only by its owner', async () => {
   await using place = await temporary()
   const first = await openIdentity({ random }, place)
   assert(PeerId.safeParse(first.peerId).success)
@@ -45,7 +45,7 @@ test('identity: libp2p derives the same peer id from the seed', async () => {
   }
 })
 
-test('identity: a draft that a killed daemon left behind is replaced', async () => {
+test('identity: a partial key file left by a killed daemon is replaced', async () => {
   await using place = await temporary()
   await openIdentity({ random }, place)
   const key = join(place.directory, 'identity/key')
@@ -54,7 +54,7 @@ test('identity: a draft that a killed daemon left behind is replaced', async () 
   assert.equal((await openIdentity({ random }, place)).seed.length, 32)
 })
 
-test('identity: a key of another length or open to others is refused', async () => {
+test('identity: a key with the wrong length or loose permissions is rejected', async () => {
   await using place = await temporary()
   await openIdentity({ random }, place)
   const key = join(place.directory, 'identity/key')

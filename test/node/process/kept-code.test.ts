@@ -1,4 +1,4 @@
-/** The programs of a package start, whatever became of the compiled code that they keep. */
+/** Packaged programs must start regardless of the state of their compile cache. */
 import assert from 'node:assert/strict'
 import { execFileSync, spawnSync } from 'node:child_process'
 import { globSync, mkdtempSync, readdirSync, rmSync, statSync, writeFileSync } from 'node:fs'
@@ -7,7 +7,7 @@ import { basename, join } from 'node:path'
 import { test } from 'node:test'
 import { MESH, MESH_NODE } from '../../support/programs.ts'
 
-test('compiled code that is damaged is not used', (t) => {
+test('a corrupt compile cache is ignored', (t) => {
   const cache = mkdtempSync(join(tmpdir(), 'mesh-compiled-'))
   t.after(() => rmSync(cache, { recursive: true }))
   const version = (): string =>
@@ -23,7 +23,7 @@ test('compiled code that is damaged is not used', (t) => {
   }
 })
 
-test('a command keeps its compiled code when it has succeeded, and not again', (t) => {
+test('a command writes its compile cache once, after its first success', (t) => {
   const cache = mkdtempSync(join(tmpdir(), 'mesh-compiled-'))
   t.after(() => rmSync(cache, { recursive: true }))
   const env = { ...process.env, NODE_COMPILE_CACHE: cache, MESH_WARM: '0' }

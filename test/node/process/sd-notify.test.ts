@@ -1,4 +1,4 @@
-/** What the service manager is told, through a stand-in for systemd-notify and through the real one. */
+/** Tests of systemd notifications, with a fake systemd-notify and with the real program. */
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -12,7 +12,7 @@ import { createServiceManager } from '../../../src/node/process/sd-notify.ts'
 import { lacks } from '../../support/needs.ts'
 import { ManualClock } from '../manual-clock.ts'
 
-/** A `systemd-notify` that writes down its arguments and environment. */
+/** Creates a fake `systemd-notify` that records its arguments and environment. */
 async function standIn(options: { exit?: number } = {}) {
   const directory = await mkdtemp(join(tmpdir(), 'mesh-notify-'))
   const program = join(directory, 'systemd-notify')
@@ -27,7 +27,7 @@ async function standIn(options: { exit?: number } = {}) {
   }
 }
 
-/** Lines of a log, and a way to wait for nothing in particular but turns of the event loop. */
+/** Returns a logger and the lines that it writes. */
 function logged() {
   const lines: string[] = []
   return { lines, log: pino({}, { write: (line: string) => void lines.push(line) }) }
@@ -55,7 +55,7 @@ test('sd-notify: states are sent in order, for the pid of the daemon', async () 
   assert.deepEqual(lines, [])
 })
 
-test('sd-notify: a daemon that starts for long asks for more time until it is ready', async () => {
+test('sd-notify: a slow start extends the timeout until the daemon is ready', async () => {
   await using program = await standIn()
   const clock = new ManualClock()
   const service = createServiceManager({ log: logged().log, clock }, { env: program.env, pid: 7 })
@@ -90,7 +90,7 @@ test('sd-notify: a failure is logged once', async () => {
   assert.equal(lines.length, 1)
 })
 
-test('sd-notify: the watchdog is fed four times as often as it looks, while the daemon answers', async () => {
+test('sd-notify: the watchdog is pinged four times per interval while the daemon is responsive', async () => {
   await using program = await standIn()
   const { log, lines } = logged()
   const clock = new ManualClock()
@@ -143,7 +143,7 @@ while True:
 `
 
 test(
-  'sd-notify: systemd-notify delivers it',
+  'sd-notify: the real systemd-notify delivers the notification',
   { skip: lacks('systemd-notify', 'python3') },
   async () => {
     const directory = await mkdtemp(join(tmpdir(), 'mesh-notify-'))

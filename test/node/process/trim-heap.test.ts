@@ -1,4 +1,4 @@
-/** Memory that a burst of work took is given back once the node has little to do. */
+/** Memory used by a burst of work is returned to the OS once the node is idle. */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { existsSync } from 'node:fs'
@@ -23,7 +23,7 @@ test('trim heap: the heap is trimmed while the node is idle, and not while it is
   assert.deepEqual([0, 0.5, 0.02, 0.01].map(trimsAfter), [1, 1, 1, 2])
 })
 
-test('trim heap: pages of freed buffers between living ones go back, where the addon is there', (context) => {
+test('trim heap: the addon releases the pages of freed buffers that lie between live buffers', (context) => {
   const compiled = join(DIST, 'node/process')
   if (!existsSync(join(compiled, `addon-${process.arch}.node`)))
     return context.skip(lacks('cc') || 'the addon was not compiled')
@@ -45,7 +45,7 @@ test('trim heap: pages of freed buffers between living ones go back, where the a
   assert(givenBytes(import.meta.dirname) < 10 * MIB)
 })
 
-test('trim heap: the garbage of a burst of work is given back', () => {
+test('trim heap: garbage from a burst of work is released', () => {
   // In a process of its own: with other test files in it, the heap may be too large to be collected.
   const script = `const heap = require(process.argv[1]).${ownHeap.name}()
     const mebibytes = () => require('node:v8').getHeapStatistics().total_physical_size / 2 ** 20

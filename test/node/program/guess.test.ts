@@ -40,7 +40,7 @@ const Known = <T extends z.ZodType>(value: T) =>
     how: z.string().min(1),
   })
 const Ability = z.object({ ok: z.boolean(), why: z.string().min(1) })
-/** What scripts may rely on. */
+/** The JSON fields that scripts may rely on. */
 const Guess = z.object({
   v: z.literal(1),
   kernel: z.object({ system: z.string(), release: z.string() }),
@@ -69,7 +69,7 @@ const Guess = z.object({
   }),
 })
 
-test('guess-env: JSON, with what a program of its operator tells', async () => {
+test('guess-env: the JSON output includes the values printed by the --facts script', async () => {
   await using root = await makeRoot()
   const script = join(root.path, 'facts.sh')
   await writeFile(script, '#!/bin/sh\necho gpu=none\n')
@@ -83,7 +83,7 @@ test('guess-env: JSON, with what a program of its operator tells', async () => {
   assert.match(found.offered.notices.join(), /worker\.cpus is 4096, but there are only/)
 })
 
-test('guess-env: TOML is a configuration that offers what was found', async () => {
+test('guess-env: the TOML output is a valid configuration with the detected values', async () => {
   const text = await guess('--toml', '--feature', '-native', '--feature', 'big')
   const { config, problems } = resolveConfig(
     { words: [], flags: new Map([['config', ['/worker.toml']]]) },
@@ -105,7 +105,7 @@ test('guess-env: text has all sections', async () => {
   assert.match(text, /^ {2}cpus +\d+ +probed: /m)
 })
 
-test('guess-env: another root is looked at, and not entered where it has no shell (T92)', async () => {
+test('guess-env: --root inspects a root file system without a shell but does not enter it (T92)', async () => {
   await using root = await makeRoot({
     'usr/bin/env': { program: 'i686-linux' },
     'etc/os-release': 'ID=centos\nVERSION_ID="6"\n',
@@ -131,8 +131,8 @@ test('guess-env: another root is looked at, and not entered where it has no shel
   assert.match(await guess('--root', root.path, '--toml'), /^system = "i686-linux" /m)
 })
 
-test('guess-env: a root whose shell does not run is told with the reason', async () => {
-  // A program that ends with 42 for what it is given, and never with 0.
+test('guess-env: reports a root file system whose shell fails', async () => {
+  // This program always exits with 42.
   await using root = await makeRoot({ 'bin/sh': { program: 'x86_64-linux' } })
   const found = JSON.parse(await guess('--root', root.path, '--json'))
   assert.equal(found.system, 'x86_64-linux')
@@ -150,7 +150,7 @@ test('guess-env: the root of this machine can be entered', async (t) => {
   assert.equal(found.runs, 'native')
 })
 
-test('guess-env: bad usage', async () => {
+test('guess-env: rejects invalid arguments', async () => {
   const cases: readonly (readonly [readonly string[], RegExp])[] = [
     [['--root', '/no/such'], /--root "\/no\/such": there is no such directory/],
     [['--root', '/etc/passwd'], /not a directory/],

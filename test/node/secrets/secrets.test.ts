@@ -1,4 +1,4 @@
-/** Secrets of builds: who may name one, which node is given it, and that nobody else can read it. */
+/** Tests of build secrets: which users may use them, which nodes receive them, and their confidentiality. */
 import assert from 'node:assert/strict'
 import { readdir, readFile, stat } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -32,7 +32,7 @@ async function openStore(directory: string, change: Partial<SecretOrder> = {}) {
   return store
 }
 
-test('secrets: the value is in one file, which nobody else may read, and in no list', async () => {
+test('secrets: the value is stored in one private file and never listed', async () => {
   using place = temporaryDirectory()
   const store = await openStore(place.path, { users: ['ben'] })
   const view = { name: 'npm', tag: 'release', users: ['ben'], by: 'ann' }
@@ -46,7 +46,7 @@ test('secrets: the value is in one file, which nobody else may read, and in no l
   assert(!(await readFile(path)).includes(VALUE), 'what was removed is gone from the disk')
 })
 
-test('secrets: who made one may name it, and those whom it was allowed to', async () => {
+test('secrets: only the creator and the allowed users may use a secret', async () => {
   using place = temporaryDirectory()
   const store = await openStore(place.path, { users: ['ben', 'ci/local'] })
   for (const user of ['ann', 'ann/local', 'ben', 'ben/local', 'ci/local'])
@@ -66,7 +66,7 @@ test('secrets: who made one may name it, and those whom it was allowed to', asyn
   })
 })
 
-test('secrets: the next member of a name has none of the rights of the one before', async () => {
+test('secrets: a new member does not inherit the rights of a former member with the same name', async () => {
   using place = temporaryDirectory()
   const store = await openStore(place.path, { users: ['ben', 'ci/local', 'annie'] })
   for (const member of ['ann', 'ci']) await store.disown(member)
@@ -76,7 +76,7 @@ test('secrets: the next member of a name has none of the rights of the one befor
   for (const user of ['ben', 'annie']) again.admit(requestOf(user))
 })
 
-test('secrets: what names one runs only on nodes with its tag', async () => {
+test("secrets: a derivation that uses a secret runs only on nodes with the secret's tag", async () => {
   using place = temporaryDirectory()
   const store = await openStore(place.path)
   const { graph } = store.admit(requestOf('ann'))
@@ -89,7 +89,7 @@ test('secrets: what names one runs only on nodes with its tag', async () => {
   )
 })
 
-test('secrets: there are at most 256', async () => {
+test('secrets: at most 256 secrets can be stored', async () => {
   using place = temporaryDirectory()
   const store = await openStore(place.path)
   for (let n = 1; n < SECRETS_MAX; n++) await store.put(`s${n}`, order(), 'ann')
@@ -98,7 +98,7 @@ test('secrets: there are at most 256', async () => {
   assert.deepEqual([...store.tags].toSorted(), ['other', 'release'])
 })
 
-/** A root with the secret, where an attempt runs that was promised it. */
+/** Opens a root that has the secret and a running attempt that needs it. */
 async function openApi(directory: string) {
   const stack = new AsyncDisposableStack()
   const bench = stack.use(await Bench.open())
@@ -110,7 +110,7 @@ async function openApi(directory: string) {
   const { state } = bench.owner.scheduler
   const api = new SecretsApi({ secrets, state, selfName: () => 'root', onTags: () => undefined })
   const said: string[] = []
-  /** As a worker does it, over whoever is in between. */
+  /** Requests the secrets like a worker, and records the traffic that relays would see. */
   const ask = async (principal: Principal) => {
     const give = askSecrets(async (path, body) => {
       const text = JSON.stringify(body)
@@ -137,7 +137,7 @@ const worker = (user: string, ...tags: readonly string[]): Principal => ({
   tags,
 })
 
-test('secrets: the node with the tag is given the value, and those in between see none of it', async () => {
+test('secrets: a node with the tag receives the value, and relays cannot read it', async () => {
   using place = temporaryDirectory()
   await using root = await openApi(place.path)
   const given = await root.ask(worker('w1', 'release'))
@@ -152,7 +152,7 @@ test('secrets: the node with the tag is given the value, and those in between se
   }
 })
 
-test('secrets: without the tag a node is given nothing; the root has all', async () => {
+test('secrets: a node without the tag is denied, except for the root', async () => {
   using place = temporaryDirectory()
   await using root = await openApi(place.path)
   await assert.rejects(root.ask(worker('w1', 'arm-lab')), {
@@ -162,7 +162,7 @@ test('secrets: without the tag a node is given nothing; the root has all', async
   assert.equal((await root.ask(worker('root'))).length, 1)
 })
 
-test('secrets: who lost the right to one since the request is not given what it is now', async () => {
+test('secrets: access is denied if the user lost permission after submitting', async () => {
   using place = temporaryDirectory()
   await using root = await openApi(place.path)
   await root.secrets.put('npm', order({ users: ['ben'] }), 'eve')
@@ -172,7 +172,7 @@ test('secrets: who lost the right to one since the request is not given what it 
   })
 })
 
-test('secrets: only for what runs', async () => {
+test('secrets: are released only to running attempts', async () => {
   using place = temporaryDirectory()
   await using root = await openApi(place.path)
   const told = { usage: null, phases: {}, bytes: { peer: 0, mirror: 0, local: 0 } }
@@ -183,7 +183,7 @@ test('secrets: only for what runs', async () => {
   })
 })
 
-test('secrets: one is set at the root itself, where nobody on the way can read it', async () => {
+test('secrets: can be set only directly at the root, not through relays', async () => {
   using place = temporaryDirectory()
   await using root = await openApi(place.path)
   const set = (name: string, hops: number) => {

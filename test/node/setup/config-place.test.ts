@@ -46,7 +46,7 @@ class Home implements Disposable {
   }
 }
 
-test("config-place: the user's own, the one of XDG, or the one that is named", async () => {
+test('config-place: the path comes from the home directory, XDG_CONFIG_HOME, or an explicit setting', async () => {
   using home = new Home()
   const usual = { isUsual: true, isTaken: false }
   assert.deepEqual(await home.find(), { ...usual, path: home.path('.config/mesh/mesh.toml') })
@@ -61,7 +61,7 @@ test("config-place: the user's own, the one of XDG, or the one that is named", a
   assert.deepEqual(await home.find({ config: 'n.toml' }), { ...named, isTaken: true })
 })
 
-test('config-place: root is told of a file that would be read instead', async () => {
+test('config-place: fails for the root user if another file would take precedence', async () => {
   using home = new Home()
   const find = () =>
     findConfigPlace({ words: [], flags: new Map() }, {}, { ...home.io, isRoot: true })
@@ -71,7 +71,7 @@ test('config-place: root is told of a file that would be read instead', async ()
   await assert.rejects(find(), { code: 'MESH0604', message: /reads .*\.config\/mesh\/mesh\.toml/ })
 })
 
-test('config-place: written whole, with its directories, and read by all', async () => {
+test('config-place: the file is written atomically and world-readable, and its directories are created', async () => {
   using home = new Home()
   const path = home.path('a/b/mesh.toml')
   await writeConfig(path, 'one', { isReplacing: false })
@@ -84,7 +84,7 @@ test('config-place: written whole, with its directories, and read by all', async
   assert.deepEqual(readdirSync(home.path('a/b')), ['mesh.toml'])
 })
 
-test('config-place: a password is for those alone who were meant to read the file', async () => {
+test('config-place: a file with a password is not world-readable', async () => {
   using home = new Home()
   const path = home.path('mesh.toml')
   const modeWith = async (url: string): Promise<number> => {
@@ -103,12 +103,12 @@ test('config-place: a password is for those alone who were meant to read the fil
   assert.deepEqual([statSync(path).uid, statSync(path).gid], [uid, gid])
 })
 
-test('config-place: a place that cannot be is told with its reason', async () => {
+test('config-place: an unusable path is reported with the reason', async () => {
   using home = new Home()
   writeFileSync(home.path('file'), '')
   const wrong = { code: 'MESH0104', message: /file is no directory/ }
   await assert.rejects(home.find({ config: 'file/mesh.toml' }), wrong)
-  // It came after it was looked at.
+  // The obstructing file may also appear after the check.
   await assert.rejects(writeConfig(home.path('file/mesh.toml'), '', { isReplacing: false }), {
     code: 'MESH0104',
     message: /nothing can be written there: E(?:EXIST|NOTDIR)/,

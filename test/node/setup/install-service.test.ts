@@ -1,4 +1,4 @@
-/** `mesh-node install-service` of a user, with programs of systemd that note what they are told. */
+/** Tests of `mesh-node install-service` for a non-root user, with fake systemd tools that record their arguments. */
 import assert from 'node:assert/strict'
 import {
   chmodSync,
@@ -53,7 +53,7 @@ function machine(t: TestContext, systemctl: string) {
   }
 }
 
-test('install-service: places the file, and starts the node again when it is a later version', async (t) => {
+test('install-service: installs the executable, and restarts the node on an upgrade', async (t) => {
   const { home, file, unit, told, start } = machine(t, 'exit 0')
   assert.equal(await start(), 0)
   const installed = join(home, '.local/bin/mesh')
@@ -69,7 +69,7 @@ test('install-service: places the file, and starts the node again when it is a l
   assert(once.includes('systemctl --user restart mesh-node'), once.join('\n'))
 })
 
-test('install-service: tells what to do where units are declared elsewhere', async (t) => {
+test('install-service: gives a hint when the unit cannot be written, as on NixOS', async (t) => {
   const { home, start } = machine(t, 'exit 0')
   writeFileSync(join(home, '.config'), 'no directory')
   await assert.rejects(start(), (error: unknown) => {
@@ -81,7 +81,7 @@ test('install-service: tells what to do where units are declared elsewhere', asy
   })
 })
 
-test('install-service: installed again without flags, it starts the node that it started', async (t) => {
+test('install-service: reinstalling without flags keeps the previous flags', async (t) => {
   const { home, unit, system } = machine(t, 'exit 0')
   const install = (...argv: readonly string[]) =>
     installService(readSetupLine('install-service', ['install-service', ...argv]), {
@@ -101,7 +101,7 @@ test('install-service: installed again without flags, it starts the node that it
   assert.equal(started(), ` --data=${home}/other`)
 })
 
-test('install-service: where systemd does not run, nothing is written', async (t) => {
+test('install-service: writes nothing if systemd is not running', async (t) => {
   const { home, file, unit, start } = machine(t, 'echo "not booted with systemd" >&2; exit 1')
   await assert.rejects(start, (error: unknown) => {
     assert(error instanceof MeshError)
@@ -114,7 +114,7 @@ test('install-service: where systemd does not run, nothing is written', async (t
   assert.deepEqual([existsSync(unit), existsSync(join(home, '.local'))], [false, false])
 })
 
-test('install-service: a command that fails is told without the remark for people, and with what helps', async (t) => {
+test('install-service: a failed command is reported without its trailing comment and with diagnostics', async (t) => {
   const failure = async (systemctl: string, journal = ''): Promise<MeshError> => {
     const { home, start } = machine(t, systemctl)
     writeFileSync(join(home, 'journal'), journal)
@@ -136,7 +136,7 @@ test('install-service: a command that fails is told without the remark for peopl
   assert.equal(message, `systemctl --user restart mesh-node: the node does not start\n${said}`)
 })
 
-test('install-service: a unit names paths from the root, for systemd starts it there', () => {
+test('install-service: paths in the unit are absolute', () => {
   const argv = ['--data=../data', '--config', 'mesh.toml', '--shared-socket=~/s', '--role', 'a,b']
   assert.deepEqual(unitOptionsOf(readCommandLine(argv), { cwd: '/srv/mesh', home: '/ann' }), {
     config: '/srv/mesh/mesh.toml',
@@ -144,7 +144,7 @@ test('install-service: a unit names paths from the root, for systemd starts it t
   })
 })
 
-test('install-service: no password gets into a unit, or into the message about it', () => {
+test('install-service: a URL with a password is rejected without printing the password', () => {
   for (const flag of ['--mirror', '--upstream', '--otlp']) {
     const line = readCommandLine([flag, 'https://ann:secret@mirror.example/'])
     assert.throws(() => unitOptionsOf(line, { cwd: '/', home: '/ann' }), {

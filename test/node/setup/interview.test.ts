@@ -1,4 +1,4 @@
-/** The wizard with a person who types what a test says: what is asked, what is refused, what comes out. */
+/** Tests of the `init` wizard with scripted input: its questions, validation and result. */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { test } from 'node:test'
@@ -70,10 +70,10 @@ async function asked(lines: readonly string[], first = draft(), isKindSet = fals
   return { result, text, questions, refused, left: person.left }
 }
 
-/** As plain objects, whose prototype is compared as well. */
+/** Returns the settings as plain objects, because assertions also compare prototypes. */
 const tomlOf = (of: Draft) => structuredClone(parse(settingsToml(choicesOf(of), 'test')))
 
-test('init: six questions at most, and the return key takes all proposals', async () => {
+test('init: asks at most six questions, and Enter accepts each default', async () => {
   const { result, questions, refused, text } = await asked(['', '', '', '', '', ''])
   assert.deepEqual([questions, refused], [6, 0])
   assert(result !== undefined)
@@ -85,7 +85,7 @@ test('init: six questions at most, and the return key takes all proposals', asyn
   for (const line of text.split('\n')) assert(line.length < 80, line)
 })
 
-test('init: bad answers are told with what is wrong, and asked again', async () => {
+test('init: an invalid answer is explained and the question is repeated', async () => {
   const { result, refused, questions, text, left } = await asked([
     'nowhere',
     '/ip4/300.0.0.1/tcp/7421',
@@ -137,7 +137,7 @@ test('init: bad answers are told with what is wrong, and asked again', async () 
   })
 })
 
-test('init: what a flag said is not asked', async () => {
+test('init: skips questions that flags have answered', async () => {
   const { line, jobs } = readSetupLine('init', [
     'init',
     '--for',
@@ -168,20 +168,20 @@ test('init: a node that does not build is not asked about builds', async () => {
   ])
 })
 
-test('init: another directory is on another disk, and its size is proposed for that one', async () => {
+test('init: the proposed quota is based on the disk of the chosen directory', async () => {
   const { result } = await asked(['', '', '', '', '/srv/mesh', ''])
   assert(result !== undefined)
   assert.deepEqual(tomlOf(result)['store'], { free: 'auto', quota: '8 GiB' })
 })
 
-test('init: whoever ends it early gets nothing', async () => {
+test('init: aborting the wizard produces no configuration', async () => {
   for (let count = 0; count < 6; count += 1) {
     const { result } = await asked(Array.from({ length: count }, () => ''))
     assert.equal(result, undefined)
   }
 })
 
-test('init: flags of a wrong form are told before anything is measured', () => {
+test('init: invalid flags are reported before any measurement', () => {
   const read = (...argv: readonly string[]) =>
     saidBy(readSetupLine('init', ['init', ...argv]).line, {}, io)
   assert.throws(() => read('--cpus', 'many'), {
@@ -190,7 +190,7 @@ test('init: flags of a wrong form are told before anything is measured', () => {
   })
   assert.throws(() => read('--parent', 'x'), { code: 'MESH0104', message: /--parent "x"/ })
   assert.throws(() => read('--cpu', '1'), { code: 'MESH0104', message: /unknown flag --cpu/ })
-  // Whom to admit is proposed afterwards.
+  // The peers to admit are proposed later.
   assert.equal(read('--listen', '/ip4/0.0.0.0/tcp/7421').size, 1)
 })
 
@@ -206,7 +206,7 @@ test('init: --boot with an address is a setting, and without one it means --unit
   assert.deepEqual(read('--unit', '--boot=10.0.0.1'), [['unit'], ['10.0.0.1']])
 })
 
-/** As a shell splits it. */
+/** Splits a command into words with the shell. */
 function wordsOf(command: string): string[] {
   const printed = execFileSync('/bin/sh', ['-c', `set -- ${command}; printf '%s\\0' "$@"`])
   return printed.toString().split('\0').slice(0, -1)
@@ -251,7 +251,7 @@ test('init: the command it prints gives the same configuration', async () => {
   )
 })
 
-test('init: what it says for the start at boot installs the service, and does not only print it', () => {
+test('init: the suggested command for starting at boot installs the service', () => {
   const steps = nextSteps(
     { kind: 'alone' },
     { config: '/srv/my mesh.toml', data: undefined, isWithUnit: false },

@@ -1,9 +1,9 @@
-/** Machines of other people, for the tests of the set-up. */
+/** Machine fixtures for the setup tests. */
 import type { Machine, Measured } from '../../../src/node/program/setup/machine.ts'
 
 export const GIB = 1024 ** 3
 
-/** A server with a disk of its own, unless told otherwise. */
+/** Returns a machine, by default a server with a dedicated disk. */
 export function machine(more: Partial<Machine> = {}): Machine {
   return {
     cpus: 8,
@@ -17,7 +17,7 @@ export function machine(more: Partial<Machine> = {}): Machine {
   }
 }
 
-/** All processors are real and free, unless told otherwise. */
+/** Returns measurements in which, by default, all CPUs are physical and idle. */
 export function measured(cpus: number, more: Partial<Measured> = {}): Measured {
   return {
     speed: 1,

@@ -1,4 +1,4 @@
-/** The measurements on this machine: plausible, bounded, and gone without a trace, also when they are ended. */
+/** Measurements of this machine are plausible and bounded, and leave no files behind even when aborted. */
 import assert from 'node:assert/strict'
 import { mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { availableParallelism, tmpdir } from 'node:os'
@@ -22,7 +22,7 @@ const optionsFor = (directory: string, signal: AbortSignal) => ({
   signal,
 })
 
-test('measure: all of this machine, with nothing left behind', { timeout: 60_000 }, async () => {
+test('measure: measures this machine and leaves no files behind', { timeout: 60_000 }, async () => {
   using place = emptyDirectory()
   const steps: string[] = []
   const { machine, measured } = await takeMeasurements(
@@ -51,7 +51,7 @@ test('measure: all of this machine, with nothing left behind', { timeout: 60_000
     assert(error === undefined && ms !== undefined, error)
 })
 
-test('measure: ended at any step, nothing is left behind', { timeout: 60_000 }, async () => {
+test('measure: aborting at any step leaves no files behind', { timeout: 60_000 }, async () => {
   for (const at of ['the load', 'the disk']) {
     using place = emptyDirectory()
     const ending = new AbortController()
@@ -68,7 +68,7 @@ test('measure: ended at any step, nothing is left behind', { timeout: 60_000 }, 
   }
 })
 
-test('measure: threads that run already are ended, too', { timeout: 60_000 }, async () => {
+test('measure: aborting stops running threads', { timeout: 60_000 }, async () => {
   const ending = new AbortController()
   const reason = new Error('enough')
   const measuring = measureScaling(2, {
@@ -78,7 +78,7 @@ test('measure: threads that run already are ended, too', { timeout: 60_000 }, as
   await assert.rejects(measuring, reason)
 })
 
-test('measure: a file where the data directory would be', async () => {
+test('measure: fails if a file blocks the path of the data directory', async () => {
   using place = emptyDirectory()
   writeFileSync(join(place.directory, 'not'), '')
   const measuring = takeMeasurements(

@@ -1,4 +1,4 @@
-/** What shows that somebody works at a machine, in small copies of /sys, /run and /etc. */
+/** Tests of detecting a personal computer, on small copies of /sys, /run and /etc. */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
@@ -30,7 +30,7 @@ async function signsOf(
 
 const SUPPLY = 'sys/class/power_supply'
 
-test('owner-signs: a server has none', async () => {
+test('owner-signs: a server shows no signs of interactive use', async () => {
   const files = {
     [`${SUPPLY}/AC/type`]: 'Mains\n',
     'sys/class/dmi/id/chassis_type': '23\n',
@@ -40,7 +40,7 @@ test('owner-signs: a server has none', async () => {
   assert.deepEqual(await signsOf({}), { signs: [], hasBattery: false })
 })
 
-test('owner-signs: a battery, but not that of a mouse', async () => {
+test('owner-signs: detects a system battery but ignores a mouse battery', async () => {
   const mouse = { [`${SUPPLY}/hid/type`]: 'Battery\n', [`${SUPPLY}/hid/scope`]: 'Device\n' }
   assert.deepEqual(await signsOf(mouse), { signs: [], hasBattery: false })
   assert.deepEqual(await signsOf({ ...mouse, [`${SUPPLY}/BAT0/type`]: 'Battery\n' }), {
@@ -49,7 +49,7 @@ test('owner-signs: a battery, but not that of a mouse', async () => {
   })
 })
 
-test('owner-signs: the case of a notebook, a graphical session, a desktop', async () => {
+test('owner-signs: detects a notebook chassis, a graphical session and a display manager', async () => {
   const { signs } = await signsOf(
     {
       'sys/class/dmi/id/chassis_type': '10\n',
@@ -64,7 +64,7 @@ test('owner-signs: the case of a notebook, a graphical session, a desktop', asyn
   ])
 })
 
-test('owner-signs: the pipe beside a session is not read, for that would never end', async () => {
+test('owner-signs: skips the FIFO next to a session file, since reading it would block', async () => {
   const pipe = join(mkdtempSync(join(tmpdir(), 'mesh-signs-')), 'pipe')
   execFileSync('mkfifo', [pipe])
   try {

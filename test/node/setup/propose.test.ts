@@ -1,4 +1,4 @@
-/** What is proposed for machines of many kinds, and that the configuration takes all of it. */
+/** Tests of the settings proposed for various machines, and of their validity. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
@@ -243,7 +243,7 @@ const io = {
   readFile: () => undefined,
 }
 
-test('propose: the configuration takes all of it, and it never exceeds the machine', () => {
+test("propose: the proposed settings are valid and never exceed the machine's resources", () => {
   fc.assert(
     fc.property(
       anyMachine,
@@ -285,7 +285,7 @@ test('propose: the configuration takes all of it, and it never exceeds the machi
   )
 })
 
-test('propose: more memory never means fewer processors, nor does a lighter kind of jobs', () => {
+test('propose: more memory or lighter jobs never reduce the proposed CPU count', () => {
   fc.assert(
     fc.property(anyMachine, fc.constantFrom(...JOB_KIND_NAMES), (m, jobs) => {
       const cpusOf = (memoryBytes: number, kind: Answers['jobs']): number =>
@@ -302,7 +302,7 @@ test('propose: more memory never means fewer processors, nor does a lighter kind
   )
 })
 
-test('propose: a job that derivations are told to ask for fits into the machine', () => {
+test('propose: the proposed default job size fits on the worker', () => {
   fc.assert(
     fc.property(anyMachine, fc.constantFrom(...JOB_KIND_NAMES), (m, jobs) => {
       const valueOf = new Map(

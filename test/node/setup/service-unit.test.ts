@@ -1,4 +1,4 @@
-/** The systemd unit: what it says, and that systemd itself accepts it. */
+/** Tests of the content of the systemd unit, and that systemd accepts it. */
 import assert from 'node:assert/strict'
 import { spawnSync } from 'node:child_process'
 import { chmodSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
@@ -10,7 +10,7 @@ import { lacks } from '../../support/needs.ts'
 
 const ANN = { isRoot: false, home: '/ann' }
 
-test('service-unit: of the machine for root, else of the user', () => {
+test('service-unit: root gets a system unit, other users a user unit', () => {
   const root = serviceUnit({
     program: '/usr/bin/mesh-node',
     config: undefined,
@@ -21,7 +21,7 @@ test('service-unit: of the machine for root, else of the user', () => {
   assert.match(root.text, /^ExecStart=\/usr\/bin\/mesh-node run$/m)
   assert.match(root.text, /^StateDirectory=mesh$/m)
   assert.match(root.text, /^RuntimeDirectory=mesh$/m)
-  // systemd resets the group of the directory itself, and with it that of all that is in it.
+  // systemd resets the group of the directory and of all its contents.
   assert.match(root.text, /^ExecStartPost=-\+\/bin\/chgrp mesh %t\/mesh\/node\.sock$/m)
   assert.match(root.text, /^TasksMax=infinity$/m)
   assert.match(root.text, /^RestartPreventExitStatus=2 77 78$/m)
@@ -33,7 +33,7 @@ test('service-unit: of the machine for root, else of the user', () => {
   assert(own.commands.every((command) => !command.startsWith('systemctl enable')))
 })
 
-test('service-unit: paths with what systemd would read as something else', () => {
+test('service-unit: special characters in paths are escaped', () => {
   const { text } = serviceUnit({ program: '/opt/a b/100%/$x/"q"', config: undefined, ...ANN })
   assert.match(text, /^ExecStart="\/opt\/a b\/100%%\/\$\$x\/\\"q\\"" run$/m)
 })

@@ -1,4 +1,4 @@
-/** Wins the election below a prefix of etcd, and opens the state there. */
+/** Test helpers that win the election under an etcd prefix and open the state there. */
 import { pino } from 'pino'
 import { systemClock } from '../../../src/base/clock.ts'
 import { systemRandom } from '../../../src/base/random.ts'

@@ -1,4 +1,4 @@
-/** The tests that every engine of the durable state passes, and those of what only etcd has: terms, limits and a lost quorum. */
+/** Tests shared by all durable-state engines, and etcd-only tests of terms, limits and quorum loss. */
 import assert from 'node:assert/strict'
 import { randomBytes } from 'node:crypto'
 import { once } from 'node:events'
@@ -67,7 +67,7 @@ suite('durable state', () => {
     }
 
     test(
-      `${engine}: the journal keeps its order, also of batches above etcd's limits`,
+      `${engine}: the journal preserves order, even for batches above etcd's limits`,
       options,
       async () => {
         const args = Array.from({ length: 30 }, () => randomBytes(50_000).toString('hex'))
@@ -88,29 +88,25 @@ suite('durable state', () => {
       },
     )
 
-    test(
-      `${engine}: a compaction keeps what is needed, and all that is appended meanwhile`,
-      options,
-      async () => {
-        {
-          await using first = await open('compaction')
-          const { journal } = first
-          await journal.append(Array.from({ length: 3_000 }, (_, at) => epoch(at + 1)))
-          const compacting = journal.compact(
-            (fact) => fact.type === 'epoch' && fact.epoch % 1_000 === 0,
-            [epoch(7)],
-          )
-          for (const number of [8, 9]) await journal.append([epoch(number)])
-          await compacting
-          await journal.append([epoch(10)])
-        }
-        await using second = await open('compaction')
-        assert.deepEqual(second.replayed, [1_000, 2_000, 3_000, 7, 8, 9, 10].map(epoch))
-      },
-    )
+    test(`${engine}: compaction keeps live records and concurrent appends`, options, async () => {
+      {
+        await using first = await open('compaction')
+        const { journal } = first
+        await journal.append(Array.from({ length: 3_000 }, (_, at) => epoch(at + 1)))
+        const compacting = journal.compact(
+          (fact) => fact.type === 'epoch' && fact.epoch % 1_000 === 0,
+          [epoch(7)],
+        )
+        for (const number of [8, 9]) await journal.append([epoch(number)])
+        await compacting
+        await journal.append([epoch(10)])
+      }
+      await using second = await open('compaction')
+      assert.deepEqual(second.replayed, [1_000, 2_000, 3_000, 7, 8, 9, 10].map(epoch))
+    })
 
     test(
-      `${engine}: tables and documents have the last of concurrent writes`,
+      `${engine}: the last of concurrent writes to a table or document wins`,
       options,
       async () => {
         {
@@ -144,7 +140,7 @@ suite('durable state', () => {
       },
     )
 
-    test(`${engine}: a snapshot is of one moment`, options, async () => {
+    test(`${engine}: a snapshot is unaffected by later writes`, options, async () => {
       await using root = await open('snapshot')
       await root.journal.append([epoch(1), epoch(2)])
       await root.members.write(new Map([['a', bytes('1')]]))
@@ -164,28 +160,24 @@ suite('durable state', () => {
   const stored = async (prefix: string): Promise<string> =>
     (await etcd.control('get', '--prefix', prefix)).stdout
 
-  test(
-    'etcd: its size follows the live state, which only the key of the root can read',
-    options,
-    async () => {
-      await using root = await electOn(etcd.urls, '/size')
-      const journal = await root.state.openJournal()
-      for (let round = 1; round <= 50; round++) await journal.append([epoch(round)])
-      await journal.compact(() => false, [epoch(50)])
-      assert.equal((await stored('/size/journal/')).match(/\/size\/journal\//g)?.length, 2)
-      await root.state.documents('secrets').write(() => bytes('a password'))
-      assert.doesNotMatch(await stored('/size/'), /password|secrets/)
-      using client = new EtcdClient(systemClock(), etcd.urls, {})
-      const stranger = new EtcdSpace(
-        { client, random: systemRandom() },
-        { prefix: '/size', seed: randomBytes(32) },
-      )
-      await assert.rejects(snapshotOf(stranger), { code: 'MESH0112' })
-    },
-  )
+  test("etcd: stores only the live state, encrypted with the root's key", options, async () => {
+    await using root = await electOn(etcd.urls, '/size')
+    const journal = await root.state.openJournal()
+    for (let round = 1; round <= 50; round++) await journal.append([epoch(round)])
+    await journal.compact(() => false, [epoch(50)])
+    assert.equal((await stored('/size/journal/')).match(/\/size\/journal\//g)?.length, 2)
+    await root.state.documents('secrets').write(() => bytes('a password'))
+    assert.doesNotMatch(await stored('/size/'), /password|secrets/)
+    using client = new EtcdClient(systemClock(), etcd.urls, {})
+    const stranger = new EtcdSpace(
+      { client, random: systemRandom() },
+      { prefix: '/size', seed: randomBytes(32) },
+    )
+    await assert.rejects(snapshotOf(stranger), { code: 'MESH0112' })
+  })
 
   test(
-    'etcd: a former leader writes nothing, and its unfinished batch does not count',
+    'etcd: a former leader cannot write, and its unfinished batch is ignored',
     options,
     async () => {
       await using former = await electOn(etcd.urls, '/fence')

@@ -33,7 +33,7 @@ for (const { title, programs, skip, bump } of [
     bump: ['--bump-revision=1000000', '--mark-compacted'],
   },
 ])
-  suite(`${title} goes back`, { skip, timeout: 240_000 }, () => {
+  suite(`${title} is rolled back`, { skip, timeout: 240_000 }, () => {
     const stack = new AsyncDisposableStack()
     let path: string
     let etcd: Etcd
@@ -44,7 +44,7 @@ for (const { title, programs, skip, bump } of [
     })
     after(() => stack.disposeAsync())
 
-    test('the leader writes its state again before it confirms more', async () => {
+    test('the leader rewrites its state before it acknowledges further writes', async () => {
       await using root = await electOn(etcd.urls, '/same-term')
       await append(root, 1)
       await root.state.members.write(new Map([['removed', Buffer.of(1)]]))
@@ -67,7 +67,7 @@ for (const { title, programs, skip, bump } of [
       assert.deepEqual([snapshot.members.size, snapshot.files.get('secrets')], [0, large])
     })
 
-    test('the leader of the snapshot leaves the lead to the root that has the state', async () => {
+    test('the leader named in the snapshot yields to the root that has the newer state', async () => {
       await using former = await electOn(etcd.urls, '/moved', 'a')
       await append(former, 1)
       const restore = await etcd.snapshot()
@@ -85,7 +85,7 @@ for (const { title, programs, skip, bump } of [
       assert(next.term.number > leader.term.number)
     })
 
-    test('a root that wins on the older state without knowing it is deposed', async () => {
+    test('a root that unknowingly wins the election on stale state is deposed', async () => {
       await using former = await electOn(etcd.urls, '/unaware', 'a')
       await former[Symbol.asyncDispose]()
       const restore = await etcd.snapshot()
@@ -110,7 +110,7 @@ for (const { title, programs, skip, bump } of [
       assert.deepEqual(await stored(root), [epoch(1)])
     })
 
-    test('without a leader a standby says why it waits, and goes on with a later snapshot', async () => {
+    test('without a leader, a standby reports why it waits and resumes once a later snapshot is restored', async () => {
       await using root = await electOn(etcd.urls, '/alone')
       const restoreEarly = await etcd.snapshot()
       await append(root, 1)

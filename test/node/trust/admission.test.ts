@@ -1,4 +1,4 @@
-/** Who gets in without a certificate. */
+/** Tests of admitting peers that have no certificate. */
 import assert from 'node:assert/strict'
 import { writeFile } from 'node:fs/promises'
 import { connect, createServer } from 'node:net'
@@ -14,7 +14,7 @@ import { signerOf } from '../../wire/samples.ts'
 const { peerId } = signerOf('peer')
 const OTHER = signerOf('other').peerId
 const UID = process.getuid?.() ?? 0
-/** Nothing on this machine listens there. */
+/** An address on another machine. */
 const AWAY = '/ip4/10.0.0.9/tcp/40000'
 
 const isIn = (
@@ -27,7 +27,7 @@ const isIn = (
     { hasJoined: options.hasJoined ?? false, uid: UID },
   )
 
-test('admission: those that were named, and everybody where the operator says so', async () => {
+test('admission: admits listed peers, or all peers if allow is any', async () => {
   assert(await isIn({ allow: 'any' }))
   assert(await isIn({ allow: [OTHER, peerId] }))
   assert(!(await isIn({ allow: [OTHER] })))
@@ -35,7 +35,7 @@ test('admission: those that were named, and everybody where the operator says so
   assert(!(await isIn({ allow: 'loopback' })))
 })
 
-test('admission: the parent of a node that has not joined is the one that its address names', async () => {
+test('admission: a node that has not joined admits the peer id in its parent address', async () => {
   const parents = [`/ip4/10.0.0.7/tcp/7421/p2p/${peerId}`]
   assert(await isIn({ parents }))
   assert(!(await isIn({ parents: [`/ip4/10.0.0.7/tcp/7421/p2p/${OTHER}`] })))
@@ -43,7 +43,7 @@ test('admission: the parent of a node that has not joined is the one that its ad
   assert(!(await isIn({ parents }, { hasJoined: true })), 'a member asks for a certificate')
 })
 
-test('same-user: a connection from a process of this user on this machine', async (t) => {
+test('same-user: recognizes a local connection from a process of the same user', async (t) => {
   const server = createServer().listen(0, '127.0.0.1')
   t.after(() => server.close())
   await once(server, 'listening')
@@ -60,7 +60,7 @@ test('same-user: a connection from a process of this user on this machine', asyn
 const LINE = (port: string, uid: number): string =>
   `   0: 0100007F:${port} 0100007F:1D0D 01 00000000:00000000 00:00000000 00000000  ${uid}        0 12345 1 0000000000000000 20 4 0 10 -1\n`
 
-test('same-user: the owner of the port at the other end decides', async () => {
+test('same-user: checks the uid that owns the remote port', async () => {
   using directory = temporaryDirectory()
   const table = join(directory.path, 'tcp')
   const isOwn = async (text: string, address = '/ip4/127.0.0.1/tcp/40000'): Promise<boolean> => {
@@ -72,7 +72,7 @@ test('same-user: the owner of the port at the other end decides', async () => {
   assert(!(await isOwn(LINE('9C40', 1001))))
   assert(!(await isOwn(LINE('9C41', 1000))), 'another port')
   assert(!(await isOwn('')), 'nobody has it')
-  // Two processes may have one port, at different addresses.
+  // Two processes may bind the same port on different addresses.
   assert(!(await isOwn(LINE('9C40', 1000) + LINE('9C40', 1001))))
   assert(!(await isOwn(LINE('9C40', 1000), AWAY)))
   assert(!(await isOwn(LINE('9C40', 1000), '/dns4/localhost')))

@@ -1,4 +1,4 @@
-/** Each question and order that an owner answers, asked by each role. */
+/** Checks every API route of the coordinator against every role. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { z } from 'zod'
@@ -14,7 +14,7 @@ import { rolesFor } from '../../wire/trust/role-table.ts'
 import { denied } from '../../../src/node/trust/denied.ts'
 import { Bench } from '../owner-bench.ts'
 
-/** By the operation that each is, written out by hand. `read` and `steer` are about somebody's request. */
+/** Routes by operation, listed by hand. `read` and `steer` apply to a specific user's request. */
 const KEYS: Readonly<Record<string, readonly string[]>> = {
   everybody: ['GET whoami'],
   look: [
@@ -113,14 +113,14 @@ const as = (user: string, role: Role): Principal => ({ user, roles: [role], tags
 
 const KEPT = { kind: 'dir', digest: sha256('kept'), size: 1 } as const
 
-/** A request of ann's machine, with one job. */
+/** Opens a coordinator with a one-job request from ann's machine. */
 async function openBench(): Promise<Bench> {
   const bench = await Bench.open()
   await bench.submit('r', [derivation('a')], { user: 'ann/local' })
   return bench
 }
 
-/** Whose roles let them ask that; all other answers than "you may not" count as yes. */
+/** Returns the roles that may call the route. Any status other than 403 counts as allowed. */
 async function allowed(bench: Bench, key: string, user: string): Promise<readonly Role[]> {
   const [verb, path = ''] = key.split(' ')
   const id = path.startsWith('requests/') ? requestId('r') : path.startsWith('jobs/') ? 'a' : 'x'
@@ -136,17 +136,17 @@ async function allowed(bench: Bench, key: string, user: string): Promise<readonl
   return found
 }
 
-/** Of all operations those that are about somebody's request. */
+/** Returns the routes of an operation. */
 const keysOf = (operation: string): readonly string[] => KEYS[operation] ?? []
 
-test('api-rules: every question has a rule, and is in the table of this test', () => {
+test('api-rules: the table in this test lists every route', () => {
   const served = Object.keys(HANDLERS).map((name) =>
     name.replace('/api/', '').replace('{id}', 'ID'),
   )
   assert.deepEqual(Object.values(KEYS).flat().toSorted(), served.toSorted())
 })
 
-test('api-rules: each role may ask what its operations cover, and is denied the rest', async () => {
+test('api-rules: each role may call only the routes of its operations', async () => {
   await using bench = await openBench()
   for (const [operation, keys] of Object.entries(KEYS)) {
     if (operation === 'read' || operation === 'steer') continue
@@ -155,7 +155,7 @@ test('api-rules: each role may ask what its operations cover, and is denied the 
   }
 })
 
-test('api-rules: of others only operators read logs and outputs, and steer their requests', async () => {
+test('api-rules: only operators may read logs and outputs of other users or control their requests', async () => {
   await using bench = await openBench()
   for (const key of keysOf('read'))
     assert.deepEqual(await allowed(bench, key, 'bob'), rolesFor('readOthers'), key)
@@ -163,7 +163,7 @@ test('api-rules: of others only operators read logs and outputs, and steer their
     assert.deepEqual(await allowed(bench, key, 'bob'), rolesFor('steerOthers'), key)
 })
 
-test('api-rules: what a machine of ann asked for is hers, and not that of who is called alike', async () => {
+test("api-rules: a request from ann's machine belongs to ann, not to users with similar names", async () => {
   await using bench = await openBench()
   for (const key of [...keysOf('read'), ...keysOf('steer')]) {
     for (const user of ['ann', 'ann/local'])
@@ -173,7 +173,7 @@ test('api-rules: what a machine of ann asked for is hers, and not that of who is
   }
 })
 
-test('api-rules: with open logs clients read those of each other, and steer nothing', async () => {
+test("api-rules: with open logs, clients may read each other's logs but not control each other's requests", async () => {
   await using bench = await openBench()
   bench.openLogs = true
   for (const key of keysOf('read'))
@@ -182,7 +182,7 @@ test('api-rules: with open logs clients read those of each other, and steer noth
     assert.deepEqual(await allowed(bench, key, 'bob'), rolesFor('steerOthers'), key)
 })
 
-test('api-rules: comparisons that outlived their request are for those who read everything', async () => {
+test('api-rules: comparisons that outlive their request require permission to read all requests', async () => {
   await using bench = await openBench()
   const vote = (attempt: string, name: string, text: string) => ({
     attempt,
@@ -213,7 +213,7 @@ test('api-rules: comparisons that outlived their request are for those who read 
   assert.deepEqual([await ask('client'), await ask('mirror')], [200, 403])
 })
 
-test('api-rules: events of a request are read like its logs', async () => {
+test("api-rules: a request's events need the same permission as its logs", async () => {
   await using bench = await openBench()
   bench.api.checkEvents(requestId('r'), as('ann', 'client'))
   bench.api.checkEvents(requestId('r'), as('bob', 'operator'))
@@ -224,7 +224,7 @@ test('api-rules: events of a request are read like its logs', async () => {
   })
 })
 
-test('api-rules: whoever may not see the outputs of a request is denied them where they are asked for', async () => {
+test('api-rules: querying a request with outputs=1 requires permission to read its outputs', async () => {
   await using bench = await openBench()
   const path = `/api/requests/${requestId('r')}`
   const ask = async (query: string, user: string, role: Role) =>
@@ -235,7 +235,7 @@ test('api-rules: whoever may not see the outputs of a request is denied them whe
   assert.equal(await ask('?outputs=1', 'ann', 'client'), 200)
 })
 
-test('api-rules: everybody sees how a request goes, and not what it gave', async () => {
+test("api-rules: all users see a request's progress, but not its outputs or error messages", async () => {
   await using bench = await openBench()
   const ask = async <T>(schema: z.ZodType<T>, path: string, user: string): Promise<T> => {
     const { body } = await bench.answer('GET', path, '', as(user, 'client'))
@@ -270,7 +270,7 @@ test('api-rules: everybody sees how a request goes, and not what it gave', async
   }
 })
 
-test('api-rules: who may not drain or share out nodes is told what serves the own machine', () => {
+test('api-rules: a denied drain or slots command hints at worker.policy', () => {
   const hintsOf = (operation: 'drain' | 'slots' | 'secrets') =>
     denied(as('build-a/local', 'worker'), operation).hints.join('\n')
   assert.match(hintsOf('drain'), /\nfor your own machine: worker\.policy .*mesh-node reload$/)

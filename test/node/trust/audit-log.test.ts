@@ -1,4 +1,4 @@
-/** Who did what: kept over restarts and crashes, and found again. */
+/** Tests of the audit log: durability across restarts and crashes, and queries. */
 import assert from 'node:assert/strict'
 import { appendFile, readdir, readFile, stat, truncate, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -12,13 +12,13 @@ import { Bench } from '../owner-bench.ts'
 
 const MIB = 1024 * 1024
 
-/** A directory, whose log is opened anew as often as wanted. */
+/** A directory whose audit log is reopened for each operation. */
 class Place implements Disposable {
   readonly clock = new StepClock()
   readonly #temporary = temporaryDirectory()
   readonly directory = join(this.#temporary.path, 'audit')
 
-  /** One run of a node. */
+  /** Opens the log, adds one entry per name, and closes the log. */
   async run(...names: readonly string[]): Promise<void> {
     await using audit = new AuditLog({ clock: this.clock, log }, this)
     await Promise.all(names.map((by) => audit.add({ by, did: 'drain', to: 'ci-1', note: 'disk' })))
@@ -35,7 +35,7 @@ class Place implements Disposable {
   }
 }
 
-test('audit-log: a line of JSON for each deed, for this user alone', async () => {
+test('audit-log: writes one JSON line per entry to a private file', async () => {
   using place = new Place()
   await place.run('ann')
   const path = join(place.directory, '00000001.ndjson')
@@ -53,14 +53,14 @@ test('audit-log: a line of JSON for each deed, for this user alone', async () =>
   )
 })
 
-test('audit-log: what many do at once is all there, in its order', async () => {
+test('audit-log: concurrent entries are all stored in order', async () => {
   using place = new Place()
   const names = Array.from({ length: 100 }, (_, n) => `u${n}`)
   await place.run(...names)
   assert.deepEqual(await place.read(), names.toReversed())
 })
 
-test('audit-log: a deed is in the file when that is said of it', async () => {
+test('audit-log: an entry is in the file once add resolves', async () => {
   using place = new Place()
   await using audit = new AuditLog({ clock: place.clock, log }, place)
   const path = join(place.directory, '00000001.ndjson')
@@ -73,7 +73,7 @@ test('audit-log: a deed is in the file when that is said of it', async () => {
   await Promise.all(Array.from({ length: 20 }, (_, n) => add(`u${n}`)))
 })
 
-test('audit-log: no number of restarts removes a line', async () => {
+test('audit-log: restarts never remove entries', async () => {
   using place = new Place()
   const names = Array.from({ length: 100 }, (_, n) => `u${n}`)
   for (const name of names) await place.run(name)
@@ -81,7 +81,7 @@ test('audit-log: no number of restarts removes a line', async () => {
   assert.deepEqual(await place.files, ['00000001.ndjson'])
 })
 
-test('audit-log: a line that a crash cut off costs no other', async () => {
+test('audit-log: a line truncated by a crash does not affect other entries', async () => {
   using place = new Place()
   await place.run('ann')
   await appendFile(join(place.directory, '00000001.ndjson'), '{"at":"2023-11-14T22:13')
@@ -89,7 +89,7 @@ test('audit-log: a line that a crash cut off costs no other', async () => {
   assert.deepEqual(await place.read(), ['ben', 'ann'])
 })
 
-test('audit-log: a full file is followed by another, and the 65th puts out the first', async () => {
+test('audit-log: a full file is rotated, and the 65th file evicts the first', async () => {
   using place = new Place()
   await place.run('ann')
   const nameOf = (n: number): string =>
@@ -102,7 +102,7 @@ test('audit-log: a full file is followed by another, and the 65th puts out the f
   assert.deepEqual((await place.read()).slice(0, 2), ['ben', 'ann'])
 })
 
-test('audit-log: deeds are found by who did them, since when, and how many', async () => {
+test('audit-log: queries filter by user, start time and limit', async () => {
   using place = new Place()
   await place.run('ann')
   place.clock.step(3600_000)
@@ -114,12 +114,12 @@ test('audit-log: deeds are found by who did them, since when, and how many', asy
   assert.deepEqual(await place.read({ user: 'ann', sinceWallMs, limit: 1 }), ['ann/local'])
 })
 
-test('audit-log: before anything was done there is nothing to read', async () => {
+test('audit-log: a new log is empty', async () => {
   using place = new Place()
   assert.deepEqual(await place.read(), [])
 })
 
-test('audit-log: orders are on record with who gave them, secrets without their values', async () => {
+test('audit-log: records commands with their user, and omits the values of secrets', async () => {
   await using bench = await Bench.open()
   const ann: Principal = { user: 'ann', roles: ['operator'], tags: [] }
   const bob: Principal = { user: 'bob/local', roles: ['client'], tags: [] }
@@ -145,7 +145,7 @@ test('audit-log: orders are on record with who gave them, secrets without their 
   )
 })
 
-test('audit-log: who gives orders without end is stopped before the deeds of others are pushed out', async () => {
+test("audit-log: a user who floods the log is rate-limited before other users' entries are evicted", async () => {
   await using bench = await Bench.open()
   const bob: Principal = { user: 'bob/local', roles: ['client'], tags: [] }
   const drain = async (who: Principal) =>

@@ -1,4 +1,4 @@
-/** The first words of two nodes: who is let in, and what each refusal says. */
+/** Tests of the handshake between two nodes: admission and rejection messages. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import type { OtherEnd } from '../../../src/node/links/greeting-noise.ts'
@@ -27,7 +27,7 @@ import {
 const ROOT = signerOf('root')
 const ADDRESS = '/ip4/10.0.0.9/tcp/40000'
 const WELCOMED = { type: 'welcome' }
-/** All that a stranger hears. */
+/** The only response that an unknown peer gets. */
 const SENT_AWAY = { type: 'refused', code: 'MESH0123', message: '', hints: [] }
 
 interface Options {
@@ -37,7 +37,7 @@ interface Options {
   readonly mesh?: string
 }
 
-/** A node with its clock and its book. */
+/** A node with its own clock and trust store. */
 class Node {
   readonly clock = new StepClock()
   readonly book: TrustBook
@@ -81,7 +81,7 @@ const refused = (code: string, message: string, ...hints: string[]): GreetingAns
   hints,
 })
 
-test('doorkeeper: two members let each other in, and know what the other may do', async () => {
+test("handshake: two members admit each other and learn each other's roles", async () => {
   const [root, member] = [rootOf(), memberOf()]
   const answer = await root.keeper.answer(member.greeting(), member.end)
   assert.equal(answer.type, 'welcome')
@@ -90,7 +90,7 @@ test('doorkeeper: two members let each other in, and know what the other may do'
   assert.deepEqual(member.keeper.standingOf(ROOT.peerId)?.roles, ['root'])
 })
 
-test('doorkeeper: a stranger learns that it is refused, and nothing else', async () => {
+test('handshake: an unknown peer is rejected without details', async () => {
   const root = rootOf()
   const stranger = new Node(MEMBER, 'x')
   const elsewhere = memberOf({ mesh: SECOND.peerId }, SECOND)
@@ -104,7 +104,7 @@ test('doorkeeper: a stranger learns that it is refused, and nothing else', async
   assert.deepEqual(await asked, SENT_AWAY, 'only the root gives certificates')
 })
 
-test('doorkeeper: who was sent away is told how to get in', async () => {
+test('handshake: a rejected node shows a hint on how to join', async () => {
   const stranger = new Node(MEMBER, 'x')
   const answer = await rootOf().keeper.answer(stranger.greeting(), stranger.end)
   await assert.rejects(
@@ -118,7 +118,7 @@ test('doorkeeper: who was sent away is told how to get in', async () => {
   )
 })
 
-test('doorkeeper: a revoked member is told who did it, and loses what it had', async () => {
+test('handshake: a revoked member loses its roles and learns who revoked it', async () => {
   const [root, member] = [rootOf(), memberOf()]
   await root.keeper.answer(member.greeting(), member.end)
   root.book.take([say(REVOCATION)])
@@ -131,14 +131,14 @@ test('doorkeeper: a revoked member is told who did it, and loses what it had', a
       'to let the machine in again: mesh-node join --new-key TOKEN',
     ),
   )
-  // Without its certificate it is a stranger, also where strangers are let in.
+  // Omitting the certificate does not help, even at a node that admits unknown peers.
   const open = rootOf({ admits: () => true })
   open.book.take([say(REVOCATION)])
   const { certificate: _, ...bare } = member.greeting()
   assert.deepEqual(await open.keeper.answer(bare, member.end), SENT_AWAY)
 })
 
-test('doorkeeper: a certificate that has ended is told to have', async () => {
+test('handshake: an expired certificate is reported as expired', async () => {
   const [root, member] = [rootOf(), memberOf()]
   root.clock.step(32 * DAY_MS)
   member.clock.step(32 * DAY_MS)
@@ -148,7 +148,7 @@ test('doorkeeper: a certificate that has ended is told to have', async () => {
   )
 })
 
-test('doorkeeper: a peer may stay for as long as what it has shown counts', async () => {
+test('handshake: a peer stays admitted only while its certificate is valid', async () => {
   const [root, member] = [rootOf(), memberOf()]
   assert(!root.keeper.isWelcome(MEMBER.peerId))
   await root.keeper.answer(member.greeting(), member.end)
@@ -162,14 +162,14 @@ test('doorkeeper: a peer may stay for as long as what it has shown counts', asyn
     'welcome',
   )
   assert(root.keeper.isWelcome(MEMBER.peerId))
-  // Somebody may have the old key, and has signed a long life for himself with it.
+  // An attacker with the old authority key could have signed a long-lived certificate.
   root.book.take([say({ ...SUCCESSION, untilWallMs: root.clock.wallMs() + 1 })])
   assert(root.keeper.isWelcome(MEMBER.peerId))
   root.clock.step(2)
   assert(!root.keeper.isWelcome(MEMBER.peerId))
 })
 
-test('doorkeeper: with a certificate of another mesh a revoked member is let in nowhere', async () => {
+test('handshake: a revoked member is rejected even with a certificate of another mesh', async () => {
   const root = rootOf({ admits: () => true })
   const elsewhere = memberOf({ mesh: SECOND.peerId }, SECOND)
   assert.equal((await root.keeper.answer(elsewhere.greeting(), elsewhere.end)).type, 'welcome')
@@ -179,7 +179,7 @@ test('doorkeeper: with a certificate of another mesh a revoked member is let in 
   assert.equal(answer.type === 'refused' && answer.code, 'MESH0113')
 })
 
-test('doorkeeper: clocks may differ by five minutes; both sides say whose is wrong', async () => {
+test('handshake: clock skew above five minutes is rejected, and both sides report it', async () => {
   const [root, member] = [rootOf(), memberOf()]
   member.clock.step(5 * 60_000)
   assert.equal((await root.keeper.answer(member.greeting(), member.end)).type, 'welcome')
@@ -200,14 +200,14 @@ test('doorkeeper: clocks may differ by five minutes; both sides say whose is wro
     code: 'MESH0122',
     message: 'the clock of root is 1h05m behind that of arm-1; certificates allow for 5m00s',
   })
-  // An old certificate is no younger for a clock that was set back.
+  // Setting the clock back does not revive an expired certificate.
   const late = rootOf()
   late.clock.step(300 * DAY_MS)
   const back = await late.keeper.answer(memberOf().greeting(), member.end)
   assert.equal(back.type === 'refused' && back.code, 'MESH0122')
 })
 
-test('doorkeeper: why a member that was connected is refused is known until it is let in again', async () => {
+test('handshake: the reason for rejecting a known member is kept until it is admitted again', async () => {
   const [root, member] = [rootOf(), memberOf()]
   const { peerId } = member.end
   await root.keeper.answer(member.greeting(), member.end)
@@ -222,7 +222,7 @@ test('doorkeeper: why a member that was connected is refused is known until it i
   assert.equal(root.keeper.refusalOf(peerId), undefined)
 })
 
-test('doorkeeper: of two versions that do not understand each other both sides name the older', async () => {
+test('handshake: on a protocol mismatch, both sides name the node to upgrade', async () => {
   const [root, member] = [rootOf(), memberOf()]
   const { min, max } = WORK_VERSION
   const older = { versions: { min: 0, max: min - 1 }, program: '0.0.9' }
@@ -245,7 +245,7 @@ test('doorkeeper: of two versions that do not understand each other both sides n
   )
 })
 
-test('doorkeeper: a node of another mesh answers, and is not spoken to', async () => {
+test('handshake: a welcome from a node of another mesh is rejected', async () => {
   const member = memberOf()
   const other = new Node(ROOT, 'root', {
     certificate: certify({ mesh: SECOND.peerId, holder: ROOT.peerId, name: 'root' }, SECOND),
@@ -260,7 +260,7 @@ test('doorkeeper: a node of another mesh answers, and is not spoken to', async (
   })
 })
 
-test('doorkeeper: whom the operator has named is trusted without a certificate, and with another one', async () => {
+test('handshake: an explicitly allowed peer is trusted with no certificate or a foreign certificate', async () => {
   const asked: OtherEnd[] = []
   const root = rootOf({ admits: (peer) => asked.push(peer) > 0 })
   for (const guest of [new Node(MEMBER, 'x'), memberOf({ mesh: SECOND.peerId }, SECOND)]) {
@@ -270,7 +270,7 @@ test('doorkeeper: whom the operator has named is trusted without a certificate, 
   assert.deepEqual(asked[0], { peerId: MEMBER.peerId, address: ADDRESS })
 })
 
-test('doorkeeper: who was away when the authority changed learns it from the first words', async () => {
+test('handshake: a node that missed an authority rotation learns of it from its peer', async () => {
   const next = certify({ holder: ROOT.peerId, name: 'root' }, SECOND)
   const root = rootOf({ certificate: next })
   root.book.take([say(SUCCESSION)])
@@ -278,7 +278,7 @@ test('doorkeeper: who was away when the authority changed learns it from the fir
   const answer = await root.keeper.answer(member.greeting(), member.end)
   await member.keeper.heard(answer, root.end)
   assert.equal(member.book.authority, SECOND.peerId)
-  // And the other way round: a node that is behind lets a renewed one in.
+  // Conversely, an outdated node admits a peer with a renewed certificate.
   const behind = rootOf()
   const renewed = memberOf({}, SECOND)
   renewed.book.take([say(SUCCESSION)])

@@ -1,4 +1,4 @@
-/** What nodes may say on the links between them. */
+/** Tests of authorization on peer links. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import {
@@ -36,7 +36,7 @@ const record: PeerRecord = {
 const known = { digest: sha256(''), count: 0 }
 const bytes = new Uint8Array(8)
 
-/** One of each, with the operation that it takes; without one every member may ask it. */
+/** Every RPC with the operation that it requires; undefined means that any member may call it. */
 const CALLS: readonly [operation: string | undefined, call: Call][] = [
   [undefined, { method: 'submit', request: requestWire('r', [derivation('a')]) }],
   [undefined, { method: 'api', verb: 'GET', path: '/api/top', body: '', proof: bytes, hops: 0 }],
@@ -72,7 +72,7 @@ const CALLS: readonly [operation: string | undefined, call: Call][] = [
 
 const standing = (...roles: readonly Role[]): Standing => ({ roles, tags: [] })
 
-test('link-rules: each call, made by each role', () => {
+test('link-rules: each RPC is allowed only for the roles of its operation', () => {
   const methods = Call.options.map((option) => option.shape.method.value)
   assert.deepEqual(CALLS.map(([, { method }]) => method).toSorted(), methods.toSorted())
   for (const [operation, call] of CALLS)
@@ -87,7 +87,7 @@ test('link-rules: each call, made by each role', () => {
     }
 })
 
-test('link-rules: whoever it is may say that nobody is below it', () => {
+test('link-rules: any node may report that it has no descendants', () => {
   const nobody: Call = { method: 'below', isWhole: true, added: [], gone: [] }
   checkCall(nobody, standing('worker'), 'arm-1')
 })
@@ -102,7 +102,7 @@ const judge = (
   return checkRecord({ ...record, ...said }, { book, by, nowWallMs: NOW_MS })
 }
 
-test('link-rules: a node is what its certificate says, and may be less', () => {
+test('link-rules: a peer record must match its certificate, but may claim fewer roles', () => {
   const certificate = certify()
   for (const roles of [[], ['worker'], ['store', 'worker']] satisfies Role[][])
     assert.deepEqual(judge({ certificate, roles }), standingOf(CERTIFICATE))
@@ -118,7 +118,7 @@ test('link-rules: a node is what its certificate says, and may be less', () => {
   assert.throws(() => judge({ certificate }, TRUSTED, [say(REVOCATION)]), { code: 'MESH0113' })
 })
 
-test('link-rules: without a certificate a node may do what the one may that tells of it', () => {
+test('link-rules: a node without a certificate gets the roles of the node that reports it', () => {
   assert.deepEqual(judge({}, { roles: ['relay', 'worker'], tags: ['release'] }), {
     roles: ['relay', 'worker'],
     tags: [],
@@ -128,7 +128,7 @@ test('link-rules: without a certificate a node may do what the one may that tell
   })
 })
 
-test('link-rules: a member shows its certificate in its record as well', () => {
+test('link-rules: a member must include its certificate in its peer record', () => {
   assert.throws(() => judge({}, standingOf(CERTIFICATE)), {
     code: 'MESH0123',
     message: 'arm-1 leaves its certificate out of its record',
@@ -152,7 +152,7 @@ const SYNC: SyncMessage = {
 }
 const featuresOf = ({ environments }: SyncMessage) => environments.map(({ features }) => features)
 
-test('link-rules: only who builds has environments, and only a relay speaks for others', () => {
+test('link-rules: only workers and relays may report environments, and only relays may report for other nodes', () => {
   const told = (role: Role) => {
     const { environments, running, away, recoveringMs } = allowedSync(
       SYNC,
@@ -167,7 +167,7 @@ test('link-rules: only who builds has environments, and only a relay speaks for 
     assert.deepEqual(told(role), [0, 0, false, undefined], role)
 })
 
-test('link-rules: tags come from the certificate, whatever a node says of itself', () => {
+test("link-rules: tags come from the certificate, not from the node's own claims", () => {
   const { tags } = CERTIFICATE
   const worker: Standing = { roles: ['worker'], tags }
   assert.deepEqual(featuresOf(allowedSync(SYNC, worker, undefined)), [

@@ -1,4 +1,4 @@
-/** Links that live longer than the certificates that were shown on them. */
+/** Tests of links that outlive the certificates presented in their handshake. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { pino } from 'pino'
@@ -16,7 +16,7 @@ import { DAY_MS } from '../../wire/trust/samples.ts'
 import { until } from '../hosts.ts'
 import { mesh, ownClient, startNode, tokenFrom } from '../nodes-here.ts'
 
-/** The calendar moves when it is told to, and the heart beats ten times as fast. */
+/** A clock with adjustable wall time and ten times faster heartbeats. */
 class Calendar implements Clock {
   readonly #clock = systemClock()
   #aheadMs = 0
@@ -35,7 +35,7 @@ class Calendar implements Clock {
       this.#beats += 1
     })
   }
-  /** Resolves when both nodes have looked at what it is now. */
+  /** Sets the wall time and waits until both nodes have seen it. */
   async setTo(wallMs: number): Promise<void> {
     this.#aheadMs += wallMs - this.wallMs()
     const beats = this.#beats
@@ -43,7 +43,7 @@ class Calendar implements Clock {
   }
 }
 
-test('long-links: the work of a member counts, however long ago it came', async (t) => {
+test("long-links: a member's results are still accepted after its first certificate has expired", async (t) => {
   const clock = new Calendar()
   const log = pino({ level: 'silent' })
   const root = await startNode(t, 'root', { clock, flags: ['--builder-tag', 'release'] })

@@ -1,4 +1,4 @@
-/** The second start of a node that has joined needs no flags; one that has not can admit no other machine. */
+/** A node that has joined restarts without flags. A node that has not joined cannot admit other machines. */
 import assert from 'node:assert/strict'
 import { join } from 'node:path'
 import { test } from 'node:test'
@@ -14,7 +14,7 @@ import { certify, FIRST, MEMBER } from '../../wire/trust/samples.ts'
 const ROOT = `/ip4/10.0.0.7/tcp/7421/p2p/${FIRST.peerId}`
 const PARENT = ['--parent', ROOT]
 
-/** Where a node keeps what it is, with a membership if it has joined. */
+/** Creates a data directory, with a membership if `hasJoined` is set. */
 async function place(options: { readonly hasJoined: boolean }) {
   const temporary = temporaryDirectory()
   const identity = join(temporary.path, 'identity')
@@ -43,7 +43,7 @@ async function place(options: { readonly hasJoined: boolean }) {
   return { load, [Symbol.dispose]: () => temporary[Symbol.dispose]() }
 }
 
-test('member-config: name, roles and parents are those of the membership', async () => {
+test('member-config: name, roles and parents default to the stored membership', async () => {
   using node = await place({ hasJoined: true })
   const { name, roles, parents } = await node.load('--listen', '/ip4/0.0.0.0/tcp/0')
   assert.deepEqual(
@@ -54,7 +54,7 @@ test('member-config: name, roles and parents are those of the membership', async
   assert.deepEqual([less.roles, less.parents], [['worker'], ['/ip4/10.0.0.8/tcp/7421']])
 })
 
-test('member-config: a role that the certificate does not give is refused at the start', async () => {
+test('member-config: a role missing from the certificate is rejected at startup', async () => {
   using node = await place({ hasJoined: true })
   await assert.rejects(node.load('--role', 'worker,relay'), {
     code: 'MESH0104',
@@ -63,7 +63,7 @@ test('member-config: a role that the certificate does not give is refused at the
   })
 })
 
-test('member-config: who has a parent and no certificate cannot listen to other machines', async () => {
+test('member-config: a node with a parent but no certificate cannot listen on an external address', async () => {
   using node = await place({ hasJoined: false })
   const exposed = [
     ['--listen', '/ip4/0.0.0.0/tcp/0'],
@@ -79,7 +79,7 @@ test('member-config: who has a parent and no certificate cannot listen to other 
       message:
         /^other machines reach this node at \S+, and it could admit none of them: it has not joined the mesh of its parent$/,
     })
-    // A root admits members, and those that are named need no certificate.
+    // A root can admit members, and peers listed in --allow need no certificate.
     await node.load(...argv)
     await node.load(...PARENT, ...argv, '--allow', MEMBER.peerId)
   }

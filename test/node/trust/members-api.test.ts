@@ -1,4 +1,4 @@
-/** Join tokens, as the root tells them to who asks from anywhere in the mesh. */
+/** Tests of creating join tokens through the root's API from anywhere in the mesh. */
 import assert from 'node:assert/strict'
 import { rm } from 'node:fs/promises'
 import { test } from 'node:test'
@@ -8,7 +8,7 @@ import { ROLES } from '../../../src/wire/trust/roles.ts'
 import { makeBoxKeys, unseal } from '../../../src/wire/trust/sealed-box.ts'
 import { membersApiOf, registrarOf, rootOf } from './meshes.ts'
 
-test('members-api: a join token is for the eyes of who asked for it, whoever passes on the answer', async (t) => {
+test('members-api: a join token is encrypted for the caller, so relays cannot read it', async (t) => {
   const root = await rootOf()
   t.after(async () => {
     await root.trust[Symbol.asyncDispose]()
@@ -36,7 +36,7 @@ test('members-api: a join token is for the eyes of who asked for it, whoever pas
   assert(!told.includes(token))
 })
 
-test('members-api: only a token that nobody elsewhere can use comes with advice', async (t) => {
+test('members-api: warns only about a token that other machines cannot use', async (t) => {
   const root = await rootOf()
   t.after(async () => {
     await root.trust[Symbol.asyncDispose]()
@@ -57,14 +57,14 @@ test('members-api: only a token that nobody elsewhere can use comes with advice'
     return made.notices
   }
   assert.match((await noticesFor()).join(), /^only this machine reaches .* start it with --listen/)
-  // It was started so, on a machine without a network.
+  // The root already listens externally, but its machine has no network.
   const open = membersApiOf(root, { addresses, isForOthers: { nodes: true, http: true } })
   assert.match((await noticesFor(undefined, open)).join(), /^only this machine .* no address/)
   // A port of the machine that joins is forwarded to the root.
   assert.deepEqual(await noticesFor(['127.0.0.1']), [])
 })
 
-test('members-api: a token has addresses of IPv6 as people write them, and none of a single link', async (t) => {
+test('members-api: a token accepts the usual IPv6 notations, but no link-local addresses', async (t) => {
   const root = await rootOf()
   t.after(async () => {
     await root.trust[Symbol.asyncDispose]()

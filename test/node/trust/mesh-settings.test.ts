@@ -46,7 +46,7 @@ test('mesh settings: a single root lifts a restriction that is removed from its 
   assert.deepEqual([settings.values, book.policy?.agree], [{}, 1])
 })
 
-test('mesh settings: a restored root keeps those that it is not given', async (t) => {
+test('mesh settings: a restored root keeps the settings that its configuration omits', async (t) => {
   const { start } = await meshOf(t)
   await start(STRICT)
   assert.deepEqual((await start({}, { isRestored: true })).values, STRICT)
@@ -63,7 +63,7 @@ test('mesh settings: the policy of an older version stays after a restore, and f
   }
 })
 
-test('mesh settings: a later signed policy counts, except where the root is configured', async (t) => {
+test("mesh settings: a newer signed policy applies unless the root's configuration overrides it", async (t) => {
   const { start, registrar, book } = await meshOf(t)
   const settings = await start({ 'trust.agree': 2 })
   await registrar.setPolicy({ ...POLICY, builders: ['ci'], agree: 1 })
@@ -71,7 +71,7 @@ test('mesh settings: a later signed policy counts, except where the root is conf
   assert.deepEqual([book.policy?.builders, book.policy?.agree], [['ci'], 2])
 })
 
-test('mesh settings: a new leader changes one only when all roots ask for it', async (t) => {
+test('mesh settings: a new leader changes a setting only when all roots agree', async (t) => {
   const { start, book } = await meshOf(t)
   await start(STRICT)
   const meshWide = { 'trust.agree': 1 }

@@ -19,7 +19,7 @@ import type { TokenOrder } from '../../../src/wire/api/members.ts'
 const HOUR_MS = 3600_000
 export const log = pino({ level: 'silent' })
 
-/** The root of a mesh of its own, in a new directory. The caller disposes of it, and of the directory. */
+/** Creates the root of a new mesh in a new directory. The caller disposes of both. */
 export async function rootOf(
   options: {
     readonly clock?: Clock
@@ -44,7 +44,7 @@ export async function rootOf(
   return { trust, signer, directory }
 }
 
-/** The API of members at such a root. */
+/** Returns the members API of a root. */
 export function membersApiOf(
   { trust, signer }: { trust: Trust; signer: Signer },
   {
@@ -67,7 +67,7 @@ export function membersApiOf(
   })
 }
 
-/** A token of that mesh, and who joins with it. */
+/** Creates a join token and returns its id and secret. */
 export async function tokenOf(
   { trust }: { readonly trust: Trust },
   order: Partial<TokenOrder> = {},
@@ -82,7 +82,7 @@ export function registrarOf({ registrar }: Trust): Registrar {
   return registrar
 }
 
-/** A node that has joined the mesh of that root, in a new directory. The caller disposes of it, and of the directory. */
+/** Creates a member of the root's mesh in a new directory. The caller disposes of both. */
 export async function memberOf(
   root: { readonly trust: Trust },
   options: { readonly name: string; readonly clock: Clock; readonly order?: Partial<TokenOrder> },

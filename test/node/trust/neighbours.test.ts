@@ -1,4 +1,4 @@
-/** What the authority said, over the link between two nodes that do not know the same. */
+/** Tests of syncing the authority's signed statements between two linked nodes. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { openPeerLink, type PeerLink } from '../../../src/node/links/peer-link.ts'
@@ -26,7 +26,7 @@ class Node {
     book: this.book,
     take: async (facts) => void this.book.take(facts),
   })
-  /** How many facts came in each call. */
+  /** Number of statements received in each call. */
   readonly heard: number[] = []
 
   constructor(name: string) {
@@ -56,7 +56,7 @@ const revocations = (from: number, count: number): Uint8Array<ArrayBuffer>[] =>
     say({ ...REVOCATION, holder: signerOf(`gone ${from + n}`).peerId }),
   )
 
-test('neighbours: two that meet soon know the same, however much each of them knew, in small pieces', async () => {
+test('neighbours: two linked nodes converge on the same trust statements, in bounded batches', async () => {
   const [child, parent] = [new Node('child'), new Node('parent')]
   const many = 2 * FACTS_TOLD_MAX
   child.book.take(revocations(0, many + 1))

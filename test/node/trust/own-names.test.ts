@@ -1,4 +1,4 @@
-/** A member has few names to ask in: whoever could make up more would have more turns than others. */
+/** A member may use only a few user names, since extra names would give it more than its fair share. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { systemRandom } from '../../../src/base/random.ts'
@@ -30,7 +30,7 @@ function userOf(user: string, roles: Role[]): string {
   return root.judge({ proof }, subject, 'question').user
 }
 
-test('principals: a member asks for itself and for those at its sockets, a relay for all below it', () => {
+test('principals: a member may act for itself and its socket users, a relay for all its descendants', () => {
   for (const user of ['ann', 'ann/local', 'ann/shared']) {
     assert.equal(userOf(user, ['worker', 'client']), user)
     assert.equal(userOf(user, ['relay']), user)

@@ -1,4 +1,4 @@
-/** Who asks, as whoever answers finds out: by the asker's signature, and not by what nodes on the way say. */
+/** Callers are authenticated by their signature, not by the claims of forwarding nodes. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { systemRandom } from '../../../src/base/random.ts'
@@ -21,7 +21,7 @@ const RELAY = signerOf('relay')
 const SUBJECT = sha256('POST /api/jobs/j-1/hold\n')
 const OTHER = sha256('POST /api/jobs/j-1/cancel\n')
 
-/** A node and what it knows; `connected` are its children. */
+/** A node with its trust state. `connected` holds its children. */
 class Node {
   readonly clock = new StepClock()
   readonly book = new TrustBook(FIRST.peerId)
@@ -63,7 +63,7 @@ const memberOf = () =>
   new Node(MEMBER, 'ann', certify({ name: 'ann', roles: ['worker', 'client'], tags: ['release'] }))
 const denied = (message: string) => ({ code: 'MESH0603', message })
 
-test('principals: who uses a socket is a user of that node, and by the shared one no more than a client', () => {
+test('principals: socket callers are users of the node, and the shared socket grants only the client role', () => {
   const { principals } = memberOf()
   const tags = ['release']
   assert.deepEqual(principals.node, {
@@ -86,7 +86,7 @@ test('principals: who uses a socket is a user of that node, and by the shared on
   })
 })
 
-test('principals: the root takes the word of whoever signed, with what that one may do', () => {
+test('principals: the root derives the user and roles from the signed proof', () => {
   const [root, ann] = [rootOf(), memberOf()]
   const proof = ann.principals.prove({ principal: ann.principals.shared }, SUBJECT)
   assert.deepEqual(root.judge({ proof }), {
@@ -97,7 +97,7 @@ test('principals: the root takes the word of whoever signed, with what that one 
   })
 })
 
-test('principals: a signature is good for one question, and an order is obeyed once', () => {
+test('principals: a signature is valid for one call only, and a command cannot be replayed', () => {
   const [root, ann] = [rootOf(), memberOf()]
   const sign = () => ann.principals.prove({ principal: ann.principals.local }, SUBJECT)
   const proof = sign()
@@ -110,13 +110,13 @@ test('principals: a signature is good for one question, and an order is obeyed o
     () => root.judge({ proof }),
     denied('this command of ann/local was already executed'),
   )
-  // Said twice it is two orders; questions and submissions may be repeated.
+  // A new signature makes a new command. Queries and submissions may be repeated.
   root.judge({ proof: sign() })
   root.judge({ proof }, SUBJECT, 'submission')
   root.judge({ proof }, SUBJECT, 'question')
 })
 
-test('principals: a signature ends, and what was obeyed is remembered until then', () => {
+test('principals: an executed command is remembered until its signature expires', () => {
   const [root, ann] = [rootOf(), memberOf()]
   const proof = ann.principals.prove({ principal: ann.principals.local }, SUBJECT)
   root.judge({ proof })
@@ -129,7 +129,7 @@ test('principals: a signature ends, and what was obeyed is remembered until then
   assert.throws(() => root.judge({ proof }), denied('the signature of ann/local has expired'))
 })
 
-test('principals: nobody asks in the name of another member', () => {
+test('principals: a member cannot impersonate another member', () => {
   const root = rootOf()
   const ann = memberOf()
   for (const user of ['ben', 'ann-2', 'anna', 'ben/ann', 'root', '']) {
@@ -142,7 +142,7 @@ test('principals: nobody asks in the name of another member', () => {
 const signed = (change: Partial<Proof>, signer = MEMBER): Uint8Array<ArrayBuffer> =>
   signProof({ ...PROOF, holder: signer.peerId, subject: SUBJECT, ...change }, signer)
 
-test('principals: a signature may give less than the certificate, and never more', () => {
+test("principals: a signature can narrow the certificate's roles but not extend them", () => {
   const root = rootOf()
   const certificate = certify({ roles: ['client', 'operator'] })
   const rolesOf = ({ roles, ...change }: Partial<Proof>) => {
@@ -158,7 +158,7 @@ test('principals: a signature may give less than the certificate, and never more
   assert.deepEqual(rolesOf({ roles: [] }), [])
 })
 
-test('principals: the certificate has to be of who signed, and to count', () => {
+test('principals: the certificate must belong to the signer and be valid', () => {
   const root = rootOf()
   assert.throws(() => root.judge({ proof: signed({ certificate: certify() }, RELAY) }), {
     code: 'MESH0210',
@@ -167,7 +167,7 @@ test('principals: the certificate has to be of who signed, and to count', () => 
   assert.throws(() => root.judge({ proof: signed({}) }), { code: 'MESH0113' })
 })
 
-test('principals: a pass is good for everything, one for questions for those alone', () => {
+test('principals: an unrestricted proof covers all calls, a query proof only queries', () => {
   const [root, ann] = [rootOf(), memberOf()]
   const { local } = ann.principals
   const pass = ann.principals.prove({ principal: local }, null, 30 * 60_000)
@@ -184,7 +184,7 @@ test('principals: a pass is good for everything, one for questions for those alo
   assert.throws(() => root.judge({ proof: pass }), denied('the signature of ann/local has expired'))
 })
 
-test('principals: a node without a certificate may do what the child may that lets it in', () => {
+test('principals: a node without a certificate gets the roles of the child that admitted it', () => {
   const root = rootOf()
   const guest = new Node(MEMBER, 'guest')
   const prove = () => guest.principals.prove({ principal: guest.principals.local }, SUBJECT)
@@ -204,7 +204,7 @@ test('principals: a node without a certificate may do what the child may that le
   assert.equal(root.judge({ proof: prove(), via: RELAY.peerId }).user, 'guest/local')
 })
 
-test('principals: who hides its certificate below a relay gets no more than it has', () => {
+test('principals: a node below a relay gains no roles by omitting its certificate', () => {
   const certificate = (signer: Signer, name: string, ...roles: Role[]) =>
     certify({ holder: signer.peerId, name, roles })
   const [root, worker] = [rootOf(), new Node(MEMBER, 'w1')]
@@ -224,18 +224,18 @@ test('principals: who hides its certificate below a relay gets no more than it h
     roles: ['worker'],
     tags: [],
   })
-  // It is the same order still.
+  // Forwarding the command again counts as a replay.
   assert.throws(() => root.judge({ proof: passOn(), via: RELAY.peerId }), /was already executed$/)
-  // Who shows one speaks for itself.
+  // A proof with a certificate is forwarded unchanged.
   const shown = memberOf().principals.prove({ principal: memberOf().principals.local }, SUBJECT)
   assert.equal(relay.principals.prove({ proof: shown, via: MEMBER.peerId }, SUBJECT), shown)
 })
 
-test('principals: a question that nobody signed is refused', () => {
+test('principals: an unsigned call is rejected', () => {
   assert.throws(() => rootOf().judge({}), denied('the call is not signed'))
 })
 
-test('log-tickets: who answers for a job lets others read one log, for a quarter of an hour', () => {
+test("log-tickets: a coordinator's ticket grants access to one log for 15 minutes", () => {
   const [root, worker] = [rootOf(), memberOf()]
   const ticket = root.tickets.mint('a-23456789')
   worker.tickets.check(ticket, 'a-23456789', ROOT.peerId)
@@ -255,7 +255,7 @@ test('log-tickets: who answers for a job lets others read one log, for a quarter
   )
 })
 
-test('log-tickets: a worker that has signed one itself opens no log of others', () => {
+test('log-tickets: a ticket signed by a worker is rejected', () => {
   const [worker, other] = [memberOf(), new Node(RELAY, 'w2')]
   assert.throws(
     () => other.tickets.check(worker.tickets.mint('a-23456789'), 'a-23456789', ROOT.peerId),
@@ -268,7 +268,7 @@ test('log-tickets: a worker that has signed one itself opens no log of others', 
   )
 })
 
-test('log-tickets: a node that belongs to no mesh goes by the neighbour that passes a ticket on', () => {
+test('log-tickets: a node outside any mesh accepts a ticket that a trusted neighbour forwards', () => {
   const loner = new Node(MEMBER, 'w1', undefined, { hasJoined: false })
   const ticket = rootOf().tickets.mint('a-23456789')
   const check = () => loner.tickets.check(ticket, 'a-23456789', RELAY.peerId)

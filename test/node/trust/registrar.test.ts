@@ -1,4 +1,4 @@
-/** The root's desk: who gets a certificate for a token, and what is said to who does not. */
+/** Tests of the registrar, which issues certificates for join tokens, and of its rejection messages. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { systemRandom } from '../../../src/base/random.ts'
@@ -83,7 +83,7 @@ const refused = (message: string) => ({
   hints: ['ask for a new one: mesh token create'],
 })
 
-test('registrar: a token gives its roles and tags, for as long as certificates last', async () => {
+test("registrar: joining issues a certificate with the token's roles and tags and the standard lifetime", async () => {
   const desk = new Desk()
   const token = await desk.token()
   const { joined, isNew, says } = await desk.join(token)
@@ -107,14 +107,14 @@ test('registrar: the secret of a token is not kept', async () => {
     assert(!kept.includes(Buffer.from(secret).toString(encoding)), encoding)
 })
 
-test('registrar: the same machine may ask again, and gets what it had', async () => {
+test('registrar: joining again with the same key returns the same certificate', async () => {
   const desk = new Desk()
   const token = await desk.token()
   const first = await desk.join(token)
   const second = await desk.join(token)
   assert(!second.isNew)
   assert.deepEqual(second.joined, first.joined)
-  // Its certificate grows old.
+  // An ageing certificate is renewed instead.
   desk.clock.step(CERTIFICATE_MS / 2)
   desk.register.tokens.set(token.id, { ...only(desk), notAfterWallMs: desk.clock.wallMs() + 1 })
   const third = await desk.join(token)
@@ -129,7 +129,7 @@ function only({ registrar }: Desk): StoredToken {
   return token
 }
 
-test('registrar: a token that is used up, too old, revoked or unknown is told to be', async () => {
+test('registrar: a used-up, expired, revoked or unknown token is rejected with the reason', async () => {
   const desk = new Desk()
   const token = await desk.token()
   await desk.join(token)
@@ -159,7 +159,7 @@ test('registrar: a token that is used up, too old, revoked or unknown is told to
   })
 })
 
-test('registrar: of many that use a token at once, as many get in as it is good for', async () => {
+test("registrar: concurrent joins respect the token's use limit", async () => {
   const desk = new Desk()
   const token = await desk.token(3)
   const joiners = Array.from({ length: 10 }, (_, n) => signerOf(`joiner ${n}`).peerId)
@@ -171,7 +171,7 @@ test('registrar: of many that use a token at once, as many get in as it is good 
   )
 })
 
-test('registrar: a name that somebody has gets a number, however long it is', async () => {
+test('registrar: a duplicate name gets a numeric suffix, even at the maximum length', async () => {
   const desk = new Desk()
   const token = await desk.token(3)
   const long = 'n'.repeat(63)
@@ -181,7 +181,7 @@ test('registrar: a name that somebody has gets a number, however long it is', as
   assert.equal((await desk.join(token, signerOf('third').peerId, 'root')).says.name, 'root-2')
 })
 
-test('registrar: a key keeps its name, so that no two certificates of different members say the same', async () => {
+test('registrar: a key keeps its name, so two members never hold certificates with the same name', async () => {
   const desk = new Desk()
   const token = await desk.token(2)
   assert.equal((await desk.join(token, MEMBER.peerId, 'ann')).says.name, 'ann')
@@ -191,7 +191,7 @@ test('registrar: a key keeps its name, so that no two certificates of different 
   assert.equal((await desk.join(token, OTHER.peerId, 'ann')).says.name, 'ann-2')
 })
 
-test('registrar: a revoked key gets in with no token, and another key does', async () => {
+test('registrar: a revoked key cannot join, but a new key can', async () => {
   const desk = new Desk()
   const token = await desk.token(2)
   desk.book.take([say(REVOCATION)])
@@ -203,7 +203,7 @@ test('registrar: a revoked key gets in with no token, and another key does', asy
   assert((await desk.join(token, OTHER.peerId)).isNew)
 })
 
-test('registrar: who is revoked comes back by no token that it knows', async () => {
+test('registrar: revoking a member revokes the tokens that it used or created', async () => {
   const desk = new Desk()
   const joinedBy = await desk.token(2)
   await desk.join(joinedBy, MEMBER.peerId, 'bob')
@@ -216,7 +216,7 @@ test('registrar: who is revoked comes back by no token that it knows', async () 
       desk.join(token, OTHER.peerId),
       refused('this join token was revoked by ann'),
     )
-  // One that was made while it was being revoked, or before a crash between the two.
+  // A token that was created during the revocation, or missed because of a crash.
   const late = await desk.token(1, 'bob')
   await desk.registrar.revoke(desk.registrar.find('bob'), { ...order, by: 'ben' })
   await assert.rejects(desk.join(late), { code: 'MESH0113' })
@@ -224,13 +224,13 @@ test('registrar: who is revoked comes back by no token that it knows', async () 
   for (const token of others) assert((await desk.join(token, OTHER.peerId)).isNew)
 })
 
-test('registrar: a certificate is renewed with what the register says, and not when it has ended', async () => {
+test('registrar: renewal uses the registered member data, and rejects an expired certificate', async () => {
   const desk = new Desk()
   const { joined } = await desk.join(await desk.token())
   desk.clock.step(CERTIFICATE_MS)
   const renewed = openCertificate(await desk.registrar.renew(joined.certificate, MEMBER.peerId))
   assert.equal(renewed.notAfterWallMs, desk.clock.wallMs() + CERTIFICATE_MS)
-  // Lost with a disk of the root.
+  // Simulates the loss of the root's disk.
   desk.register.members.clear()
   const again = openCertificate(await desk.registrar.renew(joined.certificate, MEMBER.peerId))
   assert.deepEqual([again.name, again.roles], ['w1', ['worker', 'store']])
@@ -241,7 +241,7 @@ test('registrar: a certificate is renewed with what the register says, and not w
   })
 })
 
-test('registrar: tokens and members are found by what people type', async () => {
+test('registrar: tokens are found by id prefix, and members by name or id prefix', async () => {
   const desk = new Desk()
   const token = await desk.token()
   await desk.join(token)
@@ -259,7 +259,7 @@ test('registrar: tokens and members are found by what people type', async () => 
   })
 })
 
-test('registrar: of 10,000 tokens the oldest one of no more use makes room', async () => {
+test('registrar: at 10,000 tokens, the oldest unusable token is evicted', async () => {
   const desk = new Desk()
   const first = await desk.token()
   const stored = only(desk)
@@ -277,7 +277,7 @@ test('registrar: of 10,000 tokens the oldest one of no more use makes room', asy
   })
 })
 
-test('registrar: a member whose certificate ended long ago is forgotten when another joins', async () => {
+test('registrar: a member whose certificate expired long ago is removed when another node joins', async () => {
   const desk = new Desk()
   await desk.join(await desk.token())
   desk.clock.step(CERTIFICATE_MS + 400 * DAY_MS)
@@ -287,13 +287,13 @@ test('registrar: a member whose certificate ended long ago is forgotten when ano
   await desk.join(await desk.token(), FIRST.peerId, 'w3')
   const names = () => desk.registrar.members.map(({ name }) => name)
   assert.deepEqual(names(), ['w2', 'w3'])
-  // Except for one that comes back after such a time.
+  // A long-expired member that is itself rejoining is kept.
   desk.clock.step(CERTIFICATE_MS + 400 * DAY_MS + 1)
   await desk.join(await desk.token(), OTHER.peerId)
   assert.deepEqual(names(), ['w2'])
 })
 
-test('registrar: a member whom it meets keeps its name, and so does a root that is called the same', async () => {
+test('registrar: an unregistered member with a certificate keeps its name, even if the root has the same name', async () => {
   const desk = new Desk()
   await desk.registrar.ownCertificate(OTHER.peerId)
   const bytes = certify({ name: 'root' })
@@ -304,7 +304,7 @@ test('registrar: a member whom it meets keeps its name, and so does a root that 
   assert.equal(desk.registrar.find(MEMBER.peerId).holder, MEMBER.peerId)
 })
 
-test('registrar: the name of a revoked member is free once that is forgotten', async () => {
+test('registrar: the name of a revoked member can be reused once the member is forgotten', async () => {
   const desk = new Desk()
   const token = await desk.token(4)
   await desk.join(token)

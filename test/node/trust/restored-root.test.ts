@@ -1,4 +1,4 @@
-/** A root of which only the exported key is left: another machine takes its place. */
+/** Tests of replacing a lost root with a new machine, using only the exported authority key. */
 import assert from 'node:assert/strict'
 import { rename } from 'node:fs/promises'
 import { test } from 'node:test'
@@ -10,7 +10,7 @@ import { MemberView } from '../../../src/wire/api/members.ts'
 import { machine } from '../machine-here.ts'
 import { mesh, ownClient, startNode, tokenFrom } from '../nodes-here.ts'
 
-test('restored-root: a new machine takes the key before its first start, and after it', async (t) => {
+test('restored-root: a new machine can import the key before or after its first start', async (t) => {
   const lost = await startNode(t, 'lost')
   const input = await exportAuthority(identityDirectory(lost.directory))
   const signs = /^this node signs for the mesh \w{4}-\w{4}\n$/
@@ -29,7 +29,7 @@ test('restored-root: a new machine takes the key before its first start, and aft
   assert.equal(await beside.run('authority', 'import'), told)
 })
 
-test('restored-root: nobody leaves members or a mesh by taking a key', async (t) => {
+test('restored-root: importing a key is refused on a member, and on a root that has members', async (t) => {
   const [lost, root] = [await startNode(t, 'lost'), await startNode(t, 'root')]
   const input = await exportAuthority(identityDirectory(lost.directory))
   const member = machine(t, { input })
@@ -47,7 +47,7 @@ test('restored-root: nobody leaves members or a mesh by taking a key', async (t)
   assert.equal(await exportAuthority(identityDirectory(root.directory)), own)
 })
 
-test('restored-root: members that it has not let in itself are known, and cut off by name', async (t) => {
+test('restored-root: members admitted by the old root are recognized and can be revoked by name', async (t) => {
   const lost = await startNode(t, 'lost')
   const [vm, ann] = [machine(t), machine(t)]
   await vm.join(await tokenFrom(t, lost, ['store']), '--name', 'vm-2')

@@ -1,4 +1,4 @@
-/** `mesh nodes revoke` at a real owner: what it answers is durable, and what was stored of the member is not used. */
+/** Tests of `mesh nodes revoke` on a real coordinator: it is durable, and the member's results are no longer used. */
 import assert from 'node:assert/strict'
 import { join } from 'node:path'
 import { test } from 'node:test'
@@ -30,11 +30,11 @@ import { log, membersApiOf, rootOf } from './meshes.ts'
 
 const HOUR_MS = 3600_000
 const DAY_MS = 24 * HOUR_MS
-/** Often enough to keep its leases. */
+/** Sync interval, short enough for a worker to keep its leases. */
 const STEP_MS = 5_000
 const graph = [derivation('a'), derivation('b', { after: ['a'] })]
 
-/** An owner with its journal and stored results, at the root of a mesh. */
+/** A root's coordinator with its journal and stored results. */
 class Root implements AsyncDisposable {
   readonly clock: ManualClock
   readonly owner: Driver
@@ -54,7 +54,7 @@ class Root implements AsyncDisposable {
     this.#stack = stack
   }
 
-  /** `isFollowing`: it hears of revocations by itself. */
+  /** With `isFollowing`, the coordinator subscribes to revocations. */
   static async open(path: string, { isFollowing = true } = {}): Promise<Root> {
     const stack = new AsyncDisposableStack()
     const clock = new ManualClock()
@@ -130,7 +130,7 @@ class Root implements AsyncDisposable {
     })
   }
 
-  /** Builds what it is granted now for `afterMs`, and says then that it was done `agoMs` ago. */
+  /** Runs the worker's current grants for `afterMs`, then reports results that are backdated by `agoMs`. */
   async build(name: string, { afterMs = 0, agoMs = 0 } = {}): Promise<SignedResult[]> {
     await this.settle()
     const signer = signerOf(name)
@@ -162,7 +162,7 @@ class Root implements AsyncDisposable {
     return results
   }
 
-  /** Look-ups come back on a later turn. */
+  /** Waits for pending cache lookups. */
   async settle(): Promise<void> {
     const { openJobs } = this.owner.scheduler.state
     const isLookingUp = (): boolean =>
@@ -200,7 +200,7 @@ class Root implements AsyncDisposable {
   }
 }
 
-test('revoked-work: the answer tells what runs elsewhere and what is built again, and is on the disk', async () => {
+test('revoked-work: a revocation is durable, and its response lists the rescheduled and rebuilt jobs', async () => {
   using directory = temporaryDirectory()
   let told: Revoked
   {
@@ -248,7 +248,7 @@ test('revoked-work: the answer tells what runs elsewhere and what is built again
     assert.deepEqual(root.phases(request), ['done', 'done'])
 })
 
-test('revoked-work: a revocation that came while the owner did not run is made good when it starts', async () => {
+test('revoked-work: a revocation made while the coordinator was down is applied at startup', async () => {
   using directory = temporaryDirectory()
   {
     await using root = await Root.open(directory.path, { isFollowing: false })
@@ -267,7 +267,7 @@ test('revoked-work: a revocation that came while the owner did not run is made g
   assert.deepEqual(root.phases('r'), ['open', 'blocked'])
 })
 
-test('revoked-work: results of a revoked member are not taken from other owners', async () => {
+test('revoked-work: results of a revoked member are not accepted from other coordinators', async () => {
   using directory = temporaryDirectory()
   await using root = await Root.open(directory.path)
   await root.admit('bad')
@@ -280,14 +280,14 @@ test('revoked-work: results of a revoked member are not taken from other owners'
   assert.deepEqual(root.phases('r'), ['open', 'blocked'])
 })
 
-test('revoked-work: a result that dates itself back is not found again after a revocation', async () => {
+test('revoked-work: a backdated result does not escape a revocation', async () => {
   using directory = temporaryDirectory()
   await using root = await Root.open(directory.path)
   await root.admit('bad')
   root.connect('bad')
   await root.submit('r')
   const grantedWallMs = root.clock.wallMs()
-  // It is granted the first job now, and hands it in an hour later.
+  // The worker gets the first job now and reports the result an hour later.
   await root.build('bad', { afterMs: HOUR_MS, agoMs: HOUR_MS })
   assert.deepEqual(root.phases('r'), ['done', 'open'])
   await root.revoke('bad', { sinceWallMs: grantedWallMs + HOUR_MS / 6 })
@@ -295,7 +295,7 @@ test('revoked-work: a result that dates itself back is not found again after a r
   assert.deepEqual(root.phases('r'), ['open', 'blocked'])
 })
 
-test('revoked-work: a clock that is a little slow hides nothing from a revocation', async () => {
+test('revoked-work: a result from a worker with a slightly slow clock does not escape a revocation', async () => {
   using directory = temporaryDirectory()
   await using root = await Root.open(directory.path)
   await root.admit('bad')
@@ -310,7 +310,7 @@ test('revoked-work: a clock that is a little slow hides nothing from a revocatio
   for (const request of ['r', 'again']) assert.deepEqual(root.phases(request), ['open', 'blocked'])
 })
 
-test('revoked-work: a result that says that it was made before it was begun is used, and not stored', async () => {
+test('revoked-work: a result dated before its attempt started is used but not cached', async () => {
   using directory = temporaryDirectory()
   await using root = await Root.open(directory.path)
   root.connect('any')

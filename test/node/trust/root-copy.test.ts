@@ -1,4 +1,4 @@
-/** A root notices another one with its identity at the addresses that it had before. */
+/** A root detects another root with the same identity at its previous addresses. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { systemRandom } from '../../../src/base/random.ts'
@@ -7,7 +7,7 @@ import { log, temporaryDirectory } from '../../store/support.ts'
 import { bareAddress, host } from '../hosts.ts'
 import { ManualClock } from '../manual-clock.ts'
 
-test('root-copy: a root does not start beside its original, and reports one that starts later', async () => {
+test('root-copy: a copied root refuses to start while the original runs, and reports an original that starts later', async () => {
   using directory = temporaryDirectory()
   const clock = new ManualClock()
   const deps = { clock, random: systemRandom(), log }
