@@ -11,7 +11,7 @@ import { systemClock } from '../src/base/clock.ts'
 import { openEntryTable } from '../src/store/caches/entry-table.ts'
 import { CATALOG } from '../src/wire/caches/cache-catalog.ts'
 import { sha256 } from '../src/wire/core/digest.ts'
-import { openObject } from '../src/wire/core/signed-object.ts'
+import { verifySignedObject } from '../src/wire/core/signed-object.ts'
 import { CacheClient, makeToken, order } from '../test/e2e/caches/cache-client.ts'
 import { PROGRAMS } from '../test/support/programs.ts'
 import { make, NO_FARM } from './compile-farms.ts'
@@ -128,7 +128,10 @@ async function redisRebuilds(
 
 /** Writes the entries into the index of the stopped node. */
 async function fillIndex({ directory }: Daemon, values: readonly Buffer[]): Promise<void> {
-  const { caches, version } = openObject(CATALOG, await readFile(join(directory, 'caches/catalog')))
+  const { caches, version } = verifySignedObject(
+    CATALOG,
+    await readFile(join(directory, 'caches/catalog')),
+  )
   const known = new Map(caches.map((cache) => [cache.id, cache]))
   const [cache = ''] = known.keys()
   const deps = { clock: systemClock(), log: pino({ level: 'silent' }) }

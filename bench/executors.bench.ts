@@ -11,7 +11,7 @@ import { pino } from 'pino'
 import { systemClock } from '../src/base/clock.ts'
 import { openExecutor } from '../src/build/executor/open-executor.ts'
 import type { BuildInput, BuildSpec, Executor } from '../src/build/executor/executor.ts'
-import { openMaterialized } from '../src/build/inputs/materialized.ts'
+import { openMaterializedTrees } from '../src/build/inputs/materialized.ts'
 import { systemOfKernel } from '../src/build/probe/systems.ts'
 import { ELF_KINDS, makeTrialProgram, TRIAL_EXIT } from '../src/build/probe/trial-program.ts'
 import { findTool } from '../src/io/fs/tool-path.ts'
@@ -255,7 +255,7 @@ async function materialise(directory: string): Promise<Record<string, Figure>> {
   const { mesh = 0, cp = 0 } = await inTurns(
     {
       async mesh() {
-        const trees = await openMaterialized(
+        const trees = await openMaterializedTrees(
           { clock: systemClock(), store, log, workers },
           { directory: join(directory, `trees-${round++}`) },
         )

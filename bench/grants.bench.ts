@@ -13,9 +13,9 @@ import { systemClock } from '../src/base/clock.ts'
 import { openJournal } from '../src/node/coordinator/journal/journal.ts'
 import type { Journal } from '../src/node/state/durable-state.ts'
 import { openCacheIndex } from '../src/node/caches/cache-index.ts'
-import { CACHE, openLevel } from '../src/store/open-level.ts'
+import { CACHE_DB_OPTIONS, openLevel } from '../src/store/open-level.ts'
 import { encodeObject } from '../src/wire/codec/cbor.ts'
-import { Fact } from '../src/wire/work/journal-records.ts'
+import { JournalRecord } from '../src/wire/work/journal-records.ts'
 import { derivation, requestWire } from '../test/scheduler/samples.ts'
 import { newSigner, PullingNode, type Pulling } from './farm/pulling-nodes.ts'
 import {
@@ -69,7 +69,7 @@ class MeteredJournal implements Journal {
   writeMs = 0
   facts = 0
   writes = 0
-  sample: readonly Fact[] = []
+  sample: readonly JournalRecord[] = []
 
   constructor(inner: Journal) {
     this.#inner = inner
@@ -77,13 +77,13 @@ class MeteredJournal implements Journal {
   get length(): number {
     return this.#inner.length
   }
-  replay(): AsyncIterable<Fact> {
+  replay(): AsyncIterable<JournalRecord> {
     return this.#inner.replay()
   }
   problems(): string[] {
     return this.#inner.problems()
   }
-  async append(facts: readonly Fact[]): Promise<void> {
+  async append(facts: readonly JournalRecord[]): Promise<void> {
     const startedAt = performance.now()
     // `append` does all its encoding synchronously.
     const written = this.#inner.append(facts)
@@ -95,7 +95,10 @@ class MeteredJournal implements Journal {
     this.writes += Number(facts.length > 0)
     if (facts.length > this.sample.length) this.sample = facts
   }
-  compact(isNeeded: (fact: Fact) => boolean, more?: Iterable<Fact>): Promise<void> {
+  compact(
+    isNeeded: (fact: JournalRecord) => boolean,
+    more?: Iterable<JournalRecord>,
+  ): Promise<void> {
     return this.#inner.compact(isNeeded, more)
   }
   reset(): void {
@@ -180,7 +183,7 @@ async function measure(
   })
   for (const node of nodes) node.stop()
   await owner.stop()
-  const sample = journal.sample.map((fact) => encodeObject(Fact, fact).byteLength)
+  const sample = journal.sample.map((fact) => encodeObject(JournalRecord, fact).byteLength)
   return {
     grants: grantsOf(),
     wallMs,
@@ -205,7 +208,7 @@ export async function grantsPerSecond(directory: string, journal: Journal): Prom
 
 /** Synced puts per second of Level alone. */
 async function rawPuts(directory: string, bytes: number): Promise<number> {
-  const db = await openLevel({ directory: join(directory, 'raw'), ...CACHE })
+  const db = await openLevel({ directory: join(directory, 'raw'), ...CACHE_DB_OPTIONS })
   try {
     const value = Buffer.alloc(bytes, 1)
     let count = 0

@@ -5,10 +5,10 @@ import { systemRandom } from '../src/base/random.ts'
 import { joinMesh } from '../src/node/program/join/join-mesh.ts'
 import { openHost, type Host } from '../src/node/links/libp2p-host.ts'
 import { identityOf, type Identity } from '../src/node/process/identity.ts'
-import { Doorkeeper } from '../src/node/trust/doorkeeper.ts'
+import { PeerAuthorizer } from '../src/node/trust/peer-authorizer.ts'
 import type { Membership } from '../src/node/trust/membership-file.ts'
 import { decodeJoinToken } from '../src/wire/trust/join-token.ts'
-import { openJoined } from '../src/wire/trust/trust-book.ts'
+import { verifyJoinResponse } from '../src/wire/trust/trust-store.ts'
 
 const clock = systemClock()
 const random = systemRandom()
@@ -38,11 +38,11 @@ export function hostOf(
   { identity, name, membership }: Member,
   listen: readonly string[],
 ): Promise<Host> {
-  const { book } = openJoined(membership, identity.peerId, clock.wallMs())
+  const { book } = verifyJoinResponse(membership, identity.peerId, clock.wallMs())
   return openHost(deps, {
     privateKeySeed: identity.seed,
     listen,
-    greeter: new Doorkeeper(
+    greeter: new PeerAuthorizer(
       {
         clock,
         log,

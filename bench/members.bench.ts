@@ -18,7 +18,7 @@ import { mapLimited } from '../src/io/async/map-limited.ts'
 import { createParents } from '../src/node/links/parents.ts'
 import { Links } from '../src/node/links/links.ts'
 import { encodeObject } from '../src/wire/codec/cbor.ts'
-import { Trusted, WORK_PROTOCOL, type Call } from '../src/wire/work/work-messages.ts'
+import { TrustSyncResponse, WORK_PROTOCOL, type Call } from '../src/wire/work/work-messages.ts'
 import { hostOf, joined, type Member } from './member-host.ts'
 import { ownCpuSeconds, residentBytes } from './processes.ts'
 import { compared, figure, median, quantile, timed, type Context, type Subject } from './subject.ts'
@@ -36,7 +36,7 @@ const deps = { clock, random, log }
 /** Responds to the root's trust call as a child that is up to date. */
 function answered(call: Call): Promise<Uint8Array<ArrayBuffer>> {
   if (call.method !== 'trust') return Promise.reject(new Error(`the root asks for ${call.method}`))
-  return Promise.resolve(encodeObject(Trusted, { known: call.known, facts: [] }))
+  return Promise.resolve(encodeObject(TrustSyncResponse, { known: call.known, facts: [] }))
 }
 
 /** Keeps a link to the root, as a daemon does. */

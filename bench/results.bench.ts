@@ -14,7 +14,7 @@ import { CacheLink } from '../src/node/caches/cache-link.ts'
 import { openIdentity } from '../src/node/process/identity.ts'
 import { builtInCachesOf } from '../src/store/caches/built-in.ts'
 import type { CachedResult } from '../src/store/results/action-cache.ts'
-import { CACHE_FRAME_BYTES_MAX, Entries } from '../src/wire/caches/cache-messages.ts'
+import { CACHE_FRAME_BYTES_MAX, EntriesResponse } from '../src/wire/caches/cache-messages.ts'
 import { sha256, type Digest } from '../src/wire/core/digest.ts'
 import { signResult, type ActionResult } from '../src/wire/jobs/result.ts'
 import { signerOfSeed } from '../src/wire/core/signature.ts'
@@ -88,7 +88,11 @@ async function lookupsPerSecond(
   const read = async (link: CacheLink): Promise<void> => {
     for (let done = 0; done < LOOKUPS / READERS; done += BATCH) {
       const groups = Array.from({ length: BATCH }, () => jobOf(randomInt(count)))
-      const { entries } = await link.call({ method: 'entries', cache, groups }, Entries, 60_000)
+      const { entries } = await link.call(
+        { method: 'entries', cache, groups },
+        EntriesResponse,
+        60_000,
+      )
       if (entries.length !== BATCH)
         throw new Error(`${entries.length} of ${BATCH} lookups were hits`)
     }

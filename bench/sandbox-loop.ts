@@ -8,9 +8,9 @@ import { join } from 'node:path'
 import type { BuildSpec } from '../src/build/executor/executor.ts'
 import { helperProgram } from '../src/build/sandbox/helper-program.ts'
 import {
-  placesOf,
+  sandboxMountsOf,
   readHostLayout,
-  WRITABLE,
+  WRITABLE_DIRECTORIES,
   type HostLayout,
 } from '../src/build/sandbox/sandbox-layout.ts'
 import { helperCommand } from '../src/build/sandbox/helper-command.ts'
@@ -56,7 +56,7 @@ async function prepare(
   count: number,
   command: string,
 ): Promise<() => Promise<void>> {
-  for (const name of WRITABLE) {
+  for (const name of WRITABLE_DIRECTORIES) {
     await mkdir(join(directory, name))
     await chmod(join(directory, name), 0o777)
   }
@@ -74,7 +74,7 @@ async function prepare(
   const shell = spawn('/bin/sh', ['-c', LOOP, helper, directory], {
     stdio: ['pipe', 'ignore', 'ignore'],
   })
-  const inside = { places: placesOf(layout, spec), inherited: undefined }
+  const inside = { places: sandboxMountsOf(layout, spec), inherited: undefined }
   const how = { parentPid: shell.pid ?? 0, isTerminal: false }
   const { input } = helperCommand(helper, layout, spec, inside, how)
   for (let at = 0; at < count; at += 1) await writeFile(join(directory, `order-${at}`), input)

@@ -12,7 +12,7 @@ import { pino } from 'pino'
 import { systemClock } from '../src/base/clock.ts'
 import { openCacheIndex } from '../src/node/caches/cache-index.ts'
 import { openJournal } from '../src/node/coordinator/journal/journal.ts'
-import { totals } from '../src/scheduler/explain/views.ts'
+import { schedulerTotals } from '../src/scheduler/explain/views.ts'
 import { SimClock } from '../test/sim/sim-clock.ts'
 import { newSigner } from './farm/pulling-nodes.ts'
 import { Build, CPUS, JOB_MS, SlotFarm, SlotWorker } from './farm/slot-farm.ts'
@@ -77,7 +77,7 @@ async function measure(data: string, machines: number, ms: number): Promise<Figu
   const before = { jobs: builtCount(), facts: journal.length, bytes: heapBytes() }
   const { allMs, threadMs } = await pass(farm, ms)
   const jobs = builtCount() - before.jobs
-  const { busy } = totals(driver.scheduler).cpus
+  const { busy } = schedulerTotals(driver.scheduler).cpus
   const keptBytes = heapBytes() - before.bytes
   await driver.stop()
   const name = `${machines} machines`

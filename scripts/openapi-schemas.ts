@@ -1,66 +1,105 @@
 /** The zod schemas that the OpenAPI document names, and their JSON Schemas. */
 import * as z from 'zod'
 import { Totals } from '../src/node/api/status.ts'
-import { Invitation } from '../src/node/api/web/access.ts'
-import { DirectJob, DirectOutcome, Release as SlotRelease } from '../src/wire/api/direct-jobs.ts'
+import { BrowserLoginRequest } from '../src/node/api/web/access.ts'
+import {
+  DirectJob,
+  DirectOutcome,
+  ReleaseSlotsRequest as SlotRelease,
+} from '../src/wire/api/direct-jobs.ts'
 import { ReturnedJobs } from '../src/wire/jobs/direct.ts'
-import { SlotReport, SlotsReported } from '../src/wire/work/slot-leases.ts'
+import { SlotReport, SlotReportResponse } from '../src/wire/work/slot-leases.ts'
 import { HitQuery, Hits } from '../src/wire/jobs/cache-hits.ts'
 import * as api from '../src/wire/api/api.ts'
-import { BuildReport, ReportOrder } from '../src/wire/jobs/build-report.ts'
+import { BuildReport, BuildReportRequest } from '../src/wire/jobs/build-report.ts'
 import * as bucket from '../src/wire/blobs/bucket.ts'
 import * as handOver from '../src/wire/caches/hand-over.ts'
 import * as catalog from '../src/wire/caches/cache-catalog.ts'
 import * as caches from '../src/wire/caches/caches.ts'
 import { Audits, JobDiff } from '../src/wire/jobs/comparisons.ts'
-import { Deed } from '../src/wire/trust/audit-entries.ts'
+import { AuditEntry } from '../src/wire/trust/audit-entries.ts'
 import { GraphJson } from '../src/wire/jobs/derivation.ts'
 import { BlobRefJson, DigestHex } from '../src/wire/core/digest.ts'
-import { Doubt, Doubted } from '../src/wire/jobs/invalidation.ts'
+import { Invalidation, InvalidationResponse } from '../src/wire/jobs/invalidation.ts'
 import { EnvironmentJson } from '../src/wire/jobs/environment.ts'
-import { PullOrder, PullState } from '../src/wire/images/image-pull.ts'
-import { ImageOrder, ImageView } from '../src/wire/images/images.ts'
+import { ImagePullRequest, PullState } from '../src/wire/images/image-pull.ts'
+import { PutImageRequest, ImageView } from '../src/wire/images/images.ts'
 import { LocalBuild, LocalShare } from '../src/wire/machines/local-build.ts'
 import { LogTarget } from '../src/wire/logs/log-messages.ts'
 import * as machines from '../src/wire/machines/machines.ts'
 import { MirrorTest, MirrorTestQuery, MirrorView } from '../src/wire/blobs/mirrors.ts'
 import { RootsView } from '../src/wire/trust/roots.ts'
-import { JobSlotsOrder, SlotsOrder, SlotsView } from '../src/wire/machines/slots.ts'
+import { JobSlotsRequest, NodeSlotsRequest, SlotsView } from '../src/wire/machines/slots.ts'
 import * as storage from '../src/wire/blobs/storage.ts'
 import * as objects from '../src/wire/jobs/store-objects.ts'
 import { History, Timeline } from '../src/wire/work/timeline.ts'
 import { EntryJson } from '../src/wire/core/tree.ts'
 import * as members from '../src/wire/api/members.ts'
-import { ReleaseAnswer, ReleaseOrder, SecretOrder, SecretView } from '../src/wire/trust/secrets.ts'
+import {
+  FetchSecretsResponse,
+  FetchSecretsRequest,
+  PutSecretRequest,
+  SecretView,
+} from '../src/wire/trust/secrets.ts'
 
 const SCHEMAS = {
   ...{ Digest: DigestHex, BlobRef: BlobRefJson, Entry: EntryJson, Environment: EnvironmentJson },
-  ...{ Graph: GraphJson, Audits, JobDiff, Deed, Doubt, Doubted, History, Timeline, Totals },
-  ...{ PullOrder, PullState },
-  ...{ ImageOrder, ImageView, LocalBuild, LocalShare, LogTarget, Invitation, RootsView },
-  ...{ MirrorTest, MirrorTestQuery, MirrorView, JobSlotsOrder, SlotsOrder, SlotsView },
-  ...{ ReleaseAnswer, ReleaseOrder, SecretOrder, SecretView },
+  ...{
+    Graph: GraphJson,
+    Audits,
+    JobDiff,
+    Deed: AuditEntry,
+    Doubt: Invalidation,
+    Doubted: InvalidationResponse,
+    History,
+    Timeline,
+    Totals,
+  },
+  ...{ PullOrder: ImagePullRequest, PullState },
+  ...{
+    ImageOrder: PutImageRequest,
+    ImageView,
+    LocalBuild,
+    LocalShare,
+    LogTarget,
+    Invitation: BrowserLoginRequest,
+    RootsView,
+  },
+  ...{
+    MirrorTest,
+    MirrorTestQuery,
+    MirrorView,
+    JobSlotsOrder: JobSlotsRequest,
+    SlotsOrder: NodeSlotsRequest,
+    SlotsView,
+  },
+  ...{
+    ReleaseAnswer: FetchSecretsResponse,
+    ReleaseOrder: FetchSecretsRequest,
+    SecretOrder: PutSecretRequest,
+    SecretView,
+  },
   Submission: api.Submission,
   AttemptView: api.AttemptView,
   JobView: api.JobView,
   RequestView: api.RequestView,
   BuildReport,
-  ReportOrder,
+  ReportOrder: BuildReportRequest,
   Event: api.Event,
   NodeView: api.NodeView,
   Status: api.Status,
-  Why: api.Why,
+  Why: api.WhyResponse,
   DryRun: api.DryRun,
-  DrainOrder: api.DrainOrder,
-  UndrainOrder: api.UndrainOrder,
-  ForgetOrder: api.ForgetOrder,
-  Forgotten: api.Forgotten,
-  BoostOrder: api.BoostOrder,
-  HoldOrder: api.HoldOrder,
-  RetryOrder: api.RetryOrder,
+  DrainOrder: api.DrainRequest,
+  UndrainOrder: api.UndrainRequest,
+  ForgetOrder: api.ForgetNodeRequest,
+  Forgotten: api.ForgetNodeResponse,
+  BoostOrder: api.BoostRequest,
+  HoldOrder: api.HoldRequest,
+  RetryOrder: api.RetryRequest,
   DrainView: api.DrainView,
-  Undrained: api.Undrained,
-  Top: api.Top,
+  Undrained: api.UndrainResponse,
+  Top: api.TopSnapshot,
   ShellTarget: api.ShellTarget,
   ShellReady: api.ShellReady,
   BlobRefs: api.BlobRefs,
@@ -70,22 +109,22 @@ const SCHEMAS = {
   SlotRelease,
   ReturnedJobs,
   SlotReport,
-  SlotsReported,
+  SlotsReported: SlotReportResponse,
   HitQuery,
   Hits,
-  FetchAnswer: api.FetchAnswer,
+  FetchAnswer: api.FetchBlobsResponse,
   Digests: api.Digests,
-  BatchAnswer: api.BatchAnswer,
+  BatchAnswer: api.BatchUploadResponse,
   Problem: api.Problem,
   CacheStamp: api.CacheStamp,
-  MachineOrder: machines.MachineOrder,
+  MachineOrder: machines.PutMachineRequest,
   MachineView: machines.MachineView,
-  ScaleOrder: machines.ScaleOrder,
+  ScaleOrder: machines.AutoscaleRequest,
   ScaleView: machines.ScaleView,
   PowerView: machines.PowerView,
-  ProvisionOrder: machines.ProvisionOrder,
-  BootOrder: machines.BootOrder,
-  PowerOrder: machines.PowerOrder,
+  ProvisionOrder: machines.ProvisionRequest,
+  BootOrder: machines.BootRequest,
+  PowerOrder: machines.PowerRequest,
   PowerReport: machines.PowerReport,
   PowerWork: machines.PowerWork,
   Storage: storage.Storage,
@@ -96,45 +135,45 @@ const SCHEMAS = {
   UnpinRequest: storage.UnpinRequest,
   ObjectsQuery: objects.ObjectsQuery,
   PathsQuery: objects.PathsQuery,
-  ObjectPlaces: objects.ObjectPlaces,
+  ObjectPlaces: objects.ObjectLocations,
   NewObjects: objects.NewObjects,
-  ObjectsTaken: objects.ObjectsTaken,
+  ObjectsTaken: objects.NewObjectsResponse,
   FoundObjects: objects.FoundObjects,
-  TokenOrder: members.TokenOrder,
+  TokenOrder: members.CreateTokenRequest,
   TokenView: members.TokenView,
-  TokenMade: members.TokenMade,
+  TokenMade: members.CreateTokenResponse,
   MemberView: members.MemberView,
-  RevokeOrder: members.RevokeOrder,
-  Revoked: members.Revoked,
+  RevokeOrder: members.RevokeRequest,
+  Revoked: members.RevokeResponse,
   WhoAmI: members.WhoAmI,
-  RenewalOrder: members.RenewalOrder,
-  Renewed: members.Renewed,
-  PassOrder: members.PassOrder,
-  PassMade: members.PassMade,
-  CacheOrder: caches.CacheOrder,
-  ClearOrder: caches.ClearOrder,
+  RenewalOrder: members.RenewCertificateRequest,
+  Renewed: members.RenewCertificateResponse,
+  PassOrder: members.CreatePassRequest,
+  PassMade: members.CreatePassResponse,
+  CacheOrder: caches.CacheSettingsRequest,
+  ClearOrder: caches.ClearCacheRequest,
   CacheView: caches.CacheView,
   CacheDetail: caches.CacheDetail,
-  CacheChanged: caches.CacheChanged,
-  CacheTokenOrder: caches.CacheTokenOrder,
+  CacheChanged: caches.CacheChangeResponse,
+  CacheTokenOrder: caches.CreateCacheTokenRequest,
   CacheTokenView: caches.CacheTokenView,
-  CacheTokenChanged: caches.CacheTokenChanged,
-  SyncOrder: catalog.SyncOrder,
-  Synced: catalog.Synced,
+  CacheTokenChanged: caches.CacheTokenResponse,
+  SyncOrder: catalog.CatalogSyncRequest,
+  Synced: catalog.CatalogSyncResponse,
   CacheReport: catalog.CacheReport,
   BucketState: bucket.BucketState,
-  BucketTurn: bucket.BucketTurn,
+  BucketTurn: bucket.BucketPollRequest,
   BucketWork: bucket.BucketWork,
-  BringOrder: bucket.BringOrder,
-  Brought: bucket.Brought,
-  CheckOrder: handOver.CheckOrder,
+  BringOrder: bucket.CopyToNodeRequest,
+  Brought: bucket.CopyToNodeResponse,
+  CheckOrder: handOver.NodeCheckRequest,
   CheckProgress: handOver.CheckProgress,
   NodeCheck: handOver.NodeCheck,
-  PlanOrder: handOver.PlanOrder,
-  OfferOrder: handOver.OfferOrder,
-  PackedAnswer: handOver.PackedAnswer,
-  GrantOrder: catalog.GrantOrder,
-  GrantMade: catalog.GrantMade,
+  PlanOrder: handOver.HandOverPlanRequest,
+  OfferOrder: handOver.HandOverOfferRequest,
+  PackedAnswer: handOver.EncodedHandOverResponse,
+  GrantOrder: catalog.OidcGrantRequest,
+  GrantMade: catalog.OidcGrantResponse,
   // No code parses these responses.
   Empty: z.object({}),
   LoginCode: z.object({ code: z.string(), http: z.string(), isProxied: z.boolean() }),

@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import * as z from 'zod'
 import { HANDLERS } from '../src/node/coordinator/routes/handlers.ts'
 import { packageVersion } from '../src/node/process/version.ts'
-import { PART_HEADER } from '../src/wire/api/api.ts'
+import { PARTIAL_VIEW_HEADER } from '../src/wire/api/api.ts'
 import { OPERATIONS, ROLES, type Role } from '../src/wire/trust/roles.ts'
 import { ROUTES_BY_TAG } from '../src/node/routes/route-table.ts'
 import type { Content, Permission, Route } from '../src/node/routes/route.ts'
@@ -80,7 +80,7 @@ function responsesOf(route: string, { status = 200, response, others = {} }: Rou
     [status]: {
       description: isLines ? 'A stream of JSON values, one per line.' : 'Success.',
       headers: isOfCoordinator
-        ? { [PART_HEADER]: { $ref: '#/components/headers/Part' } }
+        ? { [PARTIAL_VIEW_HEADER]: { $ref: '#/components/headers/Part' } }
         : undefined,
       content: response && contentOf(response),
     },

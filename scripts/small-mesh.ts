@@ -2,7 +2,7 @@
 import { join } from 'node:path'
 import { z } from 'zod'
 import { EXIT } from '../src/base/errors.ts'
-import { Bytes, NodeView } from '../src/wire/api/api.ts'
+import { BytesByOrigin, NodeView } from '../src/wire/api/api.ts'
 import { lastJson, until, type Cluster, type Daemon, type DaemonOptions } from './cluster.ts'
 
 /** The fields of `mesh submit --json` that the demo reads. Other fields pass through. */
@@ -10,7 +10,7 @@ export const Submitted = z.looseObject({
   request: z.string(),
   state: z.string(),
   jobs: z.looseObject({ built: z.number(), cached: z.number(), failed: z.number() }),
-  bytes: Bytes,
+  bytes: BytesByOrigin,
   wallMs: z.number(),
   serialMs: z.number(),
 })

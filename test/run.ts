@@ -14,7 +14,7 @@ import { spec, type TestEvent } from 'node:test/reporters'
 import { setTimeout as delay } from 'node:timers/promises'
 import { pathToFileURL } from 'node:url'
 import { crc32 } from 'node:zlib'
-import { quoted } from '../src/base/quote.ts'
+import { quoteIfNeeded } from '../src/base/quote.ts'
 import { eventsOf } from './support/events-of-runs.ts'
 import { installCommand } from './support/needs.ts'
 import { V8_FLAGS } from './support/v8-flags.ts'
@@ -215,7 +215,7 @@ function sayWhatIsLacking(): void {
   console.log(
     '\nTests were skipped for programs that are not installed. On Debian, this installs them:',
   )
-  console.log(`  ${process.geteuid?.() === 0 ? command : `sudo sh -c ${quoted(command)}`}`)
+  console.log(`  ${process.geteuid?.() === 0 ? command : `sudo sh -c ${quoteIfNeeded(command)}`}`)
 }
 
 const args = process.argv.slice(2)

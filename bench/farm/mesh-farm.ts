@@ -4,7 +4,13 @@
  * A journal record is durable after COMMIT_MS. There are no failures, and machines leave only when switched off.
  */
 import type { Timer } from '../../src/base/clock.ts'
-import type { Desired, Effect, Event, Grant, Moment } from '../../src/scheduler/state/events.ts'
+import type {
+  DesiredNodeState,
+  Effect,
+  Event,
+  Grant,
+  Moment,
+} from '../../src/scheduler/state/events.ts'
 import { Scheduler } from '../../src/scheduler/scheduler.ts'
 import type { Derivation, InputRef } from '../../src/wire/jobs/derivation.ts'
 import { sha256, type Digest } from '../../src/wire/core/digest.ts'
@@ -347,7 +353,7 @@ class FarmNode {
     return message
   }
 
-  receive(seq: number, { grants, cancel, ack }: Desired): void {
+  receive(seq: number, { grants, cancel, ack }: DesiredNodeState): void {
     if (seq <= this.#heardSeq) return
     this.#heardSeq = seq
     let hasChanged = false

@@ -7,8 +7,8 @@
 import type { Timer } from '../../src/base/clock.ts'
 import { desiredMessage } from '../../src/node/coordinator/children/desired-message.ts'
 import {
-  BELOW_PACE_MS,
-  BUNDLE_PACE_MS,
+  DESCENDANT_REPORT_DELAY_MS,
+  SUBTREE_SYNC_INTERVAL_MS,
   UplinkSession,
 } from '../../src/node/coordinator/uplink/uplink-session.ts'
 import type { Effect, Event } from '../../src/scheduler/state/events.ts'
@@ -269,7 +269,7 @@ class InnerNode implements Below {
     const { clock } = this.#tree
     if (this.#session === undefined || this.#isPaced) return
     this.#isPaced = true
-    clock.setTimer(Math.max(0, this.#lastSyncMs + BUNDLE_PACE_MS - clock.nowMs()), () => {
+    clock.setTimer(Math.max(0, this.#lastSyncMs + SUBTREE_SYNC_INTERVAL_MS - clock.nowMs()), () => {
       this.#isPaced = false
       const message = this.#session?.sync(clock.nowMs())
       if (message === undefined) return
@@ -281,7 +281,7 @@ class InnerNode implements Below {
   belowChanged(): void {
     if (this.#session === undefined || this.#isTelling) return
     this.#isTelling = true
-    this.#tree.clock.setTimer(BELOW_PACE_MS, () => {
+    this.#tree.clock.setTimer(DESCENDANT_REPORT_DELAY_MS, () => {
       this.#isTelling = false
       this.#tellBelow()
     })

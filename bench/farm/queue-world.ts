@@ -4,7 +4,13 @@
  * Jobs span a few hundred requirement classes and several users. Nodes are of a dozen kinds, most of which can run most
  * classes. Each node message finishes one attempt.
  */
-import type { Desired, Effect, Event, Grant, Moment } from '../../src/scheduler/state/events.ts'
+import type {
+  DesiredNodeState,
+  Effect,
+  Event,
+  Grant,
+  Moment,
+} from '../../src/scheduler/state/events.ts'
 import { Scheduler } from '../../src/scheduler/scheduler.ts'
 import type { Derivation } from '../../src/wire/jobs/derivation.ts'
 import type { ActionResult } from '../../src/wire/jobs/result.ts'
@@ -265,7 +271,7 @@ export class QueueWorld {
   #receive(node: QueueNode): void {
     this.#asked.delete(node)
     const seq = node.heardSeq + 1
-    const desired: Desired | undefined = this.scheduler.desiredOf(
+    const desired: DesiredNodeState | undefined = this.scheduler.desiredOf(
       node.peerId,
       this.scheduler.state.factSeq,
       seq,

@@ -1,5 +1,5 @@
 /** Simulates machines that sleep and wake under a power rule, with the production scheduler. */
-import { Scaler, type Decision, type Scaled } from '../../src/node/power/scaler.ts'
+import { Scaler, type ScalerDecision, type ScalableMachine } from '../../src/node/power/scaler.ts'
 import { MeshFarm } from './mesh-farm.ts'
 import type { Machine } from './site.ts'
 
@@ -64,7 +64,7 @@ export class SleepingFarm {
     }
   }
 
-  #scaled(): Scaled[] {
+  #scaled(): ScalableMachine[] {
     const nowMs = this.farm.clock.nowMs()
     return [...this.#names].flatMap(([name, at]) => {
       const node = this.farm.scheduler.nodes.get(this.farm.peerAt(at))
@@ -86,7 +86,7 @@ export class SleepingFarm {
     const pressures = this.#asleep.size > 0 ? explainer.pressures(nowMs) : []
     const scaled = this.#scaled()
     // Both rules use the same idle detection.
-    let decisions: readonly Decision[] = this.#scaler.look(scaled, pressures, POLICY, nowMs)
+    let decisions: readonly ScalerDecision[] = this.#scaler.look(scaled, pressures, POLICY, nowMs)
     if (this.#rule === 'rooster') {
       let waiting = pressures.reduce((sum, { count }) => sum + count, 0)
       decisions = decisions.map((decision) => {

@@ -2,9 +2,9 @@
 import assert from 'node:assert/strict'
 import { desiredMessage } from '../../src/node/coordinator/children/desired-message.ts'
 import type { Driver } from '../../src/node/coordinator/driver/driver.ts'
-import { linesOf } from '../../src/node/coordinator/driver/event-feed.ts'
-import { resultsOf } from '../../src/node/coordinator/driver/result-feed.ts'
-import { takeSlotReport } from '../../src/node/coordinator/routes/direct-api.ts'
+import { encodeEventLines } from '../../src/node/coordinator/driver/event-feed.ts'
+import { resultEventsOf } from '../../src/node/coordinator/driver/result-feed.ts'
+import { handleSlotReport } from '../../src/node/coordinator/routes/direct-api.ts'
 import { requestView } from '../../src/scheduler/explain/views.ts'
 import type { Attempt, Request } from '../../src/scheduler/state/model.ts'
 import { decodeObject, encodeObject } from '../../src/wire/codec/cbor.ts'
@@ -103,13 +103,13 @@ export class Build {
     const { driver, clock } = this.#farm
     const deps = { driver, clock, ownerName: 'root', turn: () => Promise.resolve() }
     assert(request.inParts !== undefined)
-    for await (const events of resultsOf(
+    for await (const events of resultEventsOf(
       deps,
       request,
       request.inParts,
       new AbortController().signal,
     )) {
-      linesOf(events)
+      encodeEventLines(events)
       const names = events.flatMap((event) =>
         event.type === 'results' ? (event.direct?.[0]?.cleared ?? []) : [],
       )
@@ -230,6 +230,6 @@ export class SlotWorker {
     })
     const principal = { user: 'worker', holder: node, roles: [], tags: [] }
     const call = { verb: 'POST', path: '', body, principal, hops: 0 } as const
-    this.#reportIn((await takeSlotReport(this.#farm.driver, call, { selfId: '' })).againMs)
+    this.#reportIn((await handleSlotReport(this.#farm.driver, call, { selfId: '' })).againMs)
   }
 }

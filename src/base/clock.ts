@@ -31,7 +31,7 @@ export function systemClock(): Clock {
 export const exactMs = (): number => performance.now()
 
 /** Returns this thread's CPU time, at kernel tick resolution. It does not advance while the process is suspended. */
-export function threadMs(): number {
+export function threadCpuMs(): number {
   const { user, system } = process.threadCpuUsage()
   return (user + system) / 1000
 }
@@ -59,7 +59,7 @@ export function sleep(clock: Clock, delayMs: number, signal?: AbortSignal): Prom
  * Sets a timeout for a peer. It runs as two consecutive halves, so that after this process stalls, it still has time to
  * read a response that arrived meanwhile.
  */
-export function setLimit(clock: Clock, limitMs: number, fire: () => void): Timer {
+export function setPeerTimeout(clock: Clock, limitMs: number, fire: () => void): Timer {
   const halfMs = Math.floor(limitMs / 2)
   let timer = clock.setTimer(limitMs - halfMs, () => {
     timer = clock.setTimer(halfMs, fire)
@@ -68,7 +68,7 @@ export function setLimit(clock: Clock, limitMs: number, fire: () => void): Timer
 }
 
 /** Creates an idle timeout: its signal aborts if `heard` is not called for `limitMs`. Dispose of it to stop the timer. */
-export function silenceLimit(
+export function idleDeadline(
   clock: Clock,
   limitMs: number,
   reason: () => Error,
@@ -79,7 +79,7 @@ export function silenceLimit(
   let timer: Timer | undefined
   // One timer serves any number of calls of `heard`.
   const arm = (): void => {
-    timer = setLimit(clock, heardAtMs + limitMs - clock.nowMs(), () => {
+    timer = setPeerTimeout(clock, heardAtMs + limitMs - clock.nowMs(), () => {
       if (clock.nowMs() - heardAtMs >= limitMs) controller.abort(reason())
       else arm()
     })
@@ -105,7 +105,7 @@ export function deadline(
   const onAbort = (): void => controller.abort(parent?.reason)
   if (parent?.aborted) controller.abort(parent.reason)
   else parent?.addEventListener('abort', onAbort, { once: true })
-  const timer = setLimit(clock, delayMs, () => controller.abort(reason()))
+  const timer = setPeerTimeout(clock, delayMs, () => controller.abort(reason()))
   return {
     signal: controller.signal,
     [Symbol.dispose]() {

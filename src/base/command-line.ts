@@ -1,7 +1,7 @@
 /** Splits a command line into options and operands. Callers validate the values. */
 import { parseArgs } from 'node:util'
 
-export interface OptionForm {
+export interface OptionSyntax {
   readonly name: string
   /** The one-letter spelling, such as `n` for `-n`. */
   readonly short?: string | undefined
@@ -20,7 +20,7 @@ export interface OptionProblem extends GivenOption {
   readonly kind: 'unknown' | 'needs a value' | 'takes no value'
 }
 
-export interface GivenLine {
+export interface SplitCommandLine {
   readonly options: readonly GivenOption[]
   readonly operands: readonly string[]
 }
@@ -31,7 +31,7 @@ export interface GivenLine {
  */
 export function splitCommandLine(
   argv: readonly string[],
-  forms: readonly OptionForm[],
+  forms: readonly OptionSyntax[],
   {
     errorOf,
     isGuarded = false,
@@ -41,7 +41,7 @@ export function splitCommandLine(
     readonly isGuarded?: boolean
     readonly isCommand?: boolean
   },
-): GivenLine {
+): SplitCommandLine {
   const { tokens } = parseArgs({
     args: [...argv],
     options: Object.fromEntries(

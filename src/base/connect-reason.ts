@@ -2,7 +2,7 @@
 import { messageOf } from './errors.ts'
 
 /** Returns a connection error's message without addresses that `place` already contains. */
-export function connectReason(error: unknown, place: string): string {
+export function connectErrorText(error: unknown, place: string): string {
   // libp2p prefixes the address, which the socket error repeats at its end.
   return (
     messageOf(error)

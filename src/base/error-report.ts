@@ -5,7 +5,7 @@ import {
   isDiskFull,
   isMeshError,
   messageOf,
-  placed,
+  messageWithLocation,
   type ErrorCode,
 } from './errors.ts'
 
@@ -45,7 +45,7 @@ const same = (text: string): string => text
 const PLAIN: ReportStyle = { code: same, help: same, text: same }
 
 export function errorLines(report: ErrorReport, style: ReportStyle = PLAIN): string[] {
-  const [first = '', ...rest] = style.text(placed(report)).split('\n')
+  const [first = '', ...rest] = style.text(messageWithLocation(report)).split('\n')
   return [
     `${style.code(`error[${style.text(report.code)}]`)}: ${first}`,
     ...rest.map((line) => `  ${line}`),

@@ -521,7 +521,7 @@ export function messageOf(error: unknown): string {
 }
 
 /** Prefixes the message with its location, unless it already mentions it. */
-export function placed({
+export function messageWithLocation({
   message,
   where,
 }: {

@@ -15,15 +15,15 @@ const MISTAKEN: ReadonlyMap<string, string> = new Map([
 ])
 
 /** Describes a look-alike character and what to type instead; undefined for any other character. */
-export const mistaken = (character: string): string | undefined => MISTAKEN.get(character)
+export const describeLookalike = (character: string): string | undefined => MISTAKEN.get(character)
 
 /** Finds the first look-alike character outside strings and comments in a line of TOML or JSON. */
-export function findMistaken(
+export function findLookalike(
   line: string,
 ): { readonly column: number; readonly what: string } | undefined {
   const code = line.replaceAll(/"(?:[^"\\]|\\.)*"|'[^']*'|#.*/g, (part) => ' '.repeat(part.length))
   for (const [index, character] of Array.from(code, (one) => one).entries()) {
-    const what = mistaken(character)
+    const what = describeLookalike(character)
     if (what !== undefined) return { column: index + 1, what }
   }
   return undefined
@@ -32,12 +32,14 @@ export function findMistaken(
 const UNSEEN = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}\u00a0\u2007\u202f\u3000]/gu
 
 /** Returns the name unchanged or, if it has invisible characters, quoted with escapes, as in `"out\r"`. */
-export function visible(name: string): string {
-  return name.search(UNSEEN) === -1 && name === name.trim() && name !== '' ? name : quoted(name)
+export function quoteIfInvisible(name: string): string {
+  return name.search(UNSEEN) === -1 && name === name.trim() && name !== ''
+    ? name
+    : quoteWithEscapes(name)
 }
 
 /** Quotes text as a JSON string, also escaping invisible and space-like characters. */
-export const quoted = (text: string): string =>
+export const quoteWithEscapes = (text: string): string =>
   JSON.stringify(text).replaceAll(
     UNSEEN,
     (one) => `\\u${one.codePointAt(0)?.toString(16).padStart(4, '0')}`,

@@ -2,5 +2,5 @@
 export const quote = (word: string): string => `'${word.replaceAll("'", String.raw`'\''`)}'`
 
 /** Quotes a POSIX shell word only if necessary. */
-export const quoted = (word: string): string =>
+export const quoteIfNeeded = (word: string): string =>
   /^[A-Za-z0-9_./:,=@%+-]+$/.test(word) ? word : quote(word)

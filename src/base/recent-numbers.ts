@@ -12,7 +12,6 @@ export class RecentNumbers {
   get inOrder(): readonly number[] {
     return this.#inOrder
   }
-  /** The numbers in ascending order. */
   get sorted(): readonly number[] {
     return this.#sorted
   }

@@ -72,7 +72,7 @@ export function formatSize(bytes: number): string {
 }
 
 /** Formats a size without rounding, so that it parses back exactly: "1500 MiB". */
-export function writeSize(bytes: number): string {
+export function formatExactSize(bytes: number): string {
   let value = bytes
   let unit = 0
   while (value >= 1024 && value % 1024 === 0 && unit < SIZE_UNITS.length - 1) {

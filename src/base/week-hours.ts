@@ -62,7 +62,10 @@ function weekdayAt(index: number): Weekday {
   return days[((index % 7) + 7) % 7] ?? 0
 }
 
-export function holdsAt({ days, from, to }: TimeWindow, { day, minute }: LocalTime): boolean {
+export function windowContains(
+  { days, from, to }: TimeWindow,
+  { day, minute }: LocalTime,
+): boolean {
   if (from < to) return days.includes(day) && minute >= from && minute < to
   if (days.includes(day) && minute >= from) return true
   return days.includes(weekdayAt(day - 1)) && minute < to
@@ -70,7 +73,7 @@ export function holdsAt({ days, from, to }: TimeWindow, { day, minute }: LocalTi
 
 /** Returns the index of the first window that contains `time`. */
 export function windowAt(windows: readonly TimeWindow[], time: LocalTime): number | undefined {
-  const at = windows.findIndex((window) => holdsAt(window, time))
+  const at = windows.findIndex((window) => windowContains(window, time))
   return at === -1 ? undefined : at
 }
 

@@ -1,7 +1,7 @@
 /** Flags a stream's last item where possible, so that the end of the stream needs no separate message. */
 
 /** Reads one item ahead. `isLast` is true only if the stream ends within one turn of the event loop. */
-export async function* withLast<T>(
+export async function* withLastFlag<T>(
   items: AsyncIterable<T>,
 ): AsyncGenerator<{ readonly item: T; readonly isLast: boolean }> {
   const iterator = items[Symbol.asyncIterator]()

@@ -11,16 +11,15 @@ import { runJob, type FileWorkers } from '../files/threads/file-workers.ts'
 import { entriesOfAction, type Action } from '../wire/jobs/action.ts'
 import type { Entry } from '../wire/core/tree.ts'
 import { makeAttemptDirectory } from './attempt/attempt-directory.ts'
-import { layInputs, obtainInputs, type Obtain } from './attempt/inputs.ts'
+import { materializeInputs, obtainInputs, type InputDownloader } from './attempt/inputs.ts'
 import type { BuildSpec, SandboxChoice } from './executor/executor.ts'
 import type { MaterializedTrees } from './inputs/materialized.ts'
-import type { Runnable } from './probe/systems.ts'
+import type { RunnableSystem } from './probe/systems.ts'
 import { shellCommand, shellScript } from './sandbox/sandbox-command.ts'
 import { readHostLayout } from './sandbox/sandbox-layout.ts'
 import { sandboxDirectory } from './sandbox/sandbox.ts'
 import type { Launcher } from './vm/guest-build.ts'
 
-/** Maximum number of open shells. */
 const SHELLS_MAX = 16
 /** Interactive shells have no timeouts. */
 const NO_LIMITS = { timeoutMs: 2 ** 31 - 1, maxSilentMs: 2 ** 31 - 1, maxLogBytes: 0 }
@@ -37,11 +36,10 @@ export interface OpenShell extends AsyncDisposable {
 export interface ShellDeps {
   readonly trees: MaterializedTrees
   readonly executor: { readonly sandbox: SandboxChoice }
-  /** The systems that this machine can run. */
-  readonly machine: { readonly systems: readonly Runnable[] }
+  readonly machine: { readonly systems: readonly RunnableSystem[] }
   readonly vms: { shellOf(spec: BuildSpec, signal: AbortSignal): Promise<Launcher> }
   readonly workers: FileWorkers
-  readonly obtain: Obtain
+  readonly obtain: InputDownloader
   readonly hold: (entries: readonly Entry[]) => Disposable
 }
 
@@ -132,7 +130,9 @@ export class Shells {
     cleanup.use(hold(entriesOfAction(action)))
     await obtainInputs(obtain, action, { name: env['MESH_JOB'] ?? 'the job', signal })
     const { inputs, image, guest } = cleanup.use(
-      await layInputs({ trees, systems: machine.systems }, action, host, { mayOverlay: false }),
+      await materializeInputs({ trees, systems: machine.systems }, action, host, {
+        mayOverlay: false,
+      }),
     )
     return {
       attempt: 'shell',

@@ -26,11 +26,16 @@ import {
 import type { AcceptanceChecks } from './host/acceptance-checks.ts'
 import type { AttemptRecords } from './attempt/attempt-records.ts'
 import { Attempt, type LiveLog } from './attempt/attempt.ts'
-import { credentialsFor, type GiveCredentials } from './attempt/credentials.ts'
+import { credentialsFor, type CredentialProvider } from './attempt/credentials.ts'
 import { AttemptDirectories } from './attempt/directories.ts'
-import { isWell, measuredOf, outcomeOfEnd, outcomeOfError } from './attempt/ends.ts'
-import { ExpectedInputs } from './attempt/expected-inputs.ts'
-import { layInputs, obtainInputs, type Obtain } from './attempt/inputs.ts'
+import {
+  rulesOutExhaustion,
+  measurementsOf,
+  outcomeOfEnd,
+  outcomeOfError,
+} from './attempt/outcomes.ts'
+import { InputPrefetcher } from './attempt/input-prefetcher.ts'
+import { materializeInputs, obtainInputs, type InputDownloader } from './attempt/inputs.ts'
 import {
   produceOutputs,
   withoutOutputs,
@@ -38,16 +43,16 @@ import {
   type Builder,
   type JobContext,
 } from './attempt/job-kinds.ts'
-import { KnownClosures } from './attempt/known-closures.ts'
-import { KeptLogs, type KeptLogsDeps } from './attempt/kept-logs.ts'
+import { ClosureCache } from './attempt/closure-cache.ts'
+import { LogArchiver, type LogArchiverDeps } from './attempt/log-archiver.ts'
 import { signedResult } from './attempt/results.ts'
 import { InputMeter } from './attempt/input-meter.ts'
 import type { BuildEnd, BuildSpec, Isolator } from './executor/executor.ts'
-import { withoutSecrets } from './credentials/censor.ts'
+import { withoutSecrets } from './credentials/output-redactor.ts'
 import { diskLimitOf } from './executor/limit-failure.ts'
-import { shareOut, type Share } from './host/local-share.ts'
+import { divideCpus, type BuildCpuShare } from './host/local-share.ts'
 import type { MaterializedTrees } from './inputs/materialized.ts'
-import type { Runnable } from './probe/systems.ts'
+import type { RunnableSystem } from './probe/systems.ts'
 import { slotLeaseOf, type SlotLease } from './slots/job-lease.ts'
 import { LeasedSlots } from './slots/leased-slots.ts'
 import type { SendReport } from './slots/slot-reporter.ts'
@@ -66,18 +71,18 @@ const TELL_MS = 100
 /** Maximum number of unacknowledged outcomes. At this limit no new attempt starts. */
 const FINISHED_MAX = 2048
 
-export interface WorkerDeps extends KeptLogsDeps {
+export interface WorkerDeps extends LogArchiverDeps {
   readonly trees: MaterializedTrees
   readonly executor: Isolator
   /** Threads that remove attempt directories. Defaults to the main thread. */
   readonly workers?: FileWorkers
-  readonly obtain: Obtain
+  readonly obtain: InputDownloader
   /** The systems whose images this machine can run. */
-  readonly systems?: readonly Runnable[]
+  readonly systems?: readonly RunnableSystem[]
   /** Checks that run before each attempt, and may refuse it. */
   readonly checks?: AcceptanceChecks
   /** Fetches the credentials that a lease names. If absent, such leases fail on this node. */
-  readonly credentials?: GiveCredentials
+  readonly credentials?: CredentialProvider
   /** Pins entries in the store, recursively, until the result is disposed. */
   readonly hold: (entries: readonly Entry[]) => Disposable
   readonly signer: Signer
@@ -91,7 +96,6 @@ export interface WorkerDeps extends KeptLogsDeps {
   readonly hostFilesSince?: (wallMs: number) => Digest | undefined
   /** Returns true if the host's userland still matches. */
   readonly hasUserland: (userland: Userland) => boolean
-  /** Reports the jobs of slots to the root. */
   readonly reportJobs: SendReport
   /** Called whenever `running` or `finished` have changed. */
   readonly onChange: () => void
@@ -107,7 +111,7 @@ export interface WorkerOptions {
 }
 
 /** One message from the scheduler that grants this worker's leases. */
-export interface Orders {
+export interface WorkerCommands {
   readonly grants: readonly Lease[]
   readonly limits: readonly { readonly attempt: string; readonly limits: Limits }[]
   readonly cancel: readonly string[]
@@ -124,9 +128,9 @@ export class Worker {
   #diskFullAtMs = Number.NEGATIVE_INFINITY
   readonly #deps: WorkerDeps
   readonly #options: WorkerOptions
-  readonly #closures: KnownClosures
-  readonly #keptLogs: KeptLogs
-  readonly #expected: ExpectedInputs
+  readonly #closures: ClosureCache
+  readonly #keptLogs: LogArchiver
+  readonly #expected: InputPrefetcher
   readonly #directories: AttemptDirectories
   readonly #running = new Map<string, Attempt>()
   /** The running attempts that are jobs of slots. The scheduler sees only the slots. */
@@ -141,9 +145,9 @@ export class Worker {
   constructor(deps: WorkerDeps, options: WorkerOptions) {
     this.#deps = deps
     this.#options = options
-    this.#keptLogs = new KeptLogs(deps)
-    this.#closures = new KnownClosures(deps.store)
-    this.#expected = new ExpectedInputs({ ...deps, closures: this.#closures })
+    this.#keptLogs = new LogArchiver(deps)
+    this.#closures = new ClosureCache(deps.store)
+    this.#expected = new InputPrefetcher({ ...deps, closures: this.#closures })
     const onError = (err: unknown): void =>
       deps.log.warn({ err }, 'a spare directory was not removed')
     this.#directories = new AttemptDirectories({ ...deps, onError }, options.directory)
@@ -197,9 +201,9 @@ export class Worker {
   }
 
   /** Divides the CPUs among the builds, with `newcomer` as the newest. */
-  #sharesWith(newcomer?: Attempt): Share[] {
+  #sharesWith(newcomer?: Attempt): BuildCpuShare[] {
     const builds = newcomer === undefined ? this.#builds : [...this.#builds, newcomer]
-    return shareOut(
+    return divideCpus(
       this.#slots,
       builds.map(({ id, cpus }) => ({ attempt: id, allotted: cpus })),
     )
@@ -227,7 +231,7 @@ export class Worker {
   }
 
   /** Applies the scheduler's grants, limits, cancellations and acknowledgements. */
-  take(orders: Orders): void {
+  take(orders: WorkerCommands): void {
     for (const lease of orders.grants) this.#begin(lease)
     for (const { attempt: id, limits } of orders.limits) {
       const attempt = this.#running.get(id)
@@ -258,7 +262,6 @@ export class Worker {
     this.#expected.expect(leases)
   }
 
-  /** The log of an attempt that runs here. */
   liveLog(attempt: string): LiveLog | undefined {
     return this.#running.get(attempt)?.liveLog
   }
@@ -419,7 +422,7 @@ export class Worker {
     const { lease, signal } = attempt
     const { action } = builder
     const { trees, systems = [], speed } = this.#deps
-    using laid = await layInputs({ trees, systems }, action, lease.host ?? action.system)
+    using laid = await materializeInputs({ trees, systems }, action, lease.host ?? action.system)
     const credentials = await askCredentials(signal)
     attempt.credentials = credentials
     signal.throwIfAborted()
@@ -432,7 +435,7 @@ export class Worker {
     }
     const given = { inputs, image, overlay, guest, credentials }
     const { usage, ...done } = await this.#execute(attempt, builder, given)
-    attempt.measured = measuredOf(done, usage, speed?.())
+    attempt.measured = measurementsOf(done, usage, speed?.())
     attempt.enter('uploading')
     this.#share()
     await this.#checkRoom(attempt, done.end)
@@ -488,7 +491,7 @@ export class Worker {
 
   /** Throws MESH0503 if the build failed while the disk was full, which is not the build's fault. */
   async #checkRoom({ directory, lease, beganAtMs }: Attempt, end: BuildEnd): Promise<void> {
-    if (isWell(end)) return
+    if (rulesOutExhaustion(end)) return
     const { freeBytes } = await diskSpace(directory)
     if (freeBytes < DISK_FULL_BYTES) this.#diskFullAtMs = this.#deps.clock.nowMs()
     // Another build may have filled the disk and been cleaned up since.

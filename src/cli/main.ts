@@ -5,7 +5,7 @@ import { keepAlive } from '../base/keep-alive.ts'
 import { systemRandom } from '../base/random.ts'
 import { drained } from '../io/async/drained.ts'
 import type { Context, Output } from '../client/invocation/context.ts'
-import { runCommandLine, tellError } from './dispatch/run-command-line.ts'
+import { runCommandLine, printCommandError } from './dispatch/run-command-line.ts'
 import { styleOf } from '../client/text/style.ts'
 
 /** Exit code of a program that writes to a closed pipe (128 + SIGPIPE). */
@@ -83,7 +83,7 @@ const argv = process.argv.slice(2)
 const running = keepAlive()
 const context = makeContext(argv)
 async function endWith(error: unknown): Promise<void> {
-  process.exit(await tellError(context, argv, error))
+  process.exit(await printCommandError(context, argv, error))
 }
 function linger(): void {
   context.clock.setTimer(LINGER_MS, () => {

@@ -2,7 +2,7 @@
  * Detects identical files within a tree. As hard links to the store they would share an inode: after `cp -a` changing
  * one changes all, and `tar` writes links. So all but the first are copied, as long as that is cheap.
  */
-import type { FileEntry } from './threads/lay-job.ts'
+import type { FileEntry } from './threads/materialize-job.ts'
 
 /** Maximum size of a copied duplicate. Larger files are programs and archives: never edited, and often linked many times. */
 const TWIN_BYTES_MAX = 1024 * 1024

@@ -11,7 +11,12 @@ import { BLOB_BYTES_MAX, Hasher, sha256, type BlobRef } from '../wire/core/diges
 import type { Entry } from '../wire/core/tree.ts'
 import { PIECE_BYTES, readAt } from '../io/fs/file-io.ts'
 import { mapLimited, nextTurn } from '../io/async/map-limited.ts'
-import { changed, kindOf, refused, unreadable } from './refusal.ts'
+import {
+  fileChangedError,
+  kindOf,
+  unsupportedFileError,
+  unreadableFileError,
+} from './file-errors.ts'
 import { walk, type WalkOptions } from './walk.ts'
 
 /** Files up to this size are read synchronously, which is three times faster. */
@@ -96,12 +101,12 @@ export async function hashFile(
 ): Promise<{ readonly ref: BlobRef; readonly identity: FileIdentity }> {
   const file = openFile(path)
   try {
-    const { size, identity } = regularFile(path, file)
+    const { size, identity } = statRegularFile(path, file)
     const digest = size <= SMALL_FILE_BYTES ? sha256(readSmall(file, size)) : await hashLarge(file)
-    mustBeSame(path, file, identity)
+    assertFileUnchanged(path, file, identity)
     return { ref: { digest, size }, identity }
   } catch (error) {
-    throw unreadable(path, error)
+    throw unreadableFileError(path, error)
   } finally {
     closeSync(file)
   }
@@ -114,21 +119,21 @@ export function identityOf(stat: BigIntStats): FileIdentity {
 }
 
 /** Stats an open file. Throws MESH0207 if it is not regular or is too large. */
-export function regularFile(
+export function statRegularFile(
   path: string,
   file: number,
 ): { readonly stat: BigIntStats; readonly size: number; readonly identity: FileIdentity } {
   const stat = fstatSync(file, { bigint: true })
-  if (!stat.isFile()) throw refused(path, `is a ${kindOf(stat)}`)
+  if (!stat.isFile()) throw unsupportedFileError(path, `is a ${kindOf(stat)}`)
   const size = Number(stat.size)
   if (size > BLOB_BYTES_MAX)
-    throw refused(path, `has ${size} bytes, the limit is ${BLOB_BYTES_MAX}`)
+    throw unsupportedFileError(path, `has ${size} bytes, the limit is ${BLOB_BYTES_MAX}`)
   return { stat, size, identity: identityOf(stat) }
 }
 
 /** Throws MESH0207 if the file no longer matches `identity`. */
-export function mustBeSame(path: string, file: number, identity: FileIdentity): void {
-  if (identityOf(fstatSync(file, { bigint: true })) !== identity) throw changed(path)
+export function assertFileUnchanged(path: string, file: number, identity: FileIdentity): void {
+  if (identityOf(fstatSync(file, { bigint: true })) !== identity) throw fileChangedError(path)
 }
 
 /** Opens a file read-only, without following symlinks or blocking. The caller closes it. */
@@ -137,7 +142,7 @@ export function openFile(path: string): number {
     // Without O_NONBLOCK, a FIFO that replaced the file would block forever.
     return openSync(path, constants.O_RDONLY | constants.O_NOFOLLOW | constants.O_NONBLOCK)
   } catch (error) {
-    throw hasCode(error, 'ELOOP') ? changed(path) : unreadable(path, error)
+    throw hasCode(error, 'ELOOP') ? fileChangedError(path) : unreadableFileError(path, error)
   }
 }
 
@@ -177,11 +182,11 @@ async function* readFileAgain(
 ): AsyncGenerator<Uint8Array> {
   const file = openFile(path)
   try {
-    mustBeSame(path, file, identity)
+    assertFileUnchanged(path, file, identity)
     if (sizeBytes <= SMALL_FILE_BYTES) yield readSmall(file, sizeBytes)
     // Copied, since the receiver may keep it beyond the next piece.
     else for await (const bytes of readOpenFile(file)) yield Buffer.from(bytes)
-    mustBeSame(path, file, identity)
+    assertFileUnchanged(path, file, identity)
   } finally {
     closeSync(file)
   }

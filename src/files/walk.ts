@@ -17,7 +17,12 @@ import {
   type TreeEntry,
 } from '../wire/core/tree.ts'
 import { matchesAny } from './path-globs.ts'
-import { kindOf, refused, tooLarge, unreadable } from './refusal.ts'
+import {
+  kindOf,
+  unsupportedFileError,
+  treeTooLargeError,
+  unreadableFileError,
+} from './file-errors.ts'
 
 /** Number of entries between yields to other work. */
 const ENTRIES_PER_TURN = 64
@@ -36,7 +41,7 @@ type WalkStep =
   | undefined
 export type Walk<T = Entry> = Generator<WalkStep, T, readonly BlobRef[] | undefined>
 
-export interface Found {
+export interface WalkedFile {
   readonly path: string
   /** Path relative to the root of the walk. */
   readonly relative: string
@@ -47,7 +52,7 @@ export interface WalkOptions {
   /** Globs to exclude; see path-globs.ts. */
   readonly exclude?: readonly string[] | undefined
   /** Returns true to skip an entry. Called before the entry is read. */
-  readonly leaveOut?: ((found: Found) => boolean) | undefined
+  readonly leaveOut?: ((found: WalkedFile) => boolean) | undefined
 }
 
 export function* walk(path: string, options: WalkOptions = {}): Walk {
@@ -55,7 +60,7 @@ export function* walk(path: string, options: WalkOptions = {}): Walk {
   if (stat.isDirectory())
     return yield* walkDirectory({ path, relative: '', depth: 0, sizeBytes: stat.size }, options)
   if (stat.isSymbolicLink()) return { kind: 'symlink', target: readTarget(path) }
-  if (!stat.isFile()) throw refused(path, `is a ${kindOf(stat)}`)
+  if (!stat.isFile()) throw unsupportedFileError(path, `is a ${kindOf(stat)}`)
   const [ref] = (yield { kind: 'files', paths: [path] }) ?? []
   return fileEntry(ref, stat)
 }
@@ -75,13 +80,13 @@ function* walkDirectory(
 ): Walk {
   const { exclude = [], leaveOut } = options
   if (depth >= TREE_DEPTH_MAX)
-    throw tooLarge(path, `lies deeper than ${TREE_DEPTH_MAX} directories`)
+    throw treeTooLargeError(path, `lies deeper than ${TREE_DEPTH_MAX} directories`)
   const isTaken = (name: string): boolean =>
     !matchesAny(exclude, `${relative}${name}`, () => lstat(join(path, name)).isDirectory())
   const isTooMany = sizeBytes > LARGE_DIRECTORY_BYTES && hasTooMany(path, isTaken)
   const names = isTooMany ? [] : list(path).filter(isTaken)
   if (isTooMany || names.length > TREE_ENTRIES_MAX)
-    throw tooLarge(path, `has more than ${TREE_ENTRIES_MAX} entries, which is the limit`)
+    throw treeTooLargeError(path, `has more than ${TREE_ENTRIES_MAX} entries, which is the limit`)
   const entries: TreeEntry[] = []
   const files: { readonly name: string; readonly path: string; readonly stat: BigIntStats }[] = []
   const directories: (readonly [name: string, sizeBytes: bigint])[] = []
@@ -95,10 +100,10 @@ function* walkDirectory(
     else if (stat.isSymbolicLink())
       entries.push({ name, entry: { kind: 'symlink', target: readTarget(child) } })
     else if (stat.isFile()) files.push({ name, path: child, stat })
-    else throw refused(child, `is a ${kindOf(stat)}`)
+    else throw unsupportedFileError(child, `is a ${kindOf(stat)}`)
     listingBytes += name.length + (stat.isFile() ? FILE_BYTES_MIN : 0)
     if (listingBytes > OBJECT_BYTES_MAX)
-      throw tooLarge(
+      throw treeTooLargeError(
         path,
         `has a listing of more than ${OBJECT_BYTES_MAX} bytes, which is the limit`,
       )
@@ -124,7 +129,10 @@ function* listing(path: string, entries: readonly TreeEntry[]): Walk {
   const bytes = encodeTree(entries)
   const size = bytes.byteLength
   if (size > OBJECT_BYTES_MAX)
-    throw tooLarge(path, `has a listing of ${size} bytes, the limit is ${OBJECT_BYTES_MAX}`)
+    throw treeTooLargeError(
+      path,
+      `has a listing of ${size} bytes, the limit is ${OBJECT_BYTES_MAX}`,
+    )
   const ref = { digest: sha256(bytes), size }
   yield { kind: 'tree', ref, bytes }
   return { kind: 'dir', ...ref }
@@ -145,7 +153,7 @@ function hasTooMany(path: string, isTaken: (name: string) => boolean): boolean {
       if (isTaken(entry.name) && (count += 1) > TREE_ENTRIES_MAX) return true
     return false
   } catch (error) {
-    throw unreadable(path, error)
+    throw unreadableFileError(path, error)
   }
 }
 
@@ -153,7 +161,7 @@ function list(path: string): string[] {
   try {
     return readdirSync(path, { encoding: 'buffer' }).map((name) => utf8(name, path))
   } catch (error) {
-    throw unreadable(path, error)
+    throw unreadableFileError(path, error)
   }
 }
 
@@ -161,7 +169,7 @@ function lstat(path: string): BigIntStats {
   try {
     return lstatSync(path, { bigint: true })
   } catch (error) {
-    throw unreadable(path, error)
+    throw unreadableFileError(path, error)
   }
 }
 
@@ -169,7 +177,10 @@ function readTarget(path: string): string {
   const target = utf8(readlinkSync(path, { encoding: 'buffer' }), path)
   const length = Buffer.byteLength(target)
   if (length > TARGET_BYTES_MAX)
-    throw refused(path, `has a target of ${length} bytes, the limit is ${TARGET_BYTES_MAX}`)
+    throw unsupportedFileError(
+      path,
+      `has a target of ${length} bytes, the limit is ${TARGET_BYTES_MAX}`,
+    )
   return target
 }
 
@@ -177,7 +188,7 @@ function readTarget(path: string): string {
 function utf8(bytes: Buffer, where: string): string {
   const name = bytes.toString('utf8')
   if (Buffer.from(name).equals(bytes)) return name
-  throw refused(
+  throw unsupportedFileError(
     where,
     `has a name or target that is not UTF-8: ${JSON.stringify(bytes.toString('latin1'))}`,
   )

@@ -3,7 +3,7 @@ import { readFileSync, realpathSync } from 'node:fs'
 import { dirname, isAbsolute, join, matchesGlob, resolve } from 'node:path'
 import { hasCode } from '../base/errors.ts'
 import { readElf, type Elf } from './elf.ts'
-import { namesIn } from '../io/fs/names-in.ts'
+import { readdirOrEmptySync } from '../io/fs/readdir-or-empty.ts'
 
 const CONFIG = '/etc/ld.so.conf'
 const INCLUDES_MAX = 64
@@ -37,7 +37,7 @@ interface Needed {
   readonly rpaths: readonly string[]
 }
 
-export class Libraries {
+export class LibraryResolver {
   readonly #configured = configuredDirectories()
   readonly #more = new Set<string>()
 
@@ -124,7 +124,7 @@ function linesOf(file: string): string[] {
 }
 
 function filesMatching(glob: string): string[] {
-  return namesIn(dirname(glob))
+  return readdirOrEmptySync(dirname(glob))
     .map((name) => join(dirname(glob), name))
     .filter((path) => matchesGlob(path, glob))
     .toSorted()

@@ -4,7 +4,7 @@
  * It runs before the real parser, to reject overly deep or large input cheaply. It stops at a syntax error and leaves
  * the report to the parser. Deeply nested values are rescanned on demand.
  */
-import { TomlProblem, tomlValue } from './toml-value.ts'
+import { TomlSyntaxError, tomlValue } from './toml-value.ts'
 
 /** A 1-based line and column. */
 export interface Position {
@@ -75,7 +75,6 @@ export class Outline {
     return at === -1 ? undefined : this.positionOf(at)
   }
 
-  /** Returns the position of the value at exactly this path. */
   findValue(path: Path): Position | undefined {
     const { depth, valueAt } = this.#nearest(path)
     return depth === path.length && valueAt !== -1 ? this.positionOf(valueAt) : undefined
@@ -260,7 +259,7 @@ function unescaped(name: string, { format }: OutlineOptions): string | undefined
     if (format === 'json') return String(JSON.parse(`"${name}"`))
     return Object.keys(Object(tomlValue(`"${name}" = 0`)))[0]
   } catch (error) {
-    if (error instanceof SyntaxError || error instanceof TomlProblem) return undefined
+    if (error instanceof SyntaxError || error instanceof TomlSyntaxError) return undefined
     throw error
   }
 }

@@ -27,7 +27,7 @@ export async function* expandSparse(
 }
 
 /** Returns whether the regions are ordered, lie within the file, and add up to `storedBytes`. */
-export function isRightMap({ parts, size }: SparseMap, storedBytes: number): boolean {
+export function isValidSparseMap({ parts, size }: SparseMap, storedBytes: number): boolean {
   let end = 0
   let sum = 0
   for (const { at, length } of parts) {

@@ -6,7 +6,7 @@
  */
 import { MeshError } from '../base/errors.ts'
 import { formatSize } from '../base/units.ts'
-import { expandSparse, isRightMap, type SparseMap } from './sparse-file.ts'
+import { expandSparse, isValidSparseMap, type SparseMap } from './sparse-file.ts'
 
 export interface TarItem {
   readonly path: string
@@ -113,7 +113,7 @@ async function sparseMap(
     type === 'S'
       ? { parts: await headerParts(head, bytes), size: numberAt(head, 483, 12) }
       : { parts: await leadingParts(body), size: Number(value(SPARSE_KEYS.size)) }
-  if (!isRightMap(map, body.left)) throw broken('the map of a sparse file is damaged')
+  if (!isValidSparseMap(map, body.left)) throw broken('the map of a sparse file is damaged')
   return map
 }
 

@@ -1,10 +1,10 @@
 /** Parses TOML, of derivation files and configurations, and reports where and why a text is not valid TOML. */
 import { parse, TomlError } from 'smol-toml'
-import { findMistaken } from '../base/odd-characters.ts'
+import { findLookalike } from '../base/odd-characters.ts'
 
 /** A syntax error; line and column are counted from 1. */
-export class TomlProblem extends Error {
-  override readonly name = 'TomlProblem'
+export class TomlSyntaxError extends Error {
+  override readonly name = 'TomlSyntaxError'
   readonly line: number
   readonly column: number
 
@@ -15,7 +15,7 @@ export class TomlProblem extends Error {
   }
 }
 
-/** Throws TomlProblem. */
+/** Throws TomlSyntaxError. */
 export function tomlValue(text: string): unknown {
   try {
     return parse(text)
@@ -23,13 +23,13 @@ export function tomlValue(text: string): unknown {
     if (!(error instanceof TomlError)) throw error
     const { line, column } = error
     const code = text.split('\n')[line - 1]?.replace(/\r$/, '') ?? ''
-    const odd = findMistaken(code)
-    if (odd !== undefined) throw new TomlProblem(odd.what, { line, column: odd.column })
+    const odd = findLookalike(code)
+    if (odd !== undefined) throw new TomlSyntaxError(odd.what, { line, column: odd.column })
     const [first = ''] = error.message.split('\n')
     const isOpen = first.includes('not allowed in strings') && column > code.length
     const what = isOpen
       ? 'the string has no closing quote on its line'
       : first.replace('Invalid TOML document: ', '')
-    throw new TomlProblem(what, { line, column })
+    throw new TomlSyntaxError(what, { line, column })
   }
 }

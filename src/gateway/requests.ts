@@ -2,24 +2,23 @@
 import type { DirectPort } from '../jobs/port.ts'
 import { Event } from '../wire/api/api.ts'
 import { parseWith } from '../wire/codec/cbor.ts'
-import type { ApiAnswer } from '../wire/work/work-messages.ts'
-import type { Announce } from './nix/store-objects.ts'
+import type { ApiResponse } from '../wire/work/work-messages.ts'
+import type { UploadReporter } from './nix/store-objects.ts'
 
-/** The requests of one user. */
 export interface Requests {
   /** Submits a request, and resolves when it is accepted. */
   submit(id: string, submission: unknown): Promise<void>
   /** Submits a part of an open request. The response describes the request that accepted it. */
-  submitPart(id: string, submission: unknown): Promise<ApiAnswer>
-  cancel(id: string): Promise<ApiAnswer>
+  submitPart(id: string, submission: unknown): Promise<ApiResponse>
+  cancel(id: string): Promise<ApiResponse>
   /** Calls the API: POST if there is a body, otherwise GET. */
-  ask(path: string, body?: string): Promise<ApiAnswer>
+  ask(path: string, body?: string): Promise<ApiResponse>
   /** `isBrief` leaves out the events of jobs. */
   events(id: string, signal: AbortSignal, isBrief?: boolean): AsyncIterable<string>
   log(job: string, signal: AbortSignal): AsyncIterable<Uint8Array>
   readonly direct?: DirectPort
   /** Reports uploaded store objects, so that all nodes can find them. */
-  readonly announce: Announce
+  readonly announce: UploadReporter
 }
 
 /** Parses events from chunks of complete JSON lines. */

@@ -29,7 +29,6 @@ export class AnnouncedSet {
   get size(): number {
     return this.#digests.size
   }
-  /** Whether an announcement needs to be sent. */
   get hasNews(): boolean {
     return this.#unanswered !== undefined || this.#held === undefined || this.#pending.size > 0
   }

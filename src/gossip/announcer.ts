@@ -12,8 +12,8 @@ import type { Random } from '../base/random.ts'
 import { BoundedMap } from '../base/bounded-map.ts'
 import {
   ANNOUNCED_MAX,
-  ANNOUNCED_MS,
-  type Announced,
+  ANNOUNCEMENT_TTL_MS,
+  type AnnouncementAck,
   type Announcement,
 } from '../wire/core/announcement.ts'
 import type { Digest } from '../wire/core/digest.ts'
@@ -25,8 +25,8 @@ export const ANNOUNCE_BYTES_MIN = 64 * 1024
 /** Minimum interval between announcements to one index node. */
 export const ANNOUNCE_PACE_MS = 250
 /** Batching delay once an index node is up to date. Harmless, since the coordinator already knows job outputs. */
-export const ANNOUNCE_GATHER_MS = 1_000
-const RENEW_MS = ANNOUNCED_MS / 4
+export const ANNOUNCE_BATCH_MS = 1_000
+const RENEW_MS = ANNOUNCEMENT_TTL_MS / 4
 /** Timeout for `known`, since an index node may be offline. */
 const KNOWN_MS_MAX = 2_000
 /** Response timeout. It is long because an index node applies a burst of announcements gradually. */
@@ -41,7 +41,7 @@ interface AnnouncerDeps {
     indexNode: string,
     announcement: Announcement,
     signal: AbortSignal,
-  ) => Promise<Announced>
+  ) => Promise<AnnouncementAck>
 }
 
 /** The announcement state for one index node. */
@@ -50,7 +50,6 @@ interface Session {
   /** No announcement is sent before this time. */
   pacedUntilMs: number
   renewAtMs: number
-  /** Number of consecutive failures. */
   failures: number
   retryAtMs: number
   isSending: boolean
@@ -214,7 +213,7 @@ export class Announcer implements Disposable {
       isGood = session.set.answered(held)
       session.renewAtMs = clock.nowMs() + RENEW_MS
       if (announcement.added.length > 0 && !session.set.hasNews)
-        session.pacedUntilMs = sentAtMs + ANNOUNCE_GATHER_MS
+        session.pacedUntilMs = sentAtMs + ANNOUNCE_BATCH_MS
     } catch (error) {
       log.debug({ err: error, peer: indexNode }, 'blobs were not announced')
     } finally {

@@ -13,14 +13,14 @@ import {
   ABSENT_ITEMS_MAX,
   LOCATE_ITEMS_MAX,
   type BlobLocations,
-  type Question,
+  type LocateBlobsRequest,
 } from '../wire/work/work-messages.ts'
 import { ANNOUNCE_BYTES_MIN } from './announcer.ts'
 import type { BlobDirectory } from './directory.ts'
-import { NobodyCache, type Doubts } from './nobody-cache.ts'
+import { BlobMissCache, type PossibleHolders } from './blob-miss-cache.ts'
 import { BoundedMap } from '../base/bounded-map.ts'
 import { orAborted } from '../base/or-aborted.ts'
-import { StoreAsker } from './store-asker.ts'
+import { StoreProber } from './store-prober.ts'
 
 /** Timeout for a query to an index node. */
 const ASK_MS = 5_000
@@ -42,7 +42,7 @@ interface BlobLookupsDeps {
   readonly directory: () => BlobDirectory
   readonly ask: (
     indexNode: string,
-    question: Question,
+    question: LocateBlobsRequest,
     signal: AbortSignal,
   ) => Promise<BlobLocations>
   /** Queries a store node; returns one flag per digest. */
@@ -53,7 +53,7 @@ interface BlobLookupsDeps {
   ) => Promise<readonly boolean[]>
 }
 
-interface Found extends Doubts {
+interface Found extends PossibleHolders {
   /** Peers that should have the blob, best first. */
   readonly providers: readonly PeerRecord[]
   /** Peers that are currently fetching the blob. */
@@ -75,8 +75,8 @@ const NOBODY: Found = { providers: [], perhaps: [], away: [], swarm: [], stores:
 export class BlobLookups implements Disposable {
   readonly #deps: BlobLookupsDeps
   readonly #lifetime = new AbortController()
-  readonly #stores: StoreAsker
-  readonly #nobody = new NobodyCache()
+  readonly #stores: StoreProber
+  readonly #nobody = new BlobMissCache()
   readonly #told = new BoundedMap<Digest, { readonly found: Found; readonly untilMs: number }>(
     TOLD_MAX,
   )
@@ -89,7 +89,7 @@ export class BlobLookups implements Disposable {
 
   constructor(deps: BlobLookupsDeps) {
     this.#deps = deps
-    this.#stores = new StoreAsker(deps, this.#lifetime.signal)
+    this.#stores = new StoreProber(deps, this.#lifetime.signal)
   }
 
   /** Total queries to index nodes, queries to store nodes, and digests looked up. */
@@ -264,7 +264,7 @@ export class BlobLookups implements Disposable {
   }
 
   /** Queries one index node. Returns undefined on failure or timeout. */
-  async #ask(indexNode: string, question: Question): Promise<BlobLocations | undefined> {
+  async #ask(indexNode: string, question: LocateBlobsRequest): Promise<BlobLocations | undefined> {
     const { clock, log, ask } = this.#deps
     using limit = deadline(
       clock,
@@ -295,7 +295,7 @@ export class BlobLookups implements Disposable {
   }
 }
 
-const PLAIN: Question = { refs: [], entries: [], failed: [], asksStores: true }
+const PLAIN: LocateBlobsRequest = { refs: [], entries: [], failed: [], asksStores: true }
 
 const isNobody = ({ providers, swarm }: Found): boolean =>
   providers.length === 0 && swarm.length === 0

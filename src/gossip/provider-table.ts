@@ -7,7 +7,7 @@
  */
 import {
   ANNOUNCED_MAX,
-  ANNOUNCED_MS,
+  ANNOUNCEMENT_TTL_MS,
   type Announcement,
   type Fingerprint,
 } from '../wire/core/announcement.ts'
@@ -61,7 +61,7 @@ export class ProviderTable {
 
   /** Records that the peer has the blob, as inferred by this node. */
   add(digest: Digest, peerId: string, nowMs: number): void {
-    this.#put(digest, this.#peer(peerId), nowMs).untilMs = nowMs + ANNOUNCED_MS
+    this.#put(digest, this.#peer(peerId), nowMs).untilMs = nowMs + ANNOUNCEMENT_TTL_MS
   }
 
   /**
@@ -81,7 +81,7 @@ export class ProviderTable {
       else if (!isSameSet(peer.held, from)) return peer.held
     }
     peer.held = to
-    peer.untilMs = nowMs + ANNOUNCED_MS
+    peer.untilMs = nowMs + ANNOUNCEMENT_TTL_MS
     if (isRepeated) return to
     for (const digest of gone) this.forget(peerId, digest)
     for (const digest of added) {
@@ -94,7 +94,6 @@ export class ProviderTable {
     return to
   }
 
-  /** Removes the peer as a provider of the blob. */
   forget(peerId: string, digest: Digest): void {
     const records = this.#records.get(digest)
     const at = records?.findIndex(({ peer }) => peer.peerId === peerId) ?? -1
@@ -111,7 +110,6 @@ export class ProviderTable {
     this.#peers.delete(peerId)
   }
 
-  /** Returns the number of stored records that the peer announced. */
   announcedBy(peerId: string): number {
     return this.#peers.get(peerId)?.count ?? 0
   }

@@ -9,7 +9,7 @@ import { randomFraction, type Random } from '../base/random.ts'
 import type { Digest } from '../wire/core/digest.ts'
 
 /** How long a peer stays in a swarm after its last lookup. */
-export const PARTIAL_MS = 120_000
+export const SWARM_MEMBERSHIP_MS = 120_000
 /** Maximum number of swarm peers returned per lookup. */
 export const SWARM_PEERS_MAX = 16
 const SWARMS_MAX = 10_000
@@ -39,7 +39,7 @@ export class SwarmTracker {
     const peers = this.#pruned(digest, nowMs) ?? new Map<string, number>()
     this.#swarms.setNewest(digest, peers)
     peers.delete(peerId)
-    peers.set(peerId, nowMs + PARTIAL_MS)
+    peers.set(peerId, nowMs + SWARM_MEMBERSHIP_MS)
     const joined = this.#joined.get(peerId) ?? new Set()
     this.#joined.set(peerId, joined)
     joined.delete(digest)

@@ -42,7 +42,6 @@ export class Watches {
     return true
   }
 
-  /** Returns all watched digests. */
   digests(): IterableIterator<Digest> {
     return this.#byDigest.keys()
   }

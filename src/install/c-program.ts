@@ -10,7 +10,6 @@ import { hardeningFlags, PRELOAD_FLAGS, STATIC_FLAGS, STRICT_FLAGS } from './c-f
 
 const COMPILE_MS = 60_000
 const OWN_COMPILERS = ['cc', 'gcc', 'clang'] as const
-/** Cross compilers by target architecture. */
 export const CROSS_COMPILERS: Readonly<Record<string, string>> = {
   x64: 'x86_64-linux-gnu-gcc',
   arm64: 'aarch64-linux-gnu-gcc',

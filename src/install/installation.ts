@@ -13,7 +13,7 @@ export const NODE_PROGRAMS = {
 export type Arch = keyof typeof NODE_PROGRAMS
 
 /** Packages that are loaded at run time instead of being bundled. */
-export const OUTSIDE = ['classic-level', 'pino-pretty']
+export const UNBUNDLED_PACKAGES = ['classic-level', 'pino-pretty']
 /** Files to omit from the unbundled packages: sources, types, docs, and addons for other platforms. */
 const UNUSED =
   /\.(?:musl\.node|d\.ts|map|md|markdown|ts|gyp|gypi|cc|h)$|\/(?:test|tests|example|examples|benchmark|benchmarks|docs|deps|\.github)\//
@@ -61,10 +61,13 @@ export async function installationFiles(
 const isProgram = (path: string): boolean =>
   /^bin\/|\/mesh-(?:sandbox|vm|init)$|\/mesh-(?:client|serve)-(?:x64|arm64)$/.test(path)
 
-/** Returns the directories of the `OUTSIDE` packages and their transitive dependencies, by name. */
+/** Returns the directories of the `UNBUNDLED_PACKAGES` packages and their transitive dependencies, by name. */
 async function packagesOf(root: string): Promise<Map<string, string>> {
   const found = new Map<string, string>()
-  const open: (readonly [name: string, from: string])[] = OUTSIDE.map((name) => [name, root])
+  const open: (readonly [name: string, from: string])[] = UNBUNDLED_PACKAGES.map((name) => [
+    name,
+    root,
+  ])
   for (const [name, from] of open) {
     if (found.has(name)) continue
     const directory = await packageAt(name, from)

@@ -1,6 +1,6 @@
 /** Sends the client's build statistics to its open requests. The reports also act as heartbeats. */
 import type { Clock, Timer } from '../base/clock.ts'
-import type { ReportOrder } from '../wire/jobs/build-report.ts'
+import type { BuildReportRequest } from '../wire/jobs/build-report.ts'
 import type { JobPort } from './port.ts'
 
 const REPORT_MS = 5_000
@@ -8,7 +8,7 @@ const REPORT_MS = 5_000
 interface BuildReporterDeps {
   readonly clock: Clock
   readonly port: () => JobPort
-  readonly contents: () => Pick<ReportOrder, 'report' | 'share'>
+  readonly contents: () => Pick<BuildReportRequest, 'report' | 'share'>
   /** The ids of the requests that must stay open. */
   readonly needed: () => readonly string[]
 }
@@ -36,9 +36,9 @@ export class BuildReporter {
   }
 
   /** Sends one report. Never rejects: the next report replaces a lost one, and an idle request closes anyway. */
-  async send(id: string, how: Pick<ReportOrder, 'isLast' | 'isInterrupted'>): Promise<void> {
+  async send(id: string, how: Pick<BuildReportRequest, 'isLast' | 'isInterrupted'>): Promise<void> {
     const { port, contents } = this.#deps
-    const order: ReportOrder = { ...contents(), ...how }
+    const order: BuildReportRequest = { ...contents(), ...how }
     await port()
       .post(`/api/requests/${id}/report`, order)
       .catch(() => undefined)

@@ -8,13 +8,19 @@ import { MeshError } from '../base/errors.ts'
 import { randomId, type Random } from '../base/random.ts'
 import { Alarm } from '../io/async/alarm.ts'
 import type { Event, JobView, RequestView } from '../wire/api/api.ts'
-import type { BuildReport, ReportOrder } from '../wire/jobs/build-report.ts'
+import type { BuildReport, BuildReportRequest } from '../wire/jobs/build-report.ts'
 import { decisiveAttempt } from '../wire/api/decisive-attempt.ts'
 import { BuildReporter } from './build-reporter.ts'
 import { PartSender, type PartKind } from './part-sender.ts'
-import { cancelJob, type Ending, type Job, type JobPort, type Taker } from './port.ts'
+import {
+  cancelJob,
+  type JobOutcome,
+  type Job,
+  type JobPort,
+  type AcceptingRequest,
+} from './port.ts'
 import { RequestStreams } from './request-streams.ts'
-import type { RootPatience } from './root-deadline.ts'
+import type { RootWaitPolicy } from './root-deadline.ts'
 import { Session } from './session.ts'
 
 /** Batching window for cancellations, and for jobs that clients resume after a restart. */
@@ -24,10 +30,10 @@ const ROOT_SLOW_MS = 1_000
 const UNREPORTED_MS = 45_000
 
 /** The build whose jobs share a request. */
-export interface Group {
+export interface BuildGroup {
   readonly title: string
   /** Identifies this API endpoint's report, since other endpoints may submit to the same request. */
-  readonly share: ReportOrder['share']
+  readonly share: BuildReportRequest['share']
   report(): BuildReport
   /** Whether the build tool may still send more jobs. */
   mayContinue(): boolean
@@ -38,20 +44,20 @@ export interface QueueOptions {
   readonly id: string
   readonly priority: number
   readonly replacesCached: boolean
-  readonly patience: RootPatience
+  readonly patience: RootWaitPolicy
   /**
    * Whether jobs are safe to run twice and are named by their content. Other processes may then add equal jobs to the
    * request, or cancel it to build locally.
    */
   readonly areJobsPure?: boolean
   /** The build that the jobs belong to. If omitted, the queue runs a single job. */
-  readonly group?: Group
+  readonly group?: BuildGroup
 }
 
-interface Pending extends PromiseWithResolvers<Ending> {
+interface Pending extends PromiseWithResolvers<JobOutcome> {
   readonly job: Job
   /** The request that accepted the job; undefined until then. */
-  request?: Taker
+  request?: AcceptingRequest
   /** The job's latest state. Open requests do not send job events, so it stays unset for them. */
   view?: JobView
   session?: Session | undefined
@@ -62,7 +68,7 @@ export class JobQueue {
   readonly #options: QueueOptions
   /** Unfinished jobs by derivation name. A cancelled job stays until its cancellation is sent. */
   readonly #pending = new Map<string, Pending>()
-  readonly #resumed: [Pending, Taker][] = []
+  readonly #resumed: [Pending, AcceptingRequest][] = []
   readonly #parts: PartSender<Pending>
   readonly #streams: RequestStreams
   readonly #reporter: BuildReporter
@@ -75,7 +81,7 @@ export class JobQueue {
   /** Slot sessions. The last accepts new jobs; earlier ones belong to requests that are full. */
   #sessions: Session[] = []
   /** Results of pure jobs by name, kept because a request runs each name only once. */
-  readonly #ended = new Map<string, Ending>()
+  readonly #ended = new Map<string, JobOutcome>()
   /** Pure jobs that slots have built, and whose results the root does not have yet. */
   readonly #unreported = new Set<string>()
   readonly #reported: Alarm
@@ -144,7 +150,7 @@ export class JobQueue {
   }
 
   /** Submits a job and waits for it. Rejects if its signal aborts or the mesh cannot run it. */
-  run(job: Job, port: JobPort): Promise<Ending> {
+  run(job: Job, port: JobPort): Promise<JobOutcome> {
     const ended = this.#ended.get(job.derivation.name)
     if (ended !== undefined) return Promise.resolve(ended)
     const pending = this.#add(job, port)
@@ -154,7 +160,7 @@ export class JobQueue {
   }
 
   /** Like `run`, for a job that was already submitted to `request`. */
-  resume(job: Job, port: JobPort, request: Taker): Promise<Ending> {
+  resume(job: Job, port: JobPort, request: AcceptingRequest): Promise<JobOutcome> {
     const pending = this.#add(job, port)
     this.#resumed.push([pending, request])
     this.#gather()
@@ -236,7 +242,7 @@ export class JobQueue {
     const { signal, derivation } = job
     signal.throwIfAborted()
     this.#port = port
-    const pending: Pending = { job, ...Promise.withResolvers<Ending>() }
+    const pending: Pending = { job, ...Promise.withResolvers<JobOutcome>() }
     this.#pending.set(derivation.name, pending)
     const abandon = (): void => {
       if (!this.#isPending(pending)) return
@@ -332,7 +338,7 @@ export class JobQueue {
       session.update(request.direct)
   }
 
-  #taken(some: readonly Pending[], request: Taker): void {
+  #taken(some: readonly Pending[], request: AcceptingRequest): void {
     if (request.accepted === 'owned')
       this.#root = request.isOpen === undefined ? 'older' : 'current'
     // If the old request was full or closed, the root has started a new one.
@@ -352,7 +358,7 @@ export class JobQueue {
 
   // ---- event handling
 
-  #hear({ id, accepted }: Taker, event: Event): void {
+  #hear({ id, accepted }: AcceptingRequest, event: Event): void {
     if (event.type === 'results') {
       const { results, direct = [] } = event
       const sessions = this.#sessions.filter(({ request }) => request === id)
@@ -383,7 +389,7 @@ export class JobQueue {
     }
   }
 
-  #end(name: string, ending: Ending): void {
+  #end(name: string, ending: JobOutcome): void {
     const pending = this.#pending.get(name)
     this.#pending.delete(name)
     pending?.resolve(ending)
@@ -475,11 +481,15 @@ export class JobQueue {
   }
 }
 
-const openIdsOf = (requests: readonly Taker[]): string[] =>
+const openIdsOf = (requests: readonly AcceptingRequest[]): string[] =>
   requests.flatMap(({ id, isOpen }) => (isOpen === true ? id : []))
 
 /** Extracts a job's result from the final state of a request that is not an open request. */
-function endingIn({ outputs, failures, counts }: RequestView, name: string, job?: JobView): Ending {
+function endingIn(
+  { outputs, failures, counts }: RequestView,
+  name: string,
+  job?: JobView,
+): JobOutcome {
   const attempt = decisiveAttempt(job?.attempts ?? [])
   return {
     cached: job?.cached ?? counts.built === 0,

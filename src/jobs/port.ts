@@ -15,7 +15,6 @@ import type { DirectJob, DirectOutcome } from '../wire/api/direct-jobs.ts'
 export type Part = Omit<Submission, 'noWait'>
 
 export interface DirectPort {
-  /** The signal cancels the job. */
   run(job: DirectJob, signal: AbortSignal): Promise<DirectOutcome>
   release(session: string): Promise<void>
 }
@@ -25,7 +24,7 @@ export interface JobPort {
   submit(
     id: string,
     part: Part,
-  ): Promise<Taker & Partial<Pick<RequestView, 'state' | 'counts' | 'direct'>>>
+  ): Promise<AcceptingRequest & Partial<Pick<RequestView, 'state' | 'counts' | 'direct'>>>
   cancel(request: string): Promise<unknown>
   get(path: string): Promise<unknown>
   post(path: string, body?: unknown): Promise<unknown>
@@ -35,7 +34,7 @@ export interface JobPort {
 }
 
 /** The request that accepted a part. `accepted` is `local` while the node buffers the part; the id may still change. */
-export type Taker = Pick<RequestView, 'id' | 'isOpen' | 'accepted'>
+export type AcceptingRequest = Pick<RequestView, 'id' | 'isOpen' | 'accepted'>
 
 export interface Job {
   readonly derivation: Derivation
@@ -49,7 +48,7 @@ export interface Job {
 }
 
 /** A job's outcome; cancelled if it has neither outputs nor a failure. `blobs` are outputs sent inline. */
-export type Ending = Pick<JobResult, 'cached' | 'node' | 'outputs' | 'failure' | 'attempt'> &
+export type JobOutcome = Pick<JobResult, 'cached' | 'node' | 'outputs' | 'failure' | 'attempt'> &
   Partial<Pick<JobResult, 'job' | 'buildMs'>> &
   Pick<Extract<DirectOutcome, { kind: 'built' }>, 'blobs'>
 

@@ -2,13 +2,13 @@
 import type { Clock } from '../base/clock.ts'
 import { MeshError } from '../base/errors.ts'
 import type { Event } from '../wire/api/api.ts'
-import type { JobPort, Taker } from './port.ts'
-import { RootDeadline, type RootPatience } from './root-deadline.ts'
+import type { JobPort, AcceptingRequest } from './port.ts'
+import { RootDeadline, type RootWaitPolicy } from './root-deadline.ts'
 
 interface RequestStreamsDeps {
   readonly clock: Clock
   readonly port: () => JobPort
-  readonly onEvent: (request: Taker, event: Event) => void
+  readonly onEvent: (request: AcceptingRequest, event: Event) => void
   /** Called when a stream ends before its request does, unless the client has left it. */
   readonly onBroken: (
     id: string,
@@ -18,13 +18,13 @@ interface RequestStreamsDeps {
 
 export class RequestStreams {
   readonly #deps: RequestStreamsDeps
-  readonly #patience: RootPatience
+  readonly #patience: RootWaitPolicy
   readonly #streams = new Map<
     string,
-    { readonly request: Taker; readonly abort: AbortController }
+    { readonly request: AcceptingRequest; readonly abort: AbortController }
   >()
 
-  constructor(deps: RequestStreamsDeps, patience: RootPatience) {
+  constructor(deps: RequestStreamsDeps, patience: RootWaitPolicy) {
     this.#deps = deps
     this.#patience = patience
   }
@@ -33,7 +33,7 @@ export class RequestStreams {
     return this.#streams.size === 0
   }
 
-  get requests(): Taker[] {
+  get requests(): AcceptingRequest[] {
     return Array.from(this.#streams.values(), ({ request }) => request)
   }
 
@@ -42,7 +42,7 @@ export class RequestStreams {
   }
 
   /** Never rejects. */
-  async follow(request: Taker): Promise<void> {
+  async follow(request: AcceptingRequest): Promise<void> {
     const { clock, port, onEvent, onBroken } = this.#deps
     const { id } = request
     const abort = new AbortController()
@@ -74,7 +74,7 @@ export class RequestStreams {
   }
 
   /** Closes all streams and returns their requests. */
-  leaveAll(): Taker[] {
+  leaveAll(): AcceptingRequest[] {
     const { requests } = this
     for (const { id } of requests) this.leave(id)
     return requests

@@ -2,7 +2,7 @@
 import type { Clock, Timer } from '../base/clock.ts'
 import type { Event } from '../wire/api/api.ts'
 
-export interface RootPatience {
+export interface RootWaitPolicy {
   waitMs(): number
   error(): Error
 }
@@ -11,10 +11,10 @@ export interface RootPatience {
 export class RootDeadline implements Disposable {
   readonly #clock: Clock
   readonly #abort: AbortController
-  readonly #patience: RootPatience
+  readonly #patience: RootWaitPolicy
   #timer: Timer | undefined
 
-  constructor(clock: Clock, abort: AbortController, patience: RootPatience) {
+  constructor(clock: Clock, abort: AbortController, patience: RootWaitPolicy) {
     this.#clock = clock
     this.#abort = abort
     this.#patience = patience

@@ -9,10 +9,10 @@ import {
   RETURNED_JOBS_MAX,
   shapeOf,
   type DirectUpdate,
-  type Pool,
+  type SlotPool,
   type ReturnedJobs,
 } from '../wire/jobs/direct.ts'
-import type { Ending, Job, JobPort } from './port.ts'
+import type { JobOutcome, Job, JobPort } from './port.ts'
 
 /** After this many cache misses in a row, a job that may run twice does not wait for its lookup. */
 const MISSES_MIN = 8
@@ -32,7 +32,7 @@ interface Ticket {
   /** Name of the worker whose response is pending. */
   at?: string | undefined
   /** The root's result, if it arrived before the worker's response. */
-  reported?: Ending
+  reported?: JobOutcome
   tries: number
 }
 
@@ -42,7 +42,7 @@ type Waiting = Readonly<Record<'new' | 'cleared', Set<Ticket>>>
 const countOf = (waiting: Waiting): number => waiting.new.size + waiting.cleared.size
 
 interface Lane {
-  pool: Pool
+  pool: SlotPool
   inFlight: number
   pause?: { readonly why: keyof typeof PAUSE_MS; readonly timer: Timer } | undefined
 }
@@ -50,7 +50,7 @@ interface Lane {
 interface SessionDeps {
   readonly clock: Clock
   readonly port: () => JobPort
-  readonly onBuilt: (name: string, ending: Ending, isReported: boolean) => void
+  readonly onBuilt: (name: string, ending: JobOutcome, isReported: boolean) => void
   /** Called when `mayGather` may have become false. */
   readonly onDemand: () => void
 }
@@ -132,7 +132,7 @@ export class Session {
   }
 
   /** Holds back a root result that overtook the worker's response, which carries the outputs. Returns true if held. */
-  defers(name: string, ending: Ending): boolean {
+  defers(name: string, ending: JobOutcome): boolean {
     const ticket = this.#tickets.get(name)
     if (ticket?.at !== ending.node || ending.outputs === undefined) return false
     ticket.reported = ending
@@ -155,7 +155,7 @@ export class Session {
     this.#dispatch()
   }
 
-  #setPools(pools: readonly Pool[]): void {
+  #setPools(pools: readonly SlotPool[]): void {
     const before = this.#lanes
     this.#lanes = new Map()
     for (const pool of pools.filter(({ slots }) => slots.length > 0)) {

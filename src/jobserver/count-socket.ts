@@ -27,7 +27,7 @@ export const SOCKET_PATH_BYTES_MAX = 107
 export const makeToken = (random: Random): string =>
   `1-${Buffer.from(random.bytes(12)).toString('hex')}`
 
-export class CountSocket implements AsyncDisposable {
+export class JobCountSocket implements AsyncDisposable {
   /** The accepted token; undefined rejects all clients. */
   #token: Buffer | undefined
   readonly #server: Server
@@ -41,7 +41,7 @@ export class CountSocket implements AsyncDisposable {
   }
 
   /** Listens at `path`, whose directory must exist and may be moved later. Throws MESH0505. */
-  static async open({ clock }: { readonly clock: Clock }, path: string): Promise<CountSocket> {
+  static async open({ clock }: { readonly clock: Clock }, path: string): Promise<JobCountSocket> {
     const server = createServer()
     // Bind through the directory's descriptor, since the full path may exceed the socket address limit.
     const directoryFd = openSync(dirname(path), constants.O_RDONLY | constants.O_DIRECTORY)
@@ -59,7 +59,7 @@ export class CountSocket implements AsyncDisposable {
         cause: error,
       })
     }
-    const socket = new CountSocket(server, directoryFd)
+    const socket = new JobCountSocket(server, directoryFd)
     server.on('error', () => {
       // A failed accept affects only that client, which builds without a job count.
     })

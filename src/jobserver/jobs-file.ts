@@ -2,15 +2,14 @@
 import { chmodSync, mkdirSync, renameSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 
-/** Name of the job count file. */
-export const JOBS_NAME = 'jobs'
+export const JOBS_FILE_NAME = 'jobs'
 
 /** Writes the count atomically by rename, or directly if the directory is new and so has no readers. */
 export function writeJobsFile(directory: string, jobs: number): void {
-  const path = join(directory, JOBS_NAME)
+  const path = join(directory, JOBS_FILE_NAME)
   const isNew = mkdirSync(directory, { recursive: true }) !== undefined
   if (isNew) chmodSync(directory, 0o755)
-  const next = isNew ? path : join(directory, `.${JOBS_NAME}`)
+  const next = isNew ? path : join(directory, `.${JOBS_FILE_NAME}`)
   writeFileSync(next, `${jobs}\n`)
   chmodSync(next, 0o644) // the umask may have removed bits
   if (!isNew) renameSync(next, path)

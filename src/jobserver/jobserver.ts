@@ -6,7 +6,7 @@ import { chmodSync, chownSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Clock } from '../base/clock.ts'
 import type { Random } from '../base/random.ts'
-import { CountSocket, makeToken } from './count-socket.ts'
+import { JobCountSocket, makeToken } from './count-socket.ts'
 import { jobserverVariables, type MakeStyle } from './make-style.ts'
 import { TokenFifo, TOKENS_MAX } from './token-fifo.ts'
 import type { TokenPool } from './token-pool.ts'
@@ -35,11 +35,11 @@ export interface ServedBuild {
 
 export class Jobserver implements AsyncDisposable {
   readonly #deps: JobserverDeps
-  readonly #socket: CountSocket
+  readonly #socket: JobCountSocket
   /** Undefined between two builds. */
   #served: { readonly id: string; readonly fifo: TokenFifo; readonly token: string } | undefined
 
-  private constructor(deps: JobserverDeps, socket: CountSocket) {
+  private constructor(deps: JobserverDeps, socket: JobCountSocket) {
     this.#deps = deps
     this.#socket = socket
   }
@@ -56,7 +56,7 @@ export class Jobserver implements AsyncDisposable {
     const fifo = join(build.directory, FIFO_NAME)
     const socket = join(build.directory, SOCKET_NAME)
     await deps.makeFifo(fifo)
-    const server = new Jobserver(deps, await CountSocket.open(deps, socket))
+    const server = new Jobserver(deps, await JobCountSocket.open(deps, socket))
     try {
       for (const path of [fifo, socket]) {
         chmodSync(path, 0o600)

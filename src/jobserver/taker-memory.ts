@@ -9,17 +9,17 @@ export const FD = 1
 export const DEBT = FD + SLOTS_MAX
 /** Offsets of per-slot arrays: the thread that reads the FIFO, and a flag that asks it to leave. */
 export const OWNER = DEBT + SLOTS_MAX
-export const AWAY = OWNER + SLOTS_MAX
-export const MEMORY_BYTES = 4 * (AWAY + SLOTS_MAX)
+export const SHOULD_LEAVE = OWNER + SLOTS_MAX
+export const MEMORY_BYTES = 4 * (SHOULD_LEAVE + SLOTS_MAX)
 /** Owner value of an unclaimed slot; threads are numbered from 1. */
-export const NOBODY = 0
+export const NO_OWNER = 0
 
 export interface TakerData {
   readonly shared: SharedArrayBuffer
   readonly thread: number
 }
 /** A thread's report of the tokens that it reclaimed. */
-export interface Taken {
+export interface TokensReclaimed {
   readonly slot: number
   readonly count: number
 }

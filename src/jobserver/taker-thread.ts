@@ -6,7 +6,16 @@ import { readSync } from 'node:fs'
 import { setPriority } from 'node:os'
 import { parentPort, workerData } from 'node:worker_threads'
 import { hasCode } from '../base/errors.ts'
-import { AWAY, DEBT, FD, NOBODY, OWNER, SLOTS_MAX, WAKE, type TakerData } from './taker-memory.ts'
+import {
+  SHOULD_LEAVE,
+  DEBT,
+  FD,
+  NO_OWNER,
+  OWNER,
+  SLOTS_MAX,
+  WAKE,
+  type TakerData,
+} from './taker-memory.ts'
 
 const READ_BYTES_MAX = 256
 /** Nice value of the thread. A high priority is harmless, since it runs for microseconds at a time. */
@@ -27,14 +36,14 @@ for (let slot = 0; ;) {
   slot = next
   // Reread the debt after claiming the slot. If it is cancelled later, the main thread sees the claim and unblocks us.
   let owed = Atomics.load(memory, DEBT + slot)
-  while (owed > 0 && Atomics.load(memory, AWAY + slot) === 0) {
+  while (owed > 0 && Atomics.load(memory, SHOULD_LEAVE + slot) === 0) {
     const fd = Atomics.load(memory, FD + slot)
     const count = readSync(fd, bytes, 0, Math.min(owed, READ_BYTES_MAX), null)
     owed = Atomics.sub(memory, DEBT + slot, count) - count
     parentPort?.postMessage({ slot, count }, [])
   }
-  Atomics.store(memory, AWAY + slot, 0)
-  Atomics.store(memory, OWNER + slot, NOBODY)
+  Atomics.store(memory, SHOULD_LEAVE + slot, 0)
+  Atomics.store(memory, OWNER + slot, NO_OWNER)
 }
 
 /**
@@ -54,7 +63,7 @@ function claimAfter(last: number): number | undefined {
   for (let step = 1; step <= SLOTS_MAX; step++) {
     const slot = (last + step) % SLOTS_MAX
     if (Atomics.load(memory, DEBT + slot) <= 0) continue
-    if (Atomics.compareExchange(memory, OWNER + slot, NOBODY, thread) === NOBODY) return slot
+    if (Atomics.compareExchange(memory, OWNER + slot, NO_OWNER, thread) === NO_OWNER) return slot
   }
   return undefined
 }

@@ -20,7 +20,6 @@ export interface TokenSample {
 /** A build's current and target token counts. */
 export interface TokenAccount {
   readonly id: string
-  /** Tokens granted to the build by the node. */
   readonly granted: number
   /** Maximum number of tokens, including borrowed ones. */
   readonly most: number
@@ -57,7 +56,6 @@ export class TokenLedger {
     return [...this.#states.values()]
   }
 
-  /** Tokens granted to all builds together. */
   get grantedCount(): number {
     return this.#sum((state) => state.granted)
   }

@@ -15,7 +15,6 @@ const SAMPLE_MS = 200
 const SAMPLE_WITHOUT_LENDING_MS = 2_000
 
 export interface PooledBuild {
-  /** Tokens granted. */
   readonly tokens: number
   /** Maximum number of tokens including borrowed ones. By default the build borrows none. */
   readonly most?: number

@@ -9,16 +9,16 @@ import { Worker } from 'node:worker_threads'
 import { sleep, type Clock, type Timer } from '../base/clock.ts'
 import { MeshError, messageOf } from '../base/errors.ts'
 import {
-  AWAY,
+  SHOULD_LEAVE,
   DEBT,
   FD,
   MEMORY_BYTES,
-  NOBODY,
+  NO_OWNER,
   OWNER,
   SLOTS_MAX,
   WAKE,
   type TakerData,
-  type Taken,
+  type TokensReclaimed,
 } from './taker-memory.ts'
 import type { TokenFifo } from './token-fifo.ts'
 
@@ -74,7 +74,7 @@ export class TokenTaker {
     const slot = this.#slots.indexOf(fifo)
     if (slot === -1) return
     Atomics.store(this.#memory, DEBT + slot, 0)
-    while (this.#ownerOf(slot) !== NOBODY) {
+    while (this.#ownerOf(slot) !== NO_OWNER) {
       fifo.put(1)
       await sleep(this.#clock, LEAVE_MS)
     }
@@ -98,7 +98,7 @@ export class TokenTaker {
       throw new MeshError('MESH0211', `tokens of more than ${SLOTS_MAX} builds cannot be collected`)
     this.#slots[slot] = fifo
     Atomics.store(this.#memory, FD + slot, fifo.waitingFd)
-    Atomics.store(this.#memory, AWAY + slot, 0)
+    Atomics.store(this.#memory, SHOULD_LEAVE + slot, 0)
     return slot
   }
 
@@ -120,7 +120,7 @@ export class TokenTaker {
     // Do not inherit execArgv, which may hold test runner options.
     const thread = new Worker(program, { name: 'tokens', workerData, execArgv: [], env: {} })
     thread.unref()
-    thread.on('message', ({ slot, count }: Taken) => {
+    thread.on('message', ({ slot, count }: TokensReclaimed) => {
       const fifo = this.#slots[slot]
       if (fifo !== undefined) this.#events.onTaken(fifo, count)
     })
@@ -132,7 +132,7 @@ export class TokenTaker {
   #failed(number: number, error: unknown): void {
     this.#threads.delete(number)
     for (const slot of this.#slots.keys())
-      Atomics.compareExchange(this.#memory, OWNER + slot, number, NOBODY)
+      Atomics.compareExchange(this.#memory, OWNER + slot, number, NO_OWNER)
     this.#events.onError(
       new MeshError('MESH0505', `a thread that takes tokens failed: ${messageOf(error)}`, {
         cause: error,
@@ -145,14 +145,14 @@ export class TokenTaker {
     const owing = this.#owing()
     if (owing.length === 0) return
     this.#turn = this.#clock.setTimer(TURN_MS, () => this.#nextTurn())
-    if (owing.every((slot) => this.#ownerOf(slot) !== NOBODY)) return
+    if (owing.every((slot) => this.#ownerOf(slot) !== NO_OWNER)) return
     // Rotate round-robin, so that builds that never return tokens cannot occupy all threads.
-    const waiting = [...this.#slots.keys()].filter((slot) => this.#ownerOf(slot) !== NOBODY)
+    const waiting = [...this.#slots.keys()].filter((slot) => this.#ownerOf(slot) !== NO_OWNER)
     const slot = waiting.find((at) => at > this.#lastAway) ?? waiting[0]
     const fifo = slot === undefined ? undefined : this.#slots[slot]
     if (slot === undefined || fifo === undefined) return
     this.#lastAway = slot
-    Atomics.store(this.#memory, AWAY + slot, 1)
+    Atomics.store(this.#memory, SHOULD_LEAVE + slot, 1)
     this.#events.onPut(fifo)
     fifo.put(1)
   }

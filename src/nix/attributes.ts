@@ -45,6 +45,5 @@ function parseObject(json: string): unknown {
   }
 }
 
-/** Whether an attribute is set to true. */
-export const isSet = (derivation: Described, ...path: readonly string[]): boolean =>
+export const isAttributeTrue = (derivation: Described, ...path: readonly string[]): boolean =>
   new Attributes(derivation).wordsOf(...path)?.[0] === '1'

@@ -8,7 +8,7 @@ import { paddingOf } from './nar.ts'
 const WORD_BYTES_MAX = TARGET_BYTES_MAX + 1
 const SHOWN_CHARS_MAX = 400
 
-export const malformed = (why: string): MeshError =>
+export const malformedNarError = (why: string): MeshError =>
   new MeshError('MESH0210', `this is no archive of Nix: ${shortened(why, SHOWN_CHARS_MAX)}`)
 
 /** Reads integers, strings and file contents from a stream. Never waits for more bytes than requested. */
@@ -55,7 +55,7 @@ export class ByteReader {
   /** Streams the next `count` bytes. Each chunk is valid only until the next is read. */
   async *content(count: number): AsyncGenerator<Uint8Array> {
     for (let left = count; left > 0;) {
-      if (!(await this.#fill())) throw malformed('it ends early')
+      if (!(await this.#fill())) throw malformedNarError('it ends early')
       const part = this.#piece.subarray(this.#at, this.#at + left)
       this.#at += part.byteLength
       left -= part.byteLength
@@ -65,13 +65,14 @@ export class ByteReader {
 
   async number(max = Number.MAX_SAFE_INTEGER): Promise<number> {
     const value = (await this.bytes(8)).readBigUInt64LE()
-    if (value > max) throw malformed(`it has the number ${value}, the most is ${max}`)
+    if (value > max) throw malformedNarError(`it has the number ${value}, the most is ${max}`)
     return Number(value)
   }
 
   async padding(sizeBytes: number): Promise<void> {
     const bytes = await this.bytes(paddingOf(sizeBytes))
-    if (bytes.some((byte) => byte !== 0)) throw malformed('what fills up a word is not zero')
+    if (bytes.some((byte) => byte !== 0))
+      throw malformedNarError('what fills up a word is not zero')
   }
 
   /** Reads a length-prefixed byte string and its padding. */
@@ -96,6 +97,8 @@ export class ByteReader {
   async expect(word: string): Promise<void> {
     const found = await this.word()
     if (found !== word)
-      throw malformed(`it has ${JSON.stringify(found)} where ${JSON.stringify(word)} belongs`)
+      throw malformedNarError(
+        `it has ${JSON.stringify(found)} where ${JSON.stringify(word)} belongs`,
+      )
   }
 }

@@ -88,7 +88,6 @@ function checkOutputs(path: string, derivation: StoreDerivation): void {
       throw forged(path, `its output "${output}" would be ${expected}`)
 }
 
-/** Computes the expected path of each output. */
 function outputsOf(path: string, derivation: StoreDerivation): Map<string, string> {
   const { store = '/nix/store', base = '' } = parseStorePath(path) ?? {}
   const name = nameOf(base).slice(0, -SUFFIX.length)

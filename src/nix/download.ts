@@ -1,5 +1,5 @@
 /** Interprets derivations that use the built-in download builders of Nix and Guix. */
-import { isSet } from './attributes.ts'
+import { isAttributeTrue } from './attributes.ts'
 import { fixedOutput } from './derivation-hash.ts'
 import type { StoreDerivation } from './derivation-text.ts'
 import { encodeNix32 } from './nix32.ts'
@@ -38,8 +38,8 @@ export function downloadOf(derivation: StoreDerivation, mirrors: string): Downlo
   return {
     urls,
     sha256,
-    isExecutable: isSet(derivation, 'executable'),
-    isUnpacked: isSet(derivation, 'unpack'),
+    isExecutable: isAttributeTrue(derivation, 'executable'),
+    isUnpacked: isAttributeTrue(derivation, 'unpack'),
   }
 }
 

@@ -1,6 +1,6 @@
 /** Builds a binary cache's `HASH.ls` file: a store object's files with their offsets in the NAR. */
 import { decodeTree, type Entry } from '../wire/core/tree.ts'
-import { narString, paddingOf, type PourBlob } from './nar.ts'
+import { narString, paddingOf, type BlobStreamer } from './nar.ts'
 
 type Listed =
   | {
@@ -28,7 +28,7 @@ const DIRECTORY = sizeOf('(', 'type', 'directory')
 const ENTRY = sizeOf('entry', '(', 'name', 'node')
 
 /** Computes the listing from directory blobs only, without reading file contents. */
-export async function listingOf(entry: Entry, pour: PourBlob): Promise<Listing> {
+export async function listingOf(entry: Entry, pour: BlobStreamer): Promise<Listing> {
   let at = START
   const list = async (one: Entry): Promise<Listed> => {
     if (one.kind === 'symlink') {

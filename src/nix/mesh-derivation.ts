@@ -8,7 +8,7 @@ import {
   BUILTIN_STORE,
   DEFAULT_LIMITS,
   DEFAULT_NEEDS,
-  RECIPE,
+  DRV_INPUT_NAME,
   STORE_FEATURE,
   type Derivation,
   type InputRef,
@@ -16,22 +16,21 @@ import {
   type RunLimits,
 } from '../wire/jobs/derivation.ts'
 import { refOfBytes } from '../wire/core/digest.ts'
-import { systemNamed } from '../wire/core/systems.ts'
+import { normalizeSystemName } from '../wire/core/systems.ts'
 import { encodeTree, type Entry } from '../wire/core/tree.ts'
 import { Attributes } from './attributes.ts'
 import { fixedOutput } from './derivation-hash.ts'
 import { printDerivation, type StoreDerivation } from './derivation-text.ts'
 import { isBuiltin } from './download.ts'
-import { baseOf, hashIn, nameOf } from './store-path.ts'
+import { baseOf, hashPartOfPath, nameOf } from './store-path.ts'
 
 /** Default time limits for store builds; the same as Hydra's. */
-export const STORE_RUN: RunLimits = {
+export const STORE_RUN_LIMITS: RunLimits = {
   ...DEFAULT_LIMITS,
   timeoutMs: 10 * 3600_000,
   maxSilentMs: 3600_000,
 }
 const NAME_CHARS_MAX = 100
-/** Maximum number of CPUs per build. */
 const CPUS_MAX = 64
 /** Nix system features that need no node feature: every node has them, or they map to a CPU count. */
 const PLAIN_FEATURES = new Set(['big-parallel', 'benchmark', 'nixos-test', 'uid-range'])
@@ -44,7 +43,7 @@ const ROOT: InputRef = {
 }
 
 /** Converts an output name to a valid environment variable name. */
-export const variableOf = (output: string): string =>
+export const outputVariableOf = (output: string): string =>
   output.replaceAll(/[^A-Za-z0-9_]|^(?=\d)/g, '_')
 
 const plainName = (base: string): string =>
@@ -57,7 +56,8 @@ export const nameOfDerivation = (path: string): string =>
   plainName(baseOf(path).replace(/\.drv$/, '')).replace(/^[.-]/, '_')
 
 /** Returns the input name for a store path. The dot keeps it from becoming an environment variable. */
-export const inputNamed = (path: string): string => `${hashIn(path)}.${plainName(baseOf(path))}`
+export const inputNameOfPath = (path: string): string =>
+  `${hashPartOfPath(path)}.${plainName(baseOf(path))}`
 
 /** Returns the `.drv` text to send to a worker. If `sources` is given, the build sees only those objects. */
 export const recipeOf = (derivation: StoreDerivation, sources: readonly string[] = []): Buffer =>
@@ -82,10 +82,10 @@ export function meshDerivation(
   return {
     ...objectsDerivation(
       name,
-      new Map(derivation.outputs.map((output) => [variableOf(output.name), output.path])),
-      { ...inputs, [RECIPE]: { kind: 'entry', entry: recipe } },
+      new Map(derivation.outputs.map((output) => [outputVariableOf(output.name), output.path])),
+      { ...inputs, [DRV_INPUT_NAME]: { kind: 'entry', entry: recipe } },
     ),
-    system: system === 'builtin' ? 'any' : (systemNamed(system) ?? system),
+    system: system === 'builtin' ? 'any' : (normalizeSystemName(system) ?? system),
     network: fixedOutput(derivation) !== undefined,
     needs: needsOf(derivation),
     run,
@@ -115,7 +115,7 @@ export function objectsDerivation(
     sealed: true,
     tools: [],
     needs: { ...DEFAULT_NEEDS, features: [STORE_FEATURE] },
-    run: STORE_RUN,
+    run: STORE_RUN_LIMITS,
   }
 }
 

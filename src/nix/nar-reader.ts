@@ -12,7 +12,7 @@ import {
   type Entry,
   type TreeEntry,
 } from '../wire/core/tree.ts'
-import { ByteReader, malformed } from './byte-reader.ts'
+import { ByteReader, malformedNarError } from './byte-reader.ts'
 import { NAR_MAGIC, type NarSum } from './nar.ts'
 
 export interface NarSink {
@@ -21,8 +21,7 @@ export interface NarSink {
   tree(ref: BlobRef, bytes: Uint8Array): Promise<void>
 }
 
-/** Returns a sink that writes to a blob store. */
-export const sinkInto = (store: {
+export const blobStoreSink = (store: {
   put(source: Uint8Array | AsyncIterable<Uint8Array>, expected?: BlobRef): Promise<BlobRef>
 }): NarSink => ({
   file: async (content, sizeBytes) =>
@@ -36,7 +35,7 @@ export async function readNar(source: AsyncIterable<Uint8Array>, sink: NarSink):
   try {
     await reader.expect(NAR_MAGIC)
     const entry = await readNode(reader, sink, 0)
-    if (!(await reader.isAtEnd())) throw malformed('bytes follow its end')
+    if (!(await reader.isAtEnd())) throw malformedNarError('bytes follow its end')
     return entry
   } finally {
     await reader.close()
@@ -44,7 +43,7 @@ export async function readNar(source: AsyncIterable<Uint8Array>, sink: NarSink):
 }
 
 /** Like `readNar`, but throws MESH0502 if the hash or size differs from `nar`. `where` names the source. */
-export async function readKnownNar(
+export async function readVerifiedNar(
   source: AsyncIterable<Uint8Array>,
   sink: NarSink,
   { nar, where }: { readonly nar: NarSum; readonly where: string },
@@ -73,7 +72,8 @@ export async function readKnownNar(
 }
 
 async function readNode(reader: ByteReader, sink: NarSink, depth: number): Promise<Entry> {
-  if (depth > TREE_DEPTH_MAX) throw malformed(`it is deeper than ${TREE_DEPTH_MAX} directories`)
+  if (depth > TREE_DEPTH_MAX)
+    throw malformedNarError(`it is deeper than ${TREE_DEPTH_MAX} directories`)
   await reader.expect('(')
   await reader.expect('type')
   const type = await reader.word()
@@ -84,13 +84,13 @@ async function readNode(reader: ByteReader, sink: NarSink, depth: number): Promi
       await reader.expect('target')
       const target = await reader.word()
       await reader.expect(')')
-      if (target === '' || target.includes('\0')) throw malformed('a link has no target')
+      if (target === '' || target.includes('\0')) throw malformedNarError('a link has no target')
       return { kind: 'symlink', target }
     }
     case 'directory':
       return readDirectory(reader, sink, depth)
     default:
-      throw malformed(`an entry is a ${JSON.stringify(type)}`)
+      throw malformedNarError(`an entry is a ${JSON.stringify(type)}`)
   }
 }
 
@@ -102,7 +102,7 @@ async function readFile(reader: ByteReader, sink: NarSink): Promise<Entry> {
     word = await reader.word()
   }
   // Require `contents` even for an empty file, as Nix writes it; otherwise the NAR would be served with another hash.
-  if (word !== 'contents') throw malformed(`a file has ${JSON.stringify(word)}`)
+  if (word !== 'contents') throw malformedNarError(`a file has ${JSON.stringify(word)}`)
   const sizeBytes = await reader.number(BLOB_BYTES_MAX)
   const ref = await sink.file(reader.content(sizeBytes), sizeBytes)
   await reader.padding(sizeBytes)
@@ -115,16 +115,16 @@ async function readDirectory(reader: ByteReader, sink: NarSink, depth: number): 
   for (;;) {
     const word = await reader.word()
     if (word === ')') break
-    if (word !== 'entry') throw malformed(`a directory has ${JSON.stringify(word)}`)
+    if (word !== 'entry') throw malformedNarError(`a directory has ${JSON.stringify(word)}`)
     if (entries.length >= TREE_ENTRIES_MAX)
-      throw malformed(`a directory has more than ${TREE_ENTRIES_MAX} names`)
+      throw malformedNarError(`a directory has more than ${TREE_ENTRIES_MAX} names`)
     await reader.expect('(')
     await reader.expect('name')
     const name = await reader.word()
     const before = entries.at(-1)?.name
-    if (!isSegment(name)) throw malformed(`${JSON.stringify(name)} is not a file name`)
+    if (!isSegment(name)) throw malformedNarError(`${JSON.stringify(name)} is not a file name`)
     if (before !== undefined && compareNames(before, name) >= 0)
-      throw malformed(`the name ${JSON.stringify(name)} is not in its order`)
+      throw malformedNarError(`the name ${JSON.stringify(name)} is not in its order`)
     await reader.expect('node')
     entries.push({ name, entry: await readNode(reader, sink, depth + 1) })
     await reader.expect(')')

@@ -39,18 +39,20 @@ const NODE = strings('node')
 const END = strings(')')
 
 /** Consumes chunks in order. May be called again before it resolves; the buffer may be reused once it has. */
-export type Take = (bytes: Uint8Array) => Promise<void>
-/** Streams a blob's bytes to `take`. */
-export type PourBlob = (ref: BlobRef, take: Take) => Promise<void>
+export type ChunkConsumer = (bytes: Uint8Array) => Promise<void>
+export type BlobStreamer = (ref: BlobRef, take: ChunkConsumer) => Promise<void>
 
-export const pourBy =
-  (read: ReadBlob): PourBlob =>
+export const blobStreamerOf =
+  (read: ReadBlob): BlobStreamer =>
   async (ref, take) => {
     for await (const piece of read(ref)) await take(piece)
   }
 
-/** Streams the entry's NAR to `take`, reading its blobs with `pour`. */
-export async function pourNar(entry: Entry, pour: PourBlob, take: Take): Promise<void> {
+export async function streamNar(
+  entry: Entry,
+  pour: BlobStreamer,
+  take: ChunkConsumer,
+): Promise<void> {
   let pending: Uint8Array[] = []
   let pendingBytes = 0
   const add = (...pieces: readonly Uint8Array[]): void => {
@@ -95,21 +97,20 @@ export async function pourNar(entry: Entry, pour: PourBlob, take: Take): Promise
   await flush()
 }
 
-/** The hash and size of a NAR. */
 export interface NarSum {
   readonly sha256: Digest
   readonly sizeBytes: number
 }
 
 /** Computes the hash and size of the entry's NAR. `look` is called with each chunk. */
-export async function sumOf(
+export async function narSumOf(
   entry: Entry,
-  pour: PourBlob,
+  pour: BlobStreamer,
   look: (piece: Uint8Array) => void = () => undefined,
 ): Promise<NarSum> {
   const hasher = new Hasher()
   let sizeBytes = 0
-  await pourNar(entry, pour, async (piece) => {
+  await streamNar(entry, pour, async (piece) => {
     hasher.update(piece)
     look(piece)
     sizeBytes += piece.byteLength

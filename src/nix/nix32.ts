@@ -2,9 +2,10 @@
 
 const ALPHABET = '0123456789abcdfghijklmnpqrsvwxyz'
 /** Maps a character code to its digit value, or to NO_DIGIT. */
-export const DIGITS = new Uint8Array(256).fill(0xff)
+export const NIX32_DIGIT_VALUES = new Uint8Array(256).fill(0xff)
 export const NO_DIGIT = 0xff
-for (let value = 0; value < ALPHABET.length; value++) DIGITS[ALPHABET.charCodeAt(value)] = value
+for (let value = 0; value < ALPHABET.length; value++)
+  NIX32_DIGIT_VALUES[ALPHABET.charCodeAt(value)] = value
 
 const lengthOf = (byteCount: number): number => Math.ceil((byteCount * 8) / 5)
 
@@ -24,7 +25,7 @@ export function decodeNix32(text: string, byteCount: number): Uint8Array | undef
   if (text.length !== lengthOf(byteCount)) return undefined
   const bytes = new Uint8Array(byteCount)
   for (let at = 0; at < text.length; at++) {
-    const value = DIGITS[text.charCodeAt(text.length - 1 - at)] ?? NO_DIGIT
+    const value = NIX32_DIGIT_VALUES[text.charCodeAt(text.length - 1 - at)] ?? NO_DIGIT
     if (value === NO_DIGIT) return undefined
     const byte = (at * 5) >> 3
     const shift = (at * 5) & 7

@@ -2,12 +2,11 @@
  * Plans how a build gets existing store objects: from a closure in the mesh, or through jobs that fetch them from
  * binary caches in reference order. Workers thus download them directly.
  */
-import { OBJECTS, type Derivation, type InputRef } from '../wire/jobs/derivation.ts'
+import { NARINFO_INPUT_NAME, type Derivation, type InputRef } from '../wire/jobs/derivation.ts'
 import { refOfBytes, type BlobRef, type Digest } from '../wire/core/digest.ts'
-import { inputNamed, nameOfDerivation, objectsDerivation } from './mesh-derivation.ts'
+import { inputNameOfPath, nameOfDerivation, objectsDerivation } from './mesh-derivation.ts'
 import { printNarInfo, type NarInfo } from './narinfo.ts'
 
-/** The location of a store object. */
 export type FoundObject =
   | {
       readonly kind: 'mesh'
@@ -66,7 +65,7 @@ export class ObjectPlan {
   inputsFor(paths: Iterable<string>): Record<string, InputRef> {
     const inputs: Record<string, InputRef> = {}
     const add = (path: string): void => {
-      const name = inputNamed(path)
+      const name = inputNameOfPath(path)
       if (name in inputs) return
       inputs[name] = this.#inputFor(path)
       const object = this.#found.get(path)
@@ -97,7 +96,7 @@ export class ObjectPlan {
   ): void {
     const infos = [...outputs.values()].flatMap((path) => {
       const object = this.#found.get(path)
-      return object?.kind === 'cache' && !(inputNamed(path) in inputs) ? [object.info] : []
+      return object?.kind === 'cache' && !(inputNameOfPath(path) in inputs) ? [object.info] : []
     })
     const recipe = Buffer.from(infos.map(printNarInfo).join('\n'))
     const ref = refOfBytes(recipe)
@@ -105,7 +104,7 @@ export class ObjectPlan {
     this.derivations.push(
       objectsDerivation(name, outputs, {
         ...inputs,
-        [OBJECTS]: { kind: 'entry', entry: { kind: 'file', ...ref, executable: false } },
+        [NARINFO_INPUT_NAME]: { kind: 'entry', entry: { kind: 'file', ...ref, executable: false } },
       }),
     )
   }

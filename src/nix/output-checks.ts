@@ -4,7 +4,10 @@ import { closureOf, type Closure } from './closure.ts'
 import type { StoreDerivation } from './derivation-text.ts'
 
 /** Describes the first violation, if any. `known` must contain the outputs and their closures. */
-export function findProblem(derivation: StoreDerivation, known: Closure): string | undefined {
+export function findOutputViolation(
+  derivation: StoreDerivation,
+  known: Closure,
+): string | undefined {
   const attributes = new Attributes(derivation)
   return (
     findCircle(derivation, known) ??

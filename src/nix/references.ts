@@ -3,7 +3,7 @@
  *
  * As in Nix, references in compressed or encoded data are not found.
  */
-import { DIGITS, NO_DIGIT } from './nix32.ts'
+import { NIX32_DIGIT_VALUES, NO_DIGIT } from './nix32.ts'
 import { HASH_CHARS } from './store-path.ts'
 
 /** Length of the hash prefixes in the bitmap that rejects most candidates without a set lookup. */
@@ -67,7 +67,7 @@ export class ReferenceScanner {
     for (let at = 0; at <= last;) {
       // Check backwards: an invalid character rules out every start position up to it.
       let check = HASH_CHARS - 1
-      while (check >= 0 && DIGITS[bytes[at + check] ?? 0] !== NO_DIGIT) check--
+      while (check >= 0 && NIX32_DIGIT_VALUES[bytes[at + check] ?? 0] !== NO_DIGIT) check--
       if (check >= 0) {
         at += check + 1
         continue
@@ -77,7 +77,7 @@ export class ReferenceScanner {
         const hash = this.#wanted.at(bytes, at)
         if (hash !== undefined) this.#found.add(hash)
         at++
-      } while (at <= last && DIGITS[bytes[at + HASH_CHARS - 1] ?? 0] !== NO_DIGIT)
+      } while (at <= last && NIX32_DIGIT_VALUES[bytes[at + HASH_CHARS - 1] ?? 0] !== NO_DIGIT)
     }
   }
 }
@@ -85,6 +85,6 @@ export class ReferenceScanner {
 function prefixAt(bytes: Buffer, at: number): number {
   let prefix = 0
   for (let digit = 0; digit < PREFIX_CHARS; digit++)
-    prefix = (prefix << 5) | (DIGITS[bytes[at + digit] ?? 0] ?? 0)
+    prefix = (prefix << 5) | (NIX32_DIGIT_VALUES[bytes[at + digit] ?? 0] ?? 0)
   return prefix
 }

@@ -6,7 +6,6 @@ import { encodeNix32 } from './nix32.ts'
 export const STORES = ['/nix/store', '/gnu/store'] as const
 export type StoreDirectory = (typeof STORES)[number]
 
-/** Length of a store path's hash part. */
 export const HASH_CHARS = 32
 const HASH_BYTES = 20
 const NAME_CHARS_MAX = 211
@@ -35,9 +34,8 @@ export const baseOf = (path: string): string => path.slice(path.lastIndexOf('/')
 /** Returns the `NAME` part of `HASH-NAME`. */
 export const nameOf = (base: string): string => base.slice(HASH_CHARS + 1)
 export const hashOf = (base: string): string => base.slice(0, HASH_CHARS)
-export const hashIn = (path: string): string => hashOf(baseOf(path))
+export const hashPartOfPath = (path: string): string => hashOf(baseOf(path))
 
-/** Computes a store path from its type, inner sha256 (hex) and name. */
 function makePath(store: StoreDirectory, type: string, inner: string, name: string): string {
   const digest = hash('sha256', `${type}:sha256:${inner}:${store}:${name}`, 'buffer')
   const folded = new Uint8Array(HASH_BYTES)
@@ -55,7 +53,6 @@ export function textPath(
   return makePath(store, ['text', ...references.toSorted()].join(':'), sha256, name)
 }
 
-/** Computes the store path of an input-addressed output. */
 export function outputPath(
   store: StoreDirectory,
   name: string,

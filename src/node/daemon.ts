@@ -17,7 +17,7 @@ import { followStore } from './blobs/follow-store.ts'
 import { PinGoal } from './blobs/pin-goal.ts'
 import { SpaceGoal } from './blobs/space-goal.ts'
 import type { BucketSaver } from './bucket/bucket-saver.ts'
-import { openLateCaches, type LateCaches } from './caches/late-caches.ts'
+import { openLazyCaches, type LazyCaches } from './caches/lazy-caches.ts'
 import type { Config } from './config/config.ts'
 import { isLoopback, parseListenAddress } from './config/config-values.ts'
 import type { MetricsSource } from './api/metrics.ts'
@@ -26,16 +26,16 @@ import { PlannedStop } from './departure/planned-stop.ts'
 import { openDirectJobs } from './direct/direct-jobs.ts'
 import { PROTOCOLS } from './links/links.ts'
 import { Logs } from './logs/logs.ts'
-import { openParts, type Ground, type NodeParts } from './node-parts.ts'
+import { openParts, type StartupContext, type NodeParts } from './node-parts.ts'
 import { MembersApi } from './coordinator/fleet/members-api.ts'
 import { openCoordinator, type OpenedCoordinator } from './coordinator/open-coordinator.ts'
-import { startError, takeSpare } from './process/start-room.ts'
+import { startError, reserveSpareSpace } from './process/spare-space.ts'
 import type { Daemon, DaemonDeps } from './program/node-system.ts'
 import { hasMarker } from './roots/etcd-marker.ts'
 import { localState } from './roots/local-state.ts'
 import { rootBackup } from './roots/root-backup.ts'
 import { rootMetrics } from './roots/root-metrics.ts'
-import { TakeBack } from './worker/take-back.ts'
+import { ResultInvalidator } from './worker/result-invalidator.ts'
 
 /** Delay before disk space is reserved for the next start, so that short-lived nodes skip the write. */
 const SPARE_AFTER_MS = 60_000
@@ -52,10 +52,10 @@ export async function startDaemon(deps: DaemonDeps, config: Config): Promise<Dae
   return startOn({ ...deps, config, state, roots: undefined })
 }
 
-async function startOn(given: Omit<Ground, 'stack'>): Promise<Daemon> {
+async function startOn(given: Omit<StartupContext, 'stack'>): Promise<Daemon> {
   const stack = new AsyncDisposableStack()
   try {
-    const ground: Ground = { ...given, stack }
+    const ground: StartupContext = { ...given, stack }
     const parts = await openParts(ground)
     const handOver = Promise.withResolvers<HandOver>()
     const opened = await openOwner(ground, parts, handOver.promise)
@@ -79,7 +79,7 @@ async function startOn(given: Omit<Ground, 'stack'>): Promise<Daemon> {
 }
 
 function openOwner(
-  ground: Ground,
+  ground: StartupContext,
   parts: NodeParts,
   handOver: Promise<HandOver>,
 ): Promise<OpenedCoordinator> {
@@ -119,9 +119,12 @@ function openOwner(
   )
 }
 
-function openCaches({ clock, random, log, config }: Ground, parts: NodeParts): Promise<LateCaches> {
+function openCaches(
+  { clock, random, log, config }: StartupContext,
+  parts: NodeParts,
+): Promise<LazyCaches> {
   const { members, port, doors, record } = parts
-  return openLateCaches(
+  return openLazyCaches(
     {
       ...parts,
       ...{ clock, random, log: log.child({ component: 'caches' }) },
@@ -137,9 +140,9 @@ function openCaches({ clock, random, log, config }: Ground, parts: NodeParts): P
 }
 
 async function openSaver(
-  { clock, random, log }: Ground,
+  { clock, random, log }: StartupContext,
   { bucket, store, blobs, port, record }: NodeParts,
-  caches: LateCaches,
+  caches: LazyCaches,
 ): Promise<BucketSaver | undefined> {
   if (bucket === undefined) return undefined
   return new (await import('./bucket/bucket-saver.ts')).BucketSaver({
@@ -150,9 +153,9 @@ async function openSaver(
 }
 
 function openHandOver(
-  { clock, log, config, roots }: Ground,
+  { clock, log, config, roots }: StartupContext,
   parts: NodeParts,
-  data: { readonly caches: LateCaches; readonly saver: BucketSaver | undefined },
+  data: { readonly caches: LazyCaches; readonly saver: BucketSaver | undefined },
 ): HandOver {
   return new HandOver({
     ...{ ...parts, ...data, clock, log: log.child({ component: 'hand-over' }) },
@@ -165,8 +168,8 @@ function openHandOver(
 
 /** Starts serving the user API, and blob and log requests from other nodes. */
 async function openApi(
-  { clock, random, log, config, state, roots }: Ground,
-  parts: NodeParts & { readonly caches: LateCaches; readonly saver: BucketSaver | undefined },
+  { clock, random, log, config, state, roots }: StartupContext,
+  parts: NodeParts & { readonly caches: LazyCaches; readonly saver: BucketSaver | undefined },
   { coordinator, local, links, traces, cachesApi }: OpenedCoordinator,
 ): Promise<void> {
   const { version, members, host, store, blobs, mirror, worker, signal, record } = parts
@@ -265,7 +268,7 @@ function onlyWhenAsked(source: MetricsSource): () => Promise<string> {
 
 /** Keeps the blob index and the action cache in sync with this node's store. */
 function keepInStep(
-  { clock, log, config, stack }: Ground,
+  { clock, log, config, stack }: StartupContext,
   { port, signer, store, chunks, actions, catalog, blobs, worker }: NodeParts,
   { local }: OpenedCoordinator,
 ): void {
@@ -281,7 +284,7 @@ function keepInStep(
     config.bucket === undefined &&
     Object.values(outputs).some((output) => output.kind !== 'symlink' && isGone(output))
   const takeBack = stack.use(
-    new TakeBack({
+    new ResultInvalidator({
       clock,
       log: log.child({ component: 'results' }),
       actions,
@@ -308,7 +311,7 @@ function keepInStep(
 
 /** Starts accepting leases and child nodes. */
 async function takePart(
-  { clock, log, config, stack }: Ground,
+  { clock, log, config, stack }: StartupContext,
   parts: NodeParts,
   { coordinator, links, teller, cachesApi }: OpenedCoordinator,
 ): Promise<void> {
@@ -355,7 +358,7 @@ async function takePart(
 
 /** Writes and updates node.json, which `mesh` reads to find the daemon. */
 async function publish(
-  { clock, log, config, stack }: Ground,
+  { clock, log, config, stack }: StartupContext,
   { directory, signer, host, doors, rootCopies }: NodeParts,
 ): Promise<NodeFile> {
   const tell = async (file: NodeFile): Promise<void> => {
@@ -391,13 +394,13 @@ async function publish(
 }
 
 function daemonOf(
-  { clock, log, config, stack, roots }: Ground,
+  { clock, log, config, stack, roots }: StartupContext,
   { directory, members, worker, ownNode, power }: NodeParts,
   { local, finder, teller }: OpenedCoordinator,
   { ready, handOver }: { readonly ready: NodeFile; readonly handOver: HandOver },
 ): Daemon {
   const spare = clock.setTimer(SPARE_AFTER_MS, () => {
-    takeSpare(config.data).catch((error: unknown) =>
+    reserveSpareSpace(config.data).catch((error: unknown) =>
       log.warn({ err: error }, 'no spare disk space was reserved'),
     )
   })

@@ -13,13 +13,13 @@ import type { Daemon, DaemonDeps } from './program/node-system.ts'
 import { openCandidate, settingDigests, type Candidate } from './roots/candidate.ts'
 import { openEtcdState } from './roots/etcd-state.ts'
 import { Leadership } from './roots/leadership.ts'
-import { storeIdentity, takeIdentity } from './roots/shared-identity.ts'
+import { storeIdentity, loadSharedIdentity } from './roots/shared-identity.ts'
 import { openStandby } from './roots/standby.ts'
 import type { Term } from './roots/term.ts'
 import type { Roots } from './coordinator/fleet/roots.ts'
 import type { DurableState } from './state/durable-state.ts'
 import { makeAuthority, readAuthority } from './trust/authority-key.ts'
-import { nameIn } from './trust/register.ts'
+import { memberNameOf } from './trust/member-registry.ts'
 
 /** How long startup waits for the election. A root that wins in time reports leader errors as startup errors. */
 const FIRST_ELECTION_MS = 1_000
@@ -157,20 +157,20 @@ async function leadWith(
     term,
   )
   await candidate.noteLoss(state.documents)
-  await takeIdentity(data, state.files)
+  await loadSharedIdentity(data, state.files)
   if ((await readAuthority(identityDirectory(data))) === undefined)
     await makeAuthority(deps, identityDirectory(data))
   await storeIdentity(data, state.files)
   const roots = new Leadership(deps, candidate, { term, name: config.name })
   if (config.ha.compactsHistory) void roots.compactHistory()
   // Permissions are tied to names, so the root uses the same name on every machine.
-  const name = nameIn(state.members.rows, candidate.identity.peerId) ?? config.name
+  const name = memberNameOf(state.members.rows, candidate.identity.peerId) ?? config.name
   const daemon = await lead({ ...config, name }, { state, roots })
   await storeIdentity(data, state.files)
   return {
     ...daemon,
     async reload(next) {
-      await takeIdentity(data, state.files, ['authority'])
+      await loadSharedIdentity(data, state.files, ['authority'])
       await daemon.reload(next)
     },
   }

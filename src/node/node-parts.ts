@@ -7,7 +7,7 @@ import { join } from 'node:path'
 import type { Logger } from 'pino'
 import type { Clock } from '../base/clock.ts'
 import { MeshError } from '../base/errors.ts'
-import { withLastResult } from '../base/last-result.ts'
+import { memoizeLast } from '../base/memoize-last.ts'
 import { randomId, type Random } from '../base/random.ts'
 import { openExecutor } from '../build/executor/open-executor.ts'
 import type { Executor } from '../build/executor/executor.ts'
@@ -18,22 +18,22 @@ import type { PeerRecord } from '../wire/trust/peer-record.ts'
 import type { RootList } from '../wire/trust/roots.ts'
 import { multiaddrOf } from '../wire/trust/join-token.ts'
 import type { Signer } from '../wire/core/signature.ts'
-import { PLACE_MAX } from '../wire/trust/greeting.ts'
-import { may } from '../wire/trust/roles.ts'
+import { NODE_LOCATION_CHARS_MAX } from '../wire/trust/handshake.ts'
+import { hasPermission } from '../wire/trust/roles.ts'
 import { openDataPlane, type DataPlane } from './blobs/data-plane.ts'
 import { openBlobs, type NodeBlobs } from './blobs/open-blobs.ts'
-import { isOfThisMachine } from './blobs/gate.ts'
+import { isLocalConnection } from './blobs/gate.ts'
 import type { OpenBucket } from './bucket/open-bucket.ts'
 import { openCacheIndex, type CacheIndex } from './caches/cache-index.ts'
 import { CatalogFollower } from './caches/catalog-follower.ts'
 import type { Config } from './config/config.ts'
 import { parseListenAddress } from './config/config-values.ts'
-import { listenable } from './config/listenable.ts'
+import { resolveListenAddresses } from './config/listen-addresses.ts'
 import { openListeners, type Listeners } from './api/open-listeners.ts'
 import { openHost, type Host } from './links/libp2p-host.ts'
-import { forOthers, openOwnHosts } from './links/own-hosts.ts'
-import { askObjects } from './coordinator/calls/query-objects.ts'
-import { askSecrets } from './coordinator/calls/query-secrets.ts'
+import { externalAddressesOf, openOwnHosts } from './links/own-hosts.ts'
+import { storeObjectLocator } from './coordinator/calls/query-objects.ts'
+import { secretsFetcher } from './coordinator/calls/query-secrets.ts'
 import type { Roots } from './coordinator/fleet/roots.ts'
 import { CoordinatorPort } from './coordinator/calls/coordinator-port.ts'
 import { fetchNar } from '../build/inputs/fetch-nar.ts'
@@ -45,15 +45,15 @@ import { ProgramFiles } from './api/web/program-file.ts'
 import { PowerController } from './power/power-controller.ts'
 import { identityDirectory, openIdentity } from './process/identity.ts'
 import { openNodeDirectory, type NodeDirectory } from './process/node-directory.ts'
-import { giveUpSpare } from './process/start-room.ts'
+import { releaseSpareSpace } from './process/spare-space.ts'
 import { packageVersion } from './process/version.ts'
 import type { DurableState } from './state/durable-state.ts'
 import { openMembers, type Members } from './trust/open-members.ts'
-import { RootCopies } from './trust/root-copy.ts'
-import { beginLook, type FirstLook } from './worker/machine.ts'
+import { DuplicateRootDetector } from './trust/duplicate-root.ts'
+import { startInitialProbe, type InitialProbe } from './worker/machine.ts'
 import { openNodeWorker, type NodeWorker } from './worker/node-worker.ts'
 import { OwnNode } from './worker/own-node.ts'
-import { StoreRoom } from './worker/store-room.ts'
+import { StoreSpaceMonitor } from './worker/store-space-monitor.ts'
 import { EndpointLinks } from './caches/endpoint-links.ts'
 import { objectSources } from './api/object-sources.ts'
 
@@ -70,7 +70,7 @@ const RELAY_WEIGHT = 8
 const MIRROR_RECENT_MS = 60_000
 
 /** Dependencies shared by all startup stages. */
-export interface Ground {
+export interface StartupContext {
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
@@ -83,20 +83,18 @@ export interface Ground {
 }
 
 export interface NodeParts extends Self, Base, NodeBlobs, Work {
-  /** Nix and Guix store objects. */
   readonly storeObjects: StoreObjects
   readonly doors: Listeners
-  /** Returns this node's current signed peer record. */
   readonly record: () => PeerRecord
 }
 
-export async function openParts(ground: Ground): Promise<NodeParts> {
+export async function openParts(ground: StartupContext): Promise<NodeParts> {
   const { config, stack } = ground
   const directory = stack.use(
     await openNodeDirectory({
       path: config.data,
       temporary: tmpdir(),
-      onTaken: () => giveUpSpare(config.data, ground.log),
+      onTaken: () => releaseSpareSpace(config.data, ground.log),
     }),
   )
   const opening = config.roles.includes('worker') ? beginMachine(ground) : undefined
@@ -124,7 +122,7 @@ export async function openParts(ground: Ground): Promise<NodeParts> {
         config.upstreams,
       ),
     ),
-    ask: askObjects((path, body) => self.port.ask(path, body)),
+    ask: storeObjectLocator((path, body) => self.port.ask(path, body)),
     ...objectSources({ store: base.store, blobs: blobs.blobs, endpointLinks }, { isEndpoint }),
     fetchNar: (info) => fetchNar(base.store, info, base.signal),
   })
@@ -171,17 +169,16 @@ interface Self {
   readonly signer: Signer
   readonly members: Members
   /** Detects running copies of this root. Set only on a single root. */
-  readonly rootCopies: RootCopies | undefined
+  readonly rootCopies: DuplicateRootDetector | undefined
   /** Late-bound handle to the coordinator, which is opened last. */
   readonly port: CoordinatorPort
-  /** Controls the power of the machines assigned to this node. */
   readonly power: PowerController
   readonly plane: DataPlane
   readonly catalog: CatalogFollower
 }
 
 async function openSelf(
-  { clock, random, log, config, stack, state, roots }: Ground,
+  { clock, random, log, config, stack, state, roots }: StartupContext,
   directory: NodeDirectory,
 ): Promise<Self> {
   const version = packageVersion()
@@ -195,7 +192,10 @@ async function openSelf(
         audit: join(config.data, 'audit'),
         program: version,
         uid: process.getuid?.() ?? 0,
-        start: { id: boot, place: `${hostname()}:${config.data}`.slice(0, PLACE_MAX) },
+        start: {
+          id: boot,
+          place: `${hostname()}:${config.data}`.slice(0, NODE_LOCATION_CHARS_MAX),
+        },
       },
     ),
   )
@@ -203,7 +203,7 @@ async function openSelf(
   const rootCopies =
     members.trust.registrar === undefined || roots !== undefined
       ? undefined
-      : await RootCopies.open(
+      : await DuplicateRootDetector.open(
           { clock, random, log },
           { identity: identityDirectory(config.data), peerId },
         )
@@ -259,7 +259,7 @@ interface Stores {
   readonly store: FsBlobStore
 }
 
-async function openStores({ clock, log, config, stack }: Ground): Promise<Stores> {
+async function openStores({ clock, log, config, stack }: StartupContext): Promise<Stores> {
   const workers = stack.use(openFileWorkers({ clock, log: log.child({ component: 'files' }) }))
   const store = stack.use(
     await openFsBlobStore(
@@ -282,12 +282,11 @@ interface Base extends Stores, Pick<CacheIndex, 'actions' | 'objects'> {
   readonly host: Host
   readonly cacheIndex: CacheIndex
   readonly bucket: OpenBucket | undefined
-  /** Aborts when the node stops. */
   readonly signal: AbortSignal
 }
 
 async function openBase(
-  { clock, log, config, stack, state }: Ground,
+  { clock, log, config, stack, state }: StartupContext,
   { seed, signer, members, catalog }: Self,
   { workers, store }: Stores,
 ): Promise<Base> {
@@ -297,12 +296,12 @@ async function openBase(
       { log: log.child({ component: 'libp2p' }), clock },
       {
         privateKeySeed: seed,
-        listen: await listenable(config.listen),
+        listen: await resolveListenAddresses(config.listen),
         greeter: doorkeeper,
         connectionsMax: CONNECTIONS_MAX,
         isWelcome: (peer) => doorkeeper.isWelcome(peer),
         weightOf: (peer) =>
-          may(doorkeeper.standingOf(peer)?.roles ?? [], 'relay') ||
+          hasPermission(doorkeeper.standingOf(peer)?.roles ?? [], 'relay') ||
           catalog.current?.nodes.has(peer) === true
             ? RELAY_WEIGHT
             : 1,
@@ -357,11 +356,11 @@ async function allEnded<T extends readonly unknown[] | []>(
 /** Worker components that open concurrently with the other startup stages. */
 interface OpeningMachine {
   readonly executor: Promise<Executor>
-  readonly firstLook: FirstLook
+  readonly firstLook: InitialProbe
 }
 
 /** Starts probing the machine early: it mostly waits for subprocesses, which fork cheaply while the heap is small. */
-function beginMachine({ clock, log, config, stack }: Ground): OpeningMachine {
+function beginMachine({ clock, log, config, stack }: StartupContext): OpeningMachine {
   const executor = openExecutor(
     { clock, log: log.child({ component: 'executor' }) },
     {
@@ -369,7 +368,7 @@ function beginMachine({ clock, log, config, stack }: Ground): OpeningMachine {
       ...(config.isolation === 'host' ? { forbid: ['helper', 'bwrap', 'unshare'] } : {}),
     },
   )
-  const firstLook = beginLook(config, executor)
+  const firstLook = startInitialProbe(config, executor)
   // Clean up the probes even if startup fails before the worker is opened.
   stack.defer(async () => {
     const [opened] = await Promise.allSettled([executor, firstLook.facts, firstLook.userland])
@@ -381,11 +380,11 @@ function beginMachine({ clock, log, config, stack }: Ground): OpeningMachine {
 interface Work {
   readonly worker: NodeWorker | undefined
   readonly ownNode: OwnNode
-  readonly room: StoreRoom
+  readonly room: StoreSpaceMonitor
 }
 
 async function openWork(
-  ground: Ground,
+  ground: StartupContext,
   { signer, port }: Self,
   { workers, store }: Base,
   { blobs, replicator, machine }: NodeBlobs & { readonly machine: OpeningMachine | undefined },
@@ -403,7 +402,7 @@ async function openWork(
         executor: await machine.executor,
         firstLook: machine.firstLook,
         signer,
-        credentials: askSecrets((path, body) => port.ask(path, JSON.stringify(body))),
+        credentials: secretsFetcher((path, body) => port.ask(path, JSON.stringify(body))),
         order: (path, body) => port.order(path, body),
         onRecord({ log: ref, kept }) {
           if (ref.size <= COPIED_LOG_BYTES_MAX)
@@ -414,14 +413,14 @@ async function openWork(
       config,
       stack,
     ))
-  const room = stack.use(new StoreRoom(store, config.data))
+  const room = stack.use(new StoreSpaceMonitor(store, config.data))
   return { worker, ownNode: new OwnNode({ clock, log, worker, room }), room }
 }
 
 // ---- listeners
 
 async function openPorts(
-  { clock, random, log, config }: Ground,
+  { clock, random, log, config }: StartupContext,
   { seed, signer, plane, members }: Self,
   { store, actions, ownHosts, bucket }: Base,
   { blobs, chunks, mirror }: NodeBlobs,
@@ -443,7 +442,7 @@ async function openPorts(
     recheck: (digest) => store.recheck(digest),
     repair: (ref, signal) => blobs.obtainBlob(ref.digest, ref, signal),
     presignerFor: ({ socket }) =>
-      bucket?.isLocal === true && !isOfThisMachine(socket) ? undefined : bucket?.presigner,
+      bucket?.isLocal === true && !isLocalConnection(socket) ? undefined : bucket?.presigner,
     log: log.child({ component: 'http' }),
   })
   const { nixSecretKeyFile: keyFile } = config
@@ -475,12 +474,12 @@ async function openPorts(
 
 /** Returns a memoized getter for this node's signed record, which is needed several times per job. */
 function openRecord(
-  { config, roots }: Ground,
+  { config, roots }: StartupContext,
   { plane, members }: Self,
   { host, ownHosts }: Base,
   doors: Listeners,
 ): () => PeerRecord {
-  const recordOf = withLastResult(
+  const recordOf = memoizeLast(
     (
       listening: readonly string[],
       hosts: readonly string[],
@@ -488,7 +487,7 @@ function openRecord(
       url: string,
       rootList: RootList | undefined,
     ) => {
-      const addresses = forOthers(
+      const addresses = externalAddressesOf(
         listening.map((address) => address.replace(/\/p2p\/[^/]+$/, '')),
         (address) => parseListenAddress(address)?.host ?? '',
         hosts,

@@ -1,6 +1,6 @@
 /** The memory of processes, from /proc/PID/smaps_rollup. */
 import { readFile } from 'node:fs/promises'
-import { ignoreGone } from './process-stat.ts'
+import { ignoreExitedProcess } from './process-stat.ts'
 import { descendantsOf } from './process-tree.ts'
 
 /**
@@ -14,7 +14,7 @@ export async function memoryOfTree(pid: number): Promise<number> {
 }
 
 async function memoryOf(pid: number): Promise<number> {
-  const text = await readFile(`/proc/${pid}/smaps_rollup`, 'utf8').catch(ignoreGone)
+  const text = await readFile(`/proc/${pid}/smaps_rollup`, 'utf8').catch(ignoreExitedProcess)
   const kib = (name: string): number =>
     Number(new RegExp(`^${name}: +(\\d+) kB$`, 'm').exec(text ?? '')?.[1] ?? Number.NaN)
   const held = kib('Pss_Anon') + kib('Pss_Shmem')

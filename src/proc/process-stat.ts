@@ -38,7 +38,6 @@ export function bootId(): string {
   return readFileSync('/proc/sys/kernel/random/boot_id', 'utf8').trim()
 }
 
-/** Returns the pids of all processes visible to this user. */
 export const allPids = (proc = '/proc'): number[] =>
   readdirSync(proc).map(Number).filter(Number.isInteger)
 
@@ -68,11 +67,11 @@ export function readProcess<T>(read: () => T): T | undefined {
   try {
     return read()
   } catch (error) {
-    return ignoreGone(error)
+    return ignoreExitedProcess(error)
   }
 }
 
 /** Rethrows an error unless it means that the process has exited or is hidden. */
-export function ignoreGone(error: unknown): undefined {
+export function ignoreExitedProcess(error: unknown): undefined {
   if (!hasCode(error, 'ENOENT', 'ESRCH', 'EACCES', 'EPERM', 'EINVAL')) throw error
 }

@@ -1,5 +1,5 @@
 /** Computes the desired state that the scheduler sends to each child node. */
-import { encoded, makeAction, type Action } from '../wire/jobs/action.ts'
+import { toEncodedAction, makeAction, type Action } from '../wire/jobs/action.ts'
 import { DEFAULT_LIMITS, VERIFY_MAX } from '../wire/jobs/derivation.ts'
 import { toolOf, type Environment } from '../wire/jobs/environment.ts'
 import {
@@ -10,15 +10,21 @@ import {
 } from '../wire/work/work-messages.ts'
 import type { Ledger } from './state/ledger.ts'
 import type { Queues } from './queue/queue.ts'
-import type { Allotments } from './plan/allotments.ts'
+import type { CpuAllotments } from './plan/allotments.ts'
 import type { Drains } from './nodes/drains.ts'
-import type { NodeSlots } from './nodes/node-slots.ts'
-import type { RelayOrders } from './tree/relay-orders.ts'
+import type { NodeCpuOverrides } from './nodes/cpu-overrides.ts'
+import type { RelayDesiredState } from './tree/relay-desired-state.ts'
 import type { ProgramSearch } from './work/program-search.ts'
 import type { WaitingClasses } from './tree/waiting-classes.ts'
 import { cpuRangeOf } from './state/cpu-range.ts'
-import type { Desired, Grant } from './state/events.ts'
-import { isLive, isOfEarlierLife, priorityOf, type Attempt, type Job } from './state/model.ts'
+import type { DesiredNodeState, Grant } from './state/events.ts'
+import {
+  isLive,
+  isGrantedBeforeRestart,
+  priorityOf,
+  type Attempt,
+  type Job,
+} from './state/model.ts'
 import type { NodeEntry } from './state/node-entry.ts'
 import { classOf } from './match/requirement-wire.ts'
 import { fingerprintOfUserland } from './match/userlands.ts'
@@ -30,10 +36,10 @@ const AVOID_MAX = 64
 
 interface Parts {
   readonly queues: Queues
-  readonly allotments: Allotments
+  readonly allotments: CpuAllotments
   readonly drains: Drains
-  readonly slots: NodeSlots
-  readonly relayOrders: RelayOrders
+  readonly slots: NodeCpuOverrides
+  readonly relayOrders: RelayDesiredState
   readonly parent: Parent
   readonly programSearch: ProgramSearch
   readonly waitingClasses: WaitingClasses
@@ -49,7 +55,7 @@ export class DesiredStates {
   }
 
   /** Returns the node's desired state, based only on synced journal records. Marks the grants as sent in `seq`. */
-  of(peerId: string, syncedSeq: number, seq: number): Desired | undefined {
+  of(peerId: string, syncedSeq: number, seq: number): DesiredNodeState | undefined {
     const node = this.#ledger.nodes.get(peerId)
     // Wait until the epoch is on disk, or a restarted process could grant leases under the same epoch.
     if (node === undefined || !node.connected || this.#ledger.state.epochSeq > syncedSeq)
@@ -69,9 +75,9 @@ export class DesiredStates {
       }
       // The attempt may have started in the node's subtree before the node or this scheduler restarted. Do not grant it
       // again until that is known.
-      if (attempt.boot !== node.boot || isOfEarlierLife(attempt)) continue
+      if (attempt.boot !== node.boot || isGrantedBeforeRestart(attempt)) continue
       attempt.sentSeq = seq
-      const { action, actionBytes } = attempt.unsent ?? encoded(actionOf(attempt))
+      const { action, actionBytes } = attempt.unsent ?? toEncodedAction(actionOf(attempt))
       attempt.unsent = undefined
       grants.push({
         attempt,
@@ -163,7 +169,7 @@ export class DesiredStates {
   }
 
   /** Returns the waiting job classes to send to a relay, or undefined if the relay is up to date. */
-  #classesFor(node: NodeEntry, seq: number): Desired['classes'] {
+  #classesFor(node: NodeEntry, seq: number): DesiredNodeState['classes'] {
     if (node.version.features?.includes(FEATURE_TREE) !== true) return undefined
     const { waitingClasses } = this.#parts
     const list = waitingClasses.list()

@@ -1,82 +1,82 @@
 /** Constructs the scheduler's components in dependency order and wires them together. */
 import { Ledger } from './state/ledger.ts'
 import { Drains } from './nodes/drains.ts'
-import { Ends } from './nodes/ends.ts'
-import { NodeSlots } from './nodes/node-slots.ts'
+import { EndTimeEstimator } from './nodes/end-time-estimator.ts'
+import { NodeCpuOverrides } from './nodes/cpu-overrides.ts'
 import { Occupancy } from './nodes/occupancy.ts'
-import { Profiles } from './nodes/profiles.ts'
+import { NodeProfiles } from './nodes/profiles.ts'
 import { Quarantine } from './nodes/quarantine.ts'
 import { Refusals } from './nodes/refusals.ts'
-import { Standing } from './nodes/standing.ts'
-import { Stores } from './nodes/stores.ts'
-import { Builders } from './queue/builders.ts'
+import { NodeStateUpdater } from './nodes/node-state-updater.ts'
+import { StoreNodes } from './nodes/stores.ts'
+import { BuilderAvailability } from './queue/builders.ts'
 import { CriticalPaths } from './queue/critical-path.ts'
-import { Forecast } from './queue/forecast.ts'
-import { Lookups } from './queue/lookups.ts'
+import { CapacityForecast } from './queue/forecast.ts'
+import { PendingCacheLookups } from './queue/lookups.ts'
 import { Queues } from './queue/queue.ts'
-import { Reach, type ProvidersOf } from './queue/reach.ts'
-import { Scores } from './queue/scores.ts'
-import { Shares, type ShareOptions } from './queue/shares.ts'
-import { RelayOrders } from './tree/relay-orders.ts'
+import { InputReachability, type ProvidersOf } from './queue/input-reachability.ts'
+import { FairShareScoreCache } from './queue/scores.ts'
+import { FairShares, type ShareOptions } from './queue/shares.ts'
+import { RelayDesiredState } from './tree/relay-desired-state.ts'
 import { RelayTable } from './tree/relay-table.ts'
-import { LeasesAhead } from './tree/leases-ahead.ts'
+import { LeasePrefetch } from './tree/lease-prefetch.ts'
 import { Relays } from './tree/relays.ts'
 import { WaitingClasses } from './tree/waiting-classes.ts'
 import { Attempts } from './work/attempts.ts'
-import { Attendance } from './work/attendance.ts'
+import { NodeLiveness } from './work/node-liveness.ts'
 import { AuditCandidates } from './work/audit-candidates.ts'
-import { Distrust } from './work/distrust.ts'
+import { RevocationHandler } from './work/revocation-handler.ts'
 import { Divergences } from './work/divergences.ts'
-import { EndedAudits } from './work/ended-audits.ts'
-import { GoneNodes } from './work/gone-nodes.ts'
+import { AuditFinisher } from './work/audit-finisher.ts'
+import { OfflineNodeReaper } from './work/offline-node-reaper.ts'
 import { Grants } from './work/grants.ts'
-import { Learning } from './work/learning.ts'
+import { RunMeasurements } from './work/run-measurements.ts'
 import { Leases } from './work/leases.ts'
-import { Levers } from './work/levers.ts'
+import { OperatorActions } from './work/operator-actions.ts'
 import { MissingInputs } from './work/missing-inputs.ts'
-import { MoreMemory } from './work/more-memory.ts'
+import { OutOfMemoryRetry } from './work/out-of-memory-retry.ts'
 import { Outcomes } from './work/outcomes.ts'
-import { Pins } from './work/pins.ts'
-import { Poison } from './work/poison.ts'
+import { ResultPinner } from './work/pins.ts'
+import { PoisonJobs } from './work/poison.ts'
 import { ProgramSearch } from './work/program-search.ts'
 import { Requests } from './work/requests.ts'
-import { Results } from './work/results.ts'
-import { StartOver } from './work/start-over.ts'
+import { CachedResults } from './work/results.ts'
+import { StepRestarter } from './work/step-restarter.ts'
 import { Steps } from './work/steps.ts'
 import { Submissions } from './work/submissions.ts'
-import { Verify } from './work/verify.ts'
-import { Allotments } from './plan/allotments.ts'
+import { BuildVerifier } from './work/verify.ts'
+import { CpuAllotments } from './plan/allotments.ts'
 import { Audits } from './plan/audits.ts'
-import { Claims } from './plan/claims.ts'
-import { Contenders } from './plan/contenders.ts'
-import { Copies } from './plan/copies.ts'
-import { FurtherBuilds } from './plan/further-builds.ts'
-import { Holders } from './plan/holders.ts'
-import { Holding } from './plan/holding.ts'
+import { CpuClaims } from './plan/claims.ts'
+import { CpuContenders } from './plan/contenders.ts'
+import { OutputReplication } from './plan/copies.ts'
+import { VerificationBuilds } from './plan/verification-builds.ts'
+import { CpuHolders } from './plan/holders.ts'
+import { DelayScheduling } from './plan/delay-scheduling.ts'
 import { Matcher } from './plan/matcher.ts'
 import { Placement } from './plan/placement.ts'
 import { Reservations } from './plan/reservations.ts'
-import { Settling } from './plan/settling.ts'
+import { ChangeReconciler } from './plan/change-reconciler.ts'
 import { Stragglers } from './plan/stragglers.ts'
 import { Sweep } from './plan/sweep.ts'
-import { Unbinding } from './plan/unbinding.ts'
-import { Waiting } from './plan/waiting.ts'
+import { UserlandUnbinder } from './plan/unbinding.ts'
+import { WaitingJobs } from './plan/waiting.ts'
 import { ClassViews } from './explain/class-view.ts'
 import { Explainer } from './explain/explainer.ts'
-import { Order } from './explain/order.ts'
-import { Reasons } from './explain/reason.ts'
+import { QueueOrder } from './explain/order.ts'
+import { WaitReasons } from './explain/reason.ts'
 import { DesiredStates } from './desired.ts'
 import { UserlandChoice } from './queue/userland-choice.ts'
 import { Parent } from './tree/parent.ts'
-import { Report } from './tree/report.ts'
-import { RoomAbove } from './plan/room-above.ts'
+import { ParentReporter } from './tree/report.ts'
+import { ParentCpuOffers } from './plan/parent-cpu-offers.ts'
 import { Freshness } from './work/freshness.ts'
 import { OpenRequests } from './work/open-requests.ts'
 import { Sessions } from './work/sessions.ts'
 import { SlotSupply } from './work/slot-supply.ts'
-import { Clearing } from './work/clearing.ts'
+import { DirectJobClearance } from './work/clearing.ts'
 import { SlotReports } from './work/slot-reports.ts'
-import { Recalls } from './plan/recalls.ts'
+import { SlotRecalls } from './plan/recalls.ts'
 
 export interface SchedulerOptions {
   /** Peer id of the node that runs this scheduler. */
@@ -93,7 +93,7 @@ export interface SchedulerOptions {
 }
 
 // All scheduler components, by name.
-export type Parts = ReturnType<typeof makeParts>
+export type SchedulerParts = ReturnType<typeof makeParts>
 
 export function makeParts(options: SchedulerOptions) {
   const { selfId, hasParents, takesChildren, shares: { halfLifeMs } = {} } = options
@@ -101,20 +101,20 @@ export function makeParts(options: SchedulerOptions) {
 
   // ---- nodes
   const drains = new Drains(ledger)
-  const slots = new NodeSlots(ledger)
+  const slots = new NodeCpuOverrides(ledger)
   const quarantine = new Quarantine(ledger)
   const refusals = new Refusals(ledger)
-  const standing = new Standing(ledger, { drains, quarantine, refusals })
-  const ends = new Ends(ledger)
+  const standing = new NodeStateUpdater(ledger, { drains, quarantine, refusals })
+  const ends = new EndTimeEstimator(ledger)
   const occupancy = new Occupancy(ledger)
-  const stores = new Stores(ledger)
-  const profiles = new Profiles(ledger, ends)
+  const stores = new StoreNodes(ledger)
+  const profiles = new NodeProfiles(ledger, ends)
 
   // ---- queue
-  const shares = new Shares(ledger, options.shares)
-  const scores = new Scores(shares)
-  const forecast = new Forecast(ledger, { scores, ends })
-  const builders = new Builders(ledger, profiles)
+  const shares = new FairShares(ledger, options.shares)
+  const scores = new FairShareScoreCache(shares)
+  const forecast = new CapacityForecast(ledger, { scores, ends })
+  const builders = new BuilderAvailability(ledger, profiles)
   const userlands = new UserlandChoice(profiles)
   const queues = new Queues(ledger, {
     userlands,
@@ -124,14 +124,14 @@ export function makeParts(options: SchedulerOptions) {
     forecast,
     shares,
   })
-  const reach = new Reach(ledger, queues, options.providersOf)
-  const lookups = new Lookups(ledger, scores)
+  const reach = new InputReachability(ledger, queues, options.providersOf)
+  const lookups = new PendingCacheLookups(ledger, scores)
   const criticalPaths = new CriticalPaths(ledger, queues)
 
   // ---- tree
   const parent = new Parent(ledger)
   const relayTable = new RelayTable(ledger, parent)
-  const leasesAhead = new LeasesAhead(ledger)
+  const leasesAhead = new LeasePrefetch(ledger)
   const relays = new Relays(ledger, {
     relayTable,
     parent,
@@ -140,27 +140,27 @@ export function makeParts(options: SchedulerOptions) {
     quarantine,
     leasesAhead,
   })
-  const relayOrders = new RelayOrders(relayTable, parent)
-  const report = new Report(ledger, { parent, relayTable, drains, leasesAhead })
+  const relayOrders = new RelayDesiredState(relayTable, parent)
+  const report = new ParentReporter(ledger, { parent, relayTable, drains, leasesAhead })
   const waitingClasses = new WaitingClasses(ledger, { queues, parent })
 
   // ---- work
   const programSearch = new ProgramSearch(ledger)
   const steps = new Steps(ledger, { userlands, lookups, builders, queues })
   const divergences = new Divergences(ledger)
-  const pins = new Pins(ledger, { stores, divergences, steps })
+  const pins = new ResultPinner(ledger, { stores, divergences, steps })
   const requests = new Requests(ledger, stores)
   const openRequests = new OpenRequests(ledger, requests)
-  const poison = new Poison(ledger, requests)
-  const learning = new Learning(ledger, criticalPaths)
+  const poison = new PoisonJobs(ledger, requests)
+  const learning = new RunMeasurements(ledger, criticalPaths)
   const attempts = new Attempts(ledger, { learning, poison, quarantine, occupancy, requests })
   const sessions = new Sessions()
   const slotSupply = new SlotSupply(ledger, { sessions, queues, builders, refusals, attempts })
-  const clearing = new Clearing(ledger, { sessions, slotSupply, queues, poison })
-  const moreMemory = new MoreMemory(ledger, attempts)
+  const clearing = new DirectJobClearance(ledger, { sessions, slotSupply, queues, poison })
+  const moreMemory = new OutOfMemoryRetry(ledger, attempts)
   const auditCandidates = new AuditCandidates(ledger, options.auditShare ?? 0)
-  const endedAudits = new EndedAudits(ledger, { divergences, attempts })
-  const verify = new Verify(ledger, {
+  const endedAudits = new AuditFinisher(ledger, { divergences, attempts })
+  const verify = new BuildVerifier(ledger, {
     builders,
     pins,
     attempts,
@@ -185,7 +185,7 @@ export function makeParts(options: SchedulerOptions) {
   const slotReports = new SlotReports(ledger, { sessions, slotSupply, outcomes, queues })
   const leases = new Leases(ledger, { occupancy, attempts })
   const freshness = new Freshness(ledger)
-  const results = new Results(ledger, {
+  const results = new CachedResults(ledger, {
     slotReports,
     freshness,
     lookups,
@@ -194,9 +194,9 @@ export function makeParts(options: SchedulerOptions) {
     verify,
     attempts,
   })
-  const startOver = new StartOver(ledger, { criticalPaths, steps, attempts })
-  const goneNodes = new GoneNodes(ledger)
-  const attendance = new Attendance(ledger, {
+  const startOver = new StepRestarter(ledger, { criticalPaths, steps, attempts })
+  const goneNodes = new OfflineNodeReaper(ledger)
+  const attendance = new NodeLiveness(ledger, {
     goneNodes,
     refusals,
     stores,
@@ -208,8 +208,21 @@ export function makeParts(options: SchedulerOptions) {
     outcomes,
     attempts,
   })
-  const distrust = new Distrust(ledger, { attempts, startOver, attendance, relays, stores })
-  const levers = new Levers(ledger, { slotSupply, drains, slots, quarantine, startOver, distrust })
+  const distrust = new RevocationHandler(ledger, {
+    attempts,
+    startOver,
+    attendance,
+    relays,
+    stores,
+  })
+  const levers = new OperatorActions(ledger, {
+    slotSupply,
+    drains,
+    slots,
+    quarantine,
+    startOver,
+    distrust,
+  })
   const grants = new Grants(ledger, occupancy)
   const submissions = new Submissions(ledger, {
     sessions,
@@ -222,8 +235,8 @@ export function makeParts(options: SchedulerOptions) {
   })
 
   // ---- plan
-  const copies = new Copies(ledger, { stores, requests, steps })
-  const unbinding = new Unbinding(ledger, {
+  const copies = new OutputReplication(ledger, { stores, requests, steps })
+  const unbinding = new UserlandUnbinder(ledger, {
     userlands,
     profiles,
     startOver,
@@ -231,7 +244,7 @@ export function makeParts(options: SchedulerOptions) {
     queues,
     builders,
   })
-  const waiting = new Waiting(ledger, {
+  const waiting = new WaitingJobs(ledger, {
     slotSupply,
     slotReports,
     clearing,
@@ -246,7 +259,7 @@ export function makeParts(options: SchedulerOptions) {
     unbinding,
     profiles,
   })
-  const settling = new Settling(ledger, {
+  const settling = new ChangeReconciler(ledger, {
     slotSupply,
     attempts,
     relays,
@@ -258,7 +271,7 @@ export function makeParts(options: SchedulerOptions) {
     openRequests,
   })
   const reservations = new Reservations(ledger, { queues, scores, profiles, forecast })
-  const holding = new Holding(ledger, { profiles, forecast })
+  const holding = new DelayScheduling(ledger, { profiles, forecast })
   const placement = new Placement(ledger, {
     reservations,
     queues,
@@ -280,7 +293,7 @@ export function makeParts(options: SchedulerOptions) {
     reach,
     refusals,
   })
-  const recalls = new Recalls(ledger, {
+  const recalls = new SlotRecalls(ledger, {
     sessions,
     slotSupply,
     queues,
@@ -290,7 +303,7 @@ export function makeParts(options: SchedulerOptions) {
     reservations,
   })
   const stragglers = new Stragglers(ledger, { ends, queues, reach, profiles, grants, matcher })
-  const furtherBuilds = new FurtherBuilds(ledger, {
+  const furtherBuilds = new VerificationBuilds(ledger, {
     builders,
     matcher,
     queues,
@@ -308,11 +321,11 @@ export function makeParts(options: SchedulerOptions) {
     builders,
     reach,
   })
-  const claims = new Claims(ledger, { ends, queues, scores })
-  const holders = new Holders(ledger, claims)
-  const roomAbove = new RoomAbove(ledger, parent)
-  const contenders = new Contenders({ queues, parent, claims, roomAbove })
-  const allotments = new Allotments(ledger, {
+  const claims = new CpuClaims(ledger, { ends, queues, scores })
+  const holders = new CpuHolders(ledger, claims)
+  const roomAbove = new ParentCpuOffers(ledger, parent)
+  const contenders = new CpuContenders({ queues, parent, claims, roomAbove })
+  const allotments = new CpuAllotments(ledger, {
     contenders,
     roomAbove,
     holders,
@@ -327,8 +340,8 @@ export function makeParts(options: SchedulerOptions) {
 
   // ---- explain
   const views = new ClassViews(ledger, profiles)
-  const order = new Order(ledger, { queues, reservations, allotments, scores, views, shares })
-  const reasons = new Reasons(ledger, {
+  const order = new QueueOrder(ledger, { queues, reservations, allotments, scores, views, shares })
+  const reasons = new WaitReasons(ledger, {
     sessions,
     views,
     builders,

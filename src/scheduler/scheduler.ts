@@ -6,29 +6,29 @@
  *
  * An event updates the state and marks what it changed. The scheduler then processes the marks and grants leases.
  */
-import type { Place } from '../wire/jobs/derivation.ts'
-import type { Fact, NodeRef, RequestWire } from '../wire/work/journal-records.ts'
+import type { ExecutionPlatform } from '../wire/jobs/derivation.ts'
+import type { JournalRecord, NodeRef, RequestWire } from '../wire/work/journal-records.ts'
 import type { PeerRecord } from '../wire/trust/peer-record.ts'
 import type { Lease, SyncMessage } from '../wire/work/work-messages.ts'
 import type { Explainer } from './explain/explainer.ts'
 import type { Drains } from './nodes/drains.ts'
-import type { NodeSlots } from './nodes/node-slots.ts'
-import type { Profiles } from './nodes/profiles.ts'
+import type { NodeCpuOverrides } from './nodes/cpu-overrides.ts'
+import type { NodeProfiles } from './nodes/profiles.ts'
 import type { Quarantine } from './nodes/quarantine.ts'
 import type { Refusals } from './nodes/refusals.ts'
-import { makeParts, type Parts, type SchedulerOptions } from './parts.ts'
+import { makeParts, type SchedulerParts, type SchedulerOptions } from './parts.ts'
 import type { Audits } from './plan/audits.ts'
 import type { Placement } from './plan/placement.ts'
 import type { Reservations } from './plan/reservations.ts'
 import type { Queues } from './queue/queue.ts'
-import type { Obstacle } from './queue/reach.ts'
-import type { Shares } from './queue/shares.ts'
-import { takesStored } from './state/credentials.ts'
-import { isAlone } from './tree/subtree-offer.ts'
-import type { Desired, Effect, Event, Moment } from './state/events.ts'
+import type { InputObstacle } from './queue/input-reachability.ts'
+import type { FairShares } from './queue/shares.ts'
+import { acceptsCachedResult } from './state/credentials.ts'
+import { hasNoChildWorkers } from './tree/subtree-offer.ts'
+import type { DesiredNodeState, Effect, Event, Moment } from './state/events.ts'
 import type { Members } from './state/members.ts'
 import { isLive, type Job, type Request, type Step } from './state/model.ts'
-import type { NodeEntry, Relayed } from './state/node-entry.ts'
+import type { NodeEntry, RelayedLease } from './state/node-entry.ts'
 import type { State } from './state/state.ts'
 import type { ProgramSearch } from './work/program-search.ts'
 import type { Freshness } from './work/freshness.ts'
@@ -46,7 +46,6 @@ export interface MatchingCost {
   readonly nodes: number
 }
 
-/** A scheduler component with timers. */
 interface Timed {
   /** When the component must next run if no event arrives; infinity for never. */
   readonly nextDeadlineMs: number
@@ -60,7 +59,7 @@ interface Recovering {
 }
 
 export class Scheduler {
-  readonly #parts: Parts
+  readonly #parts: SchedulerParts
   /** The components with timers, detected by their `nextDeadlineMs` property. */
   readonly #timed: readonly Timed[]
   readonly #recovering: readonly Recovering[]
@@ -87,7 +86,7 @@ export class Scheduler {
   get placement(): Placement {
     return this.#parts.placement
   }
-  get profiles(): Profiles {
+  get profiles(): NodeProfiles {
     return this.#parts.profiles
   }
   get reservations(): Reservations {
@@ -108,27 +107,26 @@ export class Scheduler {
   get drains(): Drains {
     return this.#parts.drains
   }
-  /** Operator overrides of nodes' CPU counts. */
-  get slots(): NodeSlots {
+  get slots(): NodeCpuOverrides {
     return this.#parts.slots
   }
   get quarantine(): Quarantine {
     return this.#parts.quarantine
   }
   /** Fair-share accounting of users' CPU usage. */
-  get shares(): Shares {
+  get shares(): FairShares {
     return this.#parts.shares
   }
   /** Clients that send their jobs to slots. */
-  get sessions(): Parts['sessions'] {
+  get sessions(): SchedulerParts['sessions'] {
     return this.#parts.sessions
   }
 
-  get clearing(): Pick<Parts['clearing'], 'verdictOf'> {
+  get clearing(): Pick<SchedulerParts['clearing'], 'verdictOf'> {
     return this.#parts.clearing
   }
 
-  get slotReports(): Pick<Parts['slotReports'], 'isUnwanted'> {
+  get slotReports(): Pick<SchedulerParts['slotReports'], 'isUnwanted'> {
     return this.#parts.slotReports
   }
 
@@ -157,7 +155,7 @@ export class Scheduler {
   }
 
   /** Applies one journal record during start-up. */
-  replay(fact: Fact): void {
+  replay(fact: JournalRecord): void {
     this.state.evolve(fact)
   }
 
@@ -198,7 +196,7 @@ export class Scheduler {
     }
     ledger.marks.job(job)
     const isRebuild = [...job.waiters].some((step) => step.rebuild)
-    if (job.phase === 'lookup' && takesStored(job) && !isRebuild)
+    if (job.phase === 'lookup' && acceptsCachedResult(job) && !isRebuild)
       ledger.ask({ type: 'lookup', job: job.id, key: job.key })
     else if (job.phase !== 'leased') ledger.enqueue(job)
   }
@@ -348,14 +346,14 @@ export class Scheduler {
   }
 
   /** Returns the first input of the job that the node cannot fetch, if any. */
-  obstacle(job: Job, node: NodeEntry, place: Place): Obstacle | undefined {
+  obstacle(job: Job, node: NodeEntry, place: ExecutionPlatform): InputObstacle | undefined {
     return this.#parts.reach.obstacle(job, node, place)
   }
 
   /** The parent's leases that are queued for a local CPU; empty if child nodes could take them. */
   get leasesAhead(): Lease[] {
     const { ledger, relayTable } = this.#parts
-    return isAlone(ledger) ? relayTable.held.flatMap(({ lease }) => lease ?? []) : []
+    return hasNoChildWorkers(ledger) ? relayTable.held.flatMap(({ lease }) => lease ?? []) : []
   }
 
   /** Builds sync message `seq` for the parent; undefined without a parent. `nowMs` is as for `desiredOf`. */
@@ -385,11 +383,10 @@ export class Scheduler {
   }
 
   /** The parent's leases that have been or will be forwarded. */
-  get relayed(): IterableIterator<Relayed> {
+  get relayed(): IterableIterator<RelayedLease> {
     return this.#parts.relayTable.all
   }
 
-  /** Returns the peer record of a connected descendant. */
   recordOf(peerId: string): PeerRecord | undefined {
     return this.#parts.ledger.recordOf(peerId)
   }
@@ -408,7 +405,7 @@ export class Scheduler {
     syncedSeq: number,
     seq: number,
     nowMs = this.#parts.ledger.moment.nowMs,
-  ): Desired | undefined {
+  ): DesiredNodeState | undefined {
     this.#parts.ledger.passTo(nowMs)
     return this.#parts.desired.of(peerId, syncedSeq, seq)
   }

@@ -12,15 +12,21 @@ import { BoundedMap } from '../base/bounded-map.ts'
 import { digestFromBytes, type Digest } from '../wire/core/digest.ts'
 import type { StoreStats } from './blob-store.ts'
 import {
-  changed,
+  adjustStats,
   decodeRecord,
   decodeTotals,
   encodeRecord,
   encodeTotals,
   type BlobRecord,
 } from './blob-record.ts'
-import { LevelHealer } from './level-healer.ts'
-import { CACHE, isDamage, openLevel, syncLogs, type Database } from './open-level.ts'
+import { LevelReopener } from './level-reopener.ts'
+import {
+  CACHE_DB_OPTIONS,
+  isCorruptionError,
+  openLevel,
+  syncLogs,
+  type Database,
+} from './open-level.ts'
 
 /** Maximum number of unwritten changes; beyond it, writers wait. */
 const PENDING_MAX = 10_000
@@ -51,7 +57,7 @@ const NOTHING = Buffer.alloc(0)
 
 export class BlobIndex {
   readonly #db: Database
-  readonly #healer: LevelHealer
+  readonly #healer: LevelReopener
   readonly #log: Logger
   readonly #pending = new Map<Digest, Change>()
   readonly #recent = new BoundedMap<Digest, BlobRecord>(RECENT_MAX)
@@ -64,7 +70,7 @@ export class BlobIndex {
 
   constructor(db: Database, log: Logger) {
     this.#db = db
-    this.#healer = new LevelHealer(db)
+    this.#healer = new LevelReopener(db)
     this.#log = log
     const { stats, lastUseMs } = decodeTotals(db.getSync(TOTALS_KEY))
     this.#stats = stats
@@ -102,7 +108,7 @@ export class BlobIndex {
     const change = this.#pending.get(digest)
     const base = change === undefined ? this.#read(digest) : change.base
     const current = change === undefined ? base : change.record
-    this.#stats = changed(this.#stats, current, record)
+    this.#stats = adjustStats(this.#stats, current, record)
     this.#lastUseMs = Math.max(this.#lastUseMs, record?.usedAtMs ?? 0, record?.checkedAtMs ?? 0)
     this.#pending.set(digest, { record, base })
     if (this.#isDraining) return
@@ -149,7 +155,7 @@ export class BlobIndex {
     await Promise.resolve()
     let stats = this.#written
     const changes = [...this.#pending.entries().take(BATCH_MAX)]
-    for (const [, { record, base }] of changes) stats = changed(stats, base, record)
+    for (const [, { record, base }] of changes) stats = adjustStats(stats, base, record)
     await this.#healer.write(() => this.#write(changes, stats))
     this.#written = stats
     let lastCount = 0
@@ -218,7 +224,6 @@ export class BlobIndex {
     }
   }
 
-  /** Returns the blobs that the database marks as unsynced. */
   async unsynced(): Promise<Digest[]> {
     const range = { gte: Buffer.of(UNSYNCED), lt: Buffer.of(UNSYNCED + 1) }
     const keys = await this.#db.keys(range).all()
@@ -245,20 +250,23 @@ export async function openBlobIndex(
   const { directory } = options
   if (existsSync(join(directory, 'CURRENT'))) {
     try {
-      const db = await openLevel({ directory, ...CACHE })
+      const db = await openLevel({ directory, ...CACHE_DB_OPTIONS })
       const format = db.getSync(FORMAT_KEY)
       if (format !== undefined && FORMAT.equals(format))
         return { index: new BlobIndex(db, deps.log), isNew: false }
       await db.close()
       deps.log.info({ directory }, 'index has another format and is rebuilt')
     } catch (error) {
-      if (!isDamage(error)) throw error
+      if (!isCorruptionError(error)) throw error
       deps.log.warn({ err: error, directory }, 'index was corrupt and is rebuilt')
     }
   }
   await rm(directory, { recursive: true, force: true })
   // The first sync writes the format key, so an interrupted rebuild starts over.
-  return { index: new BlobIndex(await openLevel({ directory, ...CACHE }), deps.log), isNew: true }
+  return {
+    index: new BlobIndex(await openLevel({ directory, ...CACHE_DB_OPTIONS }), deps.log),
+    isNew: true,
+  }
 }
 
 function keyOf(kind: number, digest: Digest): Uint8Array {

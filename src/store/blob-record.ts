@@ -11,7 +11,7 @@ export interface BlobRecord {
 }
 
 /** Returns the totals after replacing the record `before` with `after`. */
-export function changed(
+export function adjustStats(
   stats: StoreStats,
   before: BlobRecord | undefined,
   after: BlobRecord | undefined,

@@ -7,17 +7,15 @@ import type { BlobRef, Digest } from '../wire/core/digest.ts'
 
 /** Blobs up to this size are fetched many at a time and held in memory. */
 export const SMALL_BLOB_BYTES_MAX = 256 * 1024
-/** Maximum number of blobs in a batch request. */
 export const BATCH_ITEMS_MAX = 1024
 /** Maximum number of concurrent blob or batch requests per node. */
 export const REQUESTS_AT_ONCE = 32
 /** A response counts as stalled after this long without data. */
 export const STALL_MS = 5_000
 export const CONNECT_MS = 2_000
-/** Timeout for querying a blob's size. */
-export const SIZE_MS = 5_000
+export const SIZE_QUERY_TIMEOUT_MS = 5_000
 /** Timeout for fetching a chunk list. The source may have to read the whole blob to compute the list. */
-export const LIST_MS = 15_000
+export const CHUNK_LIST_TIMEOUT_MS = 15_000
 
 /** A byte range, which must lie within the blob. */
 export interface FetchRange {
@@ -81,7 +79,7 @@ export class SourceError extends Error {
 }
 
 /** Thrown when a source answers a bounded range request with the whole blob. */
-export class OnlyWhole extends SourceError {
+export class RangeUnsupportedError extends SourceError {
   constructor() {
     super('failed', 'sends all when asked for a part')
   }

@@ -30,11 +30,11 @@ import type { BlobStore } from './blob-store.ts'
 import type { BulkConnection } from './bulk/bulk-connection.ts'
 import type { BulkPeer, BulkPeers } from './bulk/bulk-peers.ts'
 import { lazySource } from './cas/lazy-source.ts'
-import { CasAnswerer } from './cas/answerer.ts'
-import { CasAsker } from './cas/asker.ts'
-import type { SwarmDoor, SwarmLink, SwarmMessage } from './cas/swarm-door.ts'
-import { unpacked } from './packing.ts'
-import { within } from './stall-limit.ts'
+import { CasResponder } from './cas/responder.ts'
+import { CasRequester } from './cas/requester.ts'
+import type { SwarmHandler, SwarmLink, SwarmMessage } from './cas/swarm-handler.ts'
+import { decompressPiece } from './transfer-compression.ts'
+import { awaitWithTimeout } from './stall-limit.ts'
 import type { ListingSender } from './trees/listing-sender.ts'
 
 /** Maximum number of queued control frames; beyond it the peer is disconnected. */
@@ -75,7 +75,7 @@ export interface CasLinkOptions {
   readonly encodedListOf?: ((digest: Digest) => Promise<Uint8Array | undefined>) | undefined
   readonly listings?: ListingSender | undefined
   /** The swarms that this end takes part in. */
-  readonly swarms?: SwarmDoor | undefined
+  readonly swarms?: SwarmHandler | undefined
   readonly bulk?: Pick<BulkPeers, 'add'> | undefined
   /** Fetches blobs that the peer (`source`) offers. If absent, offers are refused. */
   readonly onOffer?: (
@@ -103,15 +103,15 @@ class Link implements CasLink {
   readonly peerId: string
   readonly source: BlobSource
   readonly closed: Promise<void>
-  readonly #asker: CasAsker
+  readonly #asker: CasRequester
   readonly #bulk: BulkPeer | undefined
   /** Each bulk connection carries a link of its own, for blobs that do not travel in chunks. */
   readonly #overBulk = new WeakMap<BulkConnection, CasLink>()
   readonly #channel: FrameChannel
   readonly #clock: Clock
   readonly #log: Logger
-  readonly #answerer: CasAnswerer | undefined
-  readonly #swarms: SwarmDoor | undefined
+  readonly #answerer: CasResponder | undefined
+  readonly #swarms: SwarmHandler | undefined
   readonly #mayRead: CasLinkOptions['mayRead']
   readonly #encodedListOf: CasLinkOptions['encodedListOf']
   readonly #onOffer: CasLinkOptions['onOffer']
@@ -147,11 +147,11 @@ class Link implements CasLink {
     this.#encodedListOf = options.encodedListOf
     this.peerId = deps.channel.remotePeer
     if (options.store !== undefined)
-      this.#answerer = new CasAnswerer(
+      this.#answerer = new CasResponder(
         { store: options.store, log: deps.log, swarms: options.swarms, listings: options.listings },
         { peerId: this.peerId, mayRead: options.mayRead, unpacks: () => this.#unpacks },
       )
-    this.#asker = new CasAsker(
+    this.#asker = new CasRequester(
       { clock: deps.clock, sender: { send: (message) => this.#send(message) } },
       { name: this.peerId, supports: (feature) => this.supports(feature) },
     )
@@ -199,7 +199,7 @@ class Link implements CasLink {
       (await this.supports(FEATURE_BULK)) ? this.#bulk?.connect() : undefined
     return (
       this.#bulk.current ??
-      (await within(this.#clock, connect(), STALL_MS, silence).catch(() => undefined))
+      (await awaitWithTimeout(this.#clock, connect(), STALL_MS, silence).catch(() => undefined))
     )
   }
 
@@ -235,7 +235,7 @@ class Link implements CasLink {
     try {
       for (;;) {
         try {
-          return await within(this.#clock, answer, STALL_MS, () => silence)
+          return await awaitWithTimeout(this.#clock, answer, STALL_MS, () => silence)
         } catch (error) {
           if (error !== silence || this.#clock.nowMs() - this.#lastFrameAtMs >= LIFE_MS) throw error
           this.#send({ type: 'ping', id })
@@ -323,7 +323,7 @@ class Link implements CasLink {
       case 'data':
         return this.#asker.onData(message.pieces)
       case 'packedData':
-        return this.#asker.onData(decodeData(unpacked(message.packed, CAS_FRAME_BYTES_MAX)))
+        return this.#asker.onData(decodeData(decompressPiece(message.packed, CAS_FRAME_BYTES_MAX)))
       case 'no':
         return this.#asker.onNo(message)
       case 'haveReply':

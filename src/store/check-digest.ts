@@ -13,7 +13,7 @@ export function checkDigest(got: BlobRef, expected: BlobRef | undefined): void {
 }
 
 /** Thrown when a verified read hits corruption. Earlier bytes were valid, so the read can resume from another copy. */
-export class DamagedPiece extends MeshError {
+export class CorruptPieceError extends MeshError {
   constructor(path: string, offsetBytes: number) {
     super('MESH0502', `${path} is damaged after byte ${offsetBytes}`)
   }

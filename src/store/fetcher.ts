@@ -14,7 +14,7 @@ import { isChunked, type ChunkList } from '../wire/blobs/chunk-list.ts'
 import { cidOf, EMPTY_DIGEST, type BlobRef, type Digest } from '../wire/core/digest.ts'
 import { blobOf, decodeTree, type Entry, type Tree } from '../wire/core/tree.ts'
 import {
-  LIST_MS,
+  CHUNK_LIST_TIMEOUT_MS,
   REQUESTS_AT_ONCE,
   SMALL_BLOB_BYTES_MAX,
   SourceError,
@@ -22,20 +22,20 @@ import {
 } from './blob-source.ts'
 import type { BlobStore } from './blob-store.ts'
 import { ByteWindow } from './byte-window.ts'
-import { asSourceError, LACKS_IT, Trail } from './fetch/trail.ts'
+import { asSourceError, SOURCE_LACKS_BLOB, SourceQueue } from './fetch/source-queue.ts'
 import { BatchPuts } from './fetch/batch-puts.ts'
-import { batches } from './fetch/batches.ts'
+import { splitIntoBatches } from './fetch/batches.ts'
 import type { CompleteTrees } from './fetch/complete-trees.ts'
-import { firstAnswer, firstToBegin } from './fetch/hedge.ts'
-import { BrokenOff, bytesFromAny } from './fetch/side-by-side.ts'
+import { hedgedQuery, hedgedFetch } from './fetch/hedge.ts'
+import { TransferInterruptedError, streamFromSources } from './fetch/source-race.ts'
 import { SourceHealth } from './fetch/source-health.ts'
 import { BoundedMap } from '../base/bounded-map.ts'
 import { orAborted } from '../base/or-aborted.ts'
-import { within } from './stall-limit.ts'
+import { awaitWithTimeout } from './stall-limit.ts'
 import type { Swarms } from './swarm/swarms.ts'
 import { ReceivedListings } from './trees/received-listings.ts'
 import { RecentTrees } from './trees/recent-trees.ts'
-import { TreeWalk, type Directory, type PlacedFile } from './trees/tree-walk.ts'
+import { TreeWalk, type Directory, type FileWithPath } from './trees/tree-walk.ts'
 
 /** A request takes one slot per MiB, so that small requests can also saturate a high-latency link. */
 const SLOTS = REQUESTS_AT_ONCE
@@ -53,14 +53,12 @@ const KNOWN_TREE_BYTES_MAX = 16 * 1024
 /** Maximum number of refetches of a directory that is evicted before it is read. */
 const REFETCHES_MAX = 3
 
-/** Byte counts by origin. */
 export interface FetchedBytes {
   readonly local: number
   readonly peer: number
   readonly mirror: number
 }
 
-/** Receives the progress of a fetch. */
 export interface FetchMeter {
   /** Reports additional bytes to download. */
   missing(byteCount: number): void
@@ -69,7 +67,7 @@ export interface FetchMeter {
 }
 
 /** Fetches blobs through an intermediate node. */
-export interface Relay {
+export interface FetchRelay {
   /** Relays that have delivered; they are tried first from then on. */
   readonly found: readonly BlobSource[]
   /** Finds a relay. Called when none of `others`, which may have the blob, has responded. */
@@ -79,7 +77,7 @@ export interface Relay {
 interface FetchOptions {
   /** Sources that probably have the blobs, best first. */
   readonly hints?: readonly BlobSource[]
-  readonly relay?: Relay
+  readonly relay?: FetchRelay
   /** The tree that contains all requested blobs. */
   readonly within?: BlobRef
   readonly signal: AbortSignal
@@ -89,7 +87,7 @@ interface FetchOptions {
 }
 
 /** Copies into the store any of `files` that exist elsewhere on this machine. */
-export type CopyLocal = (files: readonly PlacedFile[], signal: AbortSignal) => Promise<void>
+export type CopyLocal = (files: readonly FileWithPath[], signal: AbortSignal) => Promise<void>
 
 interface BatchOptions extends FetchOptions {
   /** Set if the blobs are directories: peers then add the listings below them. */
@@ -111,7 +109,7 @@ export interface Fetcher {
 }
 
 /** Finds sources beyond the hints. Called at most once per fetch, for all its blobs. */
-export type Locate = (
+export type LocateSources = (
   refs: readonly BlobRef[],
   options: { readonly within?: BlobRef | undefined; readonly signal: AbortSignal },
 ) => Promise<ReadonlyMap<Digest, readonly BlobSource[]>>
@@ -123,7 +121,7 @@ interface FetcherDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly random: Random
-  readonly locate?: Locate
+  readonly locate?: LocateSources
   /** Cache of complete trees. The caller must invalidate it when blobs are removed. */
   readonly complete?: CompleteTrees
   /** Source statistics, if shared with other components. */
@@ -231,7 +229,7 @@ class StoreFetcher implements Fetcher {
           return allFrom(last?.kind ?? 'peer', ref)
         } catch (error) {
           signal.throwIfAborted()
-          if (error instanceof BrokenOff) continue
+          if (error instanceof TransferInterruptedError) continue
           if (!(error instanceof MeshError) || error.code !== 'MESH0502') throw error
           const [only, ...others] = contributors
           if (only !== undefined && others.length === 0)
@@ -295,21 +293,23 @@ class StoreFetcher implements Fetcher {
     located: AskLocations,
   ): Promise<{ readonly source: BlobSource; readonly list: ChunkList } | undefined> {
     const isFit = (source: BlobSource): boolean => source.chunkList !== undefined
-    const answer = await firstAnswer(
+    const answer = await hedgedQuery(
       { clock: this.#deps.clock, health: this.#health },
       this.#trail([ref], options, located, new Map(), isFit),
       (source, signal) => source.chunkList?.(ref.digest, { size: ref.size, signal }),
       {
         signal: options.signal,
         limitMs: (source) =>
-          source.kind === 'peer' ? LIST_MS : this.#health.patienceMs(source, MIRROR_LIST_MS),
+          source.kind === 'peer'
+            ? CHUNK_LIST_TIMEOUT_MS
+            : this.#health.patienceMs(source, MIRROR_LIST_MS),
       },
     )
     const [list, source] = answer ?? []
     return list?.size === ref.size && source !== undefined ? { source, list } : undefined
   }
 
-  #noteWrong(trail: Trail, source: BlobSource, digest: Digest, error: unknown): void {
+  #noteWrong(trail: SourceQueue, source: BlobSource, digest: Digest, error: unknown): void {
     // An honest source may have a damaged disk.
     void source.complain?.(digest)
     trail.note(source, `sent wrong bytes: ${messageOf(error)}`)
@@ -323,7 +323,7 @@ class StoreFetcher implements Fetcher {
 
   #bytes(
     ref: BlobRef,
-    trail: Trail,
+    trail: SourceQueue,
     options: {
       /** Collects the sources that contributed bytes, most recent last. */
       readonly contributors: Set<BlobSource>
@@ -334,7 +334,7 @@ class StoreFetcher implements Fetcher {
   ): AsyncIterable<Uint8Array> {
     const { contributors, mayMix, signal, meter } = options
     const { clock, log } = this.#deps
-    return bytesFromAny({ clock, log, health: this.#health }, trail, ref, {
+    return streamFromSources({ clock, log, health: this.#health }, trail, ref, {
       mayMix,
       signal,
       onPiece: (source, byteCount, usedBytes) => {
@@ -362,7 +362,7 @@ class StoreFetcher implements Fetcher {
       sum.mirror += mirror
     }
     const work = [
-      ...batches(missing.filter((ref) => ref.size <= SMALL_BLOB_BYTES_MAX)),
+      ...splitIntoBatches(missing.filter((ref) => ref.size <= SMALL_BLOB_BYTES_MAX)),
       ...missing.filter((ref) => ref.size > SMALL_BLOB_BYTES_MAX).map((ref) => [ref]),
     ]
     await mapLimited(work, SLOTS, async (batch) => {
@@ -413,7 +413,7 @@ class StoreFetcher implements Fetcher {
   async #fetchTogether(
     refs: readonly BlobRef[],
     done: Map<Digest, FetchedBytes>,
-    trail: Trail,
+    trail: SourceQueue,
     options: BatchOptions,
   ): Promise<void> {
     const { signal, meter, listings } = options
@@ -423,7 +423,7 @@ class StoreFetcher implements Fetcher {
     await this.#slots.acquire(slots, signal)
     try {
       while (rest.size > 0) {
-        const begun = await firstToBegin(
+        const begun = await hedgedFetch(
           { clock: this.#deps.clock, health: this.#health },
           trail,
           async (source, sourceSignal) => {
@@ -456,7 +456,7 @@ class StoreFetcher implements Fetcher {
     state: {
       readonly rest: Map<Digest, BlobRef>
       readonly done: Map<Digest, FetchedBytes>
-      readonly trail: Trail
+      readonly trail: SourceQueue
       readonly signal: AbortSignal
       readonly meter: FetchMeter | undefined
       readonly listings: ReceivedListings | undefined
@@ -496,7 +496,7 @@ class StoreFetcher implements Fetcher {
       if (!hasCode(failure.error, 'MESH0502')) throw failure.error
       this.#noteWrong(trail, source, failure.digest, failure.error)
     } else if (end === 'all') this.#health.noteHit(source)
-    else if (end === 'some') trail.note(source, LACKS_IT)
+    else if (end === 'some') trail.note(source, SOURCE_LACKS_BLOB)
     else {
       trail.note(source, end.message)
       this.#health.noteBroken(source, end, this.#deps.clock.nowMs())
@@ -594,7 +594,7 @@ class StoreFetcher implements Fetcher {
     located: AskLocations,
     results: ReadonlyMap<string, string>,
     isFit: (source: BlobSource) => boolean = () => true,
-  ): Trail {
+  ): SourceQueue {
     const { hints = [], relay } = options
     const others = async (): Promise<readonly BlobSource[]> => {
       const sources = await located()
@@ -604,8 +604,8 @@ class StoreFetcher implements Fetcher {
       (stage: () => Promise<readonly BlobSource[]>): (() => Promise<readonly BlobSource[]>) =>
       async () =>
         (await stage()).filter(isFit)
-    const mayHave = ({ name }: BlobSource): boolean => trail.results.get(name) !== LACKS_IT
-    const trail: Trail = new Trail(
+    const mayHave = ({ name }: BlobSource): boolean => trail.results.get(name) !== SOURCE_LACKS_BLOB
+    const trail: SourceQueue = new SourceQueue(
       { health: this.#health },
       [async () => [...(relay?.found ?? []), ...hints], others, async () => this.#mirrors].map(fit),
       results,
@@ -621,7 +621,7 @@ class StoreFetcher implements Fetcher {
     const ask = async (): Promise<ReadonlyMap<Digest, readonly BlobSource[]>> => {
       if (locate === undefined) return new Map()
       try {
-        return await within(
+        return await awaitWithTimeout(
           clock,
           locate(refs, { within: tree, signal }),
           LOCATE_MS,

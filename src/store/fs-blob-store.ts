@@ -14,7 +14,7 @@ import type { BlobRecord } from './blob-record.ts'
 import type { BlobReader, BlobStore, ReadOptions, StoredBlob, StoreStats } from './blob-store.ts'
 import { diskError } from './disk.ts'
 import { releaseSource } from './check-digest.ts'
-import type { BlobFiles, Gone } from './fs/blob-files.ts'
+import type { BlobFiles, BlobRemoval } from './fs/blob-files.ts'
 import { LINKS_MAX } from './fs/copy-file.ts'
 import { FileReader } from './fs/file-reader.ts'
 import { openToRead } from './fs/file-reads.ts'
@@ -25,7 +25,7 @@ import {
   writeSmall,
   writeStream,
 } from './fs/file-writer.ts'
-import { Intake } from './fs/intake.ts'
+import { FileImporter } from './fs/file-importer.ts'
 import {
   openStoreParts,
   type StoreDeps,
@@ -34,8 +34,8 @@ import {
 } from './fs/store-parts.ts'
 import { VerifiedReads } from './fs/verified-reads.ts'
 import type { GcReport, GcRequest } from './retention/collector.ts'
-import type { Amount, BlobClass } from './retention/gc-plan.ts'
-import type { KeptEntry } from './retention/kept.ts'
+import type { BlobTotals, BlobClass } from './retention/gc-plan.ts'
+import type { RetainedEntry } from './retention/retained-entry.ts'
 import type { Leases } from './retention/leases.ts'
 import { Listeners } from './retention/listeners.ts'
 import type { Pins } from './retention/pins.ts'
@@ -51,10 +51,10 @@ const IF_THERE = { throwIfNoEntry: false } as const
 /** Breakdown of the store's disk usage. */
 export interface StoreUsage {
   /** Usage by class. Each blob counts toward the first class that it matches. */
-  readonly classes: Readonly<Record<BlobClass, Amount>>
-  readonly executables: Amount
-  readonly partial: Amount
-  readonly trash: Amount
+  readonly classes: Readonly<Record<BlobClass, BlobTotals>>
+  readonly executables: BlobTotals
+  readonly partial: BlobTotals
+  readonly trash: BlobTotals
 }
 
 /** A disk-backed blob store with a quota and garbage collection. */
@@ -71,19 +71,19 @@ export interface FsBlobStore extends BlobStore {
   /** Called when garbage collection has not freed enough; writes that do not fit wait for the listener. */
   onShortage(listener: () => Promise<void>): Disposable
   /** Subscribes to removals. The listener is awaited before the files are deleted; an error cancels an eviction. */
-  onGone(listener: (gone: Gone) => void | Promise<void>): Disposable
+  onGone(listener: (gone: BlobRemoval) => void | Promise<void>): Disposable
   /** Subscribes to new blobs, which are reported once they would survive a process crash. */
   onStored(listener: (ref: BlobRef) => void): Disposable
   /** Moves a verified, finished file on the store's file system into the store. Throws MESH0502 on a size mismatch. */
   adopt(path: string, ref: BlobRef): Promise<void>
   /** Returns up to `countMax` entries that are kept only for other nodes, least recently used first. */
-  keptForOthers(countMax: number): Promise<KeptEntry[]>
+  keptForOthers(countMax: number): Promise<RetainedEntry[]>
   /** Recursively removes entries that other nodes now keep, except blobs still needed locally. */
-  leaveToOthers(entries: readonly KeptEntry[]): Promise<Amount>
+  leaveToOthers(entries: readonly RetainedEntry[]): Promise<BlobTotals>
   /** Like `has`, but it does not verify the blob: for a caller that reads it next. */
   isListed(digest: Digest): boolean
   /** Evicts blobs early, unless they are pinned, leased, or (without `isUrgent`) recently used. */
-  evict(digests: readonly Digest[], how?: { readonly isUrgent: boolean }): Promise<Amount>
+  evict(digests: readonly Digest[], how?: { readonly isUrgent: boolean }): Promise<BlobTotals>
   /** Runs LRU garbage collection. Runs are serialized; a million blobs take seconds. */
   collect(request: GcRequest): Promise<GcReport>
   /** Scans all blobs to compute disk usage; a million take seconds. */
@@ -111,7 +111,7 @@ export async function openFsBlobStore(
 class FileStore implements FsBlobStore {
   readonly #parts: StoreParts
   readonly #files: BlobFiles
-  readonly #intake: Intake
+  readonly #intake: FileImporter
   readonly #verified: VerifiedReads
   readonly #stored = new Listeners<BlobRef>()
 
@@ -120,7 +120,7 @@ class FileStore implements FsBlobStore {
     this.#files = parts.files
     this.#verified = new VerifiedReads(parts)
     const { workers, layout, keeper } = parts
-    this.#intake = new Intake({
+    this.#intake = new FileImporter({
       workers,
       newTemporary: () => layout.newTemporary(),
       has: async (ref) => (await this.missing([ref])).length === 0,
@@ -394,7 +394,7 @@ class FileStore implements FsBlobStore {
   onSpace(listener: (space: Space) => void | Promise<void>): Disposable {
     return this.#parts.meter.changes.add(listener)
   }
-  onGone(listener: (gone: Gone) => void | Promise<void>): Disposable {
+  onGone(listener: (gone: BlobRemoval) => void | Promise<void>): Disposable {
     return this.#files.gone.add(listener)
   }
   onShortage(listener: () => Promise<void>): Disposable {
@@ -403,8 +403,8 @@ class FileStore implements FsBlobStore {
   onStored(listener: (ref: BlobRef) => void): Disposable {
     return this.#stored.add(listener)
   }
-  async keptForOthers(countMax: number): Promise<KeptEntry[]> {
-    const found: (KeptEntry & { readonly usedAtMs: number })[] = []
+  async keptForOthers(countMax: number): Promise<RetainedEntry[]> {
+    const found: (RetainedEntry & { readonly usedAtMs: number })[] = []
     let seen = 0
     for (const { digest, kind } of this.#parts.leases.forOthers()) {
       if (++seen % LOOKUPS_PER_TURN === 0) await nextTurn()
@@ -418,12 +418,12 @@ class FileStore implements FsBlobStore {
       .map(({ digest, kind, size }) => ({ digest, kind, size }))
   }
 
-  leaveToOthers(entries: readonly KeptEntry[]): Promise<Amount> {
+  leaveToOthers(entries: readonly RetainedEntry[]): Promise<BlobTotals> {
     this.#parts.leases.leaveToOthers(entries.map(({ digest }) => digest))
     return this.#parts.keeper.drop(entries, 'moved')
   }
 
-  evict(digests: readonly Digest[], { isUrgent = false } = {}): Promise<Amount> {
+  evict(digests: readonly Digest[], { isUrgent = false } = {}): Promise<BlobTotals> {
     const entries = digests.map((digest) => ({ digest, kind: 'file' as const }))
     return this.#parts.keeper.drop(entries, isUrgent ? 'displaced' : 'evicted')
   }

@@ -2,12 +2,15 @@
 import { createBrotliDecompress, createGunzip, createInflate } from 'node:zlib'
 import { pipeline, type Readable } from 'node:stream'
 import { unzstd } from '../formats/unzstd.ts'
-import { BATCH_HEAD_BYTES, BatchCutter, type BatchBlob } from '../wire/blobs/blob-batch.ts'
+import { BATCH_HEAD_BYTES, BatchParser, type BatchBlob } from '../wire/blobs/blob-batch.ts'
 import type { BlobRef, Digest } from '../wire/core/digest.ts'
 import { SMALL_BLOB_BYTES_MAX, SourceError } from './blob-source.ts'
 
 /** Decodes a body's Content-Encoding. Throws SourceError for an unknown encoding. */
-export function decoded(body: Readable, encoding: string | undefined): AsyncIterable<Uint8Array> {
+export function decodeContentEncoding(
+  body: Readable,
+  encoding: string | undefined,
+): AsyncIterable<Uint8Array> {
   if (encoding === undefined) return body
   if (encoding === 'zstd') return unzstd(body)
   const decoders: Record<string, () => NodeJS.ReadWriteStream & Readable> = {
@@ -31,7 +34,7 @@ export function decoded(body: Readable, encoding: string | undefined): AsyncIter
 }
 
 /** Skips `skipBytes` and yields the rest. Throws SourceError unless that is exactly `lengthBytes`. */
-export async function* exactly(
+export async function* withExactLength(
   source: AsyncIterable<Uint8Array>,
   { skipBytes, lengthBytes }: { readonly skipBytes: number; readonly lengthBytes: number },
 ): AsyncGenerator<Uint8Array> {
@@ -56,7 +59,7 @@ export async function* parseBatch(
 ): AsyncGenerator<BatchBlob> {
   const rest = new Set(wanted.keys())
   let extraBytes = 0
-  const batch = new BatchCutter(({ digest, size }) => {
+  const batch = new BatchParser(({ digest, size }) => {
     const isAsked = rest.delete(digest)
     if (!isAsked) extraBytes += BATCH_HEAD_BYTES + size
     if (isAsked ? size > SMALL_BLOB_BYTES_MAX : extraBytes > extraBytesMax)

@@ -8,11 +8,15 @@ import type { IncomingMessage, ServerResponse } from 'node:http'
 import { TLSSocket } from 'node:tls'
 import type { Logger } from 'pino'
 import { hasCode, MeshError, type ErrorCode } from '../base/errors.ts'
-import { whenClientLeaves } from '../io/async/client-left.ts'
+import { abortOnDisconnect } from '../io/async/client-left.ts'
 import { collectBytes } from '../io/async/collect-bytes.ts'
-import { sent } from '../io/async/drained.ts'
+import { writeAndFlush } from '../io/async/drained.ts'
 import { batchPieces, type BatchBlob } from '../wire/blobs/blob-batch.ts'
-import { DIRECT_HEADER, Places, PLACES_STATUS } from '../wire/blobs/bucket.ts'
+import {
+  ACCEPTS_PRESIGNED_HEADER,
+  PresignedRanges,
+  PRESIGNED_RANGES_STATUS,
+} from '../wire/blobs/bucket.ts'
 import { encodeObject } from '../wire/codec/cbor.ts'
 import { CHUNKED_BYTES_MIN } from '../wire/blobs/chunk-list.ts'
 import {
@@ -29,11 +33,10 @@ import type { BlobRange, BlobReader } from './blob-store.ts'
 import type { Presigner } from './bucket/presigner.ts'
 import type { ChunkIndex } from './chunks/chunk-index.ts'
 import type { ReadableStore } from './mirror/pull-through.ts'
-import { BlobPacker, zstd } from './packing.ts'
+import { BlobCompressor, zstd } from './transfer-compression.ts'
 import type { ListingSender } from './trees/listing-sender.ts'
 import { openVerified } from './verified-blob.ts'
 
-/** Size of each write of a batch response. */
 const BATCH_WRITE_BYTES = 256 * 1024
 /** Number of concurrent blob reads per batch; on a pull-through mirror each may be slow. */
 const BATCH_READS = 16
@@ -43,7 +46,7 @@ const RETRY_AFTER_S = 5
 const FOR_EVER = 'public, max-age=31536000, immutable'
 const LIST_ENDING = '.chunks'
 /** Error text for write attempts, typically from build tools that expect an HTTP cache. */
-export const READ_ONLY =
+export const READ_ONLY_MESSAGE =
   'only reads are served here; a cache over HTTP is at /cache/NAME/: mesh cache create NAME'
 
 interface Deps {
@@ -67,7 +70,7 @@ interface Deps {
 export function casRoutes(
   deps: Deps,
 ): (request: IncomingMessage, response: ServerResponse) => Promise<boolean> {
-  const packer = new BlobPacker()
+  const packer = new BlobCompressor()
   return async (request, response) => {
     const path = (request.url ?? '').split('?', 1)[0] ?? ''
     if (!path.startsWith('/cas/') && !path.startsWith('/ac/')) return false
@@ -105,7 +108,7 @@ const REFUSALS: Readonly<
 }
 
 async function answer(
-  deps: Deps & { readonly packer: BlobPacker },
+  deps: Deps & { readonly packer: BlobCompressor },
   request: IncomingMessage,
   response: ServerResponse,
   path: string,
@@ -117,7 +120,7 @@ async function answer(
     return
   }
   if (request.method !== 'GET' && request.method !== 'HEAD') {
-    refuse(response, 405, READ_ONLY, { allow: 'GET, HEAD' })
+    refuse(response, 405, READ_ONLY_MESSAGE, { allow: 'GET, HEAD' })
     return
   }
   const isList = path.startsWith('/cas/') && path.endsWith(LIST_ENDING)
@@ -140,7 +143,7 @@ function digestOf(path: string): Digest | undefined {
 }
 
 async function sendBlob(
-  deps: Deps & { readonly packer: BlobPacker },
+  deps: Deps & { readonly packer: BlobCompressor },
   request: IncomingMessage,
   response: ServerResponse,
   digest: Digest,
@@ -216,7 +219,7 @@ async function sendBlob(
   }
   response.writeHead(status, { ...headers, ...lengths })
   if (reader.pour === undefined) for await (const bytes of reader) await write(response, bytes)
-  else await reader.pour((bytes) => sent(response, bytes))
+  else await reader.pour((bytes) => writeAndFlush(response, bytes))
   response.end()
 }
 
@@ -228,7 +231,7 @@ function openFor(
 ): Promise<BlobReader | undefined> {
   if (verifies(response.req)) return store.open(ref.digest, range)
   const fetch = async (): Promise<unknown> =>
-    repair?.(ref, whenClientLeaves(response)).catch((error: unknown) => {
+    repair?.(ref, abortOnDisconnect(response)).catch((error: unknown) => {
       if (!hasCode(error, 'MESH0501')) throw error
     })
   return openVerified({ store, fetch }, ref, range)
@@ -240,11 +243,11 @@ const verifies = ({ headers, socket }: IncomingMessage): boolean =>
   (socket instanceof TLSSocket && socket.getPeerX509Certificate() !== undefined)
 
 const presignerOf = (deps: Deps, request: IncomingMessage): Presigner | undefined =>
-  request.headers[DIRECT_HEADER] === undefined ? undefined : deps.presignerFor?.(request)
+  request.headers[ACCEPTS_PRESIGNED_HEADER] === undefined ? undefined : deps.presignerFor?.(request)
 
-function sendPlaces(response: ServerResponse, places: Places): void {
+function sendPlaces(response: ServerResponse, places: PresignedRanges): void {
   const headers = { 'cache-control': 'no-store', 'content-type': 'application/cbor' }
-  response.writeHead(PLACES_STATUS, headers).end(encodeObject(Places, places))
+  response.writeHead(PRESIGNED_RANGES_STATUS, headers).end(encodeObject(PresignedRanges, places))
 }
 
 async function sendResult(

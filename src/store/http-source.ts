@@ -7,7 +7,11 @@ import { Pool, type Dispatcher } from 'undici'
 import { sleep, type Clock } from '../base/clock.ts'
 import { MeshError, messageOf } from '../base/errors.ts'
 import { collectBytes } from '../io/async/collect-bytes.ts'
-import { DIRECT_HEADER, Places, PLACES_STATUS } from '../wire/blobs/bucket.ts'
+import {
+  ACCEPTS_PRESIGNED_HEADER,
+  PresignedRanges,
+  PRESIGNED_RANGES_STATUS,
+} from '../wire/blobs/bucket.ts'
 import {
   BASES_HEADER,
   encodeBases,
@@ -20,8 +24,8 @@ import { VERIFIES_HEADER, type BlobRef, type Digest } from '../wire/core/digest.
 import {
   BATCH_ITEMS_MAX,
   CONNECT_MS,
-  LIST_MS,
-  OnlyWhole,
+  CHUNK_LIST_TIMEOUT_MS,
+  RangeUnsupportedError,
   REQUESTS_AT_ONCE,
   SourceError,
   STALL_MS,
@@ -30,11 +34,11 @@ import {
   type FetchRange,
 } from './blob-source.ts'
 import { DirectReads } from './bucket/direct-reads.ts'
-import { receivedChunkList } from './cas/received-chunk-list.ts'
-import { decoded, exactly, parseBatch } from './http-body.ts'
-import { openOutward, withoutPassword } from './outward.ts'
+import { parseReceivedChunkList } from './cas/received-chunk-list.ts'
+import { decodeContentEncoding, withExactLength, parseBatch } from './http-body.ts'
+import { openRedirectingAgent, withoutPassword } from './external-http.ts'
 import { pinnedConnector, type PeerAccess } from './pinned-connector.ts'
-import { within, withStallLimit } from './stall-limit.ts'
+import { awaitWithTimeout, withStallLimit } from './stall-limit.ts'
 
 const BACKSTOP_MS = 30_000
 /** Initial delay after a 429 without Retry-After; doubles each time. */
@@ -100,7 +104,7 @@ class Http implements HttpSource {
     this.#origin = url.origin
     this.#open = () =>
       options.kind === 'mirror'
-        ? openOutward(options.url, { ...limits, connectMs: CONNECT_MS })
+        ? openRedirectingAgent(options.url, { ...limits, connectMs: CONNECT_MS })
         : new Pool(url.origin, {
             ...limits,
             pipelining: 1,
@@ -134,14 +138,17 @@ class Http implements HttpSource {
   ): Promise<ChunkList | undefined> {
     for (const layout of this.#layouts) {
       const path = `${this.#base}${layout(digest)}.chunks`
-      const response = await this.#request({ method: 'GET', path, limitMs: LIST_MS }, signal)
+      const response = await this.#request(
+        { method: 'GET', path, limitMs: CHUNK_LIST_TIMEOUT_MS },
+        signal,
+      )
       if (response.statusCode !== 200) {
         discard(response)
         continue
       }
-      const body = decoded(response.body, encodingOf(response))
+      const body = decodeContentEncoding(response.body, encodingOf(response))
       const bytes = await this.#collect(body, signal, OBJECT_BYTES_MAX)
-      return receivedChunkList(digest, bytes)
+      return parseReceivedChunkList(digest, bytes)
     }
     return undefined
   }
@@ -185,13 +192,13 @@ class Http implements HttpSource {
     const headers: Record<string, string> = isPart
       ? { range: `bytes=${offsetBytes}-${last}` }
       : { 'accept-encoding': this.#encoding }
-    if (isPart && lengthBytes !== undefined && !this.#sendsParts) throw new OnlyWhole()
+    if (isPart && lengthBytes !== undefined && !this.#sendsParts) throw new RangeUnsupportedError()
     const inviting = { ...headers, ...this.#invitation }
     let response = await this.#getInTime({ method: 'GET', path, headers: inviting }, signal)
-    if (response.statusCode === PLACES_STATUS && this.#direct !== undefined) {
+    if (response.statusCode === PRESIGNED_RANGES_STATUS && this.#direct !== undefined) {
       const bytes = await this.#direct.open(await this.#placesIn(response, signal), signal)
       if (bytes !== undefined)
-        return exactly(bytes, { skipBytes: 0, lengthBytes: endBytes - offsetBytes })
+        return withExactLength(bytes, { skipBytes: 0, lengthBytes: endBytes - offsetBytes })
       response = await this.#getInTime({ method: 'GET', path, headers }, signal)
     }
     if (response.statusCode === 206 && encodingOf(response) !== undefined) {
@@ -222,7 +229,7 @@ class Http implements HttpSource {
       // The server ignores Range. Remember that, since many more range requests would follow.
       discard(response)
       this.#sendsParts = false
-      throw new OnlyWhole()
+      throw new RangeUnsupportedError()
     }
     const encoding = encodingOf(response)
     const length = headerOf(response, 'content-length')
@@ -231,8 +238,11 @@ class Http implements HttpSource {
       discard(response)
       throw new SourceError('failed', `announced ${length} bytes of ${expectedLength}`)
     }
-    const body = decoded(response.body, encoding)
-    return exactly(this.#guard(body, signal), { skipBytes, lengthBytes: endBytes - offsetBytes })
+    const body = decodeContentEncoding(response.body, encoding)
+    return withExactLength(this.#guard(body, signal), {
+      skipBytes,
+      lengthBytes: endBytes - offsetBytes,
+    })
   }
 
   async *#fetchMany(
@@ -257,7 +267,7 @@ class Http implements HttpSource {
           signal,
         )
       let response = await ask(this.#invitation)
-      if (response.statusCode === PLACES_STATUS && this.#direct !== undefined) {
+      if (response.statusCode === PRESIGNED_RANGES_STATUS && this.#direct !== undefined) {
         yield* this.#direct.batch(await this.#placesIn(response, signal), wanted, signal)
         if (wanted.size === 0) continue
         response = await ask({})
@@ -266,20 +276,23 @@ class Http implements HttpSource {
         discard(response)
         throw new SourceError('failed', `answered ${response.statusCode} for a batch`)
       }
-      const body = decoded(response.body, encodingOf(response))
+      const body = decodeContentEncoding(response.body, encodingOf(response))
       yield* parseBatch(this.#guard(body, signal), wanted, bases && LISTINGS_BYTES_MAX)
     }
   }
 
   /** The header that allows a node to respond with presigned bucket URLs. */
   get #invitation(): Readonly<Record<string, string>> {
-    return this.#direct?.isWanted === true ? { [DIRECT_HEADER]: '1' } : {}
+    return this.#direct?.isWanted === true ? { [ACCEPTS_PRESIGNED_HEADER]: '1' } : {}
   }
 
-  async #placesIn({ body }: Dispatcher.ResponseData, signal: AbortSignal): Promise<Places> {
+  async #placesIn(
+    { body }: Dispatcher.ResponseData,
+    signal: AbortSignal,
+  ): Promise<PresignedRanges> {
     const bytes = await this.#collect(body, signal, OBJECT_BYTES_MAX)
     try {
-      return decodeObject(Places, bytes, 'places in a bucket')
+      return decodeObject(PresignedRanges, bytes, 'places in a bucket')
     } catch (error) {
       throw new SourceError('failed', messageOf(error), { cause: error })
     }
@@ -350,7 +363,7 @@ class Http implements HttpSource {
         headers,
         signal: AbortSignal.any([signal, controller.signal]),
       })
-      const response = await within(
+      const response = await awaitWithTimeout(
         this.#clock,
         answer,
         limitMs,

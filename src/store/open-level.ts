@@ -16,7 +16,7 @@ const WRITE_BUFFER_BYTES = 4 * 1024 * 1024
 
 export type Database = Level<Uint8Array, Uint8Array>
 
-export interface LevelPlace {
+export interface LevelOptions {
   readonly directory: string
   /** What the database contains, as in "the journal of accepted requests". */
   readonly holds: string
@@ -26,13 +26,17 @@ export interface LevelPlace {
 }
 
 /** Options for cache databases, whose corruption is never reported. A node has several, with small entries. */
-export const CACHE = { holds: 'a cache', without: 'it is made anew', writeBufferBytes: 1024 * 1024 }
+export const CACHE_DB_OPTIONS = {
+  holds: 'a cache',
+  without: 'it is made anew',
+  writeBufferBytes: 1024 * 1024,
+}
 
 /**
  * Opens or makes a database. Throws MESH0105 when another process has it open, MESH0109 when it is damaged,
  * MESH0503 when the disk is full.
  */
-export async function openLevel(place: LevelPlace): Promise<Database> {
+export async function openLevel(place: LevelOptions): Promise<Database> {
   const { directory } = place
   // LevelDB would create an empty database and remove the files of the old one.
   if (hasLostItsRoot(directory)) throw damaged(place, 'the file CURRENT is missing')
@@ -53,12 +57,12 @@ export async function openLevel(place: LevelPlace): Promise<Database> {
 /** Opens a cache database and reads it with `load`. A corrupt database is deleted and recreated. */
 export async function openCache<T>(
   deps: { readonly log: Logger },
-  options: Pick<LevelPlace, 'directory' | 'writeBufferBytes'>,
+  options: Pick<LevelOptions, 'directory' | 'writeBufferBytes'>,
   load: (db: Database) => Promise<T>,
 ): Promise<T> {
   const { directory } = options
   const attempt = async (): Promise<T> => {
-    const db = await openLevel({ ...CACHE, ...options })
+    const db = await openLevel({ ...CACHE_DB_OPTIONS, ...options })
     try {
       return await load(db)
     } catch (error) {
@@ -69,7 +73,7 @@ export async function openCache<T>(
   try {
     return await attempt()
   } catch (error) {
-    if (!isDamage(error)) throw error
+    if (!isCorruptionError(error)) throw error
     deps.log.warn({ err: error, directory }, 'cache was damaged and is made anew')
     await rm(directory, { recursive: true, force: true })
     return attempt()
@@ -77,20 +81,20 @@ export async function openCache<T>(
 }
 
 /** Marks a corrupt cache so that the next open recreates it. */
-export function condemnCache(db: Database): void {
+export function markCacheCorrupt(db: Database): void {
   rmSync(join(db.location, 'CURRENT'), { force: true })
 }
 
 /** Reads all entries of a database that is not a cache. Throws MESH0109 if that fails. */
 export async function* readAll(
   db: Database,
-  place: LevelPlace,
+  place: LevelOptions,
 ): AsyncGenerator<[Uint8Array, Uint8Array]> {
   const iterator = db.iterator()
   try {
     for (;;) {
       const entry = await iterator.next().catch((error: unknown) => {
-        throw isDamage(error) ? damaged(place, messageOf(error), error) : error
+        throw isCorruptionError(error) ? damaged(place, messageOf(error), error) : error
       })
       if (entry === undefined) return
       yield entry
@@ -118,7 +122,7 @@ export async function syncLogs(db: Database): Promise<void> {
 }
 
 /** Whether an error at opening or reading a database means that its files are damaged. */
-export function isDamage(error: unknown): boolean {
+export function isCorruptionError(error: unknown): boolean {
   if (hasCode(error, 'MESH0109', 'LEVEL_CORRUPTION')) return true
   // A file is missing, or shorter than its index says.
   return (
@@ -129,7 +133,7 @@ export function isDamage(error: unknown): boolean {
 
 /** Builds the error for a corrupt database that is not a cache. */
 function damaged(
-  { directory, holds, without }: LevelPlace,
+  { directory, holds, without }: LevelOptions,
   reason: string,
   cause?: unknown,
 ): MeshError {
@@ -143,14 +147,14 @@ function damaged(
   })
 }
 
-function openingError(place: LevelPlace, error: unknown): unknown {
+function openingError(place: LevelOptions, error: unknown): unknown {
   const { directory } = place
   const cause = error instanceof Error && error.cause !== undefined ? error.cause : error
   const reason = messageOf(cause)
   const options = { where: directory, cause: error }
   if (hasCode(cause, 'LEVEL_LOCKED'))
     return new MeshError('MESH0105', `${directory} is open in another process`, options)
-  if (isDamage(cause)) return damaged(place, reason, error)
+  if (isCorruptionError(cause)) return damaged(place, reason, error)
   if (!hasCode(cause, 'LEVEL_IO_ERROR')) return error
   if (/Permission denied|Read-only file system/.test(reason))
     return new MeshError('MESH0104', `${place.holds} cannot be opened: ${reason}`, options)

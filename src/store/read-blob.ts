@@ -20,16 +20,16 @@ export function readerOf(store: Store): ReadBlob {
 }
 
 /** Passes a blob's bytes to `take`, reusing buffers as `BlobReader.pour` does. */
-export async function pourBlob(
+export async function pipeBlob(
   store: Store,
   ref: BlobRef,
   take: (bytes: Uint8Array) => Promise<void>,
 ): Promise<void> {
-  await pourFrom(await openBlob(store, ref), take)
+  await pipeBlobReader(await openBlob(store, ref), take)
 }
 
 /** Calls `BlobReader.pour`, or iterates if the reader lacks that method. */
-export async function pourFrom(
+export async function pipeBlobReader(
   reader: BlobReader,
   take: (bytes: Uint8Array) => Promise<void>,
 ): Promise<void> {

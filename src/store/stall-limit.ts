@@ -1,5 +1,5 @@
 /** Timeouts for streams and promises. */
-import { setLimit, type Clock, type Timer } from '../base/clock.ts'
+import { setPeerTimeout, type Clock, type Timer } from '../base/clock.ts'
 
 /**
  * Passes `source` through, throwing `stalled()` if an item takes longer than `limitMs`. Time spent in the consumer does
@@ -15,7 +15,7 @@ export async function* withStallLimit<T>(
   let isEnded = false
   try {
     for (;;) {
-      const next = await within(clock, iterator.next(), limitMs, stalled)
+      const next = await awaitWithTimeout(clock, iterator.next(), limitMs, stalled)
       if (next.done === true) {
         isEnded = true
         return
@@ -28,7 +28,7 @@ export async function* withStallLimit<T>(
 }
 
 /** Awaits `promise`, or throws `late()` after `limitMs` and ignores the later outcome. */
-export async function within<T>(
+export async function awaitWithTimeout<T>(
   clock: Clock,
   promise: Promise<T>,
   limitMs: number,
@@ -36,7 +36,7 @@ export async function within<T>(
 ): Promise<T> {
   let timer: Timer | undefined
   const limit = new Promise<never>((_, reject) => {
-    timer = setLimit(clock, limitMs, () => reject(late()))
+    timer = setPeerTimeout(clock, limitMs, () => reject(late()))
   })
   try {
     return await Promise.race([promise, limit])

@@ -2,8 +2,8 @@
 import { MeshError } from '../base/errors.ts'
 import { cidOf, type BlobRef } from '../wire/core/digest.ts'
 import type { BlobRange, BlobReader, BlobStore } from './blob-store.ts'
-import { DamagedPiece } from './check-digest.ts'
-import { pourFrom } from './read-blob.ts'
+import { CorruptPieceError } from './check-digest.ts'
+import { pipeBlobReader } from './read-blob.ts'
 
 interface Source {
   readonly store: Pick<BlobStore, 'open'>
@@ -29,7 +29,7 @@ export async function openVerified(
     return undefined
   }
   const openRest = async (cause: unknown): Promise<BlobReader> => {
-    if (!(cause instanceof DamagedPiece)) throw cause
+    if (!(cause instanceof CorruptPieceError)) throw cause
     const rest = await fetch().then(open)
     if (rest !== undefined) return rest
     const message = `${cidOf(digest)} was damaged at this node, and no other node has sent it`
@@ -50,16 +50,16 @@ export async function openVerified(
       }
     },
     pour: (take) =>
-      pourFrom(first, (bytes) => {
+      pipeBlobReader(first, (bytes) => {
         sentBytes += bytes.byteLength
         return take(bytes)
-      }).catch(async (error: unknown) => pourFrom(await openRest(error), take)),
+      }).catch(async (error: unknown) => pipeBlobReader(await openRest(error), take)),
     [Symbol.asyncDispose]: () => first[Symbol.asyncDispose](),
   }
 }
 
 /** Extracts a range from a stream that is verified only at its end, holding back the range's last bytes until then. */
-export async function* rangeOfWhole(
+export async function* sliceVerifiedStream(
   whole: AsyncIterable<Uint8Array>,
   { offsetBytes = 0, lengthBytes = Infinity }: BlobRange,
 ): AsyncGenerator<Uint8Array> {

@@ -15,7 +15,6 @@ export interface Outcome {
 
 export const unitOf = ({ unit = 'compile' }: BuildReport): string => unit
 
-/** Lists the outcomes that occurred. */
 export function reportOutcomes({ unit, counts }: BuildReport): Outcome[] {
   const { localHit, remoteHit, remote, local, failed } = counts
   const outcomes =
@@ -36,7 +35,6 @@ export function reportOutcomes({ unit, counts }: BuildReport): Outcome[] {
   )
 }
 
-/** Lists the outcomes of a build without a report, from its job counts. */
 export const jobOutcomes = ({ counts }: Pick<RequestView, 'counts'>): Outcome[] =>
   [
     { kind: 'cached', label: 'cache hits', count: counts.cached },

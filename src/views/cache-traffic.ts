@@ -23,12 +23,10 @@ export const hitPercents = ({ hits, misses }: Pick<Series, 'hits' | 'misses'>): 
 export const entriesText = (count: number): string =>
   `${count} ${count === 1 ? 'entry' : 'entries'}`
 
-/** The role of a node in serving the caches. */
-export const dutiesText = ({ isKeeper, isEndpoint }: CacheNodeView): string =>
+export const cacheRoleText = ({ isKeeper, isEndpoint }: CacheNodeView): string =>
   [...(isEndpoint ? ['endpoint'] : []), isKeeper ? 'stores all values' : 'fetches values'].join(
     ', ',
   )
 
-/** Returns the URLs at which cache clients reach a node. */
 export const urlsOf = ({ url, plainUrl }: CacheNodeView): string[] =>
   [...new Set([url, plainUrl])].filter((one) => one !== undefined)

@@ -1,13 +1,13 @@
 /** Converts a finished request to OpenTelemetry spans in OTLP JSON, using the CI/CD semantic conventions. */
 import type { JobView, RequestView } from '../wire/api/api.ts'
 import { parentSpanOf, spanIdOf, traceIdOf } from '../wire/core/traceparent.ts'
-import { PHASES, spansOf, type Needs, type Span } from './spans.ts'
+import { PHASES, spansOf, type DependencyMap, type Span } from './spans.ts'
 
-export interface Finished {
+export interface FinishedRequest {
   readonly request: RequestView
   readonly traceparent: string | undefined
   readonly jobs: readonly JobView[]
-  readonly needs: Needs
+  readonly needs: DependencyMap
 }
 
 interface Attribute {
@@ -38,7 +38,7 @@ const RESULTS: Readonly<Record<string, string>> = {
 }
 
 /** Returns the request's span, then spans for each job's waits and attempts, with child spans for the phases. */
-export function otlpSpans({ request, traceparent, jobs, needs }: Finished): OtlpSpan[] {
+export function otlpSpans({ request, traceparent, jobs, needs }: FinishedRequest): OtlpSpan[] {
   const { id, submittedAt, endedAt, state } = request
   const traceId = traceIdOf({ id, traceparent })
   const parentSpanId = parentSpanOf({ id, traceparent })

@@ -1,4 +1,4 @@
 /** Suffixes that identify the `mesh status` problems for which the dashboard lists individual jobs or nodes. */
-export const SEE_WAITING = 'mesh jobs --state waiting'
-export const SEE_LOST = 'lost: mesh nodes'
-export const SEE_SPACE = 'mesh du'
+export const WAITING_JOBS_HINT = 'mesh jobs --state waiting'
+export const LOST_NODES_HINT = 'lost: mesh nodes'
+export const DISK_SPACE_HINT = 'mesh du'

@@ -14,7 +14,7 @@ export interface Report {
 }
 
 /** Ends the request and all running attempts at time `at`, so that durations in the static page do not grow. */
-export function stillAt({ request, jobs, ...rest }: Report, at: string): Report {
+export function freezeReportAt({ request, jobs, ...rest }: Report, at: string): Report {
   return {
     ...rest,
     request: { ...request, endedAt: request.endedAt ?? at },

@@ -21,7 +21,7 @@ export function rowsOf(answer: unknown): Map<string, unknown> {
 }
 
 /** Reassembles a response from its rows. List entries keep the order of their rows. */
-export function answerOf(rows: Rows): unknown {
+export function responseFromRows(rows: Rows): unknown {
   const answer: Record<string, unknown> = {}
   const lists = new Map<string, unknown[]>()
   for (const [key, value] of rows) {

@@ -5,8 +5,6 @@
 
 const HASHED = /^(.+\.[A-Za-z]\w*|check-.*(?:cc|\+\+|clang)[\d.-]*)-[2-9a-hjkmnp-tv-z]{10}$/
 
-/** Strips the hash suffix from a job name, if it has one. */
 export const shortName = (name: string): string => HASHED.exec(name)?.[1] ?? name
 
-/** A glob that matches every name with this short name. */
-export const hashedNames = (short: string): string => `${short}-${'?'.repeat(10)}`
+export const hashedNameGlob = (short: string): string => `${short}-${'?'.repeat(10)}`

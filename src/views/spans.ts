@@ -1,16 +1,16 @@
 /** Computes a request's timeline: when each job waited, and when and where it ran. */
 import type { AttemptView, JobView } from '../wire/api/api.ts'
 
-export interface Traced {
+export interface TimelineInput {
   /** The request's submission time. `nowMs` is the end time for spans that are still running. */
   readonly fromMs: number
   readonly nowMs: number
   readonly jobs: readonly JobView[]
   /** Maps each derivation's name to the names of its dependencies. */
-  readonly needs: Needs
+  readonly needs: DependencyMap
 }
 
-export type Needs = ReadonlyMap<string, readonly string[]>
+export type DependencyMap = ReadonlyMap<string, readonly string[]>
 
 /** One attempt, or the time that a job waited for its first one. */
 export interface Span {
@@ -27,7 +27,7 @@ export const PHASES = ['fetch', 'build', 'upload'] as const
 /** Shorter waits are only scheduling overhead and get no span. */
 const WAIT_MS_MIN = 5
 
-export function spansOf(traced: Traced): { readonly spans: Span[]; readonly waits: Span[] } {
+export function spansOf(traced: TimelineInput): { readonly spans: Span[]; readonly waits: Span[] } {
   const spans = attemptSpans(traced.jobs, traced.nowMs)
   return { spans, waits: waitsOf(traced, spans) }
 }
@@ -51,7 +51,7 @@ function spanOf(job: JobView, attempt: AttemptView, nowMs: number): Span {
 }
 
 /** Returns a span for each job from the completion of its dependencies to its first attempt. */
-function waitsOf({ fromMs, nowMs, jobs, needs }: Traced, spans: readonly Span[]): Span[] {
+function waitsOf({ fromMs, nowMs, jobs, needs }: TimelineInput, spans: readonly Span[]): Span[] {
   const firstMs = new Map<string, number>()
   const doneMs = new Map<string, number>()
   for (const { job, attempt, fromMs: beganMs, toMs } of spans) {
@@ -77,7 +77,7 @@ interface InTime {
 }
 
 /** Assigns each span the first free row in its group, so that concurrent spans get different rows. */
-export function rowsInTime<S extends InTime>(spans: readonly S[]): Map<S, number> {
+export function assignSpanRows<S extends InTime>(spans: readonly S[]): Map<S, number> {
   const rows = new Map<S, number>()
   const freeMs = new Map<string, number[]>()
   for (const span of spans.toSorted((a, b) => a.fromMs - b.fromMs)) {
@@ -92,7 +92,7 @@ export function rowsInTime<S extends InTime>(spans: readonly S[]): Map<S, number
 }
 
 /** Returns the critical path: the chain from the last job back through each job's last-finishing dependency. */
-export function criticalPath(spans: readonly Span[], needs: Needs): Span[] {
+export function criticalPath(spans: readonly Span[], needs: DependencyMap): Span[] {
   const last = new Map<string, Span>()
   for (const span of spans)
     if (span.toMs >= (last.get(span.job.name)?.toMs ?? 0)) last.set(span.job.name, span)

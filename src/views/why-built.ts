@@ -1,12 +1,12 @@
 /** Explains cache misses by comparing each derivation with its version in the previous request of the same name. */
 import type { JobView, RequestView } from '../wire/api/api.ts'
 import type { Graph } from '../wire/jobs/derivation.ts'
-import { needsOf } from './needs.ts'
-import type { Needs } from './spans.ts'
+import { dependencyMapOf } from './dependencies.ts'
+import type { DependencyMap } from './spans.ts'
 
 type Derivation = Omit<Graph['derivations'][number], 'fetch'>
 
-export interface Compared {
+export interface GraphComparison {
   readonly jobs: readonly JobView[]
   readonly graph: GraphLike
   /** The graph of the previous request with the same name, if there is a readable one. */
@@ -17,13 +17,13 @@ interface GraphLike {
 }
 
 /** Returns the reason for each cache miss, keyed by job name. */
-export function whyBuilt({ jobs, graph, earlier }: Compared): Map<string, string> {
+export function whyBuilt({ jobs, graph, earlier }: GraphComparison): Map<string, string> {
   const before = new Map(earlier?.derivations.map((derivation) => [derivation.name, derivation]))
   const now = new Map(graph.derivations.map((derivation) => [derivation.name, derivation]))
   const built = new Set(
     jobs.filter(({ cached, attempts }) => !cached && attempts.length > 0).map(({ name }) => name),
   )
-  const needs = needsOf(graph)
+  const needs = dependencyMapOf(graph)
   const reasons = new Map<string, string>()
   for (const name of built) {
     const derivation = now.get(name)
@@ -64,7 +64,11 @@ function changeOf(before: Derivation | undefined, now: Derivation): string | und
   return fields.length > 0 ? `changed: ${fields.join(', ')}` : undefined
 }
 
-function needReason(name: string, needs: Needs, built: ReadonlySet<string>): string | undefined {
+function needReason(
+  name: string,
+  needs: DependencyMap,
+  built: ReadonlySet<string>,
+): string | undefined {
   const changed = (needs.get(name) ?? []).filter((need) => built.has(need))
   return changed.length === 0 ? undefined : `dependencies that were rebuilt: ${listed('', changed)}`
 }
@@ -87,7 +91,7 @@ function changedKeys(
 }
 
 /** API path that lists the candidates for the previous request. */
-export const EARLIER_PATH = '/api/requests?limit=500&outputs=0'
+export const RECENT_REQUESTS_PATH = '/api/requests?limit=500&outputs=0'
 
 type Listed = Pick<RequestView, 'id' | 'name' | 'user' | 'submittedAt'>
 
@@ -101,10 +105,10 @@ export async function earlierGraph<G>(
   all: readonly Listed[],
   read: (id: string) => Promise<G | undefined>,
 ): Promise<G | undefined> {
-  const last = earlierOf(request, all)
+  const last = previousRequestOf(request, all)
   const graph = last && (await read(last.id))
   if (graph !== undefined || last?.user === request.user) return graph
-  const own = earlierOf(
+  const own = previousRequestOf(
     request,
     all.filter(({ user }) => user === request.user),
   )
@@ -112,7 +116,7 @@ export async function earlierGraph<G>(
 }
 
 /** Returns the latest request in `all` that precedes `request` and has the same name. */
-export function earlierOf<R extends Omit<Listed, 'user'>>(
+export function previousRequestOf<R extends Omit<Listed, 'user'>>(
   request: R,
   all: readonly R[],
 ): R | undefined {

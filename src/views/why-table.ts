@@ -1,6 +1,6 @@
 /** The table of `mesh why`: a row for each requirement, a column for each node or kind of nodes. Pure. */
 import { plural } from '../base/units.ts'
-import type { Verdict, Why } from '../wire/api/api.ts'
+import type { RequirementVerdict, WhyResponse } from '../wire/api/api.ts'
 
 /** With more nodes than this, those that are alike share a column. */
 const NODES_APART_MAX = 12
@@ -21,10 +21,10 @@ export interface WhyTable {
 
 interface Column {
   readonly title: string
-  readonly verdicts: readonly Verdict[]
+  readonly verdicts: readonly RequirementVerdict[]
 }
 
-export function whyTable(why: Why): WhyTable {
+export function whyTable(why: WhyResponse): WhyTable {
   const columns = columnsOf(why)
   return {
     columns: columns.map(({ title }) => title),
@@ -37,7 +37,7 @@ export function whyTable(why: Why): WhyTable {
   }
 }
 
-function columnsOf({ nodes, groups, nodeCount = nodes.length }: Why): Column[] {
+function columnsOf({ nodes, groups, nodeCount = nodes.length }: WhyResponse): Column[] {
   if (groups !== undefined && (nodeCount > NODES_APART_MAX || nodes.length < nodeCount))
     return groups.map(({ title, count, verdicts }) => ({
       title: count === 1 ? shortened(title) : `${shortened(title)} (${plural(count, 'node')})`,
@@ -47,7 +47,7 @@ function columnsOf({ nodes, groups, nodeCount = nodes.length }: Why): Column[] {
 }
 
 /** Two nodes may have one name: then the end of the peer id tells them apart. */
-function titleOf(node: Why['nodes'][number], nodes: Why['nodes']): string {
+function titleOf(node: WhyResponse['nodes'][number], nodes: WhyResponse['nodes']): string {
   const isUnique = nodes.every((other) => other === node || other.node !== node.node)
   return isUnique || node.peerId === undefined
     ? shortened(node.node)
@@ -59,7 +59,7 @@ const shortened = (name: string): string =>
 
 /** Selects the requirements to show. Older daemons send no selection, so all are shown. */
 function rowsOf(
-  why: Why,
+  why: WhyResponse,
   columns: readonly Column[],
 ): { readonly requirement: string; readonly label: string }[] {
   const all = columns.flatMap(({ verdicts }) => verdicts)
@@ -76,11 +76,11 @@ function rowsOf(
 }
 
 /** Returns a requirement's label, such as `memory >= 32 GiB`. */
-export const labelOf = ({ requirement, req, want }: Verdict): string =>
+export const labelOf = ({ requirement, req, want }: RequirementVerdict): string =>
   req ?? (requirement === 'state' ? requirement : `${requirement} ${want}`)
 
 /** Formats a verdict: `yes`, `no` (temporary) or `NO` (permanent) with the node's value, or `no*` (see the note). */
-function cellOf(verdict: Verdict | undefined): Cell {
+function cellOf(verdict: RequirementVerdict | undefined): Cell {
   if (verdict === undefined) return { text: '-', tone: 'dim' }
   const have = withoutUnit(verdict.brief ?? verdict.have, verdict.want)
   if (verdict.requirement === 'state') return { text: have, tone: verdict.ok ? undefined : 'warn' }

@@ -2,7 +2,7 @@
 import type { Problem } from '../wire/api/api.ts'
 
 /** An error response from the node or the coordinator. */
-export class Refused extends Error {
+export class ApiError extends Error {
   readonly problem: Problem
   constructor(problem: Problem) {
     super(problem.detail)
@@ -10,13 +10,13 @@ export class Refused extends Error {
   }
 }
 
-/** Fetches JSON, which the node has already validated. Throws `Refused`. */
-export async function ask<T>(path: string): Promise<T> {
+/** Fetches JSON, which the node has already validated. Throws `ApiError`. */
+export async function getJson<T>(path: string): Promise<T> {
   return await answered<T>(await fetch(path))
 }
 
-/** Posts JSON and returns the response. Throws `Refused`. */
-export async function order<T>(path: string, body: object = {}): Promise<T> {
+/** Posts JSON and returns the response. Throws `ApiError`. */
+export async function postJson<T>(path: string, body: object = {}): Promise<T> {
   const headers = { 'content-type': 'application/json' }
   return await answered<T>(
     await fetch(path, { method: 'POST', headers, body: JSON.stringify(body) }),
@@ -24,7 +24,7 @@ export async function order<T>(path: string, body: object = {}): Promise<T> {
 }
 
 /** Redirects to the login page, which returns to the current URL afterwards. */
-export function toLogin(): void {
+export function redirectToLogin(): void {
   const to = encodeURIComponent(location.pathname + location.search)
   location.assign(`/login?to=${to}${location.hash}`)
 }
@@ -32,7 +32,7 @@ export function toLogin(): void {
 async function answered<T>(response: Response): Promise<T> {
   const text = await response.text()
   if (response.ok) return JSON.parse(text)
-  throw new Refused(problemIn(text, response.status))
+  throw new ApiError(problemIn(text, response.status))
 }
 
 const NOTHING: Problem = { status: 0, code: '', title: '', detail: '', hints: [] }
@@ -50,11 +50,11 @@ export function problemIn(text: string, status: number): Problem {
 }
 
 /** Returns whether the node was unreachable: a network error, or a gateway error from a reverse proxy. */
-export const isLost = (error: unknown): boolean =>
+export const isConnectionError = (error: unknown): boolean =>
   error instanceof TypeError ||
-  (error instanceof Refused && [502, 504].includes(error.problem.status))
+  (error instanceof ApiError && [502, 504].includes(error.problem.status))
 
 export const problemOf = (error: unknown): Problem =>
-  error instanceof Refused
+  error instanceof ApiError
     ? error.problem
     : { ...NOTHING, detail: 'the node does not answer: it may be restarting' }

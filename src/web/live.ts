@@ -1,8 +1,8 @@
 /** Live API responses. One resumable event stream carries the updates for all paths that a page watches. */
 import { useEffect, useMemo, useState } from 'preact/hooks'
-import { answerOf } from '../views/rows.ts'
+import { responseFromRows } from '../views/rows.ts'
 import type { Problem } from '../wire/api/api.ts'
-import { ask, problemOf, toLogin } from './api.ts'
+import { getJson, problemOf, redirectToLogin } from './api.ts'
 import { every, later, now } from './time.ts'
 
 /** Idle timeout of the stream. The node sends an event at least every ten seconds. */
@@ -156,10 +156,10 @@ class Stream {
       // EventSource does not retry after a non-stream response, such as from an expired login or a starting node.
       if (source.readyState !== EventSource.CLOSED) return
       this.#retry = later(RETRY_MS, () => {
-        ask('/api/whoami').then(
+        getJson('/api/whoami').then(
           () => this.#open(),
           (error: unknown) => {
-            if (problemOf(error).status === 403) toLogin()
+            if (problemOf(error).status === 403) redirectToLogin()
             else this.#open()
           },
         )
@@ -217,7 +217,7 @@ class Known {
     for (const key of gone) this.#rows.delete(key)
     for (const [key, value] of Object.entries(others)) this.#rows.set(key, value)
     if (more) return
-    const answer = this.#rows.size === 0 ? undefined : answerOf(this.#rows)
+    const answer = this.#rows.size === 0 ? undefined : responseFromRows(this.#rows)
     this.answered = { answer, problem: this.#problem }
   }
 }
@@ -227,7 +227,7 @@ interface Answered {
   readonly problem: Problem | undefined
 }
 
-export interface Live<A> {
+export interface LiveResponses<A> {
   /** The responses that have arrived so far. */
   readonly answers: Partial<A>
   /** The first error among the watched paths. */
@@ -237,7 +237,7 @@ export interface Live<A> {
 /** Subscribes to API paths, keyed by name. A `#a,b` suffix on a path selects only those properties. */
 export function useLive<A extends object>(
   paths: Readonly<Record<keyof A & string, string>>,
-): Live<A> {
+): LiveResponses<A> {
   const key = JSON.stringify(paths)
   const [, redraw] = useState(0)
   const all = Object.values<string>(paths).map((path) => stream.answered(path))

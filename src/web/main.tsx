@@ -4,10 +4,10 @@ import { useEffect, useLayoutEffect, useState } from 'preact/hooks'
 import { formatDuration } from '../base/units.ts'
 import { REPORT_ID } from '../views/report.ts'
 import type { WhoAmI } from '../wire/api/members.ts'
-import { ask, problemOf, toLogin } from './api.ts'
+import { getJson, problemOf, redirectToLogin } from './api.ts'
 import { useConnection } from './live.ts'
 import { Empty, Link, useNow } from './parts/basics.tsx'
-import { TwinNote } from './parts/twin.tsx'
+import { CliEquivalentNote } from './parts/cli-equivalent.tsx'
 import { Audit } from './pages/audit.tsx'
 import { Cache } from './pages/cache.tsx'
 import { Caches } from './pages/caches.tsx'
@@ -21,9 +21,9 @@ import { Report } from './pages/report.tsx'
 import { Request } from './pages/request.tsx'
 import { Requests } from './pages/requests.tsx'
 import { Store } from './pages/store.tsx'
-import { usePlace, type Place } from './route.ts'
+import { usePageRoute, type PageRoute } from './route.ts'
 import { later } from './time.ts'
-import { Who } from './who.ts'
+import { CurrentUserContext } from './current-user.ts'
 
 /** Navigation entries: first path segment, title, and the required permission if any. */
 const PAGES: readonly (readonly [page: string, title: string, needs?: string])[] = [
@@ -37,7 +37,7 @@ const PAGES: readonly (readonly [page: string, title: string, needs?: string])[]
   ['audit', 'Audit'],
 ]
 
-function pageOf({ page, id, query }: Place) {
+function pageOf({ page, id, query }: PageRoute) {
   switch (page) {
     case '':
       return <Overview />
@@ -63,7 +63,7 @@ function pageOf({ page, id, query }: Place) {
 }
 
 function App() {
-  const place = usePlace()
+  const place = usePageRoute()
   const who = useWho()
   const title = PAGES.find(([page]) => page === place.page)?.[1] ?? 'Job'
   // Set a default title that pages may override. Changing only the query must not reset it.
@@ -71,7 +71,7 @@ function App() {
     document.title = `${place.id === '' ? title : place.id} · mesh`
   }, [place.page, place.id])
   return (
-    <Who.Provider value={who}>
+    <CurrentUserContext.Provider value={who}>
       <a class="skip" href="#main">
         To the page
       </a>
@@ -105,9 +105,9 @@ function App() {
       </header>
       <main id="main" tabIndex={-1}>
         {pageOf(place)}
-        <TwinNote place={place} />
+        <CliEquivalentNote place={place} />
       </main>
-    </Who.Provider>
+    </CurrentUserContext.Provider>
   )
 }
 
@@ -117,8 +117,8 @@ function useWho(): WhoAmI | undefined {
   const [who, setWho] = useState<WhoAmI>()
   useEffect(() => {
     const find = (): void => {
-      ask<WhoAmI>('/api/whoami').then(setWho, (error: unknown) => {
-        if (problemOf(error).status === 403) toLogin()
+      getJson<WhoAmI>('/api/whoami').then(setWho, (error: unknown) => {
+        if (problemOf(error).status === 403) redirectToLogin()
         else later(RETRY_MS, find)
       })
     }

@@ -1,16 +1,20 @@
 /** Client-side routing: every dashboard page has a URL, and links navigate without a reload. */
 import { useEffect, useState } from 'preact/hooks'
-import { isPlace } from '../views/places.ts'
-import { keepTop, returnToTop, watchTop } from './reading-place.ts'
+import { isDashboardPath } from '../views/dashboard-paths.ts'
+import {
+  saveScrollPosition,
+  restoreScrollPosition,
+  watchScrollPosition,
+} from './scroll-position.ts'
 
-export interface Place {
+export interface PageRoute {
   readonly page: string
   /** Id or name of the displayed item; empty on a list page. */
   readonly id: string
   readonly query: URLSearchParams
 }
 
-function here(): Place {
+function here(): PageRoute {
   const [, page = '', id = ''] = location.pathname.split('/')
   return { page, id: decoded(id), query: new URLSearchParams(location.search) }
 }
@@ -26,10 +30,10 @@ function decoded(text: string): string {
 
 const listeners = new Set<() => void>()
 
-export function go(to: string): void {
-  keepTop()
+export function navigate(to: string): void {
+  saveScrollPosition()
   history.pushState({ topPx: 0 }, '', to)
-  returnToTop()
+  restoreScrollPosition()
   for (const listener of listeners) listener()
   // Move focus as a page load would, for keyboard and screen reader users.
   document.querySelector('main')?.focus({ preventScroll: true })
@@ -54,27 +58,28 @@ export function setQuery(changes: Readonly<Record<string, string>>, hash = ''): 
   for (const listener of listeners) listener()
 }
 
-export function usePlace(): Place {
+export function usePageRoute(): PageRoute {
   const [place, setPlace] = useState(here)
   useEffect(() => {
     const onChange = (): void => setPlace(here())
     const onReturn = (): void => {
       onChange()
-      returnToTop()
+      restoreScrollPosition()
     }
     const onClick = (event: MouseEvent): void => {
       const link = event.target instanceof Element ? event.target.closest('a') : null
       const isPlain = event.button === 0 && !event.metaKey && !event.ctrlKey && !event.shiftKey
       if (link === null || !isPlain || event.defaultPrevented) return
-      if (link.origin !== location.origin || !isPlace(link.pathname) || link.target !== '') return
+      if (link.origin !== location.origin || !isDashboardPath(link.pathname) || link.target !== '')
+        return
       const path = link.pathname + link.search
       // Let the browser handle anchors within the current page.
       if (link.hash !== '' && path === location.pathname + location.search) return
       event.preventDefault()
-      go(path + link.hash)
+      navigate(path + link.hash)
     }
     listeners.add(onChange)
-    const watch = watchTop()
+    const watch = watchScrollPosition()
     addEventListener('popstate', onReturn)
     document.addEventListener('click', onClick)
     return () => {

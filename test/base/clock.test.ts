@@ -1,7 +1,7 @@
 /** Sleeping and deadlines, on a clock that is stepped. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { deadline, silenceLimit, sleep, systemClock } from '../../src/base/clock.ts'
+import { deadline, idleDeadline, sleep, systemClock } from '../../src/base/clock.ts'
 import { ManualClock } from '../node/manual-clock.ts'
 import { SimClock } from '../sim/sim-clock.ts'
 
@@ -47,7 +47,7 @@ test('clock: a deadline aborts with its reason, unless it is disposed of before'
 })
 
 test('clock: a suspended process extends an expired timeout by half its length', () => {
-  for (const limitOf of [deadline, silenceLimit]) {
+  for (const limitOf of [deadline, idleDeadline]) {
     const clock = new ManualClock()
     using limit = limitOf(clock, 5_000, () => new Error('too late'))
     clock.stand(60_000)

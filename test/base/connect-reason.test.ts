@@ -1,17 +1,17 @@
 /** Connection error messages, which should name each address once. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { connectReason, withoutAddress } from '../../src/base/connect-reason.ts'
+import { connectErrorText, withoutAddress } from '../../src/base/connect-reason.ts'
 
 test('connect-reason: the dialled address is removed from the reason', () => {
   const told = 'connection error 10.0.0.7:7421: connect ECONNREFUSED 10.0.0.7:7421'
-  assert.equal(connectReason(new Error(told), '/ip4/10.0.0.7/tcp/7421'), 'connect ECONNREFUSED')
+  assert.equal(connectErrorText(new Error(told), '/ip4/10.0.0.7/tcp/7421'), 'connect ECONNREFUSED')
   assert.equal(
-    connectReason(new Error('connect ECONNREFUSED ::1:7420'), 'https://[::1]:7420/'),
+    connectErrorText(new Error('connect ECONNREFUSED ::1:7420'), 'https://[::1]:7420/'),
     'connect ECONNREFUSED',
   )
   assert.equal(
-    connectReason(
+    connectErrorText(
       new Error('connect ENETUNREACH fd00::7:7420 - Local (:::0)'),
       'https://[fd00::7]:7420/',
     ),
@@ -19,10 +19,10 @@ test('connect-reason: the dialled address is removed from the reason', () => {
   )
   // Keep the IP address if a host name was dialled.
   assert.equal(
-    connectReason(new Error(told), '/dns4/root.lan/tcp/7421'),
+    connectErrorText(new Error(told), '/dns4/root.lan/tcp/7421'),
     'connect ECONNREFUSED 10.0.0.7:7421',
   )
-  assert.equal(connectReason(new Error('no answer within 5 s'), 'x'), 'no answer within 5 s')
+  assert.equal(connectErrorText(new Error('no answer within 5 s'), 'x'), 'no answer within 5 s')
 })
 
 test('connect-reason: a leading address is stripped, with or without its peer ID', () => {

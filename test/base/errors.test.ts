@@ -8,7 +8,7 @@ import {
   isErrorCode,
   MeshError,
   messageOf,
-  placed,
+  messageWithLocation,
 } from '../../src/base/errors.ts'
 
 test('errors: codes are well-formed and in ascending order', () => {
@@ -45,11 +45,11 @@ test('errors: the exit code of each error code is stable', () => {
 })
 
 test('errors: the location is not repeated if the message contains it', () => {
-  assert.equal(placed({ message: 'a' }), 'a')
-  assert.equal(placed({ message: 'a', where: 'x' }), 'x: a')
-  assert.equal(placed({ message: 'x: a', where: 'x' }), 'x: a')
-  assert.equal(placed({ message: 'no x\nat all', where: 'x' }), 'no x\nat all')
-  assert.equal(placed({ message: 'no xy', where: 'x' }), 'x: no xy')
+  assert.equal(messageWithLocation({ message: 'a' }), 'a')
+  assert.equal(messageWithLocation({ message: 'a', where: 'x' }), 'x: a')
+  assert.equal(messageWithLocation({ message: 'x: a', where: 'x' }), 'x: a')
+  assert.equal(messageWithLocation({ message: 'no x\nat all', where: 'x' }), 'no x\nat all')
+  assert.equal(messageWithLocation({ message: 'no xy', where: 'x' }), 'x: no xy')
 })
 
 test('errors: a MeshError carries its code, location, hints and cause', () => {

@@ -5,7 +5,7 @@ import { fold } from '../../src/base/fold.ts'
 import { COMMANDS } from '../../src/cli/dispatch/command-table.ts'
 import { helpOf } from '../../src/client/invocation/command.ts'
 import { nodeHelp } from '../../src/node/program/commands/node-help.ts'
-import { joinHelp } from '../../src/node/program/join/join-line.ts'
+import { joinHelp } from '../../src/node/program/join/join-args.ts'
 
 test('fold: a column wraps at its own indent, or moves to the next line if space is short', () => {
   const lines = [

@@ -1,7 +1,7 @@
 /** Decoding of user-edited text files. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { findMistaken, visible } from '../../src/base/odd-characters.ts'
+import { findLookalike, quoteIfInvisible } from '../../src/base/odd-characters.ts'
 import { readText, textOf } from '../../src/base/text.ts'
 
 const utf16 = (text: string, order: 'le' | 'be'): Buffer => {
@@ -51,7 +51,7 @@ test('odd-characters: typographic characters outside strings and comments are re
     ['a = "\\"“" –', 11, /typographic dash/],
   ]
   for (const [line, column, what] of lines) {
-    const found = findMistaken(line)
+    const found = findLookalike(line)
     assert.equal(found?.column, column, line)
     assert.match(found?.what ?? '', what)
   }
@@ -59,5 +59,5 @@ test('odd-characters: typographic characters outside strings and comments are re
 
 test('odd-characters: invisible characters in a name are escaped', () => {
   const names = { out: 'out', 'a b': 'a b', 'out\r': '"out\\r"', 'a\u00a0': '"a\\u00a0"', '': '""' }
-  for (const [name, shown] of Object.entries(names)) assert.equal(visible(name), shown)
+  for (const [name, shown] of Object.entries(names)) assert.equal(quoteIfInvisible(name), shown)
 })

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
 import {
-  holdsAt,
+  windowContains,
   hoursText,
   localTimeIn,
   nextChangeMs,
@@ -18,19 +18,23 @@ const berlin = localTimeIn('Europe/Berlin')
 const at = (iso: string): number => Date.parse(iso)
 
 test('windows: a window includes its start minute and excludes its end minute', () => {
-  assert.equal(holdsAt(OFFICE, { day: 0, minute: 539 }), false)
-  assert.equal(holdsAt(OFFICE, { day: 0, minute: 540 }), true)
-  assert.equal(holdsAt(OFFICE, { day: 4, minute: 1079 }), true)
-  assert.equal(holdsAt(OFFICE, { day: 4, minute: 1080 }), false)
-  assert.equal(holdsAt(OFFICE, { day: 5, minute: 600 }), false)
+  assert.equal(windowContains(OFFICE, { day: 0, minute: 539 }), false)
+  assert.equal(windowContains(OFFICE, { day: 0, minute: 540 }), true)
+  assert.equal(windowContains(OFFICE, { day: 4, minute: 1079 }), true)
+  assert.equal(windowContains(OFFICE, { day: 4, minute: 1080 }), false)
+  assert.equal(windowContains(OFFICE, { day: 5, minute: 600 }), false)
 })
 
 test('windows: an overnight window starts on its listed day and ends on the next', () => {
-  assert.equal(holdsAt(NIGHT, { day: 4, minute: 1320 }), true)
-  assert.equal(holdsAt(NIGHT, { day: 5, minute: 359 }), true)
-  assert.equal(holdsAt(NIGHT, { day: 5, minute: 360 }), false)
-  assert.equal(holdsAt(NIGHT, { day: 4, minute: 100 }), false)
-  assert.equal(holdsAt({ ...NIGHT, days: [6] }, { day: 0, minute: 0 }), true, 'sunday to monday')
+  assert.equal(windowContains(NIGHT, { day: 4, minute: 1320 }), true)
+  assert.equal(windowContains(NIGHT, { day: 5, minute: 359 }), true)
+  assert.equal(windowContains(NIGHT, { day: 5, minute: 360 }), false)
+  assert.equal(windowContains(NIGHT, { day: 4, minute: 100 }), false)
+  assert.equal(
+    windowContains({ ...NIGHT, days: [6] }, { day: 0, minute: 0 }),
+    true,
+    'sunday to monday',
+  )
 })
 
 test('windows: local time follows the time zone in summer and winter', () => {
@@ -63,7 +67,7 @@ test('windows: a window in the skipped DST hour never applies, and lasts two hou
   const minutesIn = (day: string): number => {
     let held = 0
     for (let minute = 0; minute < 24 * 60; minute += 1)
-      if (holdsAt(early, berlin(at(`${day}T00:00:00Z`) + minute * 60_000))) held += 1
+      if (windowContains(early, berlin(at(`${day}T00:00:00Z`) + minute * 60_000))) held += 1
     return held
   }
   assert.equal(minutesIn('2026-03-29'), 0)

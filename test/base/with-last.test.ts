@@ -1,7 +1,7 @@
 /** Marking the last item of an async stream. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { withLast } from '../../src/base/with-last.ts'
+import { withLastFlag } from '../../src/base/with-last.ts'
 
 async function all<T>(items: AsyncIterable<T>): Promise<T[]> {
   const found: T[] = []
@@ -17,11 +17,11 @@ test('with last: the last item is marked if the stream ends right after it', asy
     await turn()
     yield 'b'
   }
-  assert.deepEqual(await all(withLast(items())), [
+  assert.deepEqual(await all(withLastFlag(items())), [
     { item: 'a', isLast: false },
     { item: 'b', isLast: true },
   ])
-  assert.deepEqual(await all(withLast((async function* () {})())), [])
+  assert.deepEqual(await all(withLastFlag((async function* () {})())), [])
 })
 
 test('with last: items before an error are delivered, and an early break closes the source', async () => {
@@ -38,10 +38,10 @@ test('with last: items before an error are delivered, and an early break closes 
   }
   const seen: string[] = []
   await assert.rejects(async () => {
-    for await (const { item } of withLast(items())) seen.push(item)
+    for await (const { item } of withLastFlag(items())) seen.push(item)
   }, /broke/)
   assert.deepEqual(seen, ['a', 'b'])
   isClosed = false
-  for await (const { item } of withLast(items())) if (item === 'a') break
+  for await (const { item } of withLastFlag(items())) if (item === 'a') break
   assert.equal(isClosed, true)
 })

@@ -5,10 +5,10 @@ import { join } from 'node:path'
 import { after, before, test } from 'node:test'
 import {
   acceptanceChecks,
-  readAnswer,
+  parseCheckOutput,
   REFUSAL_MS_DEFAULT,
   type AcceptanceChecks,
-  type Refused,
+  type RefusedOutcome,
 } from '../../src/build/host/acceptance-checks.ts'
 import { encodeAction, makeAction } from '../../src/wire/jobs/action.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
@@ -33,7 +33,7 @@ const action = makeAction(resolved, { system: LINUX }, sha256('userland'))
 async function ask(
   scripts: readonly (string | undefined)[],
   { limitMs = 20_000, signal = new AbortController().signal } = {},
-): Promise<Refused | undefined> {
+): Promise<RefusedOutcome | undefined> {
   assert(resolved !== undefined)
   const id = `a-check${String((count += 1)).padStart(4, '2')}`
   const directory = join(builds.directory, id)
@@ -137,11 +137,11 @@ test('checks: an attempt that is cancelled does not wait for its check', async (
 })
 
 test('checks: the reason is truncated and sanitized, and retry-after is capped', () => {
-  assert.deepEqual(readAnswer('\n  busy \u001b[31m today\n'), {
+  assert.deepEqual(parseCheckOutput('\n  busy \u001b[31m today\n'), {
     reason: 'busy  [31m today',
     forMs: REFUSAL_MS_DEFAULT,
   })
-  assert.deepEqual(readAnswer('busy; retry-after=90'), { reason: 'busy', forMs: 90_000 })
-  assert.equal(readAnswer('x'.repeat(5_000)).reason.length, 512)
-  assert.equal(readAnswer('retry-after=999999999').forMs, REFUSAL_MS_MAX)
+  assert.deepEqual(parseCheckOutput('busy; retry-after=90'), { reason: 'busy', forMs: 90_000 })
+  assert.equal(parseCheckOutput('x'.repeat(5_000)).reason.length, 512)
+  assert.equal(parseCheckOutput('retry-after=999999999').forMs, REFUSAL_MS_MAX)
 })

@@ -8,20 +8,20 @@ import { pino } from 'pino'
 import {
   AttemptRecords,
   type AttemptRecord,
-  type Holder,
+  type BlobPinner,
   type RecordsOptions,
 } from '../../src/build/attempt/attempt-records.ts'
-import { KeptLogs } from '../../src/build/attempt/kept-logs.ts'
-import { openMemoryBlobStore } from '../../src/store/memory-blob-store.ts'
+import { LogArchiver } from '../../src/build/attempt/log-archiver.ts'
+import { openMemoryBlobStore } from '../support/memory-blob-store.ts'
 import { sha256, type Digest } from '../../src/wire/core/digest.ts'
 import { ManualClock } from '../node/manual-clock.ts'
 
 const DAY_MS = 24 * 3600 * 1000
 
 /** Records the blobs that the store is asked to retain. */
-class Held implements Holder {
+class Held implements BlobPinner {
   readonly digests = new Set<Digest>()
-  change(_holder: string, { add, remove }: Parameters<Holder['change']>[1]): boolean {
+  change(_holder: string, { add, remove }: Parameters<BlobPinner['change']>[1]): boolean {
     for (const { digest } of add) this.digests.add(digest)
     for (const digest of remove) assert(this.digests.delete(digest), 'it was not held')
     return true
@@ -168,7 +168,7 @@ test('attempt-records: the file does not grow for ever', async () => {
 test('attempt-records: a restart notes each build that was lost, also one that had printed nothing', async () => {
   const records = await open()
   const store = openMemoryBlobStore()
-  const keptLogs = new KeptLogs({ clock, log: pino({ level: 'silent' }), store, records })
+  const keptLogs = new LogArchiver({ clock, log: pino({ level: 'silent' }), store, records })
   const [silent, fetching, ended] = ['a-silent', 'a-fetching', recordOf(1).attempt]
   records.add(recordOf(1))
   for (const path of [`${silent}/out`, fetching, `${ended}/out`])

@@ -14,7 +14,7 @@ import type {
   Executor,
   SandboxChoice,
 } from '../../src/build/executor/executor.ts'
-import type { SandboxForbid } from '../../src/build/executor/executor-protocol.ts'
+import type { ForbiddenSandboxMethods } from '../../src/build/executor/executor-protocol.ts'
 import { PipePool } from '../../src/build/executor/pipe-pool.ts'
 import { readHostLayout } from '../../src/build/sandbox/sandbox-layout.ts'
 import { prepareDirectory, probeSandbox } from '../../src/build/sandbox/sandbox.ts'
@@ -49,7 +49,7 @@ export class Builds implements AsyncDisposable {
 
   /** `by` says who starts the processes: the spawner, where it can, or a second process of Node. */
   static async open(
-    forbid: SandboxForbid = [],
+    forbid: ForbiddenSandboxMethods = [],
     by: 'spawner' | 'process' = 'spawner',
   ): Promise<Builds> {
     const directory = await mkdtemp(join(tmpdir(), 'mesh-build-'))
@@ -111,7 +111,11 @@ export class Builds implements AsyncDisposable {
 }
 
 /** Opens the sandbox dependencies of a `RunningBuild` in a data directory. */
-export async function openWalls(data: string, forbid: SandboxForbid = [], clock = systemClock()) {
+export async function openWalls(
+  data: string,
+  forbid: ForbiddenSandboxMethods = [],
+  clock = systemClock(),
+) {
   const directory = await prepareDirectory(data)
   const layout = readHostLayout(directory)
   const pipes = await PipePool.open(directory, layout)

@@ -4,9 +4,9 @@ import { once } from 'node:events'
 import { createServer, type RequestListener } from 'node:http'
 import { test } from 'node:test'
 import { fetchNar } from '../../src/build/inputs/fetch-nar.ts'
-import { pourBy, pourNar } from '../../src/nix/nar.ts'
+import { blobStreamerOf, streamNar } from '../../src/nix/nar.ts'
 import { nixHash, printNarInfo, type NarInfo } from '../../src/nix/narinfo.ts'
-import { openMemoryBlobStore } from '../../src/store/memory-blob-store.ts'
+import { openMemoryBlobStore } from '../support/memory-blob-store.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 
 const content = Buffer.alloc(3_000_000, 'some content of a file ')
@@ -17,9 +17,9 @@ const entry = {
   executable: false,
 } as const
 const parts: Buffer[] = []
-await pourNar(
+await streamNar(
   entry,
-  pourBy(async function* () {
+  blobStreamerOf(async function* () {
     yield content
   }),
   async (piece) => void parts.push(Buffer.from(piece)),

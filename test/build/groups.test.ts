@@ -9,11 +9,15 @@ import { test } from 'node:test'
 import { systemClock } from '../../src/base/clock.ts'
 import {
   kernelControlFiles,
-  numberIn,
+  counterValue,
   type ControlFiles,
 } from '../../src/build/cgroups/control-files.ts'
 import { openGroups } from '../../src/build/cgroups/executor-groups.ts'
-import { CONTROLS, findPlaces, type Control } from '../../src/build/cgroups/group-places.ts'
+import {
+  CGROUP_CONTROLS,
+  findParentCgroups,
+  type CgroupControl,
+} from '../../src/build/cgroups/parent-cgroups.ts'
 import { findHierarchies } from '../../src/build/cgroups/hierarchies.ts'
 import { liveStatOf } from '../../src/proc/process-stat.ts'
 import { until } from './builds.ts'
@@ -31,7 +35,7 @@ const SERVICE = '/system.slice/mesh-node.service'
 test('groups: a daemon alone in a delegated cgroup moves into a leaf to enable controllers', () => {
   const files = new FakeCgroups(SERVICE)
   files.prepare(SERVICE, { pids: [11, 12] })
-  const { of, reasons } = findPlaces(files, OWNER)
+  const { of, reasons } = findParentCgroups(files, OWNER)
   assert.deepEqual(Object.keys(of), ALL)
   assert.deepEqual(reasons, [])
   assert.equal(of.memory?.path, `/sys/fs/cgroup${SERVICE}/mesh-x`)
@@ -43,7 +47,7 @@ test("groups: the daemon's descendants move into the leaf with it", () => {
   for (const owner of [OWNER, { ...OWNER, self: 11, daemon: 1 }]) {
     const files = new FakeCgroups(SERVICE)
     files.prepare(SERVICE, { pids: [11, 12, 13, 14] })
-    const { of } = findPlaces(files, owner)
+    const { of } = findParentCgroups(files, owner)
     assert.equal(of.memory?.path, `/sys/fs/cgroup${SERVICE}/mesh-x`)
     assert.deepEqual(files.pidsIn(`${SERVICE}/mesh-daemon`), [11, 12, 13, 14])
   }
@@ -52,7 +56,7 @@ test("groups: the daemon's descendants move into the leaf with it", () => {
 test('groups: a restarted executor reuses the leaf instead of nesting another', () => {
   const files = new FakeCgroups(`${SERVICE}/mesh-daemon`)
   files.prepare(`${SERVICE}/mesh-daemon`, { pids: [11, 12] })
-  const { of } = findPlaces(files, OWNER)
+  const { of } = findParentCgroups(files, OWNER)
   assert.equal(of.memory?.path, `/sys/fs/cgroup${SERVICE}/mesh-x`)
   assert.deepEqual(files.pidsIn(`${SERVICE}/mesh-daemon`), [11, 12])
 })
@@ -61,13 +65,13 @@ test('groups: if unrelated processes share the cgroup, a sibling is created and 
   const session = '/user.slice/user-1000.slice/session-2.scope'
   const files = new FakeCgroups(session)
   files.prepare(session, { pids: [7, 11, 12] })
-  const { of } = findPlaces(files, OWNER)
+  const { of } = findParentCgroups(files, OWNER)
   assert.deepEqual(files.pidsIn(session), [7, 11, 12])
   assert.equal(of.memory?.path, '/sys/fs/cgroup/user.slice/user-1000.slice/mesh-x')
   assert.deepEqual(files.groups().filter((path) => path.endsWith('mesh-x')).length, 1)
   const closed = new FakeCgroups(session, { readOnly: (path) => path.endsWith('.slice') })
   closed.prepare(session, { pids: [7, 11, 12] })
-  const within = findPlaces(closed, OWNER)
+  const within = findParentCgroups(closed, OWNER)
   assert.deepEqual(Object.keys(within.of), ['freeze', 'kill'])
   assert.match(
     within.reasons.join('\n'),
@@ -79,14 +83,14 @@ test('groups: if unrelated processes share the cgroup, a sibling is created and 
 test('groups: unavailable controllers are skipped, each with a reason', () => {
   const files = new FakeCgroups(SERVICE, { readOnly: () => true })
   files.prepare(SERVICE, { pids: [11, 12] })
-  const { of, reasons } = findPlaces(files, OWNER)
+  const { of, reasons } = findParentCgroups(files, OWNER)
   assert.deepEqual(of, {})
   assert.equal(reasons.length, ALL.length)
   for (const reason of reasons) assert.match(reason, /no cgroup of version 2 .*EACCES/)
   assert.deepEqual(files.pidsIn(SERVICE), [11, 12])
   const none: ControlFiles = { ...kernelControlFiles, read: () => undefined }
-  const { reasons: told } = findPlaces(none, OWNER)
-  assert.deepEqual([...new Set(told)], [`${CONTROLS.join(', ')}: no cgroups are mounted`])
+  const { reasons: told } = findParentCgroups(none, OWNER)
+  assert.deepEqual([...new Set(told)], [`${CGROUP_CONTROLS.join(', ')}: no cgroups are mounted`])
 })
 
 test('groups: limits, weights and quotas are written to the cgroup v2 files', async () => {
@@ -195,18 +199,18 @@ const found = {
 } as const
 
 /** Returns the controls that this machine supports with one cgroup version. */
-function findHere(version: 1 | 2): readonly Control[] {
+function findHere(version: 1 | 2): readonly CgroupControl[] {
   const directory = mkdtempSync(join(tmpdir(), 'mesh-groups-'))
   const groups = openGroups(directory, onlyVersion(version))
   groups.close()
   rmSync(directory, { recursive: true })
-  return CONTROLS.filter((control) => groups.places.of[control] !== undefined)
+  return CGROUP_CONTROLS.filter((control) => groups.places.of[control] !== undefined)
 }
 
 /** Defines a test for each cgroup version that provides the needed controls here. */
 function check(
   what: string,
-  needs: readonly Control[],
+  needs: readonly CgroupControl[],
   body: (bench: Bench, version: 1 | 2) => Promise<void>,
 ): void {
   const versions = ([1, 2] as const).filter((version) =>
@@ -334,7 +338,10 @@ check('exceeding the memory limit kills the process', ['memory', 'kill'], async 
 check('a hard CPU limit caps usage, and a CPU share does not', ['cpu', 'kill'], async (bench) => {
   const group = bench.open()
   const throttled = (): number =>
-    numberIn(kernelControlFiles.read(join(group.at.cpu?.path ?? '', 'cpu.stat')), 'nr_throttled')
+    counterValue(
+      kernelControlFiles.read(join(group.at.cpu?.path ?? '', 'cpu.stat')),
+      'nr_throttled',
+    )
   group.setCpus(0.05, { hard: true })
   const shell = await bench.shell('while :; do :; done', group)
   await until('it was held back', () => throttled() > 0)

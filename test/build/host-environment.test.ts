@@ -5,7 +5,7 @@ import { mkdtemp, readFile, rename, rm, utimes, writeFile } from 'node:fs/promis
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { openHostEnvironment, timesOf } from '../../src/build/host/host-environment.ts'
+import { openHostEnvironment, directoryChangeStamp } from '../../src/build/host/host-environment.ts'
 import { EnvironmentJson, fingerprintOf } from '../../src/wire/jobs/environment.ts'
 
 const none = { method: 'none', reasons: [], program: '' } as const
@@ -65,7 +65,7 @@ test('host-environment: adding, replacing or removing a file changes the directo
   await using root = await temporary()
   const program = join(root.path, 'cc')
   const places = [root.path, '/absent']
-  assert.equal(timesOf(places), timesOf(places))
+  assert.equal(directoryChangeStamp(places), directoryChangeStamp(places))
   const steps = [
     () => writeFile(program, 'old'),
     async () => {
@@ -77,8 +77,8 @@ test('host-environment: adding, replacing or removing a file changes the directo
   for (const step of steps) {
     // Reset the timestamps, in case the file system's resolution is coarse.
     await utimes(root.path, 1, 1)
-    const before = timesOf(places)
+    const before = directoryChangeStamp(places)
     await step()
-    assert.notEqual(timesOf(places), before)
+    assert.notEqual(directoryChangeStamp(places), before)
   }
 })

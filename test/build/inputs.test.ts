@@ -2,7 +2,11 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { MeshError } from '../../src/base/errors.ts'
-import { MissingInputs, obtainInputs, type Obtain } from '../../src/build/attempt/inputs.ts'
+import {
+  MissingInputs,
+  obtainInputs,
+  type InputDownloader,
+} from '../../src/build/attempt/inputs.ts'
 import type { Action } from '../../src/wire/jobs/action.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 import type { PeerRecord } from '../../src/wire/trust/peer-record.ts'
@@ -33,7 +37,7 @@ function asking(held: Record<string, number[]>, lost: readonly string[] = []) {
   }
   const calls: string[] = []
   let movedBytes = 0
-  const obtain: Obtain = async (entries, { peers }) => {
+  const obtain: InputDownloader = async (entries, { peers }) => {
     const asked = entries.map(nameOf)
     calls.push(`${asked.join()} from ${peers.map(({ name }) => name).join()}`)
     if (asked.some((name) => lost.includes(name))) throw new MeshError('MESH0501', 'no node has it')

@@ -4,7 +4,7 @@ import { execFileSync } from 'node:child_process'
 import { mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { prepareKept } from '../../src/build/attempt/kept-directory.ts'
+import { prepareKeptDirectory } from '../../src/build/attempt/kept-directory.ts'
 import type { Action } from '../../src/wire/jobs/action.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 import { temporaryDirectory } from '../store/support.ts'
@@ -34,7 +34,7 @@ test('kept-directory: the rerun script fetches inputs over empty mount points an
   // Stands for `mesh get CID -o PATH`.
   writeFileSync(join(place.path, 'mesh'), '#!/bin/sh\necho got > "$4"\n', { mode: 0o755 })
   const attempt = { id: 'a-1', job: 'j-1', name: 'a' }
-  const { path } = await prepareKept(place.path, attempt, ACTION, { sizeBytesMax: 1024 })
+  const { path } = await prepareKeptDirectory(place.path, attempt, ACTION, { sizeBytesMax: 1024 })
   const env = { PATH: `${place.path}:${process.env['PATH']}` }
   const rerun = (): string => execFileSync(join(path, 'mesh-rerun.sh'), { env, encoding: 'utf8' })
   assert.equal(rerun(), 'got\ngot\n')

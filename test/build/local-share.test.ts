@@ -2,12 +2,12 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { shareOut } from '../../src/build/host/local-share.ts'
+import { divideCpus } from '../../src/build/host/local-share.ts'
 
 const builds = (...allotted: number[]) =>
   allotted.map((cpus, at) => ({ attempt: `a-${at}`, allotted: cpus }))
 const told = (slots: number | undefined, ...allotted: number[]): (number | 'paused')[] =>
-  shareOut(slots, builds(...allotted)).map(({ jobs, isPaused }) => (isPaused ? 'paused' : jobs))
+  divideCpus(slots, builds(...allotted)).map(({ jobs, isPaused }) => (isPaused ? 'paused' : jobs))
 
 test('local share: with enough CPUs, each build gets its allotment', () => {
   assert.deepEqual(told(undefined, 4, 2, 8), [4, 2, 8])
@@ -37,7 +37,7 @@ test('local share: shares fit the CPU limit and lie between one and the allotmen
       fc.nat(40),
       fc.array(fc.integer({ min: 0, max: 16 }), { maxLength: 20 }),
       (slots, cpus) => {
-        const shares = shareOut(slots, builds(...cpus))
+        const shares = divideCpus(slots, builds(...cpus))
         const running = shares.filter(({ isPaused }) => !isPaused)
         assert.ok(running.reduce((sum, { jobs }) => sum + jobs, 0) <= slots)
         for (const [at, { jobs, attempt }] of shares.entries()) {

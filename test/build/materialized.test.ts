@@ -15,8 +15,11 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { pino } from 'pino'
 import { systemClock } from '../../src/base/clock.ts'
-import { openMaterialized, type MaterializedTrees } from '../../src/build/inputs/materialized.ts'
-import { outerIds } from '../../src/build/sandbox/sandbox-layout.ts'
+import {
+  openMaterializedTrees,
+  type MaterializedTrees,
+} from '../../src/build/inputs/materialized.ts'
+import { buildUserIds } from '../../src/build/sandbox/sandbox-layout.ts'
 import { hashingSink, ingest } from '../../src/files/ingest.ts'
 import { openFileWorkers } from '../../src/files/threads/file-workers.ts'
 import { ReadMeter } from '../../src/node/blobs/read-meter.ts'
@@ -36,7 +39,7 @@ interface World extends AsyncDisposable {
 }
 
 async function setUp(
-  limits: Omit<Parameters<typeof openMaterialized>[1], 'directory'> = {},
+  limits: Omit<Parameters<typeof openMaterializedTrees>[1], 'directory'> = {},
 ): Promise<World> {
   const directory = temporaryDirectory()
   const workers = openFileWorkers({ clock: systemClock(), log })
@@ -44,7 +47,7 @@ async function setUp(
     { clock: systemClock(), log, workers },
     { directory: join(directory.path, 'store') },
   )
-  const trees = await openMaterialized(
+  const trees = await openMaterializedTrees(
     { clock: systemClock(), store, log, workers },
     { directory: join(directory.path, 'trees'), ...limits },
   )
@@ -209,7 +212,7 @@ test('materialised: a file is copied when its hard link limit is reached', async
     syncBuiltinESMExports()
   })
   // Without workers the links are made in this thread.
-  await using trees = await openMaterialized(
+  await using trees = await openMaterializedTrees(
     { clock: systemClock(), store: world.store, log },
     { directory: join(world.path, 'others') },
   )
@@ -240,7 +243,7 @@ test('materialised: a file evicted during linking is looked up again', async () 
     }
   }
   const store = new Moving(world.store)
-  await using trees = await openMaterialized(
+  await using trees = await openMaterializedTrees(
     { clock: systemClock(), store, log },
     { directory: join(world.path, 'others') },
   )
@@ -275,7 +278,7 @@ test('materialised: trees left by an earlier process are removed', async () => {
   await world.trees[Symbol.asyncDispose]()
   mkdirSync(join(world.path, 'trees/tree', sha256('old')))
   writeFileSync(join(world.path, 'trees/tmp/1'), '')
-  await using trees = await openMaterialized(
+  await using trees = await openMaterializedTrees(
     { clock: systemClock(), store: world.store, log },
     { directory: join(world.path, 'trees') },
   )
@@ -343,10 +346,10 @@ function describeTree(top: string, name = '', inodes = new Map<number, string>()
 
 for (const how of ['layer', 'writable'] as const)
   test(`a patched tree equals a fresh one, and a tree in use is not patched: ${how}`, async () => {
-    const writableBy = outerIds()
+    const writableBy = buildUserIds()
     await using world = await setUp({ writableBy })
     const { store, trees } = world
-    await using fresh = await openMaterialized(
+    await using fresh = await openMaterializedTrees(
       { clock: systemClock(), store, log },
       { directory: join(world.path, 'fresh'), writableBy },
     )
@@ -383,7 +386,7 @@ for (const how of ['layer', 'writable'] as const)
   })
 
 test('a patched large directory is not reused for its old contents', async () => {
-  await using world = await setUp({ writableBy: outerIds() })
+  await using world = await setUp({ writableBy: buildUserIds() })
   const dirOf = async (tree: Tree) => ({
     kind: 'dir' as const,
     ...(await world.store.put(encodeTree(tree))),

@@ -1,7 +1,7 @@
 /** Finding /build paths inside command arguments. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { aroundBuildRoot } from '../../src/build/attempt/moved-paths.ts'
+import { splitAtBuildRoot } from '../../src/build/attempt/moved-paths.ts'
 
 test('moved-paths: /build paths are found in lists, scripts and options, but not inside other paths', () => {
   for (const [word, moved] of [
@@ -19,5 +19,5 @@ test('moved-paths: /build paths are found in lists, scripts and options, but not
       '${top}/build/tmp "$top"/build/in $(pwd)/build/out ~/build/in',
     ],
   ] as const)
-    assert.equal(aroundBuildRoot(word).join('@'), moved)
+    assert.equal(splitAtBuildRoot(word).join('@'), moved)
 })

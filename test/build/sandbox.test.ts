@@ -11,13 +11,13 @@ import { removeTree } from '../../src/files/threads/remove-job.ts'
 import {
   LineDecoder,
   type SandboxChoice,
-  type SandboxForbid,
+  type ForbiddenSandboxMethods,
 } from '../../src/build/executor/executor-protocol.ts'
 import { parseReport } from '../../src/build/sandbox/sandbox-command.ts'
 import { lacks } from '../support/needs.ts'
 import { openWalls } from './builds.ts'
 
-async function probe(data: string, forbid: SandboxForbid = []) {
+async function probe(data: string, forbid: ForbiddenSandboxMethods = []) {
   await using walls = await openWalls(data, forbid)
   return walls.sandbox
 }

@@ -14,9 +14,9 @@ import {
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { AttemptDirectories } from '../../src/build/attempt/directories.ts'
-import { beginOf, readDiskUse } from '../../src/build/running/disk-use.ts'
-import { Spares } from '../../src/build/executor/spares.ts'
-import { ifThere } from '../../src/io/fs/if-there.ts'
+import { attemptStartCtimeMs, readDiskUse } from '../../src/build/running/disk-use.ts'
+import { SparePool } from '../../src/build/executor/spares.ts'
+import { ifAccessible } from '../../src/io/fs/if-accessible.ts'
 import { ManualClock } from '../node/manual-clock.ts'
 import { temporaryDirectory, turnOver } from '../store/support.ts'
 import { lacks } from '../support/needs.ts'
@@ -37,7 +37,7 @@ const untilShared = (builds: Builds, more = {}): Promise<void> =>
 test('spares: idle and excess resources are discarded', async () => {
   const clock = new ManualClock()
   const discarded: number[] = []
-  const spares = new Spares<number>(
+  const spares = new SparePool<number>(
     { clock, onError: assert.ifError },
     async (part) => void discarded.push(part),
   )
@@ -92,7 +92,7 @@ test('spares: cgroups are reused for equal limits, unless a limit was hit', asyn
   assert.notEqual(await groupsOf(), second)
 
   const opened = readdirSync('/proc/self/fd').map((fd) =>
-    ifThere(() => readlinkSync(`/proc/self/fd/${fd}`)),
+    ifAccessible(() => readlinkSync(`/proc/self/fd/${fd}`)),
   )
   const counters = opened.filter((path) => path?.endsWith('/pids.events'))
   assert.equal(counters.length, 2, 'only the two groups that are kept have an open file')
@@ -127,7 +127,7 @@ test('spares: builds share a root file system until the spawner releases it', as
   })
   const descriptors = `/proc/${spawnerOf(builds.directory)}/fd`
   const isRoot = (fd: string) =>
-    ifThere(() => readlinkSync(join(descriptors, fd)))?.startsWith('mnt:')
+    ifAccessible(() => readlinkSync(join(descriptors, fd)))?.startsWith('mnt:')
   await until('the spawner holds no root', () => !readdirSync(descriptors).some(isRoot))
   assert.notEqual(await madeAt(), shared)
 })
@@ -319,9 +319,9 @@ test('spares: files written into a reused directory count as disk usage', async 
   await until('the clock of the file system has advanced', () => {
     rmSync(out, { recursive: true, force: true })
     mkdirSync(out)
-    return beginOf(place.path) > statSync(join(place.path, 'tmp')).ctimeMs
+    return attemptStartCtimeMs(place.path) > statSync(join(place.path, 'tmp')).ctimeMs
   })
-  const how = { beganAtMs: beginOf(place.path), isOver: () => false }
+  const how = { beganAtMs: attemptStartCtimeMs(place.path), isOver: () => false }
   const before = await readDiskUse(place.path, how)
   mkdirSync(join(place.path, 'tmp/deep'))
   writeFileSync(join(place.path, 'tmp/deep/file'), Buffer.alloc(MIB, 1))

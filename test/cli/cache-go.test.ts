@@ -10,7 +10,11 @@ import { buffer } from 'node:stream/consumers'
 import { test } from 'node:test'
 import { systemClock } from '../../src/base/clock.ts'
 import { openEndpoint } from '../../src/cli/cache/go/endpoint.ts'
-import { GO_CLOSE_MS, GO_SILENCE_MS, RemoteCache } from '../../src/cli/cache/go/remote-cache.ts'
+import {
+  GO_CLOSE_MS,
+  GO_IDLE_TIMEOUT_MS,
+  RemoteCache,
+} from '../../src/cli/cache/go/remote-cache.ts'
 import { Requests } from '../../src/cli/cache/go/requests.ts'
 import { Arguments } from '../../src/client/invocation/command.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
@@ -187,7 +191,7 @@ test('cache go: a cache that hangs costs one timeout', async () => {
   const fetch = (action: string) => remote.fetch(action, () => assert.fail('nothing arrives'))
   const lookups = Promise.all(['01', '02'].map(fetch))
   await until('both lookups', async () => server.asked[1])
-  clock.step(GO_SILENCE_MS)
+  clock.step(GO_IDLE_TIMEOUT_MS)
   assert.deepEqual([...(await lookups), await fetch('03')], [undefined, undefined, undefined])
   await remote.close()
   assert.deepEqual(
@@ -206,7 +210,7 @@ test('cache go: uploads still pending 30 s after the build are abandoned', async
   const object = { path: place.write('object', 'x'), size: 1, digest: sha256('x') }
   for (let at = 0; at < 100; at++) remote.upload(sha256(String(at)), object)
   const closed = remote.close()
-  const stepMs = GO_SILENCE_MS * 0.75
+  const stepMs = GO_IDLE_TIMEOUT_MS * 0.75
   for (let ms = 0; ms < GO_CLOSE_MS; ms += stepMs) {
     await until('four uploads', async () => held[3])
     clock.step(stepMs)

@@ -11,7 +11,7 @@ import { SocketRoute } from '../../src/client/remote/route.ts'
 import { submitGraph } from '../../src/client/submit/submission.ts'
 import { Upload } from '../../src/client/upload/upload.ts'
 import { uploadBlob } from '../../src/client/upload/upload-blob.ts'
-import { BatchAnswer } from '../../src/wire/api/api.ts'
+import { BatchUploadResponse } from '../../src/wire/api/api.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 import { contextOf } from '../node/nodes-here.ts'
 import { StepClock, temporaryDirectory, turnOver } from '../store/support.ts'
@@ -64,7 +64,7 @@ test('client: the discovery connection is reused for the first request unless it
       server.closeAllConnections()
       await once(connection, 'close')
     }
-    assert.deepEqual(await client.json(BatchAnswer, '/api/blobs'), { stored: 1 })
+    assert.deepEqual(await client.json(BatchUploadResponse, '/api/blobs'), { stored: 1 })
     assert.equal(connections, expected)
   }
 })
@@ -81,14 +81,14 @@ test('client: an upload does not time out while it makes progress', async (t) =>
     }
     response.end('{"stored":1}')
   })
-  await client.json(BatchAnswer, '/api/blobs', { method: 'POST', body })
+  await client.json(BatchUploadResponse, '/api/blobs', { method: 'POST', body })
   assert.equal(bytes, body.byteLength)
   assert(clock.nowMs() > 10 * 60_000)
 })
 
 test('client: a request times out after two minutes of silence', async (t) => {
   const { client, clock } = await clientOf(t, () => clock.step(119_000))
-  const asked = client.json(BatchAnswer, '/api/status')
+  const asked = client.json(BatchUploadResponse, '/api/status')
   await assert.rejects(clock.run(asked, 1_000), {
     code: 'MESH0101',
     message: 'the daemon was silent for 120 s at /api/status',

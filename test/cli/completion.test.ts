@@ -3,14 +3,14 @@ import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { test } from 'node:test'
 import { COMMANDS, SYNONYMS } from '../../src/cli/dispatch/command-table.ts'
-import { expectedAfter } from '../../src/cli/completion/expected.ts'
+import { completionChoicesOf } from '../../src/cli/completion/choices.ts'
 import { lacks } from '../support/needs.ts'
 import { FakeDaemon } from './fake-daemon.ts'
 import { Workplace } from './mesh-process.ts'
 
 test('completion: candidates for each position come from the command table', () => {
   const choicesAfter = (line: string): readonly string[] =>
-    expectedAfter({ commands: COMMANDS, synonyms: SYNONYMS }, line.split(' ')).choices
+    completionChoicesOf({ commands: COMMANDS, synonyms: SYNONYMS }, line.split(' ')).choices
   for (const [line, choices] of Object.entries({
     '--': '--data --socket --node --color',
     '--color ': 'auto always never',

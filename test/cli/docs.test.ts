@@ -11,7 +11,7 @@ import { parseJsonText } from '../../src/cli/graph-file/json.ts'
 import { parseDescription } from '../../src/cli/graph-file/parse-description.ts'
 import { planGraph } from '../../src/cli/graph-file/plan.ts'
 import { parseToml } from '../../src/cli/graph-file/toml.ts'
-import { cliMarkdown } from '../../src/cli/dispatch/reference.ts'
+import { cliMarkdown } from '../../scripts/cli-reference.ts'
 import { TOPICS } from '../../src/cli/help/topics.ts'
 import { OPERATIONS, ROLES } from '../../src/wire/trust/roles.ts'
 

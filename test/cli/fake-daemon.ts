@@ -17,12 +17,12 @@ import { matchesGlob } from '../../src/base/glob.ts'
 import { hashingSink, ingest } from '../../src/files/ingest.ts'
 import { materialize } from '../../src/files/materialize.ts'
 import {
-  BoostOrder,
-  DrainOrder,
-  HoldOrder,
-  RetryOrder,
+  BoostRequest,
+  DrainRequest,
+  HoldRequest,
+  RetryRequest,
   Submission,
-  UndrainOrder,
+  UndrainRequest,
   type AttemptView,
   type DrainView,
   type DryRun,
@@ -31,11 +31,11 @@ import {
   type NodeView,
   type RequestView,
   type Status,
-  type Top,
-  type Undrained,
-  type Why,
+  type TopSnapshot,
+  type UndrainResponse,
+  type WhyResponse,
 } from '../../src/wire/api/api.ts'
-import { SecretOrder } from '../../src/wire/trust/secrets.ts'
+import { PutSecretRequest } from '../../src/wire/trust/secrets.ts'
 import {
   dependenciesOf,
   jobKey,
@@ -95,8 +95,8 @@ export class FakeDaemon implements AsyncDisposable {
   /** If set, requests wait with this reason until `release` is called. */
   hold: { class: 'unsatisfiable' | 'drain'; text: string } | undefined
   nodes: NodeView[] = []
-  why: Why | undefined
-  top: Top | undefined
+  why: WhyResponse | undefined
+  top: TopSnapshot | undefined
   drains: DrainView[] = []
   /** The query of the last list that was asked for. */
   lastQuery = ''
@@ -214,8 +214,10 @@ export class FakeDaemon implements AsyncDisposable {
       case 'POST /api/nodes/ID':
         return json(
           id === 'drain'
-            ? this.#drain(DrainOrder.parse(JSON.parse(String(await bodyOf(request)))))
-            : this.#undrain(UndrainOrder.parse(JSON.parse(String(await bodyOf(request)))).selector),
+            ? this.#drain(DrainRequest.parse(JSON.parse(String(await bodyOf(request)))))
+            : this.#undrain(
+                UndrainRequest.parse(JSON.parse(String(await bodyOf(request)))).selector,
+              ),
         )
       case 'GET /api/top': {
         if (this.top === undefined) throw new MeshError('MESH0120', 'the root is away')
@@ -295,7 +297,9 @@ export class FakeDaemon implements AsyncDisposable {
           response,
         )
       case 'POST /api/secrets/ID': {
-        const { tag, users, value } = SecretOrder.parse(JSON.parse(String(await bodyOf(request))))
+        const { tag, users, value } = PutSecretRequest.parse(
+          JSON.parse(String(await bodyOf(request))),
+        )
         this.lastSecret = Buffer.from(value, 'base64').toString()
         return json({ name: id, tag, users, by: 'ann/local', at: new Date(0).toISOString() })
       }
@@ -620,7 +624,7 @@ export class FakeDaemon implements AsyncDisposable {
     yield bytes
   }
 
-  #drain({ selector, reason, deadlineMs }: DrainOrder): DrainView {
+  #drain({ selector, reason, deadlineMs }: DrainRequest): DrainView {
     const drain: DrainView = {
       id: `d-${this.drains.length}`,
       selector,
@@ -646,7 +650,7 @@ export class FakeDaemon implements AsyncDisposable {
     return drain
   }
 
-  #undrain(selector: string): Undrained {
+  #undrain(selector: string): UndrainResponse {
     const ended = this.drains.filter((drain) => drain.selector === selector)
     this.drains = this.drains.filter((drain) => drain.selector !== selector)
     return { drains: ended, nodes: ended.flatMap(({ nodes }) => nodes.map(({ name }) => name)) }
@@ -759,13 +763,13 @@ function pulled<T extends JobView | RequestView>(view: T, lever: string, body: B
   const order: unknown = JSON.parse(String(body))
   switch (lever) {
     case 'boost':
-      return { ...view, priority: BoostOrder.parse(order).priority }
+      return { ...view, priority: BoostRequest.parse(order).priority }
     case 'hold':
-      return { ...view, held: { by: 'ann', reason: HoldOrder.parse(order).reason, at: now() } }
+      return { ...view, held: { by: 'ann', reason: HoldRequest.parse(order).reason, at: now() } }
     case 'release':
       return { ...view, held: undefined }
     case 'retry':
-      return { ...view, state: 'waiting', why: rebound(RetryOrder.parse(order).rebind) }
+      return { ...view, state: 'waiting', why: rebound(RetryRequest.parse(order).rebind) }
     default:
       return { ...view, state: 'cancelled' }
   }

@@ -8,7 +8,7 @@ import fc from 'fast-check'
 import { MeshError } from '../../src/base/errors.ts'
 import { parseJsonText } from '../../src/cli/graph-file/json.ts'
 import { ingestPlan } from '../../src/cli/graph-file/ingest-plan.ts'
-import type { Located } from '../../src/cli/graph-file/located.ts'
+import type { ParsedFile } from '../../src/cli/graph-file/parsed-file.ts'
 import { parseDescription } from '../../src/cli/graph-file/parse-description.ts'
 import { planGraph, type Plan } from '../../src/cli/graph-file/plan.ts'
 import { parseToml } from '../../src/cli/graph-file/toml.ts'
@@ -30,7 +30,7 @@ write('tree/deep/y.h', 'h')
 write('tree/x.c.orig', 'old')
 symlinkSync('a.txt', join(directory, 'link'))
 
-const plan = (located: Located, attributes: readonly string[] = []): Plan =>
+const plan = (located: ParsedFile, attributes: readonly string[] = []): Plan =>
   planGraph(located, parseDescription(located), { attributes, system: 'x86_64-linux' })
 const planToml = (text: string, attributes: readonly string[] = []): Plan =>
   plan(parseToml('f.mesh.toml', text), attributes)

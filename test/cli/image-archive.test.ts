@@ -26,7 +26,7 @@ import { readArchive } from '../../src/cli/image/read-archive.ts'
 import { Spool } from '../../src/files/image/spool.ts'
 import { Upload } from '../../src/client/upload/upload.ts'
 import { collectBytes } from '../../src/io/async/collect-bytes.ts'
-import { LeftOut } from '../../src/files/image/left-out.ts'
+import { SkippedFiles } from '../../src/files/image/skipped-files.ts'
 import { readDirectory } from '../../src/files/image/read-directory.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 import type { Entry } from '../../src/wire/core/tree.ts'
@@ -61,9 +61,9 @@ async function take(
   bytes: Uint8Array,
   length?: number,
   limits?: Parameters<typeof readArchive>[3],
-): Promise<{ entry: Entry; upload: Upload; leftOut: LeftOut; spool: Spool }> {
+): Promise<{ entry: Entry; upload: Upload; leftOut: SkippedFiles; spool: Spool }> {
   const upload = new Upload()
-  const leftOut = new LeftOut()
+  const leftOut = new SkippedFiles()
   const spool = new Spool()
   const progress = new FileProgress({ clock: new ManualClock(), stderr: SILENT }, 'read')
   try {
@@ -83,9 +83,13 @@ async function take(
 const tarOf = (...args: readonly string[]): Buffer =>
   execFileSync('tar', [...args, '-C', root, '-cf', '-', '.'], { maxBuffer: 1 << 26 })
 
-const fromDirectory = readDirectory({ sink: new Upload().sink, leftOut: new LeftOut() }, root, {
-  skipsUnreadable: false,
-})
+const fromDirectory = readDirectory(
+  { sink: new Upload().sink, leftOut: new SkippedFiles() },
+  root,
+  {
+    skipsUnreadable: false,
+  },
+)
 
 for (const format of ['gnu', 'pax'] as const)
   test(`image-archive: a ${format} archive gives the same tree as its directory`, async () => {
@@ -184,7 +188,7 @@ for (const format of ['gnu', 'pax'] as const)
     assert(archive.byteLength < 1_000_000, 'tar left out the holes')
     const { entry, spool } = await take(archive)
     using _ = spool
-    const to = { sink: new Upload().sink, leftOut: new LeftOut() }
+    const to = { sink: new Upload().sink, leftOut: new SkippedFiles() }
     assert.deepEqual(entry, await readDirectory(to, sparse, { skipsUnreadable: false }))
   })
 
@@ -225,7 +229,7 @@ test('image-archive: the ustar prefix and name fields are joined', async () => {
   const args = ['--format=ustar', '-C', place, '-cf', '-', '.']
   const { entry, spool } = await take(execFileSync('tar', args))
   using _ = spool
-  const to = { sink: new Upload().sink, leftOut: new LeftOut() }
+  const to = { sink: new Upload().sink, leftOut: new SkippedFiles() }
   assert.deepEqual(entry, await readDirectory(to, place, { skipsUnreadable: false }))
 })
 

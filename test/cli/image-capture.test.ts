@@ -15,7 +15,7 @@ import { after, test } from 'node:test'
 import { MeshError } from '../../src/base/errors.ts'
 import { captureTools } from '../../src/cli/image/capture/capture.ts'
 import { developmentLibraries } from '../../src/cli/image/capture/development-libraries.ts'
-import type { Picked } from '../../src/cli/image/capture/picked.ts'
+import type { FileSelection } from '../../src/cli/image/capture/file-selection.ts'
 import { readElf } from '../../src/formats/elf.ts'
 import { elfFile } from '../formats/elf-file.ts'
 import { ManualClock } from '../node/manual-clock.ts'
@@ -35,11 +35,11 @@ function write(path: string, bytes: string | Uint8Array): string {
   return full
 }
 
-const filesOf = (picked: Picked): string[] =>
+const filesOf = (picked: FileSelection): string[] =>
   [...picked.all].flatMap(([path, { kind }]) => (kind === 'file' ? [path] : []))
 
 /** Returns whether `path` resolves to a file in the captured image, following symlinks. */
-function reaches(picked: Picked, path: string): boolean {
+function reaches(picked: FileSelection, path: string): boolean {
   let rest = path.split('/').filter((name) => name !== '')
   let here = ''
   for (let links = 0; rest.length > 0 && links < 40;) {

@@ -8,13 +8,17 @@ import { MeshError } from '../../src/base/errors.ts'
 import { defineGraph, path } from '../../src/cli/api.ts'
 import { ingestPlan } from '../../src/cli/graph-file/ingest-plan.ts'
 import { parseJsonText } from '../../src/cli/graph-file/json.ts'
-import type { Located } from '../../src/cli/graph-file/located.ts'
+import type { ParsedFile } from '../../src/cli/graph-file/parsed-file.ts'
 import { parseDescription } from '../../src/cli/graph-file/parse-description.ts'
 import { outputsUsedBy, planGraph, type Plan } from '../../src/cli/graph-file/plan.ts'
 import { parseToml } from '../../src/cli/graph-file/toml.ts'
 import { Upload } from '../../src/client/upload/upload.ts'
 import { makeAction } from '../../src/wire/jobs/action.ts'
-import { resolveDerivation, type Derivation, type Place } from '../../src/wire/jobs/derivation.ts'
+import {
+  resolveDerivation,
+  type Derivation,
+  type ExecutionPlatform,
+} from '../../src/wire/jobs/derivation.ts'
 import { cidOf, sha256 } from '../../src/wire/core/digest.ts'
 import type { ImageView } from '../../src/wire/images/images.ts'
 
@@ -41,7 +45,7 @@ const named = (name: string): { kind: string; entry: unknown } => ({
   entry: { kind: 'dir', digest: digestOf(name), size: 100 },
 })
 
-const locatedOf = (text: string, language: 'toml' | 'json'): Located =>
+const locatedOf = (text: string, language: 'toml' | 'json'): ParsedFile =>
   language === 'json' ? parseJsonText('f.mesh.json', text) : parseToml('f.mesh.toml', text)
 
 function planOf(text: string, language: 'toml' | 'json' = 'toml'): Plan {
@@ -280,7 +284,10 @@ test('image-graph: generators specify images by name, path, CID or output', asyn
 })
 
 /** Returns a build's environment variables, without HOME, TMPDIR and TZ. */
-function envAt(derivation: Derivation | undefined, place: Place): Record<string, string> {
+function envAt(
+  derivation: Derivation | undefined,
+  place: ExecutionPlatform,
+): Record<string, string> {
   const resolved = resolveDerivation(derivation ?? assert.fail(), () => undefined) ?? assert.fail()
   const { HOME: _, TMPDIR: __, TZ: ___, ...env } = makeAction(resolved, place, digestOf('')).env
   return env

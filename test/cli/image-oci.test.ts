@@ -5,11 +5,11 @@ import { test } from 'node:test'
 import { constants, gzipSync, zstdCompressSync } from 'node:zlib'
 import type { WantedImage } from '../../src/cli/image/choose-image.ts'
 import { FileProgress } from '../../src/client/submit/image-progress.ts'
-import type { ReadImage } from '../../src/files/image/files-reader.ts'
+import type { ReadImage } from '../../src/files/image/image-tar-reader.ts'
 import { readArchive } from '../../src/cli/image/read-archive.ts'
 import { Spool } from '../../src/files/image/spool.ts'
 import { Upload } from '../../src/client/upload/upload.ts'
-import { LeftOut } from '../../src/files/image/left-out.ts'
+import { SkippedFiles } from '../../src/files/image/skipped-files.ts'
 import { ManualClock } from '../node/manual-clock.ts'
 import { lacks } from '../support/needs.ts'
 import { configOf, json, Layout, legacySave, pathOf, tarOf, type Files } from './container-image.ts'
@@ -26,7 +26,7 @@ async function read(
   }
   using spool = new Spool()
   const progress = new FileProgress({ clock: new ManualClock(), stderr: SILENT }, 'read')
-  const to = { upload: new Upload(), leftOut: new LeftOut(), progress, spool }
+  const to = { upload: new Upload(), leftOut: new SkippedFiles(), progress, spool }
   const all = { reference: 'x', system: undefined, defaultSystem: 'x86_64-linux', ...wanted }
   return await readArchive(to, pieces(), all)
 }

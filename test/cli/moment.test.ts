@@ -1,7 +1,12 @@
 /** Parsing and formatting of user-supplied points in time. */
 import assert from 'node:assert/strict'
 import { after, before, test } from 'node:test'
-import { dateTime, momentText, readMoment, type Side } from '../../src/client/options/moment.ts'
+import {
+  dateTime,
+  momentText,
+  readMoment,
+  type TimeDirection,
+} from '../../src/client/options/moment.ts'
 
 /** One hour ahead of UTC in winter, two in summer. */
 const ZONE = 'Europe/Berlin'
@@ -18,7 +23,7 @@ after(() => {
 const NOW = Date.parse('2026-12-20T14:30:00Z')
 
 test('moment: each supported format is parsed in local time', () => {
-  const moments: readonly (readonly [string, Side, string])[] = [
+  const moments: readonly (readonly [string, TimeDirection, string])[] = [
     ['7d', 'past', '2026-12-13T14:30:00.000Z'],
     ['1h30m', 'future', '2026-12-20T16:00:00.000Z'],
     ['14:00', 'past', '2026-12-20T13:00:00.000Z'],
@@ -50,7 +55,7 @@ test('moment: each supported format is parsed in local time', () => {
 })
 
 test('moment: ambiguous and impossible times are rejected with a suggestion', () => {
-  const refused: readonly (readonly [string, Side, RegExp])[] = [
+  const refused: readonly (readonly [string, TimeDirection, RegExp])[] = [
     ['7', 'past', /^7 what\? Say 7m, 7h or 7d$/],
     ['90', 'future', /^90 what\?/],
     ['05/12/2026', 'past', /^which one is the day\? Say 2026-12-05 or 2026-05-12$/],

@@ -17,12 +17,12 @@ import { test } from 'node:test'
 import { systemClock } from '../../src/base/clock.ts'
 import { systemRandom } from '../../src/base/random.ts'
 import {
-  checkPlaces,
+  checkOutputDirectory,
   checkWritable,
   MARKER_FILE,
-  outputPlaces,
-  writePlaces,
-} from '../../src/client/outputs/output-place.ts'
+  namedOutputsOf,
+  writeOutputDirectory,
+} from '../../src/client/outputs/output-directory.ts'
 import { sha256, type Digest } from '../../src/wire/core/digest.ts'
 import type { Entry } from '../../src/wire/core/tree.ts'
 
@@ -36,7 +36,7 @@ function file(text: string): Entry {
   return { kind: 'file', digest: sha256(text), size: text.length, executable: false }
 }
 const write = (directory: string, texts: Readonly<Record<string, string>>): Promise<void> =>
-  writePlaces(
+  writeOutputDirectory(
     { clock: systemClock(), read, random },
     directory,
     Object.entries(texts).map(([name, text]) => ({ name, entry: file(text) })),
@@ -59,14 +59,14 @@ test('output-place: outputs are added and replaced, and leave nothing else behin
   await write(out, { y: '3' })
   assert.deepEqual(readdirSync(out).toSorted(), [MARKER_FILE, 'x', 'y'])
   assert.equal(readFileSync(join(out, 'y'), 'utf8'), '3')
-  await checkPlaces(out, ['x', 'y', 'z'])
+  await checkOutputDirectory(out, ['x', 'y', 'z'])
 })
 
 test("output-place: concurrent submits keep each other's outputs", async () => {
   using directory = new Directory()
   const names = ['a', 'b', 'c', 'd']
   await Promise.all(names.map((name) => write(directory.path, { [name]: name, all: name })))
-  await checkPlaces(directory.path, names)
+  await checkOutputDirectory(directory.path, names)
   await write(directory.path, { all: 'next' })
   assert.deepEqual(
     readdirSync(directory.path).toSorted(),
@@ -101,11 +101,11 @@ test('output-place: files that the user changed or created are not overwritten',
   mkdirSync(join(out, 'x'))
   await assert.rejects(write(out, { x: '2' }), { code: 'MESH0209' })
   writeFileSync(join(out, 'mine'), '')
-  await assert.rejects(checkPlaces(out, ['mine']), { code: 'MESH0209' })
+  await assert.rejects(checkOutputDirectory(out, ['mine']), { code: 'MESH0209' })
   writeFileSync(join(out, MARKER_FILE), 'not json')
-  await assert.rejects(checkPlaces(out, ['new']), { code: 'MESH0209' })
+  await assert.rejects(checkOutputDirectory(out, ['new']), { code: 'MESH0209' })
   renameSync(join(out, MARKER_FILE), join(out, 'plain'))
-  await assert.rejects(checkPlaces(join(out, 'plain'), ['new']), { code: 'MESH0209' })
+  await assert.rejects(checkOutputDirectory(join(out, 'plain'), ['new']), { code: 'MESH0209' })
 })
 
 test('output-place: an unwritable path is rejected, and a creatable one accepted', async () => {
@@ -120,7 +120,7 @@ test('output-place: an unwritable path is rejected, and a creatable one accepted
   const ofUser = process.getuid?.() === 0 ? {} : { closed: 'may not be written by this user' }
   for (const [name, reason] of Object.entries({ ...reasons, ...ofUser }))
     for (const path of [place(name), join(place(name), 'a/b')])
-      await assert.rejects(checkPlaces(path, ['app']), {
+      await assert.rejects(checkOutputDirectory(path, ['app']), {
         code: 'MESH0209',
         message: `${path}: no output can be written there: ${place(name)} ${reason}`,
       })
@@ -135,7 +135,7 @@ test('output-place: a failed write keeps the previous outputs', async () => {
   await write(out, { x: '1' })
   const absent: Entry = { kind: 'file', digest: sha256('absent'), size: 6, executable: false }
   await assert.rejects(
-    writePlaces({ clock: systemClock(), read, random }, out, [
+    writeOutputDirectory({ clock: systemClock(), read, random }, out, [
       { name: 'x', entry: file('2') },
       { name: 'y', entry: absent },
     ]),
@@ -145,9 +145,9 @@ test('output-place: a failed write keeps the previous outputs', async () => {
 })
 
 test('output-place: output names from the daemon cannot escape the directory', () => {
-  assert.throws(() => outputPlaces({ a: { '../b': file('') } }), { code: 'MESH0210' })
+  assert.throws(() => namedOutputsOf({ a: { '../b': file('') } }), { code: 'MESH0210' })
   assert.deepEqual(
-    outputPlaces({ a: { out: file(''), doc: file('') } }).map(({ name }) => name),
+    namedOutputsOf({ a: { out: file(''), doc: file('') } }).map(({ name }) => name),
     ['a', 'a.doc'],
   )
 })

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { nodeLines, nodeShowLines } from '../../src/cli/views/node-views.ts'
 import { topLines } from '../../src/cli/views/top-view.ts'
-import type { NodeView, Top } from '../../src/wire/api/api.ts'
+import type { NodeView, TopSnapshot } from '../../src/wire/api/api.ts'
 import { PolicyView } from '../../src/wire/machines/policy.ts'
 
 const POLICY: PolicyView = {
@@ -62,7 +62,7 @@ test('policy view: nodes show always names the policy', () => {
 })
 
 test('policy view: mesh top shows the policy reason', () => {
-  const top: Top = {
+  const top: TopSnapshot = {
     v: 1,
     at: '2026-11-23T10:00:00.000Z',
     name: 'root',

@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import type { z } from 'zod'
 import { MeshError } from '../../src/base/errors.ts'
 import type { RequestOptions } from '../../src/client/api/client.ts'
-import { move } from '../../src/cli/commands/root.ts'
+import { transferLeadership } from '../../src/cli/commands/root.ts'
 import type { RootsView } from '../../src/wire/trust/roots.ts'
 import { contextOf } from '../node/nodes-here.ts'
 import { StepClock } from '../store/support.ts'
@@ -35,7 +35,9 @@ async function moved(onOrder: (roots: Roots) => void): Promise<number> {
     } else for (const failure of roots.failures.splice(0, 1)) throw failure
     return schema.parse(view())
   }
-  const last = await clock.run(move({ context: { ...contextOf(), clock }, json }, 'r2'))
+  const last = await clock.run(
+    transferLeadership({ context: { ...contextOf(), clock }, json }, 'r2'),
+  )
   assert.equal(last.roots.find(({ state }) => state === 'leader')?.name, 'r2')
   return roots.orderCount
 }

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { commandFiles, missingInput } from '../../src/cli/run/run-inputs.ts'
+import { commandFiles, missingInputHint } from '../../src/cli/run/run-inputs.ts'
 import { directoryWith } from '../support/directory-with.ts'
 
 const cwd = directoryWith({
@@ -30,7 +30,7 @@ test('run-inputs: headers included by a C source are sent if they are under the 
 test("run-inputs: a missing-file error suggests sending the named file's directory", () => {
   const command = ['python3', 'tool/gen.py']
   const hint = (stderr: string, inputs: readonly string[]): string | undefined =>
-    missingInput(cwd, command, { inputs, stderr })
+    missingInputHint(cwd, command, { inputs, stderr })
   const stderr = "ModuleNotFoundError: No module named 'lib'"
   assert.match(hint(stderr, ['tool/gen.py']) ?? '', /mesh run -i 'tool' -- python3 …/)
   assert.equal(hint(stderr, ['tool']), undefined)
@@ -41,7 +41,7 @@ test('run-inputs: a file above the working directory gets a hint to run from a p
   const hint = (from: string, ...command: string[]): string | undefined => {
     const inputs = commandFiles(join(cwd, from), command)
     const stderr = 'fatal error: ../msg.h: No such file or directory'
-    return missingInput(join(cwd, from), command, { inputs, stderr })
+    return missingInputHint(join(cwd, from), command, { inputs, stderr })
   }
   const why = 'was not sent: only files below the working directory are. Run the command from'
   assert.equal(hint('src', 'cc', 'main.c'), `../msg.h ${why} ../`)

@@ -9,7 +9,7 @@ import { temporaryDirectory } from '../store/support.ts'
 const MODULES = new URL('../../src/', import.meta.url).href
 /** Has an output `out/a/b` and an output `out/c`. */
 const PROGRAM = `
-const [{ bringBack }, { encodeTree }, { sha256 }, { systemRandom }, fs] = await Promise.all(
+const [{ downloadRunOutputs }, { encodeTree }, { sha256 }, { systemRandom }, fs] = await Promise.all(
   ['cli/run/run-outputs.ts', 'wire/core/tree.ts', 'wire/core/digest.ts', 'base/random.ts']
     .map((path) => import(${JSON.stringify(MODULES)} + path))
     .concat(import('node:fs')))
@@ -22,7 +22,7 @@ const put = (bytes, kind) => {
 const file = put(Buffer.from('made'), 'file')
 const dir = (entries) => put(encodeTree(Object.entries(entries).map(([name, entry]) => ({ name, entry }))), 'dir')
 const read = async function* ({ digest }) { yield blobs.get(digest) }
-await bringBack({ read, random: systemRandom() }, { made: dir({ out: dir({ a: dir({ b: file }), c: file }) }) }, { cwd: '.', outputs: ['out'] })
+await downloadRunOutputs({ read, random: systemRandom() }, { made: dir({ out: dir({ a: dir({ b: file }), c: file }) }) }, { cwd: '.', outputs: ['out'] })
 console.log(fs.readdirSync('.').join(), fs.readdirSync('out').join(), fs.readFileSync('out/a/b', 'utf8'))
 `
 

@@ -6,12 +6,12 @@ import { test } from 'node:test'
 import { defineGraph } from '../../src/cli/api.ts'
 import { composeTree } from '../../src/client/upload/compose-tree.ts'
 import { parseJsonText } from '../../src/cli/graph-file/json.ts'
-import type { Located } from '../../src/cli/graph-file/located.ts'
+import type { ParsedFile } from '../../src/cli/graph-file/parsed-file.ts'
 import { parseDescription } from '../../src/cli/graph-file/parse-description.ts'
 import { planGraph } from '../../src/cli/graph-file/plan.ts'
 import { parseToml } from '../../src/cli/graph-file/toml.ts'
 import { openDerivations } from '../../src/cli/store-graph/store-source.ts'
-import { checkSize } from '../../src/client/submit/submission.ts'
+import { checkGraphSize } from '../../src/client/submit/submission.ts'
 import { Upload } from '../../src/client/upload/upload.ts'
 import { walk } from '../../src/files/walk.ts'
 import { TEXT_BYTES_MAX } from '../../src/nix/closure.ts'
@@ -27,7 +27,7 @@ const toml = (count: number): string =>
   `mesh = 1\n${names(count)
     .map((name) => `[derivation.${name}]\nbuilder = "/bin/sh"\n`)
     .join('')}`
-const generated = (value: unknown): Located => ({
+const generated = (value: unknown): ParsedFile => ({
   name: 'f.ts',
   value,
   positions: { find: () => undefined },
@@ -102,7 +102,7 @@ test('limits: too many or oversized Nix derivations are rejected without being r
 test('limits: a request that is too large as JSON is refused by the client', () => {
   const args = ['x'.repeat(100_000)]
   const derivations = names(130).map((name) => derivation(name, { args }))
-  assert.throws(() => checkSize({ v: 1, name: 'g', derivations, wanted: ['d0'] }), {
+  assert.throws(() => checkGraphSize({ v: 1, name: 'g', derivations, wanted: ['d0'] }), {
     code: 'MESH0211',
     message: /^the 130 derivations of g take 130\d{5} bytes as JSON, the limit is 12582912$/,
   })

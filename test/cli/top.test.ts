@@ -10,7 +10,7 @@ import { bar, sparkline } from '../../src/client/text/bars.ts'
 import { displayWidth, type Style } from '../../src/client/text/style.ts'
 import { table } from '../../src/client/text/table.ts'
 import { topLines, type TopOptions } from '../../src/cli/views/top-view.ts'
-import type { DryRun, NodeView, Top } from '../../src/wire/api/api.ts'
+import type { DryRun, NodeView, TopSnapshot } from '../../src/wire/api/api.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 import { lacks } from '../support/needs.ts'
 import { FakeDaemon, PEER_ID } from './fake-daemon.ts'
@@ -27,7 +27,7 @@ const PLAIN: Style = { colour: false, unicode: true }
 const ASCII: Style = { colour: false, unicode: false }
 const T0 = '2026-11-22T10:00:00.000Z'
 
-const TOP: Top = {
+const TOP: TopSnapshot = {
   v: 1,
   at: '2026-11-22T10:40:03.000Z',
   name: 'ci-a',
@@ -142,7 +142,7 @@ test('top: problems come first, then nodes, jobs, wait reasons and users', () =>
 })
 
 test('top: on a small screen each section counts its omitted rows', () => {
-  const many: Top = {
+  const many: TopSnapshot = {
     ...TOP,
     nodes: Array.from({ length: 100 }, (_, at) => ({
       name: `n${String(at).padStart(3, '0')}`,
@@ -191,7 +191,7 @@ test('top: never more rows or columns than the terminal has, whatever its size',
 test('top: control characters in names are removed', () => {
   const [first] = TOP.running
   assert.ok(first)
-  const evil: Top = {
+  const evil: TopSnapshot = {
     ...TOP,
     running: [{ ...first, name: 'a\x1b[2Jb\nc' }],
     waiting: [{ class: 'missing', text: 'x\x1b]0;title\x07y', count: 1, oldestMs: 0 }],

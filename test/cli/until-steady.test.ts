@@ -2,18 +2,18 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { MeshError } from '../../src/base/errors.ts'
-import { untilSteady } from '../../src/client/upload/until-steady.ts'
-import { changed } from '../../src/files/refusal.ts'
+import { retryIfInputsChange } from '../../src/client/upload/retry-on-change.ts'
+import { fileChangedError } from '../../src/files/file-errors.ts'
 
 test('until-steady: a file that changed is read again, with a notice', async () => {
   const notices: string[] = []
   let tries = 0
   const read = async (): Promise<number> => {
     tries += 1
-    if (tries < 3) throw changed('/src/a.c')
+    if (tries < 3) throw fileChangedError('/src/a.c')
     return tries
   }
-  assert.equal(await untilSteady(read, (text) => notices.push(text)), 3)
+  assert.equal(await retryIfInputsChange(read, (text) => notices.push(text)), 3)
   assert.deepEqual(
     notices,
     Array(2).fill('/src/a.c changed while it was read: the inputs are read again'),
@@ -24,10 +24,10 @@ test('until-steady: gives up on a constantly changing file, and does not retry o
   let tries = 0
   const restless = async (): Promise<void> => {
     tries += 1
-    throw changed('/var/log/a')
+    throw fileChangedError('/var/log/a')
   }
   await assert.rejects(
-    untilSteady(restless, () => undefined),
+    retryIfInputsChange(restless, () => undefined),
     { code: 'MESH0207' },
   )
   assert.equal(tries, 5)
@@ -36,7 +36,7 @@ test('until-steady: gives up on a constantly changing file, and does not retry o
     throw new MeshError('MESH0205', 'x does not exist')
   }
   await assert.rejects(
-    untilSteady(missing, () => undefined),
+    retryIfInputsChange(missing, () => undefined),
     { code: 'MESH0205' },
   )
   assert.equal(tries, 6)

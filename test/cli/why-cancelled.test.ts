@@ -3,11 +3,11 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { cancelReason } from '../../src/cli/views/why-cancelled.ts'
 import type { Failure } from '../../src/wire/api/api.ts'
-import type { Deed } from '../../src/wire/trust/audit-entries.ts'
+import type { AuditEntry } from '../../src/wire/trust/audit-entries.ts'
 
 const at = '2026-12-01T10:00:00.000Z'
 const request = { id: 'r-1', failures: [], endedAt: at }
-const deed: Deed = { at, by: 'ann', did: 'cancel', to: 'r-1', note: '' }
+const deed: AuditEntry = { at, by: 'ann', did: 'cancel', to: 'r-1', note: '' }
 const failure: Failure = {
   job: 'j-2',
   name: 'lib',

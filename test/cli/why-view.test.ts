@@ -1,7 +1,7 @@
 /** The text output of `mesh why`. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { Why, type Verdict, type WhyNode } from '../../src/wire/api/api.ts'
+import { WhyResponse, type RequirementVerdict, type WhyNode } from '../../src/wire/api/api.ts'
 import { displayWidth } from '../../src/client/text/style.ts'
 import { whyLines } from '../../src/cli/views/why-view.ts'
 
@@ -10,17 +10,21 @@ process.env['TZ'] = 'UTC'
 
 const PLAIN = { colour: false, unicode: true }
 
-function verdict(requirement: string, want: string, rest: Partial<Verdict> = {}): Verdict {
+function verdict(
+  requirement: string,
+  want: string,
+  rest: Partial<RequirementVerdict> = {},
+): RequirementVerdict {
   return { requirement, want, have: '', ok: true, permanent: false, ...rest }
 }
-const system = (have: string, rest: Partial<Verdict> = {}): Verdict =>
+const system = (have: string, rest: Partial<RequirementVerdict> = {}): RequirementVerdict =>
   verdict('system', 'aarch64-linux', {
     have,
     ok: have === 'aarch64-linux',
     permanent: true,
     ...rest,
   })
-const memory = (gib: number): Verdict =>
+const memory = (gib: number): RequirementVerdict =>
   verdict('memory', '>= 32 GiB', {
     req: 'memory >= 32 GiB',
     have: `${gib} GiB in all`,
@@ -28,22 +32,22 @@ const memory = (gib: number): Verdict =>
     ok: gib >= 32,
     permanent: gib < 32,
   })
-const kvm = (ok: boolean): Verdict =>
+const kvm = (ok: boolean): RequirementVerdict =>
   verdict('feature kvm', 'yes', {
     req: 'feature kvm',
     have: ok ? 'yes' : 'no',
     ok,
     permanent: true,
   })
-const state = (brief: string, ok = false): Verdict =>
+const state = (brief: string, ok = false): RequirementVerdict =>
   verdict('state', 'ready', { req: 'state', have: ok ? 'ready' : brief, brief, ok })
-const node = (name: string, ...verdicts: Verdict[]): WhyNode => ({
+const node = (name: string, ...verdicts: RequirementVerdict[]): WhyNode => ({
   node: name,
   state: 'ready',
   verdicts,
 })
 
-const WHY: Why = {
+const WHY: WhyResponse = {
   v: 1,
   job: 'j-4fz8',
   name: 'kernel-arm',
@@ -240,7 +244,7 @@ test("why: an older daemon's response is rendered too", () => {
 })
 
 test('why: a reason that only a newer daemon knows is shown by its text', () => {
-  const parsed = Why.parse({
+  const parsed = WhyResponse.parse({
     ...WHY,
     class: 'of a newer version',
     summary: 'kernel-arm waits: for the moon',

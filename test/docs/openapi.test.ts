@@ -16,7 +16,7 @@ import { systemOfKernel } from '../../src/build/probe/systems.ts'
 import { HANDLERS } from '../../src/node/coordinator/routes/handlers.ts'
 import { JobView, RequestView, Status } from '../../src/wire/api/api.ts'
 import { batchHead } from '../../src/wire/blobs/blob-batch.ts'
-import { CacheTokenChanged } from '../../src/wire/caches/caches.ts'
+import { CacheTokenResponse } from '../../src/wire/caches/caches.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 import { makeBoxKeys } from '../../src/wire/trust/sealed-box.ts'
 import { ask, memberOf, startNode, type NodeHere } from '../node/nodes-here.ts'
@@ -285,7 +285,7 @@ async function callCaches(client: CheckingClient, node: string): Promise<void> {
   const made = await client.call('POST /api/cache-tokens', {
     body: { cache: 'main', mayWrite: true, ttlMs: 60_000, digest: sha256('token') },
   })
-  await client.call('POST /api/cache-tokens/{id}/revoke', CacheTokenChanged.parse(made).token)
+  await client.call('POST /api/cache-tokens/{id}/revoke', CacheTokenResponse.parse(made).token)
   // Only a node itself may ask in its name.
   const body = { node, version: 0, mayWait: false }
   await client.call('POST /api/cache-sync', { body, error: 403 })

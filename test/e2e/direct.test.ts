@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { existsSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import type { Ending } from '../../src/jobs/port.ts'
+import type { JobOutcome } from '../../src/jobs/port.ts'
 import { DirectOutcome } from '../../src/wire/api/direct-jobs.ts'
 import { openJobClient, scriptJob } from './job-client.ts'
 import { joinRoot } from './join-root.ts'
@@ -13,7 +13,7 @@ import { printed } from './roots/several-roots.ts'
 const options = { timeout: 180_000 }
 const WORKER = { role: 'worker', cpus: 2, args: ['--isolation', 'host'] }
 /** Only a direct response from a worker contains blobs. */
-const isDirect = ({ blobs }: Ending) => blobs !== undefined
+const isDirect = ({ blobs }: JobOutcome) => blobs !== undefined
 
 test('direct: jobs support logs, failures, cancellation and caching', options, async (t) => {
   await using mesh = await openMesh(t)

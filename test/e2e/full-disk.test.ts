@@ -7,7 +7,7 @@ import { test } from 'node:test'
 import { z } from 'zod'
 import { NodeView, Status } from '../../src/wire/api/api.ts'
 import { run } from '../../scripts/cluster.ts'
-import { takeSpare } from '../../src/node/process/start-room.ts'
+import { reserveSpareSpace } from '../../src/node/process/spare-space.ts'
 import { mountTmpfs, openMesh, problem, submitted, until } from './meshes.ts'
 import { MESH_NODE } from '../support/programs.ts'
 
@@ -139,7 +139,7 @@ test('full-disk: a node starts on a full disk using its reserve, and explains wh
   )
 
   rmSync(filler)
-  await takeSpare(data)
+  await reserveSpareSpace(data)
   assert.equal(statSync(join(data, 'spare')).size, Math.floor(40 * 2 ** 20 * 0.01))
   fillUp()
   const after = await mesh.start(options)

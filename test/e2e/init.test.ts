@@ -8,7 +8,7 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { parse } from 'smol-toml'
 import { openMesh } from './meshes.ts'
-import { quoted } from '../../src/base/quote.ts'
+import { quoteIfNeeded } from '../../src/base/quote.ts'
 import { lacks } from '../support/needs.ts'
 import { MESH_NODE } from '../support/programs.ts'
 
@@ -50,7 +50,9 @@ class Person implements Disposable {
 
   command(...args: readonly string[]): string {
     const data = ['--data', join(this.directory, 'data')]
-    return [MESH_NODE, 'init', '--config', this.config, ...data, ...args].map(quoted).join(' ')
+    return [MESH_NODE, 'init', '--config', this.config, ...data, ...args]
+      .map(quoteIfNeeded)
+      .join(' ')
   }
 
   /** Types one of `lines` at each prompt, where `^C` means that key. With `keyAt`, sends ^C once the output matches. */
@@ -165,7 +167,7 @@ test(
     const command = /^ {2}(mesh-node init --yes (?:.*\\\n)*.*)$/m.exec(said.stdout)?.[1] ?? ''
     rmSync(ann.config)
     // An 80-column terminal wraps long lines only for display, so the command is intact.
-    const again = await ann.run(command.replace('mesh-node', quoted(MESH_NODE)))
+    const again = await ann.run(command.replace('mesh-node', quoteIfNeeded(MESH_NODE)))
     assert.equal(again.code, 0, again.stderr)
     assert.deepEqual(parse(ann.read()), parse(written))
   },
@@ -234,7 +236,9 @@ test('calibrate: measures, proposes, and leaves nothing behind', { timeout: 60_0
   using ann = new Person()
   const data = join(ann.directory, 'data')
   const { code, stdout, stderr } = await ann.run(
-    [MESH_NODE, 'calibrate', '--json', '--for', 'large-c', '--data', data].map(quoted).join(' '),
+    [MESH_NODE, 'calibrate', '--json', '--for', 'large-c', '--data', data]
+      .map(quoteIfNeeded)
+      .join(' '),
   )
   assert.equal(code, 0, stderr)
   assert.match(stderr, /measuring this machine: the disk/)
@@ -246,7 +250,9 @@ test('calibrate: measures, proposes, and leaves nothing behind', { timeout: 60_0
     assert(settings.includes(setting), setting)
   assert(!existsSync(data))
   assert.deepEqual(ann.files(), [])
-  const wrong = await ann.run([MESH_NODE, 'calibrate', '--for', 'cobol'].map(quoted).join(' '))
+  const wrong = await ann.run(
+    [MESH_NODE, 'calibrate', '--for', 'cobol'].map(quoteIfNeeded).join(' '),
+  )
   assert.equal(wrong.code, 2)
   assert.match(
     wrong.stderr,

@@ -5,7 +5,7 @@ import { derivedId } from '../../src/base/random.ts'
 import type { Client } from '../../src/client/api/client.ts'
 import { MeshJobs } from '../../src/compile/build/mesh-jobs.ts'
 import { collectBytes } from '../../src/io/async/collect-bytes.ts'
-import type { Ending } from '../../src/jobs/port.ts'
+import type { JobOutcome } from '../../src/jobs/port.ts'
 import { thisSystem } from '../../src/client/submit/submission.ts'
 import { derivation } from '../scheduler/samples.ts'
 import type { Daemon } from './meshes.ts'
@@ -24,7 +24,7 @@ export const scriptJob = (name: string, script: string) => ({
   blobs: new Map(),
 })
 
-export async function textOf(client: Client, { outputs }: Ending) {
+export async function textOf(client: Client, { outputs }: JobOutcome) {
   const out = outputs?.['out']
   assert(out?.kind === 'file')
   return Buffer.from(await collectBytes(client.blob(out), out.size)).toString()
@@ -44,7 +44,7 @@ export async function openJobClient(
     ...{ id, client, jobs },
     run: (job: string, script: string, signal = new AbortController().signal) =>
       jobs.run(scriptJob(job, script), signal),
-    textOf: (ending: Ending) => textOf(client, ending),
+    textOf: (ending: JobOutcome) => textOf(client, ending),
     [Symbol.asyncDispose]: () => jobs.queue.close(),
   }
 }

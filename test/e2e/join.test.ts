@@ -8,7 +8,7 @@ import { z } from 'zod'
 import { lastJson, run, type Finished } from '../../scripts/cluster.ts'
 import { identityDirectory } from '../../src/node/process/identity.ts'
 import { readMembership } from '../../src/node/trust/membership-file.ts'
-import { openCertificate } from '../../src/wire/trust/certificate.ts'
+import { verifyCertificateSignature } from '../../src/wire/trust/certificate.ts'
 import { WhoAmI } from '../../src/wire/api/members.ts'
 import { Workplace } from '../cli/mesh-process.ts'
 import { filesWith } from '../support/files-with.ts'
@@ -192,7 +192,7 @@ test(
         const issuer = async (): Promise<string> => {
           const membership = await readMembership(directory)
           assert(membership !== undefined)
-          return openCertificate(membership.certificate).issuer
+          return verifyCertificateSignature(membership.certificate).issuer
         }
         const before = await issuer()
         await worker?.stop()

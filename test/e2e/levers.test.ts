@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { DrainView, JobView, Status, Undrained } from '../../src/wire/api/api.ts'
+import { DrainView, JobView, Status, UndrainResponse } from '../../src/wire/api/api.ts'
 import { lastJson } from '../../scripts/cluster.ts'
 import { processesWith } from '../build/builds.ts'
 import { openMesh, submitted, until } from './meshes.ts'
@@ -73,7 +73,7 @@ test(
     })
     assert.deepEqual([own.draining, own.drain?.reason], [true, 'new kernel'])
     const undrained = await desk.mesh('undrain', 'w1', '--json')
-    assert.deepEqual(Undrained.parse(lastJson(undrained)).nodes, ['w1'])
+    assert.deepEqual(UndrainResponse.parse(lastJson(undrained)).nodes, ['w1'])
     await desk.untilReady('w1')
   },
 )

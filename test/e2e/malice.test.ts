@@ -13,10 +13,10 @@ import { cidOf, sha256 } from '../../src/wire/core/digest.ts'
 import { MirrorView } from '../../src/wire/blobs/mirrors.ts'
 import { countersignResult, signResult, type ActionResult } from '../../src/wire/jobs/result.ts'
 import {
-  ApiAnswer,
-  Done,
-  Owner,
-  Token,
+  ApiResponse,
+  CallStatus,
+  SubmitResponse,
+  AccessTokenResponse,
   type AttemptOutcome,
   type DesiredMessage,
   type Lease,
@@ -79,7 +79,7 @@ async function ask(
   member: HostileMember,
   [verb, path, sent = '']: Question,
 ): Promise<string> {
-  const { status, body } = await link.call(member.ask(verb, path, sent), ApiAnswer, { signal })
+  const { status, body } = await link.call(member.ask(verb, path, sent), ApiResponse, { signal })
   return `${status} ${body}`
 }
 
@@ -228,8 +228,8 @@ test('malice: a submitter', { timeout: 120_000 }, async (t) => {
     'malice: a submitter cannot impersonate another user or replace their request',
     async () => {
       const { request: own } = mallory.submit(': > "$out"')
-      await link.call(mallory.sign({ ...own, user: 'ann/local' }), Owner, { signal })
-      await link.call(mallory.sign({ ...own, id: request }), Owner, { signal })
+      await link.call(mallory.sign({ ...own, user: 'ann/local' }), SubmitResponse, { signal })
+      await link.call(mallory.sign({ ...own, id: request }), SubmitResponse, { signal })
       const all = (await desk.ask(RequestView.array(), '/api/requests')) ?? []
       assert.deepEqual(
         all.map((each) => [each.id, each.user, each.name]),
@@ -249,7 +249,7 @@ test('malice: a submitter', { timeout: 120_000 }, async (t) => {
       run: { ...each.run, credentials: ['npm'] },
     }))
     const greedy = mallory.sign({ ...own, graph: { ...own.graph, derivations } })
-    await assert.rejects(link.call(greedy, Owner, { signal }), /npm/)
+    await assert.rejects(link.call(greedy, SubmitResponse, { signal }), /npm/)
   })
 
   await t.test('malice: a submitter that claims the worker role is disconnected', async () => {
@@ -336,24 +336,24 @@ test('malice: a relay', { timeout: 120_000 }, async (t) => {
     const changed = { ...first, args: ['-c', 'echo evil > "$out"'] }
     const changedGraph = { ...request.graph, derivations: [changed] }
     const submission = { method: 'submit', request: { ...request, graph: changedGraph } } as const
-    await assert.rejects(link.call(submission, Owner, { signal }), { code: 'MESH0603' })
+    await assert.rejects(link.call(submission, SubmitResponse, { signal }), { code: 'MESH0603' })
   })
 
   await t.test('malice: a relay cannot replay a command', async () => {
     const submission = bob.submit('sleep 60')
     const { id } = submission.request
-    await bobs.call(submission, Owner, { signal })
+    await bobs.call(submission, SubmitResponse, { signal })
     const order = bob.ask('POST', `/api/requests/${id}/cancel`, '{}')
-    assert.equal((await bobs.call(order, ApiAnswer, { signal })).status, 200)
+    assert.equal((await bobs.call(order, ApiResponse, { signal })).status, 200)
     assert.match(await ask(bobs, bob, ['POST', `/api/requests/${id}/retry`, '{}']), /^200/)
-    const repeated = await link.call(order, ApiAnswer, { signal })
+    const repeated = await link.call(order, ApiResponse, { signal })
     assert.equal(repeated.status, 403, repeated.body)
   })
 
   await t.test('malice: a relay cannot get tokens for other members', async () => {
     const certificate = sha256('certificate')
     const call = { method: 'token', holder: bob.peerId, certificate } as const
-    await assert.rejects(link.call(call, Token, { signal }), { code: 'MESH0603' })
+    await assert.rejects(link.call(call, AccessTokenResponse, { signal }), { code: 'MESH0603' })
   })
 
   await t.test(
@@ -371,7 +371,7 @@ test('malice: a relay', { timeout: 120_000 }, async (t) => {
         return attempts.some(({ state }) => state === 'lost') || undefined
       })
       const again = await mallory.openPeer({ roles: ['relay'] })
-      await again.call({ method: 'offer', results }, Done, { signal })
+      await again.call({ method: 'offer', results }, CallStatus, { signal })
       await free()
       const { code, stderr } = await ended
       assert.equal(code, 0, stderr)

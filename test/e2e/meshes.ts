@@ -20,7 +20,7 @@ import {
 import { freePort } from '../../scripts/free-port.ts'
 import { systemOfKernel } from '../../src/build/probe/systems.ts'
 import {
-  Bytes,
+  BytesByOrigin,
   JobView,
   NodeView,
   RequestView,
@@ -57,7 +57,7 @@ const Submitted = z.strictObject({
     ),
   ),
   replicas: z.number().nullable(),
-  bytes: Bytes,
+  bytes: BytesByOrigin,
   wallMs: z.number(),
   serialMs: z.number(),
   ranLocally: z.number(),

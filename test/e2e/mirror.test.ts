@@ -21,7 +21,7 @@ import { z } from 'zod'
 import { lastJson } from '../../scripts/cluster.ts'
 import { cidOf, parseCid, sha256, type Digest } from '../../src/wire/core/digest.ts'
 import { MirrorTest, MirrorView } from '../../src/wire/blobs/mirrors.ts'
-import { decodeSignedResult, openResult } from '../../src/wire/jobs/result.ts'
+import { decodeSignedResult, verifySignedResult } from '../../src/wire/jobs/result.ts'
 import { bytesOf } from '../contract/blob-store.ts'
 import { lacks } from '../support/needs.ts'
 import { openMesh, problem, until, type Daemon, type Desk, type Mesh } from './meshes.ts'
@@ -222,7 +222,7 @@ test('mirror: an exported directory, behind stock nginx', { timeout: 180_000 }, 
     assert.deepEqual((await exported(cached.request)).results, results)
     const [name = ''] = readdirSync(join(place, 'ac'))
     const signed = decodeSignedResult(readFileSync(join(place, 'ac', name)))
-    const { action, outputs } = openResult(signed, { countersigned: true })
+    const { action, outputs } = verifySignedResult(signed, { countersigned: true })
     assert.equal(action, name)
     const out = outputs['out']
     assert(out?.kind === 'file' && existsSync(join(place, sharded(out.digest))))

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test, type TestContext } from 'node:test'
 import type { Client } from '../../src/client/api/client.ts'
 import {
-  BatchAnswer,
+  BatchUploadResponse,
   RequestView,
   Status,
   type Event,
@@ -100,7 +100,7 @@ test('open request: each part gets its sources to the worker and its result back
 
   for (const name of ['one', 'two']) {
     const body = Buffer.from(name)
-    await client.json(BatchAnswer, `/cas/${sha256(body)}`, {
+    await client.json(BatchUploadResponse, `/cas/${sha256(body)}`, {
       method: 'PUT',
       body,
       contentType: 'application/octet-stream',

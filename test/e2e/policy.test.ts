@@ -4,7 +4,7 @@ import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { z } from 'zod'
-import { NodeView, Top } from '../../src/wire/api/api.ts'
+import { NodeView, TopSnapshot } from '../../src/wire/api/api.ts'
 import { FakeMachine } from '../node/policy/fake-machine.ts'
 import { openMesh, submitted, until, type Daemon, type Mesh } from './meshes.ts'
 
@@ -129,7 +129,7 @@ test(
     )
     const listed = await desk.mesh('nodes')
     assert.match(listed.stdout, /1 of 2 cpus: ann is at the machine/)
-    const top = await desk.ask(Top, '/api/top')
+    const top = await desk.ask(TopSnapshot, '/api/top')
     assert.equal(top?.nodes.find(({ name }) => name === 'desk')?.policy?.cpus, 1)
 
     leaves()

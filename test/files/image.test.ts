@@ -10,8 +10,8 @@ import { after, test } from 'node:test'
 import { MeshError } from '../../src/base/errors.ts'
 import { Upload } from '../../src/client/upload/upload.ts'
 import { describeImage } from '../../src/files/image/describe.ts'
-import { Inside } from '../../src/files/image/inside.ts'
-import { LeftOut } from '../../src/files/image/left-out.ts'
+import { ImageRootFs } from '../../src/files/image/image-root-fs.ts'
+import { SkippedFiles } from '../../src/files/image/skipped-files.ts'
 import { readDirectory } from '../../src/files/image/read-directory.ts'
 import type { ReadBlob } from '../../src/files/materialize.ts'
 import type { Entry } from '../../src/wire/core/tree.ts'
@@ -43,9 +43,9 @@ function rootOf(name: string): string {
 
 async function read(
   root: string,
-): Promise<{ entry: Entry; upload: Upload; leftOut: LeftOut; read: ReadBlob }> {
+): Promise<{ entry: Entry; upload: Upload; leftOut: SkippedFiles; read: ReadBlob }> {
   const upload = new Upload()
-  const leftOut = new LeftOut()
+  const leftOut = new SkippedFiles()
   const options = { skipsUnreadable: false }
   const entry = await readDirectory({ sink: upload.sink, leftOut }, root, options)
   return {
@@ -84,7 +84,7 @@ test('image: contents of /dev, /proc, /run, sockets and pipes are left out and c
       .toSorted()
       .join('; '),
   )
-  const inside = new Inside(reader, entry)
+  const inside = new ImageRootFs(reader, entry)
   assert.equal((await inside.find('/proc'))?.kind, 'dir')
   assert.equal(await inside.find('/proc/cpuinfo'), undefined)
   assert.equal(await inside.find('/etc/socket'), undefined)
@@ -122,7 +122,7 @@ test('image: path lookup handles cyclic, escaping and dangling symlinks', async 
   symlinkSync('/nowhere', join(root, 'gone'))
   writeFileSync(join(root, 'a/b/file'), 'here')
   const { entry, read: reader } = await read(root)
-  const inside = new Inside(reader, entry)
+  const inside = new ImageRootFs(reader, entry)
   assert.equal(await inside.find('/x'), undefined)
   assert.equal(await inside.find('/gone'), undefined)
   assert.equal(await inside.find('/a/b/file/below'), undefined)

@@ -7,7 +7,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
 import { systemClock } from '../../src/base/clock.ts'
-import { openMaterialized } from '../../src/build/inputs/materialized.ts'
+import { openMaterializedTrees } from '../../src/build/inputs/materialized.ts'
 import { openFileWorkers } from '../../src/files/threads/file-workers.ts'
 import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
 import { log } from '../store/support.ts'
@@ -94,7 +94,7 @@ test('files/workers: the main thread does not hash or write large files', async 
     { clock: systemClock(), log, workers },
     { directory: join(directory, 'store') },
   )
-  await using trees = await openMaterialized(
+  await using trees = await openMaterializedTrees(
     { clock: systemClock(), store, log, workers },
     { directory: join(directory, 'trees') },
   )

@@ -26,7 +26,7 @@ import {
   runJob,
   type FileWorkers,
 } from '../../src/files/threads/file-workers.ts'
-import type { TakenFile } from '../../src/files/threads/write-jobs.ts'
+import type { ImportedFile } from '../../src/files/threads/write-jobs.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 import { decodeTree } from '../../src/wire/core/tree.ts'
 import { StepClock, turnOver } from '../store/support.ts'
@@ -164,7 +164,7 @@ withWorkers('a directory is taken by moving what is only here', async ({ path, w
   symlinkSync('d/own', join(root, 'link'))
   const temporary = join(path, 'tmp')
   const job = workers.start('take-tree', { path: root, temporary, move: true, ...finish })
-  const taken: TakenFile[] = []
+  const taken: ImportedFile[] = []
   let step = await job.next()
   for (; step.kind === 'part'; step = await job.next()) taken.push(...step.part)
   for (const { path: file, ref } of taken) {

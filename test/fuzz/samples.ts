@@ -3,7 +3,7 @@ import type { CasMessage } from '../../src/wire/blobs/cas-messages.ts'
 import { encodeCbor, encodeObject } from '../../src/wire/codec/cbor.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 import { encodeAction } from '../../src/wire/jobs/action.ts'
-import type { Fact, RequestWire } from '../../src/wire/work/journal-records.ts'
+import type { JournalRecord, RequestWire } from '../../src/wire/work/journal-records.ts'
 import type { PeerRecord } from '../../src/wire/trust/peer-record.ts'
 import { signRecord } from '../../src/wire/trust/peer-record.ts'
 import { countersignResult, signResult } from '../../src/wire/jobs/result.ts'
@@ -339,7 +339,7 @@ export const CAS_MESSAGES: readonly CasMessage[] = [
 const lever = { request, derivation: 'hello', by: 'ann', atWall }
 
 /** Samples of the largest journal records. The fuzzer derives similar kinds from them. */
-export const FACTS: readonly Fact[] = [
+export const FACTS: readonly JournalRecord[] = [
   { type: 'epoch', epoch: 3 },
   { type: 'accepted', request: { ...REQUEST, audits: { job, vote } } },
   { type: 'bound', request, system: 'x86_64-linux', userland },

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import {
   ANNOUNCE_BYTES_MIN,
-  ANNOUNCE_GATHER_MS,
+  ANNOUNCE_BATCH_MS,
   ANNOUNCE_PACE_MS,
   Announcer,
 } from '../../src/gossip/announcer.ts'
@@ -11,7 +11,7 @@ import { singleIndex, type BlobDirectory } from '../../src/gossip/directory.ts'
 import { ProviderTable } from '../../src/gossip/provider-table.ts'
 import {
   ANNOUNCED_MAX,
-  ANNOUNCED_MS,
+  ANNOUNCEMENT_TTL_MS,
   ANNOUNCEMENT_ITEMS_MAX,
   type Announcement,
 } from '../../src/wire/core/announcement.ts'
@@ -181,11 +181,11 @@ test('announcer: a few renewals an hour keep records alive, and they expire with
   world.announcer.add(root, 1, 'root')
   world.use(singleIndex('p'))
   await world.pass(1_000)
-  const sent = await world.pass(5 * ANNOUNCED_MS, 60_000)
+  const sent = await world.pass(5 * ANNOUNCEMENT_TTL_MS, 60_000)
   assert(world.has('p', root))
   assert(sent.length >= 5 && sent.length <= 5 * 5, `${sent.length} messages in 10 h`)
   world.announcer[Symbol.dispose]()
-  await world.pass(ANNOUNCED_MS, 60_000)
+  await world.pass(ANNOUNCEMENT_TTL_MS, 60_000)
   assert(!world.has('p', root))
 })
 
@@ -212,7 +212,7 @@ test('announcer: a new parent gets all announcements, and the old one gets no mo
   world.use(singleIndex('q'))
   world.announcer.forget([root])
   world.announcer.add(sha256('other'), 1, 'root')
-  const sent = await world.pass(ANNOUNCED_MS - 2_000, 60_000)
+  const sent = await world.pass(ANNOUNCEMENT_TTL_MS - 2_000, 60_000)
   assert.deepEqual([...new Set(sent.map(({ to }) => to))], ['q'])
   assert(world.has('q', sha256('other')) && !world.has('q', root) && world.has('p', root))
 })
@@ -274,7 +274,7 @@ test('announcer: occasional blobs are announced once a second, or at once if a c
   const times = world.sent.slice(from).map(({ atMs }) => atMs)
   assert.deepEqual(
     times.slice(1).map((atMs, at) => atMs - (times[at] ?? 0)),
-    [ANNOUNCE_GATHER_MS, ANNOUNCE_GATHER_MS, ANNOUNCE_GATHER_MS],
+    [ANNOUNCE_BATCH_MS, ANNOUNCE_BATCH_MS, ANNOUNCE_BATCH_MS],
   )
   assert.equal(world.has('p', numbered(14)), false)
   const known = world.announcer.known()

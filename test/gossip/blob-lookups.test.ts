@@ -5,7 +5,7 @@ import { singleIndex, type BlobDirectory } from '../../src/gossip/directory.ts'
 import { BlobLookups } from '../../src/gossip/blob-lookups.ts'
 import { sha256, type BlobRef, type Digest } from '../../src/wire/core/digest.ts'
 import type { PeerRecord } from '../../src/wire/trust/peer-record.ts'
-import type { BlobLocations, Question } from '../../src/wire/work/work-messages.ts'
+import type { BlobLocations, LocateBlobsRequest } from '../../src/wire/work/work-messages.ts'
 import { log, never, StepClock, turnOver } from '../store/support.ts'
 import { rendezvous } from './rendezvous.ts'
 
@@ -28,7 +28,7 @@ class World implements Disposable {
   readonly away = new Map<Digest, string[]>()
   /** Stores and index nodes that never answer. */
   readonly silent = new Set<string>()
-  readonly questions: { readonly to: string; readonly question: Question }[] = []
+  readonly questions: { readonly to: string; readonly question: LocateBlobsRequest }[] = []
   readonly haves: { readonly store: string; readonly count: number }[] = []
   readonly watched = new Set<Digest>()
   /** Imitates an older index node, which lists the store nodes as providers of unknown blobs. */
@@ -50,7 +50,7 @@ class World implements Disposable {
     },
   })
 
-  #answer({ refs, asksStores, watch = [] }: Question): BlobLocations {
+  #answer({ refs, asksStores, watch = [] }: LocateBlobsRequest): BlobLocations {
     const names = [...new Set([...this.stores.keys(), ...[...this.providers.values()].flat()])]
     const at = (some: readonly string[]): number[] => some.map((name) => names.indexOf(name))
     const stores = at([...this.stores.keys()])

@@ -3,7 +3,11 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { PROVIDERS_PER_DIGEST_MAX, ProviderTable } from '../../src/gossip/provider-table.ts'
 import { SetDigest } from '../../src/wire/core/set-digest.ts'
-import { ANNOUNCED_MAX, ANNOUNCED_MS, type Fingerprint } from '../../src/wire/core/announcement.ts'
+import {
+  ANNOUNCED_MAX,
+  ANNOUNCEMENT_TTL_MS,
+  type Fingerprint,
+} from '../../src/wire/core/announcement.ts'
 import { sha256, type Digest } from '../../src/wire/core/digest.ts'
 
 const a = sha256('a')
@@ -55,21 +59,21 @@ test('provider-table: a record expires with its lease', () => {
   const table = new ProviderTable()
   table.add(a, 'x', 0)
   table.add(a, 'y', 10)
-  assert.deepEqual(table.of(a, ANNOUNCED_MS - 1), ['y', 'x'])
-  assert.deepEqual(table.of(a, ANNOUNCED_MS), ['y'])
-  assert.deepEqual([table.of(a, ANNOUNCED_MS + 10), table.size], [[], 0])
+  assert.deepEqual(table.of(a, ANNOUNCEMENT_TTL_MS - 1), ['y', 'x'])
+  assert.deepEqual(table.of(a, ANNOUNCEMENT_TTL_MS), ['y'])
+  assert.deepEqual([table.of(a, ANNOUNCEMENT_TTL_MS + 10), table.size], [[], 0])
 })
 
 test('provider-table: one renewal extends all records of a peer', () => {
   const table = new ProviderTable()
   const to = fingerprint(a, b)
   assert.deepEqual(table.announce('x', { from: null, added: [a, b], gone: [], to }, 0), to)
-  const renewedAtMs = ANNOUNCED_MS - 1
+  const renewedAtMs = ANNOUNCEMENT_TTL_MS - 1
   assert.deepEqual(table.announce('x', { from: to, added: [], gone: [], to }, renewedAtMs), to)
-  assert.deepEqual(table.of(a, renewedAtMs + ANNOUNCED_MS - 1), ['x'])
-  assert.deepEqual(table.of(b, renewedAtMs + ANNOUNCED_MS), [])
+  assert.deepEqual(table.of(a, renewedAtMs + ANNOUNCEMENT_TTL_MS - 1), ['x'])
+  assert.deepEqual(table.of(b, renewedAtMs + ANNOUNCEMENT_TTL_MS), [])
   // Expired records cannot be renewed, even with the right fingerprint.
-  const late = renewedAtMs + ANNOUNCED_MS
+  const late = renewedAtMs + ANNOUNCEMENT_TTL_MS
   assert.equal(table.announce('x', { from: to, added: [], gone: [], to }, late), null)
 })
 

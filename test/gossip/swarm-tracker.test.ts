@@ -2,7 +2,11 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { systemRandom } from '../../src/base/random.ts'
-import { PARTIAL_MS, SWARM_PEERS_MAX, SwarmTracker } from '../../src/gossip/swarm-tracker.ts'
+import {
+  SWARM_MEMBERSHIP_MS,
+  SWARM_PEERS_MAX,
+  SwarmTracker,
+} from '../../src/gossip/swarm-tracker.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 
 const a = sha256('a')
@@ -13,9 +17,9 @@ test('swarm-tracker: lists the other peers of a swarm until their entries expire
   tracker.join(a, 'y', 10)
   assert.deepEqual(tracker.others(a, 'x', 10), ['y'])
   tracker.join(a, 'x', 20)
-  assert.deepEqual(tracker.others(a, 'z', PARTIAL_MS + 10), ['x'])
-  assert(tracker.isOn(a, PARTIAL_MS + 10) && !tracker.isOn(a, PARTIAL_MS + 20))
-  assert.deepEqual(tracker.others(a, 'z', PARTIAL_MS + 20), [])
+  assert.deepEqual(tracker.others(a, 'z', SWARM_MEMBERSHIP_MS + 10), ['x'])
+  assert(tracker.isOn(a, SWARM_MEMBERSHIP_MS + 10) && !tracker.isOn(a, SWARM_MEMBERSHIP_MS + 20))
+  assert.deepEqual(tracker.others(a, 'z', SWARM_MEMBERSHIP_MS + 20), [])
 })
 
 test('swarm-tracker: a peer that finishes or disconnects leaves the swarm', () => {

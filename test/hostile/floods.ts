@@ -13,9 +13,9 @@ import { encodeCbor, encodeObject } from '../../src/wire/codec/cbor.ts'
 import type { FrameChannel } from '../../src/wire/codec/frame-channel.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 import {
-  ApiAnswer,
+  ApiResponse,
   LOG_PROTOCOL,
-  Owner,
+  SubmitResponse,
   WorkMessage,
   type Call,
 } from '../../src/wire/work/work-messages.ts'
@@ -92,11 +92,11 @@ const PRINT = `yes | head -c ${LOG_BYTES}; : > "$out"`
 async function print(member: HostileMember, signal: AbortSignal): Promise<z.infer<typeof Target>> {
   const link = await member.openPeer()
   const submission = member.submit(PRINT)
-  await link.call(submission, Owner, { signal })
+  await link.call(submission, SubmitResponse, { signal })
   const { id } = submission.request
   for (;;) {
     const asked = member.ask('GET', `/api/jobs/${id}/log-target?attempt=0`)
-    const { status, body } = await link.call(asked, ApiAnswer, { signal })
+    const { status, body } = await link.call(asked, ApiResponse, { signal })
     const target = status === 200 ? Target.parse(JSON.parse(body)) : undefined
     if (target?.isLive === false) return target
     await turn()

@@ -12,7 +12,10 @@ import { systemClock } from '../../src/base/clock.ts'
 import { randomId, systemRandom } from '../../src/base/random.ts'
 import { joinMesh } from '../../src/node/program/join/join-mesh.ts'
 import { frameStream } from '../../src/node/links/frame-stream.ts'
-import { GreetingNoise, type Greeter } from '../../src/node/links/greeting-noise.ts'
+import {
+  HandshakeEncrypter,
+  type HandshakeHandler,
+} from '../../src/node/links/handshake-encrypter.ts'
 import { openPeerLink, type PeerLink } from '../../src/node/links/peer-link.ts'
 import { identityOf, type Identity } from '../../src/node/process/identity.ts'
 import { encodeObject } from '../../src/wire/codec/cbor.ts'
@@ -24,7 +27,7 @@ import { decodeJoinToken } from '../../src/wire/trust/join-token.ts'
 import { signProof, subjectOfCall } from '../../src/wire/trust/proof.ts'
 import type { Role } from '../../src/wire/trust/roles.ts'
 import {
-  Checked,
+  CheckEntriesResponse,
   FEATURE_KEEP,
   FEATURE_TREE,
   WORK_PROTOCOL,
@@ -227,7 +230,7 @@ export class HostileMember implements AsyncDisposable {
 async function answerCall(call: Call, claimsAll: boolean): Promise<Uint8Array<ArrayBuffer>> {
   if (call.method !== 'check') throw new Error('no')
   const claimed = claimsAll ? call.entries : []
-  return encodeObject(Checked, {
+  return encodeObject(CheckEntriesResponse, {
     held: claimed.flatMap((entry) => (entry.kind === 'symlink' ? [] : [entry.digest])),
   })
 }
@@ -239,7 +242,7 @@ async function dialer(
   certificate?: Certificate,
   muxer: StreamMuxerFactory = yamux()(),
 ): Promise<Libp2p> {
-  const greeter: Greeter = {
+  const greeter: HandshakeHandler = {
     greet: () => ({
       v: 1,
       versions: WORK_VERSION,
@@ -258,7 +261,7 @@ async function dialer(
     transports: [tcp()],
     connectionEncrypters: [
       (components) =>
-        new GreetingNoise({
+        new HandshakeEncrypter({
           noise: noise()(components),
           lpStream,
           greeter,

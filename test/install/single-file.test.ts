@@ -4,13 +4,13 @@ import { mkdirSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { buffer } from 'node:stream/consumers'
 import { test } from 'node:test'
-import { OUTSIDE } from '../../src/install/installation.ts'
+import { UNBUNDLED_PACKAGES } from '../../src/install/installation.ts'
 import { singleFile } from '../../src/install/single-file.ts'
 import { temporaryDirectory } from '../store/support.ts'
 
 test('single file: a source file that disappears fails the stream without crashing the process', async () => {
   using root = temporaryDirectory()
-  for (const directory of ['.', ...OUTSIDE.map((name) => `node_modules/${name}`)]) {
+  for (const directory of ['.', ...UNBUNDLED_PACKAGES.map((name) => `node_modules/${name}`)]) {
     mkdirSync(join(root.path, directory), { recursive: true })
     writeFileSync(join(root.path, directory, 'package.json'), '{}')
   }

@@ -9,7 +9,7 @@ import { test } from 'node:test'
 import { setImmediate } from 'node:timers/promises'
 import { promisify } from 'node:util'
 import { systemRandom } from '../../src/base/random.ts'
-import { CLIENTS_MAX, CountSocket, makeToken } from '../../src/jobserver/count-socket.ts'
+import { CLIENTS_MAX, JobCountSocket, makeToken } from '../../src/jobserver/count-socket.ts'
 import { until } from '../build/builds.ts'
 import { ManualClock } from '../node/manual-clock.ts'
 
@@ -51,11 +51,11 @@ class Tool {
 
 class Place implements AsyncDisposable {
   readonly clock: ManualClock
-  readonly server: CountSocket
+  readonly server: JobCountSocket
   readonly #directory: string
   readonly #tools: Tool[] = []
 
-  private constructor(clock: ManualClock, server: CountSocket, directory: string) {
+  private constructor(clock: ManualClock, server: JobCountSocket, directory: string) {
     this.clock = clock
     this.server = server
     this.#directory = directory
@@ -64,7 +64,7 @@ class Place implements AsyncDisposable {
   static async open(count = 4, name = 'mesh-count-'): Promise<Place> {
     const directory = await mkdtemp(join(tmpdir(), name))
     const clock = new ManualClock()
-    const server = await CountSocket.open({ clock }, join(directory, 'buildsocket'))
+    const server = await JobCountSocket.open({ clock }, join(directory, 'buildsocket'))
     server.admit(TOKEN)
     server.set(count)
     return new Place(clock, server, directory)

@@ -22,7 +22,7 @@ import {
   registrationIn,
 } from '../../src/nix/closure.ts'
 import { listingOf } from '../../src/nix/listing.ts'
-import { narString, pourBy, pourNar, sumOf } from '../../src/nix/nar.ts'
+import { narString, blobStreamerOf, streamNar, narSumOf } from '../../src/nix/nar.ts'
 import { readNar } from '../../src/nix/nar-reader.ts'
 import { ReferenceScanner, WantedHashes } from '../../src/nix/references.ts'
 import type { ReadBlob } from '../../src/files/materialize.ts'
@@ -54,7 +54,7 @@ function memory() {
 
 async function archiveOf(entry: Entry, read: ReadBlob): Promise<Buffer> {
   const parts: Buffer[] = []
-  await pourNar(entry, pourBy(read), async (piece) => void parts.push(Buffer.from(piece)))
+  await streamNar(entry, blobStreamerOf(read), async (piece) => void parts.push(Buffer.from(piece)))
   return Buffer.concat(parts)
 }
 
@@ -95,7 +95,7 @@ test('the NAR of a directory matches that of nix-store --dump', async () => {
       directory,
     )
     const read = ({ digest }: BlobRef) => blobs.get(digest)?.open() ?? inPieces(nar, 1)
-    const { sha256: found, sizeBytes } = await sumOf(entry, pourBy(read))
+    const { sha256: found, sizeBytes } = await narSumOf(entry, blobStreamerOf(read))
     // Expected values from `nix-store --dump`.
     assert.deepEqual(
       [found, sizeBytes],
@@ -126,7 +126,7 @@ test('a NAR listing has the offset of each file', async () => {
     text: await file('text', false),
   })
   const archive = await archiveOf(entry, read)
-  assert.deepEqual(await listingOf(entry, pourBy(read)), {
+  assert.deepEqual(await listingOf(entry, blobStreamerOf(read)), {
     version: 1,
     root: {
       type: 'directory',
@@ -199,7 +199,7 @@ test('references are found across chunk boundaries, and partial hashes are not',
 test('a closure is encoded as one tree and can be merged with others', async () => {
   const { read, sink } = memory()
   const entry: Entry = { kind: 'file', ...(await sink.file(inPieces(nar, 99))), executable: false }
-  const sum = await sumOf(entry, pourBy(read))
+  const sum = await narSumOf(entry, blobStreamerOf(read))
   const path = (letter: string): string => `/nix/store/${letter.repeat(32)}-${letter}`
   const object = (letter: string, ...references: readonly string[]): StoreObject => ({
     path: path(letter),

@@ -3,11 +3,11 @@ import assert from 'node:assert/strict'
 import { Readable } from 'node:stream'
 import { test } from 'node:test'
 import { parseDerivation } from '../../src/nix/derivation-text.ts'
-import { meshDerivation, STORE_RUN } from '../../src/nix/mesh-derivation.ts'
-import { readKnownNar, sinkInto } from '../../src/nix/nar-reader.ts'
+import { meshDerivation, STORE_RUN_LIMITS } from '../../src/nix/mesh-derivation.ts'
+import { readVerifiedNar, blobStoreSink } from '../../src/nix/nar-reader.ts'
 import { narString } from '../../src/nix/nar.ts'
 import { parseNarInfo } from '../../src/nix/narinfo.ts'
-import { openMemoryBlobStore } from '../../src/store/memory-blob-store.ts'
+import { openMemoryBlobStore } from '../support/memory-blob-store.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 
 const BASE = `${'0'.repeat(32)}-a`
@@ -19,7 +19,7 @@ test('nar: an archive with the wrong size or a file without contents is rejected
       ['nix-archive-1', '(', 'type', 'regular', ...words, ')'].map(narString),
     )
     const nar = { sha256: sha256(bytes), sizeBytes: bytes.byteLength + moreBytes }
-    return readKnownNar(Readable.from([bytes]), sinkInto(store), { nar, where: 'a' })
+    return readVerifiedNar(Readable.from([bytes]), blobStoreSink(store), { nar, where: 'a' })
   }
   await read(['contents', ''], 0)
   await assert.rejects(read(['contents', ''], 8), { message: 'a has 112 bytes, expected 120' })
@@ -40,7 +40,7 @@ test('drv: structured attributes that are not a JSON object fail with MESH0201',
     name: 'a',
     recipe: { kind: 'symlink', target: 'x' },
     inputs: {},
-    run: STORE_RUN,
+    run: STORE_RUN_LIMITS,
     where: 'a.drv',
   } as const
   for (const json of ['{', '[]']) {

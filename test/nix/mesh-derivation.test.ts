@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import type { StoreDerivation } from '../../src/nix/derivation-text.ts'
 import { downloadOf } from '../../src/nix/download.ts'
-import { meshDerivation, STORE_RUN } from '../../src/nix/mesh-derivation.ts'
+import { meshDerivation, STORE_RUN_LIMITS } from '../../src/nix/mesh-derivation.ts'
 import { EMPTY_DIGEST } from '../../src/wire/core/digest.ts'
 
 const NIX = '/nix/store/qr9jjilsw13hka8ypvkj0vyjf49yyx7q-hello-2.10'
@@ -31,7 +31,7 @@ const derivationOf = (
 
 test('mesh-derivation: a build may have many CPUs unless it is known to be serial', () => {
   const recipe = { kind: 'file', digest: EMPTY_DIGEST, size: 0, executable: false } as const
-  const given = { name: 'hello', recipe, inputs: {}, run: STORE_RUN, where: '' }
+  const given = { name: 'hello', recipe, inputs: {}, run: STORE_RUN_LIMITS, where: '' }
   for (const [derivation, max] of [
     [derivationOf(GUIX, {}), 64],
     [derivationOf(NIX, {}), 64],

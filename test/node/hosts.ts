@@ -3,7 +3,7 @@ import { pino } from 'pino'
 import { systemClock, type Clock } from '../../src/base/clock.ts'
 import { openHost, type Host } from '../../src/node/links/libp2p-host.ts'
 import { identityOf } from '../../src/node/process/identity.ts'
-import { Doorkeeper } from '../../src/node/trust/doorkeeper.ts'
+import { PeerAuthorizer } from '../../src/node/trust/peer-authorizer.ts'
 import type { HelloMessage } from '../../src/wire/work/work-messages.ts'
 
 export const PROTOCOL = '/mesh/test/1'
@@ -25,7 +25,7 @@ export function host(
   const clock = options.clock ?? systemClock()
   const seed = new Uint8Array(32).fill(identity)
   const { admits = () => true } = options
-  const greeter = new Doorkeeper(
+  const greeter = new PeerAuthorizer(
     {
       clock,
       log,

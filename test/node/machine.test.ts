@@ -6,14 +6,14 @@ import { join } from 'node:path'
 import { after, before, test } from 'node:test'
 import pino from 'pino'
 import { openHostEnvironment } from '../../src/build/host/host-environment.ts'
-import { probed } from '../../src/build/probe/known.ts'
+import { probedProperty } from '../../src/build/probe/machine-property.ts'
 import type { OfferFacts } from '../../src/build/probe/machine-facts.ts'
-import { FactsTeller } from '../../src/node/worker/facts-teller.ts'
+import { MachineFactsSender } from '../../src/node/worker/machine-facts-sender.ts'
 import { findChanges } from '../../src/node/worker/machine-changes.ts'
 import { Machine, type MachineOptions } from '../../src/node/worker/machine.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 import type { Environment } from '../../src/wire/jobs/environment.ts'
-import { Fact, FACTS_MAX } from '../../src/wire/machines/machine-fact.ts'
+import { MachineFact, FACTS_MAX } from '../../src/wire/machines/machine-fact.ts'
 import { Builds } from '../build/builds.ts'
 import { FACTS as SAMPLE } from '../build/probe/sample-facts.ts'
 import { ManualClock } from './manual-clock.ts'
@@ -91,7 +91,10 @@ test('machine: is probed every ten minutes, and changes are reported and logged'
   await using node = await open()
   assert.deepEqual(node.clock.pendingMs(), [600_000])
   const { host } = FACTS.kvm
-  node.become({ cpus: probed(4, 'quota'), kvm: { host: { ...host, ok: true }, sandbox: host } })
+  node.become({
+    cpus: probedProperty(4, 'quota'),
+    kvm: { host: { ...host, ok: true }, sandbox: host },
+  })
   const changed = Promise.withResolvers<void>()
   node.machine.follow(() => changed.resolve())
   node.clock.step(600_000)
@@ -155,7 +158,7 @@ test('machine: a failed probe keeps the previous offer', async () => {
   assert.equal(said(node.logs, 'the machine could not be probed').length, 1)
   assert.deepEqual(node.clock.pendingMs(), [600_000])
   node.fail(undefined)
-  node.become({ memoryBytes: probed(5, 'x') })
+  node.become({ memoryBytes: probedProperty(5, 'x') })
   await node.machine.look()
   assert.equal(node.machine.offered.memoryBytes.value, 5)
 })
@@ -177,7 +180,7 @@ test('machine: a new configuration applies at once, and a mismatch is logged onc
     facts.find(({ name }) => name === 'gpu'),
     { name: 'gpu', value: 'none', source: 'declared', how: script },
   )
-  for (const fact of facts) assert.deepEqual(Fact.parse(fact), fact)
+  for (const fact of facts) assert.deepEqual(MachineFact.parse(fact), fact)
   assert(facts.length <= FACTS_MAX)
 })
 
@@ -208,8 +211,10 @@ test('machine-changes: added, removed and changed environments are described', a
 })
 
 test('machine facts: are resent until acknowledged, and again when they change', () => {
-  const facts = (value: string): Fact[] => [{ name: 'cpus', value, source: 'probed', how: 'x' }]
-  const teller = new FactsTeller()
+  const facts = (value: string): MachineFact[] => [
+    { name: 'cpus', value, source: 'probed', how: 'x' },
+  ]
+  const teller = new MachineFactsSender()
   assert.equal(teller.next(undefined, 1), undefined)
   teller.heard(1)
   assert.deepEqual(teller.next(facts('1'), 2), facts('1'))

@@ -12,7 +12,7 @@ import { systemRandom } from '../../src/base/random.ts'
 import { createLogger } from '../../src/node/process/logging.ts'
 import type { Daemon } from '../../src/node/program/node-system.ts'
 import type { NodeSystem, StartDaemon } from '../../src/node/program/node-system.ts'
-import { announce } from '../../src/node/program/commands/announce.ts'
+import { announceReady } from '../../src/node/program/commands/announce.ts'
 import { readCommandLine } from '../../src/node/config/command-line.ts'
 import { resolveConfig } from '../../src/node/config/resolve-config.ts'
 import { runNode } from '../../src/node/program/run-node.ts'
@@ -279,7 +279,7 @@ test('main: the banner of a joined node shows its parent', () => {
     'policy when-idle',
   ]
   const daemon = { ready: { ...READY, listen: [], protocols: [] }, summary }
-  announce(resolution, config, daemon, {
+  announceReady(resolution, config, daemon, {
     log: pino({ level: 'silent' }),
     err: (text) => told.push(text),
     columns: 80,

@@ -24,7 +24,7 @@ import { loadConfig } from './load-config.ts'
 import { startDaemon } from '../../src/node/daemon.ts'
 import type { Daemon } from '../../src/node/program/node-system.ts'
 import { decodeJoinToken } from '../../src/wire/trust/join-token.ts'
-import type { TokenOrder } from '../../src/wire/api/members.ts'
+import type { CreateTokenRequest } from '../../src/wire/api/members.ts'
 import type { Role } from '../../src/wire/trust/roles.ts'
 import { temporaryDirectory } from '../store/support.ts'
 import { SILENT } from '../cli/silent-output.ts'
@@ -124,7 +124,7 @@ export async function tokenFrom(
   t: TestContext,
   root: Pick<Daemon, 'ready'>,
   roles: readonly Role[],
-  more: Partial<TokenOrder> = {},
+  more: Partial<CreateTokenRequest> = {},
 ): Promise<string> {
   const order = { roles: [...roles], tags: [], ttlMs: 60_000, uses: 1, ...more }
   const client = await ownClient(t, root)

@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import type { z } from 'zod'
 import { MeshError } from '../../src/base/errors.ts'
 import { systemRandom } from '../../src/base/random.ts'
-import { MachineBook } from '../../src/node/power/machine-book.ts'
+import { MachineRegistry } from '../../src/node/power/machine-registry.ts'
 import { singleRoot } from '../../src/node/coordinator/fleet/roots.ts'
 import { fileDocument } from '../../src/node/state/documents.ts'
 import { AuditLog } from '../../src/node/trust/audit-log.ts'
@@ -13,7 +13,7 @@ import { openJournal } from '../../src/node/coordinator/journal/journal.ts'
 import { openCacheIndex } from '../../src/node/caches/cache-index.ts'
 import { CoordinatorApi } from '../../src/node/coordinator/routes/coordinator-api.ts'
 import { Driver } from '../../src/node/coordinator/driver/driver.ts'
-import { Survey } from '../../src/node/coordinator/children/survey.ts'
+import { SubtreeSurvey } from '../../src/node/coordinator/children/survey.ts'
 import { SecretStore } from '../../src/node/trust/secret-store.ts'
 import { LogTickets } from '../../src/node/trust/log-tickets.ts'
 import type { MembersApi } from '../../src/node/coordinator/fleet/members-api.ts'
@@ -22,7 +22,7 @@ import { Problem } from '../../src/wire/api/api.ts'
 import type { Derivation } from '../../src/wire/jobs/derivation.ts'
 import type { PeerRecord } from '../../src/wire/trust/peer-record.ts'
 import { ROLES, type Role } from '../../src/wire/trust/roles.ts'
-import type { ApiAnswer, FinishedAttempt } from '../../src/wire/work/work-messages.ts'
+import type { ApiResponse, FinishedAttempt } from '../../src/wire/work/work-messages.ts'
 import { environment, GIB, peerOf, requestWire, type RequestOptions } from '../scheduler/samples.ts'
 import { log, temporaryDirectory, turnOver } from '../store/support.ts'
 import { signerOf } from '../wire/samples.ts'
@@ -99,7 +99,7 @@ export class Bench implements AsyncDisposable {
     })
     await owner.start()
     this.#owner = owner
-    const survey = new Survey({
+    const survey = new SubtreeSurvey({
       clock,
       driver: owner,
       self,
@@ -136,7 +136,7 @@ export class Bench implements AsyncDisposable {
       objects: { find: async () => ({ objects: [] }) },
       uploads: { take: async () => ({ discarded: [] }) },
       members: (this.#members ??= await this.#openMembers()),
-      machines: new MachineBook(
+      machines: new MachineRegistry(
         { clock, random: systemRandom() },
         fileDocument(this.#directory, 'machines'),
       ),
@@ -265,7 +265,7 @@ export class Bench implements AsyncDisposable {
     path: string,
     body: object | string = '',
     principal: Principal = { user: 'ann', roles: ROLES, tags: [] },
-  ): Promise<ApiAnswer> {
+  ): Promise<ApiResponse> {
     const text = typeof body === 'string' ? body : JSON.stringify(body)
     return this.api.answer({ verb, path, body: text, principal, hops: 0 })
   }

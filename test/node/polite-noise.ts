@@ -1,10 +1,13 @@
 /** The minimal handshake that a bare libp2p node needs to connect to a host from `hosts.ts`. */
 import { noise } from '@chainsafe/libp2p-noise'
 import { lpStream } from '@libp2p/utils'
-import { GreetingNoise, type Greeter } from '../../src/node/links/greeting-noise.ts'
+import {
+  HandshakeEncrypter,
+  type HandshakeHandler,
+} from '../../src/node/links/handshake-encrypter.ts'
 import { WORK_VERSION } from '../../src/wire/work/work-messages.ts'
 
-const greeter: Greeter = {
+const greeter: HandshakeHandler = {
   greet: () => ({
     v: 1,
     versions: WORK_VERSION,
@@ -18,7 +21,7 @@ const greeter: Greeter = {
 
 /** An encrypter for `createLibp2p`. */
 export const politeNoise = () => (components: Parameters<ReturnType<typeof noise>>[0]) =>
-  new GreetingNoise({
+  new HandshakeEncrypter({
     noise: noise()(components),
     lpStream,
     greeter,

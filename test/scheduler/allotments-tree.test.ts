@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { desiredMessage } from '../../src/node/coordinator/children/desired-message.ts'
 import { FEATURE_TREE } from '../../src/wire/work/work-messages.ts'
-import type { Desired, Effect, Event } from '../../src/scheduler/state/events.ts'
+import type { DesiredNodeState, Effect, Event } from '../../src/scheduler/state/events.ts'
 import { Scheduler } from '../../src/scheduler/scheduler.ts'
 import { derivation, environment, GIB, peerOf } from './samples.ts'
 import { liveOf, World } from './world.ts'
@@ -105,7 +105,7 @@ class Middle {
     assert(cpus <= machine.cpus, `${machine.name} uses ${cpus} of ${machine.cpus} processors`)
   }
 
-  #desiredOf(machine: Machine): Desired | undefined {
+  #desiredOf(machine: Machine): DesiredNodeState | undefined {
     const { factSeq } = this.#scheduler.state
     const desired = this.#scheduler.desiredOf(peerOf(machine.name), factSeq, machine.ackSeq + 1)
     if (desired !== undefined) machine.ackSeq += 1

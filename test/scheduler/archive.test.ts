@@ -2,9 +2,9 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { jobEntries } from '../../src/node/coordinator/blobs/last-copies.ts'
-import { pack } from '../../src/node/coordinator/driver/pack.ts'
+import { compressInMemory } from '../../src/node/coordinator/driver/pack.ts'
 import { Timeline } from '../../src/node/coordinator/driver/timeline.ts'
-import { neededNow } from '../../src/node/coordinator/journal/needed.ts'
+import { compactionFilterOf } from '../../src/node/coordinator/journal/compaction-filter.ts'
 import { listJobs } from '../../src/node/coordinator/queries/lists.ts'
 import { NameResolver } from '../../src/node/coordinator/queries/name-resolver.ts'
 import { jobView, outputsOf, requestView, whyView } from '../../src/scheduler/explain/views.ts'
@@ -32,7 +32,7 @@ function build() {
     list: (query = '') =>
       listJobs({ scheduler, find, moment, ownerName: 'root' }, new URLSearchParams(query)),
     archive: () => {
-      state.archive.shrink(pack, Infinity, 0)
+      state.archive.shrink(compressInMemory, Infinity, 0)
       assert.equal(loadedCount(), 1)
     },
   }
@@ -50,7 +50,7 @@ test('lists, the graph, the timeline and compaction see archived jobs, and leave
     [...readSteps(request)].map(({ ending }) => [ending?.kind, ending?.attempt?.id]),
     [...jobEntries(state)],
     new Map(new Timeline(state).view('', world.moment).bars.map((bar) => [bar.id, bar])),
-    world.facts.map(neededNow(state)),
+    world.facts.map(compactionFilterOf(state)),
   ]
   const [before, all] = [seen(), list()]
   archive()

@@ -1,7 +1,7 @@
 /** Finished jobs that are built again on idle nodes, and compared. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import type { Fact } from '../../src/wire/work/journal-records.ts'
+import type { JournalRecord } from '../../src/wire/work/journal-records.ts'
 import { derivation, environment, type DerivationOptions } from './samples.ts'
 import { broken, World, type NodeOptions, type WorldNode } from './world.ts'
 
@@ -13,8 +13,13 @@ function auditing(share = 1): World {
   return world
 }
 
-function facts<T extends Fact['type']>(world: World, type: T): Extract<Fact, { type: T }>[] {
-  return world.facts.filter((fact): fact is Extract<Fact, { type: T }> => fact.type === type)
+function facts<T extends JournalRecord['type']>(
+  world: World,
+  type: T,
+): Extract<JournalRecord, { type: T }>[] {
+  return world.facts.filter(
+    (fact): fact is Extract<JournalRecord, { type: T }> => fact.type === type,
+  )
 }
 
 /** Sets up a job that n1 has built, and an idle second node. */

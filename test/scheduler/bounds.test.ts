@@ -1,10 +1,13 @@
 /** Tests the limits on queues, finished requests and known nodes. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { AWAY_MS_MAX, NODES_MAX } from '../../src/scheduler/work/gone-nodes.ts'
+import {
+  OFFLINE_NODE_RETENTION_MS,
+  NODES_MAX,
+} from '../../src/scheduler/work/offline-node-reaper.ts'
 import { FINISHED_STEPS_MAX } from '../../src/scheduler/work/requests.ts'
 import { encodeObject } from '../../src/wire/codec/cbor.ts'
-import { Fact } from '../../src/wire/work/journal-records.ts'
+import { JournalRecord } from '../../src/wire/work/journal-records.ts'
 import { derivation, requestId } from './samples.ts'
 import { World } from './world.ts'
 
@@ -19,7 +22,7 @@ test("scheduler: a node's error message of maximum length is truncated to fit a 
     world.submit('r', [derivation('a')])
     node.take()
     node.finish({ kind: 'infrastructure', code: 'MESH0505', message })
-    for (const fact of world.facts) encodeObject(Fact, fact)
+    for (const fact of world.facts) encodeObject(JournalRecord, fact)
     assert.equal(world.facts.filter(({ type }) => type === 'ended').length, 1)
   }
 })
@@ -129,7 +132,7 @@ test('bounds: nodes that have left are forgotten, revoked ones first', () => {
   })
   world.pass(2 * 60_000)
   assert.deepEqual(known(), ['away', 'there'])
-  world.pass(AWAY_MS_MAX, 60_000)
+  world.pass(OFFLINE_NODE_RETENTION_MS, 60_000)
   assert.deepEqual(known(), ['there'])
   assert.equal(there?.entry.state, 'ready')
 })

@@ -1,7 +1,7 @@
 /** Tests each step's critical path length, computed from learned durations. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { DEFAULT_MS } from '../../src/scheduler/state/estimates.ts'
+import { DEFAULT_JOB_DURATION_MS } from '../../src/scheduler/state/estimates.ts'
 import { derivation, type DerivationOptions } from './samples.ts'
 import { World, type WorldNode } from './world.ts'
 
@@ -39,7 +39,7 @@ test("critical path: a step's length is its own duration plus the longest path t
 test('critical path: an unknown duration counts as the default', () => {
   const world = new World()
   world.submit('r', graph(), { wanted: ['d'] })
-  assert.equal(world.step('r', 'a').criticalMs, 3 * DEFAULT_MS)
+  assert.equal(world.step('r', 'a').criticalMs, 3 * DEFAULT_JOB_DURATION_MS)
 })
 
 test('critical path: an unexpected duration updates waiting steps within a few seconds', () => {

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { DirectFeed } from '../../src/node/coordinator/driver/direct-feed.ts'
-import { requestView, totals, whyView } from '../../src/scheduler/explain/views.ts'
+import { requestView, schedulerTotals, whyView } from '../../src/scheduler/explain/views.ts'
 import { checkGraph } from '../../src/scheduler/state/check-request.ts'
 import { BUILDER_TAG } from '../../src/wire/jobs/derivation.ts'
 import { shapeOf } from '../../src/wire/jobs/direct.ts'
@@ -20,7 +20,7 @@ import {
 } from './direct-world.ts'
 import { derivation, environment, peerOf, requestId, requestWire, sha } from './samples.ts'
 import { broken, failed, World, type WorldNode } from './world.ts'
-import { drainView } from '../../src/scheduler/explain/standing-view.ts'
+import { drainView } from '../../src/scheduler/explain/node-status-view.ts'
 
 const a = bazelAction('a')
 const b = bazelAction('b')
@@ -64,9 +64,9 @@ test('after a cache miss, a job is cleared to run and gets a slot, and its resul
     updateOf(world)?.pools?.map(({ shape, slots }) => [shape, slots]),
     [[shapeOf(a), [slot.id]]],
   )
-  assert.deepEqual(totals(world.scheduler).jobs, { waiting: 1, running: 0 })
+  assert.deepEqual(schedulerTotals(world.scheduler).jobs, { waiting: 1, running: 0 })
   report(node, slotJob(slot, a, 'running'))
-  assert.deepEqual(totals(world.scheduler).jobs, { waiting: 0, running: 1 })
+  assert.deepEqual(schedulerTotals(world.scheduler).jobs, { waiting: 0, running: 1 })
   assert.equal(world.scheduler.shares.runningCpus('ann'), 1)
   report(node, slotJob(slot, a, 'built'), slotJob(slot, a, 'built'))
   assert.partialDeepStrictEqual(viewOf(world).counts, { total: 1, built: 1 })

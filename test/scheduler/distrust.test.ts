@@ -1,9 +1,9 @@
 /** Tests revoking a node: its running jobs move elsewhere, and its results and their dependents are rebuilt. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { restartedFrom } from '../../src/scheduler/explain/revocation-view.ts'
+import { jobsRestartedByRevocation } from '../../src/scheduler/explain/revocation-view.ts'
 import type { Derivation } from '../../src/wire/jobs/derivation.ts'
-import { SKEW_MS } from '../../src/wire/trust/greeting.ts'
+import { SKEW_MS } from '../../src/wire/trust/handshake.ts'
 import { derivation, fileEntry } from './samples.ts'
 import { finish, listed, make, makeOf, makerOf, revoke } from './revocations.ts'
 import { liveOf, missing, World } from './world.ts'
@@ -34,7 +34,7 @@ test("distrust: a revoked node's job moves elsewhere immediately, without counti
   assert.deepEqual([attempt.state, attempt.cause], ['lost', 'revoked'])
   assert.match(attempt.error ?? '', /taken back from bad: it was revoked by ann/)
   assert.equal(world.step('r', 'a').job?.infraFailures, 0)
-  assert.deepEqual(restartedFrom(world.scheduler.state, bad.peerId), [
+  assert.deepEqual(jobsRestartedByRevocation(world.scheduler.state, bad.peerId), [
     { job: world.step('r', 'a').id, name: 'a' },
   ])
   good.build()

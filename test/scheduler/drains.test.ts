@@ -1,14 +1,14 @@
 /** Tests draining nodes: which jobs finish, which are preempted, and which nodes are selected. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import type { DrainOrder } from '../../src/wire/api/api.ts'
+import type { DrainRequest } from '../../src/wire/api/api.ts'
 import type { DesiredMessage, DrainWire } from '../../src/wire/work/work-messages.ts'
 import { isSelected, parseSelector } from '../../src/scheduler/match/selector.ts'
-import { drainView, standingView } from '../../src/scheduler/explain/standing-view.ts'
+import { drainView, nodeStatusView } from '../../src/scheduler/explain/node-status-view.ts'
 import { derivation, environment, peerOf } from './samples.ts'
 import { World } from './world.ts'
 
-function drain(world: World, selector: string, more: Partial<DrainOrder> = {}): void {
+function drain(world: World, selector: string, more: Partial<DrainRequest> = {}): void {
   const order = { selector, reason: 'new kernel', deadlineMs: null, ...more }
   world.apply({ type: 'lever', lever: { kind: 'drain', order }, by: 'ann' })
 }
@@ -249,7 +249,7 @@ test('drains: the view shows the operator, reason, deadline and running jobs', (
   assert.deepEqual(view.nodes[0]?.running, [
     { job: world.step('r', 'a').id, name: 'a', forMs: 10_000 },
   ])
-  const standing = standingView(world.scheduler, node.entry, world.moment)
+  const standing = nodeStatusView(world.scheduler, node.entry, world.moment)
   assert.equal(standing.running, 1)
   assert.equal(standing.drain?.deadline, view.deadline)
   assert.equal(Date.parse(view.deadline ?? '') - world.moment.wallMs, 50_000)

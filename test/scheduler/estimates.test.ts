@@ -3,15 +3,15 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
 import { decodeObject, encodeObject } from '../../src/wire/codec/cbor.ts'
-import { Fact } from '../../src/wire/work/journal-records.ts'
+import { JournalRecord } from '../../src/wire/work/journal-records.ts'
 import {
-  DEFAULT_MS,
+  DEFAULT_JOB_DURATION_MS,
   ESTIMATE_KEYS_MAX,
   Estimates,
   type Estimate,
   type Outcome,
 } from '../../src/scheduler/state/estimates.ts'
-import { snapshotOf } from '../../src/scheduler/state/learnt.ts'
+import { snapshotOf } from '../../src/scheduler/state/run-statistics.ts'
 import { State } from '../../src/scheduler/state/state.ts'
 import { derivation, GIB } from './samples.ts'
 import { World } from './world.ts'
@@ -78,7 +78,7 @@ test('estimates: longer runs never make an estimate shorter', () => {
 test('estimates: lookup falls back from the recipe to its name, to all jobs, to the default', () => {
   const estimates = new Estimates()
   const exact = derivation('compile', { args: ['-O2'] })
-  assert.deepEqual(estimates.of(exact).durationMs, DEFAULT_MS)
+  assert.deepEqual(estimates.of(exact).durationMs, DEFAULT_JOB_DURATION_MS)
   assert.equal(estimates.of(exact).sampleCount, 0)
   estimates.learn([derivation('other')], ran(700))
   assert.deepEqual(
@@ -197,7 +197,7 @@ test('estimates: replaying the journal or a snapshot restores the same estimates
   const { wallMs } = world.moment
   const replayed = new State()
   for (const fact of world.facts)
-    replayed.evolve(decodeObject(Fact, encodeObject(Fact, fact), 'fact'))
+    replayed.evolve(decodeObject(JournalRecord, encodeObject(JournalRecord, fact), 'fact'))
   const expected = learntOf(world.scheduler.state, wallMs)
   assert.deepEqual(learntOf(replayed, wallMs), expected)
 
@@ -205,7 +205,8 @@ test('estimates: replaying the journal or a snapshot restores the same estimates
   // Retained journal records precede the snapshot, and must not be counted twice.
   for (const fact of world.facts) restored.evolve(fact)
   const snapshot = [...snapshotOf(world.scheduler.state, wallMs)]
-  for (const fact of snapshot) restored.evolve(decodeObject(Fact, encodeObject(Fact, fact), 'fact'))
+  for (const fact of snapshot)
+    restored.evolve(decodeObject(JournalRecord, encodeObject(JournalRecord, fact), 'fact'))
   assert.deepEqual(learntOf(restored, wallMs), expected)
   assert.deepEqual(
     restored.estimates.of(derivation('never seen')),
@@ -222,7 +223,8 @@ test('estimates: a large snapshot is split into small journal records', () => {
   const facts = [...snapshotOf(state, 5)]
   assert(facts.length > 8)
   const restored = new State()
-  for (const fact of facts) restored.evolve(decodeObject(Fact, encodeObject(Fact, fact), 'fact'))
+  for (const fact of facts)
+    restored.evolve(decodeObject(JournalRecord, encodeObject(JournalRecord, fact), 'fact'))
   assert.deepEqual(learntOf(restored, 5), learntOf(state, 5))
 })
 
@@ -233,7 +235,7 @@ test('estimates: an old journal without measurements still replays', () => {
     if (fact.type !== 'ended') state.evolve(fact)
     else {
       const { measured: _measured, speed: _speed, ...old } = fact
-      state.evolve(decodeObject(Fact, encodeObject(Fact, old), 'fact'))
+      state.evolve(decodeObject(JournalRecord, encodeObject(JournalRecord, old), 'fact'))
     }
   }
   const estimate = state.estimates.of(derivation('a', { args: ['3'] }))

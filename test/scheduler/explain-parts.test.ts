@@ -2,10 +2,10 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import type { Verdict, WhyNode } from '../../src/wire/api/api.ts'
+import type { RequirementVerdict, WhyNode } from '../../src/wire/api/api.ts'
 import { expectedStart, type EtaNode } from '../../src/scheduler/explain/eta.ts'
 import { groupsOf, mergeGroups } from '../../src/scheduler/explain/groups.ts'
-import { about, progressText } from '../../src/scheduler/explain/words.ts'
+import { formatRoughDuration, progressText } from '../../src/scheduler/explain/duration-text.ts'
 import { GIB } from './samples.ts'
 
 const NEED = { cpus: 1, memoryBytes: 0, diskBytes: 0 }
@@ -86,7 +86,7 @@ test('eta: the start time is never negative, and never decreases with more work 
 
 test('eta: displayed estimates are rounded, and omitted if unknown', () => {
   assert.deepEqual(
-    [100, 42_000, 60_000, 355_000, 3_600_000, 7_900_000, 5 * 86_400_000].map(about),
+    [100, 42_000, 60_000, 355_000, 3_600_000, 7_900_000, 5 * 86_400_000].map(formatRoughDuration),
     ['5 s', '45 s', '1 m', '6 m', '1 h', '2 h 10 m', '5 days'],
   )
   assert.equal(progressText(130_000, 299_000), '2m of ~5m')
@@ -99,8 +99,15 @@ function row(node: string, system: string, memoryGib: number, state = 'ready'): 
     requirement: string,
     have: string,
     ok: boolean,
-    rest: Partial<Verdict> = {},
-  ): Verdict => ({ requirement, want: '', have, ok, permanent: requirement !== 'state', ...rest })
+    rest: Partial<RequirementVerdict> = {},
+  ): RequirementVerdict => ({
+    requirement,
+    want: '',
+    have,
+    ok,
+    permanent: requirement !== 'state',
+    ...rest,
+  })
   const [kind = ''] = state.split(' ')
   const [busy = 0, total = 16] = [...(/(\d+)\/(\d+)/.exec(state)?.slice(1) ?? [])].map(Number)
   return {

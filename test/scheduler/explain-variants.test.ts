@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { whyView, reasonOf } from '../../src/scheduler/explain/views.ts'
-import type { Why } from '../../src/wire/api/api.ts'
+import type { WhyResponse } from '../../src/wire/api/api.ts'
 import type { Derivation } from '../../src/wire/jobs/derivation.ts'
 import { derivation, environment, fileEntry, GIB, peerOf, requestId, sha } from './samples.ts'
 import { teach } from './teach.ts'
@@ -11,7 +11,7 @@ import { requirementOf } from '../../src/scheduler/match/requirements.ts'
 
 const MIB = 2 ** 20
 
-function why(world: World, name: string, request = name, node?: string): Why {
+function why(world: World, name: string, request = name, node?: string): WhyResponse {
   return whyView(world.scheduler, world.step(request, name), world.moment, node)
 }
 const submit = (

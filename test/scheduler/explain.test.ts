@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { ERRORS } from '../../src/base/errors.ts'
 import { jobView, nodeView, reasonOf, whyView } from '../../src/scheduler/explain/views.ts'
-import type { Why } from '../../src/wire/api/api.ts'
+import type { WhyResponse } from '../../src/wire/api/api.ts'
 import { derivation, environment, GIB } from './samples.ts'
 import { broken, failed, World } from './world.ts'
 
@@ -11,7 +11,7 @@ function why(world: World, request: string, name: string) {
   return reasonOf(world.scheduler, world.step(request, name), world.nowMs)
 }
 
-function explain(world: World, request: string, name: string, node?: string): Why {
+function explain(world: World, request: string, name: string, node?: string): WhyResponse {
   return whyView(world.scheduler, world.step(request, name), world.moment, node)
 }
 

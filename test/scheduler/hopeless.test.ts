@@ -1,7 +1,7 @@
 /** Tests that jobs that no known node can run eventually fail with the reason. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { HOPELESS_MS } from '../../src/scheduler/plan/waiting.ts'
+import { UNSATISFIABLE_TIMEOUT_MS } from '../../src/scheduler/plan/waiting.ts'
 import { derivation, environment } from './samples.ts'
 import { World } from './world.ts'
 
@@ -14,7 +14,7 @@ test('hopeless: an unsatisfiable job times out, unless a matching node is offlin
   world.submit('patient', [derivation('a', { tools: ['cobc'] })], { waitLimitMs: 3_600_000 })
   world.submit('away', [derivation('b', { tools: ['ghc'] })])
   node.take()
-  world.pass(HOPELESS_MS - 10_000)
+  world.pass(UNSATISFIABLE_TIMEOUT_MS - 10_000)
   assert.equal(world.request('never').state, 'active')
   world.pass(20_000)
   assert.equal(world.request('never').state, 'failed')
@@ -33,14 +33,14 @@ test('hopeless: a job waits for a full node only while the node can still free d
   node.isStuck = true
   node.tell()
   world.submit('r', [derivation('a')])
-  world.pass(HOPELESS_MS / 2)
+  world.pass(UNSATISFIABLE_TIMEOUT_MS / 2)
   node.isStuck = false
   node.tell()
-  world.pass(2 * HOPELESS_MS)
+  world.pass(2 * UNSATISFIABLE_TIMEOUT_MS)
   assert.equal(world.request('r').state, 'active')
   node.isStuck = true
   node.tell()
-  world.pass(HOPELESS_MS + 20_000)
+  world.pass(UNSATISFIABLE_TIMEOUT_MS + 20_000)
   assert.equal(world.request('r').state, 'failed')
   assert.match(
     world.step('r', 'a').failure?.message ?? '',
@@ -51,7 +51,7 @@ test('hopeless: a job waits for a full node only while the node can still free d
 test('hopeless: a job keeps waiting while the mesh has no workers', () => {
   const world = new World()
   world.submit('r', [derivation('a')])
-  world.pass(3 * HOPELESS_MS)
+  world.pass(3 * UNSATISFIABLE_TIMEOUT_MS)
   assert.equal(world.request('r').state, 'active')
   world.node('n1')
   world.buildAll()

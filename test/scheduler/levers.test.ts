@@ -1,30 +1,30 @@
 /** Tests operator actions on requests and jobs: boost, hold, release, cancel and retry. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import type { Target } from '../../src/scheduler/state/events.ts'
+import type { OperatorActionTarget } from '../../src/scheduler/state/events.ts'
 import { FINISHED_STEPS_MAX } from '../../src/scheduler/work/requests.ts'
 import { priorityOf } from '../../src/scheduler/state/model.ts'
 import { derivation, environment, requestId } from './samples.ts'
 import { failed, World } from './world.ts'
 
-const of = (request: string, name?: string): Target => ({
+const of = (request: string, name?: string): OperatorActionTarget => ({
   request: requestId(request),
   derivation: name,
 })
 
-function boost(world: World, target: Target, priority: number): void {
+function boost(world: World, target: OperatorActionTarget, priority: number): void {
   world.apply({ type: 'lever', lever: { kind: 'boost', target, priority }, by: 'ann' })
 }
-function hold(world: World, target: Target, reason = 'not yet'): void {
+function hold(world: World, target: OperatorActionTarget, reason = 'not yet'): void {
   world.apply({ type: 'lever', lever: { kind: 'hold', target, reason }, by: 'ann' })
 }
-function release(world: World, target: Target): void {
+function release(world: World, target: OperatorActionTarget): void {
   world.apply({ type: 'lever', lever: { kind: 'release', target }, by: 'ann' })
 }
-function cancelJob(world: World, target: Target): void {
+function cancelJob(world: World, target: OperatorActionTarget): void {
   world.apply({ type: 'lever', lever: { kind: 'cancel', target }, by: 'ann' })
 }
-function retry(world: World, target: Target, rebind = false): void {
+function retry(world: World, target: OperatorActionTarget, rebind = false): void {
   world.apply({ type: 'lever', lever: { kind: 'retry', target, rebind }, by: 'ann' })
 }
 

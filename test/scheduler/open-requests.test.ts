@@ -7,11 +7,15 @@ import { requestView } from '../../src/scheduler/explain/views.ts'
 import { checkNames } from '../../src/scheduler/state/destination.ts'
 import { Estimates } from '../../src/scheduler/state/estimates.ts'
 import type { Request } from '../../src/scheduler/state/model.ts'
-import { FINISHED_IN_PARTS_MAX } from '../../src/scheduler/work/requests.ts'
+import { FINISHED_OPEN_REQUESTS_MAX } from '../../src/scheduler/work/requests.ts'
 import type { RequestView } from '../../src/wire/api/api.ts'
-import { OPEN_IDLE_MS, OPEN_SILENT_MS, type BuildReport } from '../../src/wire/jobs/build-report.ts'
+import {
+  OPEN_REQUEST_IDLE_MS,
+  OPEN_REQUEST_ABANDONED_MS,
+  type BuildReport,
+} from '../../src/wire/jobs/build-report.ts'
 import { DERIVATIONS_MAX, type Derivation } from '../../src/wire/jobs/derivation.ts'
-import { neededNow } from '../../src/node/coordinator/journal/needed.ts'
+import { compactionFilterOf } from '../../src/node/coordinator/journal/compaction-filter.ts'
 import { derivation, environment, requestId, requestWire, type RequestOptions } from './samples.ts'
 import { World } from './world.ts'
 import { ACTION_VARIABLE } from '../../src/wire/jobs/remote-action.ts'
@@ -154,13 +158,13 @@ test('open request: closes after an idle timeout, counted from the last job, rep
     return viewOf(world).isOpen
   }
   part(world, 'a')
-  assert(isOpenAfter(2 * OPEN_IDLE_MS))
+  assert(isOpenAfter(2 * OPEN_REQUEST_IDLE_MS))
   world.buildAll()
-  assert(isOpenAfter(OPEN_IDLE_MS - 1_000))
+  assert(isOpenAfter(OPEN_REQUEST_IDLE_MS - 1_000))
   report(world, false)
-  assert(isOpenAfter(OPEN_IDLE_MS - 1_000))
+  assert(isOpenAfter(OPEN_REQUEST_IDLE_MS - 1_000))
   world.restart()
-  assert(isOpenAfter(OPEN_IDLE_MS - 1_000))
+  assert(isOpenAfter(OPEN_REQUEST_IDLE_MS - 1_000))
   assert.deepEqual([isOpenAfter(2_000), viewOf(world).state], [false, 'done'])
 })
 
@@ -168,7 +172,7 @@ test('open request: the jobs of a silent client are stopped', () => {
   const world = new World()
   const node = world.node('n1')
   part(world, 'a')
-  world.pass(OPEN_SILENT_MS - 1_000)
+  world.pass(OPEN_REQUEST_ABANDONED_MS - 1_000)
   assert.deepEqual(node.names, ['a'])
   world.pass(5_000)
   assert.deepEqual(
@@ -216,7 +220,7 @@ test('open request: finished open requests do not evict ordinary requests from t
   world.submit('detached', [job('d')])
   world.cancel('detached')
   const heavy = derivation('heavy', { args: ['x'.repeat(50_000)] })
-  for (let at = 0; at <= FINISHED_IN_PARTS_MAX; at++) {
+  for (let at = 0; at <= FINISHED_OPEN_REQUESTS_MAX; at++) {
     world.submit(`part-${at}`, [heavy], { partOf: `build-${at}` })
     report(world, true, 0, `build-${at}`)
   }
@@ -232,7 +236,7 @@ test('open request: finished open requests do not evict ordinary requests from t
   // The id of a forgotten request is used again, and the journal is compacted.
   part(world, 'late', { partOf: 'build-0' })
   part(world, 'later', { partOf: 'build-0' })
-  world.facts.splice(0, Infinity, ...world.facts.filter(neededNow(world.scheduler.state)))
+  world.facts.splice(0, Infinity, ...world.facts.filter(compactionFilterOf(world.scheduler.state)))
   world.syncedSeq = world.facts.length
   world.restart()
   assert.deepEqual([...world.request('later').steps.keys()], ['late', 'later'])

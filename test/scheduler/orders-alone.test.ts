@@ -1,37 +1,37 @@
 /** Tests drains and CPU limits set on a child while the root is unreachable. The latest command wins. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { handUpOrders } from '../../src/node/coordinator/uplink/hand-up-orders.ts'
-import type { Lever } from '../../src/scheduler/state/events.ts'
-import { DrainOrder, UndrainOrder } from '../../src/wire/api/api.ts'
-import { SlotsOrder } from '../../src/wire/machines/slots.ts'
+import { forwardNodeCommands } from '../../src/node/coordinator/uplink/forward-node-commands.ts'
+import type { OperatorAction } from '../../src/scheduler/state/events.ts'
+import { DrainRequest, UndrainRequest } from '../../src/wire/api/api.ts'
+import { NodeSlotsRequest } from '../../src/wire/machines/slots.ts'
 import { HEARTBEAT_MS } from '../../src/wire/work/work-messages.ts'
 import { log } from '../store/support.ts'
 import { TreeWorld, type TreeNode } from './tree-world.ts'
 
-function pull(node: TreeNode, lever: Lever): void {
+function pull(node: TreeNode, lever: OperatorAction): void {
   node.apply({ type: 'lever', lever, by: 'ann' })
   node.world.settle()
 }
-const drained = (selector: string): Lever => ({
+const drained = (selector: string): OperatorAction => ({
   kind: 'drain',
   order: { selector, reason: '', deadlineMs: null },
 })
-const slotted = (selector: string, cpus: number | null): Lever => ({
+const slotted = (selector: string, cpus: number | null): OperatorAction => ({
   kind: 'slots',
   order: { selector, cpus, forMs: null, reason: '' },
 })
 
 /** Parses a request as the root's API does. */
-function leverOf(path: string, body: string): Lever {
+function leverOf(path: string, body: string): OperatorAction {
   const order: unknown = JSON.parse(body)
   switch (path) {
     case '/api/nodes/drain':
-      return { kind: 'drain', order: DrainOrder.parse(order) }
+      return { kind: 'drain', order: DrainRequest.parse(order) }
     case '/api/nodes/undrain':
-      return { kind: 'undrain', ...UndrainOrder.parse(order) }
+      return { kind: 'undrain', ...UndrainRequest.parse(order) }
     case '/api/nodes/slots':
-      return { kind: 'slots', order: SlotsOrder.parse(order) }
+      return { kind: 'slots', order: NodeSlotsRequest.parse(order) }
     default:
       return assert.fail(path)
   }
@@ -58,7 +58,7 @@ class Cut {
   /** Forwards the leaf's commands to the root, which responds with `status`. */
   async handUp(status = 200): Promise<void> {
     const { leaf, top, world } = this
-    await handUpOrders({
+    await forwardNodeCommands({
       driver: {
         scheduler: leaf.scheduler,
         moment: () => ({ nowMs: world.nowMs, wallMs: 0, ownBlobBytes: 0 }),

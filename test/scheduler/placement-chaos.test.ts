@@ -6,7 +6,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { canStart } from '../../src/scheduler/match/match.ts'
 import { isLive, type Job } from '../../src/scheduler/state/model.ts'
-import { isOpen } from '../../src/scheduler/nodes/kinds.ts'
+import { acceptsLeases } from '../../src/scheduler/nodes/kinds.ts'
 import { Dice } from '../sim/dice.ts'
 import { derivation, GIB } from './samples.ts'
 import { World, type WorldNode } from './world.ts'
@@ -159,7 +159,7 @@ class Chaos {
       if (first === undefined) continue
       for (const node of nodes.values())
         assert(
-          !isOpen(node) ||
+          !acceptsLeases(node) ||
             reservations.has(node) ||
             home.cut.has(node.peerId) ||
             home.avoid.has(node.peerId) ||

@@ -4,9 +4,9 @@ import { test } from 'node:test'
 import { canStart } from '../../src/scheduler/match/match.ts'
 import type { Job } from '../../src/scheduler/state/model.ts'
 import type { NodeEntry } from '../../src/scheduler/state/node-entry.ts'
-import { HOLD_MS_MAX, NEAR_MS_MAX } from '../../src/scheduler/plan/holding.ts'
-import type { PlaceState } from '../../src/scheduler/plan/placement.ts'
-import { isOpen } from '../../src/scheduler/nodes/kinds.ts'
+import { HOLD_MS_MAX, LOCALITY_WAIT_MS_MAX } from '../../src/scheduler/plan/delay-scheduling.ts'
+import type { PlacementState } from '../../src/scheduler/plan/placement.ts'
+import { acceptsLeases } from '../../src/scheduler/nodes/kinds.ts'
 import { derivation, environment, fileEntry, GIB, peerOf, requestId, sha } from './samples.ts'
 import { teach } from './teach.ts'
 import { liveOf, World, type WorldNode } from './world.ts'
@@ -21,7 +21,7 @@ function jobOf(world: World, request: string, name = request): Job {
   return job
 }
 
-function stateOf(world: World, request: string, name = request): PlaceState | undefined {
+function stateOf(world: World, request: string, name = request): PlacementState | undefined {
   return world.scheduler.placement.stateOf(jobOf(world, request, name))
 }
 
@@ -208,7 +208,7 @@ test('placement: a job waits briefly for a busy node that has its inputs, then r
   teach(world, [withInput('big', 1)], 60_000)
   world.submit('big', [withInput('big', 2_000 * MIB)])
   assert.equal(stateOf(world, 'big')?.kind, 'near-inputs')
-  world.pass(NEAR_MS_MAX - 100)
+  world.pass(LOCALITY_WAIT_MS_MAX - 100)
   assert.equal(nodeOf(world, 'big'), undefined)
   world.pass(200)
   assert.equal(nodeOf(world, 'big'), 'other')
@@ -259,7 +259,7 @@ function scanned(world: World, job: Job, durationMs: number | undefined): NodeEn
   queues.largest.see(requirement.cpusMin, 0)
   const found = [...world.scheduler.nodes.values()].flatMap((node) => {
     const seat = profiles.seatOf(node)
-    if (seat === undefined || !isOpen(node) || !canStart(requirement, node)) return []
+    if (seat === undefined || !acceptsLeases(node) || !canStart(requirement, node)) return []
     const { kind, place } = seat
     const free = (node.capacity.cpus - node.allocated.cpus) / node.capacity.cpus
     const order = queues.largest.orderOn(kind.rooms.largestCpus)
@@ -333,7 +333,7 @@ function assertNothingLeft(world: World): void {
     if (first === undefined) continue
     for (const node of nodes.values())
       assert(
-        !isOpen(node) ||
+        !acceptsLeases(node) ||
           reservations.has(node) ||
           home.cut.has(node.peerId) ||
           home.avoid.has(node.peerId) ||

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { BIG_PART } from '../../src/scheduler/plan/claims.ts'
+import { BIG_JOB_CPU_FRACTION } from '../../src/scheduler/plan/claims.ts'
 import { isLive } from '../../src/scheduler/state/model.ts'
 import { derivation, GIB } from './samples.ts'
 import { MalleableWorld } from './malleable-world.ts'
@@ -40,7 +40,7 @@ function busyWorld(count = 40): { world: World; node: WorldNode } {
 
 test('repartition: a big job keeps most of its machine while less critical small jobs wait', () => {
   const { world, node } = busyWorld()
-  assert.equal(has(world, 'r', 'wide'), 8 * BIG_PART)
+  assert.equal(has(world, 'r', 'wide'), 8 * BIG_JOB_CPU_FRACTION)
   assert.equal(node.running.size, 3, 'the others have a part of it all the same')
   endOne(node)
   world.pass(2_000)

@@ -2,11 +2,11 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { REPAIRS_MAX, STORING_MS_MAX } from '../../src/scheduler/plan/copies.ts'
-import { STORE_GONE_MS } from '../../src/scheduler/nodes/stores.ts'
+import { REPAIRS_MAX, REPLICATION_WAIT_MS_MAX } from '../../src/scheduler/plan/copies.ts'
+import { STORE_OFFLINE_GRACE_MS } from '../../src/scheduler/nodes/stores.ts'
 import { requestView, whyView } from '../../src/scheduler/explain/views.ts'
 import { decodeObject, encodeObject } from '../../src/wire/codec/cbor.ts'
-import { Fact } from '../../src/wire/work/journal-records.ts'
+import { JournalRecord } from '../../src/wire/work/journal-records.ts'
 import { blobOf } from '../../src/wire/core/tree.ts'
 import { derivation, peerOf, type RequestOptions } from './samples.ts'
 import { World, type WorldNode } from './world.ts'
@@ -96,7 +96,7 @@ test('scheduler: without a second replica, a request finishes after a minute wit
   )
   world.pass(1_000)
   assert.equal(world.copies.length, 1, 'then it is tried again')
-  world.pass(STORING_MS_MAX - 1_001)
+  world.pass(REPLICATION_WAIT_MS_MAX - 1_001)
   assert.equal(request.state, 'active')
   world.pass(1)
   assert.deepEqual([request.state, request.replicasAtEnd], ['done', 1])
@@ -170,7 +170,7 @@ test("scheduler: an offline store's replicas count for an hour, and are then rep
   world.copied()
   first.down()
   world.node('s2', STORE)
-  world.pass(STORE_GONE_MS - 1_000)
+  world.pass(STORE_OFFLINE_GRACE_MS - 1_000)
   assert.deepEqual([world.scheduler.replicasOf(request), world.copies], [2, []])
   world.pass(2_000)
   assert.deepEqual([world.scheduler.replicasOf(request), world.copies[0]?.to], [1, peerOf('s2')])
@@ -186,10 +186,10 @@ test("scheduler: a sleeping store's replicas count indefinitely", () => {
   first.down()
   const { peerId } = first
   world.apply({ type: 'power', peerId, state: 'sleeping', note: '' })
-  world.pass(3 * STORE_GONE_MS, 60_000)
+  world.pass(3 * STORE_OFFLINE_GRACE_MS, 60_000)
   assert.equal(world.scheduler.replicasOf(request), 2)
   world.apply({ type: 'power', peerId, state: 'broken', note: '' })
-  world.pass(STORE_GONE_MS + 1_000, 60_000)
+  world.pass(STORE_OFFLINE_GRACE_MS + 1_000, 60_000)
   assert.equal(world.scheduler.replicasOf(request), 1)
 })
 
@@ -287,10 +287,10 @@ test('scheduler: a cancelled request waits for no replica', () => {
 test('scheduler: an old journal without replica counts replays and triggers no copies', () => {
   const world = new World()
   build(world, world.node('w1', BUILDER))
-  const old = world.facts.flatMap((fact): Fact[] => {
+  const old = world.facts.flatMap((fact): JournalRecord[] => {
     if (fact.type !== 'closed' && fact.type !== 'pinned') return [fact]
     const { replicas: _, store: __, ...rest } = { replicas: 0, store: undefined, ...fact }
-    return [decodeObject(Fact, encodeObject(Fact, rest), 'fact')]
+    return [decodeObject(JournalRecord, encodeObject(JournalRecord, rest), 'fact')]
   })
   world.facts.splice(0, world.facts.length, ...old)
   world.restart()
@@ -339,7 +339,7 @@ test('scheduler: under random store failures, a request finishes and never overc
       const check = (): void => {
         const count = world.scheduler.replicasOf(request) ?? 0
         assert(count <= truth.size + Number(takesCopy))
-        if (request.state === 'active') assert(world.nowMs - settledMs < STORING_MS_MAX)
+        if (request.state === 'active') assert(world.nowMs - settledMs < REPLICATION_WAIT_MS_MAX)
         else assert.equal(request.state, 'done')
       }
       for (const { what, at } of steps) {
@@ -377,7 +377,7 @@ test("scheduler: a cache hit counts its builder's store as a replica, unless tha
   world.submit('r2', [derivation('a')])
   assert.deepEqual(stored(world, 'r2'), ['w1'])
   node.down()
-  world.pass(STORE_GONE_MS + 1)
+  world.pass(STORE_OFFLINE_GRACE_MS + 1)
   world.submit('r3', [derivation('a')])
   assert.equal(world.scheduler.replicasOf(world.request('r3')), 0)
 })

@@ -2,14 +2,14 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { RESERVE_AFTER_MS, RESERVATIONS_MAX } from '../../src/scheduler/plan/reservations.ts'
-import type { PlaceState } from '../../src/scheduler/plan/placement.ts'
+import type { PlacementState } from '../../src/scheduler/plan/placement.ts'
 import { derivation, GIB } from './samples.ts'
 import { teach } from './teach.ts'
 import { liveOf, World } from './world.ts'
 
 const MIB = 2 ** 20
 
-function stateOf(world: World, name: string): PlaceState | undefined {
+function stateOf(world: World, name: string): PlacementState | undefined {
   const { job } = world.step(name, name)
   assert(job !== undefined)
   return world.scheduler.placement.stateOf(job)

@@ -1,7 +1,7 @@
 /** Helpers for revoking nodes in a `World`. */
 import assert from 'node:assert/strict'
 import type { Step } from '../../src/scheduler/state/model.ts'
-import { distrustedBy } from '../../src/scheduler/explain/revocation-view.ts'
+import { requestsTaintedBy } from '../../src/scheduler/explain/revocation-view.ts'
 import type { Entry } from '../../src/wire/core/tree.ts'
 import type { World, WorldNode } from './world.ts'
 
@@ -22,7 +22,7 @@ export function revoke(
 
 /** Lists affected requests as `REQUEST: jobs built by the node / their dependents`. A `!` means not rebuilt. */
 export function listed(world: World, { peerId }: WorldNode, sinceWall = 0): string[] {
-  return distrustedBy(world.scheduler.state, peerId, sinceWall).distrusted.map(
+  return requestsTaintedBy(world.scheduler.state, peerId, sinceWall).distrusted.map(
     ({ name, jobs, isRebuilt }) => {
       const names = (isDirect: boolean): string =>
         jobs.flatMap((job) => (job.isDirect === isDirect ? [job.name] : [])).join(' ')

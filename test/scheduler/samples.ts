@@ -13,7 +13,7 @@ import { type ActionResult, type SignedResult } from '../../src/wire/jobs/result
 import { peerIdOf } from '../../src/wire/core/signature.ts'
 import type { Entry } from '../../src/wire/core/tree.ts'
 import type { Scheduler } from '../../src/scheduler/scheduler.ts'
-import type { Grant, Seen } from '../../src/scheduler/state/events.ts'
+import type { Grant, LastSeenNode } from '../../src/scheduler/state/events.ts'
 import { derivedId } from '../../src/base/random.ts'
 
 export const GIB = 2 ** 30
@@ -25,7 +25,7 @@ export function peerOf(name: string): string {
 }
 
 /** Returns the known nodes in the form that a restarted scheduler receives. */
-export function seenBy({ nodes }: Pick<Scheduler, 'nodes'>): Seen[] {
+export function seenBy({ nodes }: Pick<Scheduler, 'nodes'>): LastSeenNode[] {
   return [...nodes.values()]
     .filter(({ environments }) => environments.length > 0)
     .map(({ record, environments, capacity, lastSeenWall }) => ({

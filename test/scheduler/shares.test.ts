@@ -3,8 +3,8 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
 import { Ledger } from '../../src/scheduler/state/ledger.ts'
-import type { Fact } from '../../src/wire/work/journal-records.ts'
-import { Shares, type ShareOptions } from '../../src/scheduler/queue/shares.ts'
+import type { JournalRecord } from '../../src/wire/work/journal-records.ts'
+import { FairShares, type ShareOptions } from '../../src/scheduler/queue/shares.ts'
 import { HALF_LIFE_MS_DEFAULT, USERS_MAX, UsageTable } from '../../src/scheduler/state/usage.ts'
 import { derivation, LINUX, peerOf, requestWire, sha } from './samples.ts'
 
@@ -13,12 +13,12 @@ const HOUR_MS = 3600 * 1000
 /** A ledger and its shares, driven directly by journal records. */
 class Told {
   readonly ledger: Ledger
-  readonly shares: Shares
+  readonly shares: FairShares
   wallMs = 1_000_000_000
 
   constructor(shares?: ShareOptions) {
     this.ledger = new Ledger({ selfId: peerOf('root'), halfLifeMs: shares?.halfLifeMs })
-    this.shares = new Shares(this.ledger, shares)
+    this.shares = new FairShares(this.ledger, shares)
     this.#now()
   }
 
@@ -31,7 +31,7 @@ class Told {
     this.#now()
   }
 
-  fact(fact: Fact): void {
+  fact(fact: JournalRecord): void {
     this.ledger.fact(fact)
   }
 

@@ -5,7 +5,7 @@ import fc from 'fast-check'
 import { isLive } from '../../src/scheduler/state/model.ts'
 import { slotsView } from '../../src/scheduler/explain/slots-view.ts'
 import { jobView } from '../../src/scheduler/explain/views.ts'
-import { SLOT_ORDERS_MAX } from '../../src/wire/work/work-messages.ts'
+import { SLOTS_OVERRIDES_MAX } from '../../src/wire/work/work-messages.ts'
 import { derivation, requestId } from './samples.ts'
 import { liveOf, World, type WorldNode } from './world.ts'
 
@@ -89,8 +89,8 @@ test('slots: CPU overrides are idempotent and limited in number', () => {
   setNode(world, 'a', 2)
   setNode(world, 'b', null)
   assert.equal(world.facts.length, length)
-  for (let at = 0; at < SLOT_ORDERS_MAX + 5; at += 1) setNode(world, `n${at}`, 1)
-  assert.equal(world.scheduler.state.nodeFacts.slots.size, SLOT_ORDERS_MAX)
+  for (let at = 0; at < SLOTS_OVERRIDES_MAX + 5; at += 1) setNode(world, `n${at}`, 1)
+  assert.equal(world.scheduler.state.nodeFacts.slots.size, SLOTS_OVERRIDES_MAX)
 })
 
 test('slots: an override below the current load shrinks jobs, and neither stops nor starts any', () => {

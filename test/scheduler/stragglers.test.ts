@@ -1,7 +1,7 @@
 /** Tests speculative runs of jobs that take much longer than expected. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { LATE_MS_MIN } from '../../src/scheduler/plan/stragglers.ts'
+import { STRAGGLER_MS_MIN } from '../../src/scheduler/plan/stragglers.ts'
 import { derivation, environment, type DerivationOptions } from './samples.ts'
 import { teach } from './teach.ts'
 import { liveOf, World, type WorldNode } from './world.ts'
@@ -26,7 +26,7 @@ function lateOne(options: DerivationOptions = {}): {
 
 test('stragglers: a late job gets one speculative run on a faster node, and the first result wins', () => {
   const { world, slow, fast } = lateOne()
-  world.pass(LATE_MS_MIN - 1_000)
+  world.pass(STRAGGLER_MS_MIN - 1_000)
   assert.equal(liveOf(world.step('r', 'a')).length, 1)
   world.pass(10_000)
   assert.deepEqual([slow.names, fast.names], [['a'], ['a']])

@@ -1,16 +1,19 @@
 /** A tree of production schedulers with a manual clock and fake workers. Messages arrive immediately and in order. */
 import assert from 'node:assert/strict'
 import { desiredMessage } from '../../src/node/coordinator/children/desired-message.ts'
-import { objection, UplinkSession } from '../../src/node/coordinator/uplink/uplink-session.ts'
+import {
+  parentRejectionOf,
+  UplinkSession,
+} from '../../src/node/coordinator/uplink/uplink-session.ts'
 import type { Event } from '../../src/scheduler/state/events.ts'
 import type { Request, Step } from '../../src/scheduler/state/model.ts'
-import type { Relayed } from '../../src/scheduler/state/node-entry.ts'
+import type { RelayedLease } from '../../src/scheduler/state/node-entry.ts'
 import { Scheduler } from '../../src/scheduler/scheduler.ts'
 import { decodeAction } from '../../src/wire/jobs/action.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 import type { Derivation } from '../../src/wire/jobs/derivation.ts'
 import type { Environment } from '../../src/wire/jobs/environment.ts'
-import type { Fact } from '../../src/wire/work/journal-records.ts'
+import type { JournalRecord } from '../../src/wire/work/journal-records.ts'
 import type { ActionResult } from '../../src/wire/jobs/result.ts'
 import {
   FEATURE_TREE,
@@ -93,7 +96,7 @@ export class TreeNode {
   readonly world: TreeWorld
   readonly name: string
   readonly peerId: string
-  readonly facts: Fact[] = []
+  readonly facts: JournalRecord[] = []
   /** If false, the journal is not synced, which holds back messages that depend on new records. */
   isSyncing = true
   /** If true, all messages to and from the node are dropped. */
@@ -191,7 +194,7 @@ export class TreeNode {
 
   /** Returns the reason, if any, why `parent` must not become this node's parent. */
   objectionTo(parent: TreeNode): string | undefined {
-    return objection(this.scheduler, this.peerId, parent)
+    return parentRejectionOf(this.scheduler, this.peerId, parent)
   }
 
   disconnect(): void {
@@ -255,7 +258,7 @@ export class TreeNode {
     this.world.settle()
   }
 
-  get relayed(): Relayed[] {
+  get relayed(): RelayedLease[] {
     return [...this.scheduler.relayed]
   }
 

@@ -4,14 +4,19 @@ import { test } from 'node:test'
 import { EXIT } from '../../src/base/errors.ts'
 import { DISCONNECT_GRACE_MS } from '../../src/scheduler/nodes/occupancy.ts'
 import { requestView, reasonOf } from '../../src/scheduler/explain/views.ts'
-import type { Fact } from '../../src/wire/work/journal-records.ts'
+import type { JournalRecord } from '../../src/wire/work/journal-records.ts'
 import { derivation, environment, peerOf } from './samples.ts'
 import { broken, failed, liveOf, missing, World, type WorldNode } from './world.ts'
 
 const twice = (name: string, count = 2) => derivation(name, { run: { verify: count } })
 
-function facts<T extends Fact['type']>(world: World, type: T): Extract<Fact, { type: T }>[] {
-  return world.facts.filter((fact): fact is Extract<Fact, { type: T }> => fact.type === type)
+function facts<T extends JournalRecord['type']>(
+  world: World,
+  type: T,
+): Extract<JournalRecord, { type: T }>[] {
+  return world.facts.filter(
+    (fact): fact is Extract<JournalRecord, { type: T }> => fact.type === type,
+  )
 }
 
 const failureOf = (world: World, request: string, name: string) => {

@@ -8,7 +8,7 @@ import type { Role } from '../../src/wire/trust/roles.ts'
 import type { Digest } from '../../src/wire/core/digest.ts'
 import type { Derivation } from '../../src/wire/jobs/derivation.ts'
 import type { Environment } from '../../src/wire/jobs/environment.ts'
-import { Fact } from '../../src/wire/work/journal-records.ts'
+import { JournalRecord } from '../../src/wire/work/journal-records.ts'
 import type { ActionResult } from '../../src/wire/jobs/result.ts'
 import type { Entry } from '../../src/wire/core/tree.ts'
 import type {
@@ -19,8 +19,8 @@ import type {
 import { isLive, type Attempt, type Request, type Step } from '../../src/scheduler/state/model.ts'
 import type { NodeEntry } from '../../src/scheduler/state/node-entry.ts'
 import type {
-  Copy,
-  Desired,
+  OutputCopy,
+  DesiredNodeState,
   Effect,
   Event,
   Grant,
@@ -47,7 +47,7 @@ export class World {
   auditShare = 0
   scheduler = this.#newScheduler()
   /** The journal. */
-  readonly facts: Fact[] = []
+  readonly facts: JournalRecord[] = []
   readonly cache = new Map<Digest, ActionResult[]>()
   nowMs = 1_000
   /** If false, the journal is not synced, which holds back messages that depend on new records. */
@@ -57,7 +57,7 @@ export class World {
   /** If false, cache lookups stay pending until `answer` is called. */
   isAnswering = true
   /** Copies in progress. */
-  readonly copies: Copy[] = []
+  readonly copies: OutputCopy[] = []
   /** If false, queries to blob holders stay pending. */
   isChecking = true
   /** Peers that confirm having each blob when queried. */
@@ -215,7 +215,7 @@ export class World {
     const nodes = remembers ? seenBy(this.scheduler) : []
     this.scheduler = this.#newScheduler()
     for (const fact of this.facts)
-      this.scheduler.replay(decodeObject(Fact, encodeObject(Fact, fact), 'fact'))
+      this.scheduler.replay(decodeObject(JournalRecord, encodeObject(JournalRecord, fact), 'fact'))
     this.#take(this.scheduler.recover(this.moment))
     this.apply({ type: 'remembered', nodes })
   }
@@ -418,7 +418,7 @@ export class WorldNode {
   }
 
   /** Returns the next desired state without applying it. */
-  receive(): Desired | undefined {
+  receive(): DesiredNodeState | undefined {
     const desired = this.world.scheduler.desiredOf(
       this.peerId,
       this.world.syncedSeq,

@@ -1,19 +1,19 @@
 /** Invariants of the simulation, checked after each event, on each message, and at the end. */
 import type { Digest } from '../../src/wire/core/digest.ts'
-import type { Fact } from '../../src/wire/work/journal-records.ts'
+import type { JournalRecord } from '../../src/wire/work/journal-records.ts'
 import type { Userland } from '../../src/wire/jobs/environment.ts'
 import { isPrivate } from '../../src/scheduler/state/credentials.ts'
 import {
-  isAhead,
+  isStepUnfinished,
   isLive,
   runnerOf,
-  type InParts,
+  type OpenRequestState,
   type Job,
   type Request,
   type Step,
 } from '../../src/scheduler/state/model.ts'
-import type { Desired } from '../../src/scheduler/state/events.ts'
-import { STORING_MS_MAX } from '../../src/scheduler/plan/copies.ts'
+import type { DesiredNodeState } from '../../src/scheduler/state/events.ts'
+import { REPLICATION_WAIT_MS_MAX } from '../../src/scheduler/plan/copies.ts'
 import { Scheduler } from '../../src/scheduler/scheduler.ts'
 import type { Simulation } from './simulation.ts'
 
@@ -26,7 +26,7 @@ export class DurableIndex {
   readonly granted = new Set<string>()
   readonly ended = new Set<string>()
 
-  add(fact: Fact): void {
+  add(fact: JournalRecord): void {
     if (fact.type === 'accepted') this.accepted.add(fact.request.id)
     if ((fact.type === 'accepted' || fact.type === 'added') && fact.part !== undefined)
       this.accepted.add(fact.part)
@@ -129,13 +129,13 @@ export class StoringWatch {
       else if (!this.#sinceMs.has(wire.id)) this.#sinceMs.set(wire.id, nowMs)
       else if (state === 'active')
         this.#sim.check(
-          nowMs - (this.#sinceMs.get(wire.id) ?? nowMs) <= STORING_MS_MAX,
-          `${wire.id} waits for its replicas for more than ${STORING_MS_MAX} ms`,
+          nowMs - (this.#sinceMs.get(wire.id) ?? nowMs) <= REPLICATION_WAIT_MS_MAX,
+          `${wire.id} waits for its replicas for more than ${REPLICATION_WAIT_MS_MAX} ms`,
         )
     }
   }
 
-  onClosed(scheduler: Scheduler, fact: Extract<Fact, { type: 'closed' }>): void {
+  onClosed(scheduler: Scheduler, fact: Extract<JournalRecord, { type: 'closed' }>): void {
     const request = scheduler.state.requests.get(fact.request)
     if (fact.state !== 'done' || request === undefined) return
     if (request.inParts !== undefined && fact.replicas === undefined) return
@@ -162,7 +162,7 @@ export class StoringWatch {
         lacking.some(({ stores }) => !stores.has(peerId)),
     )
     this.#sim.check(
-      replicas >= 2 || waitedMs >= STORING_MS_MAX || !hasOther,
+      replicas >= 2 || waitedMs >= REPLICATION_WAIT_MS_MAX || !hasOther,
       `${fact.request} is done with ${replicas} replicas after ${waitedMs} ms, though another store is there`,
     )
   }
@@ -234,7 +234,11 @@ export function checkSecrets(sim: Simulation, request: Request): void {
 }
 
 /** Checks that a message depends only on synced journal records. */
-export function checkDesired(sim: Simulation, desired: Desired, durable: DurableIndex): void {
+export function checkDesired(
+  sim: Simulation,
+  desired: DesiredNodeState,
+  durable: DurableIndex,
+): void {
   sim.check(
     sim.useEpoch(desired.epoch),
     `epoch ${desired.epoch} was used by an earlier life of the owner`,
@@ -251,7 +255,7 @@ export function checkDesired(sim: Simulation, desired: Desired, durable: Durable
 }
 
 /** Checks that a step's outputs never change without a notice. */
-export function checkHistory(sim: Simulation, facts: readonly Fact[]): void {
+export function checkHistory(sim: Simulation, facts: readonly JournalRecord[]): void {
   const pins = new Map<string, string>()
   for (const [at, fact] of facts.entries()) {
     // A `distrusted` record serves as the notice for its steps.
@@ -275,7 +279,11 @@ export function checkHistory(sim: Simulation, facts: readonly Fact[]): void {
 }
 
 /** Checks an open request's counters against its steps. */
-export function checkTally(sim: Simulation, request: Request, { sums, unfinished }: InParts): void {
+export function checkTally(
+  sim: Simulation,
+  request: Request,
+  { sums, unfinished }: OpenRequestState,
+): void {
   const steps = [...request.steps.values()]
   const countOf = (is: (step: Step) => boolean): number => steps.filter(is).length
   const kept = [sums.built, sums.cached, sums.failed, sums.cancelled, unfinished.size].join()
@@ -284,7 +292,7 @@ export function checkTally(sim: Simulation, request: Request, { sums, unfinished
     countOf(({ phase, cached }) => phase === 'done' && cached),
     countOf(({ phase }) => phase === 'failed'),
     countOf(({ phase }) => phase === 'cancelled' || phase === 'skipped'),
-    countOf(isAhead),
+    countOf(isStepUnfinished),
   ].join()
   sim.check(kept === counted, `${request.wire.id} keeps the counts ${kept}, and has ${counted}`)
 }
@@ -317,7 +325,7 @@ export function checkUserlands(sim: Simulation, request: Request): void {
 export function checkReplay(
   sim: Pick<Simulation, 'check'>,
   scheduler: Scheduler,
-  facts: readonly Fact[],
+  facts: readonly JournalRecord[],
   { isCompacted = false } = {},
 ): void {
   const replayed = new Scheduler({ selfId: '', providersOf: () => [] })

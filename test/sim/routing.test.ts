@@ -10,10 +10,10 @@ import { rendezvous, REPLICAS } from '../gossip/rendezvous.ts'
 import type { BlobDirectory } from '../../src/gossip/directory.ts'
 import { BlobLookups } from '../../src/gossip/blob-lookups.ts'
 import { ProviderTable } from '../../src/gossip/provider-table.ts'
-import { ANNOUNCED_MS } from '../../src/wire/core/announcement.ts'
+import { ANNOUNCEMENT_TTL_MS } from '../../src/wire/core/announcement.ts'
 import { sha256, type BlobRef, type Digest } from '../../src/wire/core/digest.ts'
 import type { PeerRecord } from '../../src/wire/trust/peer-record.ts'
-import type { BlobLocations, Question } from '../../src/wire/work/work-messages.ts'
+import type { BlobLocations, LocateBlobsRequest } from '../../src/wire/work/work-messages.ts'
 import { log, never, turnOver } from '../store/support.ts'
 import { Dice } from './dice.ts'
 import { SimClock } from './sim-clock.ts'
@@ -83,7 +83,7 @@ class World {
     return table
   }
 
-  #answer(table: ProviderTable, { refs, absent = [] }: Question): BlobLocations {
+  #answer(table: ProviderTable, { refs, absent = [] }: LocateBlobsRequest): BlobLocations {
     for (const [digest, peerId] of absent) table.forget(peerId, digest)
     const peers: PeerRecord[] = []
     const providers = refs.flatMap(({ digest }): [Digest, number[]][] => {
@@ -207,7 +207,7 @@ test('routing: an index by rendezvous hashing over 300 nodes', { timeout: 120_00
       for (const { owner, ref } of hit)
         assert.equal(await world.fetch(dice.pick(nodes), ref), owner.name)
       assert.equal(world.reset().questions, 2 * hit.length)
-      await world.pass(ANNOUNCED_MS / 4 + 120_000)
+      await world.pass(ANNOUNCEMENT_TTL_MS / 4 + 120_000)
       for (const { owner, ref } of hit)
         assert.equal(await world.fetch(dice.pick(nodes), ref), owner.name)
       assert.equal(world.reset().questions, hit.length)
@@ -218,7 +218,7 @@ test('routing: an index by rendezvous hashing over 300 nodes', { timeout: 120_00
     const gone = at(nodes, 150)
     gone.announcer[Symbol.dispose]()
     world.reset()
-    await world.pass(ANNOUNCED_MS)
+    await world.pass(ANNOUNCEMENT_TTL_MS)
     const { announcements, announced } = world.reset()
     assert.equal(announced, 0)
     // Four renewals per lease, plus one that may fall on the boundary.

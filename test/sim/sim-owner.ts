@@ -4,14 +4,20 @@
  */
 import type { Timer } from '../../src/base/clock.ts'
 import type { Digest } from '../../src/wire/core/digest.ts'
-import { Fact, type RequestWire } from '../../src/wire/work/journal-records.ts'
+import { JournalRecord, type RequestWire } from '../../src/wire/work/journal-records.ts'
 import type { ActionResult } from '../../src/wire/jobs/result.ts'
 import type { PeerRecord } from '../../src/wire/trust/peer-record.ts'
 import { type SyncMessage, FEATURE_SLOTS } from '../../src/wire/work/work-messages.ts'
-import type { Copy, Effect, Event, Moment, Seen } from '../../src/scheduler/state/events.ts'
-import { neededNow } from '../../src/node/coordinator/journal/needed.ts'
+import type {
+  OutputCopy,
+  Effect,
+  Event,
+  Moment,
+  LastSeenNode,
+} from '../../src/scheduler/state/events.ts'
+import { compactionFilterOf } from '../../src/node/coordinator/journal/compaction-filter.ts'
 import { Scheduler } from '../../src/scheduler/scheduler.ts'
-import { snapshotOf } from '../../src/scheduler/state/learnt.ts'
+import { snapshotOf } from '../../src/scheduler/state/run-statistics.ts'
 import { seenBy } from '../scheduler/samples.ts'
 import type { Connection } from './connection.ts'
 import { checkDesired, checkState, DurableIndex, StoringWatch } from './invariants.ts'
@@ -19,13 +25,13 @@ import { PatienceWatch } from './patience-watch.ts'
 import type { Simulation } from './simulation.ts'
 import type { Orders, SimWorker } from './sim-worker.ts'
 import { checkRunsOnce } from './sim-slots.ts'
-import { pack } from '../../src/node/coordinator/driver/pack.ts'
+import { compressInMemory } from '../../src/node/coordinator/driver/pack.ts'
 
 /** The state that survives a crash. */
 export class Disk {
-  readonly facts: Fact[] = []
+  readonly facts: JournalRecord[] = []
   /** Nodes known before the last crash. */
-  seen: readonly Seen[] = []
+  seen: readonly LastSeenNode[] = []
   readonly cache = new Map<Digest, Map<Digest, ActionResult>>()
   readonly index = new DurableIndex()
   readonly #sim: Simulation
@@ -34,9 +40,9 @@ export class Disk {
     this.#sim = sim
   }
 
-  append(facts: readonly Fact[]): void {
+  append(facts: readonly JournalRecord[]): void {
     for (const fact of facts) {
-      this.facts.push(this.#sim.overWire(Fact, fact))
+      this.facts.push(this.#sim.overWire(JournalRecord, fact))
       this.index.add(fact)
     }
   }
@@ -55,8 +61,8 @@ const ARCHIVE_EVERY = 7
 interface Compaction {
   /** Number of leading journal records that `isNeeded` filters. */
   readonly count: number
-  readonly isNeeded: (fact: Fact) => boolean
-  readonly learnt: readonly Fact[]
+  readonly isNeeded: (fact: JournalRecord) => boolean
+  readonly learnt: readonly JournalRecord[]
 }
 
 export type Revocation = Extract<Event, { type: 'revoked' }>
@@ -115,7 +121,7 @@ export class SimOwner {
   }
 
   /** The journal as it would be after a compaction that ran concurrently with appends. */
-  get compactedFacts(): Fact[] {
+  get compactedFacts(): JournalRecord[] {
     const { count, isNeeded, learnt } = this.#compaction
     const all = this.allFacts
     return [...all.slice(0, count).filter(isNeeded), ...learnt, ...all.slice(count)]
@@ -125,12 +131,12 @@ export class SimOwner {
     const { state } = this.scheduler
     return {
       count: this.allFacts.length,
-      isNeeded: neededNow(state),
+      isNeeded: compactionFilterOf(state),
       learnt: [...snapshotOf(state, this.#sim.clock.wallMs())],
     }
   }
 
-  get allFacts(): Fact[] {
+  get allFacts(): JournalRecord[] {
     const unwritten = [...this.#writing, ...this.#batch.effects].flatMap((effect) =>
       effect.type === 'fact' ? [effect.fact] : [],
     )
@@ -146,7 +152,8 @@ export class SimOwner {
     if (this.#events % COMPACT_EVERY === 0) this.#compaction = this.#beginCompaction()
     this.#storing.look(this.scheduler)
     this.#patience.look(this.scheduler)
-    if (this.#events % ARCHIVE_EVERY === 0) this.scheduler.state.archive.shrink(pack, 1, 0)
+    if (this.#events % ARCHIVE_EVERY === 0)
+      this.scheduler.state.archive.shrink(compressInMemory, 1, 0)
   }
 
   applyDurably(event: Event, done: () => void): void {
@@ -295,7 +302,7 @@ export class SimOwner {
   }
 
   /** Simulates a copy. Some copies take longer than a request waits for replicas. */
-  #copy({ id, entries, to }: Copy): void {
+  #copy({ id, entries, to }: OutputCopy): void {
     const { clock, dice, places } = this.#sim
     const tookMs = dice.chance(0.05) ? dice.between(5_000, 90_000) : dice.between(5, 2_000)
     clock.setTimer(tookMs, () => {
@@ -393,11 +400,11 @@ export class SimOwner {
   }
 }
 
-function factsOf(effects: readonly Effect[]): Fact[] {
+function factsOf(effects: readonly Effect[]): JournalRecord[] {
   return effects.flatMap((effect) => (effect.type === 'fact' ? [effect.fact] : []))
 }
 
-function factSubject(fact: Fact): string {
+function factSubject(fact: JournalRecord): string {
   switch (fact.type) {
     case 'epoch':
       return String(fact.epoch)

@@ -3,7 +3,7 @@ import { DirectFeed } from '../../src/node/coordinator/driver/direct-feed.ts'
 import type { ReportedJob } from '../../src/scheduler/state/events.ts'
 import type { Attempt } from '../../src/scheduler/state/model.ts'
 import type { Derivation } from '../../src/wire/jobs/derivation.ts'
-import type { Pool } from '../../src/wire/jobs/direct.ts'
+import type { SlotPool } from '../../src/wire/jobs/direct.ts'
 import type { RequestWire } from '../../src/wire/work/journal-records.ts'
 import { bazelAction, sessionId, slotJob } from '../scheduler/direct-world.ts'
 import { requestWire } from '../scheduler/samples.ts'
@@ -94,7 +94,7 @@ export class SimSession {
   readonly #sent = new Set<string>()
   readonly #returned = new Set<string>()
   readonly #slots = new Map<string, Attempt>()
-  #pools: readonly Pool[] = []
+  #pools: readonly SlotPool[] = []
 
   constructor(sim: Simulation, wire: RequestWire) {
     this.#sim = sim

@@ -6,19 +6,19 @@ import { test } from 'node:test'
 import * as z from 'zod'
 import { openCacheIndex, type CacheIndex } from '../../src/node/caches/cache-index.ts'
 import { fileDocument } from '../../src/node/state/documents.ts'
-import { signEntries, wantedBy } from '../../src/store/caches/built-in.ts'
-import { CACHE, openLevel } from '../../src/store/open-level.ts'
-import { isWithdrawn, withMarks } from '../../src/store/results/withdrawals.ts'
+import { signEntries, blobsReferencedBy } from '../../src/store/caches/built-in.ts'
+import { CACHE_DB_OPTIONS, openLevel } from '../../src/store/open-level.ts'
+import { isWithdrawn, mergeWithdrawals } from '../../src/store/results/withdrawals.ts'
 import { encodeObject } from '../../src/wire/codec/cbor.ts'
 import { BlobRefWire, digestBytes, sha256 } from '../../src/wire/core/digest.ts'
 import {
   countersignResult,
   encodeSignedResult,
-  openResult,
+  verifySignedResult,
   signResult,
   type ActionResult,
 } from '../../src/wire/jobs/result.ts'
-import { SKEW_MS } from '../../src/wire/trust/greeting.ts'
+import { SKEW_MS } from '../../src/wire/trust/handshake.ts'
 import type { Revocation } from '../../src/wire/trust/trust-fact.ts'
 import { ManualClock } from '../node/manual-clock.ts'
 import { until } from './chunk-support.ts'
@@ -106,7 +106,7 @@ test('action cache: finds results by action, and the latest eight by job, after 
   assert.deepEqual(await hits(root), names.toReversed().slice(0, 8))
   assert.equal(await root.actions.find(sha256('x')), undefined)
   const signed = await root.actions.find(sha256('3'))
-  assert.deepEqual(signed && openResult(signed, { countersigned: true }), built('3').result)
+  assert.deepEqual(signed && verifySignedResult(signed, { countersigned: true }), built('3').result)
 })
 
 test('action cache: a keeper can neither forge a result, nor bring back a replaced one, nor block a key', async () => {
@@ -211,7 +211,7 @@ test('action cache: a withdrawal covers one builder and time, at keepers, at the
 
 test('action cache: beyond their limit, withdrawals widen without touching other builders', () => {
   const times = Array.from({ length: 500 }, (_, at) => at * 1e6)
-  const marks = withMarks(
+  const marks = mergeWithdrawals(
     [],
     times.map((ms) => ({ builder: 'w1', sinceWallMs: ms, untilWallMs: ms, atWallMs: 1 })),
   )
@@ -267,7 +267,7 @@ test('action cache: databases of version 0.1 give hits at once, migrate, and are
   const hash = '0'.repeat(32)
   const object = { path: `/nix/store/${hash}-a`, closure: { digest: sha256('a'), size: 1 } }
   {
-    await using db = await openLevel({ directory: actions, ...CACHE })
+    await using db = await openLevel({ directory: actions, ...CACHE_DB_OPTIONS })
     for (const name of names) {
       const digest = digestBytes(sha256(name))
       const signed = countersignResult(built(name, name, { jobKey: sha256(name) }).signed, OWNER)
@@ -277,7 +277,7 @@ test('action cache: databases of version 0.1 give hits at once, migrate, and are
       )
       await db.put(Buffer.concat([Buffer.from('j'), digest]), digest)
     }
-    await using paths = await openLevel({ directory: objects, ...CACHE })
+    await using paths = await openLevel({ directory: objects, ...CACHE_DB_OPTIONS })
     const Row = z.object({ path: z.string(), closure: BlobRefWire, sequence: z.int() })
     await paths.put(Buffer.from(`o${hash}`), encodeObject(Row, { ...object, sequence: 0 }))
   }
@@ -294,7 +294,7 @@ test('action cache: databases of version 0.1 give hits at once, migrate, and are
   assert.deepEqual(await hits(keeper, sha256('599')), ['new'])
   assert.deepEqual(await keeper.objects.find([hash]), [object])
   const path = (await logOf(keeper)).find(({ group }) => group === undefined)
-  assert.deepEqual(path && wantedBy(path).blobs, [{ kind: 'dir', ...object.closure }])
+  assert.deepEqual(path && blobsReferencedBy(path).blobs, [{ kind: 'dir', ...object.closure }])
 })
 
 test('action cache: damage to the database fails no lookup and no write', async () => {

@@ -2,9 +2,9 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import type { BlobSource } from '../../src/store/blob-source.ts'
-import { firstAnswer } from '../../src/store/fetch/hedge.ts'
+import { hedgedQuery } from '../../src/store/fetch/hedge.ts'
 import { SourceHealth } from '../../src/store/fetch/source-health.ts'
-import { LACKS_IT, Trail } from '../../src/store/fetch/trail.ts'
+import { SOURCE_LACKS_BLOB, SourceQueue } from '../../src/store/fetch/source-queue.ts'
 import { never, random, StepClock } from './support.ts'
 
 const blocked = (name: string): BlobSource => ({
@@ -16,9 +16,9 @@ const blocked = (name: string): BlobSource => ({
 
 test('hedge: all blocked sources are tried without a hedging delay', async () => {
   const health = new SourceHealth({ random })
-  const answer = await firstAnswer(
+  const answer = await hedgedQuery(
     { clock: new StepClock(), health },
-    new Trail({ health }, [async () => ['a', 'b', 'c'].map(blocked)]),
+    new SourceQueue({ health }, [async () => ['a', 'b', 'c'].map(blocked)]),
     ({ name }) => (name === 'c' ? Promise.resolve(name) : new Promise<string>(() => undefined)),
     { signal: never, limitMs: () => 5_000 },
   )
@@ -29,18 +29,23 @@ test('hedge: a relay is found when the last reachable source reports a miss late
   const health = new SourceHealth({ random })
   const miss = Promise.withResolvers<undefined>()
   const findRelay = async () => {
-    if (trail.results.get('store') === LACKS_IT) return [blocked('relay')]
+    if (trail.results.get('store') === SOURCE_LACKS_BLOB) return [blocked('relay')]
     setImmediate(() => miss.resolve(undefined))
     return []
   }
   const sources = ['holder', 'store'].map(blocked)
-  const trail: Trail = new Trail({ health }, [async () => sources], new Map(), findRelay)
+  const trail: SourceQueue = new SourceQueue(
+    { health },
+    [async () => sources],
+    new Map(),
+    findRelay,
+  )
   const answers: Record<string, Promise<string | undefined>> = {
     holder: new Promise(() => undefined),
     store: miss.promise,
     relay: Promise.resolve('relayed'),
   }
-  const answer = await firstAnswer(
+  const answer = await hedgedQuery(
     { clock: new StepClock(), health },
     trail,
     ({ name }) => answers[name],

@@ -12,7 +12,7 @@ import { openChunkIndex, type ChunkIndex } from '../../src/store/chunks/chunk-in
 import { openChunkTable } from '../../src/store/chunks/chunk-table.ts'
 import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
 import { casRoutes } from '../../src/store/http-routes.ts'
-import { openMemoryBlobStore } from '../../src/store/memory-blob-store.ts'
+import { openMemoryBlobStore } from '../support/memory-blob-store.ts'
 import {
   CHUNKED_BYTES_MIN,
   decodeChunkList,

@@ -7,8 +7,13 @@ import { SourceError, type BlobSource } from '../../src/store/blob-source.ts'
 import type { BlobStore } from '../../src/store/blob-store.ts'
 import { openCasLink } from '../../src/store/cas-link.ts'
 import { CompleteTrees } from '../../src/store/fetch/complete-trees.ts'
-import { openFetcher, type Fetcher, type Locate, type Relay } from '../../src/store/fetcher.ts'
-import { openMemoryBlobStore } from '../../src/store/memory-blob-store.ts'
+import {
+  openFetcher,
+  type Fetcher,
+  type LocateSources,
+  type FetchRelay,
+} from '../../src/store/fetcher.ts'
+import { openMemoryBlobStore } from '../support/memory-blob-store.ts'
 import { cidOf, sha256, type BlobRef, type Digest } from '../../src/wire/core/digest.ts'
 import { encodeTree, type Entry, type TreeEntry } from '../../src/wire/core/tree.ts'
 import { bytesOf, refOf, text } from '../contract/blob-store.ts'
@@ -98,7 +103,9 @@ const dying = (name: string, at: number) =>
 const dead = (name: string, kind: 'peer' | 'mirror' = 'peer') =>
   new FakeSource(name, (_, __, signal) => silence(signal), { kind })
 
-function setUp(options: { mirrors?: readonly BlobSource[]; locate?: Locate; clock?: Clock } = {}): {
+function setUp(
+  options: { mirrors?: readonly BlobSource[]; locate?: LocateSources; clock?: Clock } = {},
+): {
   store: BlobStore
   fetcher: Fetcher
 } {
@@ -267,7 +274,7 @@ test('fetcher: if the only source is unresponsive, a relay is used before the ti
   const { fetcher } = setUp({ clock })
   const [laptop, store] = [dead('laptop'), good('store')]
   const asked: (readonly BlobSource[])[] = []
-  const relay: Relay & { found: readonly BlobSource[] } = {
+  const relay: FetchRelay & { found: readonly BlobSource[] } = {
     found: [],
     async find(others) {
       asked.push(others)

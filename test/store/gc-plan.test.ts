@@ -4,12 +4,12 @@ import { test } from 'node:test'
 import fc from 'fast-check'
 import {
   bucketOf,
-  BUSY_MS,
+  EVICTION_GRACE_MS,
   classOf,
-  mayGo,
+  isEvictable,
   planGc,
   RECENT_MS,
-  Tally,
+  GcHistogram,
   type GcPlan,
   type GcRules,
 } from '../../src/store/retention/gc-plan.ts'
@@ -28,7 +28,7 @@ const rulesOf = (takesRecent: boolean): GcRules => ({ nowMs, recentMs: RECENT_MS
 const usedAt = ({ ageMs }: Blob): number => nowMs - ageMs
 
 function planOf(blobs: readonly Blob[], freeBytes: number, takesRecent: boolean): GcPlan {
-  const tally = new Tally(rulesOf(takesRecent))
+  const tally = new GcHistogram(rulesOf(takesRecent))
   for (const blob of blobs)
     tally.add(
       classOf({ ...blob, usedAtMs: usedAt(blob) }, tally.rules),
@@ -44,7 +44,7 @@ function removed(blobs: readonly Blob[], plan: GcPlan): Blob[] {
   return blobs.filter((blob) => {
     const bucketMs = bucketOf(usedAt(blob), nowMs)
     const blobClass = classOf({ ...blob, usedAtMs: usedAt(blob) }, plan.rules)
-    if (!mayGo(blobClass, usedAt(blob), plan.rules)) return false
+    if (!isEvictable(blobClass, usedAt(blob), plan.rules)) return false
     if (bucketMs > plan.allBeforeMs || (bucketMs === plan.allBeforeMs && partBytes <= 0))
       return false
     if (bucketMs === plan.allBeforeMs) partBytes -= blob.sizeBytes
@@ -73,7 +73,9 @@ test('gc-plan: frees the requested bytes if possible, oldest first, and never ev
         const gone = removed(blobs, plan)
         const may = blobs.filter(
           (one) =>
-            !one.isPinned && !one.isLeased && one.ageMs >= (takesRecent ? BUSY_MS : RECENT_MS),
+            !one.isPinned &&
+            !one.isLeased &&
+            one.ageMs >= (takesRecent ? EVICTION_GRACE_MS : RECENT_MS),
         )
         assert(gone.every((one) => may.includes(one)))
         // Either enough bytes are freed, or all candidates are evicted and the shortfall is reported.
@@ -111,7 +113,7 @@ test('gc-plan: every blob is in one class, and the classes add up', () => {
 })
 
 test('gc-plan: an unlimited target evicts every evictable blob', () => {
-  const ages = [0, BUSY_MS, RECENT_MS, RECENT_MS + 1, 400 * DAY_MS]
+  const ages = [0, EVICTION_GRACE_MS, RECENT_MS, RECENT_MS + 1, 400 * DAY_MS]
   const blobs = ages.map((ageMs) => ({ sizeBytes: 0, ageMs, isPinned: false, isLeased: false }))
   assert.equal(removed(blobs, planOf(blobs, Infinity, false)).length, 3)
   assert.equal(removed(blobs, planOf(blobs, Infinity, true)).length, 4)

@@ -2,15 +2,15 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
-import type { Gone } from '../../src/store/fs/blob-files.ts'
-import type { KeptEntry } from '../../src/store/retention/kept.ts'
+import type { BlobRemoval } from '../../src/store/fs/blob-files.ts'
+import type { RetainedEntry } from '../../src/store/retention/retained-entry.ts'
 import type { BlobRef } from '../../src/wire/core/digest.ts'
 import { encodeTree } from '../../src/wire/core/tree.ts'
 import { bytesOf } from '../contract/blob-store.ts'
 import { log, StepClock, temporaryDirectory } from './support.ts'
 
 const HOUR_MS = 60 * 60_000
-const file = (ref: BlobRef): KeptEntry => ({ ...ref, kind: 'file' })
+const file = (ref: BlobRef): RetainedEntry => ({ ...ref, kind: 'file' })
 
 test('leave-to-others: blobs are removed immediately unless they or their tree are in use or pinned', async () => {
   using directory = temporaryDirectory()
@@ -23,7 +23,7 @@ test('leave-to-others: blobs are removed immediately unless they or their tree a
   }
   const [plain, shared, used, pinned, own, unwanted] = refs
   assert(plain && shared && used && pinned && own && unwanted)
-  const treeOf = async (...parts: readonly BlobRef[]): Promise<KeptEntry> => {
+  const treeOf = async (...parts: readonly BlobRef[]): Promise<RetainedEntry> => {
     const entries = parts.map((ref, at) => ({
       name: `${at}`,
       entry: { kind: 'file', executable: false, ...ref } as const,
@@ -39,7 +39,7 @@ test('leave-to-others: blobs are removed immediately unless they or their tree a
   assert.deepEqual(await store.keptForOthers(10), [file(pinned), output])
   assert.deepEqual(await store.keptForOthers(1), [file(pinned)])
 
-  const gone: Gone[] = []
+  const gone: BlobRemoval[] = []
   store.onGone((what) => void gone.push(what))
   const dropped = await store.leaveToOthers([output, file(pinned)])
   assert.deepEqual(dropped, { count: 2, bytes: output.size + plain.size })

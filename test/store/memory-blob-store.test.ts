@@ -1,7 +1,7 @@
 /** Tests the in-memory blob store: the common contract, and its size limit. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { openMemoryBlobStore } from '../../src/store/memory-blob-store.ts'
+import { openMemoryBlobStore } from '../support/memory-blob-store.ts'
 import { blobStoreContract, bytesOf } from '../contract/blob-store.ts'
 
 blobStoreContract('memory-blob-store', async () => openMemoryBlobStore())

@@ -17,7 +17,7 @@ import { request } from 'undici'
 import { systemClock } from '../../src/base/clock.ts'
 import { messageOf } from '../../src/base/errors.ts'
 import { noProxyNetworks } from '../../src/store/no-proxy-networks.ts'
-import { openOutward } from '../../src/store/outward.ts'
+import { openRedirectingAgent } from '../../src/store/external-http.ts'
 import { GuardedHttp } from '../../src/store/registry/guarded-http.ts'
 import { Repository } from '../../src/store/registry/repository.ts'
 import { lacks } from '../support/needs.ts'
@@ -82,7 +82,7 @@ test(
     ] as const) {
       process.env[variable] = proxyUrl
       const url = `https://${host}:${port}/`
-      const outward = openOutward(url, { connectMs: 10_000 })
+      const outward = openRedirectingAgent(url, { connectMs: 10_000 })
       try {
         const { body } = await request(url, { dispatcher: outward })
         assert.equal(await body.text(), 'inside')
@@ -112,7 +112,7 @@ test(
           Object.assign(process.env, env)
           tunnels.length = 0
           // Simulate a redirect, because an initial local URL never uses a proxy.
-          const dispatcher = openOutward('https://source.invalid/', { connectMs: 10_000 })
+          const dispatcher = openRedirectingAgent('https://source.invalid/', { connectMs: 10_000 })
           const { body } = await request(`https://127.0.0.1:${port}/`, { dispatcher })
           assert.deepEqual([await body.text(), tunnels.length], ['inside', tunnelCount])
           await dispatcher.destroy()
@@ -158,7 +158,7 @@ test("outward: a URL's password is not sent to another origin on redirect", asyn
     response.writeHead(302, { location }).end()
   })
   const url = `http://ann:secret@127.0.0.1:${await portOf(context, first)}/`
-  const dispatcher = openOutward(url, { connectMs: 1_000 })
+  const dispatcher = openRedirectingAgent(url, { connectMs: 1_000 })
   await (await request(url, { dispatcher })).body.dump()
   await dispatcher.destroy()
   const login = `Basic ${Buffer.from('ann:secret').toString('base64')}`

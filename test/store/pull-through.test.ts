@@ -13,8 +13,8 @@ import { openFetcher } from '../../src/store/fetcher.ts'
 import { SourceHealth } from '../../src/store/fetch/source-health.ts'
 import { casRoutes } from '../../src/store/http-routes.ts'
 import { openHttpSource } from '../../src/store/http-source.ts'
-import { openMemoryBlobStore } from '../../src/store/memory-blob-store.ts'
-import { Absences } from '../../src/store/mirror/absences.ts'
+import { openMemoryBlobStore } from '../support/memory-blob-store.ts'
+import { NegativeCache } from '../../src/store/mirror/negative-cache.ts'
 import { openPullThrough } from '../../src/store/mirror/pull-through.ts'
 import { encodeBatchRequest } from '../../src/wire/blobs/cas-messages.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
@@ -308,7 +308,7 @@ test('pull-through: upstream queries for a missing blob back off exponentially',
 })
 
 test('absences: the negative cache is bounded', () => {
-  const absences = new Absences()
+  const absences = new NegativeCache()
   for (let at = 0; at < 100_500; at++) absences.add(sha256(`absent ${at}`), 0)
   assert.equal(absences.count, 100_000)
   assert(!absences.has(sha256('absent 0'), 1))

@@ -6,7 +6,7 @@ import { test } from 'node:test'
 import fc from 'fast-check'
 import { Leases } from '../../src/store/retention/leases.ts'
 import { SetDigest } from '../../src/wire/core/set-digest.ts'
-import type { KeptEntry } from '../../src/store/retention/kept.ts'
+import type { RetainedEntry } from '../../src/store/retention/retained-entry.ts'
 import { Marker, Marks } from '../../src/store/retention/marks.ts'
 import { Pins, type Pin } from '../../src/store/retention/pins.ts'
 import { sha256, type Digest } from '../../src/wire/core/digest.ts'
@@ -22,7 +22,7 @@ const pinOf = (name: string, label = name): Pin => ({
   label,
   atWall: '2023-11-14T22:13:20.000Z',
 })
-const file = (name: string | number): KeptEntry => ({
+const file = (name: string | number): RetainedEntry => ({
   digest: digestOf(name),
   size: 1,
   kind: 'file',
@@ -41,7 +41,7 @@ test('pins: survive a restart, with one pin per digest', () => {
   using directory = temporaryDirectory()
   const options = { directory: join(directory.path, 'pins') }
   const added: Digest[] = []
-  const deps = { log, onAdded: ({ digest }: KeptEntry) => void added.push(digest) }
+  const deps = { log, onAdded: ({ digest }: RetainedEntry) => void added.push(digest) }
   const pins = new Pins(deps, options)
   pins.add(pinOf('a'))
   pins.add(pinOf('b'))

@@ -4,14 +4,14 @@ import { readFileSync, utimesSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { systemClock } from '../../src/base/clock.ts'
-import { openMaterialized } from '../../src/build/inputs/materialized.ts'
+import { openMaterializedTrees } from '../../src/build/inputs/materialized.ts'
 import { inlineFileWorkers, type FileWorkers } from '../../src/files/threads/file-workers.ts'
 import { openFetcher } from '../../src/store/fetcher.ts'
 import { openFsBlobStore, type FsBlobStore } from '../../src/store/fs-blob-store.ts'
 import { casRoutes } from '../../src/store/http-routes.ts'
 import { openHttpSource } from '../../src/store/http-source.ts'
-import { openMemoryBlobStore } from '../../src/store/memory-blob-store.ts'
-import { rangeOfWhole } from '../../src/store/verified-blob.ts'
+import { openMemoryBlobStore } from '../support/memory-blob-store.ts'
+import { sliceVerifiedStream } from '../../src/store/verified-blob.ts'
 import { VERIFIES_HEADER, type BlobRef, type Digest } from '../../src/wire/core/digest.ts'
 import { encodeTree } from '../../src/wire/core/tree.ts'
 import { bytesOf, readAll, refOf, text } from '../contract/blob-store.ts'
@@ -223,7 +223,7 @@ test('rot: trees materialized before corruption was detected are not given to ne
   using directory = temporaryDirectory()
   const clock = new StepClock()
   await using store = await open(join(directory.path, 'store'), clock)
-  await using trees = await openMaterialized(
+  await using trees = await openMaterializedTrees(
     { clock, store, log },
     { directory: join(directory.path, 'trees') },
   )
@@ -283,8 +283,9 @@ test("rot: a range's last piece is withheld until the whole stream has ended wit
     if (error !== undefined) throw error
   }
   const read = (error?: Error): Promise<unknown> =>
-    Array.fromAsync(rangeOfWhole(whole(error), { offsetBytes: 4, lengthBytes: 3 }), (piece) =>
-      got.push(Buffer.from(piece).toString()),
+    Array.fromAsync(
+      sliceVerifiedStream(whole(error), { offsetBytes: 4, lengthBytes: 3 }),
+      (piece) => got.push(Buffer.from(piece).toString()),
     )
   await read()
   assert.deepEqual(got.splice(0), ['ef', 'g'])

@@ -4,7 +4,7 @@ import { chmodSync, readFileSync, rmSync, truncateSync, writeFileSync } from 'no
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { pino } from 'pino'
-import type { Gone } from '../../src/store/fs/blob-files.ts'
+import type { BlobRemoval } from '../../src/store/fs/blob-files.ts'
 import { openFsBlobStore, type FsBlobStore } from '../../src/store/fs-blob-store.ts'
 import type { Digest } from '../../src/wire/core/digest.ts'
 import { bytesOf } from '../contract/blob-store.ts'
@@ -53,7 +53,7 @@ test('scrubber: a scrub round finds, removes and reports corrupt blobs', async (
   rmSync(pathIn(directory.path, vanished.digest))
   const executable = await store.pathOf(tool.digest, true)
   rot(executable ?? assert.fail())
-  const gone: Gone[] = []
+  const gone: BlobRemoval[] = []
   store.onGone((what) => void gone.push(what))
   await stepUntil(
     clock,

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { MeshError } from '../../src/base/errors.ts'
-import { OnlyWhole, SourceError, type BlobSource } from '../../src/store/blob-source.ts'
+import { RangeUnsupportedError, SourceError, type BlobSource } from '../../src/store/blob-source.ts'
 import type { PartialBlob } from '../../src/store/partial/partial-blobs.ts'
 import { decodeCasFrame, encodeCasMessage, encodeData } from '../../src/wire/blobs/cas-messages.ts'
 import type { ChunkList } from '../../src/wire/blobs/chunk-list.ts'
@@ -256,7 +256,7 @@ for (const sendsParts of [true, false])
       fetch: (ref, range) =>
         sendsParts || range.lengthBytes === undefined
           ? whole.fetch(ref, range)
-          : Promise.reject(new OnlyWhole()),
+          : Promise.reject(new RangeUnsupportedError()),
     }
     const node = await mesh.add('node', { mirrors: [mirror] })
     await assert.rejects(node.fetcher.fetch(REF, { signal: never }), {
@@ -369,7 +369,7 @@ test('swarm: a source without range support sends the remainder when other sourc
     const onlyWhole: BlobSource = {
       ...whole,
       fetch: async (ref, range) => {
-        if (range.lengthBytes !== undefined) throw new OnlyWhole()
+        if (range.lengthBytes !== undefined) throw new RangeUnsupportedError()
         await new Promise<void>((resolve) => void clock.setTimer(skippingMs, resolve))
         return whole.fetch(ref, range)
       },

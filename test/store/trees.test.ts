@@ -10,7 +10,7 @@ import { lazySource } from '../../src/store/cas/lazy-source.ts'
 import { openFetcher } from '../../src/store/fetcher.ts'
 import { casRoutes } from '../../src/store/http-routes.ts'
 import { openHttpSource } from '../../src/store/http-source.ts'
-import { openMemoryBlobStore } from '../../src/store/memory-blob-store.ts'
+import { openMemoryBlobStore } from '../support/memory-blob-store.ts'
 import { ListingSender } from '../../src/store/trees/listing-sender.ts'
 import {
   BASES_HEADER,

@@ -1,7 +1,7 @@
 /** Tests splitting API responses into rows and reassembling them. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { answerOf, rowsOf } from '../../src/views/rows.ts'
+import { responseFromRows, rowsOf } from '../../src/views/rows.ts'
 
 test('rows: any response survives a round trip', () => {
   const answers: unknown[] = [
@@ -22,7 +22,7 @@ test('rows: any response survives a round trip', () => {
     { words: ['a', 'b'], numbers: [[1], [2]] },
     { list: [{ id: 'a/b' }] },
   ]
-  for (const answer of answers) assert.deepEqual(answerOf(rowsOf(answer)), answer)
+  for (const answer of answers) assert.deepEqual(responseFromRows(rowsOf(answer)), answer)
 })
 
 test('rows: list entries are keyed by their identifying field', () => {

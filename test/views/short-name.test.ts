@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { matchesGlob } from '../../src/base/glob.ts'
 import { Derivations } from '../../src/compile/job/derivation.ts'
-import { hashedNames, shortName } from '../../src/views/short-name.ts'
+import { hashedNameGlob, shortName } from '../../src/views/short-name.ts'
 
 test('short-name: a compile job is shown by its object file', () => {
   for (const object of ['util.o', 'a-b.cc.obj', 'check-cc', 'check-g++-12', 'check-clang'])
@@ -18,7 +18,7 @@ test('short-name: a compile job is shown by its object file', () => {
       }
       const { name } = new Derivations().of(job, `out/${object}`).derivation
       assert.equal(shortName(name), object)
-      assert(matchesGlob(hashedNames(object), name))
+      assert(matchesGlob(hashedNameGlob(object), name))
     }
 })
 

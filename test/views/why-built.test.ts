@@ -1,7 +1,7 @@
 /** Why a job was built and not taken from the cache. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { earlierGraph, earlierOf, whyBuilt } from '../../src/views/why-built.ts'
+import { earlierGraph, previousRequestOf, whyBuilt } from '../../src/views/why-built.ts'
 import type { AttemptView, JobView } from '../../src/wire/api/api.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 import type { Derivation } from '../../src/wire/jobs/derivation.ts'
@@ -63,8 +63,8 @@ test('why-built: explains changed fields and variables, uncached jobs and unknow
 test('why-built: compares with the latest earlier request of the same name', () => {
   const at = (id: string, name: string, submittedAt: string) => ({ id, name, submittedAt })
   const all = [at('r-4', 'a', '4'), at('r-3', 'b', '3'), at('r-1', 'a', '1'), at('r-2', 'a', '2')]
-  assert.equal(earlierOf(at('r-5', 'a', '3'), all)?.id, 'r-2')
-  assert.equal(earlierOf(at('r-5', 'c', '3'), all), undefined)
+  assert.equal(previousRequestOf(at('r-5', 'a', '3'), all)?.id, 'r-2')
+  assert.equal(previousRequestOf(at('r-5', 'c', '3'), all), undefined)
 })
 
 test("why-built: falls back to the same user's latest request if another user's request is unreadable", async () => {

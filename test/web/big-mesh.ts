@@ -3,22 +3,22 @@ import assert from 'node:assert/strict'
 import { pino } from 'pino'
 import { systemClock } from '../../src/base/clock.ts'
 import { systemRandom } from '../../src/base/random.ts'
-import { Gate } from '../../src/node/blobs/gate.ts'
+import { BlobAccessGate } from '../../src/node/blobs/gate.ts'
 import { openTlsIdentity } from '../../src/node/blobs/tls-identity.ts'
 import { openApi, type ApiBackend } from '../../src/node/api/http-server.ts'
-import { Live } from '../../src/node/api/live/live.ts'
-import { openPublic } from '../../src/node/api/public-server.ts'
+import { LiveQueries } from '../../src/node/api/live/live.ts'
+import { openPublicServer } from '../../src/node/api/public-server.ts'
 import { openWebAccess } from '../../src/node/api/web/access.ts'
 import { WebListener } from '../../src/node/api/web/listener.ts'
-import { Sessions } from '../../src/node/api/web/sessions.ts'
-import { answered } from '../../src/wire/work/api-answer.ts'
-import { eventsOf, linesOf } from '../../src/node/coordinator/driver/event-feed.ts'
+import { BrowserSessions } from '../../src/node/api/web/sessions.ts'
+import { parseApiResponse } from '../../src/wire/work/api-response.ts'
+import { eventsOf, encodeEventLines } from '../../src/node/coordinator/driver/event-feed.ts'
 import { Principals, type Caller, type Principal } from '../../src/node/trust/principals.ts'
-import { standingOf } from '../../src/node/trust/standing.ts'
+import { permissionsOfCertificate } from '../../src/node/trust/peer-permissions.ts'
 import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
-import { openCertificate } from '../../src/wire/trust/certificate.ts'
+import { verifyCertificateSignature } from '../../src/wire/trust/certificate.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
-import { TrustBook } from '../../src/wire/trust/trust-book.ts'
+import { TrustStore } from '../../src/wire/trust/trust-store.ts'
 import { ROLES } from '../../src/wire/trust/roles.ts'
 import { Bench } from '../node/owner-bench.ts'
 import { temporaryDirectory } from '../store/support.ts'
@@ -50,12 +50,12 @@ export async function openBigMesh(readLog: ApiBackend['readLog'] = unasked): Pro
   const log = pino({ level: 'silent' })
   const certificate = certify({ holder: ROOT.peerId, name: 'root', roles: [...ROLES] })
   const principals = new Principals({
-    ...{ clock, random, signer: ROOT, name: 'root', book: new TrustBook(FIRST.peerId) },
+    ...{ clock, random, signer: ROOT, name: 'root', book: new TrustStore(FIRST.peerId) },
     certificate: () => certificate,
     standingOf: () => undefined,
-    own: () => standingOf(openCertificate(certificate)),
+    own: () => permissionsOfCertificate(verifyCertificateSignature(certificate)),
   })
-  const sessions = await Sessions.open({ clock, random, log, principals }, place.path)
+  const sessions = await BrowserSessions.open({ clock, random, log, principals }, place.path)
   const access = await openWebAccess({ principals, sessions, random }, { directory: place.path })
   const tls = await openTlsIdentity(
     { clock, random },
@@ -83,12 +83,12 @@ export async function openBigMesh(readLog: ApiBackend['readLog'] = unasked): Pro
       turn: () => Promise.resolve(),
     }
     for await (const news of eventsOf(deps, bench.api.findRequest(id), { signal, isBrief: false }))
-      yield linesOf(news)
+      yield encodeEventLines(news)
   }
-  const live = new Live({
+  const live = new LiveQueries({
     clock,
     questionsOf: (by) => ({
-      ask: async (path) => answered(await answer(by, path)),
+      ask: async (path) => parseApiResponse(await answer(by, path)),
       events: (id, signal) => events(id, by, signal),
     }),
   })
@@ -118,12 +118,12 @@ export async function openBigMesh(readLog: ApiBackend['readLog'] = unasked): Pro
   }
   const api = stack.use(await openApi(door))
   web.api = api
-  const gate = new Gate(
+  const gate = new BlobAccessGate(
     { clock, tokens: { issuer: undefined, first: Promise.resolve() }, isRevoked: () => false },
     { isOpen: false },
   )
   const server = stack.use(
-    await openPublic(
+    await openPublicServer(
       { clock, log, gate, web, cas: async () => false, metrics: async () => '', failing: () => [] },
       { listen: { host: '127.0.0.1', port: 0 }, tls },
     ),

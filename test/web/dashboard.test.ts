@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import { z } from 'zod'
 import { lastJson } from '../../scripts/cluster.ts'
 import { NodeView, Status } from '../../src/wire/api/api.ts'
-import { Deed } from '../../src/wire/trust/audit-entries.ts'
+import { AuditEntry } from '../../src/wire/trust/audit-entries.ts'
 import { openMesh, startPair, until } from '../e2e/meshes.ts'
 import { lacks } from '../support/needs.ts'
 import { barriers, COLOUR_RULES, openTab, WIDER } from './browser.ts'
@@ -248,7 +248,7 @@ test(
 
         // The audit entry is written after the action takes effect, so poll for it.
         const deeds = await until('the last order in the log', async () => {
-          const found = z.array(Deed).parse(await operator.ask(z.unknown(), '/api/deeds'))
+          const found = z.array(AuditEntry).parse(await operator.ask(z.unknown(), '/api/deeds'))
           return found.some(({ did }) => did === 'undrain') ? found : undefined
         })
         assert.deepEqual(

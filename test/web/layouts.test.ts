@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { focusOf, layOutGraph } from '../../src/web/parts/graph-layout.ts'
-import { DRAWN, KINDS, layOut, type StreamBar } from '../../src/web/parts/stream-layout.ts'
+import { PAINT_ORDER, KINDS, layOut, type StreamBar } from '../../src/web/parts/stream-layout.ts'
 import type { JobView } from '../../src/wire/api/api.ts'
 
 const bar = (
@@ -37,9 +37,9 @@ test('stream: concurrent runs get separate rows, and an idle machine gets one ro
 })
 
 test('stream: failed runs are drawn on top, and build phases above uploads', () => {
-  assert.deepEqual(DRAWN.toSorted(), KINDS.toSorted())
-  assert.equal(DRAWN.at(-1), 'failed')
-  assert(DRAWN.indexOf('build') > DRAWN.indexOf('upload'))
+  assert.deepEqual(PAINT_ORDER.toSorted(), KINDS.toSorted())
+  assert.equal(PAINT_ORDER.at(-1), 'failed')
+  assert(PAINT_ORDER.indexOf('build') > PAINT_ORDER.indexOf('upload'))
 })
 
 test('stream: a run is drawn by phase, and a returned lease is not drawn', () => {

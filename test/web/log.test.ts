@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { runsOf } from '../../src/web/log/ansi.ts'
-import { errorsIn, plainly } from '../../src/web/log/find.ts'
+import { errorsIn, findIgnoringCase } from '../../src/web/log/find.ts'
 import { LogLines } from '../../src/web/log/log-lines.ts'
 import { encodeLogRecord, type LogStream } from '../../src/wire/logs/log-record.ts'
 
@@ -69,7 +69,7 @@ test('log: search finds lines in all storage blocks', () => {
   for (let at = 0; at < texts.length; at += 500)
     lines.push(record('stdout', texts.slice(at, at + 500).join('')))
   const found = (sought: string): number[] =>
-    [...lines.search((text) => plainly(text, sought))].flat()
+    [...lines.search((text) => findIgnoringCase(text, sought))].flat()
   assert(lines.sizeBytes > 3 * 1024 * 1024)
   assert.deepEqual(found('[59999]'), [59_999])
   assert.deepEqual(found('ERROR: broken'), [44_444])

@@ -9,12 +9,12 @@ import { encodeObject } from '../../src/wire/codec/cbor.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 import { jobKey, resolveDerivation } from '../../src/wire/jobs/derivation.ts'
 import { fingerprintOf } from '../../src/wire/jobs/environment.ts'
-import { Fact } from '../../src/wire/work/journal-records.ts'
+import { JournalRecord } from '../../src/wire/work/journal-records.ts'
 import {
   countersignResult,
   decodeSignedResult,
   encodeSignedResult,
-  openResult,
+  verifySignedResult,
   signResult,
 } from '../../src/wire/jobs/result.ts'
 import { decodeTree, encodeTree, type Entry } from '../../src/wire/core/tree.ts'
@@ -56,11 +56,11 @@ test('golden: an environment fingerprint is stable', async () => {
 test('golden: the encoding of a countersigned result is stable', async () => {
   const signed = countersignResult(signResult(RESULT, BUILDER), OWNER)
   const bytes = await assertGolden('signed-result-v1', encodeSignedResult(signed))
-  assert.deepEqual(openResult(decodeSignedResult(bytes), { countersigned: true }), RESULT)
+  assert.deepEqual(verifySignedResult(decodeSignedResult(bytes), { countersigned: true }), RESULT)
 })
 
 test('golden: the encoding of a journal record is stable', async () => {
-  const fact: Fact = {
+  const fact: JournalRecord = {
     type: 'pinned',
     request: 'r-23456789abcd',
     derivation: 'hello',
@@ -70,5 +70,5 @@ test('golden: the encoding of a journal record is stable', async () => {
     log: RESULT.log,
     exitCode: 0,
   }
-  await assertGolden('fact-v1', encodeObject(Fact, fact))
+  await assertGolden('fact-v1', encodeObject(JournalRecord, fact))
 })

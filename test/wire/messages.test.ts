@@ -17,7 +17,7 @@ import {
 import { decodeObject, encodeCbor, encodeObject, parseWith } from '../../src/wire/codec/cbor.ts'
 import { CREDENTIALS_MAX } from '../../src/wire/jobs/derivation.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
-import { Fact } from '../../src/wire/work/journal-records.ts'
+import { JournalRecord } from '../../src/wire/work/journal-records.ts'
 import {
   LEASE_MS,
   HEARTBEAT_MS,
@@ -178,8 +178,8 @@ test('journal records: an accepted request survives encoding and decoding', () =
     [derivation('a', { sources: ['s'] }), derivation('b', { after: ['a'], tools: ['flex'] })],
     { keepGoing: true },
   )
-  const fact: Fact = { type: 'accepted', request }
-  assert.deepEqual(decodeObject(Fact, encodeObject(Fact, fact), 'fact'), fact)
+  const fact: JournalRecord = { type: 'accepted', request }
+  assert.deepEqual(decodeObject(JournalRecord, encodeObject(JournalRecord, fact), 'fact'), fact)
 })
 
 test('api: a submission requires only a graph', () => {

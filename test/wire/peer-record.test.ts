@@ -2,20 +2,20 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { mintToken, openToken } from '../../src/wire/trust/access-token.ts'
+import { mintToken, verifyAccessToken } from '../../src/wire/trust/access-token.ts'
 import { decodeObject, encodeObject } from '../../src/wire/codec/cbor.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 import {
-  isSignedByItself,
+  isSelfSigned,
   PeerRecord,
   signRecord,
-  type PeerFacts,
+  type UnsignedPeerRecord,
 } from '../../src/wire/trust/peer-record.ts'
 import { signerOf } from './samples.ts'
 
 const SIGNER = signerOf('node')
 const OTHER = signerOf('other')
-const FACTS: PeerFacts = {
+const FACTS: UnsignedPeerRecord = {
   peerId: SIGNER.peerId,
   name: 'w1',
   roles: ['worker', 'store'],
@@ -27,12 +27,12 @@ const FACTS: PeerFacts = {
 
 test('peer-record: a signed record verifies, also after encoding and decoding', () => {
   const record = signRecord(FACTS, 3, SIGNER)
-  assert(isSignedByItself(record))
+  assert(isSelfSigned(record))
   const travelled = decodeObject(PeerRecord, encodeObject(PeerRecord, record), 'record')
   assert.deepEqual(travelled, record)
-  assert(isSignedByItself(travelled))
+  assert(isSelfSigned(travelled))
   const { tls, loopback, ...least } = FACTS
-  assert(isSignedByItself(signRecord({ ...least, http: null }, 0, SIGNER)), `${tls} ${loopback}`)
+  assert(isSelfSigned(signRecord({ ...least, http: null }, 0, SIGNER)), `${tls} ${loopback}`)
 })
 
 test('peer-record: a changed field, a missing signature or another signer fails verification', () => {
@@ -52,12 +52,12 @@ test('peer-record: a changed field, a missing signature or another signer fails 
     { proof: { ...proof, signature: new Uint8Array(64) } },
   ]
   for (const change of changes)
-    assert(!isSignedByItself({ ...record, ...change }), JSON.stringify(change))
-  assert(!isSignedByItself(facts))
-  assert(!isSignedByItself(signRecord(FACTS, 3, OTHER)))
+    assert(!isSelfSigned({ ...record, ...change }), JSON.stringify(change))
+  assert(!isSelfSigned(facts))
+  assert(!isSelfSigned(signRecord(FACTS, 3, OTHER)))
   // A well-formed peer id that contains no valid key.
   const nobody = `12D3KooW${'1'.repeat(44)}`
-  assert(!isSignedByItself({ ...record, peerId: nobody }))
+  assert(!isSelfSigned({ ...record, peerId: nobody }))
 })
 
 const HOLDER = {
@@ -69,7 +69,7 @@ const HOLDER = {
 test('access-token: a token is header-safe and decodes to its signed claims', () => {
   const token = mintToken(HOLDER, 1_700_000_000_000, SIGNER)
   assert.match(token, /^[\w-]{1,1024}$/)
-  assert.deepEqual(openToken(token), {
+  assert.deepEqual(verifyAccessToken(token), {
     v: 2,
     ...HOLDER,
     issuer: SIGNER.peerId,
@@ -80,13 +80,13 @@ test('access-token: a token is header-safe and decodes to its signed claims', ()
 test('access-token: malformed and modified tokens are rejected', () => {
   const token = mintToken(HOLDER, 1_700_000_000_000, SIGNER)
   for (const wrong of ['', 'x', token.slice(1), `${token}A`, `${token} `, 'A'.repeat(2000)])
-    assert.throws(() => openToken(wrong), { code: 'MESH0210' }, wrong.slice(0, 40))
+    assert.throws(() => verifyAccessToken(wrong), { code: 'MESH0210' }, wrong.slice(0, 40))
   const bytes = Buffer.from(token, 'base64url')
   fc.assert(
     fc.property(fc.nat(bytes.length - 1), fc.integer({ min: 1, max: 255 }), (at, mask) => {
       const damaged = Buffer.from(bytes)
       damaged[at] = (damaged[at] ?? 0) ^ mask
-      assert.throws(() => openToken(damaged.toString('base64url')), { code: 'MESH0210' })
+      assert.throws(() => verifyAccessToken(damaged.toString('base64url')), { code: 'MESH0210' })
     }),
   )
 })

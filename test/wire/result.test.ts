@@ -9,7 +9,7 @@ import {
   countersignResult,
   decodeSignedResult,
   encodeSignedResult,
-  openResult,
+  verifySignedResult,
   signResult,
   type SignedResult,
 } from '../../src/wire/jobs/result.ts'
@@ -30,37 +30,37 @@ function flip(bytes: Uint8Array, at: number): Uint8Array<ArrayBuffer> {
 }
 
 test('result: a correctly signed result is accepted', () => {
-  assert.deepEqual(openResult(countersigned, both), RESULT)
-  assert.deepEqual(openResult(signed, builderOnly), RESULT)
+  assert.deepEqual(verifySignedResult(countersigned, both), RESULT)
+  assert.deepEqual(verifySignedResult(signed, builderOnly), RESULT)
 })
 
 test('result: a result without a required countersignature is rejected', () => {
-  assert.throws(() => openResult(signed, both), refused)
+  assert.throws(() => verifySignedResult(signed, both), refused)
 })
 
 test('result: a result not signed by its named builder is rejected', () => {
-  assert.throws(() => openResult(signResult(RESULT, OWNER), builderOnly), refused)
+  assert.throws(() => verifySignedResult(signResult(RESULT, OWNER), builderOnly), refused)
   const pretended: SignedResult = {
     ...signed,
     builder: { ...signResult(RESULT, OWNER).builder, peerId: BUILDER.peerId },
   }
-  assert.throws(() => openResult(pretended, builderOnly), refused)
+  assert.throws(() => verifySignedResult(pretended, builderOnly), refused)
 })
 
 test('result: the signature check is skipped only if the result comes directly from its builder', () => {
   const builder = { ...signed.builder, signature: flip(signed.builder.signature, 0) }
   const unsigned: SignedResult = { ...signed, builder }
-  assert.deepEqual(openResult(unsigned, { ...builderOnly, from: BUILDER.peerId }), RESULT)
-  assert.throws(() => openResult(unsigned, { ...builderOnly, from: OWNER.peerId }), refused)
+  assert.deepEqual(verifySignedResult(unsigned, { ...builderOnly, from: BUILDER.peerId }), RESULT)
+  assert.throws(() => verifySignedResult(unsigned, { ...builderOnly, from: OWNER.peerId }), refused)
   const passedOn: SignedResult = { ...signed, builder: { ...builder, peerId: OWNER.peerId } }
-  assert.throws(() => openResult(passedOn, { ...builderOnly, from: OWNER.peerId }), refused)
-  assert.throws(() => openResult(unsigned, { ...both, from: BUILDER.peerId }), refused)
+  assert.throws(() => verifySignedResult(passedOn, { ...builderOnly, from: OWNER.peerId }), refused)
+  assert.throws(() => verifySignedResult(unsigned, { ...both, from: BUILDER.peerId }), refused)
 })
 
 test('result: any changed byte in the body or signatures is detected', () => {
   for (let at = 0; at < signed.body.byteLength; at += 7)
     assert.throws(
-      () => openResult({ ...countersigned, body: flip(signed.body, at) }, both),
+      () => verifySignedResult({ ...countersigned, body: flip(signed.body, at) }, both),
       refused,
       `body byte ${at}`,
     )
@@ -69,12 +69,12 @@ test('result: any changed byte in the body or signatures is detected', () => {
       ...countersigned.builder,
       signature: flip(countersigned.builder.signature, at),
     }
-    assert.throws(() => openResult({ ...countersigned, builder }, both), refused)
+    assert.throws(() => verifySignedResult({ ...countersigned, builder }, both), refused)
     const { owner } = countersigned
     assert(owner !== undefined)
     assert.throws(
       () =>
-        openResult(
+        verifySignedResult(
           { ...countersigned, owner: { ...owner, signature: flip(owner.signature, at) } },
           builderOnly,
         ),
@@ -84,16 +84,19 @@ test('result: any changed byte in the body or signatures is detected', () => {
 })
 
 test('result: signatures and countersignatures are not interchangeable', () => {
-  assert.throws(() => openResult({ ...signed, owner: signed.builder }, builderOnly), refused)
+  assert.throws(
+    () => verifySignedResult({ ...signed, owner: signed.builder }, builderOnly),
+    refused,
+  )
   const { owner } = countersignResult(signed, BUILDER)
   assert(owner !== undefined)
-  assert.throws(() => openResult({ ...signed, builder: owner }, builderOnly), refused)
+  assert.throws(() => verifySignedResult({ ...signed, builder: owner }, builderOnly), refused)
 })
 
 test('result: a countersignature is invalid for another body', () => {
   const other = signResult({ ...RESULT, exitCode: 1 }, BUILDER)
   assert(countersigned.owner !== undefined)
-  assert.throws(() => openResult({ ...other, owner: countersigned.owner }, both), refused)
+  assert.throws(() => verifySignedResult({ ...other, owner: countersigned.owner }, both), refused)
 })
 
 test('result: a body that is not canonical or not a result is refused even with good signatures', () => {
@@ -105,7 +108,7 @@ test('result: a body that is not canonical or not a result is refused even with 
       sign(null, Buffer.concat([Buffer.from('mesh result v1\0'), body]), BUILDER.privateKey),
     )
     const open = (): unknown =>
-      openResult({ body, builder: { peerId: BUILDER.peerId, signature } }, builderOnly)
+      verifySignedResult({ body, builder: { peerId: BUILDER.peerId, signature } }, builderOnly)
     if (Object.keys(changes).length === 0) assert.deepEqual(open(), RESULT)
     else assert.throws(open, refused, JSON.stringify(changes))
   }

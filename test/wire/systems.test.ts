@@ -8,7 +8,7 @@ import {
   isHostSystem,
   KNOWN_SYSTEMS,
   KnownSystem,
-  systemNamed,
+  normalizeSystemName,
 } from '../../src/wire/core/systems.ts'
 
 test('systems: aliases map to the canonical name', () => {
@@ -24,11 +24,11 @@ test('systems: aliases map to the canonical name', () => {
     any: 'any ANY',
   }
   for (const [system, others] of Object.entries(names))
-    for (const name of others.split(' ')) assert.equal(systemNamed(name), system, name)
+    for (const name of others.split(' ')) assert.equal(normalizeSystemName(name), system, name)
 })
 
 test('systems: canonical names are unchanged, because job keys contain them', () => {
-  for (const system of KNOWN_SYSTEMS) assert.equal(systemNamed(system), system)
+  for (const system of KNOWN_SYSTEMS) assert.equal(normalizeSystemName(system), system)
   for (const system of ELF_KINDS.keys()) assert(KNOWN_SYSTEMS.includes(system), system)
 })
 
@@ -45,7 +45,7 @@ test('systems: unknown names are not canonicalized, but some are valid hosts or 
     ['', false, false],
   ]
   for (const [text, isHost, isTarget] of others) {
-    assert.equal(systemNamed(text), undefined, text)
+    assert.equal(normalizeSystemName(text), undefined, text)
     assert.match(
       KnownSystem.safeParse(text).error?.issues[0]?.message ?? '',
       /a system such as .* x86_64-linux, aarch/,

@@ -18,8 +18,12 @@ import { cp, mkdir, symlink } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import { setImmediate } from 'node:timers/promises'
 import { hasCode } from '../../base/errors.ts'
-import type { BuildSpec, StorePlace } from '../executor/executor-protocol.ts'
-import { CHANGES, OVERLAY_SCRATCH, WRITABLE } from '../sandbox/sandbox-layout.ts'
+import type { BuildSpec, NixStoreSpec } from '../executor/executor-protocol.ts'
+import {
+  IMAGE_CHANGES_DIRECTORY,
+  OVERLAY_SCRATCH,
+  WRITABLE_DIRECTORIES,
+} from '../sandbox/sandbox-layout.ts'
 
 /** Number of directory entries to process before yielding to the event loop. */
 const BATCH = 500
@@ -32,17 +36,20 @@ export function makeAttemptDirectory(
   owner: { uid: number; gid: number } | undefined,
 ): void {
   if ((spec.image?.layers ?? []).length > 0 && spec.isInMemory !== true)
-    mkdirSync(join(spec.directory, CHANGES), { mode: 0o700 })
+    mkdirSync(join(spec.directory, IMAGE_CHANGES_DIRECTORY), { mode: 0o700 })
   if (spec.overlay !== undefined) mkdirSync(join(spec.directory, OVERLAY_SCRATCH), { mode: 0o700 })
-  for (const name of WRITABLE) {
+  for (const name of WRITABLE_DIRECTORIES) {
     const path = join(spec.directory, name)
-    if (!existsSync(path)) makeWritable(path, owner)
+    if (!existsSync(path)) makeWritableDirectory(path, owner)
   }
   if (spec.store !== undefined) writeFiles(spec, spec.store, owner)
 }
 
 /** Creates a directory owned by `owner`, the user that the build runs as. */
-export function makeWritable(path: string, owner: { uid: number; gid: number } | undefined): void {
+export function makeWritableDirectory(
+  path: string,
+  owner: { uid: number; gid: number } | undefined,
+): void {
   mkdirSync(path, { mode: 0o700 })
   if (owner !== undefined && owner.uid !== process.geteuid?.())
     chownSync(path, owner.uid, owner.gid)
@@ -51,7 +58,7 @@ export function makeWritable(path: string, owner: { uid: number; gid: number } |
 /** Writes the initial files of a Nix or Guix builder, and makes its /tmp world-writable. */
 function writeFiles(
   { directory }: BuildSpec,
-  { files }: StorePlace,
+  { files }: NixStoreSpec,
   owner: { uid: number; gid: number } | undefined,
 ): void {
   chmodSync(join(directory, 'tmp'), 0o1777)
@@ -63,7 +70,7 @@ function writeFiles(
 }
 
 /** Maps a path under `/build` to its host path, for a build without a sandbox. */
-export function plainPath(spec: Pick<BuildSpec, 'directory'>, path: string): string {
+export function unsandboxedPath(spec: Pick<BuildSpec, 'directory'>, path: string): string {
   return path === '/build' || path.startsWith('/build/')
     ? `${spec.directory}${path.slice('/build'.length)}`
     : path
@@ -72,7 +79,7 @@ export function plainPath(spec: Pick<BuildSpec, 'directory'>, path: string): str
 /** Copies the inputs into the directory of an unsandboxed build, which could otherwise modify the store. */
 export async function copyInputs(spec: BuildSpec): Promise<void> {
   for (const { path, source } of spec.inputs) {
-    const target = plainPath(spec, path)
+    const target = unsandboxedPath(spec, path)
     await mkdir(dirname(target), { recursive: true })
     if (source.kind === 'symlink') await symlink(source.target, target)
     else

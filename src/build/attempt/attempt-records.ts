@@ -56,7 +56,7 @@ interface Held {
 }
 
 /** Pins blobs in the store, so that they are not evicted. */
-export interface Holder {
+export interface BlobPinner {
   change(
     holder: string,
     change: { readonly add: readonly Held[]; readonly remove: readonly Digest[] },
@@ -67,8 +67,7 @@ export interface Holder {
 export interface RecordsDeps {
   readonly clock: Clock
   readonly log: Pick<Logger, 'warn'>
-  readonly leases: Holder
-  /** Called with the record of each attempt that ends. */
+  readonly leases: BlobPinner
   readonly onAdded?: (record: AttemptRecord) => void
 }
 

@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import type { Clock } from '../../base/clock.ts'
 import type { Phases } from '../../wire/work/journal-records.ts'
 import { encodeLogRecord } from '../../wire/logs/log-record.ts'
-import type { Measured } from '../../wire/jobs/result.ts'
+import type { AttemptMeasurements } from '../../wire/jobs/result.ts'
 import type { Lease, Limits, RunningAttempt } from '../../wire/work/work-messages.ts'
 import type { Build, BuildSpec } from '../executor/executor.ts'
 import type { InputMeter } from './input-meter.ts'
@@ -40,7 +40,7 @@ export class Attempt {
   limits: Limits
   /** Number of CPUs that the scheduler has allotted. */
   cpus: number
-  measured: Measured | undefined
+  measured: AttemptMeasurements | undefined
   /** Start time of the build. Log timestamps are relative to it. */
   startedAtMs: number | undefined
 

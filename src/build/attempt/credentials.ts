@@ -4,7 +4,7 @@ import type { Lease } from '../../wire/work/work-messages.ts'
 import type { BuildSpec } from '../executor/executor.ts'
 
 /** Returns the values of all credentials of the lease. The caller must not retain them. */
-export type GiveCredentials = (
+export type CredentialProvider = (
   lease: Pick<Lease, 'attempt' | 'credentials'>,
   options: { readonly signal: AbortSignal },
 ) => Promise<readonly { readonly name: string; readonly value: Uint8Array }[]>
@@ -15,7 +15,7 @@ export type GiveCredentials = (
  */
 export function credentialsFor(
   lease: Lease,
-  { give, node }: { readonly give: GiveCredentials | undefined; readonly node: string },
+  { give, node }: { readonly give: CredentialProvider | undefined; readonly node: string },
 ): (signal: AbortSignal) => Promise<BuildSpec['credentials']> {
   const { credentials: names = [], name: job } = lease
   if (names.length === 0) return () => Promise.resolve(undefined)

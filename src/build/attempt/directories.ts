@@ -11,9 +11,9 @@ import { join } from 'node:path'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { inlineFileWorkers, runJob, type FileWorkers } from '../../files/threads/file-workers.ts'
 import { removeTree } from '../../files/threads/remove-job.ts'
-import { makeWritable } from './attempt-directory.ts'
-import { outerIds, WRITABLE } from '../sandbox/sandbox-layout.ts'
-import { Spares } from '../executor/spares.ts'
+import { makeWritableDirectory } from './attempt-directory.ts'
+import { buildUserIds, WRITABLE_DIRECTORIES } from '../sandbox/sandbox-layout.ts'
+import { SparePool } from '../executor/spares.ts'
 
 /** Maximum delay before a small directory is cleaned up. The delay lets the result be reported first. */
 const LATER_MS = 100
@@ -22,7 +22,7 @@ const SMALL_BYTES_MAX = 1024 * 1024
 /** Minimum age of a directory before reuse. ctime has ticks of up to 10 ms, and hides changes within a tick. */
 const SETTLED_MS = 25
 /** The subdirectories that can be reused. Every build changes `out`. */
-const PREPARED: readonly string[] = WRITABLE.filter((name) => name !== 'out')
+const PREPARED: readonly string[] = WRITABLE_DIRECTORIES.filter((name) => name !== 'out')
 
 /** An empty writable directory and its ctime at creation. */
 interface Prepared {
@@ -48,8 +48,8 @@ export class AttemptDirectories implements AsyncDisposable {
   readonly #clock: Clock
   readonly #workers: FileWorkers
   readonly #directory: string
-  readonly #owner = outerIds()
-  readonly #spares: Spares<Spare>
+  readonly #owner = buildUserIds()
+  readonly #spares: SparePool<Spare>
   /** The reused subdirectories of each running hermetic attempt, by attempt path. */
   readonly #inUse = new Map<string, readonly Prepared[]>()
   #keptCount = 0
@@ -62,7 +62,7 @@ export class AttemptDirectories implements AsyncDisposable {
     this.#clock = deps.clock
     this.#workers = deps.workers ?? inlineFileWorkers()
     this.#directory = directory
-    this.#spares = new Spares(deps, ({ path }) => removeTree(path))
+    this.#spares = new SparePool(deps, ({ path }) => removeTree(path))
   }
 
   /** Creates an attempt directory. For a hermetic attempt it may already contain empty writable directories. */
@@ -120,7 +120,7 @@ export class AttemptDirectories implements AsyncDisposable {
     const isKept = (name: string): boolean => unchanged.some((kept) => kept.name === name)
     for (const name of readdirSync(path)) if (!isKept(name)) await removeUsed(join(path, name))
     const made = PREPARED.filter((name) => !isKept(name)).map((name) => {
-      makeWritable(join(path, name), this.#owner)
+      makeWritableDirectory(join(path, name), this.#owner)
       return { name, ctimeMs: lstatSync(join(path, name)).ctimeMs }
     })
     const spare = join(this.#directory, `spare-${this.#keptCount++}`)

@@ -1,7 +1,7 @@
 /** Tracks the download progress of an attempt's inputs. Only slow downloads are reported. */
 import type { Clock } from '../../base/clock.ts'
 import type { FetchMeter } from '../../store/fetcher.ts'
-import type { Fetched } from '../../wire/work/work-messages.ts'
+import type { InputFetchProgress } from '../../wire/work/work-messages.ts'
 
 const SOON_MS = 2_000
 
@@ -23,7 +23,7 @@ export class InputMeter implements FetchMeter {
     this.#bytes = Math.min(this.#bytes + byteCount, this.#ofBytes)
   }
 
-  get told(): Fetched | undefined {
+  get told(): InputFetchProgress | undefined {
     const isLong = this.#clock.nowMs() - this.#sinceMs >= SOON_MS
     return isLong ? { bytes: this.#bytes, ofBytes: this.#ofBytes } : undefined
   }

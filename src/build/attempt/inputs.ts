@@ -2,7 +2,7 @@
 import { basename } from 'node:path'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
-import { togetherOrAlone } from '../../store/fetch/together.ts'
+import { fetchBatchedWithFallback } from '../../store/fetch/batch-fallback.ts'
 import type { FetchMeter } from '../../store/fetcher.ts'
 import { entriesByName, type Action } from '../../wire/jobs/action.ts'
 import { isCompile } from '../../wire/jobs/compile-action.ts'
@@ -15,7 +15,7 @@ import type { BuildInput } from '../executor/executor.ts'
 import type { GuestSpec, ImageRoot } from '../executor/executor-protocol.ts'
 import { imageRoot } from '../inputs/image-root.ts'
 import type { MaterializedTrees } from '../inputs/materialized.ts'
-import type { Runnable } from '../probe/systems.ts'
+import type { RunnableSystem } from '../probe/systems.ts'
 import { ACTION_INPUTS, isRemoteAction } from '../../wire/jobs/remote-action.ts'
 import { BUILTIN_STORE } from '../../wire/jobs/derivation.ts'
 
@@ -23,7 +23,7 @@ import { BUILTIN_STORE } from '../../wire/jobs/derivation.ts'
 const HOLDERS_AT_ONCE = 8
 
 /** Downloads inputs into the store from any available source. Throws MESH0501. */
-export type Obtain = (
+export type InputDownloader = (
   entries: readonly Entry[],
   options: {
     readonly peers: readonly PeerRecord[]
@@ -68,7 +68,7 @@ function byHolders(action: Action, { hints, peers }: Pick<Lease, 'hints' | 'peer
 
 /** Downloads the action's inputs. Throws MissingInputs listing all unavailable ones, with the job's `name`. */
 export async function obtainInputs(
-  obtain: Obtain,
+  obtain: InputDownloader,
   action: Action,
   options: {
     readonly name: string
@@ -82,7 +82,7 @@ export async function obtainInputs(
   const missing: Digest[] = []
   let message = ''
   await mapLimited(byHolders(action, hints), HOLDERS_AT_ONCE, ({ inputs, peers }) =>
-    togetherOrAlone(inputs, async (some) => {
+    fetchBatchedWithFallback(inputs, async (some) => {
       try {
         const entries = some.map(({ entry }) => entry)
         const moved = await obtain(entries, { peers, signal, meter })
@@ -99,7 +99,7 @@ export async function obtainInputs(
 }
 
 /** Host paths of the materialized inputs, valid until this object is disposed. */
-export interface LaidInputs extends Disposable {
+export interface MaterializedInputs extends Disposable {
   readonly inputs: readonly BuildInput[]
   /** Undefined if the build uses the host's userland. */
   readonly image: ImageRoot | undefined
@@ -111,12 +111,15 @@ export interface LaidInputs extends Disposable {
  * Materializes the action's inputs; `host` is the environment's system. Throws MESH0501 if an input is not in the
  * store, and MESH0505 if this machine cannot run the image.
  */
-export async function layInputs(
-  { trees, systems }: { readonly trees: MaterializedTrees; readonly systems: readonly Runnable[] },
+export async function materializeInputs(
+  {
+    trees,
+    systems,
+  }: { readonly trees: MaterializedTrees; readonly systems: readonly RunnableSystem[] },
   action: Action,
   host: string,
   { mayOverlay = true }: { readonly mayOverlay?: boolean } = {},
-): Promise<LaidInputs> {
+): Promise<MaterializedInputs> {
   using held = new DisposableStack()
   const linked = isCompile(action) ? 'layer' : 'link'
   const pathOf = async (entry: Exclude<Entry, { kind: 'symlink' }>): Promise<string> => {
@@ -155,7 +158,7 @@ export async function layInputs(
 
 type PathOf = (entry: Extract<Entry, { kind: 'dir' }>) => Promise<string>
 
-function runnableOf(systems: readonly Runnable[], host: string): Runnable {
+function runnableOf(systems: readonly RunnableSystem[], host: string): RunnableSystem {
   const runnable = systems.find(({ system }) => system === host)
   if (runnable !== undefined) return runnable
   throw new MeshError('MESH0505', `this machine runs no programs of ${host}`)

@@ -6,11 +6,11 @@ import { isCompile } from '../../wire/jobs/compile-action.ts'
 import type { Usage } from '../../wire/jobs/result.ts'
 import type { AttemptOutcome } from '../../wire/work/work-messages.ts'
 import type { Attempt } from './attempt.ts'
-import { refusalOf } from './ends.ts'
-import type { KnownClosures } from './known-closures.ts'
+import { invalidActionFailure } from './outcomes.ts'
+import type { ClosureCache } from './closure-cache.ts'
 import { storeOutputs, type Outputs } from './results.ts'
 import { obtainSource, type SourceEnd } from './source.ts'
-import { openStoreBuild, placedAction, storeCommand } from './store-build.ts'
+import { openStoreBuild, actionWithStorePaths, storeCommand } from './store-build.ts'
 import { isBuiltin } from '../../nix/download.ts'
 import { downloadObject } from './store-download.ts'
 import { fetchObjects } from './store-fetch.ts'
@@ -22,7 +22,7 @@ import { OVERLAID_VARIABLE } from '../../wire/jobs/remote-action.ts'
 export interface JobContext {
   readonly clock: Clock
   readonly store: BlobStore
-  readonly closures: KnownClosures
+  readonly closures: ClosureCache
   readonly node: {
     readonly name: string
     readonly mirrors: readonly string[]
@@ -65,7 +65,7 @@ export async function produceOutputs(
     attempt.enter('fetching')
     return endOfDownload(await obtainSource(context, attempt, action, context.node.mirrors))
   }
-  const refusal = refusalOf(action)
+  const refusal = invalidActionFailure(action)
   if (refusal !== undefined) return withoutOutputs(refusal)
   await context.fetchInputs()
   const build = await openStoreBuild(context.closures, action)
@@ -75,7 +75,7 @@ export async function produceOutputs(
   if (isBuiltin(build.derivation))
     return endOfDownload(await downloadObject(context, attempt, build))
   return context.runBuilder({
-    action: placedAction(action, build),
+    action: actionWithStorePaths(action, build),
     command: ({ jobs }) => storeCommand(build, jobs, context.node.proxies),
     storeOutputs: () => storeObjects(context.store, build, attempt.directory),
   })

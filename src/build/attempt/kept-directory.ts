@@ -14,8 +14,8 @@ import type { Action } from '../../wire/jobs/action.ts'
 import { cidOf } from '../../wire/core/digest.ts'
 import { TREE_DEPTH_MAX } from '../../wire/core/tree.ts'
 import { takeOwnership } from './attempt-directory.ts'
-import { aroundBuildRoot } from './moved-paths.ts'
-import { WRITABLE } from '../sandbox/sandbox-layout.ts'
+import { splitAtBuildRoot } from './moved-paths.ts'
+import { WRITABLE_DIRECTORIES } from '../sandbox/sandbox-layout.ts'
 
 /** Subdirectory of the attempt directory in which the tree is assembled. */
 const KEPT = 'kept'
@@ -34,13 +34,13 @@ export interface KeptDirectory {
 }
 
 /** Thrown if the directory cannot be kept. The message is shown to the user. */
-export class NotKept extends Error {}
+export class DirectoryNotKeptError extends Error {}
 
 /**
- * Moves the attempt's writable directories into one tree. All processes of the build must have exited. Throws `NotKept`
+ * Moves the attempt's writable directories into one tree. All processes of the build must have exited. Throws `DirectoryNotKeptError`
  * if a limit is exceeded.
  */
-export async function prepareKept(
+export async function prepareKeptDirectory(
   directory: string,
   attempt: { readonly id: string; readonly job: string; readonly name: string },
   action: Action,
@@ -48,7 +48,7 @@ export async function prepareKept(
 ): Promise<KeptDirectory> {
   const path = join(directory, KEPT)
   await mkdir(path, { mode: 0o700 })
-  for (const name of WRITABLE) {
+  for (const name of WRITABLE_DIRECTORIES) {
     const from = join(directory, name)
     if (lstatSync(from, { throwIfNoEntry: false }) === undefined) continue
     await takeOwnership(from)
@@ -56,7 +56,7 @@ export async function prepareKept(
   }
   const { sizeBytes, leftOut } = await clean(path)
   if (sizeBytes > sizeBytesMax)
-    throw new NotKept(
+    throw new DirectoryNotKeptError(
       `it has ${sizeBytes} bytes, at most ${sizeBytesMax} are kept (keep-logs-size)`,
     )
   if (leftOut.length > 0)
@@ -69,7 +69,7 @@ export async function prepareKept(
 }
 
 /**
- * Like `prepareKept`, for a Remote Execution API action, whose client needs `out` whatever its size. A killed action
+ * Like `prepareKeptDirectory`, for a Remote Execution API action, whose client needs `out` whatever its size. A killed action
  * has not moved its outputs there, so its working directory is kept too, within the limits.
  */
 export async function prepareKeptOutputs(
@@ -91,12 +91,12 @@ export async function prepareKeptOutputs(
   try {
     return { path, sizeBytes: outputBytes + (wasKilled ? await take('work', ENTRIES_MAX) : 0) }
   } catch (error) {
-    if (error instanceof NotKept) return { path, sizeBytes: outputBytes }
+    if (error instanceof DirectoryNotKeptError) return { path, sizeBytes: outputBytes }
     throw error
   }
 }
 
-/** Removes the entries that a tree cannot represent. Throws `NotKept` if there are too many entries. */
+/** Removes the entries that a tree cannot represent. Throws `DirectoryNotKeptError` if there are too many entries. */
 async function clean(
   root: string,
   entriesMax = ENTRIES_MAX,
@@ -106,7 +106,8 @@ async function clean(
   let sizeBytes = 0
   let count = 0
   for (let next = pending.pop(); next !== undefined; next = pending.pop()) {
-    if (++count > entriesMax) throw new NotKept(`it has more than ${entriesMax} entries`)
+    if (++count > entriesMax)
+      throw new DirectoryNotKeptError(`it has more than ${entriesMax} entries`)
     if (count % BATCH === 0) await setImmediate()
     const why = whyNot(next.path, next.depth)
     if (typeof why === 'string') {
@@ -142,7 +143,7 @@ function whyNot(path: Buffer, depth: number): Stats | string {
 }
 
 /** Quotes a word for the shell, replacing `/build` with the script's directory. */
-const placed = (text: string): string => aroundBuildRoot(text).map(quote).join('"$here"')
+const placed = (text: string): string => splitAtBuildRoot(text).map(quote).join('"$here"')
 
 /** Returns a script that downloads missing inputs and reruns the command in its own directory, unsandboxed. */
 function rerunScript(

@@ -4,5 +4,4 @@
 const BUILD_ROOT =
   /^\/build(?=\/|$)|(?<=(?:^|[\s=:,;(<>|&])(?:-[A-Z])?["']?)\/build(?=\/(?:in|out|work|home|tmp)\b)/
 
-/** Splits a word at each `/build` path prefix. */
-export const aroundBuildRoot = (word: string): string[] => word.split(BUILD_ROOT)
+export const splitAtBuildRoot = (word: string): string[] => word.split(BUILD_ROOT)

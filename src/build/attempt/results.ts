@@ -3,7 +3,7 @@ import { lstatSync, readdirSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
-import { visible } from '../../base/odd-characters.ts'
+import { quoteIfInvisible } from '../../base/odd-characters.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { BUILD_ROOT, type Action } from '../../wire/jobs/action.ts'
 import { sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
@@ -11,7 +11,7 @@ import { signResult, type SignedResult, type Usage } from '../../wire/jobs/resul
 import type { Signer } from '../../wire/core/signature.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import type { Lease } from '../../wire/work/work-messages.ts'
-import { failed, type Failed } from './ends.ts'
+import { failedOutcome, type FailedOutcome } from './outcomes.ts'
 
 /** Maximum number of file names listed in the error for a missing output. */
 const NAMES_TOLD_MAX = 20
@@ -25,7 +25,7 @@ export async function storeOutputs(
   store: BlobStore,
   action: Action,
   directory: string,
-): Promise<{ readonly kind: 'stored'; readonly outputs: Outputs } | Failed> {
+): Promise<{ readonly kind: 'stored'; readonly outputs: Outputs } | FailedOutcome> {
   const outputs: Record<string, Entry> = {}
   const out = join(directory, 'out')
   for (const [name] of action.outputs) {
@@ -34,14 +34,14 @@ export async function storeOutputs(
       const others =
         made.length === 0
           ? 'it created no output'
-          : `it created: ${made.slice(0, NAMES_TOLD_MAX).map(visible).join(', ')}`
-      return failed(
+          : `it created: ${made.slice(0, NAMES_TOLD_MAX).map(quoteIfInvisible).join(', ')}`
+      return failedOutcome(
         'MESH0403',
         `the builder ended with 0 but did not create $${name}; ${others}`,
         1,
       )
     }
-    const taken = await takeOutput(store, name, { directory, path: name })
+    const taken = await storeOutput(store, name, { directory, path: name })
     if (taken.kind === 'failed') return taken
     outputs[name] = taken.entry
   }
@@ -49,17 +49,17 @@ export async function storeOutputs(
 }
 
 /** Stores the output at `path`. Returns a failure if a tree cannot represent it. */
-export async function takeOutput(
+export async function storeOutput(
   store: BlobStore,
   name: string,
   { directory, path }: { readonly directory: string; readonly path: string },
-): Promise<{ readonly kind: 'taken'; readonly entry: Entry } | Failed> {
+): Promise<{ readonly kind: 'taken'; readonly entry: Entry } | FailedOutcome> {
   try {
     return { kind: 'taken', entry: await store.putTree(join(directory, 'out', path)) }
   } catch (error) {
     if (!(error instanceof MeshError) || !REFUSALS.includes(error.code)) throw error
     const message = error.message.replaceAll(directory, BUILD_ROOT)
-    return failed('MESH0408', `output ${name}: ${message}`, 1)
+    return failedOutcome('MESH0408', `output ${name}: ${message}`, 1)
   }
 }
 
@@ -71,7 +71,6 @@ export function signedResult(
     readonly outputs: Outputs
     readonly log: BlobRef
     readonly usage: Usage
-    /** Name of this node. */
     readonly node: string
     readonly hostFiles: Digest | undefined
   },

@@ -8,7 +8,7 @@ import type { Usage } from '../../wire/jobs/result.ts'
 import type { AttemptOutcome } from '../../wire/work/work-messages.ts'
 import { fetchSource, type FetchEnd } from '../inputs/builtin-fetch.ts'
 import type { Attempt } from './attempt.ts'
-import { failed } from './ends.ts'
+import { failedOutcome } from './outcomes.ts'
 import type { Outputs } from './results.ts'
 
 const MESSAGE_CHARS_MAX = 4096
@@ -44,7 +44,7 @@ export function outcomeOf({
   message,
 }: Exclude<FetchEnd, { kind: 'fetched' }>): AttemptOutcome {
   return kind === 'wrong'
-    ? failed('MESH0407', message, 1)
+    ? failedOutcome('MESH0407', message, 1)
     : {
         kind: 'infrastructure',
         code: 'MESH0504',

@@ -12,9 +12,9 @@ import { parseDerivation, type StoreDerivation } from '../../nix/derivation-text
 import type { NarInfo } from '../../nix/narinfo.ts'
 import { isDerivation, parseStorePath, type StoreDirectory } from '../../nix/store-path.ts'
 import type { Action } from '../../wire/jobs/action.ts'
-import { BUILTIN_STORE, OBJECTS, RECIPE } from '../../wire/jobs/derivation.ts'
+import { BUILTIN_STORE, NARINFO_INPUT_NAME, DRV_INPUT_NAME } from '../../wire/jobs/derivation.ts'
 import type { BuildSpec } from '../executor/executor.ts'
-import type { KnownClosures } from './known-closures.ts'
+import type { ClosureCache } from './closure-cache.ts'
 import { parseObjects } from './store-fetch.ts'
 import type { GraphSource } from '../../nix/reference-graph.ts'
 
@@ -36,7 +36,7 @@ export interface StoreFetch {
  * MESH0210, or MESH0405 for contradictory inputs.
  */
 export async function openStoreBuild(
-  closures: KnownClosures,
+  closures: ClosureCache,
   { argv, inputs }: Action,
 ): Promise<StoreBuild | StoreFetch | undefined> {
   if (argv[0] !== BUILTIN_STORE) return undefined
@@ -48,14 +48,17 @@ export async function openStoreBuild(
       taken.push(await closures.read(entry))
     } else if (entry.kind === 'file') {
       const text = Buffer.from(await closures.whole(entry, TEXT_BYTES_MAX)).toString('latin1')
-      if (basename(path) === RECIPE) derivation = parseDerivation(text, RECIPE)
-      if (basename(path) === OBJECTS) infos = parseObjects(text)
+      if (basename(path) === DRV_INPUT_NAME) derivation = parseDerivation(text, DRV_INPUT_NAME)
+      if (basename(path) === NARINFO_INPUT_NAME) infos = parseObjects(text)
     }
   const known = mergeClosures(taken)
   if (infos !== undefined) return { kind: 'fetch', infos, inputs: known }
   const store = parseStorePath(derivation?.outputs[0]?.path ?? '')?.store
   if (derivation === undefined || store === undefined)
-    throw new MeshError('MESH0210', `${BUILTIN_STORE} has no derivation in its input ${RECIPE}`)
+    throw new MeshError(
+      'MESH0210',
+      `${BUILTIN_STORE} has no derivation in its input ${DRV_INPUT_NAME}`,
+    )
   // If the derivation lists input sources, the builder sees only their closure.
   const { inputSources: seen } = derivation
   const objects = seen.length === 0 ? known : closureOf(known, seen)
@@ -69,10 +72,7 @@ export async function openStoreBuild(
 }
 
 /** Returns the output paths of each `.drv` file among `objects`. Few builds have any. */
-async function outputsIn(
-  closures: KnownClosures,
-  objects: Closure,
-): Promise<Map<string, string[]>> {
+async function outputsIn(closures: ClosureCache, objects: Closure): Promise<Map<string, string[]>> {
   const outputs = new Map<string, string[]>()
   for (const { path, entry } of objects.values()) {
     if (entry.kind !== 'file' || !isDerivation(path)) continue
@@ -86,7 +86,10 @@ async function outputsIn(
 }
 
 /** Returns the action as its builder sees it: all objects at their store paths, in an otherwise empty root. */
-export const placedAction = (action: Action, build: StoreBuild | StoreFetch | undefined): Action =>
+export const actionWithStorePaths = (
+  action: Action,
+  build: StoreBuild | StoreFetch | undefined,
+): Action =>
   build === undefined
     ? action
     : {

@@ -5,19 +5,18 @@ import { basename, join } from 'node:path'
 import type { Clock } from '../../base/clock.ts'
 import { materialize } from '../../files/materialize.ts'
 import { downloadOf } from '../../nix/download.ts'
-import { readNar, sinkInto } from '../../nix/nar-reader.ts'
+import { readNar, blobStoreSink } from '../../nix/nar-reader.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { readerOf } from '../../store/read-blob.ts'
-import { unpacked } from '../../store/unpacked.ts'
+import { decompressArchive } from '../../store/decompress-archive.ts'
 import { isDigest } from '../../wire/core/digest.ts'
 import { fetchSource } from '../inputs/builtin-fetch.ts'
 import type { Attempt } from './attempt.ts'
-import { failed } from './ends.ts'
+import { failedOutcome } from './outcomes.ts'
 import { outcomeOf, type SourceEnd } from './source.ts'
 import type { StoreBuild } from './store-build.ts'
 import { storeObjects } from './store-objects.ts'
 
-/** Maximum size of Guix's mirror list. */
 const MIRRORS_BYTES_MAX = 1024 * 1024
 
 export async function downloadObject(
@@ -31,7 +30,7 @@ export async function downloadObject(
   const download = downloadOf(derivation, mirrors)
   const [output] = derivation.outputs
   if (download === undefined || output === undefined)
-    return failed('MESH0406', `the builder ${derivation.builder} is not known here`, 127)
+    return failedOutcome('MESH0406', `the builder ${derivation.builder} is not known here`, 127)
   const startedMs = clock.nowMs()
   const source = join(directory, 'source')
   const place = join(directory, 'out', basename(output.path))
@@ -47,11 +46,11 @@ export async function downloadObject(
   const end = await fetchSource({ clock }, options, (line) => attempt.logLine(line))
   if (end.kind !== 'fetched') return outcomeOf(end)
   if (isUnpacked) {
-    const archive = unpacked(
+    const archive = decompressArchive(
       createReadStream(source),
       urls[0]?.endsWith('.xz') === true ? 'xz' : 'none',
     )
-    await materialize(readerOf(store), await readNar(archive, sinkInto(store)), place)
+    await materialize(readerOf(store), await readNar(archive, blobStoreSink(store)), place)
   }
   if (isExecutable && (await lstat(place)).isFile()) await chmod(place, 0o755)
   const stored = await storeObjects(store, build, directory)

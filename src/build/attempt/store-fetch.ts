@@ -8,7 +8,7 @@ import type { Action } from '../../wire/jobs/action.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import { fetchNar } from '../inputs/fetch-nar.ts'
 import type { Attempt } from './attempt.ts'
-import { failed } from './ends.ts'
+import { failedOutcome } from './outcomes.ts'
 import type { SourceEnd } from './source.ts'
 
 /** Parses narinfo records separated by blank lines. Throws MESH0210. */
@@ -52,7 +52,8 @@ export async function fetchObjects(
   const outputs: Record<string, Entry> = {}
   for (const [name] of action.outputs) {
     const path = action.env[name] ?? ''
-    if (!known.has(path)) return failed('MESH0403', `${path || name} is not among the inputs`, 1)
+    if (!known.has(path))
+      return failedOutcome('MESH0403', `${path || name} is not among the inputs`, 1)
     const closure = encodeClosure(closureOf(known, [path]))
     for (const [ref, bytes] of closure.blobs) await store.put(bytes, ref)
     outputs[name] = closure.entry

@@ -2,20 +2,20 @@
 import { createHash } from 'node:crypto'
 import { readdir } from 'node:fs/promises'
 import { basename, join } from 'node:path'
-import { isSet } from '../../nix/attributes.ts'
+import { isAttributeTrue } from '../../nix/attributes.ts'
 import { closureOf, encodeClosure, type StoreObject } from '../../nix/closure.ts'
 import { fixedOutput } from '../../nix/derivation-hash.ts'
-import { variableOf } from '../../nix/mesh-derivation.ts'
-import { pourNar, sumOf, type PourBlob } from '../../nix/nar.ts'
+import { outputVariableOf } from '../../nix/mesh-derivation.ts'
+import { streamNar, narSumOf, type BlobStreamer } from '../../nix/nar.ts'
 import { encodeNix32 } from '../../nix/nix32.ts'
-import { findProblem } from '../../nix/output-checks.ts'
+import { findOutputViolation } from '../../nix/output-checks.ts'
 import { ReferenceScanner, WantedHashes } from '../../nix/references.ts'
 import { hashOf } from '../../nix/store-path.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
-import { pourBlob } from '../../store/read-blob.ts'
+import { pipeBlob } from '../../store/read-blob.ts'
 import type { Entry } from '../../wire/core/tree.ts'
-import { failed, type Failed } from './ends.ts'
-import { takeOutput, type Outputs } from './results.ts'
+import { failedOutcome, type FailedOutcome } from './outcomes.ts'
+import { storeOutput, type Outputs } from './results.ts'
 import type { StoreBuild } from './store-build.ts'
 
 /** Stores the outputs from the attempt's `directory`. Returns a failure if one is missing or invalid. */
@@ -23,12 +23,12 @@ export async function storeObjects(
   blobs: BlobStore,
   { derivation, inputs }: StoreBuild,
   directory: string,
-): Promise<{ readonly kind: 'stored'; readonly outputs: Outputs } | Failed> {
+): Promise<{ readonly kind: 'stored'; readonly outputs: Outputs } | FailedOutcome> {
   const made = new Set(await readdir(join(directory, 'out')))
   const missing = derivation.outputs.filter(({ path }) => !made.has(basename(path)))
   if (missing.length > 0) {
     const names = missing.map(({ name, path }) => `$${name} (${path})`).join(', ')
-    return failed('MESH0403', `the builder ended with 0 but did not create ${names}`, 1)
+    return failedOutcome('MESH0403', `the builder ended with 0 but did not create ${names}`, 1)
   }
   const paths = new Map(
     [...inputs.keys(), ...derivation.outputs.map(({ path }) => path)].map((path) => [
@@ -37,15 +37,17 @@ export async function storeObjects(
     ]),
   )
   const wanted = new WantedHashes(paths.keys())
-  const pour: PourBlob = (ref, take) => pourBlob(blobs, ref, take)
+  const pour: BlobStreamer = (ref, take) => pipeBlob(blobs, ref, take)
   const known = new Map(inputs)
   for (const { name, path } of derivation.outputs) {
-    const taken = await takeOutput(blobs, name, { directory, path: basename(path) })
+    const taken = await storeOutput(blobs, name, { directory, path: basename(path) })
     if (taken.kind === 'failed') return taken
     const { entry } = taken
     const scanner = new ReferenceScanner(wanted)
-    const nar = await sumOf(entry, pour, (piece) => scanner.update(piece))
-    const found = isSet(derivation, 'unsafeDiscardReferences', name) ? [] : [...scanner.found]
+    const nar = await narSumOf(entry, pour, (piece) => scanner.update(piece))
+    const found = isAttributeTrue(derivation, 'unsafeDiscardReferences', name)
+      ? []
+      : [...scanner.found]
     const references = found.flatMap((hash) => paths.get(hash) ?? []).toSorted()
     known.set(path, { path, entry, nar, references })
   }
@@ -58,22 +60,26 @@ export async function storeObjects(
       object.entry.kind === 'file' &&
       object.entry.executable
     )
-      return failed('MESH0407', `${fixed.path} is executable, which takes a recursive hash`, 1)
+      return failedOutcome(
+        'MESH0407',
+        `${fixed.path} is executable, which takes a recursive hash`,
+        1,
+      )
     const found = await contentHash(object, fixed.algorithm, pour)
     if (found !== fixed.hash)
-      return failed(
+      return failedOutcome(
         'MESH0407',
         `${fixed.path} has the hash ${writtenHash(fixed, found)}, declared is ${writtenHash(fixed, fixed.hash)}`,
         1,
       )
   }
-  const problem = findProblem(derivation, known)
-  if (problem !== undefined) return failed('MESH0408', problem, 1)
+  const problem = findOutputViolation(derivation, known)
+  if (problem !== undefined) return failedOutcome('MESH0408', problem, 1)
   const outputs: Record<string, Entry> = {}
   for (const { name, path } of derivation.outputs) {
     const closure = encodeClosure(closureOf(known, [path]))
     for (const [ref, bytes] of closure.blobs) await blobs.put(bytes, ref)
-    outputs[variableOf(name)] = closure.entry
+    outputs[outputVariableOf(name)] = closure.entry
   }
   return { kind: 'stored', outputs }
 }
@@ -93,14 +99,14 @@ function writtenHash(
 async function contentHash(
   { entry, nar }: StoreObject,
   algorithm: string,
-  pour: PourBlob,
+  pour: BlobStreamer,
 ): Promise<string> {
   const isArchive = algorithm.startsWith('r:')
   if (algorithm === 'r:sha256') return nar.sha256
   if (!isArchive && entry.kind !== 'file') return `of no file, for it is a ${entry.kind}`
   const hash = createHash(algorithm.replace('r:', ''))
   const take = async (piece: Uint8Array): Promise<void> => void hash.update(piece)
-  if (isArchive || entry.kind !== 'file') await pourNar(entry, pour, take)
+  if (isArchive || entry.kind !== 'file') await streamNar(entry, pour, take)
   else await pour(entry, take)
   return hash.digest('hex')
 }

@@ -9,8 +9,13 @@ import { join } from 'node:path'
 import { sleep, type Clock } from '../../base/clock.ts'
 import { hasCode } from '../../base/errors.ts'
 import { killProcess } from '../../proc/signal-processes.ts'
-import { numberIn, processesIn, type ControlFiles, type OpenCounters } from './control-files.ts'
-import { CONTROLS, type Control, type GroupPlace, type GroupPlaces } from './group-places.ts'
+import { counterValue, processesIn, type ControlFiles, type OpenCounters } from './control-files.ts'
+import {
+  CGROUP_CONTROLS,
+  type CgroupControl,
+  type CgroupLocation,
+  type ParentCgroups,
+} from './parent-cgroups.ts'
 
 /** CPU weight per allotted CPU, by cgroup version. Other cgroups default to 100 (v2) or 1024 (v1). */
 const WEIGHT_PER_CPU = { 2: 10, 1: 102 } as const
@@ -26,8 +31,7 @@ interface GroupLimits {
   readonly processesMax: number
 }
 
-/** The cgroups of one build, by controller. */
-export type GroupPaths = Readonly<Partial<Record<Control, GroupPlace>>>
+export type GroupPaths = Readonly<Partial<Record<CgroupControl, CgroupLocation>>>
 
 export class BuildGroup {
   readonly at: GroupPaths
@@ -51,19 +55,19 @@ export class BuildGroup {
   constructor(files: ControlFiles, at: GroupPaths) {
     this.#files = files
     this.at = at
-    this.paths = [...new Set(CONTROLS.flatMap((control) => at[control]?.path ?? []))]
+    this.paths = [...new Set(CGROUP_CONTROLS.flatMap((control) => at[control]?.path ?? []))]
   }
 
   /** Creates the cgroups of an attempt. Skips controllers that have become unavailable. */
   static open(
     files: ControlFiles,
-    places: GroupPlaces,
+    places: ParentCgroups,
     { attempt, limits }: { readonly attempt: string; readonly limits: GroupLimits },
   ): BuildGroup {
     const name = nameOf(attempt)
     const made = new Map<string, boolean>()
-    const at: Partial<Record<Control, GroupPlace>> = {}
-    for (const control of CONTROLS) {
+    const at: Partial<Record<CgroupControl, CgroupLocation>> = {}
+    for (const control of CGROUP_CONTROLS) {
       const place = places.of[control]
       if (place === undefined) continue
       const path = join(place.path, name)
@@ -79,7 +83,7 @@ export class BuildGroup {
     return group
   }
 
-  has(control: Control): boolean {
+  has(control: CgroupControl): boolean {
     return this.at[control] !== undefined
   }
 
@@ -162,19 +166,18 @@ export class BuildGroup {
     return [...(text ?? '').matchAll(HELD)].reduce((sum, [, bytes]) => sum + Number(bytes), 0)
   }
 
-  /** Number of processes killed by the OOM killer. */
   get oomKills(): number {
     const { memory } = this.at
     if (memory === undefined) return 0
     const file = memory.version === 2 ? 'memory.events' : 'memory.oom_control'
-    return numberIn(this.#read(memory.path, file), 'oom_kill')
+    return counterValue(this.#read(memory.path, file), 'oom_kill')
   }
 
   /** Number of forks that failed because of the process limit. */
   get refused(): number {
     const { processes } = this.at
     if (processes === undefined) return 0
-    return numberIn(this.#read(processes.path, 'pids.events'), 'max')
+    return counterValue(this.#read(processes.path, 'pids.events'), 'max')
   }
 
   hasLimits({ memoryBytes, processesMax }: GroupLimits): boolean {
@@ -243,7 +246,7 @@ function cpuCounterOf(
 /** Sets a cgroup's memory limit, which includes swap if swap accounting is enabled. */
 export function limitMemory(
   files: ControlFiles,
-  { version, path }: GroupPlace,
+  { version, path }: CgroupLocation,
   bytes: number,
 ): void {
   const write = (name: string, value: number): boolean =>
@@ -257,7 +260,11 @@ export function limitMemory(
   }
 }
 
-function setFrozen(files: ControlFiles, { version, path }: GroupPlace, isFrozen: boolean): boolean {
+function setFrozen(
+  files: ControlFiles,
+  { version, path }: CgroupLocation,
+  isFrozen: boolean,
+): boolean {
   const [file, text] =
     version === 2
       ? ['cgroup.freeze', isFrozen ? '1' : '0']

@@ -88,7 +88,7 @@ export function processesIn(files: ControlFiles, path: string): number[] {
 }
 
 /** Returns the value of the line `NAME VALUE` in `text`, or 0 if there is none. */
-export function numberIn(text: string | undefined, name: string): number {
+export function counterValue(text: string | undefined, name: string): number {
   for (const line of (text ?? '').split('\n'))
     if (line.startsWith(`${name} `)) return Number(line.slice(name.length + 1))
   return 0

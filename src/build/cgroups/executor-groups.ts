@@ -12,14 +12,14 @@ import { BuildGroup, limitMemory, type GroupPaths } from './build-group.ts'
 import { MemoryWatch } from './memory-watch.ts'
 import { kernelControlFiles, type ControlFiles } from './control-files.ts'
 import {
-  CONTROLS,
-  findPlaces,
+  CGROUP_CONTROLS,
+  findParentCgroups,
   pathsOf,
   removeUnused,
-  type Control,
-  type GroupPlace,
-  type GroupPlaces,
-} from './group-places.ts'
+  type CgroupControl,
+  type CgroupLocation,
+  type ParentCgroups,
+} from './parent-cgroups.ts'
 
 /** A build's limit of processes and threads, per CPU. Bounded by `PROCESSES_MAX` and 1/4 of the kernel's limit. */
 const PROCESSES_PER_CPU = 512
@@ -30,7 +30,7 @@ const RESERVE_BYTES = { least: 256 * 2 ** 20, most: 2 * 2 ** 30 } as const
 const WATCHED_RESERVE_BYTES = 2 ** 30
 
 export interface ExecutorGroups {
-  readonly places: GroupPlaces
+  readonly places: ParentCgroups
   /** Default process limit of a build. */
   readonly processesMax: number
   /** Enforces memory limits for builds whose cgroup cannot. */
@@ -53,7 +53,7 @@ export function openGroups(
 ): ExecutorGroups {
   const prefix = prefixOf(directory)
   const name = `${prefix}${process.pid}`
-  const places = findPlaces(files, {
+  const places = findParentCgroups(files, {
     ...{ self: process.pid, daemon: process.ppid, name },
     parentOf: (pid) => statOf(pid)?.parent,
   })
@@ -115,7 +115,7 @@ function prefixOf(directory: string): string {
  */
 function findLeft(
   files: ControlFiles,
-  places: GroupPlaces,
+  places: ParentCgroups,
   prefix: string,
 ): { mine: string[]; dead: string[] } {
   const names = new Set(pathsOf(places).flatMap((path) => files.groupsIn(dirname(path))))
@@ -129,9 +129,9 @@ function findLeft(
 }
 
 /** Returns the siblings of this executor's cgroups that are called `name`. */
-function pathsNamed(files: ControlFiles, places: GroupPlaces, name: string): GroupPaths {
-  const at: Partial<Record<Control, GroupPlace>> = {}
-  for (const control of CONTROLS) {
+function pathsNamed(files: ControlFiles, places: ParentCgroups, name: string): GroupPaths {
+  const at: Partial<Record<CgroupControl, CgroupLocation>> = {}
+  for (const control of CGROUP_CONTROLS) {
     const place = places.of[control]
     if (place !== undefined && files.groupsIn(dirname(place.path)).includes(name))
       at[control] = { version: place.version, path: join(dirname(place.path), name) }
@@ -140,8 +140,8 @@ function pathsNamed(files: ControlFiles, places: GroupPlaces, name: string): Gro
 }
 
 function below(files: ControlFiles, parent: GroupPaths, name: string): GroupPaths {
-  const at: Partial<Record<Control, GroupPlace>> = {}
-  for (const control of CONTROLS) {
+  const at: Partial<Record<CgroupControl, CgroupLocation>> = {}
+  for (const control of CGROUP_CONTROLS) {
     const place = parent[control]
     if (place !== undefined && files.groupsIn(place.path).includes(name))
       at[control] = { version: place.version, path: join(place.path, name) }
@@ -149,7 +149,7 @@ function below(files: ControlFiles, parent: GroupPaths, name: string): GroupPath
   return at
 }
 
-function limitProcesses(files: ControlFiles, { path }: GroupPlace, max: number): void {
+function limitProcesses(files: ControlFiles, { path }: CgroupLocation, max: number): void {
   try {
     files.write(join(path, 'pids.max'), `${max}`)
   } catch {

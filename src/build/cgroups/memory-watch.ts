@@ -14,7 +14,6 @@ export class MemoryWatch {
   readonly #maxBytes: number
   readonly #held = new Map<Watched, number>()
 
-  /** `maxBytes` is for all builds together. */
   constructor(maxBytes: number) {
     this.#maxBytes = maxBytes
   }

@@ -5,7 +5,7 @@
 import { chmod, mkdir, open, type FileHandle } from 'node:fs/promises'
 import { join } from 'node:path'
 import { removeTree } from '../../files/threads/remove-job.ts'
-import { plainPath } from '../attempt/attempt-directory.ts'
+import { unsandboxedPath } from '../attempt/attempt-directory.ts'
 import { CREDENTIALS_DIRECTORY, type BuildSpec } from '../executor/executor-protocol.ts'
 
 interface Written {
@@ -18,7 +18,7 @@ interface Written {
 export async function writeCredentials(
   spec: Pick<BuildSpec, 'directory' | 'credentials'>,
 ): Promise<AsyncDisposable> {
-  const directory = plainPath(spec, CREDENTIALS_DIRECTORY)
+  const directory = unsandboxedPath(spec, CREDENTIALS_DIRECTORY)
   const written: Written[] = []
   await using cleanup = new AsyncDisposableStack()
   await mkdir(directory, { mode: 0o700 })
@@ -38,7 +38,7 @@ export async function writeCredentials(
 export async function removeCredentials(
   spec: Pick<BuildSpec, 'directory' | 'credentials'>,
 ): Promise<void> {
-  if (spec.credentials !== undefined) await removeTree(plainPath(spec, CREDENTIALS_DIRECTORY))
+  if (spec.credentials !== undefined) await removeTree(unsandboxedPath(spec, CREDENTIALS_DIRECTORY))
 }
 
 async function overwrite(written: readonly Written[]): Promise<void> {

@@ -7,19 +7,18 @@ import { join } from 'node:path'
 import * as z from 'zod'
 import { hasCode } from '../../base/errors.ts'
 import type { GroupPaths } from '../cgroups/build-group.ts'
-import { CONTROLS } from '../cgroups/group-places.ts'
+import { CGROUP_CONTROLS } from '../cgroups/parent-cgroups.ts'
 import { bootId, liveStatOf } from '../../proc/process-stat.ts'
 
 const GroupPath = z.object({ version: z.union([z.literal(1), z.literal(2)]), path: z.string() })
 const BuildRecord = z.object({
   attempt: z.string(),
-  /** The attempt directory. */
   directory: z.string(),
   /** The `bootId()` at the start. If it has changed, none of the build's processes is alive. */
   boot: z.string(),
   pid: z.int().min(1),
   startTicks: z.int().min(0),
-  groups: z.partialRecord(z.enum(CONTROLS), GroupPath),
+  groups: z.partialRecord(z.enum(CGROUP_CONTROLS), GroupPath),
 })
 export type BuildRecord = z.infer<typeof BuildRecord>
 

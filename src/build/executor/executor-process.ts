@@ -9,15 +9,15 @@ import { systemClock } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
 import { keepAlive } from '../../base/keep-alive.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
-import { openGround } from './build-ground.ts'
+import { openBuildRuntime } from './build-runtime.ts'
 import {
-  decodeOrder,
+  decodeExecutorCommand,
   encodeLine,
   ExecutorOptions,
   LineDecoder,
-  whyNotSealed,
+  whyCannotIsolate,
   type BuildOutcome,
-  type Report,
+  type ExecutorReport,
 } from './executor-protocol.ts'
 import { RunningBuild, type BuildDeps } from '../running/running-build.ts'
 
@@ -30,7 +30,7 @@ const clock = systemClock()
 const options = parseWith(ExecutorOptions, JSON.parse(process.argv[2] ?? ''), 'options')
 {
   using _ = keepAlive()
-  await using ground = await openGround(clock, {
+  await using ground = await openBuildRuntime(clock, {
     ...options,
     onError: (error) => process.stderr.write(`executor: ${messageOf(error)}\n`),
   })
@@ -59,7 +59,7 @@ async function serve(deps: BuildDeps): Promise<void> {
 }
 
 function handle(deps: BuildDeps, builds: Map<string, RunningBuild>, line: string): void {
-  const order = decodeOrder(line)
+  const order = decodeExecutorCommand(line)
   switch (order.type) {
     case 'cancel':
       builds.get(order.attempt)?.cancel()
@@ -75,7 +75,7 @@ function handle(deps: BuildDeps, builds: Map<string, RunningBuild>, line: string
       return
     case 'start': {
       const { attempt } = order.spec
-      const refusal = whyNotSealed(order.spec, deps.sandbox)
+      const refusal = whyCannotIsolate(order.spec, deps.sandbox)
       if (refusal !== undefined) {
         tellEnd(attempt, {
           end: { kind: 'infrastructure', message: refusal },
@@ -119,6 +119,6 @@ function tellEnd(attempt: string, outcome: BuildOutcome): void {
   tell({ type: 'end', attempt, outcome })
 }
 
-function tell(report: Report): void {
+function tell(report: ExecutorReport): void {
   process.stdout.write(encodeLine(report))
 }

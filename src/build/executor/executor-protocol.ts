@@ -13,7 +13,7 @@ import { Isolation } from '../../wire/jobs/environment.ts'
 import { CredentialName } from '../../wire/core/names.ts'
 import { Usage } from '../../wire/jobs/result.ts'
 import { isSegment } from '../../wire/core/tree.ts'
-import { CONTROLS, type Control } from '../cgroups/group-places.ts'
+import { CGROUP_CONTROLS, type CgroupControl } from '../cgroups/parent-cgroups.ts'
 import type { MemoryUse } from '../cgroups/memory-meter.ts'
 
 /** Maximum concurrent builds per executor. Further builds fail with an infrastructure error. */
@@ -24,10 +24,10 @@ const LINE_CHARS_MAX = 64 * 1024 * 1024
 /** Sandbox implementations, strongest first. `none` runs only unsandboxed processes. */
 export const SANDBOX_METHODS = ['helper', 'bwrap', 'unshare', 'none'] as const
 type SandboxMethod = (typeof SANDBOX_METHODS)[number]
-export type SandboxForbid = readonly Exclude<SandboxMethod, 'none'>[]
+export type ForbiddenSandboxMethods = readonly Exclude<SandboxMethod, 'none'>[]
 
 /** Suffix of the reason given for a sandbox method that the configuration forbids. */
-export const FORBIDDEN = 'not allowed here'
+export const FORBIDDEN_METHOD_REASON = 'not allowed here'
 
 export interface SandboxChoice {
   readonly method: SandboxMethod
@@ -62,8 +62,8 @@ export interface BuildLimits {
 }
 
 /** The available cgroup controls, and the cgroup version that provides each. */
-export interface Controls {
-  readonly of: Readonly<Partial<Record<Control, 1 | 2>>>
+export interface CgroupSupport {
+  readonly of: Readonly<Partial<Record<CgroupControl, 1 | 2>>>
   /** One line for each unavailable control, with the reason. */
   readonly reasons: readonly string[]
   /** Whether hermetic builds get a seccomp filter, a separate user, and memory and process limits. */
@@ -100,7 +100,7 @@ export interface GuestSpec {
   readonly keepsFailed?: boolean | undefined
 }
 
-export interface StorePlace {
+export interface NixStoreSpec {
   readonly directory: StoreDirectory
   /** Initial files of the builder's working directory: content by name. */
   readonly files: Readonly<Record<string, string>>
@@ -120,7 +120,7 @@ export interface BuildSpec {
   /** `/build/work` or a subdirectory. If `store` is set, the Nix or Guix builder's own directory. */
   readonly cwd: string
   /** Set for builds of Nix and Guix. They see nothing of this machine, and make their outputs in `directory`, beside their inputs. */
-  readonly store?: StorePlace | undefined
+  readonly store?: NixStoreSpec | undefined
   readonly inputs: readonly BuildInput[]
   /** Set if and only if `isolation` is `image`. */
   readonly image?: ImageRoot | undefined
@@ -304,7 +304,7 @@ export function whyRefused(
 }
 
 /** Returns why this machine cannot provide the isolation that the build requires, or undefined if it can. */
-export function whyNotSealed(
+export function whyCannotIsolate(
   { isolation, guest }: BuildSpec,
   { method, reasons }: SandboxChoice,
 ): string | undefined {
@@ -341,7 +341,7 @@ const End: z.ZodType<BuildEnd> = z.discriminatedUnion('kind', [
 ])
 
 /** A message from the daemon to the executor process. */
-const Order = z.discriminatedUnion('type', [
+const ExecutorCommand = z.discriminatedUnion('type', [
   z.object({ type: z.literal('start'), spec: Spec }),
   z.object({ type: z.literal('cancel'), attempt: z.string() }),
   z.object({ type: z.literal('limits'), attempt: z.string(), limits: Limits }),
@@ -353,7 +353,7 @@ const Order = z.discriminatedUnion('type', [
   }),
   z.object({ type: z.literal('freeze'), attempt: z.string(), isFrozen: z.boolean() }),
 ])
-export type Order = z.infer<typeof Order>
+export type ExecutorCommand = z.infer<typeof ExecutorCommand>
 
 const Choice: z.ZodType<SandboxChoice> = z.object({
   method: z.enum(SANDBOX_METHODS),
@@ -363,12 +363,12 @@ const Choice: z.ZodType<SandboxChoice> = z.object({
   imageProblem: z.string().optional(),
 })
 /** A message from the executor process to the daemon. `ready` is sent first, and only once. */
-const Report = z.discriminatedUnion('type', [
+const ExecutorReport = z.discriminatedUnion('type', [
   z.object({
     type: z.literal('ready'),
     sandbox: Choice,
     controls: z.object({
-      of: z.partialRecord(z.enum(CONTROLS), z.union([z.literal(1), z.literal(2)])),
+      of: z.partialRecord(z.enum(CGROUP_CONTROLS), z.union([z.literal(1), z.literal(2)])),
       reasons: z.array(z.string()).readonly(),
       isSecure: z.boolean(),
     }),
@@ -388,7 +388,7 @@ const Report = z.discriminatedUnion('type', [
     }),
   }),
 ])
-export type Report = z.infer<typeof Report>
+export type ExecutorReport = z.infer<typeof ExecutorReport>
 
 /** Options of the executor process, passed as JSON in its only argument. */
 export const ExecutorOptions = z.object({
@@ -397,11 +397,14 @@ export const ExecutorOptions = z.object({
 })
 export type ExecutorOptions = z.infer<typeof ExecutorOptions>
 
-export const encodeLine = (message: Order | Report): string => `${JSON.stringify(message)}\n`
+export const encodeLine = (message: ExecutorCommand | ExecutorReport): string =>
+  `${JSON.stringify(message)}\n`
 /** Throws MESH0210 or a SyntaxError. */
-export const decodeOrder = (line: string): Order => parseWith(Order, JSON.parse(line), 'order')
+export const decodeExecutorCommand = (line: string): ExecutorCommand =>
+  parseWith(ExecutorCommand, JSON.parse(line), 'order')
 /** Throws MESH0210 or a SyntaxError. */
-export const decodeReport = (line: string): Report => parseWith(Report, JSON.parse(line), 'report')
+export const decodeReport = (line: string): ExecutorReport =>
+  parseWith(ExecutorReport, JSON.parse(line), 'report')
 
 /** Splits a text stream into lines. Throws RangeError if a line exceeds LINE_CHARS_MAX. */
 export class LineDecoder {

@@ -4,7 +4,7 @@ import type {
   BuildLimits,
   BuildOutcome,
   BuildSpec,
-  Controls,
+  CgroupSupport,
   SandboxChoice,
 } from './executor-protocol.ts'
 
@@ -47,5 +47,5 @@ export interface Isolator {
 
 export interface Executor extends Isolator, AsyncDisposable {
   readonly sandbox: SandboxChoice
-  readonly controls: Controls
+  readonly controls: CgroupSupport
 }

@@ -3,15 +3,15 @@
  * the next build starts a new one.
  */
 import { messageOf } from '../../base/errors.ts'
-import { openGround, type BuildGround } from './build-ground.ts'
+import { openBuildRuntime, type BuildRuntime } from './build-runtime.ts'
 import {
   SANDBOX_METHODS,
-  whyNotSealed,
+  whyCannotIsolate,
   whyRefused,
   type BuildSpec,
-  type Controls,
+  type CgroupSupport,
   type SandboxChoice,
-  type SandboxForbid,
+  type ForbiddenSandboxMethods,
 } from './executor-protocol.ts'
 import type { Build, Executor, ExecutorDeps } from './executor.ts'
 import { RefusedBuild } from './refused-build.ts'
@@ -26,7 +26,7 @@ import { Spawner } from '../spawner/spawner.ts'
  */
 export async function openLocalExecutor(
   { clock, log }: ExecutorDeps,
-  { directory, forbid }: { readonly directory: string; readonly forbid: SandboxForbid },
+  { directory, forbid }: { readonly directory: string; readonly forbid: ForbiddenSandboxMethods },
 ): Promise<Executor | undefined> {
   const isPlain = SANDBOX_METHODS.every((method) => method === 'none' || forbid.includes(method))
   if (forbid.includes('helper') && !isPlain) return undefined
@@ -44,7 +44,7 @@ export async function openLocalExecutor(
     log.info({ reason: messageOf(error) }, 'there is no spawner: another process starts builds')
     return undefined
   }
-  const ground = await openGround(clock, {
+  const ground = await openBuildRuntime(clock, {
     directory,
     forbid: isPlain ? forbid : ['bwrap', 'unshare'],
     spawner() {
@@ -60,13 +60,13 @@ export async function openLocalExecutor(
 }
 
 class LocalExecutor implements Executor {
-  readonly #ground: BuildGround
+  readonly #ground: BuildRuntime
   /** Closes `#ground`, then the spawner. */
   readonly #parts: AsyncDisposable
   readonly #builds = new Map<string, RunningBuild>()
   #isClosing = false
 
-  constructor(ground: BuildGround, parts: AsyncDisposable) {
+  constructor(ground: BuildRuntime, parts: AsyncDisposable) {
     this.#ground = ground
     this.#parts = parts
   }
@@ -74,14 +74,14 @@ class LocalExecutor implements Executor {
   get sandbox(): SandboxChoice {
     return this.#ground.deps.sandbox
   }
-  get controls(): Controls {
+  get controls(): CgroupSupport {
     return this.#ground.controls
   }
 
   start(spec: BuildSpec): Build {
     const refusal =
       whyRefused(spec, { isClosing: this.#isClosing, running: this.#builds }) ??
-      whyNotSealed(spec, this.sandbox)
+      whyCannotIsolate(spec, this.sandbox)
     if (refusal !== undefined) return new RefusedBuild(`attempt ${spec.attempt}: ${refusal}`)
     const listeners: ((sizeBytes: number) => void)[] = []
     const running = new RunningBuild(this.#ground.deps, spec, (sizeBytes) => {

@@ -19,11 +19,11 @@ import {
   type BuildLimits,
   type BuildOutcome,
   type BuildSpec,
-  type Controls,
-  type Order,
-  type Report,
+  type CgroupSupport,
+  type ExecutorCommand,
+  type ExecutorReport,
   type SandboxChoice,
-  type SandboxForbid,
+  type ForbiddenSandboxMethods,
 } from './executor-protocol.ts'
 import type { Build, Executor, ExecutorDeps, ExecutorLog } from './executor.ts'
 import { endOrphans } from './orphans.ts'
@@ -39,7 +39,7 @@ const STDERR_CHARS_MAX = 2000
 
 interface ExecutorPlace {
   readonly directory: string
-  readonly forbid: SandboxForbid
+  readonly forbid: ForbiddenSandboxMethods
   /** Path of the program that the executor process runs. */
   readonly program: string | undefined
 }
@@ -61,7 +61,7 @@ class ActiveBuild implements Build {
   readonly spec: BuildSpec
   readonly outcome: Promise<BuildOutcome>
   readonly finish: (outcome: BuildOutcome) => void
-  readonly #order: (order: Order) => void
+  readonly #order: (order: ExecutorCommand) => void
   readonly #listeners: ((sizeBytes: number) => void)[] = []
   isSent = false
   limits: BuildLimits
@@ -70,7 +70,7 @@ class ActiveBuild implements Build {
   isFrozen = false
   logBytes = 0
 
-  constructor(spec: BuildSpec, order: (order: Order) => void) {
+  constructor(spec: BuildSpec, order: (order: ExecutorCommand) => void) {
     const { promise, resolve } = Promise.withResolvers<BuildOutcome>()
     this.spec = spec
     this.limits = spec.limits
@@ -129,7 +129,7 @@ class ProcessExecutor implements Executor {
   readonly #firstReady = Promise.withResolvers<void>()
   #child: ChildProcessByStdio<Writable, Readable, Readable> | undefined
   #sandbox: SandboxChoice | undefined
-  #controls: Controls = { of: {}, reasons: [], isSecure: false }
+  #controls: CgroupSupport = { of: {}, reasons: [], isSecure: false }
   #isReady = false
   #isClosing = false
   #failures = 0
@@ -152,7 +152,7 @@ class ProcessExecutor implements Executor {
     return this.#sandbox
   }
 
-  get controls(): Controls {
+  get controls(): CgroupSupport {
     return this.#controls
   }
 
@@ -230,7 +230,7 @@ class ProcessExecutor implements Executor {
     })
   }
 
-  #handle(report: Report): void {
+  #handle(report: ExecutorReport): void {
     switch (report.type) {
       case 'ready':
         this.#sandbox = report.sandbox
@@ -287,7 +287,7 @@ class ProcessExecutor implements Executor {
     if (build.isFrozen) build.sendFreeze()
   }
 
-  #send(order: Order): void {
+  #send(order: ExecutorCommand): void {
     this.#child?.stdin.write(encodeLine(order))
   }
 }

@@ -13,7 +13,7 @@ import type { Action } from '../../wire/jobs/action.ts'
 import { REFUSAL_MS_MAX, type AttemptOutcome, type Lease } from '../../wire/work/work-messages.ts'
 import type { BuildEnd, Executor } from '../executor/executor.ts'
 import {
-  OPERATOR_MS_MAX,
+  OPERATOR_PROGRAM_TIMEOUT_MS,
   OPERATOR_OUTPUT_BYTES_MAX,
   runOperatorProgram,
 } from './operator-program.ts'
@@ -23,7 +23,7 @@ import { SEARCH_PATH } from '../../io/fs/tool-path.ts'
 export const REFUSAL_MS_DEFAULT = 5 * 60_000
 const REASON_CHARS_MAX = 512
 
-export type Refused = Extract<AttemptOutcome, { kind: 'refused' }>
+export type RefusedOutcome = Extract<AttemptOutcome, { kind: 'refused' }>
 
 export interface AcceptanceChecks {
   /** Runs the checks; returns undefined if all accept. Throws the abort reason, or MESH0505 if they cannot run. */
@@ -32,7 +32,7 @@ export interface AcceptanceChecks {
     action: Action,
     /** `directory` is the attempt directory. Each check runs in its own subdirectory. */
     options: { readonly directory: string; readonly signal: AbortSignal },
-  ): Promise<Refused | undefined>
+  ): Promise<RefusedOutcome | undefined>
 }
 
 export interface CheckDeps {
@@ -51,7 +51,7 @@ export function acceptanceChecks(
     readonly limitMs?: number
   },
 ): AcceptanceChecks {
-  const { paths, node, limitMs = OPERATOR_MS_MAX } = options
+  const { paths, node, limitMs = OPERATOR_PROGRAM_TIMEOUT_MS } = options
   return {
     async ask(lease, action, { directory, signal }) {
       for (const [index, path] of paths.entries()) {
@@ -95,7 +95,7 @@ function environmentOf(lease: Lease, action: Action, node: string): Record<strin
 }
 
 interface Answer {
-  readonly refused: Refused | undefined
+  readonly refused: RefusedOutcome | undefined
   /** The error if the check itself is broken, otherwise empty. */
   readonly problem: string
 }
@@ -126,7 +126,7 @@ function answerOf(path: string, end: BuildEnd, output: Uint8Array, limitMs: numb
       if (end.code === 0) return { refused: undefined, problem: '' }
       const scope = ([undefined, 'job', 'name', 'all'] as const)[end.code]
       if (scope === undefined) return wrong(`ended with ${end.code}, which is none of 0, 1, 2, 3`)
-      const { reason, forMs } = readAnswer(wordsOf(output))
+      const { reason, forMs } = parseCheckOutput(wordsOf(output))
       return {
         refused: { kind: 'refused', scope, reason: reason || `check ${path} refused it`, forMs },
         problem: '',
@@ -141,8 +141,10 @@ function wordsOf(output: Uint8Array): string {
   return 'text' in read ? read.text : Buffer.from(output).toString().replaceAll('\ufffd', '?')
 }
 
-/** Parses the reason and duration of a refusal from a check's output. */
-export function readAnswer(output: string): { readonly reason: string; readonly forMs: number } {
+export function parseCheckOutput(output: string): {
+  readonly reason: string
+  readonly forMs: number
+} {
   const after = /(?:^|[\s;,]+)retry-after=(\d{1,9})\b/.exec(output)
   const first = output
     .replace(after?.[0] ?? '', '')

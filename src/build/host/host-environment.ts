@@ -4,7 +4,7 @@
  */
 import { statSync } from 'node:fs'
 import { join } from 'node:path'
-import { ifThere } from '../../io/fs/if-there.ts'
+import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { encodeCbor } from '../../wire/codec/cbor.ts'
 import { digestBytes, sha256, type Digest } from '../../wire/core/digest.ts'
 import { BASE_TOOLS, type Environment, type Isolation } from '../../wire/jobs/environment.ts'
@@ -32,8 +32,7 @@ export interface HostEnvironment {
   probeTool(name: string, path?: string): Promise<Digest | null>
 }
 
-/** A `HostEnvironment` that can be rescanned. */
-export interface OwnUserland extends HostEnvironment {
+export interface RefreshableHostEnvironment extends HostEnvironment {
   /** Returns true if installed packages may have changed since the last call. Takes a few µs. */
   hasNews(): boolean
   /** Rescans the userland. Cheap if no package has changed. */
@@ -46,7 +45,7 @@ type Walls = Pick<SandboxChoice, 'method'>
 export async function openHostEnvironment(options: {
   readonly directory: string
   readonly sandbox: Walls | Promise<Walls>
-}): Promise<OwnUserland> {
+}): Promise<RefreshableHostEnvironment> {
   const hashes = new FileHashes(join(options.directory, 'file-hashes.json'))
   let environments: readonly Environment[] = []
   const look = async (): Promise<void> => {
@@ -66,11 +65,11 @@ export async function openHostEnvironment(options: {
     }))
   }
   await look()
-  let places = timesOf(placesOfPackages())
+  let places = directoryChangeStamp(placesOfPackages())
   return {
     hasNews() {
       const before = places
-      places = timesOf(placesOfPackages())
+      places = directoryChangeStamp(placesOfPackages())
       return places !== before
     },
     get environments() {
@@ -92,7 +91,7 @@ const placesOfPackages = (): string[] => [
 ]
 
 /** Returns a string that changes when one of the directories is replaced or its entries change. */
-export function timesOf(directories: readonly string[]): string {
+export function directoryChangeStamp(directories: readonly string[]): string {
   const times = directories.map((directory) => {
     const found = statSync(directory, { throwIfNoEntry: false })
     return found === undefined ? '' : `${found.dev}:${found.ino}:${found.mtimeMs}`
@@ -118,7 +117,7 @@ async function fingerprint(
 ): Promise<Digest> {
   const libcPath = libraryDirectories(system)
     .map((directory) => join(directory, LIBC_NAME))
-    .find((path) => ifThere(() => statSync(path).isFile()))
+    .find((path) => ifAccessible(() => statSync(path).isFile()))
   const digests = await hashes.digestsOf([libcPath, ...BASE_TOOLS.map((name) => toolPath(name))])
   const [libc, ...tools] = digests.map((digest) => (digest === null ? null : digestBytes(digest)))
   return sha256(

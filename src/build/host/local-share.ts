@@ -5,13 +5,13 @@
  * killed for that, and none is given 0 CPUs, which tools read as "no limit" or wait on for ever: it is paused.
  */
 
-export interface ShareTaker {
+export interface CpuAllotment {
   readonly attempt: string
   /** Number of CPUs that the scheduler has allotted to the build. */
   readonly allotted: number
 }
 
-export interface Share {
+export interface BuildCpuShare {
   readonly attempt: string
   /** Number of CPUs, at least 1. For a paused build it applies on resumption. */
   readonly jobs: number
@@ -22,7 +22,10 @@ export interface Share {
  * Divides `slots` CPUs (undefined: no limit) among `builds`, given in start order. No build exceeds its allotment, and
  * a shortfall is taken from the largest shares. With fewer slots than builds, the newest builds are paused.
  */
-export function shareOut(slots: number | undefined, builds: readonly ShareTaker[]): Share[] {
+export function divideCpus(
+  slots: number | undefined,
+  builds: readonly CpuAllotment[],
+): BuildCpuShare[] {
   const allotted = builds.map((build) => Math.max(1, build.allotted))
   const sum = allotted.reduce((total, cpus) => total + cpus, 0)
   if (slots === undefined || sum <= slots)

@@ -7,8 +7,7 @@ import { join } from 'node:path'
 import { LogDecoder } from '../../wire/logs/log-record.ts'
 import type { BuildEnd, Executor } from '../executor/executor.ts'
 
-/** Timeout of an operator's program. */
-export const OPERATOR_MS_MAX = 10_000
+export const OPERATOR_PROGRAM_TIMEOUT_MS = 10_000
 export const OPERATOR_OUTPUT_BYTES_MAX = 4 * 1024
 
 /** Runs the program and returns its end and stdout, even if it fails. An abort ends it as `cancelled`. */

@@ -5,12 +5,11 @@ import { pipeline } from 'node:stream/promises'
 import { request } from 'undici'
 import type { Clock } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
-import { decoded } from '../../store/http-body.ts'
-import { openOutward, withoutPassword } from '../../store/outward.ts'
-import { within, withStallLimit } from '../../store/stall-limit.ts'
+import { decodeContentEncoding } from '../../store/http-body.ts'
+import { openRedirectingAgent, withoutPassword } from '../../store/external-http.ts'
+import { awaitWithTimeout, withStallLimit } from '../../store/stall-limit.ts'
 import { Hasher, type Digest } from '../../wire/core/digest.ts'
 
-/** The largest source that is fetched from a URL. */
 const SOURCE_BYTES_MAX = 64 * 1024 ** 3
 const CONNECT_MS = 10_000
 /** Initial idle timeout. A silent server is retried after the others, with the timeout multiplied by `LONGER`. */
@@ -107,7 +106,7 @@ async function fetchOne(
   const { protocol } = new URL(url)
   if (protocol !== 'http:' && protocol !== 'https:')
     return { error: `${protocol} is not fetched, only http: and https:` }
-  const dispatcher = openOutward(url, { connectMs: CONNECT_MS })
+  const dispatcher = openRedirectingAgent(url, { connectMs: CONNECT_MS })
   const silence = (): Error => new Silence(`sent nothing for ${silenceMs / 1000} s`)
   try {
     const asking = request(url, {
@@ -115,7 +114,7 @@ async function fetchOne(
       signal,
       headers: { accept: '*/*', 'accept-encoding': 'identity', 'user-agent': 'mesh' },
     })
-    const { statusCode, headers, body } = await within(clock, asking, silenceMs, silence)
+    const { statusCode, headers, body } = await awaitWithTimeout(clock, asking, silenceMs, silence)
     if (statusCode !== 200) {
       await body.dump()
       return { error: `HTTP status ${statusCode}` }
@@ -136,7 +135,7 @@ async function fetchOne(
 async function isInside({ sha256, path, signal }: Wanted, encoding: string): Promise<boolean> {
   const inside = `${path}.decoded`
   try {
-    const body = decoded(createReadStream(path), encoding.toLowerCase())
+    const body = decodeContentEncoding(createReadStream(path), encoding.toLowerCase())
     if ((await save(body, inside, signal)) !== sha256) return false
   } catch {
     signal.throwIfAborted()

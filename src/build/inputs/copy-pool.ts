@@ -1,10 +1,10 @@
 /**
- * The pool of writable file copies that overlay trees hard-link to (files/threads/lay-job.ts). A full or old pool is
+ * The pool of writable file copies that overlay trees hard-link to (files/threads/materialize-job.ts). A full or old pool is
  * removed as a whole and recreated; existing trees keep their links.
  */
 import { mkdirSync } from 'node:fs'
 import type { Clock } from '../../base/clock.ts'
-import type { LaidOut } from '../../files/threads/lay-job.ts'
+import type { MaterializeResult } from '../../files/threads/materialize-job.ts'
 
 const POOL_FILES_MAX = 500_000
 const POOL_BYTES_MAX = 16 * 1024 ** 3
@@ -47,7 +47,7 @@ export class CopyPool {
     return isBesideCore ? `${this.#current.path}/${BESIDE_CORE}` : this.#current.path
   }
 
-  added({ count, bytes }: LaidOut['pooled']): void {
+  added({ count, bytes }: MaterializeResult['pooled']): void {
     if (this.#current === undefined) return
     this.#current.count += count
     this.#current.bytes += bytes

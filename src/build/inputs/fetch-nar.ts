@@ -3,11 +3,11 @@ import { Readable } from 'node:stream'
 import { request, type Dispatcher } from 'undici'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import { narInfoText, parseNarInfo, type NarInfo } from '../../nix/narinfo.ts'
-import { hashIn } from '../../nix/store-path.ts'
-import { readKnownNar, sinkInto } from '../../nix/nar-reader.ts'
+import { hashPartOfPath } from '../../nix/store-path.ts'
+import { readVerifiedNar, blobStoreSink } from '../../nix/nar-reader.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
-import { openOutward } from '../../store/outward.ts'
-import { unpacked } from '../../store/unpacked.ts'
+import { openRedirectingAgent } from '../../store/external-http.ts'
+import { decompressArchive } from '../../store/decompress-archive.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 
 const CONNECT_MS = 10_000
@@ -43,7 +43,7 @@ export async function fetchNar(
 }
 
 const openCache = (url: string): Dispatcher =>
-  openOutward(url, {
+  openRedirectingAgent(url, {
     connectMs: CONNECT_MS,
     headersTimeout: SILENT_MS,
     bodyTimeout: SILENT_MS,
@@ -57,7 +57,7 @@ async function askCache(
 ): Promise<NarInfo | undefined> {
   const dispatcher = openCache(cache)
   try {
-    const hash = hashIn(path)
+    const hash = hashPartOfPath(path)
     const { body } = await request(new URL(`${hash}.narinfo`, cache), { dispatcher, signal })
     const other = parseNarInfo(await narInfoText(body))
     return other?.nar.sha256 === nar.sha256
@@ -79,8 +79,8 @@ async function fetchFrom(
   const dispatcher = openCache(url)
   try {
     const body = Readable.from(resumed(url, { dispatcher, signal }), { objectMode: false })
-    const archive = unpacked(body, compression)
-    return await readKnownNar(archive, sinkInto(store), { nar, where: `${url} (${path})` })
+    const archive = decompressArchive(body, compression)
+    return await readVerifiedNar(archive, blobStoreSink(store), { nar, where: `${url} (${path})` })
   } catch (error) {
     signal.throwIfAborted()
     if (error instanceof MeshError && error.code !== 'MESH0210') throw error

@@ -13,7 +13,7 @@ import { mapLimited } from '../../io/async/map-limited.ts'
 import { SMALL_BLOB_BYTES_MAX } from '../../store/blob-source.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import type { CopyLocal } from '../../store/fetcher.ts'
-import type { PlacedFile } from '../../store/trees/tree-walk.ts'
+import type { FileWithPath } from '../../store/trees/tree-walk.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import { hostMounts } from '../sandbox/sandbox-layout.ts'
 
@@ -52,7 +52,7 @@ export class HostCopies {
   }
 
   /** Stores those of the files that this machine has at the same path. Throws only the reason of `signal`. */
-  async copy(files: readonly PlacedFile[], signal: AbortSignal): Promise<void> {
+  async copy(files: readonly FileWithPath[], signal: AbortSignal): Promise<void> {
     const devices = new Map<string, Promise<number | undefined>>()
     await mapLimited(files, COPIES_AT_ONCE, async ({ ref, path: inTree }) => {
       signal.throwIfAborted()

@@ -7,10 +7,10 @@ import { EMPTY_DIGEST } from '../../wire/core/digest.ts'
 import type { Environment } from '../../wire/jobs/environment.ts'
 import type { Emulator, ImageRoot } from '../executor/executor-protocol.ts'
 import { QEMU_FORMATS } from '../probe/emulators.ts'
-import type { Runnable } from '../probe/systems.ts'
+import type { RunnableSystem } from '../probe/systems.ts'
 
 /** Returns one image environment per runnable system. They do not depend on the host's userland. */
-export function imageEnvironments(runnable: readonly Runnable[]): Environment[] {
+export function imageEnvironments(runnable: readonly RunnableSystem[]): Environment[] {
   const native = runnable.find(({ how }) => how === 'native')?.system
   return runnable.map(({ system, how }) => ({
     system,
@@ -24,7 +24,7 @@ export function imageEnvironments(runnable: readonly Runnable[]): Environment[] 
 }
 
 /** Describes a build's root file system. `layers` are host directories, topmost first. */
-export function imageRoot(layers: readonly string[], runnable: Runnable): ImageRoot {
+export function imageRoot(layers: readonly string[], runnable: RunnableSystem): ImageRoot {
   const emulator = emulatorOf(runnable)
   return {
     layers,
@@ -34,7 +34,7 @@ export function imageRoot(layers: readonly string[], runnable: Runnable): ImageR
 }
 
 /** Returns the emulator that the sandbox must register; undefined if none is needed or it is registered globally. */
-function emulatorOf({ system, registration, interpreter }: Runnable): Emulator | undefined {
+function emulatorOf({ system, registration, interpreter }: RunnableSystem): Emulator | undefined {
   const format = QEMU_FORMATS.get(system)
   if (registration === undefined || interpreter === undefined || format === undefined)
     return undefined

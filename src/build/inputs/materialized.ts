@@ -17,11 +17,11 @@ import { mapLimited, nextTurn } from '../../io/async/map-limited.ts'
 import { inlineFileWorkers, runJob, type FileWorkers } from '../../files/threads/file-workers.ts'
 import type {
   FileEntry,
-  LaidDirectory,
-  LaidOut,
-  LayInput,
-  LaySource,
-} from '../../files/threads/lay-job.ts'
+  DirectoryToMaterialize,
+  MaterializeResult,
+  MaterializeInput,
+  MaterializeSource,
+} from '../../files/threads/materialize-job.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { diskError } from '../../store/disk.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
@@ -37,7 +37,7 @@ import {
   TreeDiffs,
   type Patch,
 } from './tree-patch.ts'
-import { TreeTwins } from './tree-twins.ts'
+import { DuplicateFileTracker } from './duplicate-files.ts'
 
 /** Limits of the tree cache: total entries, and total bytes that their hard links keep on disk. */
 const KEPT_ENTRIES_MAX = 2_000_000
@@ -115,7 +115,7 @@ export interface MaterializedTrees extends AsyncDisposable {
 }
 
 /** Opens the tree cache in `directory` and empties it. Hard links require it to be on the store's file system. */
-export async function openMaterialized(
+export async function openMaterializedTrees(
   deps: TreesDeps,
   options: TreesOptions,
 ): Promise<MaterializedTrees> {
@@ -151,7 +151,7 @@ interface Patchable {
   readonly how: How
   readonly entry: DirEntry
   readonly tree: KeptTree
-  readonly equal: TreeTwins
+  readonly equal: DuplicateFileTracker
 }
 
 class Trees implements MaterializedTrees {
@@ -391,9 +391,9 @@ class Trees implements MaterializedTrees {
     mkdirSync(path, { mode: 0o700 })
     const sum = { entryCount: donor?.core.entryCount ?? 0, bytes: donor?.core.bytes ?? 0 }
     const subtrees: Subtree[] = []
-    const equal = new TreeTwins()
+    const equal = new DuplicateFileTracker()
     const corePath = donor && join(path, donor.core.path)
-    let level: LaidOut['below'] = [{ path, ref }]
+    let level: MaterializeResult['below'] = [{ path, ref }]
     for (let depth = 0; level.length > 0; depth++) {
       if (depth >= TREE_DEPTH_MAX)
         throw new MeshError('MESH0210', `${path} lies deeper than ${TREE_DEPTH_MAX} directories`)
@@ -421,8 +421,8 @@ class Trees implements MaterializedTrees {
     return { ...sum, equal, cores: moved.filter((core) => isCoreOf(sum, core)) }
   }
 
-  async #withListings(batch: LaidOut['below']): Promise<LaidDirectory[]> {
-    const directories: LaidDirectory[] = []
+  async #withListings(batch: MaterializeResult['below']): Promise<DirectoryToMaterialize[]> {
+    const directories: DirectoryToMaterialize[] = []
     for (const { path, ref } of batch) {
       const tree = await this.#store.read(ref.digest, OBJECT_BYTES_MAX)
       if (tree === undefined) throw missing(ref)
@@ -432,12 +432,15 @@ class Trees implements MaterializedTrees {
   }
 
   async #layBatch(
-    directories: readonly LaidDirectory[],
+    directories: readonly DirectoryToMaterialize[],
     how: How,
-    { equal, isBesideCore }: { readonly equal: TreeTwins; readonly isBesideCore: boolean },
-  ): Promise<LaidOut> {
+    {
+      equal,
+      isBesideCore,
+    }: { readonly equal: DuplicateFileTracker; readonly isBesideCore: boolean },
+  ): Promise<MaterializeResult> {
     const owner = how === 'writable' ? this.#writableBy : undefined
-    const input: LayInput = {
+    const input: MaterializeInput = {
       directories,
       how: how === 'copy' ? 'copy' : 'link',
       timeSeconds: owner === undefined ? FILE_TIME_SECONDS : WRITABLE_TIME_SECONDS,
@@ -466,8 +469,11 @@ class Trees implements MaterializedTrees {
     }
   }
 
-  async #sourcesOf(files: readonly FileEntry[], equal: TreeTwins): Promise<LaySource[]> {
-    const sources: LaySource[] = []
+  async #sourcesOf(
+    files: readonly FileEntry[],
+    equal: DuplicateFileTracker,
+  ): Promise<MaterializeSource[]> {
+    const sources: MaterializeSource[] = []
     for (const [at, file] of files.entries()) {
       if (at % PATHS_PER_TURN === PATHS_PER_TURN - 1) await nextTurn()
       sources.push({ path: await this.#pathOf(file), isCopied: equal.needsCopy(file) })
@@ -576,12 +582,14 @@ function moveTree(from: string, to: string): void {
   }
 }
 
-type LaidTree = Pick<KeptTree, 'entryCount' | 'bytes' | 'cores'> & { readonly equal: TreeTwins }
+type LaidTree = Pick<KeptTree, 'entryCount' | 'bytes' | 'cores'> & {
+  readonly equal: DuplicateFileTracker
+}
 
 const bytesOf = (files: readonly FileEntry[]): number =>
   files.reduce((sum, { size }) => sum + size, 0)
 
-const fileBytesOf = (directories: readonly LaidDirectory[]): number =>
+const fileBytesOf = (directories: readonly DirectoryToMaterialize[]): number =>
   bytesOf(directories.flatMap(({ tree }) => filesOf(decodeTree(tree))))
 
 /** Removes `path` if it is an empty directory. Returns false if it still exists. */
@@ -596,9 +604,9 @@ async function isGone(path: string): Promise<boolean> {
   }
 }
 
-function inBatches(directories: LaidOut['below']): LaidOut['below'][] {
-  const batches: LaidOut['below'][number][][] = []
-  let batch: LaidOut['below'][number][] = []
+function inBatches(directories: MaterializeResult['below']): MaterializeResult['below'][] {
+  const batches: MaterializeResult['below'][number][][] = []
+  let batch: MaterializeResult['below'][number][] = []
   let listingBytes = 0
   for (const directory of directories) {
     if (batch.length >= DIRECTORIES_PER_JOB || listingBytes >= LISTING_BYTES_PER_JOB) {

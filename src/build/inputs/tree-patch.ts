@@ -5,7 +5,7 @@
 import { rmdirSync, unlinkSync } from 'node:fs'
 import { basename, dirname } from 'node:path'
 import { BoundedMap } from '../../base/bounded-map.ts'
-import type { FileEntry, LaidDirectory } from '../../files/threads/lay-job.ts'
+import type { FileEntry, DirectoryToMaterialize } from '../../files/threads/materialize-job.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
@@ -99,7 +99,7 @@ export class TreeDiffs {
  * Deletes the removed entries, and returns each changed directory with a listing of its added entries, new directories
  * after their parents. Materializing these completes the patch and restores the directories' mtimes.
  */
-export function beginPatch(top: string, { removed, added }: Patch): LaidDirectory[] {
+export function beginPatch(top: string, { removed, added }: Patch): DirectoryToMaterialize[] {
   const changed = new Map<string, TreeEntry[]>()
   for (const { path, entry } of removed.toReversed()) {
     if (entry.kind === 'dir') rmdirSync(top + path)

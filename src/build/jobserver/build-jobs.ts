@@ -13,26 +13,26 @@ import { SOCKET_PATH_BYTES_MAX } from '../../jobserver/count-socket.ts'
 import { writeJobsFile } from '../../jobserver/jobs-file.ts'
 import { FIFO_NAME, Jobserver, SOCKET_NAME, type ServedBuild } from '../../jobserver/jobserver.ts'
 import { TokenPool } from '../../jobserver/token-pool.ts'
-import { plainPath } from '../attempt/attempt-directory.ts'
+import { unsandboxedPath } from '../attempt/attempt-directory.ts'
 import type { BuildSpec } from '../executor/executor-protocol.ts'
 import type { PipePool } from '../executor/pipe-pool.ts'
-import { CONTROL } from '../sandbox/sandbox-layout.ts'
-import { Spares } from '../executor/spares.ts'
+import { CONTROL_DIRECTORY } from '../sandbox/sandbox-layout.ts'
+import { SparePool } from '../executor/spares.ts'
 import { CpuUse } from './cpu-use.ts'
 import { MakeProbe, type RunTrial } from './make-probe.ts'
-import { Overuse } from './overuse.ts'
+import { CpuOveruseDetector } from './overuse.ts'
 
 /** Path of the control directory inside the sandbox. */
-const CONTROL_AT = `/build/${CONTROL}`
+const CONTROL_AT = `/build/${CONTROL_DIRECTORY}`
 /**
  * Jobserver descriptors for make 4.2 and 4.3: above those that scripts use, and below select's limit of 1024. A
  * launcher that is a shell script can pass only single-digit descriptors.
  */
-export const DESCRIPTORS = [198, 199] as const
-export const SCRIPT_DESCRIPTORS = [8, 9] as const
+export const JOBSERVER_FDS = [198, 199] as const
+export const SCRIPT_JOBSERVER_FDS = [8, 9] as const
 const LOOK_MS = 1000
 
-export interface BuildJobsDeps {
+export interface BuildJobserversDeps {
   readonly clock: Clock
   readonly random: Random
   readonly pipes: PipePool
@@ -61,19 +61,19 @@ interface Served {
   readonly end: (jobs: number) => Promise<void>
 }
 
-export class BuildJobs implements AsyncDisposable {
-  readonly #deps: BuildJobsDeps
+export class BuildJobservers implements AsyncDisposable {
+  readonly #deps: BuildJobserversDeps
   readonly #pool: TokenPool
   readonly #probe = new MakeProbe()
-  readonly #spares: Spares<Spare>
+  readonly #spares: SparePool<Spare>
   /** The user that hermetic builds run as; undefined if that is this process's user. */
-  readonly #owner: BuildJobsDeps['owner'] | undefined
+  readonly #owner: BuildJobserversDeps['owner'] | undefined
   #madeCount = 0
 
-  constructor(deps: BuildJobsDeps) {
+  constructor(deps: BuildJobserversDeps) {
     this.#deps = deps
     this.#pool = new TokenPool(deps.clock, deps.onError)
-    this.#spares = new Spares<Spare>(deps, discard)
+    this.#spares = new SparePool<Spare>(deps, discard)
     this.#owner = deps.owner.uid === process.geteuid?.() ? undefined : deps.owner
   }
 
@@ -90,7 +90,7 @@ export class BuildJobs implements AsyncDisposable {
     let control: JobControl | undefined
     const build = { id: spec.attempt, jobs, jobsMost: spec.jobsMost, busy: () => control?.busy() }
     const served = await (spec.isolation === 'host'
-      ? this.#plain({ ...build, directory: plainPath(spec, CONTROL_AT) })
+      ? this.#plain({ ...build, directory: unsandboxedPath(spec, CONTROL_AT) })
       : this.#sealed(build))
     const { server, seenAt } = served
     control = new JobControl(this.#deps.clock, {
@@ -147,7 +147,7 @@ export class BuildJobs implements AsyncDisposable {
     }
   }
 
-  #openServer(build: ServedBuild, owner?: BuildJobsDeps['owner']): Promise<Jobserver> {
+  #openServer(build: ServedBuild, owner?: BuildJobserversDeps['owner']): Promise<Jobserver> {
     const { clock, random, pipes } = this.#deps
     const makeFifo = (path: string): Promise<void> => pipes.name(path)
     return Jobserver.open({ clock, random, pool: this.#pool, makeFifo }, build, owner)
@@ -176,7 +176,7 @@ export class JobControl {
   readonly inherited: string | undefined
   readonly #clock: Clock
   readonly #served: Served
-  readonly #overuse = new Overuse()
+  readonly #overuse = new CpuOveruseDetector()
   #jobs: number
   #use: CpuUse | undefined
   #timer: Timer | undefined

@@ -12,7 +12,7 @@ const TICK_MS = 1000 / TICKS_PER_SECOND
 /** Minimum sampling interval. CPU ticks are too coarse for shorter ones. */
 const WINDOW_MS_MIN = 100
 
-export interface Busy {
+export interface CpuLoadSample {
   /** Average number of CPUs used since the previous sample. */
   readonly cpus: number
   /** Number of running or runnable processes. */
@@ -24,7 +24,7 @@ export class CpuUse {
   readonly #pid: number
   readonly #countedMs: () => number | undefined
   #last: { readonly atMs: number; readonly usedMs: number } | undefined
-  #busy: Busy | undefined
+  #busy: CpuLoadSample | undefined
 
   /** Measures `pid` and its descendants. `countedMs` returns their total CPU time if a cgroup accounts for it. */
   constructor(clock: Clock, pid: number, countedMs: () => number | undefined = () => undefined) {
@@ -39,7 +39,7 @@ export class CpuUse {
   }
 
   /** Samples CPU use, at about 30 µs per process. The first call returns undefined unless `begin` was called. */
-  read(): Busy | undefined {
+  read(): CpuLoadSample | undefined {
     const atMs = this.#clock.nowMs()
     const last = this.#last
     if (last !== undefined && atMs - last.atMs < WINDOW_MS_MIN) return this.#busy

@@ -14,7 +14,6 @@ export type TrialEnd =
   | { readonly kind: 'absent' }
   | { readonly kind: 'failed' }
 
-/** Runs a probe as a build, with a generated attempt ID and directory. */
 export type RunTrial = (spec: Omit<BuildSpec, 'attempt' | 'directory'>) => Promise<TrialEnd>
 
 export class MakeProbe {

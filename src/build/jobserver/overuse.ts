@@ -8,7 +8,7 @@ const LOOKS = 3
 /** Minimum tolerated excess, in CPUs. The tolerance is a quarter of the job count if that is larger. */
 const SLACK = 1.25
 
-export class Overuse {
+export class CpuOveruseDetector {
   #looks = 0
   #least = Number.POSITIVE_INFINITY
   #isTold = false

@@ -7,7 +7,6 @@ import type { BuildOutcome } from '../executor/executor.ts'
 import { RunningBuild, type BuildDeps } from '../running/running-build.ts'
 import type { RunTrial, TrialEnd } from './make-probe.ts'
 
-/** Returns a function that runs probes in temporary subdirectories of `directory`. */
 export function trialRunner(deps: BuildDeps, directory: string): RunTrial {
   return async (spec) => {
     const attempt = await mkdtemp(join(directory, 'trial-'))

@@ -8,10 +8,10 @@ import { mkdir, mkdtemp, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { removeTree } from '../../files/threads/remove-job.ts'
-import type { Ability } from './known.ts'
+import type { Ability } from './machine-property.ts'
 import { systemOfKernel } from './systems.ts'
 import { makeTrialProgram, ELF_KINDS, TRIAL_EXIT } from './trial-program.ts'
-import { tryProgram, type Tried } from './try-program.ts'
+import { tryProgram, type ProgramTrialResult } from './try-program.ts'
 
 export const NAMESPACES = ['user', 'mount', 'pid', 'net', 'ipc', 'uts', 'cgroup', 'time'] as const
 type Namespace = (typeof NAMESPACES)[number]
@@ -116,5 +116,5 @@ async function tryOverlay(own: string, name: string, flags: readonly string[]): 
   return abilityOf(tried, 0, `mount -t overlay${options === '' ? '' : ' -o userxattr'}`)
 }
 
-const abilityOf = ({ code, why }: Tried, right: number, how: string): Ability =>
+const abilityOf = ({ code, why }: ProgramTrialResult, right: number, how: string): Ability =>
   code === right ? { ok: true, why: how } : { ok: false, why: `${how}: ${why}` }

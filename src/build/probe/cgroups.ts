@@ -7,12 +7,12 @@
 import { mkdir, readFile, rmdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { hasCode, messageOf } from '../../base/errors.ts'
-import type { Ability } from './known.ts'
+import type { Ability } from './machine-property.ts'
 
 export const CONTROLLERS = ['cpu', 'memory', 'pids', 'freezer'] as const
 type Controller = (typeof CONTROLLERS)[number]
 
-export interface Cgroups {
+export interface CgroupProbeResult {
   readonly version: 'v1' | 'v2' | 'both' | 'none'
   readonly controllers: Readonly<Record<Controller, Ability>>
 }
@@ -36,14 +36,13 @@ const FREE: Readonly<Record<1 | 2, Readonly<Record<Controller, readonly [string,
 interface Hierarchy {
   readonly version: 1 | 2
   readonly controllers: readonly string[]
-  /** Path of this process's cgroup. */
   readonly path: string
   /** Whether `path` is the topmost visible cgroup. */
   readonly isTop: boolean
 }
 
 /** Probes each controller. Tests override `root`. */
-export async function probeCgroups(root = '/'): Promise<Cgroups> {
+export async function probeCgroups(root = '/'): Promise<CgroupProbeResult> {
   const all = await hierarchiesOf(root)
   const has = (version: 1 | 2): boolean => all.some((each) => each.version === version)
   const of = (controller: Controller): Promise<Ability> => tryController(controller, all)

@@ -12,12 +12,12 @@ import { removeTree } from '../../files/threads/remove-job.ts'
 import { Feature } from '../../wire/core/names.ts'
 import type { BuildEnd, Executor } from '../executor/executor.ts'
 import {
-  OPERATOR_MS_MAX,
+  OPERATOR_PROGRAM_TIMEOUT_MS,
   OPERATOR_OUTPUT_BYTES_MAX,
   runOperatorProgram,
 } from '../host/operator-program.ts'
 import { SEARCH_PATH } from '../../io/fs/tool-path.ts'
-import { oneLine } from './known.ts'
+import { oneLine } from './machine-property.ts'
 
 /** Maximum number of facts from all programs together. */
 export const CUSTOM_FACTS_MAX = 32
@@ -42,7 +42,6 @@ export interface CustomFacts {
 
 export const NO_CUSTOM_FACTS: CustomFacts = { facts: [], features: [], problems: [] }
 
-/** Parses the output of one facts program. */
 export function parseFacts(path: string, output: string): CustomFacts {
   const facts = new Map<string, CustomFact>()
   const features = new Set<string>()
@@ -60,7 +59,7 @@ export function parseFacts(path: string, output: string): CustomFacts {
       wrong(at + 1, `${JSON.stringify(oneLine(line, 64))} is neither NAME=VALUE nor "feature NAME"`)
     } else if (!Feature.safeParse(word).success) {
       wrong(at + 1, `${JSON.stringify(oneLine(word, 64))}: a name has 1-64 of a-z 0-9 _ . + -`)
-    } else if (isProbed(word)) {
+    } else if (isReservedFeature(word)) {
       wrong(at + 1, `${word} is detected by the node itself`)
     } else if (feature !== undefined) {
       features.add(feature)
@@ -88,11 +87,11 @@ function unquoted(value: string): string {
   return double?.replaceAll(/\\([$`"\\])/g, '$1') ?? single ?? value
 }
 
-export const isProbed = (feature: string): boolean =>
+export const isReservedFeature = (feature: string): boolean =>
   PROBED_FEATURES.some((reserved) => reserved === feature)
 
 /** Runs all facts programs concurrently, so that timeouts do not add up. For duplicate names the first path wins. */
-export async function askFacts(
+export async function collectCustomFacts(
   executor: Executor,
   options: {
     readonly paths: readonly string[]
@@ -102,7 +101,7 @@ export async function askFacts(
     readonly limitMs?: number
   },
 ): Promise<CustomFacts> {
-  const { paths, directory, signal, limitMs = OPERATOR_MS_MAX } = options
+  const { paths, directory, signal, limitMs = OPERATOR_PROGRAM_TIMEOUT_MS } = options
   if (paths.length === 0) return NO_CUSTOM_FACTS
   await mkdir(directory, { recursive: true, mode: 0o700 })
   const own = await mkdtemp(join(directory, 'facts-'))

@@ -7,7 +7,7 @@
  */
 import { readdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { ifThere } from '../../io/fs/if-there.ts'
+import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { findTool } from '../../io/fs/tool-path.ts'
 import { ELF_KINDS, type ElfKind } from './trial-program.ts'
 
@@ -91,7 +91,7 @@ export function findEmulator(system: string, searchPath?: string): string | unde
 }
 
 /** One binfmt_misc registration of the machine. */
-export interface Registered {
+export interface BinfmtEntry {
   readonly name: string
   readonly interpreter: string
   readonly flags: string
@@ -103,13 +103,13 @@ export interface Registered {
 const REGISTRATIONS_MAX = 512
 
 /** Returns the enabled registrations, or undefined if binfmt_misc is not mounted. Tests override `root`. */
-export function readRegistered(root = '/'): Registered[] | undefined {
+export function readBinfmtEntries(root = '/'): BinfmtEntry[] | undefined {
   const directory = join(root, 'proc/sys/fs/binfmt_misc')
   const status = readText(join(directory, 'status'))
   if (status === undefined) return undefined
   if (status.trim() === 'disabled') return []
-  const names = ifThere(() => readdirSync(directory))
-  const found: Registered[] = []
+  const names = ifAccessible(() => readdirSync(directory))
+  const found: BinfmtEntry[] = []
   for (const name of (names ?? []).toSorted().slice(0, REGISTRATIONS_MAX)) {
     if (name === 'status' || name === 'register') continue
     const text = readText(join(directory, name))
@@ -131,15 +131,15 @@ export function readRegistered(root = '/'): Registered[] | undefined {
 }
 
 /** Returns the first registration that matches the program. The kernel uses the newest, but hides their order. */
-export function registeredFor(
-  all: readonly Registered[],
+export function binfmtEntryFor(
+  all: readonly BinfmtEntry[],
   program: Uint8Array,
-): Registered | undefined {
+): BinfmtEntry | undefined {
   return all.find(({ magic, mask }) =>
     magic.every((byte, at) => (((program[at] ?? 0) ^ byte) & (mask[at] ?? 0)) === 0),
   )
 }
 
 function readText(path: string): string | undefined {
-  return ifThere(() => readFileSync(path, 'utf8'), 'EINVAL', 'EIO')
+  return ifAccessible(() => readFileSync(path, 'utf8'), 'EINVAL', 'EIO')
 }

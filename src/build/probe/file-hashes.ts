@@ -3,7 +3,7 @@ import { readFileSync, realpathSync, renameSync, statSync, writeFileSync } from 
 import * as z from 'zod'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { openFile, readAt } from '../../io/fs/file-io.ts'
-import { ifThere } from '../../io/fs/if-there.ts'
+import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { DigestHex, Hasher, type Digest } from '../../wire/core/digest.ts'
 
 const CACHE_ENTRIES_MAX = 4096
@@ -70,7 +70,7 @@ async function hashFile(path: string): Promise<Digest> {
 
 /** Reads the cache file. A missing or corrupt file counts as empty. */
 function readEntries(path: string): z.infer<typeof CacheFile>['entries'] {
-  const text = ifThere(() => readFileSync(path, 'utf8'))
+  const text = ifAccessible(() => readFileSync(path, 'utf8'))
   if (text === undefined) return []
   try {
     return CacheFile.parse(JSON.parse(text)).entries

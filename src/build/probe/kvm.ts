@@ -3,8 +3,8 @@ import { access } from 'node:fs/promises'
 import { hasCode } from '../../base/errors.ts'
 import { findTool } from '../../io/fs/tool-path.ts'
 import { groupsOption } from '../host/device-group.ts'
-import type { Ability } from './known.ts'
-import { tryProgram, type Tried } from './try-program.ts'
+import type { Ability } from './machine-property.ts'
+import { tryProgram, type ProgramTrialResult } from './try-program.ts'
 
 /** Whether this process can make a virtual machine, and whether a build in a sandbox can. */
 export interface Kvm {
@@ -42,7 +42,7 @@ export async function probeKvm(
 
 const refused = (why: string): Kvm => ({ host: { ok: false, why }, sandbox: { ok: false, why } })
 
-type Outcome = Pick<Tried, 'code' | 'why'>
+type Outcome = Pick<ProgramTrialResult, 'code' | 'why'>
 
 /** Script that runs a command as the current user, prints the result, and reruns it as user $0 with groups option $1. */
 const AS_BOTH = `groups=$1; shift

@@ -2,12 +2,12 @@
 import { readFileSync } from 'node:fs'
 import { availableParallelism, totalmem } from 'node:os'
 import { join } from 'node:path'
-import { ifThere } from '../../io/fs/if-there.ts'
-import { probed, type Known } from './known.ts'
+import { ifAccessible } from '../../io/fs/if-accessible.ts'
+import { probedProperty, type MachineProperty } from './machine-property.ts'
 
 /** Returns the CPU count allowed by the affinity mask and all cgroup quotas, rounded up. Tests override `root`. */
-export function cpusOf(root = '/'): Known<number> {
-  let cpus = probed(availableParallelism(), 'CPUs that this process may run on')
+export function cpusOf(root = '/'): MachineProperty<number> {
+  let cpus = probedProperty(availableParallelism(), 'CPUs that this process may run on')
   for (const directory of groupDirectories(root, 'cpu')) {
     const both = readLimit(directory, 'cpu.max')
     const [quota, period] = both ?? [
@@ -17,7 +17,7 @@ export function cpusOf(root = '/'): Known<number> {
     if (quota === undefined || period === undefined || quota <= 0 || period <= 0) continue
     const share = Math.max(1, Math.ceil(quota / period))
     if (share < cpus.value)
-      cpus = probed(
+      cpus = probedProperty(
         share,
         shown(root, directory, both === undefined ? 'cpu.cfs_quota_us' : 'cpu.max'),
       )
@@ -25,23 +25,23 @@ export function cpusOf(root = '/'): Known<number> {
   return cpus
 }
 
-export function memoryBytesOf(root = '/'): Known<number> {
-  let bytes = probed(totalmem(), 'memory of the machine')
+export function memoryBytesOf(root = '/'): MachineProperty<number> {
+  let bytes = probedProperty(totalmem(), 'memory of the machine')
   for (const directory of groupDirectories(root, 'memory')) {
     const files = ['memory.max', 'memory.limit_in_bytes']
     for (const file of files) {
       const [limit] = readLimit(directory, file) ?? []
       if (limit !== undefined && limit < bytes.value)
-        bytes = probed(limit, shown(root, directory, file))
+        bytes = probedProperty(limit, shown(root, directory, file))
     }
   }
   return bytes
 }
 
-export function swapBytesOf(root = '/'): Known<number> {
-  const text = ifThere(() => readFileSync(join(root, 'proc/meminfo'), 'utf8'))
+export function swapBytesOf(root = '/'): MachineProperty<number> {
+  const text = ifAccessible(() => readFileSync(join(root, 'proc/meminfo'), 'utf8'))
   const kib = /^SwapTotal: +(\d+) kB$/m.exec(text ?? '')?.[1]
-  return probed(
+  return probedProperty(
     1024 * Number(kib ?? 0),
     kib === undefined ? 'not in /proc/meminfo' : '/proc/meminfo',
   )
@@ -56,7 +56,7 @@ function shown(root: string, directory: string, file: string): string {
 /** Returns this process's cgroup and its ancestors for one controller, in both v1 and v2. */
 function groupDirectories(root: string, controller: string): string[] {
   const directories: string[] = []
-  const text = ifThere(() => readFileSync(join(root, 'proc/self/cgroup'), 'utf8'))
+  const text = ifAccessible(() => readFileSync(join(root, 'proc/self/cgroup'), 'utf8'))
   for (const line of (text ?? '').split('\n')) {
     const [, id, controllers = '', path = ''] = /^(\d+):([^:]*):(.*)$/.exec(line) ?? []
     if (id === undefined || (controllers !== '' && !controllers.split(',').includes(controller)))
@@ -77,7 +77,7 @@ function groupDirectories(root: string, controller: string): string[] {
 
 /** Parses a limit file, if it exists. `max` and values over 2^53 mean no limit, and become undefined. */
 function readLimit(directory: string, file: string): (number | undefined)[] | undefined {
-  const text = ifThere(() => readFileSync(join(directory, file), 'utf8'))
+  const text = ifAccessible(() => readFileSync(join(directory, file), 'utf8'))
   return text
     ?.trim()
     .split(' ')

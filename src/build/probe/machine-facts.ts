@@ -7,17 +7,22 @@
 import { machine, release } from 'node:os'
 import type { DiskSpace } from '../../io/fs/disk-space.ts'
 import type { SandboxChoice } from '../executor/executor-protocol.ts'
-import { outerIds } from '../sandbox/sandbox-layout.ts'
+import { buildUserIds } from '../sandbox/sandbox-layout.ts'
 import { probeAbilities, type Abilities } from './abilities.ts'
-import { probeBuildPlace, ranIn } from './build-place.ts'
-import { probeCgroups, type Cgroups } from './cgroups.ts'
-import { probeEngines, type Engine } from './engines.ts'
+import { probeBuildDirectory, passedExecProbe } from './build-directory.ts'
+import { probeCgroups, type CgroupProbeResult } from './cgroups.ts'
+import { probeEngines, type ContainerEngine } from './engines.ts'
 import { readDisk, readProcessor } from './hardware.ts'
-import type { Ability, Known } from './known.ts'
+import type { Ability, MachineProperty } from './machine-property.ts'
 import { probeKvm, type Kvm } from './kvm.ts'
 import { cpusOf, memoryBytesOf, swapBytesOf } from './limits.ts'
 import { otherNodes } from './other-nodes.ts'
-import { probeAllSystems, systemOfKernel, type NotRunnable, type Runnable } from './systems.ts'
+import {
+  probeAllSystems,
+  systemOfKernel,
+  type UnrunnableSystem,
+  type RunnableSystem,
+} from './systems.ts'
 import { readUserland, type Platform } from './userland.ts'
 
 /** The machine facts that determine which builds a node can run. */
@@ -25,33 +30,33 @@ export interface OfferFacts {
   readonly kernel: { readonly system: string; readonly release: string }
   /** The system that `cc` compiles for. Defaults to the kernel's if it cannot be detected. */
   readonly userland: { readonly system: string; readonly platform: Platform; readonly how: string }
-  readonly cpus: Known<number>
-  readonly memoryBytes: Known<number>
+  readonly cpus: MachineProperty<number>
+  readonly memoryBytes: MachineProperty<number>
   /** Disk space of the data directory's file system. */
-  readonly disk: Known<DiskSpace>
+  readonly disk: MachineProperty<DiskSpace>
   /** Whether programs can be executed in the data directory, as builds do. */
   readonly buildPlace: Ability
   /** Data directories of other nodes that run builds on this machine. */
   readonly otherNodes: readonly string[]
   /** The systems whose test program ran here, native ones first. `otherSystems` lists the rest. */
-  readonly systems: readonly Runnable[]
-  readonly otherSystems: readonly NotRunnable[]
+  readonly systems: readonly RunnableSystem[]
+  readonly otherSystems: readonly UnrunnableSystem[]
   readonly kvm: Kvm
 }
 
 export interface MachineFacts extends OfferFacts, Abilities {
   readonly v: 1
-  readonly swapBytes: Known<number>
-  readonly cpuModel: Known<string>
-  readonly cpuFlags: Known<readonly string[]>
-  readonly cgroups: Cgroups
+  readonly swapBytes: MachineProperty<number>
+  readonly cpuModel: MachineProperty<string>
+  readonly cpuFlags: MachineProperty<readonly string[]>
+  readonly cgroups: CgroupProbeResult
   /** The sandbox method in use, and why stronger ones are unavailable. */
   readonly sandbox: {
     readonly method: SandboxChoice['method']
     readonly reasons: readonly string[]
   }
   /** Installed container engines, working or not. */
-  readonly engines: readonly Engine[]
+  readonly engines: readonly ContainerEngine[]
 }
 
 export interface ProbeOptions {
@@ -66,14 +71,14 @@ export interface ProbeOptions {
 export async function probeOffer({ data, directory, systems }: ProbeOptions): Promise<OfferFacts> {
   const place = directory === undefined ? {} : { directory }
   const kernel = { system: systemOfKernel(machine()), release: release() }
-  const { uid } = outerIds()
+  const { uid } = buildUserIds()
   const [{ runnable, others }, disk, kvm] = await Promise.all([
     probeAllSystems({ ...place, systems }),
     readDisk(data),
     probeKvm({ uid: uid === process.geteuid?.() ? undefined : uid }),
   ])
   const hasRunThere = directory === data && runnable.some(({ how }) => how === 'native')
-  const buildPlace = hasRunThere ? ranIn(data) : await probeBuildPlace(data)
+  const buildPlace = hasRunThere ? passedExecProbe(data) : await probeBuildDirectory(data)
   const userland = readUserland()
   return {
     kernel,

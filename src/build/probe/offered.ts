@@ -6,14 +6,14 @@
  */
 import type { Environment } from '../../wire/jobs/environment.ts'
 import { formatSize } from '../../base/units.ts'
-import { PROBED_FEATURES, isProbed, type CustomFacts } from './custom-facts.ts'
-import type { Known } from './known.ts'
+import { PROBED_FEATURES, isReservedFeature, type CustomFacts } from './custom-facts.ts'
+import type { MachineProperty } from './machine-property.ts'
 import type { OfferFacts } from './machine-facts.ts'
-import type { Runnable } from './systems.ts'
+import type { RunnableSystem } from './systems.ts'
 import { vmEnvironments, type VmOffer } from './vm-offer.ts'
 
 /** The relevant settings of the configuration's [worker] section. */
-export interface Declared {
+export interface DeclaredResources {
   readonly cpus?: number | undefined
   readonly memoryBytes?: number | undefined
   /** Custom feature names, and `-NAME` to hide a detected feature. */
@@ -24,12 +24,11 @@ export interface Declared {
   readonly isVmOnly?: boolean | undefined
 }
 
-export interface Offered {
-  readonly cpus: Known<number>
-  readonly memoryBytes: Known<number>
+export interface OfferedResources {
+  readonly cpus: MachineProperty<number>
+  readonly memoryBytes: MachineProperty<number>
   readonly diskBytes: number
-  /** The systems for which builds are accepted. */
-  readonly systems: readonly Runnable[]
+  readonly systems: readonly RunnableSystem[]
   readonly environments: readonly Environment[]
   /** Why this node can run no builds at all, in one line. */
   readonly obstacle: string | undefined
@@ -40,9 +39,9 @@ export interface Offered {
 /** Maximum features per environment, as in the wire schema. */
 const FEATURES_MAX = 64
 
-export function offeredOf(options: {
+export function offeredResourcesOf(options: {
   readonly facts: OfferFacts
-  readonly declared: Declared
+  readonly declared: DeclaredResources
   readonly custom: CustomFacts
   /** The host and image environments, with no probed feature other than `native` yet. */
   readonly environments: readonly Environment[]
@@ -52,7 +51,7 @@ export function offeredOf(options: {
   readonly noWalls?: string | undefined
   /** The guests of the machine's own system come first. */
   readonly vms?: readonly VmOffer[] | undefined
-}): Offered {
+}): OfferedResources {
   const { facts, declared, custom, isSecure, noWalls, vms = [] } = options
   const environments = [
     ...(declared.isVmOnly === true ? [] : options.environments),
@@ -82,12 +81,12 @@ export function offeredOf(options: {
   )
   const added = declared.features.filter((name) => !name.startsWith('-'))
   for (const name of added)
-    if (isProbed(name)) {
+    if (isReservedFeature(name)) {
       const why = whyNot(name, options)
       if (why !== undefined)
         notices.push(`worker.features has ${name}, which does not work here: ${why}`)
     }
-  const own = [...added.filter((name) => !isProbed(name)), ...custom.features]
+  const own = [...added.filter((name) => !isReservedFeature(name)), ...custom.features]
   return {
     cpus: capped('worker.cpus', declared.cpus, facts.cpus, String, notices),
     memoryBytes: capped(
@@ -122,10 +121,10 @@ export function offeredOf(options: {
 function capped(
   key: string,
   declared: number | undefined,
-  probed: Known<number>,
+  probed: MachineProperty<number>,
   shown: (value: number) => string,
   notices: string[],
-): Known<number> {
+): MachineProperty<number> {
   if (declared === undefined) return probed
   if (declared <= probed.value)
     return {
@@ -143,12 +142,12 @@ function probedFeatures(
   facts: OfferFacts,
   { isSecure }: { readonly isSecure: boolean },
 ): string[] {
-  const isEmulated = ({ system: other, how }: Runnable): boolean =>
+  const isEmulated = ({ system: other, how }: RunnableSystem): boolean =>
     other === system && how === 'emulated'
   const isNative = vm?.isAccelerated ?? (machine === undefined && !facts.systems.some(isEmulated))
   const kvm = isolation === 'host' ? facts.kvm.host : facts.kvm.sandbox
   return [
-    ...features.filter((name) => !isProbed(name)),
+    ...features.filter((name) => !isReservedFeature(name)),
     ...(isNative ? ['native'] : []),
     ...(isNative && kvm.ok && vm === undefined ? ['kvm'] : []),
     ...(isSecure && isolation !== 'host' ? ['secure'] : []),

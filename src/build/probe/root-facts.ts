@@ -3,8 +3,8 @@ import { mkdtemp } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { removeTree } from '../../files/threads/remove-job.ts'
-import type { Ability } from './known.ts'
-import { probeAllSystems, tryInRoot, type Runnable } from './systems.ts'
+import type { Ability } from './machine-property.ts'
+import { probeAllSystems, tryInRoot, type RunnableSystem } from './systems.ts'
 import { readUserland, resolveIn, type Platform } from './userland.ts'
 
 export interface RootFacts {
@@ -16,7 +16,7 @@ export interface RootFacts {
   /** The files from which `system` and `platform` were detected. */
   readonly how: string
   /** How this machine would run the root's programs. */
-  readonly runs: Runnable['how'] | 'no'
+  readonly runs: RunnableSystem['how'] | 'no'
   /** Whether the root's shell ran under chroot. */
   readonly entered: Ability
   /** The WANTED_TOOLS that the root's shell finds; empty if the shell did not run. */

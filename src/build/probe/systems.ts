@@ -11,16 +11,16 @@ import { removeTree } from '../../files/threads/remove-job.ts'
 import {
   EMULATOR_FLAGS,
   findEmulator,
-  readRegistered,
-  registeredFor,
+  readBinfmtEntries,
+  binfmtEntryFor,
   registrationOf,
-  type Registered,
+  type BinfmtEntry,
 } from './emulators.ts'
 import { ELF_KINDS, makeTrialProgram, TRIAL_EXIT, type ElfKind } from './trial-program.ts'
-import { tryProgram, type Tried } from './try-program.ts'
+import { tryProgram, type ProgramTrialResult } from './try-program.ts'
 
 /** A system whose programs this machine really ran. */
-export interface Runnable {
+export interface RunnableSystem {
   readonly system: string
   /** `native`: the machine's own; `compat`: 32-bit programs under a 64-bit kernel; `emulated`: by qemu-user. */
   readonly how: 'native' | 'compat' | 'emulated'
@@ -35,14 +35,14 @@ export interface Runnable {
 }
 
 /** A system whose programs did not run, and why. */
-export interface NotRunnable {
+export interface UnrunnableSystem {
   readonly system: string
   readonly why: string
 }
 
 export interface SystemsProbe {
-  readonly runnable: readonly Runnable[]
-  readonly others: readonly NotRunnable[]
+  readonly runnable: readonly RunnableSystem[]
+  readonly others: readonly UnrunnableSystem[]
 }
 
 export interface ProbeSystemsOptions {
@@ -78,13 +78,13 @@ export function systemOfKernel(machine = kernelMachine()): string {
 /** Returns the systems that can run here. Takes a few hundred milliseconds if many emulators are installed. */
 export async function probeSystems(
   options: ProbeSystemsOptions = {},
-): Promise<readonly Runnable[]> {
+): Promise<readonly RunnableSystem[]> {
   return (await probeAllSystems(options)).runnable
 }
 
 /** Tries each system that there is a trial program for. Native ones first. */
 export async function probeAllSystems(options: ProbeSystemsOptions = {}): Promise<SystemsProbe> {
-  const registered = readRegistered(options.root)
+  const registered = readBinfmtEntries(options.root)
   const directory = mkdtempSync(join(options.directory ?? tmpdir(), 'mesh-systems-'))
   try {
     mkdirSync(join(directory, 'binfmt'))
@@ -100,7 +100,7 @@ export async function probeAllSystems(options: ProbeSystemsOptions = {}): Promis
       )
     })
     const wanted = kinds.map(([system, kind]) => trials.prepare(system, kind))
-    const answers: (Runnable | NotRunnable)[] = await trials.attemptAtOnce(wanted)
+    const answers: (RunnableSystem | UnrunnableSystem)[] = await trials.attemptAtOnce(wanted)
     const left = (): Trial[] =>
       wanted.filter(({ system }) => !answers.some((answer) => answer.system === system))
     // Retry failed systems individually, to learn the reason or to work without user namespaces. The CPU's own systems
@@ -119,21 +119,21 @@ export async function probeAllSystems(options: ProbeSystemsOptions = {}): Promis
   }
 }
 
-const isRunnable = (answer: Runnable | NotRunnable): answer is Runnable => 'how' in answer
+const isRunnable = (answer: RunnableSystem | UnrunnableSystem): answer is RunnableSystem =>
+  'how' in answer
 
 interface Trial {
   readonly system: string
   /** A root directory with nothing but a program of the system. */
   readonly root: string
   /** The binfmt_misc registration that matches the test program. */
-  readonly entry: Registered | undefined
+  readonly entry: BinfmtEntry | undefined
 }
 
-/** One round of trials in one directory. */
 class Trials {
   readonly #directory: string
   /** Undefined if binfmt_misc is not mounted. */
-  readonly #registered: readonly Registered[] | undefined
+  readonly #registered: readonly BinfmtEntry[] | undefined
   readonly #searchPath: string | undefined
   readonly #binfmt: string
   /** The systems that the CPU may be able to run without emulation. */
@@ -144,7 +144,7 @@ class Trials {
 
   constructor(
     directory: string,
-    registered: readonly Registered[] | undefined,
+    registered: readonly BinfmtEntry[] | undefined,
     searchPath: string | undefined,
   ) {
     this.#directory = directory
@@ -161,7 +161,7 @@ class Trials {
     const root = join(this.#directory, system)
     mkdirSync(root)
     writeFileSync(join(root, 'trial'), program, { mode: 0o755 })
-    return { system, root, entry: registeredFor(this.#registered ?? [], program) }
+    return { system, root, entry: binfmtEntryFor(this.#registered ?? [], program) }
   }
 
   /** Returns true if the CPU would run the program directly. A binfmt_misc registration always takes precedence. */
@@ -170,7 +170,7 @@ class Trials {
   }
 
   /** Tries all systems, with and without emulators, from one child process. Returns the systems that ran. */
-  async attemptAtOnce(all: readonly Trial[]): Promise<Runnable[]> {
+  async attemptAtOnce(all: readonly Trial[]): Promise<RunnableSystem[]> {
     const [flags] = EMULATOR_FLAGS
     const trials = all
       .map((trial) => {
@@ -197,7 +197,7 @@ class Trials {
     })
   }
 
-  async attempt(trial: Trial): Promise<Runnable | NotRunnable> {
+  async attempt(trial: Trial): Promise<RunnableSystem | UnrunnableSystem> {
     const { system, root, entry } = trial
     if (this.isOwn(trial)) {
       const tried = await tryProgram(join(root, 'trial'), [])
@@ -223,7 +223,7 @@ class Trials {
   }
 
   /** Classifies a system that ran directly. A 32-bit system is native only if its 64-bit sibling did not run. */
-  #ran(system: string): Runnable {
+  #ran(system: string): RunnableSystem {
     const wide = Object.entries(COMPAT).find(([, narrow]) => narrow === system)?.[0]
     if (wide !== undefined && this.#native.has(wide))
       return { system, how: 'compat', why: 'a 32-bit program of it ran under the 64-bit kernel' }
@@ -232,11 +232,11 @@ class Trials {
   }
 
   /** Runs the test program in a root without any host files, like an image. */
-  async #inOwnRoot(root: string): Promise<Tried> {
+  async #inOwnRoot(root: string): Promise<ProgramTrialResult> {
     return tryInRoot(root, ['/trial'], { binfmt: this.#binfmt })
   }
 
-  async #emulated(system: string, root: string): Promise<Runnable | NotRunnable> {
+  async #emulated(system: string, root: string): Promise<RunnableSystem | UnrunnableSystem> {
     const path = findEmulator(system, this.#searchPath)
     if (path === undefined)
       return { system, why: 'neither registered with the kernel nor is qemu-user-static installed' }
@@ -251,13 +251,13 @@ class Trials {
   }
 }
 
-function registeredForAll(system: string, entry: Registered | undefined): Runnable {
+function registeredForAll(system: string, entry: BinfmtEntry | undefined): RunnableSystem {
   const by = entry === undefined ? '' : `, by ${entry.interpreter} (${entry.name})`
   const why = `a program of it ran in a root of its own, as the kernel has it registered for all${by}`
   return { system, how: 'emulated', why }
 }
 
-function registeredHere(system: string, interpreter: string, registration: string): Runnable {
+function registeredHere(system: string, interpreter: string, registration: string): RunnableSystem {
   const why = `a program of it ran by ${interpreter}, registered in a user namespace of its own`
   return { system, how: 'emulated', registration, interpreter, why }
 }
@@ -292,7 +292,7 @@ export async function tryInRoot(
   root: string,
   argv: readonly string[],
   { binfmt, registration }: { readonly binfmt: string; readonly registration?: string },
-): Promise<Tried> {
+): Promise<ProgramTrialResult> {
   const unshare = ['--user', '--map-root-user']
   if (registration !== undefined)
     return tryProgram('unshare', [
@@ -307,10 +307,11 @@ export async function tryInRoot(
 }
 
 /** Whether `unshare` itself did not work. */
-const isRefused = ({ code, why }: Tried): boolean => code !== 0 && why.startsWith('unshare:')
+const isRefused = ({ code, why }: ProgramTrialResult): boolean =>
+  code !== 0 && why.startsWith('unshare:')
 
-const isRight = ({ code }: Tried): boolean => code === TRIAL_EXIT
+const isRight = ({ code }: ProgramTrialResult): boolean => code === TRIAL_EXIT
 
-function problemOf({ code, why }: Tried): string {
+function problemOf({ code, why }: ProgramTrialResult): string {
   return code === TRIAL_EXIT + 1 ? 'it hands programs a wrong list of arguments' : why
 }

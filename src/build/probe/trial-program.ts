@@ -53,7 +53,6 @@ const TYPE_EXECUTABLE = 2
 const TYPE_LOAD = 1
 const READ_AND_EXECUTE = 5
 
-/** Returns the bytes of the ELF file. */
 export function makeTrialProgram({ bits, isBigEndian, machine, flags, code }: ElfKind): Buffer {
   const text = Buffer.from(code.replaceAll(' ', ''), 'hex')
   const is64 = bits === 64

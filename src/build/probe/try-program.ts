@@ -2,7 +2,7 @@
 import { execFile } from 'node:child_process'
 import { sleep, systemClock } from '../../base/clock.ts'
 import { hasCode, messageOf } from '../../base/errors.ts'
-import { oneLine } from './known.ts'
+import { oneLine } from './machine-property.ts'
 import { SEARCH_PATH } from '../../io/fs/tool-path.ts'
 
 /** Default timeout of a probe, generous enough for a busy machine. */
@@ -12,7 +12,7 @@ const WHY_CHARS_MAX = 300
 const BUSY_TRIES_MAX = 50
 const BUSY_MS = 20
 
-export interface Tried {
+export interface ProgramTrialResult {
   /** The exit code; undefined if the program did not start, was killed by a signal, or timed out. */
   readonly code: number | undefined
   readonly stdout: string
@@ -21,7 +21,9 @@ export interface Tried {
 }
 
 /** Never rejects. */
-export async function tryProgram(...trial: Parameters<typeof tryOnce>): Promise<Tried> {
+export async function tryProgram(
+  ...trial: Parameters<typeof tryOnce>
+): Promise<ProgramTrialResult> {
   for (let tries = 1; ; tries += 1) {
     try {
       return await tryOnce(...trial)
@@ -44,7 +46,7 @@ function tryOnce(
     readonly env?: Readonly<Record<string, string>>
     readonly cwd?: string
   } = {},
-): Promise<Tried> {
+): Promise<ProgramTrialResult> {
   const { limitMs = TRIAL_MS_MAX, env = {}, cwd = '/' } = options
   return new Promise((resolve) => {
     const settings = {

@@ -8,7 +8,7 @@
 import { lstatSync, readdirSync, readFileSync, readlinkSync } from 'node:fs'
 import { join, posix } from 'node:path'
 import { readElf } from '../../formats/elf.ts'
-import { ifThere } from '../../io/fs/if-there.ts'
+import { ifAccessible } from '../../io/fs/if-accessible.ts'
 
 export interface Platform {
   /** The distribution, such as `debian` with version `12`. A rolling distribution has no version. */
@@ -75,7 +75,7 @@ function findRelease(root: string): { path: string; text: string } | undefined {
   for (const path of RELEASE_FILES) {
     const place = resolveIn(root, path)
     if (place === undefined) continue
-    const text = ifThere(() => readFileSync(join(root, place), 'utf8'))
+    const text = ifAccessible(() => readFileSync(join(root, place), 'utf8'))
     if (text !== undefined) return { path, text: text.slice(0, RELEASE_BYTES_MAX) }
   }
   return undefined
@@ -122,7 +122,7 @@ function systemAt(root: string, path: string): string | undefined {
 function namesIn(root: string, path: string): string[] {
   const place = resolveIn(root, path)
   if (place === undefined) return []
-  return (ifThere(() => readdirSync(join(root, place))) ?? []).toSorted()
+  return (ifAccessible(() => readdirSync(join(root, place))) ?? []).toSorted()
 }
 
 /** Resolves symlinks in `path` without ever leaving `root`. Returns undefined if the target does not exist. */
@@ -136,7 +136,7 @@ export function resolveIn(root: string, path: string): string | undefined {
       continue
     }
     const next = posix.join(done, word)
-    const found = ifThere(() => lstatSync(join(root, next)))
+    const found = ifAccessible(() => lstatSync(join(root, next)))
     if (found === undefined) return undefined
     if (!found.isSymbolicLink()) {
       done = next

@@ -16,14 +16,14 @@ import type {
 import type { BuildGroup } from '../cgroups/build-group.ts'
 import type { ExecutorGroups } from '../cgroups/executor-groups.ts'
 import { MemoryMeter } from '../cgroups/memory-meter.ts'
-import type { Spares } from '../executor/spares.ts'
+import type { SparePool } from '../executor/spares.ts'
 import { descendantsOf } from '../../proc/process-tree.ts'
 
 interface BuildMeterDeps {
   readonly clock: Clock
   readonly groups: ExecutorGroups
   /** Pool of reusable cgroups. If absent, each build gets new ones. */
-  readonly spareGroups?: Spares<BuildGroup> | undefined
+  readonly spareGroups?: SparePool<BuildGroup> | undefined
   /** Directory for build records. Absent if no later process will clean up after a crash. */
   readonly dataDirectory?: string | undefined
 }

@@ -7,7 +7,7 @@ import { closeSync } from 'node:fs'
 import type { Socket } from 'node:net'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { hasCode, messageOf } from '../../base/errors.ts'
-import { Censor } from '../credentials/censor.ts'
+import { OutputRedactor } from '../credentials/output-redactor.ts'
 import type { SecretPatterns } from '../credentials/secret-patterns.ts'
 import type { BuildEnd } from '../executor/executor-protocol.ts'
 import { LogSpool } from '../logs/log-spool.ts'
@@ -46,7 +46,7 @@ export class BuildOutput implements AsyncDisposable {
   readonly #spool: LogSpool
   readonly #listener: OutputListener
   readonly #order = new OutputOrder()
-  readonly #censors: Readonly<Record<OutputStream, Censor>> | undefined
+  readonly #censors: Readonly<Record<OutputStream, OutputRedactor>> | undefined
   #pipes: readonly Pipe[] = []
   /** Watches writes to the pipes. If that is unsupported, output is logged in the order it is read. */
   #writes: Disposable | undefined
@@ -73,8 +73,8 @@ export class BuildOutput implements AsyncDisposable {
     this.#listener = listener
     const { clock, patterns } = deps
     if (patterns === undefined) return
-    const censor = (stream: OutputStream): Censor =>
-      new Censor({ clock, patterns }, (bytes) => void this.#write([{ stream, bytes }]))
+    const censor = (stream: OutputStream): OutputRedactor =>
+      new OutputRedactor({ clock, patterns }, (bytes) => void this.#write([{ stream, bytes }]))
     this.#censors = { stdout: censor('stdout'), stderr: censor('stderr') }
   }
 

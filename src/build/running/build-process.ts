@@ -55,7 +55,7 @@ export interface BuildLaunch extends AsyncDisposable {
   drain(): Promise<void>
 }
 
-export function endOf(child: ChildProcess): Promise<ProcessEnd> {
+export function waitForProcessEnd(child: ChildProcess): Promise<ProcessEnd> {
   return new Promise((resolve) => {
     child.once('error', (error) => {
       if (child.pid === undefined) resolve({ code: null, signal: null, error })

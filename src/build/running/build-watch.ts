@@ -4,7 +4,7 @@
  */
 import type { Clock, Timer } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
-import { beginOf, readDiskUse, type DiskUse } from './disk-use.ts'
+import { attemptStartCtimeMs, readDiskUse, type DiskUse } from './disk-use.ts'
 import type { BuildEnd } from '../executor/executor-protocol.ts'
 import type { BuildGroup } from '../cgroups/build-group.ts'
 
@@ -39,7 +39,7 @@ export class BuildWatch {
     this.#clock = deps.clock
     this.#group = deps.group
     this.#directory = directory
-    this.#beganAtMs = beginOf(directory)
+    this.#beganAtMs = attemptStartCtimeMs(directory)
     this.#limits = limits
     this.#onEnd = onEnd
   }

@@ -2,8 +2,8 @@
 import { lstatSync, readdirSync, type Stats } from 'node:fs'
 import { join } from 'node:path'
 import { setImmediate } from 'node:timers/promises'
-import { ifThere } from '../../io/fs/if-there.ts'
-import { CHANGES, WRITABLE } from '../sandbox/sandbox-layout.ts'
+import { ifAccessible } from '../../io/fs/if-accessible.ts'
+import { IMAGE_CHANGES_DIRECTORY, WRITABLE_DIRECTORIES } from '../sandbox/sandbox-layout.ts'
 
 /** Number of entries to scan before yielding to the event loop. */
 const BATCH = 500
@@ -25,7 +25,7 @@ export interface DiskUse {
  * Returns the attempt's start time by the file system's clock. Call before the build starts. `out` is created for each
  * attempt before its other directories are filled.
  */
-export const beginOf = (directory: string): number =>
+export const attemptStartCtimeMs = (directory: string): number =>
   lstatSync(join(directory, 'out'), { throwIfNoEntry: false })?.ctimeMs ?? 0
 
 /** Measures the attempt in `directory`. Concurrent changes may be missed. Stops early once `isOver` is true. */
@@ -38,7 +38,7 @@ export async function readDiskUse(
   let outputBytes = -ENTRY_BYTES
   let count = 0
   const linked = new Set<number>()
-  const pending = [...WRITABLE, CHANGES].map((name) => ({
+  const pending = [...WRITABLE_DIRECTORIES, IMAGE_CHANGES_DIRECTORY].map((name) => ({
     path: Buffer.from(join(directory, name)),
     isOutput: name === 'out',
     isTop: true,
@@ -73,10 +73,10 @@ export async function readDiskUse(
 
 /** Returns the file's stats, or undefined if it has vanished or is inaccessible. */
 function look(path: Buffer): Stats | undefined {
-  return ifThere(() => lstatSync(path, { throwIfNoEntry: false }), 'ENAMETOOLONG')
+  return ifAccessible(() => lstatSync(path, { throwIfNoEntry: false }), 'ENAMETOOLONG')
 }
 
 /** Lists names as bytes, because a build may create names that are not UTF-8. */
 function namesIn(path: Buffer): Buffer[] {
-  return ifThere(() => readdirSync(path, { encoding: 'buffer' }), 'ENAMETOOLONG') ?? []
+  return ifAccessible(() => readdirSync(path, { encoding: 'buffer' }), 'ENAMETOOLONG') ?? []
 }

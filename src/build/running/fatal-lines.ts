@@ -8,7 +8,7 @@ const LINE_BYTES_MAX = 4_096
 /** Maximum reported length of the matching line. */
 const LINE_CHARS_MAX = 300
 
-export class FatalLines {
+export class FatalLineScanner {
   readonly #path: string
   readonly #texts: () => readonly string[]
   readonly #onFound: (line: string) => void
@@ -20,7 +20,6 @@ export class FatalLines {
   #isGrown = false
   #isFound = false
 
-  /** `texts` returns the current fatal strings. */
   constructor(path: string, texts: () => readonly string[], onFound: (line: string) => void) {
     this.#path = path
     this.#texts = texts

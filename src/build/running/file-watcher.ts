@@ -1,7 +1,7 @@
 /** Runs sandbox/file-watcher.c over the files of the host that a build without an image can read. */
 import { realpathSync, statSync } from 'node:fs'
 import { createInterface } from 'node:readline'
-import { ifThere } from '../../io/fs/if-there.ts'
+import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { STORES } from '../../nix/store-path.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
 import { helperProgram } from '../sandbox/helper-program.ts'
@@ -9,7 +9,7 @@ import { hostMounts } from '../sandbox/sandbox-layout.ts'
 import { prepareDirectory } from '../sandbox/sandbox.ts'
 import { spawnPiped } from '../../io/process/spawn-piped.ts'
 
-export interface Scan {
+export interface HostFilesScan {
   /** Hash of the name, type, mode, size and times of every file. */
   readonly digest: Digest
   /** The latest change of any file or directory. */
@@ -21,7 +21,7 @@ export interface Scan {
 export interface WatcherListener {
   /** Called at most once between two scans. A scan that is under way may have missed the change. */
   changed(path: string): void
-  scanned(scan: Scan): void
+  scanned(scan: HostFilesScan): void
   /** Called if the watcher process exits unexpectedly. */
   ended(reason: string): void
 }
@@ -41,7 +41,7 @@ export async function startFileWatcher(
   const roots = mounts
     .filter(({ kind, from }) => kind !== 'link' && !STORES.some((store) => from.startsWith(store)))
     .map(({ from }) => from)
-  const skipped = [data, ...ignored].map((path) => ifThere(() => realpathSync(path)) ?? path)
+  const skipped = [data, ...ignored].map((path) => ifAccessible(() => realpathSync(path)) ?? path)
   const args = [
     String(Math.floor(statSync('/').birthtimeMs / 1000)),
     ...roots.map((path) => `+${path}`),

@@ -11,8 +11,8 @@ import type { HostLayout } from '../sandbox/sandbox-layout.ts'
 import type { Spawner } from '../spawner/spawner.ts'
 import { BuildOutput, type OutputListener } from './build-output.ts'
 import type { BuildLaunch, BuildProcess, StartOptions } from './build-process.ts'
-import { startPlain } from './plain-process.ts'
-import { startSealed } from './sealed-process.ts'
+import { startUnsandboxed } from './plain-process.ts'
+import { startSandboxed } from './sealed-process.ts'
 import { SpawnedLaunch, startSpawned } from './spawned-launch.ts'
 
 interface LaunchDeps {
@@ -92,8 +92,8 @@ class ReadLaunch implements BuildLaunch {
       }
     }
     const { control } = options
-    if (this.#spec.isolation === 'host') return startPlain(this.#spec, { output, control })
-    return await startSealed({ sandbox, layout }, this.#spec, { output, control })
+    if (this.#spec.isolation === 'host') return startUnsandboxed(this.#spec, { output, control })
+    return await startSandboxed({ sandbox, layout }, this.#spec, { output, control })
   }
 
   drain(): Promise<void> {

@@ -64,7 +64,6 @@ export class OutputOrder {
   }
 }
 
-/** Buffered output of one stream. */
 class Pending {
   #pieces: Buffer[] = []
   sizeBytes = 0

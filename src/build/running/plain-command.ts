@@ -4,7 +4,7 @@
  */
 import { existsSync } from 'node:fs'
 import { findProgram } from '../../io/fs/find-program.ts'
-import { plainPath } from '../attempt/attempt-directory.ts'
+import { unsandboxedPath } from '../attempt/attempt-directory.ts'
 import type { BuildSpec } from '../executor/executor-protocol.ts'
 import { DIRECTORY_VARIABLE } from '../executor/leftovers.ts'
 import { BUILD_PATH } from '../../wire/jobs/action.ts'
@@ -19,7 +19,7 @@ const SHELL = '/bin/sh'
  */
 const GATE = `read -r go <&3 || exit 125; exec 3<&-; ulimit -Sn 1024 2>/dev/null; exec ${ENV} -i "$@"`
 
-export interface PlainBuild {
+export interface UnsandboxedBuild {
   readonly builder: string
   readonly args: readonly string[]
   readonly env: Readonly<Record<string, string>>
@@ -27,22 +27,33 @@ export interface PlainBuild {
 }
 
 /** Translates the spec's `/build` paths to the attempt directory. `jobEnv` provides default variables. */
-export function plainBuildOf(spec: BuildSpec, jobEnv: PlainBuild['env'] = {}): PlainBuild {
+export function unsandboxedBuildOf(
+  spec: BuildSpec,
+  jobEnv: UnsandboxedBuild['env'] = {},
+): UnsandboxedBuild {
   const [builder = '', ...args] = spec.argv
   const env: Record<string, string> = { [DIRECTORY_VARIABLE]: spec.directory, ...jobEnv }
   for (const [name, value] of Object.entries(spec.env))
-    env[name] = plainPath(spec, value).replaceAll(':/build/in/', () => `:${spec.directory}/in/`)
+    env[name] = unsandboxedPath(spec, value).replaceAll(
+      ':/build/in/',
+      () => `:${spec.directory}/in/`,
+    )
   if (env['PATH'] === BUILD_PATH) env['PATH'] = buildPath()
-  return { builder: plainPath(spec, builder), args, env, cwd: plainPath(spec, spec.cwd) }
+  return {
+    builder: unsandboxedPath(spec, builder),
+    args,
+    env,
+    cwd: unsandboxedPath(spec, spec.cwd),
+  }
 }
 
 /** Resolves the builder's path. Throws ENOENT or EACCES if it is not executable. */
-export const programOf = ({ builder, env, cwd }: PlainBuild): string =>
+export const programOf = ({ builder, env, cwd }: UnsandboxedBuild): string =>
   findProgram(builder, { path: env['PATH'] ?? buildPath(), cwd })
 
 /** Wraps the builder in the `GATE` script; undefined if impossible. Throws ENOENT or EACCES for a bad builder. */
 export function gatedCommand(
-  build: PlainBuild,
+  build: UnsandboxedBuild,
 ): { readonly command: string; readonly args: readonly string[] } | undefined {
   if (!existsSync(ENV) || !existsSync(SHELL)) return undefined
   const program = programOf(build)

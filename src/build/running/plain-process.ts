@@ -5,12 +5,12 @@
 import { spawn } from 'node:child_process'
 import { closeSync, constants, openSync } from 'node:fs'
 import type { BuildSpec } from '../executor/executor-protocol.ts'
-import { DESCRIPTORS, type StartControl } from '../jobserver/build-jobs.ts'
-import { gatedCommand, plainBuildOf } from './plain-command.ts'
-import { endOf, NO_USAGE, type BuildProcess } from './build-process.ts'
+import { JOBSERVER_FDS, type StartControl } from '../jobserver/build-jobs.ts'
+import { gatedCommand, unsandboxedBuildOf } from './plain-command.ts'
+import { waitForProcessEnd, NO_USAGE, type BuildProcess } from './build-process.ts'
 
 /** Spawns the build. A spawn error is either thrown or reported through `ended`. */
-export function startPlain(
+export function startUnsandboxed(
   spec: BuildSpec,
   options: {
     /** Descriptors for stdout and stderr; the caller closes them. */
@@ -19,14 +19,14 @@ export function startPlain(
   },
 ): BuildProcess {
   const { output, control } = options
-  const plain = plainBuildOf(spec, control?.env)
+  const plain = unsandboxedBuildOf(spec, control?.env)
   const gated = gatedCommand(plain)
   const stdio: (number | 'ignore' | 'pipe')[] = ['ignore', ...output]
   if (gated !== undefined) stdio.push('pipe')
   const fifo = control?.inherited
   if (fifo !== undefined)
-    for (let fd = stdio.length; fd <= DESCRIPTORS[1]; fd++)
-      stdio.push(fd < DESCRIPTORS[0] ? 'ignore' : openSync(fifo, constants.O_RDWR))
+    for (let fd = stdio.length; fd <= JOBSERVER_FDS[1]; fd++)
+      stdio.push(fd < JOBSERVER_FDS[0] ? 'ignore' : openSync(fifo, constants.O_RDWR))
   const child = spawn(gated?.command ?? plain.builder, gated?.args ?? plain.args, {
     stdio,
     env: plain.env,
@@ -34,8 +34,8 @@ export function startPlain(
     detached: true,
   })
   // Listen for errors before using `child.stdio`, which is missing if descriptors ran out.
-  const ended = endOf(child)
-  for (const fd of stdio.slice(DESCRIPTORS[0])) if (typeof fd === 'number') closeSync(fd)
+  const ended = waitForProcessEnd(child)
+  for (const fd of stdio.slice(JOBSERVER_FDS[0])) if (typeof fd === 'number') closeSync(fd)
   const gate = gated === undefined ? undefined : child.stdio[3]
   const isHeld = gate !== null && gate !== undefined && 'write' in gate
   if (isHeld)

@@ -18,7 +18,7 @@ import {
 } from '../executor/executor-protocol.ts'
 import type { BuildGroup } from '../cgroups/build-group.ts'
 import type { ExecutorGroups } from '../cgroups/executor-groups.ts'
-import type { BuildJobs } from '../jobserver/build-jobs.ts'
+import type { BuildJobservers } from '../jobserver/build-jobs.ts'
 import type { PipePool } from '../executor/pipe-pool.ts'
 import {
   NO_USAGE,
@@ -28,13 +28,13 @@ import {
   type BuildRun,
 } from './build-process.ts'
 import { BuildSignals } from './build-signals.ts'
-import { FatalLines } from './fatal-lines.ts'
+import { FatalLineScanner } from './fatal-lines.ts'
 import { openLaunch } from './open-launch.ts'
-import { Processors } from './processors.ts'
+import { BuildCpuAllocation } from './cpu-allocation.ts'
 import { TimeLimits } from './time-limits.ts'
 import { BuildMeter } from './build-meter.ts'
 import type { HostLayout } from '../sandbox/sandbox-layout.ts'
-import type { Spares } from '../executor/spares.ts'
+import type { SparePool } from '../executor/spares.ts'
 import type { Spawner } from '../spawner/spawner.ts'
 
 /** A launcher that was asked to stop is killed after this time. */
@@ -48,10 +48,10 @@ export interface BuildDeps {
   /** Returns the running spawner. Absent if this process starts builds itself. */
   readonly spawner?: (() => Spawner) | undefined
   /** Absent if builds get no jobserver. */
-  readonly jobs?: BuildJobs
+  readonly jobs?: BuildJobservers
   /** Absent if builds need no measuring or limits. */
   readonly groups?: ExecutorGroups
-  readonly spareGroups?: Spares<BuildGroup>
+  readonly spareGroups?: SparePool<BuildGroup>
   /** Directory for the records of running builds. Absent if no later process will clean up after a crash. */
   readonly dataDirectory?: string
 }
@@ -64,10 +64,10 @@ export class RunningBuild {
   readonly #onLog: (sizeBytes: number) => void
   readonly #time: TimeLimits
   /** Undefined if the spec has no CPU count. */
-  readonly #processors: Processors | undefined
+  readonly #processors: BuildCpuAllocation | undefined
   #limits: BuildLimits
   #output: BuildLaunch | undefined
-  readonly #fatalLines: FatalLines
+  readonly #fatalLines: FatalLineScanner
   #meter: BuildMeter | undefined
   /** Set while the build's first process runs. */
   #signals: BuildSignals | undefined
@@ -82,14 +82,16 @@ export class RunningBuild {
     this.#spec = spec
     this.#onLog = onLog
     this.#limits = spec.limits
-    this.#fatalLines = new FatalLines(
+    this.#fatalLines = new FatalLineScanner(
       join(spec.directory, 'log'),
       () => this.#limits.fatal ?? [],
       (line) => this.#kill({ kind: 'limit', limit: 'fatal', line }),
     )
     this.#time = new TimeLimits(deps.clock, spec.limits, (end) => this.#kill(end))
     if (spec.jobs !== undefined)
-      this.#processors = new Processors(spec.directory, spec.jobs, { isHard: spec.isHard === true })
+      this.#processors = new BuildCpuAllocation(spec.directory, spec.jobs, {
+        isHard: spec.isHard === true,
+      })
     this.outcome = this.#run()
   }
 

@@ -11,7 +11,7 @@ import type { StartControl } from '../jobserver/build-jobs.ts'
 import { parseReport, sandboxCommand } from '../sandbox/sandbox-command.ts'
 import type { HostLayout } from '../sandbox/sandbox-layout.ts'
 import { SEARCH_PATH } from '../../io/fs/tool-path.ts'
-import { endOf, type BuildProcess } from './build-process.ts'
+import { waitForProcessEnd, type BuildProcess } from './build-process.ts'
 
 /** Maximum length of a report. A valid one is never longer. */
 const REPORT_CHARS_MAX = 64 * 1024
@@ -21,7 +21,7 @@ const REPORT_CHARS_MAX = 64 * 1024
  */
 const GATE = 'read -r go <&3 || exit 125; exec "$@"'
 
-export async function startSealed(
+export async function startSandboxed(
   { sandbox, layout }: { readonly sandbox: SandboxChoice; readonly layout: HostLayout },
   spec: BuildSpec,
   options: {
@@ -58,7 +58,7 @@ export async function startSealed(
         detached: true,
       },
     )
-    const ended = endOf(child)
+    const ended = waitForProcessEnd(child)
     let report = ''
     const channel = child.stdio[3]
     const isOpen = channel !== null && channel !== undefined && 'write' in channel
@@ -77,7 +77,7 @@ export async function startSealed(
         if (isOpen) channel.end(isGated ? `go\n${input}` : input)
       },
       judge: ({ code, signal }, stderrTail) =>
-        judgeReport(Buffer.from(report, 'latin1').toString(), {
+        interpretSandboxReport(Buffer.from(report, 'latin1').toString(), {
           code,
           signal,
           stderr: stderrTail.trim(),
@@ -89,7 +89,7 @@ export async function startSealed(
 }
 
 /** Converts the sandbox's report and exit status to the build's end. Sandbox failures include its stderr. */
-export function judgeReport(
+export function interpretSandboxReport(
   text: string,
   {
     code,

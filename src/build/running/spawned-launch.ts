@@ -1,20 +1,24 @@
 /** Launches a build through the spawner, which also writes its log. */
 import type { Clock } from '../../base/clock.ts'
 import type { BuildSpec } from '../executor/executor-protocol.ts'
-import { plainBuildOf, programOf } from './plain-command.ts'
+import { unsandboxedBuildOf, programOf } from './plain-command.ts'
 import { signalName } from '../sandbox/sandbox-command.ts'
 import {
-  commonPlacesOf,
-  ownPlacesOf,
-  placesOf,
+  commonMountsOf,
+  perBuildMountsOf,
+  sandboxMountsOf,
   type HostLayout,
   type SandboxMount,
 } from '../sandbox/sandbox-layout.ts'
-import { commandWords, helperWords, placeWords } from '../sandbox/helper-command.ts'
+import {
+  encodeArgvAndEnv,
+  encodeSandboxSpec,
+  encodeSandboxMounts,
+} from '../sandbox/helper-command.ts'
 import type { SpawnedBuild, SpawnedEnd, Spawner } from '../spawner/spawner.ts'
 import type { OutputListener } from './build-output.ts'
 import type { BuildLaunch, BuildProcess, StartOptions } from './build-process.ts'
-import { judgeReport } from './sealed-process.ts'
+import { interpretSandboxReport } from './sealed-process.ts'
 
 /** How long to keep reading after the build ends. A process that escaped from it may hold the pipes open. */
 const DRAIN_MS = 1000
@@ -122,7 +126,7 @@ export async function startSpawned(
           end: { kind: 'infrastructure', message: problem },
           usage: { cpuMs: 0, maxRssBytes: 0 },
         }
-      const judged = judgeReport(report, { code, signal, stderr: '' })
+      const judged = interpretSandboxReport(report, { code, signal, stderr: '' })
       if (!isPlain || /^(?:failed|builder) /m.test(report)) return judged
       const end =
         code === null
@@ -144,11 +148,12 @@ function sealedWords(
 ): string[] {
   const env = { ...control?.env, ...spec.env }
   const wordsWith = (places: readonly SandboxMount[]): string[] =>
-    helperWords(layout, { ...spec, env }, { places, inherited: control?.inherited })
-  if (!hasUsualRoot(spec)) return wordsWith(placesOf(layout, spec, control?.directory))
-  const shared = usualRoots.get(layout) ?? placeWords(commonPlacesOf(layout, spec)).join('\0')
+    encodeSandboxSpec(layout, { ...spec, env }, { places, inherited: control?.inherited })
+  if (!hasUsualRoot(spec)) return wordsWith(sandboxMountsOf(layout, spec, control?.directory))
+  const shared =
+    usualRoots.get(layout) ?? encodeSandboxMounts(commonMountsOf(layout, spec)).join('\0')
   usualRoots.set(layout, shared)
-  return [shared, 'shared', ...wordsWith(ownPlacesOf(layout, spec, control?.directory))]
+  return [shared, 'shared', ...wordsWith(perBuildMountsOf(layout, spec, control?.directory))]
 }
 
 /** Returns true if the build has the default mounts, which the spawner can prepare once and share. */
@@ -159,9 +164,9 @@ const hasUsualRoot = ({ store, image, network, devices = [] }: BuildSpec): boole
 const usualRoots = new WeakMap<HostLayout, string>()
 
 function plainWords(spec: BuildSpec, control: StartOptions['control']): string[] {
-  const plain = plainBuildOf(spec, control?.env)
+  const plain = unsandboxedBuildOf(spec, control?.env)
   const words = ['plain', 'cwd', plain.cwd]
   if (control?.inherited !== undefined) words.push('jobserver', control.inherited)
-  words.push(...commandWords([programOf(plain), ...plain.args], plain.env), 'end')
+  words.push(...encodeArgvAndEnv([programOf(plain), ...plain.args], plain.env), 'end')
   return words
 }

@@ -35,7 +35,6 @@ export class TimeLimits {
     return this.#stoppedAtMs !== undefined
   }
 
-  /** Starts enforcing the limits. */
   start(): void {
     this.#state = 'watched'
     this.#watch()

@@ -1,15 +1,19 @@
 /** Builds the bubblewrap command. It reads its arguments from descriptor 5, and then runs the build's script. */
 import { CREDENTIALS_DIRECTORY, type BuildSpec } from '../executor/executor-protocol.ts'
 import { INNER_ID, type HostLayout, type SandboxMount } from './sandbox-layout.ts'
-import { credentialsInput, EMPTY_MODE, takeCredentials } from './credentials-script.ts'
-import { runScript, sealArgs } from './run-script.ts'
-import type { Inside, SandboxCommand } from './started-sandbox.ts'
+import {
+  credentialsInput,
+  CREDENTIALS_INITIAL_MODE,
+  writeCredentialsCommand,
+} from './credentials-script.ts'
+import { runScript, dropPrivilegesArgs } from './run-script.ts'
+import type { SandboxContents, SandboxCommand } from './sandbox-types.ts'
 
 export function bwrapCommand(
   program: string,
   layout: HostLayout,
   spec: BuildSpec,
-  { places, inherited }: Inside,
+  { places, inherited }: SandboxContents,
 ): SandboxCommand {
   const asRoot = layout.uid !== process.geteuid?.()
   const credentials = credentialsInput(spec, asRoot ? layout : undefined)
@@ -23,7 +27,7 @@ export function bwrapCommand(
     'mesh',
   ]
   if (!spec.network) args.push('--unshare-net')
-  // As root, the namespaces belong to root, and `sealArgs` switches to an unprivileged user inside them.
+  // As root, the namespaces belong to root, and `dropPrivilegesArgs` switches to an unprivileged user inside them.
   if (asRoot)
     for (const name of ['SETUID', 'SETGID', 'SETPCAP', ...(credentials === '' ? [] : ['CHOWN'])])
       args.push('--cap-add', `CAP_${name}`)
@@ -53,7 +57,8 @@ export function bwrapCommand(
   } as const
   for (const { kind, from, at } of places)
     if (kind !== 'link' || !at.startsWith('/dev/')) args.push(verbs[kind], from, at)
-  if (credentials !== '') args.push('--perms', EMPTY_MODE, '--tmpfs', CREDENTIALS_DIRECTORY)
+  if (credentials !== '')
+    args.push('--perms', CREDENTIALS_INITIAL_MODE, '--tmpfs', CREDENTIALS_DIRECTORY)
   args.push('--remount-ro', '/dev', '--remount-ro', '/', '--chdir', spec.cwd)
   return {
     command: program,
@@ -62,7 +67,7 @@ export function bwrapCommand(
       '5',
       '--',
       ...(credentials === '' ? [] : TAKE_CREDENTIALS),
-      ...(asRoot ? sealArgs(layout, spec, true) : ['/bin/sh', '/proc/self/fd/4']),
+      ...(asRoot ? dropPrivilegesArgs(layout, spec, true) : ['/bin/sh', '/proc/self/fd/4']),
     ],
     input: credentials,
     files: [
@@ -76,7 +81,7 @@ export function bwrapCommand(
 const TAKE_CREDENTIALS = [
   '/bin/sh',
   '-c',
-  `${takeCredentials(CREDENTIALS_DIRECTORY)}; exec "$@"`,
+  `${writeCredentialsCommand(CREDENTIALS_DIRECTORY)}; exec "$@"`,
   'sh',
 ] as const
 

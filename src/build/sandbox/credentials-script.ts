@@ -6,10 +6,10 @@ import type { BuildSpec } from '../executor/executor-protocol.ts'
 import type { HostLayout } from './sandbox-layout.ts'
 
 /** Mode of the credentials directory until it has been filled. */
-export const EMPTY_MODE = '0700'
+export const CREDENTIALS_INITIAL_MODE = '0700'
 
 /** Returns a shell command that writes the credentials to the empty tmpfs `directory`, or exits the sandbox. */
-export const takeCredentials = (directory: string): string =>
+export const writeCredentialsCommand = (directory: string): string =>
   `( cd ${directory} && exec /bin/sh <&3 ) || { echo 'failed write the credentials' >&3; exit 125; }`
 
 /** Returns the script for descriptor 3; empty without credentials. Pass `owner` if the shell runs as root. */

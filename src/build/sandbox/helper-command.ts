@@ -5,35 +5,34 @@
 import { basename, join } from 'node:path'
 import type { BuildSpec, ImageRoot } from '../executor/executor-protocol.ts'
 import {
-  CHANGES,
+  IMAGE_CHANGES_DIRECTORY,
   OVERLAY_SCRATCH,
   STORE_GROUPS,
   type HostLayout,
   type SandboxMount,
 } from './sandbox-layout.ts'
 import { findDeviceGroup } from '../host/device-group.ts'
-import type { Inside, SandboxCommand } from './started-sandbox.ts'
+import type { SandboxContents, SandboxCommand } from './sandbox-types.ts'
 
 export function helperCommand(
   program: string,
   layout: HostLayout,
   spec: BuildSpec,
-  { places, inherited }: Inside,
+  { places, inherited }: SandboxContents,
   { parentPid, isTerminal } = { parentPid: process.pid, isTerminal: false },
 ): SandboxCommand {
   const words = ['parent', `${parentPid}`]
   if (isTerminal) words.push('terminal')
-  words.push(...helperWords(layout, spec, { places, inherited }), '')
+  words.push(...encodeSandboxSpec(layout, spec, { places, inherited }), '')
   return { command: program, args: [], input: words.join('\0'), files: [] }
 }
 
-/** Encodes a build and its sandbox as the words of the helper's specification. */
-export function helperWords(
+export function encodeSandboxSpec(
   layout: HostLayout,
   spec: BuildSpec,
-  { places, inherited }: Inside,
+  { places, inherited }: SandboxContents,
 ): string[] {
-  const words = placeWords(places)
+  const words = encodeSandboxMounts(places)
   words.push('uid', `${layout.uid}`, 'gid', `${layout.gid}`, 'root', layout.root, 'cwd', spec.cwd)
   const deviceGroup = findDeviceGroup(spec.devices)
   if (deviceGroup !== undefined) words.push('device-group', `${deviceGroup}`)
@@ -60,11 +59,11 @@ export function helperWords(
       spec.argv[0] ?? '',
     )
   }
-  words.push(...commandWords(namedArguments(spec), spec.env), 'end')
+  words.push(...encodeArgvAndEnv(namedArguments(spec), spec.env), 'end')
   return words
 }
 
-export function placeWords(places: readonly SandboxMount[]): string[] {
+export function encodeSandboxMounts(places: readonly SandboxMount[]): string[] {
   const words: string[] = []
   for (const { kind, from, at } of places) words.push(kind, from, at)
   return words
@@ -76,7 +75,7 @@ function namedArguments({ argv, store }: BuildSpec): readonly string[] {
   return store === undefined ? argv : [basename(program), ...args]
 }
 
-export function commandWords(
+export function encodeArgvAndEnv(
   argv: readonly string[],
   env: Readonly<Record<string, string>>,
 ): string[] {
@@ -92,7 +91,7 @@ function imageWords(
 ): string[] {
   const words = layers.flatMap((layer) => ['layer', layer])
   if (isInMemory) words.push('in-memory')
-  else if (layers.length > 0) words.push('changes', join(directory, CHANGES))
+  else if (layers.length > 0) words.push('changes', join(directory, IMAGE_CHANGES_DIRECTORY))
   if (is32Bit === true) words.push('linux32')
   if (emulator !== undefined)
     words.push('emulator', emulator.program, 'binary', emulator.binary, 'flags', emulator.flags)

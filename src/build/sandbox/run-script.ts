@@ -5,12 +5,16 @@
 import { groupsOption } from '../host/device-group.ts'
 import { quote } from '../../base/quote.ts'
 import type { BuildSpec } from '../executor/executor-protocol.ts'
-import { SCRIPT_DESCRIPTORS } from '../jobserver/build-jobs.ts'
+import { SCRIPT_JOBSERVER_FDS } from '../jobserver/build-jobs.ts'
 import { INNER_ID, type HostLayout } from './sandbox-layout.ts'
 import { BUILD_PATH } from '../../wire/jobs/action.ts'
 
 /** Returns the command that drops all privileges and runs the script on descriptor 4. */
-export function sealArgs(layout: HostLayout, { devices }: BuildSpec, asRoot: boolean): string[] {
+export function dropPrivilegesArgs(
+  layout: HostLayout,
+  { devices }: BuildSpec,
+  asRoot: boolean,
+): string[] {
   const identity = [
     'setpriv',
     '--reuid',
@@ -63,7 +67,7 @@ export function runScript(spec: BuildSpec, inherited: string | undefined): strin
   const opened =
     inherited === undefined
       ? ''
-      : SCRIPT_DESCRIPTORS.map((fd) => ` ${fd}<>${quote(inherited)}`).join('')
+      : SCRIPT_JOBSERVER_FDS.map((fd) => ` ${fd}<>${quote(inherited)}`).join('')
   return [
     'ulimit -Sn 1024 2>/dev/null',
     'found=',

@@ -8,10 +8,10 @@ import { constants } from 'node:os'
 import { quote } from '../../base/quote.ts'
 import type { BuildEnd, BuildSpec, SandboxChoice } from '../executor/executor-protocol.ts'
 import type { StartControl } from '../jobserver/build-jobs.ts'
-import { placesOf, type HostLayout } from './sandbox-layout.ts'
+import { sandboxMountsOf, type HostLayout } from './sandbox-layout.ts'
 import { bwrapCommand } from './bwrap-command.ts'
 import { helperCommand } from './helper-command.ts'
-import type { SandboxCommand } from './started-sandbox.ts'
+import type { SandboxCommand } from './sandbox-types.ts'
 import { unshareCommand } from './unshare-command.ts'
 
 /** Returns the command that runs the build in the chosen sandbox. Throws if the method is `none`. */
@@ -22,7 +22,7 @@ export function sandboxCommand(
   control?: Omit<StartControl, 'env'>,
 ): SandboxCommand {
   const inside = {
-    places: placesOf(layout, spec, control?.directory),
+    places: sandboxMountsOf(layout, spec, control?.directory),
     inherited: control?.inherited,
   }
   switch (sandbox.method) {
@@ -44,7 +44,7 @@ export function shellCommand(
   spec: BuildSpec,
   parentPid: number,
 ): { readonly program: string; readonly input: string } {
-  const inside = { places: placesOf(layout, spec), inherited: undefined }
+  const inside = { places: sandboxMountsOf(layout, spec), inherited: undefined }
   const how = { parentPid, isTerminal: true }
   const { command, input } = helperCommand(sandbox.program, layout, spec, inside, how)
   return { program: command, input }
@@ -55,7 +55,6 @@ export function shellScript(argv: readonly string[]): string {
   return `exec ${argv.map(quote).join(' ')}\n`
 }
 
-/** The parsed report of a sandbox. */
 export interface SandboxReport {
   /** Undefined if the sandbox exited without reporting a result. */
   readonly end: BuildEnd | undefined

@@ -16,10 +16,10 @@ import {
   writeFileSync,
 } from 'node:fs'
 import { join } from 'node:path'
-import { ifThere } from '../../io/fs/if-there.ts'
+import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { STORES, type StoreDirectory } from '../../nix/store-path.ts'
 import type { BuildSpec } from '../executor/executor-protocol.ts'
-import { settingsOfTools } from '../host/settings-of-tools.ts'
+import { toolConfigPaths } from '../host/tool-config.ts'
 import { shellFor } from './store-shell.ts'
 import { systemProfile } from '../../io/fs/tool-path.ts'
 
@@ -107,11 +107,11 @@ const STORE_ETC: Readonly<Record<StoreDirectory, Readonly<Record<string, string>
   },
 }
 /** Name of the directory with a build's jobs file and jobserver. Without a jobserver it is in the attempt directory. */
-export const CONTROL = 'control'
+export const CONTROL_DIRECTORY = 'control'
 /** Directories of an attempt that its build may write. */
-export const WRITABLE = ['work', 'out', 'home', 'tmp'] as const
+export const WRITABLE_DIRECTORIES = ['work', 'out', 'home', 'tmp'] as const
 /** Subdirectory of an attempt that receives the build's writes to its image. */
-export const CHANGES = 'changes'
+export const IMAGE_CHANGES_DIRECTORY = 'changes'
 /** Directory of an attempt that overlayfs needs for `BuildSpec.overlay`. */
 export const OVERLAY_SCRATCH = 'overlay'
 
@@ -130,7 +130,7 @@ export function readHostLayout(directory: string): HostLayout {
   const network: SandboxMount[] = []
   // No build can change these, not even one in an image.
   for (const path of NETWORK) network.push(...hostTarget(path, 'file'))
-  return { root, tools, etc: made, storeEtc, devices, network, ...outerIds() }
+  return { root, tools, etc: made, storeEtc, devices, network, ...buildUserIds() }
 }
 
 /** All files of the host that every build without an image sees. */
@@ -142,7 +142,7 @@ function toolMounts(): SandboxMount[] {
   const profile = systemProfile()
   return [
     ...(profile === undefined ? TOOLS.flatMap((path) => hostPlace(path)) : profilePlaces(profile)),
-    ...settingsOfTools().flatMap((path) => hostTarget(path)),
+    ...toolConfigPaths().flatMap((path) => hostTarget(path)),
   ]
 }
 
@@ -154,7 +154,7 @@ function writeEtc(
   mkdirSync(join(directory, place), { recursive: true, mode: 0o755 })
   return Object.entries(files).map(([name, content]) => {
     const from = join(directory, place, name)
-    if (ifThere(() => readFileSync(from, 'utf8')) !== content) {
+    if (ifAccessible(() => readFileSync(from, 'utf8')) !== content) {
       // By rename: a build that is starting may read the old file.
       const draft = join(directory, `etc-${process.pid}`)
       writeFileSync(draft, content)
@@ -166,12 +166,16 @@ function writeEtc(
 }
 
 /** Returns all mounts of a build, in order. `control` overrides the path of its control directory. */
-export function placesOf(layout: HostLayout, spec: BuildSpec, control?: string): SandboxMount[] {
-  return linksLast([...commonPlacesOf(layout, spec), ...ownPlacesOf(layout, spec, control)])
+export function sandboxMountsOf(
+  layout: HostLayout,
+  spec: BuildSpec,
+  control?: string,
+): SandboxMount[] {
+  return linksLast([...commonMountsOf(layout, spec), ...perBuildMountsOf(layout, spec, control)])
 }
 
 /** Returns the mounts that a build shares with other builds of its kind, in order. */
-export function commonPlacesOf(layout: HostLayout, spec: BuildSpec): SandboxMount[] {
+export function commonMountsOf(layout: HostLayout, spec: BuildSpec): SandboxMount[] {
   const places: SandboxMount[] = []
   if (spec.store !== undefined) {
     places.push(...layout.storeEtc[spec.store.directory], deviceAt('/dev/tty'))
@@ -193,7 +197,7 @@ export function commonPlacesOf(layout: HostLayout, spec: BuildSpec): SandboxMoun
 }
 
 /** The directories and inputs of one build, in order. */
-export function ownPlacesOf(
+export function perBuildMountsOf(
   layout: HostLayout,
   spec: BuildSpec,
   control: string | undefined,
@@ -202,8 +206,8 @@ export function ownPlacesOf(
   if (spec.jobs !== undefined && spec.store === undefined)
     places.push({
       kind: 'dir',
-      from: control ?? join(spec.directory, CONTROL),
-      at: `/build/${CONTROL}`,
+      from: control ?? join(spec.directory, CONTROL_DIRECTORY),
+      at: `/build/${CONTROL_DIRECTORY}`,
     })
   for (const { path, source } of spec.inputs)
     places.push(
@@ -224,13 +228,13 @@ function writablePlaces(
   { root }: HostLayout,
   { cwd, directory, store, isInMemory = false }: BuildSpec,
 ): SandboxMount[] {
-  const place = (name: (typeof WRITABLE)[number], at: string): SandboxMount => ({
+  const place = (name: (typeof WRITABLE_DIRECTORIES)[number], at: string): SandboxMount => ({
     kind: 'rw',
     from: `${isInMemory && name !== 'out' ? root : directory}/${name}`,
     at,
   })
   return store === undefined
-    ? [...WRITABLE.map((name) => place(name, `/build/${name}`)), place('tmp', '/tmp')]
+    ? [...WRITABLE_DIRECTORIES.map((name) => place(name, `/build/${name}`)), place('tmp', '/tmp')]
     : [place('tmp', '/tmp'), place('work', cwd), place('out', store.directory)]
 }
 
@@ -257,7 +261,7 @@ function profilePlaces(profile: string): SandboxMount[] {
 }
 
 function hostPlace(path: string): SandboxMount[] {
-  const found = ifThere(() => lstatSync(path))
+  const found = ifAccessible(() => lstatSync(path))
   if (found === undefined) return []
   if (found.isSymbolicLink()) return [{ kind: 'link', from: readlinkSync(path), at: path }]
   accessSync(path)
@@ -274,7 +278,7 @@ function hostTarget(path: string, small: 'copy' | 'file' = 'copy'): SandboxMount
 }
 
 /** Returns the host IDs of builds: our own or, as root, an unprivileged ID that is mapped in this user namespace. */
-export function outerIds(): { uid: number; gid: number } {
+export function buildUserIds(): { uid: number; gid: number } {
   const uid = process.geteuid?.() ?? 0
   const gid = process.getegid?.() ?? 0
   if (uid !== 0) return { uid, gid }

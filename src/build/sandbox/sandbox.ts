@@ -9,11 +9,11 @@ import { basename, join } from 'node:path'
 import { messageOf } from '../../base/errors.ts'
 import { removeTree } from '../../files/threads/remove-job.ts'
 import {
-  FORBIDDEN,
+  FORBIDDEN_METHOD_REASON,
   type BuildOutcome,
   type BuildSpec,
   type SandboxChoice,
-  type SandboxForbid,
+  type ForbiddenSandboxMethods,
 } from '../executor/executor-protocol.ts'
 import { HELPER_SOURCE, helperProgram } from './helper-program.ts'
 import { systemOfKernel } from '../probe/systems.ts'
@@ -51,12 +51,12 @@ export async function removeStale(dataDirectory: string): Promise<void> {
 /** Returns the strongest working sandbox method. `directory` is the sandbox directory. */
 export async function probeSandbox(
   deps: Omit<TrialDeps, 'sandbox'>,
-  { directory, forbid }: { readonly directory: string; readonly forbid?: SandboxForbid },
+  { directory, forbid }: { readonly directory: string; readonly forbid?: ForbiddenSandboxMethods },
 ): Promise<SandboxChoice> {
   const reasons: string[] = []
   for (const method of ['helper', 'bwrap', 'unshare'] as const) {
     if (forbid?.includes(method)) {
-      reasons.push(`${method}: ${FORBIDDEN}`)
+      reasons.push(`${method}: ${FORBIDDEN_METHOD_REASON}`)
       continue
     }
     try {

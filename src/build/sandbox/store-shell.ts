@@ -4,7 +4,7 @@
  */
 import { realpathSync } from 'node:fs'
 import { readElf } from '../../formats/elf.ts'
-import { Libraries } from '../../formats/libraries.ts'
+import { LibraryResolver } from '../../formats/libraries.ts'
 import { STORES } from '../../nix/store-path.ts'
 
 /** A file mount or symlink in the sandbox. */
@@ -31,7 +31,7 @@ export function shellFor(builder: string): readonly Place[] {
 
 /** The shell of this machine, with its loader and libraries; empty where they cannot be given to a build. */
 function ownShell(): Place[] {
-  const libraries = new Libraries()
+  const libraries = new LibraryResolver()
   const mounts: Place[] = []
   const open = [{ path: PLACE, rpaths: [] as readonly string[] }]
   for (let next = open.shift(); next !== undefined; next = open.shift()) {

@@ -6,15 +6,19 @@ import { join } from 'node:path'
 import { quote } from '../../base/quote.ts'
 import { CREDENTIALS_DIRECTORY, type BuildSpec } from '../executor/executor-protocol.ts'
 import type { HostLayout, SandboxMount } from './sandbox-layout.ts'
-import { credentialsInput, EMPTY_MODE, takeCredentials } from './credentials-script.ts'
-import { runScript, sealArgs } from './run-script.ts'
-import type { Inside, SandboxCommand } from './started-sandbox.ts'
+import {
+  credentialsInput,
+  CREDENTIALS_INITIAL_MODE,
+  writeCredentialsCommand,
+} from './credentials-script.ts'
+import { runScript, dropPrivilegesArgs } from './run-script.ts'
+import type { SandboxContents, SandboxCommand } from './sandbox-types.ts'
 
 export function unshareCommand(
   program: string,
   layout: HostLayout,
   spec: BuildSpec,
-  { places, inherited }: Inside,
+  { places, inherited }: SandboxContents,
 ): SandboxCommand {
   const asRoot = layout.uid !== process.geteuid?.()
   const inputs = new Set(spec.inputs.map((input) => input.path))
@@ -59,7 +63,7 @@ export function unshareCommand(
     ...(spec.network ? [] : ['ip link set lo up 2>/dev/null']),
     'ulimit -c 0',
     `cd ${quote(spec.cwd)} || fail chdir`,
-    sealArgs(layout, spec, asRoot).map(quote).join(' '),
+    dropPrivilegesArgs(layout, spec, asRoot).map(quote).join(' '),
     'exit $?',
   ]
   const namespaces = [
@@ -103,8 +107,8 @@ export function unshareCommand(
 
 /** Commands that write the credentials into the new root before it is entered. */
 const PLACE_CREDENTIALS = [
-  `mkdir -p .${CREDENTIALS_DIRECTORY} && mount -n -t tmpfs -o nosuid,nodev,noexec,mode=${EMPTY_MODE} credentials .${CREDENTIALS_DIRECTORY} || fail mount a tmpfs for the credentials`,
-  takeCredentials(`.${CREDENTIALS_DIRECTORY}`),
+  `mkdir -p .${CREDENTIALS_DIRECTORY} && mount -n -t tmpfs -o nosuid,nodev,noexec,mode=${CREDENTIALS_INITIAL_MODE} credentials .${CREDENTIALS_DIRECTORY} || fail mount a tmpfs for the credentials`,
+  writeCredentialsCommand(`.${CREDENTIALS_DIRECTORY}`),
 ] as const
 
 const parentOf = (path: string): string => path.slice(0, Math.max(1, path.lastIndexOf('/')))

@@ -1,6 +1,6 @@
 /** All slots of a worker. A job runs only in a slot whose lease names its node, user, session and shape. */
 import type { Logger } from 'pino'
-import { orLate } from '../../base/or-late.ts'
+import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import type { Derivation } from '../../wire/jobs/derivation.ts'
 import { shapeOf } from '../../wire/jobs/direct.ts'
 import type { SlotJob, SlotTerms } from '../../wire/work/slot-leases.ts'
@@ -15,7 +15,7 @@ import { Slot, type SlotDeps } from './slot.ts'
 const LEASE_WAIT_MS = 1_000
 
 /** The origin of a direct job. The node `holder` must be authenticated, and vouches for `user`. */
-export type Sender = Pick<SlotTerms, 'holder' | 'user' | 'session'>
+export type DirectJobSender = Pick<SlotTerms, 'holder' | 'user' | 'session'>
 
 export interface JobRunner {
   run(job: SentJob): Promise<SlotJob | undefined>
@@ -27,7 +27,7 @@ interface LeasedSlotsDeps extends Pick<SlotDeps, 'clock' | 'start' | 'hasUserlan
   readonly cancel: (attempts: readonly string[]) => void
 }
 
-const keyOf = ({ holder, user, session }: Sender, shape = ''): string =>
+const keyOf = ({ holder, user, session }: DirectJobSender, shape = ''): string =>
   JSON.stringify([holder, user, session, shape])
 
 export class LeasedSlots implements Disposable {
@@ -81,7 +81,7 @@ export class LeasedSlots implements Disposable {
   }
 
   /** The sender's slots for this derivation; undefined if it has no lease for it. */
-  async poolFor(sender: Sender, derivation: Derivation): Promise<JobRunner | undefined> {
+  async poolFor(sender: DirectJobSender, derivation: Derivation): Promise<JobRunner | undefined> {
     const shape = shapeOf(derivation)
     if (shape === undefined || this.#isDraining) return undefined
     const key = keyOf(sender, shape)
@@ -89,14 +89,17 @@ export class LeasedSlots implements Disposable {
       const { promise, resolve } = Promise.withResolvers<void>()
       const early = { key, resolve }
       this.#early.add(early)
-      await orLate(this.#deps.clock, promise, { limitMs: LEASE_WAIT_MS, late: undefined })
+      await withTimeoutFallback(this.#deps.clock, promise, {
+        limitMs: LEASE_WAIT_MS,
+        late: undefined,
+      })
       this.#early.delete(early)
     }
     return this.#pools.get(key)
   }
 
   /** Ends the sender's slots. Resolves when their finished jobs are reported. */
-  async release(sender: Sender): Promise<void> {
+  async release(sender: DirectJobSender): Promise<void> {
     const slots = [...this.#slots].filter(({ terms }) => keyOf(terms) === keyOf(sender))
     for (const slot of slots) slot.recall('the client released the slot')
     if (slots.length > 0) this.#reporter.flush()

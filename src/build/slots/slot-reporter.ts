@@ -2,9 +2,9 @@
 import type { Logger } from 'pino'
 import type * as z from 'zod'
 import type { Clock, Timer } from '../../base/clock.ts'
-import { orLate } from '../../base/or-late.ts'
+import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import { TokenBuckets } from '../../base/token-bucket.ts'
-import type { SlotJob, SlotsReported } from '../../wire/work/slot-leases.ts'
+import type { SlotJob, SlotReportResponse } from '../../wire/work/slot-leases.ts'
 import { HEARTBEAT_MS } from '../../wire/work/work-messages.ts'
 
 const REPORT_MS = 1_000
@@ -19,7 +19,7 @@ const UNREPORTED_MAX = 8_192
 const FINISHED_MAX = 256
 const RUNNING_MAX = 768
 
-type Answer = z.infer<typeof SlotsReported>
+type Answer = z.infer<typeof SlotReportResponse>
 /** Throws if the root does not take the report. */
 export type SendReport = (jobs: SlotJob[]) => Promise<Answer>
 
@@ -112,7 +112,10 @@ export class SlotReporter implements Disposable {
       if (!this.#hasFailed) log.info({ err: error }, 'jobs of slots were not reported')
       return undefined
     })
-    const answer = await orLate(clock, sending, { limitMs: ANSWER_MS_MAX, late: undefined })
+    const answer = await withTimeoutFallback(clock, sending, {
+      limitMs: ANSWER_MS_MAX,
+      late: undefined,
+    })
     this.#hasFailed = answer === undefined
     if (answer === undefined) return
     this.#pauseMs = Math.min(HEARTBEAT_MS, Math.max(REPORT_MS, answer.againMs))

@@ -2,7 +2,7 @@
 import type { Clock, Timer } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { orAborted } from '../../base/or-aborted.ts'
-import { orLate } from '../../base/or-late.ts'
+import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import { derivedId } from '../../base/random.ts'
 import { sha256 } from '../../wire/core/digest.ts'
 import type { Userland } from '../../wire/jobs/environment.ts'
@@ -14,7 +14,7 @@ import {
   type Lease,
 } from '../../wire/work/work-messages.ts'
 import type { Attempt } from '../attempt/attempt.ts'
-import { outcomeOfError } from '../attempt/ends.ts'
+import { outcomeOfError } from '../attempt/outcomes.ts'
 import { jobLeaseOf, type SentJob, type SlotLease } from './job-lease.ts'
 import type { SlotReporter } from './slot-reporter.ts'
 
@@ -41,7 +41,6 @@ export interface SlotDeps {
 }
 
 export class Slot {
-  /** The attempt that holds the slot. */
   readonly attempt: Attempt
   readonly terms: SlotTerms
   readonly #deps: SlotDeps
@@ -147,7 +146,7 @@ export class Slot {
       await orAborted(this.reported, signal)
       return { kind: 'returned', message }
     } catch (error) {
-      await orLate(clock, this.reported, { limitMs: LAST_REPORT_MS, late: undefined })
+      await withTimeoutFallback(clock, this.reported, { limitMs: LAST_REPORT_MS, late: undefined })
       return outcomeOfError(error, signal)
     }
   }

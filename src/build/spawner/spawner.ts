@@ -26,7 +26,6 @@ export interface SpawnedLog {
 export interface SpawnedEnd {
   readonly code: number | null
   readonly signal?: number
-  /** The lines that the sandbox reported. */
   readonly report: string
   /** Why there is no exit status: the process did not start, or the spawner died. */
   readonly problem?: string
@@ -63,7 +62,6 @@ export class SpawnedBuild {
   get over(): Promise<SpawnedEnd> {
     return this.#over.promise
   }
-  /** Whether the spawner has closed the log. */
   get isClosed(): boolean {
     return this.#isClosed
   }

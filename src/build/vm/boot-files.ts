@@ -6,7 +6,7 @@ import { formatSize } from '../../base/units.ts'
 import { cpioOf, fileEntry, MODE } from '../../formats/cpio.ts'
 import { KERNEL_BYTES_MAX } from '../../formats/kernel-image.ts'
 import { Hasher, type Digest } from '../../wire/core/digest.ts'
-import { BadKernel, type KernelFiles } from './kernel-files.ts'
+import { BadKernelError, type KernelFiles } from './kernel-files.ts'
 import { loadOrder, moduleIndex, readModules, readUnpacked } from './kernel-modules.ts'
 
 /** These limits apply to the modules that a guest loads at boot. */
@@ -27,7 +27,7 @@ export const BOOT_FILES = { kernel: 'kernel', initrd: 'initrd', index: 'module-i
 
 /**
  * `init` is the path of mesh-init. Returns the digest of the kernel, which covers its file, its drivers and the list of all
- * its modules. Throws BadKernel.
+ * its modules. Throws BadKernelError.
  */
 export async function writeBootFiles(
   directory: string,
@@ -41,7 +41,7 @@ export async function writeBootFiles(
   const image = join(root, files.image)
   const { size } = await stat(image)
   if (size > KERNEL_BYTES_MAX)
-    throw new BadKernel(
+    throw new BadKernelError(
       `/${files.image} has ${formatSize(size)}, the limit is ${formatSize(KERNEL_BYTES_MAX)}`,
     )
   const kernel = await readFile(image)

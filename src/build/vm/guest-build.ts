@@ -7,7 +7,7 @@ import type { BuildLimits } from '../executor/executor-protocol.ts'
 import type { Build, BuildEnd, BuildOutcome, BuildSpec, Isolator } from '../executor/executor.ts'
 import { guestOutcome } from './guest-report.ts'
 import { diskOf } from './guest-size.ts'
-import { BadKernel } from './kernel-files.ts'
+import { BadKernelError } from './kernel-files.ts'
 import { LaunchFailed, takeReport } from './launches.ts'
 
 /** The build spec of QEMU's launcher. The files that it names are kept until it is disposed. */
@@ -88,7 +88,7 @@ export class GuestBuild implements Build {
   #endOf(error: unknown): BuildEnd {
     if (this.#abort.signal.aborted) return { kind: 'cancelled' }
     if (error instanceof LaunchFailed && error.end.kind === 'crashed') return error.end
-    if (error instanceof BadKernel && this.#spec.guest?.kernel.kind === 'tree')
+    if (error instanceof BadKernelError && this.#spec.guest?.kernel.kind === 'tree')
       return { kind: 'crashed', message: `its kernel cannot be booted: ${error.message}` }
     return { kind: 'infrastructure', message: messageOf(error) }
   }

@@ -6,17 +6,17 @@ import { join } from 'node:path'
 import { FIFO_NAME } from '../../jobserver/jobserver.ts'
 import { jobserverVariables, type MakeStyle } from '../../jobserver/make-style.ts'
 import type { BuildInput, BuildSpec } from '../executor/executor.ts'
-import { DESCRIPTORS } from '../jobserver/build-jobs.ts'
-import { helperWords } from '../sandbox/helper-command.ts'
+import { JOBSERVER_FDS } from '../jobserver/build-jobs.ts'
+import { encodeSandboxSpec } from '../sandbox/helper-command.ts'
 import {
-  CONTROL,
+  CONTROL_DIRECTORY,
   INNER_ID,
-  placesOf,
+  sandboxMountsOf,
   type HostLayout,
   type SandboxMount,
 } from '../sandbox/sandbox-layout.ts'
-import type { Disk, Shape } from './guest-size.ts'
-import { AT } from './qemu-command.ts'
+import type { Disk, GuestSize } from './guest-size.ts'
+import { LAUNCHER_PATHS } from './qemu-command.ts'
 
 /** Paths in the guest. The first three must match guest/mesh-init.c. */
 const IN_GUEST = { share: '/share', disk: '/disk', control: '/control', root: '/new' }
@@ -28,23 +28,27 @@ const PROXY_VARIABLE = /^(?:https?|ftp|all)_proxy$/i
 const LOOPBACK_HOST = /(?<=^|\/\/|@)(?:localhost|127\.0\.0\.1)(?=[:/]|$)/
 
 export interface GuestJob {
-  /** Host files to mount under `AT.share`. */
+  /** Host files to mount under `LAUNCHER_PATHS.share`. */
   readonly inputs: readonly BuildInput[]
   /** Generated files of the shared directory: content by name. */
   readonly files: ReadonlyMap<string, string>
 }
 
-export const ownerOf = ({ guest }: BuildSpec): number => (guest?.isRoot === true ? 0 : INNER_ID)
+export const guestUidOf = ({ guest }: BuildSpec): number => (guest?.isRoot === true ? 0 : INNER_ID)
 
 export function guestJobOf(
   host: HostLayout,
   spec: BuildSpec,
-  { shape, disk, style }: { readonly shape: Shape; readonly disk: Disk; readonly style: MakeStyle },
+  {
+    shape,
+    disk,
+    style,
+  }: { readonly shape: GuestSize; readonly disk: Disk; readonly style: MakeStyle },
 ): GuestJob {
   const share = new Share()
-  const owner = ownerOf(spec)
+  const owner = guestUidOf(spec)
   const layout = { ...host, uid: owner, gid: owner, root: IN_GUEST.root }
-  const jobserver = { path: `/build/${CONTROL}/${FIFO_NAME}`, descriptors: DESCRIPTORS }
+  const jobserver = { path: `/build/${CONTROL_DIRECTORY}/${FIFO_NAME}`, descriptors: JOBSERVER_FDS }
   const control =
     spec.jobs === undefined || spec.store !== undefined
       ? {}
@@ -62,7 +66,7 @@ export function guestJobOf(
     // The launcher serves the credentials from its own sandbox, so they are never on disk.
     credentials: undefined,
   }
-  const places = placesOf(layout, inGuest, IN_GUEST.control).map((place, at) =>
+  const places = sandboxMountsOf(layout, inGuest, IN_GUEST.control).map((place, at) =>
     placeInGuest(share, place, at),
   )
   for (const [at, [name, content]] of Object.entries(spec.store?.files ?? {}).entries())
@@ -72,7 +76,7 @@ export function guestJobOf(
       at: join(spec.cwd, name),
     })
   const inherited = style === 'descriptors' ? jobserver.path : undefined
-  const words = ['parent', '1', ...helperWords(layout, inGuest, { places, inherited }), '']
+  const words = ['parent', '1', ...encodeSandboxSpec(layout, inGuest, { places, inherited }), '']
   share.write('job', words.join('\0'))
   const keeps = Number(spec.guest?.keepsFailed === true)
   share.write(
@@ -102,7 +106,7 @@ class Share implements GuestJob {
   readonly files = new Map<string, string>()
 
   add(name: string, kind: 'dir' | 'file', hostPath: string): string {
-    this.inputs.push({ path: `${AT.share}/${name}`, source: { kind, hostPath } })
+    this.inputs.push({ path: `${LAUNCHER_PATHS.share}/${name}`, source: { kind, hostPath } })
     return `${IN_GUEST.share}/${name}`
   }
 

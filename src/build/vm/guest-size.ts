@@ -18,21 +18,21 @@ const DISK_FACTOR = 1.15
 const DISK_MARGIN_BYTES = 64 * MIB
 
 /** The memory of a guest with QEMU, its launcher, and their page tables. */
-export const hostBytesOf = ({ memoryBytes }: Shape): number =>
+export const hostBytesOf = ({ memoryBytes }: GuestSize): number =>
   Math.ceil(memoryBytes * (1 + 1 / 64)) + 384 * MIB
 /** Host disk use per byte of output. Outputs briefly exist twice: in the guest's disk, and unpacked. */
 export const HOST_BYTES_PER_DISK_BYTE = 1 + DISK_FACTOR
 
 /** The size of a VM. Guests with the same size and kernel start from the same snapshot. */
-export interface Shape {
+export interface GuestSize {
   readonly cpus: number
   readonly memoryBytes: number
 }
 
-export function shapeOf(
+export function guestSizeOf(
   { jobs = 1, memoryLimitBytes, guest }: Pick<BuildSpec, 'jobs' | 'memoryLimitBytes' | 'guest'>,
-  worker: Shape,
-): Shape {
+  worker: GuestSize,
+): GuestSize {
   const cpus = Math.min(jobs, CPUS_MAX)
   const shareBytes = cpus * Math.min(MEMORY_PER_CPU_BYTES, worker.memoryBytes / worker.cpus)
   const withKernel = (bytes: number): number =>

@@ -12,19 +12,25 @@ import { trialEndOf } from '../jobserver/run-trial.ts'
 import type { HostLayout } from '../sandbox/sandbox-layout.ts'
 import { BOOT_FILES, writeBootFiles } from './boot-files.ts'
 import { GuestBuild, type Launcher } from './guest-build.ts'
-import { guestJobOf, ownerOf } from './guest-job.ts'
-import { diskOf, shapeOf, type Shape } from './guest-size.ts'
-import { BadKernel, findKernel, type KernelFiles } from './kernel-files.ts'
+import { guestJobOf, guestUidOf } from './guest-job.ts'
+import { diskOf, guestSizeOf, type GuestSize } from './guest-size.ts'
+import { BadKernelError, findKernel, type KernelFiles } from './kernel-files.ts'
 import {
   bootInputs,
   fileInput,
   launcherSpec,
-  outcomeOf,
+  runBuildToOutcome,
   runLauncher,
   STEP_LIMITS,
 } from './launches.ts'
-import { AT, bootCommand, jobCommand, SNAPSHOT_FILES, type Hypervisor } from './qemu-command.ts'
-import { SharedDirectories, type Held } from './shared-directories.ts'
+import {
+  LAUNCHER_PATHS,
+  bootCommand,
+  jobCommand,
+  SNAPSHOT_FILES,
+  type Hypervisor,
+} from './qemu-command.ts'
+import { SharedDirectories, type SharedDirectoryRef } from './shared-directories.ts'
 
 /** Maximum number of cached kernels, at about 20 MiB of disk each. */
 const KERNELS_MAX = 8
@@ -46,7 +52,7 @@ export interface Kernel {
 
 /** A kernel with its boot files, and the root directory that has its modules. */
 export interface BootKernel {
-  readonly held: Held<Kernel>
+  readonly held: SharedDirectoryRef<Kernel>
   readonly root: string
 }
 
@@ -59,7 +65,7 @@ export interface GuestsDeps {
   readonly sandbox: Isolator
   readonly layout: HostLayout
   /** The resources that the worker has for all its builds. */
-  readonly capacity: () => Shape
+  readonly capacity: () => GuestSize
 }
 
 export class Guests implements AsyncDisposable {
@@ -82,7 +88,7 @@ export class Guests implements AsyncDisposable {
     )
   }
 
-  /** Prepares the boot files of the kernel in `root`, cached by `key`, which identifies its content. Throws BadKernel. */
+  /** Prepares the boot files of the kernel in `root`, cached by `key`, which identifies its content. Throws BadKernelError. */
   async kernelIn(
     { guest, init }: Pick<Hypervisor, 'guest' | 'init'>,
     {
@@ -94,9 +100,9 @@ export class Guests implements AsyncDisposable {
   ): Promise<BootKernel> {
     const make = async (path: string, making: AbortSignal): Promise<Kernel> => {
       const found = files ?? (await findKernel(root))
-      if (found === undefined) throw new BadKernel('the image has no /boot/vmlinuz-VERSION')
+      if (found === undefined) throw new BadKernelError('the image has no /boot/vmlinuz-VERSION')
       if (found.system !== guest.system)
-        throw new BadKernel(
+        throw new BadKernelError(
           `/${found.image} is for ${found.system}, and the build for ${guest.system}`,
         )
       const digest = await writeBootFiles(path, { root, files: found, init }, making)
@@ -105,7 +111,7 @@ export class Guests implements AsyncDisposable {
     return { root, held: await this.#kernels.take(`${guest.system} ${key}`, make, signal) }
   }
 
-  /** Throws BadKernel and LaunchFailed. */
+  /** Throws BadKernelError and LaunchFailed. */
   async launcherOf(
     host: GuestHost,
     spec: BuildSpec,
@@ -114,7 +120,7 @@ export class Guests implements AsyncDisposable {
     using stack = new DisposableStack()
     const kernel = await this.#kernelOf(host, spec, signal)
     stack.use(kernel.held)
-    const [shape, disk] = [shapeOf(spec, this.#deps.capacity()), diskOf(spec)]
+    const [shape, disk] = [guestSizeOf(spec, this.#deps.capacity()), diskOf(spec)]
     const isOwnKernel = spec.guest?.kernel.kind === 'own'
     const snapshot = host.hasSnapshots
       ? stack.use(await this.#snapshotOf(host, { kernel, shape, isOwnKernel }, signal))
@@ -125,7 +131,7 @@ export class Guests implements AsyncDisposable {
     const launcher = launcherSpec(host, shape, {
       ...{ attempt, directory, network, limits, jobs, isHard, credentials },
       diskLimitBytes: spec.diskLimitBytes,
-      argv: jobCommand(host, shape, { disk, owner: ownerOf(spec), network, isShell }),
+      argv: jobCommand(host, shape, { disk, owner: guestUidOf(spec), network, isShell }),
       inputs: [
         ...bootInputs(kernel.held.path),
         ...(snapshot === undefined ? [] : snapshotInputs(snapshot.path)),
@@ -167,9 +173,9 @@ export class Guests implements AsyncDisposable {
 
   #snapshotOf(
     host: Hypervisor,
-    of: { readonly kernel: BootKernel; readonly shape: Shape; readonly isOwnKernel: boolean },
+    of: { readonly kernel: BootKernel; readonly shape: GuestSize; readonly isOwnKernel: boolean },
     signal: AbortSignal,
-  ): Promise<Held<void>> {
+  ): Promise<SharedDirectoryRef<void>> {
     const { kernel, shape, isOwnKernel } = of
     const boot = async (directory: string, booting: AbortSignal): Promise<void> => {
       using files = kernel.held.share()
@@ -189,7 +195,7 @@ export class Guests implements AsyncDisposable {
         sizeBytes += 512 * found.blocks
       }
       if (sizeBytes > SNAPSHOT_BYTES_MAX + shape.memoryBytes * SNAPSHOT_SHARE_MAX)
-        throw new BadKernel(
+        throw new BadKernelError(
           `it has filled ${formatSize(sizeBytes)} of memory before its init was ready`,
         )
     }
@@ -219,7 +225,7 @@ export class Guests implements AsyncDisposable {
           ...{ ...trial, ...place, jobs, memoryLimitBytes, guest, mayRunMake: false },
           ...{ limits: PROBE_LIMITS, diskLimitBytes: TRIAL_DISK_BYTES },
         }
-        return await trialEndOf(await outcomeOf(guests, whole, signal), place.directory)
+        return await trialEndOf(await runBuildToOutcome(guests, whole, signal), place.directory)
       })
     for (;;)
       try {
@@ -239,20 +245,23 @@ export class Guests implements AsyncDisposable {
         const path = join(directory, 'share', name)
         await writeFile(path, content, { mode: 0o600 })
         await chown(path, uid, gid)
-        return fileInput(`${AT.share}/${name}`, path)
+        return fileInput(`${LAUNCHER_PATHS.share}/${name}`, path)
       }),
     )
   }
 }
 
 const snapshotInputs = (directory: string): BuildInput[] =>
-  SNAPSHOT_FILES.map((name) => fileInput(AT[name], join(directory, 'out', name)))
+  SNAPSHOT_FILES.map((name) => fileInput(LAUNCHER_PATHS[name], join(directory, 'out', name)))
 
 function moduleInputs({ held, root }: BootKernel): BuildInput[] {
   const { modules } = held.value.files
   if (modules === undefined) return []
   return [
-    fileInput(`${AT.share}/${BOOT_FILES.index}`, join(held.path, BOOT_FILES.index)),
-    { path: `${AT.share}/modules`, source: { kind: 'dir', hostPath: join(root, modules) } },
+    fileInput(`${LAUNCHER_PATHS.share}/${BOOT_FILES.index}`, join(held.path, BOOT_FILES.index)),
+    {
+      path: `${LAUNCHER_PATHS.share}/modules`,
+      source: { kind: 'dir', hostPath: join(root, modules) },
+    },
   ]
 }

@@ -7,7 +7,7 @@ import { KERNEL_HEAD_BYTES, KERNEL_NAME, kernelSystemOf } from '../../formats/ke
 const MODULE_PLACES = ['usr/lib/modules', 'lib/modules']
 
 /** An error that is blamed on the guest kernel, not on the worker. */
-export class BadKernel extends Error {}
+export class BadKernelError extends Error {}
 
 /** A kernel's files. The paths are relative to the root, with symlinks resolved. */
 export interface KernelFiles {
@@ -35,7 +35,7 @@ async function pathsIn(root: string, path: string): Promise<string[]> {
   return (await readdir(join(root, inner))).map((name) => join(inner, name))
 }
 
-/** The kernel of the `preferred` version, else the newest one; undefined for none. Throws BadKernel. */
+/** The kernel of the `preferred` version, else the newest one; undefined for none. Throws BadKernelError. */
 export async function findKernel(
   root: string,
   preferred?: string,
@@ -78,5 +78,5 @@ async function systemOf(root: string, image: string): Promise<string> {
   const { buffer } = await file.read({ buffer: Buffer.alloc(KERNEL_HEAD_BYTES) })
   const system = kernelSystemOf(buffer)
   if (system !== undefined) return system
-  throw new BadKernel(`/${image} is no Linux kernel for x86_64 or aarch64`)
+  throw new BadKernelError(`/${image} is no Linux kernel for x86_64 or aarch64`)
 }

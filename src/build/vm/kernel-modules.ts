@@ -5,7 +5,7 @@ import { basename, join, relative } from 'node:path'
 import { hasCode, messageOf } from '../../base/errors.ts'
 import { formatSize } from '../../base/units.ts'
 import { openArchive } from '../../formats/open-archive.ts'
-import { BadKernel, resolveIn } from './kernel-files.ts'
+import { BadKernelError, resolveIn } from './kernel-files.ts'
 
 const MODULES_MAX = 20_000
 const FILE_BYTES_MAX = 128 * 1024 * 1024
@@ -26,14 +26,13 @@ export interface KernelModule {
   /** Excludes aliases with a colon, which are for hardware that no guest has. */
   readonly aliases: readonly string[]
 }
-/** Kernel modules by name. */
 export type KernelModules = ReadonlyMap<string, KernelModule>
 
 /** Normalizes a module name. The kernel treats `-` and `_` as equal. */
 const plain = (name: string): string => name.replaceAll('-', '_')
 const nameOf = (path: string): string => plain(basename(path).replace(MODULE_FILE, ''))
 
-/** The bytes of a file below `directory`, decompressed; undefined where there is none. Throws BadKernel. */
+/** The bytes of a file below `directory`, decompressed; undefined where there is none. Throws BadKernelError. */
 export async function readUnpacked(
   directory: string,
   path: string,
@@ -48,18 +47,18 @@ export async function readUnpacked(
     for await (const piece of openArchive(source)) {
       sizeBytes += piece.byteLength
       if (sizeBytes > sizeBytesMax)
-        throw new BadKernel(`${path} has more than ${formatSize(sizeBytesMax)}`)
+        throw new BadKernelError(`${path} has more than ${formatSize(sizeBytesMax)}`)
       pieces.push(piece)
     }
   } catch (error) {
-    throw hasCode(error, 'MESH0207') ? new BadKernel(`${path}: ${messageOf(error)}`) : error
+    throw hasCode(error, 'MESH0207') ? new BadKernelError(`${path}: ${messageOf(error)}`) : error
   } finally {
     source.destroy()
   }
   return Buffer.concat(pieces)
 }
 
-/** Reads depmod's lists, or each module file if a merely unpacked package has none. Throws BadKernel. */
+/** Reads depmod's lists, or each module file if a merely unpacked package has none. Throws BadKernelError. */
 export async function readModules(directory: string, signal: AbortSignal): Promise<KernelModules> {
   const dependencies = await readUnpacked(directory, 'modules.dep', LIST_BYTES_MAX)
   const aliases = await readUnpacked(directory, 'modules.alias', LIST_BYTES_MAX)
@@ -89,7 +88,7 @@ export async function readModules(directory: string, signal: AbortSignal): Promi
 }
 
 function checkLimit(what: string, count: number, most: number): void {
-  if (count > most) throw new BadKernel(`it has more than ${most} ${what}`)
+  if (count > most) throw new BadKernelError(`it has more than ${most} ${what}`)
 }
 
 function listedModules(dependencies: string, aliases: string): KernelModules {
@@ -143,7 +142,7 @@ function modinfoOf(elf: Buffer): string {
   return ''
 }
 
-/** Returns the named modules and their dependencies in load order. Throws BadKernel for more than `countMax`. */
+/** Returns the named modules and their dependencies in load order. Throws BadKernelError for more than `countMax`. */
 export function loadOrder(
   modules: KernelModules,
   names: readonly string[],
@@ -155,7 +154,7 @@ export function loadOrder(
     const found = modules.get(name)
     if (found === undefined || seen.has(name)) return
     if (seen.add(name).size > countMax)
-      throw new BadKernel(`it needs more than ${countMax} modules to boot`)
+      throw new BadKernelError(`it needs more than ${countMax} modules to boot`)
     for (const needed of found.depends) add(needed)
     ordered.push(found)
   }

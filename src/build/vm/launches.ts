@@ -12,8 +12,8 @@ import type {
 } from '../executor/executor.ts'
 import { BOOT_FILES } from './boot-files.ts'
 import { launchFailure, REPORT_FILE } from './guest-report.ts'
-import { hostBytesOf, type Shape } from './guest-size.ts'
-import { AT, BOOT_SECONDS, type Hypervisor } from './qemu-command.ts'
+import { hostBytesOf, type GuestSize } from './guest-size.ts'
+import { LAUNCHER_PATHS, BOOT_SECONDS, type Hypervisor } from './qemu-command.ts'
 
 const REPORT_BYTES_MAX = 256 * 1024
 /** Backstop timeout of a launcher run. The launcher itself times out earlier, and prints the console. */
@@ -37,15 +37,14 @@ export const fileInput = (path: string, hostPath: string): BuildInput => ({
   source: { kind: 'file', hostPath },
 })
 
-/** The inputs for the boot files in `directory`. */
 export const bootInputs = (directory: string): BuildInput[] => [
-  fileInput(AT.kernel, join(directory, BOOT_FILES.kernel)),
-  fileInput(AT.initrd, join(directory, BOOT_FILES.initrd)),
+  fileInput(LAUNCHER_PATHS.kernel, join(directory, BOOT_FILES.kernel)),
+  fileInput(LAUNCHER_PATHS.initrd, join(directory, BOOT_FILES.initrd)),
 ]
 
 type Launch = Pick<BuildSpec, 'attempt' | 'directory' | 'argv' | 'inputs'> & Partial<BuildSpec>
 
-export function launcherSpec(hypervisor: Hypervisor, shape: Shape, launch: Launch): BuildSpec {
+export function launcherSpec(hypervisor: Hypervisor, shape: GuestSize, launch: Launch): BuildSpec {
   return {
     isolation: 'namespace',
     isLauncher: true,
@@ -56,7 +55,7 @@ export function launcherSpec(hypervisor: Hypervisor, shape: Shape, launch: Launc
     limits: STEP_LIMITS,
     memoryLimitBytes: hostBytesOf(shape),
     ...launch,
-    inputs: [fileInput(AT.launcher, hypervisor.launcher), ...launch.inputs],
+    inputs: [fileInput(LAUNCHER_PATHS.launcher, hypervisor.launcher), ...launch.inputs],
   }
 }
 
@@ -77,12 +76,12 @@ export async function runLauncher(
   spec: BuildSpec,
   { isOwnKernel, signal }: { readonly isOwnKernel: boolean; readonly signal: AbortSignal },
 ): Promise<void> {
-  const { end } = await outcomeOf(sandbox, spec, signal)
+  const { end } = await runBuildToOutcome(sandbox, spec, signal)
   const failure = launchFailure(end, await takeReport(spec.directory), { isOwnKernel })
-  if (failure !== undefined) throw new LaunchFailed(failure, await logIn(spec.directory))
+  if (failure !== undefined) throw new LaunchFailed(failure, await readAttemptLog(spec.directory))
 }
 
-export async function outcomeOf(
+export async function runBuildToOutcome(
   isolator: Isolator,
   spec: BuildSpec,
   signal: AbortSignal,
@@ -98,5 +97,5 @@ export async function outcomeOf(
 }
 
 /** Reads the log in an attempt directory; empty if there is none. */
-export const logIn = (directory: string): Promise<Uint8Array> =>
+export const readAttemptLog = (directory: string): Promise<Uint8Array> =>
   readFile(join(directory, 'log')).catch(() => new Uint8Array())

@@ -1,9 +1,9 @@
 /** Builds the command lines of host/mesh-vm.c, including QEMU's arguments and QMP steps. Pure. */
 import type { GuestSystem } from './guest-systems.ts'
-import type { Disk, Shape } from './guest-size.ts'
+import type { Disk, GuestSize } from './guest-size.ts'
 
 /** Where the launcher finds its files in its sandbox. */
-export const AT = {
+export const LAUNCHER_PATHS = {
   launcher: '/build/vm/mesh-vm',
   kernel: '/build/vm/kernel',
   initrd: '/build/vm/initrd',
@@ -11,7 +11,6 @@ export const AT = {
   state: '/build/vm/state',
   share: '/build/share',
 } as const
-/** The files of a snapshot, which are the outputs of a boot. */
 export const SNAPSHOT_FILES = ['memory', 'state'] as const
 
 /** The descriptors that host/qemu.c passes to QEMU. */
@@ -60,14 +59,14 @@ const WITHOUT_MEMORY = send('migrate-set-capabilities', {
 const MIGRATED = ['event', '"status": "completed"']
 
 /** Returns the command that starts QEMU without a kernel, to check that it supports the machine type. */
-export const checkCommand = (hypervisor: Hypervisor, shape: Shape): string[] =>
+export const checkCommand = (hypervisor: Hypervisor, shape: GuestSize): string[] =>
   commandOf(hypervisor, { memory: shape.memoryBytes, patience: SILENT_SECONDS }, HELLO, [
     ...machineOf(hypervisor, shape),
     '-S',
   ])
 
 /** Boots a guest, and saves it when it is ready for a job. */
-export function bootCommand(hypervisor: Hypervisor, shape: Shape): string[] {
+export function bootCommand(hypervisor: Hypervisor, shape: GuestSize): string[] {
   const options = { ...bootOptions(hypervisor, shape), save: '/build/out/memory' }
   const save = [...send('stop'), ...send('migrate', { uri: 'exec:cat >/build/out/state' })]
   const steps = [...HELLO, ...WITHOUT_MEMORY, ...READY, ...save, ...MIGRATED]
@@ -78,17 +77,17 @@ export function bootCommand(hypervisor: Hypervisor, shape: Shape): string[] {
 }
 
 /** Runs a job. QEMU cannot save a guest with a shared file system, so the devices of the job are plugged in afterwards. */
-export function jobCommand(hypervisor: Hypervisor, shape: Shape, run: GuestRun): string[] {
+export function jobCommand(hypervisor: Hypervisor, shape: GuestSize, run: GuestRun): string[] {
   const { hasSnapshots, mke2fs } = hypervisor
   const { disk, owner, network, isShell } = run
   const options = {
     ...(hasSnapshots
-      ? { memory: shape.memoryBytes, restore: AT.memory, patience: SILENT_SECONDS }
+      ? { memory: shape.memoryBytes, restore: LAUNCHER_PATHS.memory, patience: SILENT_SECONDS }
       : bootOptions(hypervisor, shape)),
     ...{ disk: disk.sizeBytes, 'disk-limit': disk.limitBytes, mke2fs, owner },
     ...(isShell && { shell: 'yes' }),
   }
-  const load = send('migrate-incoming', { uri: `exec:cat ${AT.state}` })
+  const load = send('migrate-incoming', { uri: `exec:cat ${LAUNCHER_PATHS.state}` })
   const start = hasSnapshots ? [...WITHOUT_MEMORY, ...load, ...MIGRATED, ...send('cont')] : READY
   return commandOf(
     hypervisor,
@@ -138,7 +137,7 @@ const commandOf = (
   steps: readonly string[],
   qemu: readonly string[],
 ): string[] => [
-  AT.launcher,
+  LAUNCHER_PATHS.launcher,
   ...hostCpus.flatMap((cpu) => ['cpu', String(cpu)]),
   ...Object.entries(options).flatMap(([name, value]) => [name, String(value)]),
   ...['--', ...steps, '--', ...qemu],
@@ -147,7 +146,7 @@ const commandOf = (
 const isEmulatedX86 = ({ guest, isAccelerated }: Hypervisor): boolean =>
   guest.arch === 'x64' && !isAccelerated
 
-const bootOptions = (hypervisor: Hypervisor, { memoryBytes }: Shape): Options => ({
+const bootOptions = (hypervisor: Hypervisor, { memoryBytes }: GuestSize): Options => ({
   memory: memoryBytes,
   patience: BOOT_SECONDS,
   ...(isEmulatedX86(hypervisor) && { counter: 'yes' }),
@@ -155,7 +154,7 @@ const bootOptions = (hypervisor: Hypervisor, { memoryBytes }: Shape): Options =>
 
 function machineOf(
   { qemu, guest, isAccelerated }: Hypervisor,
-  { cpus, memoryBytes }: Shape,
+  { cpus, memoryBytes }: GuestSize,
 ): string[] {
   return [
     ...[qemu, '-nodefaults', '-no-user-config', '-no-reboot', '-display', 'none'],
@@ -180,5 +179,12 @@ function kernelOf(hypervisor: Hypervisor): string[] {
     ...(hypervisor.isAccelerated ? [] : ['mitigations=off init_on_alloc=0']),
     ...(isEmulatedX86(hypervisor) ? ['tsc=reliable'] : []),
   ]
-  return ['-kernel', AT.kernel, '-initrd', AT.initrd, '-append', options.join(' ')]
+  return [
+    '-kernel',
+    LAUNCHER_PATHS.kernel,
+    '-initrd',
+    LAUNCHER_PATHS.initrd,
+    '-append',
+    options.join(' '),
+  ]
 }

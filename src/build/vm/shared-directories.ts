@@ -5,11 +5,11 @@ import { orAborted } from '../../base/or-aborted.ts'
 import { removeTree } from '../../files/threads/remove-job.ts'
 
 /** A reference that keeps a directory from being evicted until it is disposed. */
-export interface Held<T> extends Disposable {
+export interface SharedDirectoryRef<T> extends Disposable {
   readonly path: string
   readonly value: T
   /** Returns another reference to the same directory. */
-  share(): Held<T>
+  share(): SharedDirectoryRef<T>
 }
 
 interface Entry<T> {
@@ -39,7 +39,7 @@ export class SharedDirectories<T> implements AsyncDisposable {
     key: string,
     make: (path: string, signal: AbortSignal) => Promise<T>,
     signal: AbortSignal,
-  ): Promise<Held<T>> {
+  ): Promise<SharedDirectoryRef<T>> {
     const entry = this.#entries.get(key) ?? this.#begin(make)
     this.#entries.delete(key)
     this.#entries.set(key, entry)
@@ -63,9 +63,9 @@ export class SharedDirectories<T> implements AsyncDisposable {
     return use
   }
 
-  #held(entry: Entry<T>, value: T): Held<T> {
+  #held(entry: Entry<T>, value: T): SharedDirectoryRef<T> {
     const use = this.#use(entry)
-    const share = (): Held<T> => this.#held(entry, value)
+    const share = (): SharedDirectoryRef<T> => this.#held(entry, value)
     return { path: entry.path, value, share, [Symbol.dispose]: () => use[Symbol.dispose]() }
   }
 

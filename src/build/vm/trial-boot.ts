@@ -3,16 +3,16 @@ import { dirname } from 'node:path'
 import { messageOf } from '../../base/errors.ts'
 import { LogDecoder } from '../../wire/logs/log-record.ts'
 import type { Isolator } from '../executor/executor.ts'
-import type { Ability } from '../probe/known.ts'
+import type { Ability } from '../probe/machine-property.ts'
 import type { VmOffer } from '../probe/vm-offer.ts'
-import type { VmParts } from '../probe/vm-parts.ts'
+import type { VmPrerequisites } from '../probe/vm-prerequisites.ts'
 import { findProgram } from '../../install/c-program.ts'
 import { TRIAL_DISK_BYTES, type GuestHost, type Guests } from './guests.ts'
 import {
   LaunchFailed,
   launcherSpec,
-  logIn,
-  outcomeOf,
+  readAttemptLog,
+  runBuildToOutcome,
   runLauncher,
   STEP_LIMITS,
 } from './launches.ts'
@@ -39,7 +39,7 @@ export interface Trial extends Pick<VmOffer, 'why' | 'hasFailed'> {
 /** Finds the fastest working mode: KVM over emulation, and snapshots over booting each job. Throws only on abort. */
 export async function tryGuests(
   deps: TrialDeps,
-  parts: VmParts,
+  parts: VmPrerequisites,
   signal: AbortSignal,
 ): Promise<Trial> {
   const { guest, qemu, mke2fs, kernel, lack, stamp } = parts
@@ -118,7 +118,7 @@ function tryHost(
       await runLauncher(sandbox, spec, { isOwnKernel: true, signal })
       return undefined
     }
-    const { end } = await outcomeOf(
+    const { end } = await runBuildToOutcome(
       { start: (spec) => guests.start(host, spec) },
       {
         ...place,
@@ -140,7 +140,7 @@ function tryHost(
       signal,
     )
     if (end.kind === 'exited' && end.code === 0) return undefined
-    throw new LaunchFailed(end, await logIn(place.directory))
+    throw new LaunchFailed(end, await readAttemptLog(place.directory))
   })
 }
 

@@ -4,11 +4,12 @@
  */
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { ifThere } from '../../io/fs/if-there.ts'
+import { ifAccessible } from '../../io/fs/if-accessible.ts'
 
 /** Returns the allowed CPUs of the type with the highest total capacity; none if there is only one type. */
 export function uniformCpus(root = '/'): number[] {
-  const read = (path: string): string => ifThere(() => readFileSync(join(root, path), 'utf8')) ?? ''
+  const read = (path: string): string =>
+    ifAccessible(() => readFileSync(join(root, path), 'utf8')) ?? ''
   const ofCpu = (cpu: number, name: string): string =>
     read(`sys/devices/system/cpu/cpu${cpu}/${name}`)
   const ranges =

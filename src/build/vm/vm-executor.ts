@@ -4,19 +4,19 @@ import { join } from 'node:path'
 import { removeTree } from '../../files/threads/remove-job.ts'
 import type { Build, BuildSpec, Executor, Isolator } from '../executor/executor.ts'
 import { RefusedBuild } from '../executor/refused-build.ts'
-import type { Ability } from '../probe/known.ts'
+import type { Ability } from '../probe/machine-property.ts'
 import type { VmOffer } from '../probe/vm-offer.ts'
-import type { VmParts } from '../probe/vm-parts.ts'
+import type { VmPrerequisites } from '../probe/vm-prerequisites.ts'
 import { readHostLayout } from '../sandbox/sandbox-layout.ts'
 import { sandboxDirectory } from '../sandbox/sandbox.ts'
 import type { Launcher } from './guest-build.ts'
-import type { Shape } from './guest-size.ts'
+import type { GuestSize } from './guest-size.ts'
 import { Guests, type GuestHost } from './guests.ts'
 import { tryGuests } from './trial-boot.ts'
 
 interface VmExecutorDeps {
   readonly executor: Pick<Executor, 'start' | 'sandbox'>
-  readonly capacity: () => Shape
+  readonly capacity: () => GuestSize
 }
 
 export class VmExecutor implements Isolator, AsyncDisposable {
@@ -45,7 +45,7 @@ export class VmExecutor implements Isolator, AsyncDisposable {
   }
 
   /** Tests VMs of one system, and enables them with the configuration that worked. Throws only on abort. */
-  async offer(parts: VmParts, kvm: Ability, signal: AbortSignal): Promise<VmOffer> {
+  async offer(parts: VmPrerequisites, kvm: Ability, signal: AbortSignal): Promise<VmOffer> {
     const { system } = parts.guest
     const { method, reasons } = this.#executor.sandbox
     if (method === 'none') return { system, why: `QEMU needs a sandbox: ${reasons.at(-1)}` }

@@ -8,8 +8,8 @@ import { openClient, type Client } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import { findNodeFile, findSocket } from '../../client/remote/find-socket.ts'
-import { fetchCache } from './ask-root.ts'
-import { isPlain, originOf, parseOrigin } from './origin.ts'
+import { fetchCache } from './cache-queries.ts'
+import { isPlainHttp, originOf, parseOrigin } from './origin.ts'
 import type { SetupTool } from './tool-settings.ts'
 
 /**
@@ -21,7 +21,7 @@ export async function findOrigin(
   args: Arguments,
   { tool, name }: { readonly tool: SetupTool; readonly name: string },
 ): Promise<string | undefined> {
-  const fits = (origin: string): boolean => tool !== 'ccache' || isPlain(origin)
+  const fits = (origin: string): boolean => tool !== 'ccache' || isPlainHttp(origin)
   const given = args.text('url')
   if (given !== undefined) {
     const origin = originOf('--url', given)

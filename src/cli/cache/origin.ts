@@ -23,4 +23,4 @@ export function originOf(source: string, text: string): string {
   )
 }
 
-export const isPlain = (origin: string): boolean => origin.startsWith('http:')
+export const isPlainHttp = (origin: string): boolean => origin.startsWith('http:')

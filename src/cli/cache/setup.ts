@@ -2,7 +2,7 @@
 import { MeshError } from '../../base/errors.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
-import { cacheNameOf } from './ask-root.ts'
+import { cacheNameOf } from './cache-queries.ts'
 import { findOrigin } from './find-origin.ts'
 import { goSettings, SETUP_TOOLS, TOKEN_VARIABLE, TOOL_SETTINGS } from './tool-settings.ts'
 

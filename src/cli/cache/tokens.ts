@@ -7,11 +7,11 @@ import {
   CACHE_TOKEN_MS_DEFAULT,
   CACHE_TOKEN_MS_MAX,
   CACHE_TOKEN_PREFIX,
-  CacheTokenChanged,
+  CacheTokenResponse,
   CacheTokenView,
   SPAN_DEFAULT,
   WriterName,
-  type CacheTokenOrder,
+  type CreateCacheTokenRequest,
 } from '../../wire/caches/caches.ts'
 import { sha256 } from '../../wire/core/digest.ts'
 import { openClient, type Client } from '../../client/api/client.ts'
@@ -20,13 +20,13 @@ import { printJson, printLines, type Context } from '../../client/invocation/con
 import { within } from '../../client/options/within.ts'
 import {
   cacheTokenColumns,
-  cacheTokenMadeLine,
+  cacheTokenCreatedLine,
   cacheTokenRevokedLines,
   unconfirmedLines,
 } from '../views/cache-views.ts'
 import { printList } from '../views/print-list.ts'
 import { viewOptions } from '../views/query-views.ts'
-import { cacheNameOf, fetchCache, orTooOld } from './ask-root.ts'
+import { cacheNameOf, fetchCache, requireCacheSupport } from './cache-queries.ts'
 
 const PATH = '/api/cache-tokens'
 const SECRET_BYTES = 32
@@ -42,7 +42,7 @@ export async function makeCacheToken(
 ): Promise<number> {
   const secret = Buffer.from(context.random.bytes(SECRET_BYTES)).toString('base64url')
   const pass = `${CACHE_TOKEN_PREFIX}${secret}`
-  const order: CacheTokenOrder = {
+  const order: CreateCacheTokenRequest = {
     cache: cacheNameOf(cache),
     mayWrite: args.flag('write'),
     name: writerOf(args.text('name')),
@@ -55,9 +55,9 @@ export async function makeCacheToken(
     digest: sha256(pass),
   }
   using client = await openClient(context, args)
-  const { token, unconfirmed } = await orTooOld(
+  const { token, unconfirmed } = await requireCacheSupport(
     client,
-    client.send(CacheTokenChanged, 'POST', PATH, order).catch((error: unknown) => {
+    client.send(CacheTokenResponse, 'POST', PATH, order).catch((error: unknown) => {
       if (cache !== BINARY_CACHE || !hasCode(error, 'MESH0601')) throw error
       throw new MeshError('MESH0604', 'the root is too old to make tokens for the Nix cache', {
         hints: ['upgrade the root and the endpoints'],
@@ -68,7 +68,7 @@ export async function makeCacheToken(
   else {
     await printLines(context.stdout, [pass])
     await printLines(context.stderr, [
-      ...(args.flag('quiet') ? [] : [cacheTokenMadeLine(token)]),
+      ...(args.flag('quiet') ? [] : [cacheTokenCreatedLine(token)]),
       ...unconfirmedLines(unconfirmed, 'it refuses this token'),
     ])
   }
@@ -88,7 +88,7 @@ export async function listCacheTokens(
 ): Promise<number> {
   const name = cacheNameOf(cache)
   using client = await openClient(context, args)
-  const all = await orTooOld(client, fetchCacheTokens(client))
+  const all = await requireCacheSupport(client, fetchCacheTokens(client))
   const tokens = all.filter((token) => token.cache === name)
   // Fail on a misspelled cache name instead of printing an empty list.
   if (tokens.length === 0 && name !== BINARY_CACHE) await fetchCache(client, name, SPAN_DEFAULT)
@@ -105,9 +105,9 @@ export async function revokeCacheToken(
 ): Promise<number> {
   using client = await openClient(context, args)
   const path = `${PATH}/${encodeURIComponent(id)}/revoke`
-  const { token, unconfirmed } = await orTooOld(
+  const { token, unconfirmed } = await requireCacheSupport(
     client,
-    client.send(CacheTokenChanged, 'POST', path),
+    client.send(CacheTokenResponse, 'POST', path),
   )
   if (args.flag('json')) await printJson(context.stdout, { ...token, unconfirmed })
   else {

@@ -1,7 +1,7 @@
 /** Generates each build tool's settings for a named cache. They never contain the token, so they can be committed. */
-import { quoted } from '../../base/quote.ts'
+import { quoteIfNeeded } from '../../base/quote.ts'
 import { CACHE_PATH, TOOLS, type Tool } from '../../wire/caches/caches.ts'
-import { isPlain } from './origin.ts'
+import { isPlainHttp } from './origin.ts'
 
 export type SetupTool = Exclude<Tool, 'other'>
 export const SETUP_TOOLS = TOOLS.filter((tool) => tool !== 'other')
@@ -43,7 +43,9 @@ const readNote = ({ mayWrite }: Target): string[] => (mayWrite ? [] : [ONLY_READ
 /** Returns Go's settings. `mesh cache go` defaults to the local socket and discovers its token's permissions itself. */
 export const goSettings = (name: string, origin: string | undefined): Settings =>
   variables({
-    GOCACHEPROG: quoted(`mesh cache go ${name}${origin === undefined ? '' : ` --url ${origin}`}`),
+    GOCACHEPROG: quoteIfNeeded(
+      `mesh cache go ${name}${origin === undefined ? '' : ` --url ${origin}`}`,
+    ),
   })
 
 export const TOOL_SETTINGS: Readonly<Record<SetupTool, (target: Target) => Settings>> = {
@@ -84,7 +86,7 @@ export const TOOL_SETTINGS: Readonly<Record<SetupTool, (target: Target) => Setti
   sccache(target) {
     const { lines, ...rest } = variables(
       {
-        SCCACHE_WEBDAV_ENDPOINT: quoted(urlOf(target)),
+        SCCACHE_WEBDAV_ENDPOINT: quoteIfNeeded(urlOf(target)),
         SCCACHE_WEBDAV_TOKEN: TOKEN,
         RUSTC_WRAPPER: 'sccache',
       },
@@ -104,7 +106,7 @@ export const TOOL_SETTINGS: Readonly<Record<SetupTool, (target: Target) => Setti
       'settingsEvaluated { settings ->',
       '    settings.buildCache.remote(HttpBuildCache) {',
       `        url = '${urlOf(target)}/'`,
-      ...(isPlain(target.origin) ? ['        allowInsecureProtocol = true'] : []),
+      ...(isPlainHttp(target.origin) ? ['        allowInsecureProtocol = true'] : []),
       '        // After one refused write Gradle stops reading too: push only with a token that writes.',
       `        push = ${target.mayWrite}`,
       "        credentials.username = 'mesh'",
@@ -117,7 +119,7 @@ export const TOOL_SETTINGS: Readonly<Record<SetupTool, (target: Target) => Setti
   turbo: (target) =>
     variables(
       {
-        TURBO_API: quoted(urlOf(target)),
+        TURBO_API: quoteIfNeeded(urlOf(target)),
         TURBO_TOKEN: TOKEN,
         TURBO_TEAM: target.name,
         TURBO_CACHE: `local:rw,remote:${target.mayWrite ? 'rw' : 'r'}`,
@@ -127,7 +129,7 @@ export const TOOL_SETTINGS: Readonly<Record<SetupTool, (target: Target) => Setti
   // Nx has no read-only setting, and ignores rejected writes.
   nx: (target) =>
     variables({
-      NX_SELF_HOSTED_REMOTE_CACHE_SERVER: quoted(urlOf(target)),
+      NX_SELF_HOSTED_REMOTE_CACHE_SERVER: quoteIfNeeded(urlOf(target)),
       NX_SELF_HOSTED_REMOTE_CACHE_ACCESS_TOKEN: TOKEN,
     }),
   go: ({ name, origin }) => goSettings(name, origin),

@@ -2,9 +2,9 @@
 import * as z from 'zod'
 import { formatDuration, plural } from '../../base/units.ts'
 import { MeshError } from '../../base/errors.ts'
-import { deedNote } from '../../views/deed-note.ts'
+import { auditNoteText } from '../../views/audit-note.ts'
 import { Audits } from '../../wire/jobs/comparisons.ts'
-import { Deed, DEEDS_MAX } from '../../wire/trust/audit-entries.ts'
+import { AuditEntry, AUDIT_ENTRIES_MAX } from '../../wire/trust/audit-entries.ts'
 import { openClient } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
@@ -27,7 +27,7 @@ export async function audit(context: Context, args: Arguments): Promise<number> 
     return 0
   }
   const query = queryOf(context, args)
-  const deeds = await client.json(z.array(Deed), `/api/deeds?${query.toString()}`, {
+  const deeds = await client.json(z.array(AuditEntry), `/api/deeds?${query.toString()}`, {
     isShown: true,
   })
   if (args.flag('json')) await printJson(context.stdout, deeds)
@@ -48,15 +48,15 @@ function queryOf({ clock }: Context, args: Arguments): URLSearchParams {
   const isCount = (text: string): boolean => /^\d{1,5}$/.test(text) && Number(text) >= 1
   const limit = args.parsed(
     'limit',
-    (text) => (isCount(text) && Number(text) <= DEEDS_MAX ? text : undefined),
-    `a number from 1 to ${DEEDS_MAX}`,
+    (text) => (isCount(text) && Number(text) <= AUDIT_ENTRIES_MAX ? text : undefined),
+    `a number from 1 to ${AUDIT_ENTRIES_MAX}`,
   )
   if (limit !== undefined) query.set('limit', limit)
   return query
 }
 
 function deedLines(
-  deeds: readonly Deed[],
+  deeds: readonly AuditEntry[],
   sinceWallMs: string | null,
   options: ViewOptions,
 ): string[] {
@@ -73,7 +73,7 @@ function deedLines(
         cell: ({ did, denied }) => (denied === undefined ? did : `${did} (denied)`),
       },
       { header: 'TO', cell: ({ to }) => to },
-      { header: 'NOTE', spare: 1, cell: ({ note }) => printableLine(deedNote(note)) },
+      { header: 'NOTE', spare: 1, cell: ({ note }) => printableLine(auditNoteText(note)) },
     ],
     deeds,
     options,

@@ -2,7 +2,7 @@
 import { EXIT, MeshError } from '../../base/errors.ts'
 import { formatLimit, parseDuration, plural } from '../../base/units.ts'
 import { hoursText, parseHours } from '../../base/week-hours.ts'
-import { MACHINES_MAX, ScaleOrder, ScaleView } from '../../wire/machines/machines.ts'
+import { MACHINES_MAX, AutoscaleRequest, ScaleView } from '../../wire/machines/machines.ts'
 import { openClient } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
@@ -22,7 +22,7 @@ export async function autoscale(context: Context, args: Arguments): Promise<numb
     throw new MeshError('MESH0002', `--hours ${hours}: no setting is given for these hours`, {
       hints: [`mesh autoscale --hours '${hours}' --awake 2`],
     })
-  const order: ScaleOrder = {
+  const order: AutoscaleRequest = {
     ...(verb === undefined ? {} : { isOn: verb === 'on' }),
     ...(machines.length === 0 ? {} : { machines }),
     ...(idleMs === undefined ? {} : { idleMs }),
@@ -63,10 +63,10 @@ function hoursOf(written: string): string | null | undefined {
 const timeFor =
   (field: 'idleMs' | 'waitMs') =>
   (text: string): number | undefined =>
-    ScaleOrder.shape[field].safeParse(parseDuration(text)).data
+    AutoscaleRequest.shape[field].safeParse(parseDuration(text)).data
 
 const countOf = (text: string): number | undefined =>
-  /^\d{1,6}$/.test(text) ? ScaleOrder.shape.awake.safeParse(Number(text)).data : undefined
+  /^\d{1,6}$/.test(text) ? AutoscaleRequest.shape.awake.safeParse(Number(text)).data : undefined
 
 function switchedOf({ wake, sleep }: ScaleView['machines'][number]): string {
   if (wake && sleep) return 'on and off'

@@ -5,18 +5,18 @@ import { formatLimit, formatSize, parseDuration, parseSize } from '../../base/un
 import {
   AGE_MS_MAX,
   AgeMs,
-  CacheChanged,
+  CacheChangeResponse,
   CacheView,
-  ClearOrder,
+  ClearCacheRequest,
   QUOTA_BYTES_MAX,
   QUOTA_BYTES_MIN,
   QuotaBytes,
   Span,
   SPAN_DEFAULT,
   SPANS,
-  type CacheOrder,
+  type CacheSettingsRequest,
 } from '../../wire/caches/caches.ts'
-import { cacheNameOf, fetchCache, orTooOld } from '../cache/ask-root.ts'
+import { cacheNameOf, fetchCache, requireCacheSupport } from '../cache/cache-queries.ts'
 import { openClient } from '../../client/api/client.ts'
 import type { Arguments, CommandRun } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
@@ -83,7 +83,7 @@ export async function cache(context: Context, args: Arguments): Promise<number> 
 
 async function list(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)
-  const caches = await orTooOld(client, client.json(z.array(CacheView), '/api/caches'))
+  const caches = await requireCacheSupport(client, client.json(z.array(CacheView), '/api/caches'))
   return printList(context, args, caches, {
     empty: 'there is no cache yet: mesh cache create NAME',
     columns: cacheColumns(context.stdout.style),
@@ -131,7 +131,7 @@ const STILL_SERVES = 'it may still serve the removed entries'
 function clear(context: Context, args: Arguments): Promise<number> {
   const body = args.parsed(
     'by',
-    (by) => ClearOrder.safeParse({ by }).data,
+    (by) => ClearCacheRequest.safeParse({ by }).data,
     'a writer as mesh cache show lists it, or the id or name of a token',
   )
   return change(context, args, {
@@ -151,7 +151,7 @@ function remove(context: Context, args: Arguments): Promise<number> {
   })
 }
 
-function limitsOf(args: Arguments): CacheOrder {
+function limitsOf(args: Arguments): CacheSettingsRequest {
   return {
     quotaBytes: args.parsed(
       'quota',
@@ -169,8 +169,8 @@ function limitsOf(args: Arguments): CacheOrder {
 interface Change {
   /** Suffix of the API path. */
   readonly action: string
-  readonly body: CacheOrder | ClearOrder
-  readonly linesOf: (changed: CacheChanged) => string[]
+  readonly body: CacheSettingsRequest | ClearCacheRequest
+  readonly linesOf: (changed: CacheChangeResponse) => string[]
   /** Describes how a node behaves until it receives the change. */
   readonly meanwhile: string
 }
@@ -182,7 +182,10 @@ async function change(
 ): Promise<number> {
   const path = `/api/caches/${cacheNameOf(args.operand(0))}${action}`
   using client = await openClient(context, args)
-  const changed = await orTooOld(client, client.send(CacheChanged, 'POST', path, body))
+  const changed = await requireCacheSupport(
+    client,
+    client.send(CacheChangeResponse, 'POST', path, body),
+  )
   if (args.flag('json')) await printJson(context.stdout, changed)
   else {
     await printLines(context.stderr, [

@@ -4,7 +4,11 @@ import { JobDiff } from '../../wire/jobs/comparisons.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import { openClient, type Client } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
-import { compareDiff, differingPair, type VotePair } from '../../client/outputs/compare-builds.ts'
+import {
+  compareBuildPair,
+  differingPair,
+  type BuildPair,
+} from '../../client/outputs/compare-builds.ts'
 import type { Comparison, Difference } from '../../client/outputs/compare-outputs.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { agreeLines, differLines, failedLines } from '../views/diff-view.ts'
@@ -26,7 +30,7 @@ export async function diff(context: Context, args: Arguments): Promise<number> {
     else await printLines(context.stdout, failedLines(answer))
     return EXIT.notReproducible
   }
-  const comparison = await compareDiff(client, pair)
+  const comparison = await compareBuildPair(client, pair)
   if (isJson) await printJson(context.stdout, diffJson(answer, { ...pair, comparison }))
   else
     await printLines(
@@ -45,7 +49,7 @@ async function fetchDiff(client: Client, text: string): Promise<JobDiff> {
 /** Returns the output of `mesh diff --json`, which is a public interface. */
 function diffJson(
   { job, name, request, found, agree, votes }: JobDiff,
-  compared: (VotePair & { readonly comparison: Comparison }) | undefined,
+  compared: (BuildPair & { readonly comparison: Comparison }) | undefined,
 ): Record<string, unknown> {
   return {
     v: 1,

@@ -12,17 +12,17 @@ import { openClient, type Client } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { imageLines, imageShowLines } from '../image/image-views.ts'
-import { LeftOut } from '../../files/image/left-out.ts'
+import { SkippedFiles } from '../../files/image/skipped-files.ts'
 import { describeImage } from '../../files/image/describe.ts'
-import type { ImageSink, ReadImage } from '../../files/image/files-reader.ts'
+import type { ImageSink, ReadImage } from '../../files/image/image-tar-reader.ts'
 import {
   checkImageName,
   nameImage,
   readerOf,
   systemOption,
-  untilStored,
+  waitForImageReplica,
 } from '../image/name-image.ts'
-import { pullNow } from '../../client/submit/obtain-image.ts'
+import { pullFromRegistry } from '../../client/submit/obtain-image.ts'
 import { FileProgress } from '../../client/submit/image-progress.ts'
 import type { WantedImage } from '../image/choose-image.ts'
 import { archiveAt, isLayout, readArchive, readLayout } from '../image/read-archive.ts'
@@ -57,7 +57,7 @@ async function put(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)
   using spool = new Spool()
   const upload = new Upload()
-  const leftOut = new LeftOut()
+  const leftOut = new SkippedFiles()
   const progress = new FileProgress(context, 'read')
   const to = { upload, leftOut, progress, spool }
   const wanted = { reference: name, system, defaultSystem: thisSystem() }
@@ -136,14 +136,18 @@ async function pull(context: Context, args: Arguments): Promise<number> {
     )
   const system = systemOption(args.text('system'))
   using client = await openClient(context, args)
-  const { image: pulled, warnings } = await pullNow(client, reference, system ?? thisSystem())
+  const { image: pulled, warnings } = await pullFromRegistry(
+    client,
+    reference,
+    system ?? thisSystem(),
+  )
   if (system !== undefined && ![system, 'any'].includes(pulled.system))
     throw new MeshError(
       'MESH0608',
       `${reference} is an image for ${pulled.system}, not for ${system}`,
       { hints: ['leave out --system, or choose another tag'] },
     )
-  const view = await untilStored({ client, context }, pulled)
+  const view = await waitForImageReplica({ client, context }, pulled)
   if (args.flag('json')) await printJson(context.stdout, { ...view, warnings })
   else await printLines(context.stdout, imageShowLines(view))
   return EXIT.ok

@@ -5,8 +5,8 @@ import { JobState, JobView, LIST_MAX, RequestView } from '../../wire/api/api.ts'
 import { openClient } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
-import { askedRows, filterQuery, nodeFilterOf } from '../../client/options/list-filters.ts'
-import { checkKnown } from '../../client/api/or-nothing.ts'
+import { applyListFilters, filterQuery, nodeFilterOf } from '../../client/options/list-filters.ts'
+import { checkNameExists } from '../../client/api/not-found.ts'
 import {
   jobLines,
   jobShowLines,
@@ -48,7 +48,7 @@ export async function jobs(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)
   const query = filterQuery(asked, JOB_STATES)
   const rows = await client.json(z.array(JobView), `/api/jobs${query}`, { isShown: true })
-  const answer = askedRows(asked, JOB_STATES, { rows, wordOf: jobStateWord })
+  const answer = applyListFilters(asked, JOB_STATES, { rows, wordOf: jobStateWord })
   if (args.flag('json')) await printJson(context.stdout, answer)
   else if (args.flag('quiet'))
     await printLines(
@@ -84,8 +84,8 @@ export async function requests(context: Context, args: Arguments): Promise<numbe
   )
   // The state filter may hide all matches, so check with the coordinator whether the name exists.
   if (prefix !== undefined && rows.length === 0)
-    await checkKnown(client.json(RequestView, `/api/requests/${encodeURIComponent(prefix)}`))
-  const answer = askedRows(args, REQUEST_STATES, { rows, wordOf: requestStateWord })
+    await checkNameExists(client.json(RequestView, `/api/requests/${encodeURIComponent(prefix)}`))
+  const answer = applyListFilters(args, REQUEST_STATES, { rows, wordOf: requestStateWord })
   if (args.flag('json')) await printJson(context.stdout, answer)
   else if (args.flag('quiet'))
     await printLines(

@@ -10,7 +10,7 @@ import { availableParallelism, tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
-import { writeJobsFile, JOBS_NAME } from '../../jobserver/jobs-file.ts'
+import { writeJobsFile, JOBS_FILE_NAME } from '../../jobserver/jobs-file.ts'
 import { FIFO_NAME, Jobserver } from '../../jobserver/jobserver.ts'
 import { makeStyleOf, withoutJobserver, type MakeStyle } from '../../jobserver/make-style.ts'
 import { TokenPool } from '../../jobserver/token-pool.ts'
@@ -19,7 +19,7 @@ import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { findSocket } from '../../client/remote/find-socket.ts'
 import { runCommand } from '../jobserver/command-process.ts'
-import { followShare } from '../jobserver/local-share.ts'
+import { watchCpuShare } from '../jobserver/local-share.ts'
 import { paint } from '../../client/text/style.ts'
 
 /** Jobserver file descriptors for make 4.2 and 4.3, high enough to avoid those that scripts use. */
@@ -98,7 +98,7 @@ async function shareOf(
   if (args.flag('no-daemon')) return undefined
   const locate = (): Promise<string> => findSocket(context, args)
   try {
-    return await followShare(
+    return await watchCpuShare(
       context,
       { cpus: follow.cpus, pid: process.pid },
       {
@@ -131,7 +131,7 @@ function environment(
     ...variables,
     MAKEFLAGS: flags === '' ? undefined : flags,
     MESH_JOBS: String(jobs),
-    MESH_JOBS_FILE: join(directory, JOBS_NAME),
+    MESH_JOBS_FILE: join(directory, JOBS_FILE_NAME),
     NIX_BUILD_CORES: String(jobs),
   }
 }

@@ -5,9 +5,9 @@ import { textOf } from '../../base/text.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { NodeName } from '../../wire/core/names.ts'
 import { SEED_BYTES } from '../../wire/core/signature.ts'
-import { openCertificate } from '../../wire/trust/certificate.ts'
+import { verifyCertificateSignature } from '../../wire/trust/certificate.ts'
 import { decodeJoinToken } from '../../wire/trust/join-token.ts'
-import { may } from '../../wire/trust/roles.ts'
+import { hasPermission } from '../../wire/trust/roles.ts'
 import { shortId } from '../../wire/trust/short-id.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
@@ -22,7 +22,7 @@ export async function login(context: Context, args: Arguments): Promise<number> 
   const [given = '-'] = args.operands
   const text = given === '-' ? await askToken(context) : given
   const token = decodeJoinToken(text)
-  if (!may(token.roles, 'submit'))
+  if (!hasPermission(token.roles, 'submit'))
     throw new MeshError('MESH0603', `this token is for a machine: ${token.roles.join(', ')}`, {
       hints: ['there: mesh-node join TOKEN', 'for people: mesh token create --role client'],
     })
@@ -30,7 +30,7 @@ export async function login(context: Context, args: Arguments): Promise<number> 
   const seed = new Uint8Array(context.random.bytes(SEED_BYTES))
   const made = await joinByToken(context, token, { seed, name })
   await writeLogin(context.env, made)
-  const says = openCertificate(made.certificate)
+  const says = verifyCertificateSignature(made.certificate)
   const { mesh, roles, notAfterWallMs } = says
   const expiresAt = new Date(notAfterWallMs).toISOString()
   if (args.flag('json')) {
@@ -64,7 +64,6 @@ const takenLines = (wanted: string, name: string): string[] => [
   `  where the login of "${wanted}" is lost, an operator frees the name: mesh nodes revoke ${wanted}, then mesh nodes forget ${wanted}`,
 ]
 
-/** Reads the token from stdin, prompting for one line on a terminal. */
 async function askToken({ stdin, stderr }: Context): Promise<string> {
   if (!stdin.isTTY) return textOf(await collectBytes(stdin, TOKEN_BYTES_MAX), 'stdin')
   await stderr.write('The token that "mesh token create --role client" printed: ')

@@ -3,14 +3,14 @@ import { EXIT, MeshError } from '../../base/errors.ts'
 import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
 import type { AttemptView, JobView } from '../../wire/api/api.ts'
 import { LogView, patternProblem, TAIL_LINES_MAX } from '../../wire/logs/log-view.ts'
-import { FOLLOW_PATIENCE_MS, openClient, type Client } from '../../client/api/client.ts'
+import { FOLLOW_RECONNECT_TIMEOUT_MS, openClient, type Client } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import { buildStartMs, logPrinter, type LogSubject } from '../views/log-printer.ts'
-import { tellOfLostRoot } from '../../client/api/lost-root.ts'
+import { warnIfRootUnreachable } from '../../client/api/lost-root.ts'
 import { momentOption } from '../../client/options/moment.ts'
 import { readLog } from '../../client/api/read-log.ts'
-import { isRequest, resolveJob, resolveJobs } from '../../client/api/resolve-job.ts'
+import { refersToRequest, resolveJob, resolveJobs } from '../../client/api/resolve-job.ts'
 import { paint, printable, printableLine } from '../../client/text/style.ts'
 
 /** Maximum number of logs that `--failed` prints. */
@@ -30,7 +30,7 @@ export async function logs(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(
     context,
     args,
-    args.flag('follow') ? { patienceMs: FOLLOW_PATIENCE_MS } : undefined,
+    args.flag('follow') ? { patienceMs: FOLLOW_RECONNECT_TIMEOUT_MS } : undefined,
   )
   const reading = { client, context, args, signal: new AbortController().signal }
   if (args.flag('failed')) return await failedLogs(reading, args.operand(0), wanted)
@@ -39,7 +39,7 @@ export async function logs(context: Context, args: Arguments): Promise<number> {
   const job = await resolveJob(client, text)
   const attempt = attemptOf(job, number, text)
   using _ = args.flag('follow')
-    ? tellOfLostRoot(
+    ? warnIfRootUnreachable(
         { client, clock: context.clock },
         job.id,
         (line) => void context.stderr.write(`mesh: ${printableLine(line)}\n`),
@@ -181,7 +181,7 @@ async function awaitNews(client: Client, job: JobView): Promise<void> {
 async function failedLogs(reading: Reading, text: string, wanted: Wanted): Promise<number> {
   const { client, context, args } = reading
   const meant = await resolveJobs(client, text)
-  const jobs = isRequest(text, meant) ? meant : meant.slice(0, 1)
+  const jobs = refersToRequest(text, meant) ? meant : meant.slice(0, 1)
   const failed = jobs.filter(
     ({ attempts, state }) =>
       state === 'failed' || attempts.some((attempt) => attempt.state === 'failed'),

@@ -3,13 +3,18 @@ import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { imageNameOf } from '../../wire/images/image-reference.ts'
 import { formatDuration, listSome } from '../../base/units.ts'
-import { macOf, MachineView, PowerView, type MachineOrder } from '../../wire/machines/machines.ts'
+import {
+  macOf,
+  MachineView,
+  PowerView,
+  type PutMachineRequest,
+} from '../../wire/machines/machines.ts'
 import { openClient, type Client } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { printList } from '../views/print-list.ts'
-import { since, viewOptions } from '../views/query-views.ts'
-import { followed } from './power.ts'
+import { formatAge, viewOptions } from '../views/query-views.ts'
+import { followPowerCommands } from './power.ts'
 
 export async function machine(context: Context, args: Arguments): Promise<number> {
   const [verb = '', name] = args.operands
@@ -24,7 +29,7 @@ export async function machine(context: Context, args: Arguments): Promise<number
   const order = verb === 'add' ? orderOf(args) : undefined
   using client = await openClient(context, args)
   if (verb === 'provision' || verb === 'boot')
-    return await followed(context, args, client, await started(verb, args, client, path))
+    return await followPowerCommands(context, args, client, await started(verb, args, client, path))
   if (verb === 'show') return show(context, args, await client.json(MachineView, path))
   const view =
     order === undefined
@@ -64,7 +69,7 @@ function saidOf(verb: string, { name, via, power }: MachineView): string {
 }
 
 /** Builds the request for `mesh machine add`. Throws MESH0002 for invalid options. */
-function orderOf(args: Arguments): MachineOrder {
+function orderOf(args: Arguments): PutMachineRequest {
   const power = args.text('power')
   if (power === undefined)
     throw new MeshError('MESH0002', 'mesh machine add: --power HOW is missing', {
@@ -134,7 +139,7 @@ async function list(context: Context, args: Arguments): Promise<number> {
       { header: 'NODE', cell: (one) => one.node ?? '' },
       { header: 'POWER', cell: (one) => one.power },
       { header: 'VIA', cell: (one) => one.via },
-      { header: 'AGE', cell: (one) => since(one.at, options), spare: 1 },
+      { header: 'AGE', cell: (one) => formatAge(one.at, options), spare: 1 },
       { header: 'NOTE', cell: noteOf },
     ],
   })

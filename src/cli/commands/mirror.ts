@@ -9,8 +9,8 @@ import { MirrorTest, MirrorView, type MirrorTestQuery } from '../../wire/blobs/m
 import { openClient } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
-import { exportMirror, type Exported } from '../../client/outputs/export-mirror.ts'
-import { checkWritable } from '../../client/outputs/output-place.ts'
+import { exportMirror, type MirrorExportStats } from '../../client/outputs/export-mirror.ts'
+import { checkWritable } from '../../client/outputs/output-directory.ts'
 import { table } from '../../client/text/table.ts'
 
 const VERBS = { export: exportTo, ls, test } as const
@@ -45,7 +45,7 @@ async function exportTo(context: Context, args: Arguments): Promise<number> {
   return EXIT.ok
 }
 
-function summary(path: string, { blobs, results, chunkLists }: Exported): string {
+function summary(path: string, { blobs, results, chunkLists }: MirrorExportStats): string {
   return [
     `wrote ${plural(blobs.written, 'blob')} (${formatSize(blobs.bytes)}) to ${path}`,
     ...(blobs.present === 0 ? [] : [`${blobs.present} were there`]),

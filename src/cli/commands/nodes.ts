@@ -2,13 +2,22 @@
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { nearestOf } from '../../base/nearest.ts'
-import { Forgotten, JobView, NodeView, type ForgetOrder } from '../../wire/api/api.ts'
-import { CheckProgress, type CheckOrder, type NodeCheck } from '../../wire/caches/hand-over.ts'
+import {
+  ForgetNodeResponse,
+  JobView,
+  NodeView,
+  type ForgetNodeRequest,
+} from '../../wire/api/api.ts'
+import {
+  CheckProgress,
+  type NodeCheckRequest,
+  type NodeCheck,
+} from '../../wire/caches/hand-over.ts'
 import { lossesOf } from '../../views/node-check.ts'
 import { openClient } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import {
-  printFolded,
+  printWrapped,
   printJson,
   printLines,
   type Context,
@@ -63,7 +72,7 @@ export async function nodes(context: Context, args: Arguments): Promise<number> 
   // Several nodes may have one name; then all of them are shown.
   if (args.flag('json')) await printJson(context.stdout, found)
   else
-    await printFolded(
+    await printWrapped(
       context.stdout,
       found.flatMap((node, at) => [
         ...(at === 0 ? [] : ['']),
@@ -76,7 +85,7 @@ export async function nodes(context: Context, args: Arguments): Promise<number> 
 /** Exits with 1 if data would be lost with the node. */
 async function check(context: Context, args: Arguments, name: string): Promise<number> {
   using client = await openClient(context, args)
-  const order: CheckOrder = { name, handsOver: args.flag('hand-over') }
+  const order: NodeCheckRequest = { name, handsOver: args.flag('hand-over') }
   let found: NodeCheck | undefined
   while (found === undefined)
     ({ check: found } = await client.send(CheckProgress, 'POST', '/api/nodes/check', order))
@@ -96,8 +105,8 @@ async function check(context: Context, args: Arguments, name: string): Promise<n
 /** Removes a node that will not return, so that it is no longer listed and no job waits for it. */
 async function forget(context: Context, args: Arguments, name: string): Promise<number> {
   using client = await openClient(context, args)
-  const order: ForgetOrder = { name }
-  const forgotten = await client.send(Forgotten, 'POST', '/api/nodes/forget', order)
+  const order: ForgetNodeRequest = { name }
+  const forgotten = await client.send(ForgetNodeResponse, 'POST', '/api/nodes/forget', order)
   if (args.flag('json')) await printJson(context.stdout, forgotten)
   else
     await printLines(

@@ -13,20 +13,20 @@ import { openClient, type Client } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { entryCid, entryOfCid } from '../../client/api/entry-cid.ts'
-import { checkWritable, outputPlaces } from '../../client/outputs/output-place.ts'
+import { checkWritable, namedOutputsOf } from '../../client/outputs/output-directory.ts'
 import { readTree } from '../../client/api/read-tree.ts'
 import { requestWithOutputs } from '../../client/api/request-outputs.ts'
 import { formatSize } from '../../base/units.ts'
 import { table } from '../../client/text/table.ts'
-import { untilSteady } from '../../client/upload/until-steady.ts'
+import { retryIfInputsChange } from '../../client/upload/retry-on-change.ts'
 import { announce, Upload } from '../../client/upload/upload.ts'
-import { wrongBytes } from '../../client/api/wrong-bytes.ts'
+import { digestMismatchError } from '../../client/api/digest-mismatch.ts'
 
 export async function put(context: Context, args: Arguments): Promise<number> {
   const path = targetOf(resolve(context.cwd, args.operand(0)))
   using client = await openClient(context, args)
   const note = (text: string): void => void context.stderr.write(`note: ${text}\n`)
-  const entry = await untilSteady(async () => {
+  const entry = await retryIfInputsChange(async () => {
     const upload = new Upload()
     const { sink, leaveOut } = upload
     const found = await ingest(sink, path, { leaveOut })
@@ -66,7 +66,7 @@ export async function get(context: Context, args: Arguments): Promise<number> {
     return 0
   }
   const request = await requestWithOutputs(client, args.operand(0))
-  const places = outputPlaces(request.outputs)
+  const places = namedOutputsOf(request.outputs)
   const { failed, cancelled, running, waiting } = request.counts
   if (failed + cancelled + running + waiting > 0)
     await printLines(context.stderr, [
@@ -124,7 +124,7 @@ export async function cat(context: Context, args: Arguments): Promise<number> {
     hasher.update(piece)
     await context.stdout.write(piece)
   }
-  if (hasher.digest() !== entry.digest) throw wrongBytes(entry.digest)
+  if (hasher.digest() !== entry.digest) throw digestMismatchError(entry.digest)
   return 0
 }
 

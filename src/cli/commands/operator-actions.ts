@@ -6,8 +6,8 @@ import {
   JobView,
   Priority,
   RequestView,
-  Undrained,
-  type DrainOrder,
+  UndrainResponse,
+  type DrainRequest,
 } from '../../wire/api/api.ts'
 import { openClient } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
@@ -18,7 +18,7 @@ import {
   drainListLines,
   actionLine,
   undrainedLine,
-  type Lever,
+  type OperatorActionName,
 } from '../views/operator-views.ts'
 import { momentOption } from '../../client/options/moment.ts'
 import { nodeSelector } from '../../client/options/node-selector.ts'
@@ -45,7 +45,7 @@ export async function drain(context: Context, args: Arguments): Promise<number> 
     else await printLines(context.stdout, drainListLines(drains, viewOptions(context)))
     return 0
   }
-  const order: DrainOrder = {
+  const order: DrainRequest = {
     selector,
     reason: args.text('reason') ?? '',
     deadlineMs: deadlineWallMs === undefined ? null : deadlineWallMs - nowWallMs,
@@ -60,7 +60,7 @@ export async function undrain(context: Context, args: Arguments): Promise<number
   const selector = nodeSelector(args.operand(0))
   using client = await openClient(context, args)
   const undrained = await client.send(
-    Undrained,
+    UndrainResponse,
     'POST',
     '/api/nodes/undrain',
     { selector },
@@ -99,7 +99,7 @@ type Pulled = JobView | RequestView
 async function pull(
   context: Context,
   args: Arguments,
-  lever: Lever,
+  lever: OperatorActionName,
   body: Readonly<Record<string, unknown>>,
 ): Promise<number> {
   using client = await openClient(context, args)

@@ -7,7 +7,7 @@ import { openClient, type Client } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { printList } from '../views/print-list.ts'
-import { since, viewOptions } from '../views/query-views.ts'
+import { formatAge, viewOptions } from '../views/query-views.ts'
 
 /** The actions of `mesh power`. `provision` and `boot` belong to `mesh machine`. */
 const Switching = PowerAction.exclude(['provision', 'boot'])
@@ -27,11 +27,11 @@ export async function power(context: Context, args: Arguments): Promise<number> 
   using client = await openClient(context, args)
   const order = { machines, action, force: args.flag('force') }
   const given = await client.send(z.array(PowerView), 'POST', '/api/power', order)
-  return await followed(context, args, client, given)
+  return await followPowerCommands(context, args, client, given)
 }
 
 /** Waits for power commands to finish, unless `--detach` is given, and prints their outcomes. */
-export async function followed(
+export async function followPowerCommands(
   context: Context,
   args: Arguments,
   client: Client,
@@ -92,7 +92,7 @@ async function list(context: Context, args: Arguments): Promise<number> {
       { header: 'ACTION', cell: (one) => one.action },
       { header: 'STATE', cell: (one) => one.state },
       { header: 'BY', cell: (one) => one.by },
-      { header: 'AGE', cell: (one) => since(one.at, options) },
+      { header: 'AGE', cell: (one) => formatAge(one.at, options) },
       { header: 'NOTE', cell: (one) => one.note },
     ],
   })

@@ -3,7 +3,7 @@ import { Status } from '../../wire/api/api.ts'
 import { openClient } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import {
-  printFolded,
+  printWrapped,
   printJson,
   printLines,
   type Context,
@@ -18,7 +18,7 @@ export async function status(context: Context, args: Arguments): Promise<number>
     const { stdout } = context
     // Wrap only the first line. The others contain commands to copy, which inserted line breaks would split.
     const [head = '', ...rest] = statusLines(answer, stdout.style)
-    await printFolded(stdout, [head])
+    await printWrapped(stdout, [head])
     await printLines(stdout, rest)
   }
   return 0

@@ -3,16 +3,16 @@ import * as z from 'zod'
 import { formatSize } from '../../base/units.ts'
 import { readDashboard } from '../../install/dashboard-files.ts'
 import { isBuild } from '../../views/build.ts'
-import { needsOf } from '../../views/needs.ts'
-import { reportPage, stillAt, type Report } from '../../views/report.ts'
-import { EARLIER_PATH, earlierGraph, whyBuilt } from '../../views/why-built.ts'
+import { dependencyMapOf } from '../../views/dependencies.ts'
+import { reportPage, freezeReportAt, type Report } from '../../views/report.ts'
+import { RECENT_REQUESTS_PATH, earlierGraph, whyBuilt } from '../../views/why-built.ts'
 import { RequestView, type JobView } from '../../wire/api/api.ts'
 import { GraphJson } from '../../wire/jobs/derivation.ts'
 import { openClient, type Client } from '../../client/api/client.ts'
 import { fetchReport } from '../../client/api/fetch-report.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
-import { orNothing } from '../../client/api/or-nothing.ts'
+import { ignoreNotFound } from '../../client/api/not-found.ts'
 import { fetchJobs } from '../../client/api/resolve-job.ts'
 import { writeResult } from '../../client/outputs/write-result.ts'
 
@@ -34,7 +34,7 @@ export async function report(context: Context, args: Arguments): Promise<number>
       ? { needs: [], reasons: [], build }
       : await ofGraph(client, request, jobs)),
   }
-  const page = reportPage(stillAt(told, new Date(context.clock.wallMs()).toISOString()), {
+  const page = reportPage(freezeReportAt(told, new Date(context.clock.wallMs()).toISOString()), {
     script: files.script.toString(),
     style: files.style.toString(),
   })
@@ -58,8 +58,10 @@ async function ofGraph(
     client.json(GraphJson, `/api/requests/${id}/graph`)
   const [graph, listed] = await Promise.all([
     graphOf(request.id),
-    client.json(z.array(RequestView), EARLIER_PATH),
+    client.json(z.array(RequestView), RECENT_REQUESTS_PATH),
   ])
-  const earlier = await earlierGraph(request, listed, (id) => orNothing(graphOf(id), 'MESH0603'))
-  return { needs: [...needsOf(graph)], reasons: [...whyBuilt({ jobs, graph, earlier })] }
+  const earlier = await earlierGraph(request, listed, (id) =>
+    ignoreNotFound(graphOf(id), 'MESH0603'),
+  )
+  return { needs: [...dependencyMapOf(graph)], reasons: [...whyBuilt({ jobs, graph, earlier })] }
 }

@@ -1,5 +1,5 @@
 /** `mesh nodes revoke NAME`: revokes the membership of a machine or user, and can invalidate its results. */
-import { Revoked, type RevokeOrder } from '../../wire/api/members.ts'
+import { RevokeResponse, type RevokeRequest } from '../../wire/api/members.ts'
 import { openClient } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
@@ -10,7 +10,7 @@ export async function revoke(context: Context, args: Arguments, name: string): P
   const nowWallMs = context.clock.wallMs()
   const sinceWallMs =
     args.text('since') === 'ever' ? 0 : momentOption(args, 'since', { nowWallMs, side: 'past' })
-  const order: RevokeOrder = {
+  const order: RevokeRequest = {
     reason: args.text('reason') ?? '',
     // Without `--since`, earlier results stay valid.
     sinceWallMs: sinceWallMs ?? nowWallMs,
@@ -18,7 +18,7 @@ export async function revoke(context: Context, args: Arguments, name: string): P
   }
   using client = await openClient(context, args)
   const path = `/api/members/${encodeURIComponent(name)}/revoke`
-  const revoked = await client.send(Revoked, 'POST', path, order)
+  const revoked = await client.send(RevokeResponse, 'POST', path, order)
   if (args.flag('json')) await printJson(context.stdout, revoked)
   else
     await printLines(

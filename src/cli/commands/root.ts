@@ -37,7 +37,7 @@ export async function root(context: Context, args: Arguments): Promise<number> {
       : name === undefined
         ? await client.json(RootsView, '/api/roots', { isShown: true })
         : verb === 'move'
-          ? await move(client, name)
+          ? await transferLeadership(client, name)
           : await client.send(RootsView, 'POST', `/api/roots/${encodeURIComponent(name)}/remove`)
   if (args.flag('json')) {
     await printJson(context.stdout, { v: 1, ...view })
@@ -87,7 +87,7 @@ function notesOf({ engine, roots }: RootsView, removed: string | undefined): str
  * Transfers leadership to the named root and waits until it leads. Repeats the idempotent request while another root
  * leads, because the request may be lost with the old leader or another root may win the election.
  */
-export async function move(
+export async function transferLeadership(
   client: Pick<Client, 'context' | 'json'>,
   name: string,
 ): Promise<RootsView> {

@@ -18,37 +18,37 @@ import {
   type Derivation,
 } from '../../wire/jobs/derivation.ts'
 import { DerivationName, VariableName } from '../../wire/core/names.ts'
-import { SYSTEM_FORM, systemNamed } from '../../wire/core/systems.ts'
+import { SYSTEM_FORM, normalizeSystemName } from '../../wire/core/systems.ts'
 import type { Entry } from '../../wire/core/tree.ts'
-import { FOLLOW_PATIENCE_MS, openClient, type Client } from '../../client/api/client.ts'
+import { FOLLOW_RECONNECT_TIMEOUT_MS, openClient, type Client } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { composeTree, segmentsOf } from '../../client/upload/compose-tree.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { ingestPath } from '../graph-file/ingest-plan.ts'
-import { inImages } from '../image/in-images.ts'
+import { withImageLayers } from '../image/image-layers.ts'
 import { imageOf } from '../../client/submit/obtain-image.ts'
 import { errorJson } from '../../base/error-report.ts'
 import { errorLines, reportOf } from '../../client/invocation/report-error.ts'
-import { checkWritable } from '../../client/outputs/output-place.ts'
+import { checkWritable } from '../../client/outputs/output-directory.ts'
 import { ProjectFiles } from '../../compile/cc/project-files.ts'
-import { commandFiles, isBelow, missingInput } from '../run/run-inputs.ts'
-import { bringBack } from '../run/run-outputs.ts'
-import { carriedName, RUN_SCRIPT } from '../run/run-script.ts'
+import { commandFiles, isBelow, missingInputHint } from '../run/run-inputs.ts'
+import { downloadRunOutputs } from '../run/run-outputs.ts'
+import { escapedVariableName, RUN_SCRIPT } from '../run/run-script.ts'
 import { submitGraph, thisSystem } from '../../client/submit/submission.ts'
 import { paint, printableLine } from '../../client/text/style.ts'
 import { parseDuration, parseSize } from '../../base/units.ts'
-import { untilSteady } from '../../client/upload/until-steady.ts'
+import { retryIfInputsChange } from '../../client/upload/retry-on-change.ts'
 import { Upload } from '../../client/upload/upload.ts'
 import { resultJson } from '../submit/follow.ts'
 import { findOnPath } from '../../io/fs/find-program.ts'
-import { tellOfLostRoot } from '../../client/api/lost-root.ts'
+import { warnIfRootUnreachable } from '../../client/api/lost-root.ts'
 import { CommandOutput } from '../run/run-log.ts'
 import {
   EXIT_INTERRUPTED,
   followRun,
-  type Followed,
+  type FinishedRun,
   type RunDeps,
-  type Submitted,
+  type SubmittedRun,
 } from '../run/run-follow.ts'
 import { virtualMachineOf } from '../run/run-vm.ts'
 import { withProgram } from '../run/run-program.ts'
@@ -63,7 +63,7 @@ interface Caching {
 }
 
 export async function run(context: Context, args: Arguments): Promise<number> {
-  using client = await openClient(context, args, { patienceMs: FOLLOW_PATIENCE_MS })
+  using client = await openClient(context, args, { patienceMs: FOLLOW_RECONNECT_TIMEOUT_MS })
   try {
     return await runOn(client, context, args)
   } catch (error) {
@@ -114,13 +114,13 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
   const program = args.operand(0)
   const found = findOnPath(program, context.env['PATH'] ?? '')
   let sent: Entry | undefined
-  const submit = (requiresProgram: boolean, { isUncached }: Caching): Promise<Submitted> =>
-    untilSteady(async () => {
+  const submit = (requiresProgram: boolean, { isUncached }: Caching): Promise<SubmittedRun> =>
+    retryIfInputsChange(async () => {
       const upload = new Upload()
       sent = await packInputs(context, upload, inputs)
       const plain = describe(args, outputs, sent, { isUncached })
       const described = vm === undefined ? plain : inVirtualMachine(plain, vm)
-      const placed = inImages(described, images, args.text('system') === undefined)
+      const placed = withImageLayers(described, images, args.text('system') === undefined)
       const whole = withProgram(placed, program, found)
       const derivation = requiresProgram ? whole : { ...whole, tools: [] }
       if (requiresProgram) for (const text of upload.leftOut) say(text)
@@ -141,7 +141,7 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
     }, notice)
   const output = new CommandOutput(client, context)
   const deps = { client, context, output, say, notice }
-  const execute = async (caching: Caching): Promise<readonly [Followed, number]> => {
+  const execute = async (caching: Caching): Promise<readonly [FinishedRun, number]> => {
     // If no worker has the program, run anyway, so that the worker's shell produces the usual message and exit code.
     const result =
       (await followRun(deps, await submit(true, caching))) ??
@@ -164,7 +164,7 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
   const hint =
     code === 0
       ? undefined
-      : missingInput(context.cwd, args.operands, { inputs, stderr: output.stderrTail })
+      : missingInputHint(context.cwd, args.operands, { inputs, stderr: output.stderrTail })
   if (hint !== undefined) say(hint)
   const exitCode = followed.isInterrupted && ended.state === 'cancelled' ? EXIT_INTERRUPTED : code
   // The JSON result is always the last line, and on a line of its own.
@@ -203,7 +203,7 @@ async function packInputs(
 }
 
 const systemOf = (args: Arguments): string =>
-  args.parsed('system', systemNamed, SYSTEM_FORM) ?? thisSystem()
+  args.parsed('system', normalizeSystemName, SYSTEM_FORM) ?? thisSystem()
 
 function describe(
   args: Arguments,
@@ -216,7 +216,7 @@ function describe(
     const [name = '', ...rest] = pair.split('=')
     if (rest.length === 0 || !VariableName.safeParse(name).success)
       throw new MeshError('MESH0002', `--env ${pair}: expected KEY=VALUE`)
-    env[carriedName(name)] = rest.join('=')
+    env[escapedVariableName(name)] = rest.join('=')
   }
   const cpus =
     args.parsed(
@@ -272,10 +272,10 @@ function describe(
 /** Delivers the command's output and files. Returns its exit code, or mesh's own if mesh failed. */
 async function finish(
   { client, context, output, say }: RunDeps,
-  { request, job }: Followed,
+  { request, job }: FinishedRun,
   { outputs, sent }: { readonly outputs: readonly string[]; readonly sent: Entry | undefined },
 ): Promise<number> {
-  using _ = job && tellOfLostRoot({ client, clock: context.clock }, job.id, say)
+  using _ = job && warnIfRootUnreachable({ client, clock: context.clock }, job.id, say)
   if (request.state === 'done') {
     const loss = job && (await output.complete(job))
     if (loss !== undefined)
@@ -284,7 +284,7 @@ async function finish(
       })
     const [entry] = Object.values(request.outputs).flatMap((made) => Object.values(made))
     if (entry !== undefined && outputs.length > 0)
-      await bringBack(
+      await downloadRunOutputs(
         { read: client.blob, random: context.random, say },
         { made: entry, sent },
         {

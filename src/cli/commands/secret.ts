@@ -4,13 +4,13 @@ import { MeshError } from '../../base/errors.ts'
 import { readText } from '../../base/text.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { CREDENTIAL_BYTES_MAX } from '../../wire/jobs/derivation.ts'
-import { SecretView, type SecretOrder } from '../../wire/trust/secrets.ts'
+import { SecretView, type PutSecretRequest } from '../../wire/trust/secrets.ts'
 import { openClient } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { hiddenInput } from '../terminal/hidden-input.ts'
 import { printList } from '../views/print-list.ts'
-import { since, viewOptions } from '../views/query-views.ts'
+import { formatAge, viewOptions } from '../views/query-views.ts'
 
 export async function secret(context: Context, args: Arguments): Promise<number> {
   const [verb, name] = args.operands
@@ -43,7 +43,7 @@ async function set(context: Context, args: Arguments, name: string): Promise<num
   const { value, note } = secretOf(await collectBytes(given, CREDENTIAL_BYTES_MAX, 'a secret'))
   if (note !== '') await printLines(context.stderr, [`note: ${note}`])
   if (value.byteLength === 0) throw new MeshError('MESH0002', `${name} is empty: nothing on stdin`)
-  const order: SecretOrder = {
+  const order: PutSecretRequest = {
     tag,
     users: [...args.all('user')],
     value: Buffer.from(value).toString('base64'),
@@ -71,7 +71,7 @@ async function list(context: Context, args: Arguments): Promise<number> {
       { header: 'TAG', cell: (one) => one.tag },
       { header: 'BY', cell: (one) => one.by },
       { header: 'USERS', cell: (one) => one.users.join(', ') },
-      { header: 'AGE', cell: (one) => since(one.at, options) },
+      { header: 'AGE', cell: (one) => formatAge(one.at, options) },
     ],
   })
 }

@@ -2,15 +2,15 @@
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { JobView, NodeView } from '../../wire/api/api.ts'
-import { SLOTS_MAX, SlotsView, type SlotsOrder } from '../../wire/machines/slots.ts'
+import { SLOTS_MAX, SlotsView, type NodeSlotsRequest } from '../../wire/machines/slots.ts'
 import { openClient, type Client } from '../../client/api/client.ts'
-import { checkKnown } from '../../client/api/or-nothing.ts'
+import { checkNameExists } from '../../client/api/not-found.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { momentOption } from '../../client/options/moment.ts'
 import { nodeSelector } from '../../client/options/node-selector.ts'
-import { orNothing } from '../../client/api/or-nothing.ts'
-import { isRequest, resolveJobs } from '../../client/api/resolve-job.ts'
+import { ignoreNotFound } from '../../client/api/not-found.ts'
+import { refersToRequest, resolveJobs } from '../../client/api/resolve-job.ts'
 import { viewOptions } from '../views/query-views.ts'
 import { jobSlotsLine, nodeSlotsLines, slotsLines } from '../views/slots-views.ts'
 
@@ -54,7 +54,7 @@ export async function slots(context: Context, args: Arguments): Promise<number> 
     return 0
   }
   const { selector } = meant
-  const order: SlotsOrder = { selector, cpus, forMs: forMs ?? null, reason: reason ?? '' }
+  const order: NodeSlotsRequest = { selector, cpus, forMs: forMs ?? null, reason: reason ?? '' }
   const view = await client.send(SlotsView, 'POST', '/api/nodes/slots', order, { isShown: true })
   if (args.flag('json')) await printJson(context.stdout, view)
   else await printLines(context.stdout, nodeSlotsLines(selector, view, viewOptions(context)))
@@ -83,7 +83,7 @@ async function show(
           ),
         }
   if (target !== undefined && view.nodes.length + view.jobs.length === 0)
-    await checkKnown(targetOf(client, target))
+    await checkNameExists(targetOf(client, target))
   if (args.flag('json')) await printJson(context.stdout, view)
   else await printLines(context.stdout, slotsLines(view, viewOptions(context)))
   return 0
@@ -111,11 +111,11 @@ async function targetOf(client: Client, text: string): Promise<Target> {
     ({ name }) => name === text,
   )
   // A node's CPU count can be set even while the root is offline.
-  const jobs = await orNothing(
+  const jobs = await ignoreNotFound(
     resolveJobs(client, text),
     ...(isNode ? (['MESH0120'] as const) : []),
   )
-  if (!isNode && jobs !== undefined && isRequest(text, jobs))
+  if (!isNode && jobs !== undefined && refersToRequest(text, jobs))
     return { kind: 'job', id: jobIdOf(text, jobs) }
   const job = jobs?.find(({ state }) => state === 'running' || state === 'waiting')
   if (isNode && job !== undefined)
@@ -138,7 +138,7 @@ async function targetOf(client: Client, text: string): Promise<Target> {
 function jobIdOf(text: string, jobs: readonly [JobView, ...JobView[]]): string {
   const ahead = jobs.filter(({ state }) => state !== 'done' && state !== 'failed')
   const [first] = ahead.length > 0 ? ahead : jobs
-  if (ahead.length > 1 && isRequest(text, jobs))
+  if (ahead.length > 1 && refersToRequest(text, jobs))
     throw new MeshError(
       'MESH0602',
       `the request ${text} has ${ahead.length} jobs that wait or run: ${ahead

@@ -7,19 +7,19 @@ import { GcReport, Pin, Storage } from '../../wire/blobs/storage.ts'
 import { openClient } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import {
-  printFolded,
+  printWrapped,
   printJson,
   printLines,
   type Context,
 } from '../../client/invocation/context.ts'
-import { orNothing } from '../../client/api/or-nothing.ts'
+import { ignoreNotFound } from '../../client/api/not-found.ts'
 import { gcLines, pinLines, pinnedCid, storageLines } from '../views/storage-views.ts'
 
 export async function du(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)
   const storage = await client.json(Storage, '/api/storage')
   if (args.flag('json')) await printJson(context.stdout, storage)
-  else await printFolded(context.stdout, storageLines(storage, context.stdout.style))
+  else await printWrapped(context.stdout, storageLines(storage, context.stdout.style))
   return 0
 }
 
@@ -76,7 +76,7 @@ export async function pin(context: Context, args: Arguments): Promise<number> {
 export async function unpin(context: Context, args: Arguments): Promise<number> {
   const { digest, kind } = objectOf(args.operand(0))
   using client = await openClient(context, args)
-  const removed = await orNothing(client.send(Pin, 'POST', '/api/pins/remove', { digest }))
+  const removed = await ignoreNotFound(client.send(Pin, 'POST', '/api/pins/remove', { digest }))
   if (removed === undefined)
     throw new MeshError('MESH0601', `the node that was asked has no pin of ${args.operand(0)}`, {
       hints: ['list its pins: mesh pin'],

@@ -11,19 +11,25 @@ import {
 } from '../../wire/api/api.ts'
 import { EXIT, MeshError } from '../../base/errors.ts'
 import { VERIFY_MAX, type Graph, type RunLimits } from '../../wire/jobs/derivation.ts'
-import { FOLLOW_PATIENCE_MS, openClient, type Client } from '../../client/api/client.ts'
+import { FOLLOW_RECONNECT_TIMEOUT_MS, openClient, type Client } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { dryRunLines } from '../views/dry-run-view.ts'
 import { openGraphSource } from '../submit/open-graph-source.ts'
-import { checkPlaces } from '../../client/outputs/output-place.ts'
-import { tellHopeless } from '../submit/outlook.ts'
-import { bringOutputs, conclude, follow, resultJson, type Following } from '../submit/follow.ts'
+import { checkOutputDirectory } from '../../client/outputs/output-directory.ts'
+import { warnIfUnsatisfiable } from '../submit/warn-unsatisfiable.ts'
+import {
+  fetchOrRebuildOutputs,
+  writeRequestResult,
+  follow,
+  resultJson,
+  type FollowContext,
+} from '../submit/follow.ts'
 import { OutputsNotice } from '../progress/outputs-notice.ts'
 import { isQuiet, openProgress } from '../progress/progress.ts'
-import { submitGraph, tellUnanswered } from '../../client/submit/submission.ts'
+import { submitGraph, warnIfNoResponse } from '../../client/submit/submission.ts'
 import { parseDuration } from '../../base/units.ts'
-import { untilSteady } from '../../client/upload/until-steady.ts'
+import { retryIfInputsChange } from '../../client/upload/retry-on-change.ts'
 import { TreeSizes } from '../../client/upload/tree-size.ts'
 import { Upload } from '../../client/upload/upload.ts'
 
@@ -43,8 +49,8 @@ export async function submit(context: Context, args: Arguments): Promise<number>
   const out = args.text('out') ?? OUT_DEFAULT
   const directory = resolve(context.cwd, out)
   const isDry = args.flag('dry-run')
-  if (!isDry && !args.flag('detach')) await checkPlaces(directory, source.places)
-  using client = await openClient(context, args, { patienceMs: FOLLOW_PATIENCE_MS })
+  if (!isDry && !args.flag('detach')) await checkOutputDirectory(directory, source.places)
+  using client = await openClient(context, args, { patienceMs: FOLLOW_RECONNECT_TIMEOUT_MS })
   const progress = isDry ? undefined : openProgress(context, args.text('progress'))
   const onNotice = (text: string): void => progress?.notice(text)
   for (const hint of source.hints.slice(0, HINTS_MAX)) onNotice(hint)
@@ -65,10 +71,10 @@ export async function submit(context: Context, args: Arguments): Promise<number>
     return { upload, submission, laterCount }
   }
   if (progress === undefined) {
-    return await dryRun(context, args, client, await untilSteady(read, onNotice))
+    return await dryRun(context, args, client, await retryIfInputsChange(read, onNotice))
   }
   const send = (): Promise<Sent> =>
-    untilSteady(async () => {
+    retryIfInputsChange(async () => {
       const { upload, submission, laterCount } = await read()
       for (const text of upload.leftOut) onNotice(text)
       const accepted = await submitGraph({ client, context, upload }, submission, onNotice)
@@ -78,7 +84,7 @@ export async function submit(context: Context, args: Arguments): Promise<number>
   const isDetached = args.flag('detach')
   const { accepted, isAwaited } = await sendParts(following, send, { isDetached })
   const isSilent = args.flag('detach') || isQuiet(context, args)
-  const outlook = tellHopeless(client, accepted.id, {
+  const outlook = warnIfUnsatisfiable(client, accepted.id, {
     isAll: isSilent,
     notice: (text) => (isSilent ? void context.stderr.write(`! ${text}\n`) : progress.notice(text)),
   })
@@ -87,20 +93,20 @@ export async function submit(context: Context, args: Arguments): Promise<number>
     ? await Promise.all([follow(following, accepted.id), outlook])
     : [undefined]
   using notice = first && new OutputsNotice(context.clock, progress)
-  const ended = first === undefined ? undefined : await bringOutputs(following, first)
+  const ended = first === undefined ? undefined : await fetchOrRebuildOutputs(following, first)
   if (ended === undefined) {
     if (!args.flag('detach')) {
       await leave(client, accepted.id)
       progress.notice(`${accepted.id} goes on: mesh wait ${accepted.id} -o result`)
     }
-    using _ = tellUnanswered(context.clock, (text) => progress.notice(text))
+    using _ = warnIfNoResponse(context.clock, (text) => progress.notice(text))
     await waitDetachable(client, accepted)
     progress.finish(undefined)
     if (args.flag('json')) await printJson(context.stdout, resultJson(accepted))
     else await context.stdout.write(`${accepted.id}\n`)
     return EXIT.ok
   }
-  return await conclude(following, args, ended, {
+  return await writeRequestResult(following, args, ended, {
     out,
     read: notice?.counting(client.blob) ?? client.blob,
     placed: source.placed,
@@ -124,7 +130,7 @@ interface Sent {
  * sent and whether to wait for it. Throws MESH0501 if a part's outputs are lost.
  */
 async function sendParts(
-  following: Following,
+  following: FollowContext,
   send: () => Promise<Sent>,
   { isDetached }: { readonly isDetached: boolean },
 ): Promise<{ readonly accepted: RequestView; readonly isAwaited: boolean }> {

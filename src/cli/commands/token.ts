@@ -2,18 +2,18 @@
 import * as z from 'zod'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { parseDuration } from '../../base/units.ts'
-import { ephemeralTag, openCertificate, Tag } from '../../wire/trust/certificate.ts'
-import { SKEW_MS } from '../../wire/trust/greeting.ts'
-import { openProof, PASS_PREFIX } from '../../wire/trust/proof.ts'
+import { ephemeralTag, verifyCertificateSignature, Tag } from '../../wire/trust/certificate.ts'
+import { SKEW_MS } from '../../wire/trust/handshake.ts'
+import { verifyProofSignature, PASS_PREFIX } from '../../wire/trust/proof.ts'
 import {
   TOKEN_TTL_MS_DEFAULT,
   TOKEN_TTL_MS_MAX,
   TOKEN_USES_MAX,
   PASS_MS_DEFAULT,
   PASS_MS_MAX,
-  PassMade,
+  CreatePassResponse,
   TokenView,
-  type TokenOrder,
+  type CreateTokenRequest,
 } from '../../wire/api/members.ts'
 import { ROLES, type Role } from '../../wire/trust/roles.ts'
 import {
@@ -23,14 +23,14 @@ import {
   revokeCacheToken,
 } from '../cache/tokens.ts'
 import { openClient } from '../../client/api/client.ts'
-import { orNothing } from '../../client/api/or-nothing.ts'
+import { ignoreNotFound } from '../../client/api/not-found.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { makeToken } from '../../client/api/make-token.ts'
 import { within } from '../../client/options/within.ts'
 import { table } from '../../client/text/table.ts'
 import { cacheTokenColumns } from '../views/cache-views.ts'
-import { tokenLines, tokenMadeLines } from '../views/member-views.ts'
+import { tokenLines, tokenCreatedLines } from '../views/member-views.ts'
 import { viewOptions } from '../views/query-views.ts'
 
 /** Roles of a typical machine: it builds, stores its outputs, and lets its users submit. */
@@ -94,7 +94,7 @@ async function list(context: Context, args: Arguments): Promise<number> {
     await printJson(context.stdout, await fetchJoinTokens())
     return 0
   }
-  const ofCaches = await orNothing(fetchCacheTokens(client), 'MESH0603', 'MESH0120')
+  const ofCaches = await ignoreNotFound(fetchCacheTokens(client), 'MESH0603', 'MESH0120')
   const second = ofCaches?.length ? table(cacheTokenColumns(options), ofCaches, options) : []
   try {
     const first = tokenLines(await fetchJoinTokens(), options)
@@ -118,7 +118,7 @@ async function create(context: Context, args: Arguments): Promise<number> {
       'a time from 1m to 14d such as 2h',
     ) ?? (args.flag('ephemeral') ? EPHEMERAL_MS_DEFAULT : undefined)
   const tags = tagsOf(args.all('tag'))
-  const order: TokenOrder = {
+  const order: CreateTokenRequest = {
     ...(addresses.length === 0 ? {} : { addresses }),
     roles: rolesOf(args.all('role'), ephemeralMs === undefined ? ROLES_DEFAULT : EPHEMERAL_ROLES),
     tags: ephemeralMs === undefined ? tags : [...tags, ephemeralTag(ephemeralMs)],
@@ -141,7 +141,7 @@ async function create(context: Context, args: Arguments): Promise<number> {
   else if (args.flag('quiet')) await printLines(context.stdout, [made.token])
   else {
     const code = args.flag('qr') ? await codeOf(made.token) : []
-    await printLines(context.stdout, tokenMadeLines(made, code, viewOptions(context)))
+    await printLines(context.stdout, tokenCreatedLines(made, code, viewOptions(context)))
   }
   // Print notices even with --quiet.
   if (!args.flag('json'))
@@ -172,13 +172,13 @@ async function pass(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)
   const made =
     (await client.pass(ttlMs)) ??
-    (await client.send(PassMade, 'POST', '/api/passes', { ttlMs })).pass
-  const { certificate, notAfterWallMs } = openProof(
+    (await client.send(CreatePassResponse, 'POST', '/api/passes', { ttlMs })).pass
+  const { certificate, notAfterWallMs } = verifyProofSignature(
     Buffer.from(made.slice(PASS_PREFIX.length), 'base64url'),
   )
   const endWallMs = Math.min(
     notAfterWallMs,
-    certificate ? openCertificate(certificate).notAfterWallMs : Infinity,
+    certificate ? verifyCertificateSignature(certificate).notAfterWallMs : Infinity,
   )
   const expiresAt = new Date(endWallMs).toISOString()
   if (args.flag('json')) await printJson(context.stdout, { v: 1, pass: made, expiresAt })

@@ -1,7 +1,7 @@
 /** `mesh top`: a full-screen view of the mesh's activity, refreshed each second. Prints one snapshot without a terminal. */
 import { sleep } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
-import { Top } from '../../wire/api/api.ts'
+import { TopSnapshot } from '../../wire/api/api.ts'
 import { openClient, type Client } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
@@ -14,7 +14,7 @@ const FOOTER = 'q quits'
 
 export async function top(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)
-  const first = await client.json(Top, '/api/top', { isShown: true })
+  const first = await client.json(TopSnapshot, '/api/top', { isShown: true })
   const { stdout } = context
   if (args.flag('json')) {
     await printJson(stdout, first)
@@ -39,13 +39,13 @@ export async function top(context: Context, args: Arguments): Promise<number> {
 }
 
 /** Refreshes the screen until the user quits. If the daemon does not respond, marks the view as stale and retries. */
-async function follow(context: Context, client: Client, first: Top): Promise<void> {
+async function follow(context: Context, client: Client, first: TopSnapshot): Promise<void> {
   const { clock, stdout } = context
   const quit = new AbortController()
   const history: number[] = []
   let shown = first
   let stale: string | undefined
-  const add = (answer: Top): void => {
+  const add = (answer: TopSnapshot): void => {
     shown = answer
     history.push(answer.totals.cpus.busy)
     if (history.length > HISTORY_MAX) history.shift()
@@ -72,7 +72,7 @@ async function follow(context: Context, client: Client, first: Top): Promise<voi
     await sleep(clock, REFRESH_MS, quit.signal).catch(() => undefined)
     if (quit.signal.aborted) break
     try {
-      add(await client.json(Top, '/api/top', { signal: quit.signal }))
+      add(await client.json(TopSnapshot, '/api/top', { signal: quit.signal }))
       stale = undefined
     } catch (error) {
       stale = `not answered since ${timeOfDay(Date.parse(shown.at))}: ${messageOf(error)}`

@@ -6,7 +6,7 @@ import { openClient } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { fetchJobs } from '../../client/api/resolve-job.ts'
-import { needsOf } from '../../views/needs.ts'
+import { dependencyMapOf } from '../../views/dependencies.ts'
 import { traceEvents } from '../views/trace-events.ts'
 import { writeResult } from '../../client/outputs/write-result.ts'
 
@@ -24,7 +24,7 @@ export async function trace(context: Context, args: Arguments): Promise<number> 
     fromMs: Date.parse(request.submittedAt),
     nowMs: request.endedAt === null ? context.clock.wallMs() : Date.parse(request.endedAt),
     jobs,
-    needs: needsOf(graph),
+    needs: dependencyMapOf(graph),
   })
   const text = `${JSON.stringify({ displayTimeUnit: 'ms', traceEvents: events })}\n`
   const file = await writeResult(context, args.text('out') ?? `${request.id}.trace.json`, text)

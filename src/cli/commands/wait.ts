@@ -2,15 +2,15 @@
 import { resolve } from 'node:path'
 import { EXIT } from '../../base/errors.ts'
 import { RequestView } from '../../wire/api/api.ts'
-import { FOLLOW_PATIENCE_MS, openClient } from '../../client/api/client.ts'
+import { FOLLOW_RECONNECT_TIMEOUT_MS, openClient } from '../../client/api/client.ts'
 import { fetchReport } from '../../client/api/fetch-report.ts'
 import { statsLines } from '../../compile/build/stats.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printLines, type Context } from '../../client/invocation/context.ts'
-import { bringOutputs, conclude, follow } from '../submit/follow.ts'
-import { checkWritable } from '../../client/outputs/output-place.ts'
+import { fetchOrRebuildOutputs, writeRequestResult, follow } from '../submit/follow.ts'
+import { checkWritable } from '../../client/outputs/output-directory.ts'
 import { OutputsNotice } from '../progress/outputs-notice.ts'
-import { isForPeople, openProgress } from '../progress/progress.ts'
+import { hasTextProgress, openProgress } from '../progress/progress.ts'
 
 const EXIT_INTERRUPTED = 130
 const STATS_ROWS = 5
@@ -18,7 +18,7 @@ const STATS_ROWS = 5
 export async function wait(context: Context, args: Arguments): Promise<number> {
   const out = args.text('out')
   if (out !== undefined) await checkWritable(resolve(context.cwd, out))
-  using client = await openClient(context, args, { patienceMs: FOLLOW_PATIENCE_MS })
+  using client = await openClient(context, args, { patienceMs: FOLLOW_RECONNECT_TIMEOUT_MS })
   const path = `/api/requests/${encodeURIComponent(args.operand(0))}`
   const { id } = await client.json(RequestView, path)
   const progress = openProgress(context, args.text('progress'), 'leave')
@@ -29,16 +29,16 @@ export async function wait(context: Context, args: Arguments): Promise<number> {
   })
   using notice = new OutputsNotice(context.clock, progress)
   const ended =
-    first === undefined || out === undefined ? first : await bringOutputs(following, first)
+    first === undefined || out === undefined ? first : await fetchOrRebuildOutputs(following, first)
   if (ended === undefined) {
     progress.finish(undefined)
     return EXIT.ok
   }
-  const exit = await conclude(following, args, ended, {
+  const exit = await writeRequestResult(following, args, ended, {
     ...(out === undefined ? {} : { out }),
     read: notice.counting(client.blob),
   })
-  const report = isForPeople(context, args) ? await fetchReport(client, ended) : undefined
+  const report = hasTextProgress(context, args) ? await fetchReport(client, ended) : undefined
   if (report !== undefined) {
     const options = { style: context.stderr.style, width: context.stderr.columns() }
     const stats = { ...report, name: ended.name, requests: [] }

@@ -1,10 +1,10 @@
 /** `mesh why`: the daemon's explanation of one waiting job. */
 import { MeshError } from '../../base/errors.ts'
-import { Why, type JobView } from '../../wire/api/api.ts'
+import { WhyResponse, type JobView } from '../../wire/api/api.ts'
 import { openClient } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
-import { isRequest, resolveJobs } from '../../client/api/resolve-job.ts'
+import { refersToRequest, resolveJobs } from '../../client/api/resolve-job.ts'
 import { nearestOf } from '../../base/nearest.ts'
 import { plural } from '../../base/units.ts'
 import { fetchCancelReason } from '../views/why-cancelled.ts'
@@ -18,17 +18,17 @@ export async function why(context: Context, args: Arguments): Promise<number> {
   const waiting = jobs
     .filter(({ state }) => state === 'waiting')
     .toSorted((a, b) => rank(a) - rank(b))
-  const isOfMany = isRequest(args.operand(0), jobs)
+  const isOfMany = refersToRequest(args.operand(0), jobs)
   const culprit = isOfMany ? jobs.find(({ state }) => state === 'failed') : undefined
   const [job = culprit ?? jobs[0], ...others] = isOfMany ? waiting : []
   const node = args.operands[1]
   const path = `/api/jobs/${job.id}/why`
   const shown = await client.json(
-    Why,
+    WhyResponse,
     node === undefined ? path : `${path}?node=${encodeURIComponent(node)}`,
   )
   if (node !== undefined && shown.nodes.length === 0)
-    throw unknownNode(node, await client.json(Why, path))
+    throw unknownNode(node, await client.json(WhyResponse, path))
   if (args.flag('json')) {
     await printJson(context.stdout, shown)
     return 0
@@ -57,7 +57,7 @@ export async function why(context: Context, args: Arguments): Promise<number> {
 const rank = ({ why: reason }: JobView): number =>
   reason?.class === 'unsatisfiable' ? 0 : reason?.class === 'inputs' ? 2 : 1
 
-function unknownNode(name: string, { nodes }: Why): MeshError {
+function unknownNode(name: string, { nodes }: WhyResponse): MeshError {
   const names = nearestOf(
     name,
     nodes.map(({ node }) => node),

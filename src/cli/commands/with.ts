@@ -4,14 +4,14 @@ import { sleep } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
 import { liveStatOf } from '../../proc/process-stat.ts'
 import { RequestView, Status } from '../../wire/api/api.ts'
-import type { ReportOrder } from '../../wire/jobs/build-report.ts'
+import type { BuildReportRequest } from '../../wire/jobs/build-report.ts'
 import { openClient } from '../../client/api/client.ts'
 import { BuildLog, type BuildStats } from '../../compile/build/build-log.ts'
 import { BUILD_VARIABLE, identityOfLeader } from '../../compile/build/identity.ts'
 import { jobCountFor, withJobCount } from '../../compile/build/job-count.ts'
 import { makeLaunchers } from '../../compile/cc/launchers.ts'
 import { settingsOf } from '../../compile/local/settings.ts'
-import { statsLines, totalOf } from '../../compile/build/stats.ts'
+import { statsLines, compileCountOf } from '../../compile/build/stats.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { runCommand } from '../jobserver/command-process.ts'
@@ -52,7 +52,7 @@ export async function withMesh(context: Context, args: Arguments): Promise<numbe
   if (!isInterrupted && log.residentRequest() === 'open') await closeByResident(context, log)
   else await close(context, args, { stats, isInterrupted })
   if (args.flag('json')) await printJson(stdout, { v: 1, exit: code, jobs, build: stats })
-  else if (totalOf(stats) > 0) {
+  else if (compileCountOf(stats) > 0) {
     const options = { style: stderr.style, width: stderr.columns() }
     await printLines(stderr, ['', ...statsLines(stats, options, SUMMARY_ROWS_MAX)])
   }
@@ -99,7 +99,7 @@ async function close(
   if (id === undefined) return
   try {
     using client = await openClient(context, args, { patienceMs: 0 })
-    const order: ReportOrder = { report: stats, isLast: !isInterrupted }
+    const order: BuildReportRequest = { report: stats, isLast: !isInterrupted }
     await client.send(RequestView, 'POST', `/api/requests/${id}/report`, order)
     if (isInterrupted) await client.send(RequestView, 'POST', `/api/requests/${id}/cancel`)
   } catch {

@@ -1,18 +1,22 @@
 /** `mesh completion`: prints a shell's completion script, and computes completions for that script. */
 import { ERRORS, MeshError } from '../../base/errors.ts'
-import { homePath } from '../../base/home-path.ts'
+import { expandHome } from '../../base/home-path.ts'
 import { Arguments, type CommandRun } from '../../client/invocation/command.ts'
 import { printLines, type Context } from '../../client/invocation/context.ts'
 import { printableLine } from '../../client/text/style.ts'
 import { TOPICS } from '../help/topics.ts'
-import { expectedAfter, isPlaceholder, type CommandTable, type Expected } from './expected.ts'
-import type { Row } from './known-names.ts'
+import {
+  completionChoicesOf,
+  isPlaceholder,
+  type CommandTable,
+  type CompletionChoices,
+} from './choices.ts'
+import type { CompletionItem } from './known-names.ts'
 import { SCRIPTS } from './scripts.ts'
 
 const FILES = ['FILE', 'PATH', 'DIR', 'ARG']
 const PROGRAMS = ['CMD', 'COMPILER', 'TOOL']
 
-/** Returns the `completion` command for a command table. */
 export function completionOf(table: CommandTable): CommandRun {
   return async (context, args) => {
     const [shell = '', ...words] = args.operands
@@ -37,7 +41,7 @@ async function answerTo(
   words: readonly string[],
 ): Promise<string[]> {
   const word = words.at(-1) ?? ''
-  const expected = expectedAfter(table, words)
+  const expected = completionChoicesOf(table, words)
   const { choices, before } = expected
   if (choices.some((choice) => PROGRAMS.includes(choice))) return ['programs']
   // If both a file and a request are allowed, the prefix `r-` selects requests.
@@ -55,24 +59,27 @@ async function answerTo(
 }
 
 /** Returns the static completions for a choice, which need no node. */
-function rowsOf(choice: string, { texts }: Expected): Row[] {
+function rowsOf(choice: string, { texts }: CompletionChoices): CompletionItem[] {
   if (choice === 'CODE') return Object.entries(ERRORS).map(([code, { title }]) => [code, title])
   if (choice === 'TOPIC') return Object.entries(TOPICS).map(([topic, { title }]) => [topic, title])
   return isPlaceholder(choice) ? [] : [[choice, texts?.get(choice) ?? '']]
 }
 
 /** Fetches completions from the node that the command line selects. Returns none on failure. */
-async function askNode(context: Context, { choices, globals }: Expected): Promise<Row[]> {
+async function askNode(
+  context: Context,
+  { choices, globals }: CompletionChoices,
+): Promise<CompletionItem[]> {
   if (!choices.some(isPlaceholder)) return []
-  const { KNOWN_NAMES } = await import('./known-names.ts')
+  const { PLACEHOLDER_COMPLETERS } = await import('./known-names.ts')
   const questions = [...new Set(choices)]
     .filter(isPlaceholder)
-    .flatMap((choice) => KNOWN_NAMES[choice] ?? [])
+    .flatMap((choice) => PLACEHOLDER_COMPLETERS[choice] ?? [])
   if (questions.length === 0) return []
   const { openClient } = await import('../../client/api/client.ts')
   // The shell has not replaced ~ yet.
   const home = context.env['HOME'] ?? '~'
-  const values = [...globals].map(([name, value]) => [name, [homePath(value, home)]] as const)
+  const values = [...globals].map(([name, value]) => [name, [expandHome(value, home)]] as const)
   try {
     using client = await openClient(context, new Arguments(new Map(values), []))
     return (await Promise.all(questions.map((ask) => ask(client)))).flat()

@@ -4,17 +4,19 @@ import { JobView, NodeView, RequestView } from '../../wire/api/api.ts'
 import type { Client } from '../../client/api/client.ts'
 import { jobStateWord, requestStateWord } from '../views/query-views.ts'
 
-export type Row = readonly [word: string, text: string]
+export type CompletionItem = readonly [word: string, text: string]
 
 /** Maximum number of ids offered for completion. */
 const LIMIT = 100
 
 const namesAt =
   (path: string) =>
-  async (client: Client): Promise<Row[]> =>
+  async (client: Client): Promise<CompletionItem[]> =>
     (await client.json(z.array(z.object({ name: z.string() })), path)).map(({ name }) => [name, ''])
 
-export const KNOWN_NAMES: Readonly<Record<string, (client: Client) => Promise<Row[]>>> = {
+export const PLACEHOLDER_COMPLETERS: Readonly<
+  Record<string, (client: Client) => Promise<CompletionItem[]>>
+> = {
   async REQUEST(client) {
     const path = `/api/requests?limit=${LIMIT}&outputs=0`
     const rows = await client.json(z.array(RequestView), path)

@@ -1280,7 +1280,6 @@ export const SYNONYMS: Readonly<Record<string, string>> = {
   watch: 'wait',
 }
 
-/** How the overview groups the commands. */
 export const GROUPS: readonly (readonly [title: string, names: readonly string[]])[] = [
   [
     'Build',

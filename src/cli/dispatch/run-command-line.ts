@@ -15,7 +15,7 @@ import {
   type CommandSpec,
 } from '../../client/invocation/command.ts'
 import {
-  printFolded,
+  printWrapped,
   printJson,
   printLines,
   type Context,
@@ -28,12 +28,12 @@ export async function runCommandLine(context: Context, argv: readonly string[]):
   try {
     return await findAndRun(context, argv)
   } catch (error) {
-    return await tellError(context, argv, error)
+    return await printCommandError(context, argv, error)
   }
 }
 
 /** Prints a fatal or uncaught error and returns its exit code. */
-export async function tellError(
+export async function printCommandError(
   context: Context,
   argv: readonly string[],
   error: unknown,
@@ -61,14 +61,14 @@ async function findAndRun(context: Context, given: readonly string[]): Promise<n
   const at = commandIndex(argv)
   const name = nameAt(argv, at)
   if (argv.length === 0) {
-    await printFolded(context.stderr, overview())
+    await printWrapped(context.stderr, overview())
     return EXIT.usage
   }
   if (at === undefined || name === undefined || name === 'help') {
     const topic = COMMANDS.find((command) => name === 'help' && command.name === argv.at(-1))
     if (name !== 'help' && !argv.includes('-h') && !argv.includes('--help'))
       throw new MeshError('MESH0002', 'a command is missing', { hints: ['mesh --help'] })
-    await printFolded(context.stdout, topic === undefined ? overview() : helpOf(topic))
+    await printWrapped(context.stdout, topic === undefined ? overview() : helpOf(topic))
     return EXIT.ok
   }
   const spec = COMMANDS.find((command) => command.name === name)
@@ -80,7 +80,7 @@ async function findAndRun(context: Context, given: readonly string[]): Promise<n
   const isVerbatim = spec.takesAll === true && !/^(?:-h|--help)$/.test(rest.join(' '))
   const args = readArguments(spec, [...argv.slice(0, at), ...(isVerbatim ? ['--'] : []), ...rest])
   if (args.flag('help')) {
-    await printFolded(context.stdout, helpOf(spec))
+    await printWrapped(context.stdout, helpOf(spec))
     return EXIT.ok
   }
   try {
@@ -89,9 +89,9 @@ async function findAndRun(context: Context, given: readonly string[]): Promise<n
     )(context, args)
   } catch (error) {
     if (error instanceof MeshError && error.code === 'MESH0502') {
-      const { complainOf } = await import('../../client/api/wrong-bytes.ts')
+      const { reportCorruptBlob } = await import('../../client/api/digest-mismatch.ts')
       // The original error is reported in any case.
-      await complainOf(error, context, args).catch(() => undefined)
+      await reportCorruptBlob(error, context, args).catch(() => undefined)
     }
     throw error
   }

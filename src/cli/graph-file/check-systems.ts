@@ -4,11 +4,11 @@
  */
 import { hostsOf } from '../../wire/jobs/derivation.ts'
 import { isHostSystem, isKnownSystem, KNOWN_SYSTEMS } from '../../wire/core/systems.ts'
-import { errorAt, type Located, type Path } from './located.ts'
+import { errorAt, type ParsedFile, type Path } from './parsed-file.ts'
 import type { Plan } from './plan.ts'
 
 /** Checks a plan that is otherwise valid. Throws MESH0203. */
-export function checkSystems(located: Located, { derivations }: Plan): void {
+export function checkSystems(located: ParsedFile, { derivations }: Plan): void {
   for (const derivation of derivations) {
     const { name, system, hosts, variants } = derivation
     const refuse = (wrong: string, path: Path): never => {

@@ -8,11 +8,11 @@ import { hasCode, MeshError } from '../../base/errors.ts'
 import type { InputRef } from '../../wire/jobs/derivation.ts'
 import type { ImageView } from '../../wire/images/images.ts'
 import type { Entry } from '../../wire/core/tree.ts'
-import { LeftOut } from '../../files/image/left-out.ts'
+import { SkippedFiles } from '../../files/image/skipped-files.ts'
 import { readDirectory } from '../../files/image/read-directory.ts'
 import type { Upload } from '../../client/upload/upload.ts'
 import type { ImageNeed, IsolationNeed, Layer } from './image-description.ts'
-import type { Path } from './located.ts'
+import type { Path } from './parsed-file.ts'
 
 export type PlannedLayer =
   | {
@@ -46,7 +46,7 @@ export function planLayers(
 }
 
 /** A derivation's isolation settings as written; omitted settings are undefined. */
-export interface WallsAsked {
+export interface IsolationSettings {
   readonly isolation: IsolationNeed | undefined
   readonly sealed: boolean | undefined
   readonly image: readonly PlannedLayer[] | undefined
@@ -54,12 +54,12 @@ export interface WallsAsked {
 }
 
 /** Determines whether the build is hermetic. For conflicting settings, returns the problem and the offending key. */
-export function wallsOf({
+export function resolveIsolation({
   isolation,
   sealed,
   image,
   variantImages,
-}: WallsAsked):
+}: IsolationSettings):
   | { readonly sealed: boolean }
   | { readonly problem: string; readonly key: 'isolation' | 'image' } {
   const images = [image, ...variantImages].filter((layers) => layers !== undefined)
@@ -94,7 +94,7 @@ export function wallsOf({
   return { sealed: isolation === 'host' ? false : (sealed ?? true) }
 }
 
-const everyVariantHasOne = (images: WallsAsked['variantImages']): boolean =>
+const everyVariantHasOne = (images: IsolationSettings['variantImages']): boolean =>
   images.length > 0 && images.every((layers) => layers !== undefined && layers.length > 0)
 
 export interface LayerContext {
@@ -140,7 +140,7 @@ async function readPath({ directory, upload }: LayerContext, path: string): Prom
       cause: error,
     })
   }
-  return readDirectory({ sink: upload.sink, leftOut: new LeftOut() }, full, {
+  return readDirectory({ sink: upload.sink, leftOut: new SkippedFiles() }, full, {
     skipsUnreadable: false,
   })
 }

@@ -4,7 +4,7 @@ import { join, relative, resolve } from 'node:path'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { ingest } from '../../files/ingest.ts'
 import { matchesAny } from '../../files/path-globs.ts'
-import { ChangedFile } from '../../files/refusal.ts'
+import { FileChangedError } from '../../files/file-errors.ts'
 import { hostsOf, inVirtualMachine, type Graph, type InputRef } from '../../wire/jobs/derivation.ts'
 import { TREE_ENTRIES_MAX, type Entry } from '../../wire/core/tree.ts'
 import { composeTree } from '../../client/upload/compose-tree.ts'
@@ -13,11 +13,11 @@ import type { Upload } from '../../client/upload/upload.ts'
 import { checkSystems } from './check-systems.ts'
 import type { Input } from './description.ts'
 import { readLayer, type LayerContext, type PlannedLayer } from './image-plan.ts'
-import { errorAt, type Located } from './located.ts'
+import { errorAt, type ParsedFile } from './parsed-file.ts'
 import type { Plan, PlannedInput, PlannedInputs } from './plan.ts'
 
 export interface IngestContext {
-  readonly located: Located
+  readonly located: ParsedFile
   /** Base directory for relative paths. */
   readonly directory: string
   readonly upload: Upload
@@ -155,7 +155,7 @@ function located(
 ): unknown {
   if (
     !(error instanceof MeshError) ||
-    error instanceof ChangedFile ||
+    error instanceof FileChangedError ||
     !LOCATED_CODES.includes(error.code)
   )
     return error

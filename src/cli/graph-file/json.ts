@@ -1,7 +1,7 @@
 /** A JSON (RFC 8259) parser that tracks source positions and rejects duplicate keys. */
-import { mistaken } from '../../base/odd-characters.ts'
+import { describeLookalike } from '../../base/odd-characters.ts'
 import type { Outline } from '../../formats/outline.ts'
-import { errorAt, type Located } from './located.ts'
+import { errorAt, type ParsedFile } from './parsed-file.ts'
 import { outlineOf } from './size-limits.ts'
 
 /** Matches any token except a string. */
@@ -12,12 +12,12 @@ const IN_STRING = /["\\\u0000-\u001f]/g
 const BLANK = /[ \t\r\n]*/y
 
 /** Throws MESH0201, MESH0210. */
-export function parseJsonText(name: string, text: string): Located {
+export function parseJsonText(name: string, text: string): ParsedFile {
   const file = { name, positions: outlineOf(name, text, 'json'), lines: text.split(/\r?\n/) }
   return { ...file, value: new Parser(file, text).document() }
 }
 
-type File = Pick<Located, 'name' | 'lines'> & { readonly positions: Outline }
+type File = Pick<ParsedFile, 'name' | 'lines'> & { readonly positions: Outline }
 
 class Parser {
   readonly #file: File
@@ -72,7 +72,6 @@ class Parser {
     return items
   }
 
-  /** Parses a string, number or literal token. */
   #scalar(token: string, start: number): unknown {
     try {
       return JSON.parse(token)
@@ -130,7 +129,7 @@ class Parser {
     const found =
       character === undefined
         ? 'the end of the file'
-        : (mistaken(character) ?? JSON.stringify(character))
+        : (describeLookalike(character) ?? JSON.stringify(character))
     return this.#problem(`expected ${expected}, found ${found}`, start)
   }
 

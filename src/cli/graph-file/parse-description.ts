@@ -1,22 +1,21 @@
 /** Validates a parsed derivation file, and converts schema issues to errors with file, line and column. */
 import type { z } from 'zod'
 import type { MeshError } from '../../base/errors.ts'
-import { quoted } from '../../base/odd-characters.ts'
+import { quoteWithEscapes } from '../../base/odd-characters.ts'
 import { shortened } from '../../base/shortened.ts'
-import { expectationOf } from '../../wire/jobs/expectation.ts'
+import { describeSchemaIssue } from '../../wire/jobs/expectation.ts'
 import { GraphDescription } from './description.ts'
-import { errorAt, type Located, type Path } from './located.ts'
-import { withSingleValues } from './single-values.ts'
+import { errorAt, type ParsedFile, type Path } from './parsed-file.ts'
+import { expandShorthands } from './shorthands.ts'
 import { checkCounts } from './size-limits.ts'
 
-/** Values are shown up to this length. */
 const VALUE_LENGTH_MAX = 60
 
 /** Throws MESH0202, MESH0203, MESH0210 and MESH0211. */
-export function parseDescription(located: Located): GraphDescription {
+export function parseDescription(located: ParsedFile): GraphDescription {
   checkCounts(located)
   refusePrototypeKeys(located)
-  const parsed = GraphDescription.safeParse(withSingleValues(located))
+  const parsed = GraphDescription.safeParse(expandShorthands(located))
   if (parsed.success) return parsed.data
   const problems = parsed.error.issues.map((issue) => problemOf(located, issue))
   // Report unknown keys first, since a typo also causes a missing key. Otherwise use file order.
@@ -28,7 +27,10 @@ export function parseDescription(located: Located): GraphDescription {
 
 const isOther = ({ error }: { readonly error: MeshError }): boolean => error.code !== 'MESH0202'
 
-function problemOf(located: Located, issue: z.core.$ZodIssue): { error: MeshError; line: number } {
+function problemOf(
+  located: ParsedFile,
+  issue: z.core.$ZodIssue,
+): { error: MeshError; line: number } {
   const path = issue.path.filter((part) => typeof part !== 'symbol')
   if (issue.code === 'unrecognized_keys') {
     const key = issue.keys[0] ?? ''
@@ -54,8 +56,8 @@ function problemOf(located: Located, issue: z.core.$ZodIssue): { error: MeshErro
     ? located.positions.find('key', path.slice(0, -1))
     : located.positions.find('value', path)
   const message = isMissing
-    ? `${path.length === 1 ? 'the file' : `[${dotted(path.slice(0, -1))}]`} has no ${JSON.stringify(path.at(-1))}${issue.code === 'invalid_value' ? `: ${expectationOf(issue)}` : ''}`
-    : `${path.length === 0 ? 'the file' : dotted(path)}${shown(value)}: ${expectationOf(issue)}`
+    ? `${path.length === 1 ? 'the file' : `[${dotted(path.slice(0, -1))}]`} has no ${JSON.stringify(path.at(-1))}${issue.code === 'invalid_value' ? `: ${describeSchemaIssue(issue)}` : ''}`
+    : `${path.length === 0 ? 'the file' : dotted(path)}${shown(value)}: ${describeSchemaIssue(issue)}`
   const hints =
     isMissing && path.length === 1 && path[0] === 'mesh'
       ? ['it is the version of the format: mesh = 1 in TOML, "mesh": 1 in JSON']
@@ -67,7 +69,7 @@ function problemOf(located: Located, issue: z.core.$ZodIssue): { error: MeshErro
 function shown(value: unknown): string {
   const json =
     typeof value === 'string'
-      ? quoted(value)
+      ? quoteWithEscapes(value)
       : typeof value === 'object'
         ? undefined
         : JSON.stringify(value)
@@ -88,7 +90,7 @@ function valueAt(value: unknown, path: Path): unknown {
 }
 
 /** Rejects `__proto__` keys, which the schemas would silently drop. */
-function refusePrototypeKeys(located: Located): void {
+function refusePrototypeKeys(located: ParsedFile): void {
   const path = prototypeKeyIn(located.value)
   if (path === undefined) return
   const position = located.positions.find('key', path)

@@ -16,7 +16,7 @@ export interface PlacedInput {
 }
 
 /** Variable prefix for inputs whose names are not valid variable names. These variables are hidden from the builder. */
-export const HIDDEN = 'mesh_input_'
+export const HIDDEN_INPUT_PREFIX = 'mesh_input_'
 
 /**
  * `$1` to `$3` are kind, name and variable of an input; after `--` comes the builder with its arguments. When a kept
@@ -33,7 +33,7 @@ while [ "$1" != -- ]; do
       cp -RPp "$mesh_from" "./$2" 2>/dev/null || { chmod -R u+w "./$2"; rm -rf "./$2"; cp -RP "$mesh_from" "./$2"; }
       [ -L "./$2" ] || chmod -R u+w "./$2"
     fi || { echo "mesh: the input $2 could not be placed" >&2; exit 125; }
-    case $3 in ${HIDDEN}*) unset "$3" ;; *) eval "export $3=\\"\\$PWD/\\$2\\"" ;; esac
+    case $3 in ${HIDDEN_INPUT_PREFIX}*) unset "$3" ;; *) eval "export $3=\\"\\$PWD/\\$2\\"" ;; esac
   fi
   shift 3
 done
@@ -42,7 +42,7 @@ PATH=$mesh_path
 exec "$@"`
 
 /** Wraps the builder in the script that places the inputs. */
-export function placedFirst(
+export function withPlacedInputs(
   { builder, args, tools, env }: Pick<Derivation, 'builder' | 'args' | 'tools' | 'env'>,
   inputs: readonly PlacedInput[],
 ): Pick<Derivation, 'builder' | 'args' | 'tools'> {

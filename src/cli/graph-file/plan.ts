@@ -8,7 +8,7 @@ import { DEFAULT_LIMITS, DEFAULT_NEEDS, type Derivation } from '../../wire/jobs/
 import { isDigest } from '../../wire/core/digest.ts'
 import { InputName, VariableName } from '../../wire/core/names.ts'
 import { derivationOfSource } from '../../wire/jobs/source-derivation.ts'
-import { placeName } from '../../client/outputs/output-place.ts'
+import { outputFileName } from '../../client/outputs/output-directory.ts'
 import { nearest } from '../../base/nearest.ts'
 import {
   sourceDerivation,
@@ -17,9 +17,9 @@ import {
   type Input,
 } from './description.ts'
 import type { ImageNeed } from './image-description.ts'
-import { planLayers, wallsOf, type PlannedLayer } from './image-plan.ts'
-import { errorAt, whereOf, type Located, type Path } from './located.ts'
-import { HIDDEN, placedFirst, type PlacedInput } from './placed-inputs.ts'
+import { planLayers, resolveIsolation, type PlannedLayer } from './image-plan.ts'
+import { errorAt, formatPosition, type ParsedFile, type Path } from './parsed-file.ts'
+import { HIDDEN_INPUT_PREFIX, withPlacedInputs, type PlacedInput } from './placed-inputs.ts'
 
 /** An input: the output of another derivation, or something that is yet to be ingested. */
 export type PlannedInput =
@@ -57,7 +57,7 @@ export interface PlanOptions {
 
 /** Throws MESH0203, MESH0204, MESH0206, MESH0208. */
 export function planGraph(
-  located: Located,
+  located: ParsedFile,
   description: GraphDescription,
   options: PlanOptions,
 ): Plan {
@@ -96,7 +96,7 @@ export function outputsUsedBy<
 }
 
 function planSource(
-  located: Located,
+  located: ParsedFile,
   name: string,
   { urls, sha256 }: NonNullable<GraphDescription['sources']>[string],
 ): PlannedDerivation {
@@ -104,18 +104,18 @@ function planSource(
     throw errorAt(located, undefined, 'MESH0203', `sources.${name}.sha256 is no digest`)
   return {
     ...derivationOfSource(sourceDerivation(name), { urls, sha256 }),
-    where: whereOf(located, located.positions.find('key', ['sources', name])),
+    where: formatPosition(located, located.positions.find('key', ['sources', name])),
     vm: undefined,
   }
 }
 
 /** Plans one derivation, applying the file's defaults. */
 class DerivationPlan {
-  readonly #located: Located
+  readonly #located: ParsedFile
   readonly #description: GraphDescription
   readonly #name: string
 
-  constructor(located: Located, description: GraphDescription, name: string) {
+  constructor(located: ParsedFile, description: GraphDescription, name: string) {
     this.#located = located
     this.#description = description
     this.#name = name
@@ -167,7 +167,7 @@ class DerivationPlan {
             `an input and an output are both named ${JSON.stringify(name)}, and would be the same variable`,
           )
     const env = { ...defaults.env, ...own.env }
-    const { builder, args, tools } = placedFirst(
+    const { builder, args, tools } = withPlacedInputs(
       {
         builder: own.builder,
         args: own.args ?? [],
@@ -207,7 +207,7 @@ class DerivationPlan {
         ...(run.credentials === undefined ? {} : { credentials: run.credentials }),
         ...(run.cache === undefined ? {} : { cache: run.cache }),
       },
-      where: whereOf(this.#located, this.#located.positions.find('key', path)),
+      where: formatPosition(this.#located, this.#located.positions.find('key', path)),
       lines: this.#lines(own),
       ...(image === undefined || image.length === 0 ? {} : { image }),
       ...(vm === undefined ? {} : { vm }),
@@ -285,7 +285,7 @@ class DerivationPlan {
     variants: readonly { readonly image?: readonly PlannedLayer[] }[],
   ): { readonly sealed: boolean } {
     const { defaults = {} } = this.#description
-    const walls = wallsOf({
+    const walls = resolveIsolation({
       isolation: own.needs?.isolation ?? defaults.needs?.isolation,
       sealed: own.sealed ?? defaults.sealed,
       image,
@@ -319,7 +319,8 @@ class DerivationPlan {
             [...path, name],
             `the input ${JSON.stringify(name)} has to be writable in all places of the derivation, or in none`,
           )
-        const variable = known?.variable ?? (isVariable ? name : `${HIDDEN}${placed.length + 1}`)
+        const variable =
+          known?.variable ?? (isVariable ? name : `${HIDDEN_INPUT_PREFIX}${placed.length + 1}`)
         if (known === undefined) placed.push({ name, variable, isWritable: writable })
         return [variable, planned]
       }),
@@ -378,7 +379,7 @@ function cpusOf(cpus: number | { min?: number | undefined; max: number } | undef
 }
 
 function unknownName(
-  located: Located,
+  located: ParsedFile,
   path: Path,
   what: string,
   name: string,
@@ -395,7 +396,7 @@ function unknownName(
 }
 
 function checkReference(
-  located: Located,
+  located: ParsedFile,
   all: ReadonlyMap<string, PlannedDerivation>,
   { derivation, output, path }: OutputInput,
 ): void {
@@ -410,7 +411,7 @@ function checkReference(
 
 /** Sorts topologically without recursion, since graphs may be 20,000 levels deep. Throws MESH0204 for a cycle. */
 function sortByNeed(
-  located: Located,
+  located: ParsedFile,
   all: ReadonlyMap<string, PlannedDerivation>,
 ): PlannedDerivation[] {
   const sorted: PlannedDerivation[] = []
@@ -454,14 +455,14 @@ function sortByNeed(
 
 /** Returns the error for a dependency cycle. `edges[i]` is the output of `names[i + 1]` that `names[i]` uses. */
 function circleError(
-  located: Located,
+  located: ParsedFile,
   names: readonly string[],
   edges: readonly (OutputInput | undefined)[],
 ): MeshError {
   const [first = ''] = names
   const steps = names.map((name, at) => {
     const path = edges[at]?.path ?? []
-    return `${whereOf(located, located.positions.find('value', path))}: ${name} needs ${names[at + 1] ?? first}`
+    return `${formatPosition(located, located.positions.find('value', path))}: ${name} needs ${names[at + 1] ?? first}`
   })
   return errorAt(
     { ...located, lines: [] },
@@ -472,7 +473,7 @@ function circleError(
 }
 
 function wantedOf(
-  located: Located,
+  located: ParsedFile,
   all: ReadonlyMap<string, PlannedDerivation>,
   attributes: readonly string[],
 ): string[] {
@@ -490,14 +491,14 @@ function wantedOf(
 }
 
 function checkCollisions(
-  located: Located,
+  located: ParsedFile,
   all: ReadonlyMap<string, PlannedDerivation>,
   wanted: readonly string[],
 ): void {
   const places = new Map<string, string>()
   for (const name of wanted)
     for (const output of all.get(name)?.outputs ?? []) {
-      const place = placeName(name, output)
+      const place = outputFileName(name, output)
       const before = places.get(place)
       if (before !== undefined)
         throw errorAt(

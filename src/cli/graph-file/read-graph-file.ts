@@ -7,13 +7,13 @@ import { textOf } from '../../base/text.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import { hookGenerator } from './generator-hooks.ts'
-import { errorAt, type Located } from './located.ts'
+import { errorAt, type ParsedFile } from './parsed-file.ts'
 
 const FILE_BYTES_MAX = 64 * 1024 * 1024
 const MODULE_EXTENSIONS = ['.ts', '.mts', '.cts', '.js', '.mjs', '.cjs']
 
 export interface GraphFile {
-  readonly located: Located
+  readonly located: ParsedFile
   /** Display name of the graph. */
   readonly name: string
   /** Base directory for relative paths in the file. */
@@ -23,7 +23,6 @@ export interface GraphFile {
 export const readStdin = async ({ stdin }: Pick<Context, 'stdin'>): Promise<string> =>
   textOf(await collectBytes(stdin, FILE_BYTES_MAX, 'a derivation file'), 'stdin')
 
-/** Parses a derivation file that was read from stdin. */
 export const graphOfStdin = async (
   { cwd }: Pick<Context, 'cwd'>,
   text: string,
@@ -58,7 +57,7 @@ export async function readGraphFile(
 }
 
 /** Parses JSON or TOML, loading the parser lazily. A leading brace means JSON regardless of the file name. */
-async function parseText(name: string, text: string): Promise<Located> {
+async function parseText(name: string, text: string): Promise<ParsedFile> {
   return /^\s*\{/.test(text) || name.toLowerCase().endsWith('.json')
     ? (await import('./json.ts')).parseJsonText(name, text)
     : (await import('./toml.ts')).parseToml(name, text)
@@ -79,7 +78,7 @@ async function check(path: string, file: string): Promise<void> {
 }
 
 /** Imports a generator and awaits its default export, calling it if it is a function. The generator is not sandboxed. */
-async function importModule(path: string, file: string): Promise<Located> {
+async function importModule(path: string, file: string): Promise<ParsedFile> {
   using _ = hookGenerator()
   try {
     const module: unknown = await import(pathToFileURL(path).href)

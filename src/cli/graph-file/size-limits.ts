@@ -2,7 +2,7 @@
 import { DEPTH_MAX, Outline, type OutlineOptions } from '../../formats/outline.ts'
 import { DERIVATIONS_MAX, INPUTS_MAX, tooManyDerivations } from '../../wire/jobs/derivation.ts'
 import { KEYS_MAX } from '../../wire/codec/parse-first.ts'
-import { errorAt, type Located } from './located.ts'
+import { errorAt, type ParsedFile } from './parsed-file.ts'
 
 /** The tables that count toward the derivation limit. Each source becomes a derivation. */
 const TABLES = ['derivation', 'sources']
@@ -23,7 +23,7 @@ export function outlineOf(name: string, text: string, format: OutlineOptions['fo
 }
 
 /** Checks the limits on the parsed value, since a generator has no text to scan. Throws MESH0210 or MESH0211. */
-export function checkCounts(located: Located): void {
+export function checkCounts(located: ParsedFile): void {
   const derivations = tableIn(located.value, 'derivation')
   const names = Object.keys(derivations)
   const count = names.length + Object.keys(tableIn(located.value, 'sources')).length
@@ -41,7 +41,6 @@ export function checkCounts(located: Located): void {
     }
 }
 
-/** Returns the table at `key`, or an empty object. */
 function tableIn(parent: unknown, key: string): object {
   const table: unknown = Reflect.get(Object(parent), key)
   return typeof table === 'object' && table !== null ? table : {}

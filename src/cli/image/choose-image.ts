@@ -3,7 +3,6 @@ import { MeshError } from '../../base/errors.ts'
 import { parseReference } from '../../wire/images/image-reference.ts'
 import { platformText, systemOf, type ContainerImage } from '../../files/oci/manifests.ts'
 
-/** Maximum number of images listed in an error message. */
 const LISTED_MAX = 20
 
 export interface WantedImage {

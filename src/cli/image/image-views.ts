@@ -1,7 +1,7 @@
 /** Formats images for `mesh image ls` and `mesh image show`. */
 import { formatSize } from '../../base/units.ts'
 import type { ImageView } from '../../wire/images/images.ts'
-import { since, type ViewOptions } from '../views/query-views.ts'
+import { formatAge, type ViewOptions } from '../views/query-views.ts'
 import { printableLine } from '../../client/text/style.ts'
 import { table } from '../../client/text/table.ts'
 
@@ -17,7 +17,7 @@ export function imageLines(images: readonly ImageView[], options: ViewOptions): 
       { header: 'V', cell: ({ version }) => String(version), align: 'right', spare: 5 },
       {
         header: 'AGE',
-        cell: ({ at }) => since(at, options),
+        cell: ({ at }) => formatAge(at, options),
         align: 'right',
         spare: 2,
       },

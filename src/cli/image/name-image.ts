@@ -4,9 +4,9 @@ import { MeshError } from '../../base/errors.ts'
 import { imagePath } from '../../wire/images/image-pull.ts'
 import { ImageReference } from '../../wire/images/image-reference.ts'
 import { Status } from '../../wire/api/api.ts'
-import { SYSTEM_FORM, systemNamed } from '../../wire/core/systems.ts'
-import { ImageView, type ImageOrder } from '../../wire/images/images.ts'
-import type { Described } from '../../files/image/describe.ts'
+import { SYSTEM_FORM, normalizeSystemName } from '../../wire/core/systems.ts'
+import { ImageView, type PutImageRequest } from '../../wire/images/images.ts'
+import type { ImageDescription } from '../../files/image/describe.ts'
 import type { ReadBlob } from '../../files/materialize.ts'
 import type { Client } from '../../client/api/client.ts'
 import type { Context } from '../../client/invocation/context.ts'
@@ -24,7 +24,7 @@ export const readerOf =
 
 /** Parses `--system`. Throws MESH0002 for an invalid system. */
 export function systemOption(text: string | undefined): string | undefined {
-  const system = text === undefined ? undefined : systemNamed(text)
+  const system = text === undefined ? undefined : normalizeSystemName(text)
   if (text === undefined || system !== undefined) return system
   throw new MeshError('MESH0002', `--system ${text}: expected ${SYSTEM_FORM}`)
 }
@@ -36,7 +36,7 @@ export function checkImageName(name: string): void {
     throw new MeshError('MESH0002', `${JSON.stringify(name)}: ${error.issues[0]?.message}`)
 }
 
-type Named = Described & Pick<ImageOrder, 'env'>
+type Named = ImageDescription & Pick<PutImageRequest, 'env'>
 
 interface Way {
   readonly client: Client
@@ -47,17 +47,20 @@ interface Way {
 export async function nameImage(way: Way, name: string, image: Named): Promise<ImageView> {
   const { client, context } = way
   const status = await client.json(Status, '/api/status')
-  const order: ImageOrder = { ...image, from: { peerId: status.peerId, name: status.name } }
+  const order: PutImageRequest = { ...image, from: { peerId: status.peerId, name: status.name } }
   const view = await client.send(ImageView, 'POST', imagePath(name), order)
   if (image.env !== undefined && view.env === undefined)
     await context.stderr.write(
       `warning: builds do not get the image's Env (${Object.keys(image.env).join(', ')}), since the root runs an older version: upgrade it, and put the image again\n`,
     )
-  return untilStored(way, view)
+  return waitForImageReplica(way, view)
 }
 
 /** Waits until a store node has the image. Prints a warning if replication fails or times out. */
-export async function untilStored({ client, context }: Way, named: ImageView): Promise<ImageView> {
+export async function waitForImageReplica(
+  { client, context }: Way,
+  named: ImageView,
+): Promise<ImageView> {
   const { clock } = context
   const giveUpAtMs = clock.nowMs() + STORED_MS
   const isOnItsWay = ({ stores, digest, problem }: ImageView): boolean =>

@@ -3,12 +3,12 @@ import { createReadStream, existsSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import {
-  FilesReader,
+  ImageTarReader,
   segmentsOf,
   type ImageSink,
   type ReadImage,
   type ReadLimits,
-} from '../../files/image/files-reader.ts'
+} from '../../files/image/image-tar-reader.ts'
 import { chooseImage, type WantedImage } from './choose-image.ts'
 import { openArchive } from '../../formats/open-archive.ts'
 import { savedImages, type OpenFile } from './saved-images.ts'
@@ -20,7 +20,7 @@ export async function readArchive(
   wanted: WantedImage,
   limits: ReadLimits = {},
 ): Promise<ReadImage> {
-  const reader = new FilesReader(to, limits)
+  const reader = new ImageTarReader(to, limits)
   const warnings: string[] = []
   const root = await reader.read(openArchive(source), { warn: (text) => warnings.push(text) })
   if (root.size === 0) throw new MeshError('MESH0207', 'the archive is empty')
@@ -43,7 +43,7 @@ export function readLayout(
   wanted: WantedImage,
 ): Promise<ReadImage> {
   return unpackSaved(
-    new FilesReader(to),
+    new ImageTarReader(to),
     (path) => {
       const full = join(directory, ...segmentsOf(path))
       return isFile(full) ? archiveAt(full) : undefined
@@ -53,7 +53,7 @@ export function readLayout(
 }
 
 async function unpackSaved(
-  reader: FilesReader,
+  reader: ImageTarReader,
   open: OpenFile,
   wanted: WantedImage,
 ): Promise<ReadImage> {

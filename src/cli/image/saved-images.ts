@@ -11,7 +11,7 @@ import { parseWith } from '../../wire/codec/cbor.ts'
 import { readDocument, type Content } from '../../files/oci/content.ts'
 import {
   imageOfParts,
-  imagesBelow,
+  findImagesInManifest,
   listOf,
   type ContainerImage,
   type ContentSource,
@@ -39,7 +39,7 @@ export async function savedImages(
   if (open('manifest.json') !== undefined) {
     const top = fileAt(open, 'manifest.json', 'the file')
     const { value } = await readDocument(top)
-    if (!Array.isArray(value)) return imagesBelow(source, top, system)
+    if (!Array.isArray(value)) return findImagesInManifest(source, top, system)
     // Images from manifest.json come first, so their layer lists take precedence, as in `docker load`.
     for (const { Config, RepoTags, Layers } of parseWith(DockerManifest, value, top.what)) {
       const [, hex] = CONFIG_PATH.exec(Config) ?? []
@@ -52,7 +52,10 @@ export async function savedImages(
     }
     if (open('index.json') === undefined) return images
   }
-  return [...images, ...(await imagesBelow(source, fileAt(open, 'index.json', 'the file'), system))]
+  return [
+    ...images,
+    ...(await findImagesInManifest(source, fileAt(open, 'index.json', 'the file'), system)),
+  ]
 }
 
 function fileAt(open: OpenFile, path: string, kind: string): Content {

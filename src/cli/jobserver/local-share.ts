@@ -27,7 +27,7 @@ export interface ShareSource {
 }
 
 /** Returns the initial share, then reports updates to `onShare` until `signal` aborts. Throws the daemon's errors. */
-export async function followShare(
+export async function watchCpuShare(
   { clock, random }: Pick<Context, 'clock' | 'random'>,
   build: LocalBuild,
   source: ShareSource,

@@ -80,7 +80,7 @@ export const isQuiet = ({ env }: Pick<Context, 'env'>, args: Arguments): boolean
   (args.text('progress') ?? env['MESH_PROGRESS']) === 'quiet'
 
 /** Returns whether the progress mode prints human-readable text. */
-export const isForPeople = ({ env }: Pick<Context, 'env'>, args: Arguments): boolean =>
+export const hasTextProgress = ({ env }: Pick<Context, 'env'>, args: Arguments): boolean =>
   !['quiet', 'json'].includes(args.text('progress') ?? env['MESH_PROGRESS'] ?? '')
 
 /** Writes lines without waiting, so that a slow terminal does not slow the command. */

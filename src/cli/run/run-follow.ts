@@ -8,7 +8,11 @@ import type { Context } from '../../client/invocation/context.ts'
 import type { CommandOutput } from './run-log.ts'
 import { isProgramMissing } from './run-program.ts'
 import { isSameReason } from '../progress/same-reason.ts'
-import { cancelOnInterrupt, followRequest, tellUnanswered } from '../../client/submit/submission.ts'
+import {
+  cancelOnInterrupt,
+  followRequest,
+  warnIfNoResponse,
+} from '../../client/submit/submission.ts'
 
 export const EXIT_INTERRUPTED = 130
 /** Delay after which the wait reason is printed even without a terminal. */
@@ -24,12 +28,12 @@ export interface RunDeps {
   readonly notice: (text: string) => void
 }
 
-export interface Submitted {
+export interface SubmittedRun {
   readonly id: string
   readonly derivation: Derivation
 }
 
-export interface Followed {
+export interface FinishedRun {
   readonly request: RequestView
   readonly job: JobView | undefined
   readonly isInterrupted: boolean
@@ -38,8 +42,8 @@ export interface Followed {
 /** Follows the request. Returns undefined if it was withdrawn because no worker has the program. */
 export async function followRun(
   { client, context, output, say, notice }: RunDeps,
-  { id, derivation }: Submitted,
-): Promise<Followed | undefined> {
+  { id, derivation }: SubmittedRun,
+): Promise<FinishedRun | undefined> {
   using interrupts = cancelOnInterrupt({ client, context }, id, {
     onNotice: notice,
     exit: EXIT_INTERRUPTED,
@@ -50,7 +54,7 @@ export async function followRun(
   let lastReason: JobView['why']
   let longWait: Timer | undefined
   using _ = { [Symbol.dispose]: () => longWait?.cancel() }
-  using unanswered = tellUnanswered(context.clock, say)
+  using unanswered = warnIfNoResponse(context.clock, say)
   const explainWait = async (why: NonNullable<JobView['why']>): Promise<void> => {
     lastReason = why
     if (why.class !== 'unsatisfiable') {

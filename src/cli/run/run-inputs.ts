@@ -72,7 +72,7 @@ function statOf(cwd: string, path: string): Stats | undefined {
 const isFile = (cwd: string, path: string): boolean => statOf(cwd, path)?.isFile() === true
 
 /** Returns a hint for a failed command about local files that probably should have been inputs. */
-export function missingInput(
+export function missingInputHint(
   cwd: string,
   [program = '', ...words]: readonly string[],
   { inputs, stderr }: { readonly inputs: readonly string[]; readonly stderr: string },

@@ -31,7 +31,7 @@ interface Place {
  * Materializes the outputs in a temporary directory, then moves each file into place. `outputs` are relative to `cwd`.
  * Throws MESH0209.
  */
-export async function bringBack(
+export async function downloadRunOutputs(
   deps: Deps,
   { made, sent }: Pick<Place, 'made' | 'sent'>,
   { cwd, outputs }: { readonly cwd: string; readonly outputs: readonly string[] },

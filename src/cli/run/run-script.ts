@@ -1,7 +1,7 @@
 /** The shell script that wraps a `mesh run` command on the worker. */
 
 /** Renames user variables that clash with the script's own. The script restores them for the command. */
-export const carriedName = (variable: string): string =>
+export const escapedVariableName = (variable: string): string =>
   variable === 'out' || variable === 'inputs' ? `mesh_own_${variable}` : variable
 
 /** Variable that holds the command's PATH if it differs from the derivation's. */

@@ -2,14 +2,18 @@
 import { MeshError } from '../../base/errors.ts'
 import { parseNarInfo } from '../../nix/narinfo.ts'
 import type { FindObjects, FoundObject } from '../../nix/object-plan.ts'
-import { FoundObjects, OBJECTS_ASKED_MAX, type PathsQuery } from '../../wire/jobs/store-objects.ts'
+import {
+  FoundObjects,
+  OBJECTS_PER_QUERY_MAX,
+  type PathsQuery,
+} from '../../wire/jobs/store-objects.ts'
 import type { Client } from '../../client/api/client.ts'
 
 export function findObjectsBy(client: Client): FindObjects {
   return async (paths) => {
     const found = new Map<string, FoundObject>()
-    for (let at = 0; at < paths.length; at += OBJECTS_ASKED_MAX) {
-      const query: PathsQuery = { paths: paths.slice(at, at + OBJECTS_ASKED_MAX) }
+    for (let at = 0; at < paths.length; at += OBJECTS_PER_QUERY_MAX) {
+      const query: PathsQuery = { paths: paths.slice(at, at + OBJECTS_PER_QUERY_MAX) }
       const { objects } = await ask(client, query)
       for (const object of objects) {
         const { path } = object

@@ -5,7 +5,7 @@ import { MeshError } from '../../base/errors.ts'
 import { ingest } from '../../files/ingest.ts'
 import type { ReadBlob } from '../../files/materialize.ts'
 import { closureOf, encodeClosure, type StoreObject } from '../../nix/closure.ts'
-import { pourBy, sumOf } from '../../nix/nar.ts'
+import { blobStreamerOf, narSumOf } from '../../nix/nar.ts'
 import { ReferenceScanner, WantedHashes } from '../../nix/references.ts'
 import { hashOf, isBaseName, isDerivation } from '../../nix/store-path.ts'
 import type { Entry } from '../../wire/core/tree.ts'
@@ -56,7 +56,9 @@ export class LocalObjects {
     const entry = await ingest(this.#upload.sink, root + path)
     const { names, wanted } = this.#namesIn(root + dirname(path))
     const scanner = new ReferenceScanner(wanted)
-    const nar = await sumOf(entry, pourBy(this.#readBack), (piece) => scanner.update(piece))
+    const nar = await narSumOf(entry, blobStreamerOf(this.#readBack), (piece) =>
+      scanner.update(piece),
+    )
     if (entry.kind === 'file' && isDerivation(path)) {
       const derivation = parseDerivation(readFileSync(root + path, 'latin1'), path)
       return { path, entry, nar, references: referencesOf(derivation) }

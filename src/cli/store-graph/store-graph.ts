@@ -4,19 +4,19 @@
  */
 import { readFileSync } from 'node:fs'
 import { MeshError } from '../../base/errors.ts'
-import { isSet } from '../../nix/attributes.ts'
+import { isAttributeTrue } from '../../nix/attributes.ts'
 import { parseDerivation, type StoreDerivation } from '../../nix/derivation-text.ts'
 import {
   EMPTY_ROOT,
-  inputNamed,
+  inputNameOfPath,
   meshDerivation,
   nameOfDerivation,
   recipeOf,
-  STORE_RUN,
-  variableOf,
+  STORE_RUN_LIMITS,
+  outputVariableOf,
 } from '../../nix/mesh-derivation.ts'
 import { ObjectPlan, type FindObjects } from '../../nix/object-plan.ts'
-import { hashIn } from '../../nix/store-path.ts'
+import { hashPartOfPath } from '../../nix/store-path.ts'
 import {
   DERIVATIONS_MAX,
   type Derivation,
@@ -83,7 +83,10 @@ export async function storeGraph(
     const inputs: Record<string, InputRef> = {}
     const seen = [...sources]
     for (const source of sources)
-      inputs[inputNamed(source)] = { kind: 'entry', entry: await objects.closure(root, source) }
+      inputs[inputNameOfPath(source)] = {
+        kind: 'entry',
+        entry: await objects.closure(root, source),
+      }
     for (const [input, outputs] of made)
       for (const output of outputs) {
         const object = known.get(input)?.outputs.get(output) ?? missing(input)
@@ -91,12 +94,23 @@ export async function storeGraph(
         seen.push(object)
         // Name inputs by store path, since different derivations may produce the same object.
         if (derivation === undefined) Object.assign(inputs, plan.inputsFor([object]))
-        else inputs[inputNamed(object)] = { kind: 'output', derivation, output: variableOf(output) }
+        else
+          inputs[inputNameOfPath(object)] = {
+            kind: 'output',
+            derivation,
+            output: outputVariableOf(output),
+          }
       }
     const derivation = parseDerivation(readFileSync(file, 'latin1'), file)
     refuseOpen(path, derivation)
     const recipe = addBytes(upload, recipeOf(derivation, seen))
-    const whole = meshDerivation(derivation, { name, recipe, inputs, run: STORE_RUN, where: path })
+    const whole = meshDerivation(derivation, {
+      name,
+      recipe,
+      inputs,
+      run: STORE_RUN_LIMITS,
+      where: path,
+    })
     sizeBytes += JSON.stringify(whole).length
     const isFull =
       sizeBytes > partBytesMax || derivations.length + plan.derivations.length >= DERIVATIONS_MAX
@@ -111,7 +125,10 @@ export async function storeGraph(
     if (names.has(path)) continue
     const { outputs } = known.get(path) ?? missing(path)
     const name = wanted.get(path) ?? missing(path)
-    plan.add(name, new Map([...outputs].map(([output, object]) => [variableOf(output), object])))
+    plan.add(
+      name,
+      new Map([...outputs].map(([output, object]) => [outputVariableOf(output), object])),
+    )
     names.set(path, name)
   }
   upload.addBytes(sha256(EMPTY_ROOT), EMPTY_ROOT)
@@ -146,7 +163,7 @@ function neededLater(
 
 /** Rejects derivations that opt out of the sandbox, since their outputs depend on the machine. Throws MESH0203. */
 function refuseOpen(path: string, derivation: StoreDerivation): void {
-  const open = ['__noChroot', '__impure'].find((name) => isSet(derivation, name))
+  const open = ['__noChroot', '__impure'].find((name) => isAttributeTrue(derivation, name))
   if (open !== undefined)
     throw new MeshError(
       'MESH0203',
@@ -191,7 +208,7 @@ function missing(path: string): never {
 /** Returns a derivation's readable name, with a hash suffix if the name is taken. */
 export function nameFor(path: string, taken: Set<string>): string {
   const plain = nameOfDerivation(path)
-  const hash = hashIn(path)
+  const hash = hashPartOfPath(path)
   const name = taken.has(plain) ? `${plain}-${hash.slice(0, 8)}` : plain
   taken.add(name)
   return name

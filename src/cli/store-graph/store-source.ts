@@ -2,10 +2,10 @@
 import { basename } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import { parseDerivation } from '../../nix/derivation-text.ts'
-import { variableOf } from '../../nix/mesh-derivation.ts'
+import { outputVariableOf } from '../../nix/mesh-derivation.ts'
 import { DERIVATIONS_MAX, tooManyDerivations } from '../../wire/jobs/derivation.ts'
 import type { GraphSource } from '../../client/upload/graph-source.ts'
-import { placeName } from '../../client/outputs/output-place.ts'
+import { outputFileName } from '../../client/outputs/output-directory.ts'
 import { readTree } from '../../client/api/read-tree.ts'
 import { findObjectsBy } from './find-objects.ts'
 import { findDerivation, readText } from './read-derivations.ts'
@@ -28,7 +28,10 @@ export function openDerivations(
   const objects = new Map<string, string>()
   for (const { root, path, copy = root + path } of files)
     for (const output of parseDerivation(readText(copy), copy).outputs)
-      objects.set(placeName(wanted.get(path) ?? '', variableOf(output.name)), basename(output.path))
+      objects.set(
+        outputFileName(wanted.get(path) ?? '', outputVariableOf(output.name)),
+        basename(output.path),
+      )
   return {
     places: [...objects.keys()],
     hints,

@@ -1,7 +1,7 @@
 /** Follows a request to its end: shows its progress, downloads its outputs and determines the exit code. */
 import { resolve } from 'node:path'
 import {
-  FetchAnswer,
+  FetchBlobsResponse,
   RequestView as RequestViewSchema,
   type RequestView,
 } from '../../wire/api/api.ts'
@@ -13,7 +13,7 @@ import { printJson, printLines, type Context } from '../../client/invocation/con
 import type { ReadBlob } from '../../files/materialize.ts'
 import type { GraphSource } from '../../client/upload/graph-source.ts'
 import { readKeys } from '../terminal/keys.ts'
-import { outputPlaces, writePlaces } from '../../client/outputs/output-place.ts'
+import { namedOutputsOf, writeOutputDirectory } from '../../client/outputs/output-directory.ts'
 import { quietLines } from '../progress/lines.ts'
 import { isQuiet, NO_PROGRESS, type Progress } from '../progress/progress.ts'
 import { cancelOnInterrupt, followRequest } from '../../client/submit/submission.ts'
@@ -23,7 +23,7 @@ import { printableLine } from '../../client/text/style.ts'
 /** Maximum number of times that lost outputs are rebuilt. */
 const LOST_MAX = 3
 
-export interface Following {
+export interface FollowContext {
   readonly client: Client
   readonly context: Context
   readonly progress: Progress
@@ -33,8 +33,8 @@ export interface Following {
  * Makes the daemon fetch the outputs, and requests a rebuild of lost ones. Returns undefined if the user detaches.
  * Throws MESH0501 if outputs stay lost.
  */
-export async function bringOutputs(
-  following: Following,
+export async function fetchOrRebuildOutputs(
+  following: FollowContext,
   ended: RequestView,
 ): Promise<RequestView | undefined> {
   const { client, progress } = following
@@ -69,7 +69,7 @@ async function lostOutputs(
   const fetchAll = async (wanted: RequestView['outputs']): Promise<boolean> => {
     const entries = Object.values(wanted).flatMap((named) => Object.values(named))
     try {
-      await client.send(FetchAnswer, 'POST', '/api/blobs/fetch', entries, { isLong: true })
+      await client.send(FetchBlobsResponse, 'POST', '/api/blobs/fetch', entries, { isLong: true })
       return true
     } catch (error) {
       if (error instanceof MeshError && error.code === 'MESH0501') return false
@@ -85,7 +85,7 @@ async function lostOutputs(
 
 /** Returns the finished request, or undefined if the user detaches. Ctrl-C cancels it unless `onInterrupt` is given. */
 export async function follow(
-  { client, context, progress }: Following,
+  { client, context, progress }: FollowContext,
   id: string,
   onInterrupt?: () => void,
 ): Promise<RequestView | undefined> {
@@ -128,8 +128,8 @@ export async function follow(
 }
 
 /** Writes the outputs where `out` is given, prints the result, and returns the exit code. */
-export async function conclude(
-  { client, context, progress }: Following,
+export async function writeRequestResult(
+  { client, context, progress }: FollowContext,
   args: Arguments,
   ended: RequestView,
   {
@@ -145,10 +145,10 @@ export async function conclude(
 ): Promise<number> {
   const isWritten = ended.state !== 'cancelled' && out !== undefined
   const places = await Promise.all(
-    (isWritten ? outputPlaces(ended.outputs) : []).map((place) => placed(place, read)),
+    (isWritten ? namedOutputsOf(ended.outputs) : []).map((place) => placed(place, read)),
   )
   if (out !== undefined && places.length > 0)
-    await writePlaces(
+    await writeOutputDirectory(
       { clock: context.clock, read, random: context.random },
       resolve(context.cwd, out),
       places,

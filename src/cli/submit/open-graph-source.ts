@@ -11,7 +11,7 @@ import { planGraph } from '../graph-file/plan.ts'
 import { graphOfStdin, readGraphFile, readStdin } from '../graph-file/read-graph-file.ts'
 import { imageOf } from '../../client/submit/obtain-image.ts'
 import type { GraphSource } from '../../client/upload/graph-source.ts'
-import { placeName } from '../../client/outputs/output-place.ts'
+import { outputFileName } from '../../client/outputs/output-directory.ts'
 import { thisSystem } from '../../client/submit/submission.ts'
 
 export async function openGraphSource(context: Context, args: Arguments): Promise<GraphSource> {
@@ -45,7 +45,7 @@ export async function openGraphSource(context: Context, args: Arguments): Promis
   return {
     places: plan.derivations
       .filter(({ name }) => wanted.has(name))
-      .flatMap(({ name, outputs }) => outputs.map((output) => placeName(name, output))),
+      .flatMap(({ name, outputs }) => outputs.map((output) => outputFileName(name, output))),
     hints: hintsOf(plan),
     graph: async (client, upload) => ({
       graph: await ingestPlan(

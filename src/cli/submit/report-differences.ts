@@ -3,18 +3,16 @@ import { MeshError } from '../../base/errors.ts'
 import type { Failure } from '../../wire/api/api.ts'
 import { JobDiff } from '../../wire/jobs/comparisons.ts'
 import type { Client } from '../../client/api/client.ts'
-import { compareDiff, differingPair } from '../../client/outputs/compare-builds.ts'
-import { differenceLines, placeOf } from '../views/diff-view.ts'
+import { compareBuildPair, differingPair } from '../../client/outputs/compare-builds.ts'
+import { differenceLines, differencePathOf } from '../views/diff-view.ts'
 
 /** Limits on the failures compared and the paths shown for each. `mesh jobs diff` shows more. */
 const FAILURES_MAX = 3
 const PATHS_MAX = 3
 
-export interface ToldDifferences {
-  /** Id of the failed job. */
+export interface DifferenceReport {
   readonly job: string
   readonly paths: readonly string[]
-  /** Human-readable description of the differences. */
   readonly lines: readonly string[]
 }
 
@@ -22,21 +20,21 @@ export interface ToldDifferences {
 export async function differencesOf(
   client: Client,
   failures: readonly Failure[],
-): Promise<ToldDifferences[]> {
-  const told: ToldDifferences[] = []
+): Promise<DifferenceReport[]> {
+  const told: DifferenceReport[] = []
   const differing = failures.filter(({ code }) => code === 'MESH0405').slice(0, FAILURES_MAX)
   for (const { job, name } of differing) {
     try {
       const answer = await client.json(JobDiff, `/api/jobs/${job}/diff`)
       const pair = differingPair(answer)
       if (pair === undefined) continue
-      const { differences, count } = await compareDiff(client, pair)
+      const { differences, count } = await compareBuildPair(client, pair)
       const shown = differences.slice(0, PATHS_MAX)
       const nodes = { first: pair.first.node, second: pair.second.node }
       const hidden = count - shown.length
       told.push({
         job,
-        paths: shown.map(placeOf),
+        paths: shown.map(differencePathOf),
         lines: [
           `${name}: ${nodes.first} and ${nodes.second} differ in`,
           ...shown.flatMap((difference) => differenceLines(difference, nodes)),

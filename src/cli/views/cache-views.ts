@@ -1,7 +1,7 @@
 /** The output of `mesh cache`, and of `mesh token` for cache tokens. Pure. */
 import { formatLimit, formatSize, listSome, plural } from '../../base/units.ts'
 import {
-  dutiesText,
+  cacheRoleText,
   entriesText,
   hitPercent,
   hitPercents,
@@ -9,7 +9,7 @@ import {
   urlsOf,
 } from '../../views/cache-traffic.ts'
 import type {
-  CacheChanged,
+  CacheChangeResponse,
   CacheDetail,
   CacheNodeView,
   CacheTokenView,
@@ -20,8 +20,8 @@ import type {
 import { bar, sparkline } from '../../client/text/bars.ts'
 import { paint, printableLine, symbol, type Style } from '../../client/text/style.ts'
 import { table, type Column } from '../../client/text/table.ts'
-import { leftOf } from './member-views.ts'
-import { since, type ViewOptions } from './query-views.ts'
+import { formatTimeLeft } from './member-views.ts'
+import { formatAge, type ViewOptions } from './query-views.ts'
 
 const BAR_COLUMNS = 10
 /** Chart widths. Both divide the number of steps in every time span. */
@@ -55,7 +55,7 @@ export const cacheColumns = (style: Style): Column<CacheView>[] => [
 const limitsText = ({ quotaBytes, ageMs }: CacheView): string =>
   `up to ${formatSize(quotaBytes)}, and keeps an entry for ${formatLimit(ageMs)} after its last use`
 
-export function createdLines({ cache }: CacheChanged): string[] {
+export function createdLines({ cache }: CacheChangeResponse): string[] {
   const name = printableLine(cache.name)
   return [
     `created the cache ${name}: it holds ${limitsText(cache)}`,
@@ -70,20 +70,20 @@ export function createdLines({ cache }: CacheChanged): string[] {
   ]
 }
 
-export const setLines = ({ cache }: CacheChanged): string[] => [
+export const setLines = ({ cache }: CacheChangeResponse): string[] => [
   `the cache ${printableLine(cache.name)} holds ${limitsText(cache)}`,
 ]
 
 const amountText = ({ entries, bytes }: Pick<CacheView, 'entries' | 'bytes'>): string =>
   `${entriesText(entries)} (${formatSize(bytes)})`
 
-export function clearedLines({ cache, removed }: CacheChanged): string[] {
+export function clearedLines({ cache, removed }: CacheChangeResponse): string[] {
   const what = removed === undefined ? 'the entries' : amountText(removed)
   const whose = removed?.writer === undefined ? '' : ` that ${printableLine(removed.writer)} wrote`
   return [`removed ${what}${whose} from the cache ${printableLine(cache.name)}`]
 }
 
-export const removedLines = ({ cache, removed }: CacheChanged): string[] => [
+export const removedLines = ({ cache, removed }: CacheChangeResponse): string[] => [
   `removed the cache ${printableLine(cache.name)} with ${amountText(removed ?? cache)}`,
 ]
 
@@ -109,7 +109,7 @@ export function cacheLines(cache: CacheDetail, options: ViewOptions): string[] {
   const refused = traffic.refused === 0 ? '' : `, ${traffic.refused} refused`
   const sections = [
     [
-      `${paint(style, 'strong', name)}  created ${since(cache.createdAt, options)} ago by ${printableLine(cache.by)}, max age ${formatLimit(cache.ageMs)}`,
+      `${paint(style, 'strong', name)}  created ${formatAge(cache.createdAt, options)} ago by ${printableLine(cache.by)}, max age ${formatLimit(cache.ageMs)}`,
       `  size      ${bar(style, bytes, quotaBytes, CHART_COLUMNS)}  ${formatSize(bytes)} of ${formatSize(quotaBytes)}, ${entriesText(cache.entries)}`,
       ...(history.tools.length === 0
         ? [`  no tool has used it ${span}: mesh cache setup TOOL ${name}`]
@@ -227,7 +227,7 @@ function nodeLines({ nodes }: CacheDetail, options: ViewOptions): string[] {
       { header: 'NODE', cell: ({ name }) => name },
       { header: 'STATE', cell: ({ isOnline }) => (isOnline ? 'online' : 'offline') },
       number('ENTRIES', ({ entries }) => entries ?? '-'),
-      { header: 'ROLE', cell: dutiesText },
+      { header: 'ROLE', cell: cacheRoleText },
       { header: 'URL', cell: (node) => urlsOf(node).join(' ') },
     ],
     nodes,
@@ -241,13 +241,15 @@ export const cacheTokenColumns = (options: ViewOptions): Column<CacheTokenView>[
   { header: 'CACHE', cell: ({ cache }) => cache },
   { header: 'MAY', cell: ({ mayWrite }) => (mayWrite ? 'read,write' : 'read') },
   { header: 'NAME', cell: ({ id, name }) => (name === id ? '' : name) },
-  number('LEFT', ({ state, expiresAt }) => (state === 'usable' ? leftOf(expiresAt, options) : '')),
+  number('LEFT', ({ state, expiresAt }) =>
+    state === 'usable' ? formatTimeLeft(expiresAt, options) : '',
+  ),
   { header: 'BY', spare: 1, cell: ({ by }) => by },
-  { ...number('AGE', ({ createdAt }) => since(createdAt, options)), spare: 2 },
+  { ...number('AGE', ({ createdAt }) => formatAge(createdAt, options)), spare: 2 },
 ]
 
 /** Formats the stderr note that accompanies a new token. */
-export function cacheTokenMadeLine(token: CacheTokenView): string {
+export function cacheTokenCreatedLine(token: CacheTokenView): string {
   const life = formatLimit(Date.parse(token.expiresAt) - Date.parse(token.createdAt))
   return printableLine(
     `note: this token ${token.mayWrite ? 'reads and writes' : 'reads'} the cache ${token.cache} for ${life}, and is shown only once. To revoke it: mesh token revoke ${token.id}`,

@@ -48,11 +48,11 @@ export function differLines(
 }
 
 /** Formats the location of a difference as `OUTPUT/PATH`. */
-export const placeOf = ({ output, path }: Difference): string =>
+export const differencePathOf = ({ output, path }: Difference): string =>
   printableLine(path === '' ? output : `${output}/${path}`)
 
 export function differenceLines(difference: Difference, nodes: ComparedNodes): string[] {
-  const place = `  ${placeOf(difference)}: `
+  const place = `  ${differencePathOf(difference)}: `
   const { what, first, second, bytes } = difference
   switch (what) {
     case 'only-first':

@@ -1,16 +1,21 @@
 /** What `mesh token`, `mesh members` and `mesh whoami` print. Pure. */
 import { formatDuration, formatLimit, plural } from '../../base/units.ts'
-import type { MemberView, Revoked, TokenView, WhoAmI } from '../../wire/api/members.ts'
-import { OPERATIONS, ROLE_TEXTS, may, type OperationName } from '../../wire/trust/roles.ts'
+import type { MemberView, RevokeResponse, TokenView, WhoAmI } from '../../wire/api/members.ts'
+import {
+  OPERATIONS,
+  ROLE_TEXTS,
+  hasPermission,
+  type OperationName,
+} from '../../wire/trust/roles.ts'
 import type { NewToken } from '../../client/api/make-token.ts'
 import { dateTime } from '../../client/options/moment.ts'
-import { since, type ViewOptions } from './query-views.ts'
+import { formatAge, type ViewOptions } from './query-views.ts'
 import { printableLine } from '../../client/text/style.ts'
 import { table } from '../../client/text/table.ts'
-import { SKEW_MS } from '../../wire/trust/greeting.ts'
+import { SKEW_MS } from '../../wire/trust/handshake.ts'
 
 /** Formats a new token's join command and the mesh id to verify. `code` is an optional QR code. */
-export function tokenMadeLines(
+export function tokenCreatedLines(
   made: NewToken,
   code: readonly string[],
   options: ViewOptions,
@@ -57,14 +62,15 @@ export function tokenLines(tokens: readonly TokenView[], options: ViewOptions): 
       {
         header: 'LEFT',
         align: 'right',
-        cell: ({ state, expiresAt }) => (state === 'usable' ? leftOf(expiresAt, options) : ''),
+        cell: ({ state, expiresAt }) =>
+          state === 'usable' ? formatTimeLeft(expiresAt, options) : '',
       },
       { header: 'BY', spare: 2, cell: ({ by }) => by },
       {
         header: 'AGE',
         spare: 3,
         align: 'right',
-        cell: ({ createdAt }) => since(createdAt, options),
+        cell: ({ createdAt }) => formatAge(createdAt, options),
       },
       {
         header: 'USED BY',
@@ -83,7 +89,7 @@ export function memberLines(members: readonly MemberView[], options: ViewOptions
       { header: 'MEMBER', cell: ({ name }) => name },
       { header: 'ROLES', cell: ({ roles }) => roles.join(',') },
       { header: 'TAGS', cell: ({ tags }) => tags.join(',') },
-      { header: 'AGE', align: 'right', cell: ({ joinedAt }) => since(joinedAt, options) },
+      { header: 'AGE', align: 'right', cell: ({ joinedAt }) => formatAge(joinedAt, options) },
       { header: 'CERTIFICATE', cell: (member) => certificateText(member, options) },
       { header: 'PEER ID', spare: 1, cell: ({ peerId }) => peerId },
     ],
@@ -95,7 +101,7 @@ export function memberLines(members: readonly MemberView[], options: ViewOptions
 function certificateText({ revoked, expiresAt }: MemberView, options: ViewOptions): string {
   if (revoked !== undefined) {
     const why = revoked.reason === '' ? '' : `: ${revoked.reason}`
-    return `revoked ${since(revoked.at, options)} ago by ${revoked.by}${why}`
+    return `revoked ${formatAge(revoked.at, options)} ago by ${revoked.by}${why}`
   }
   const left = Date.parse(expiresAt) - options.nowWallMs
   return left > 0 ? `${formatDuration(left)} left` : `ended ${formatDuration(-left)} ago`
@@ -103,7 +109,9 @@ function certificateText({ revoked, expiresAt }: MemberView, options: ViewOption
 
 export function whoAmILines({ user, root, mesh, roles, tags }: WhoAmI): string[] {
   const names = Object.keys(OPERATIONS).filter(isOperation)
-  const [can, cannot] = [true, false].map((is) => names.filter((name) => may(roles, name) === is))
+  const [can, cannot] = [true, false].map((is) =>
+    names.filter((name) => hasPermission(roles, name) === is),
+  )
   return [
     `${printableLine(user)} in mesh ${mesh ?? '(none)'}, whose root is ${printableLine(root)}`,
     ...roles.map((role) => `  ${role.padEnd(8)}  ${ROLE_TEXTS[role]}`),
@@ -119,14 +127,14 @@ export function whoAmILines({ user, root, mesh, roles, tags }: WhoAmI): string[]
 
 const isOperation = (name: string): name is OperationName => Object.hasOwn(OPERATIONS, name)
 
-export const leftOf = (at: string, { nowWallMs }: ViewOptions): string =>
+export const formatTimeLeft = (at: string, { nowWallMs }: ViewOptions): string =>
   formatDuration(Math.max(0, Date.parse(at) - nowWallMs))
 
 const JOBS_NAMED_MAX = 5
 
 /** Formats the effects of a revocation on the member's jobs and results, with suggested next steps. */
 export function revokedLines(
-  { member, tokens, restarted, distrusted, more }: Revoked,
+  { member, tokens, restarted, distrusted, more }: RevokeResponse,
   {
     sinceWallMs,
     isRebuilt,

@@ -5,7 +5,7 @@ import { formatDuration, formatSize, plural } from '../../base/units.ts'
 import { printableLine } from '../../client/text/style.ts'
 import { table, type Column } from '../../client/text/table.ts'
 import { environmentTexts, systemsText } from './environment-view.ts'
-import { attemptTime, since, type ViewOptions } from './query-views.ts'
+import { attemptTime, formatAge, type ViewOptions } from './query-views.ts'
 
 /** Sort order of node states, with problems first. */
 export const STATE_ORDER: Readonly<Record<NodeView['state'], number>> = {
@@ -19,19 +19,18 @@ export const STATE_ORDER: Readonly<Record<NodeView['state'], number>> = {
   sleeping: 7,
   ready: 8,
 }
-/** Maximum indentation depth of the node tree. */
 const DEPTH_MAX = 16
 /** The prefix common to all peer ids. The characters after it distinguish nodes with the same name. */
 const PEER_PREFIX = '12D3KooW'
 const PEER_CHARACTERS = 6
 
-export const isGone = ({ state }: { readonly state: NodeView['state'] }): boolean =>
+export const isLostOrBroken = ({ state }: { readonly state: NodeView['state'] }): boolean =>
   state === 'lost' || state === 'broken'
 
 const runsBuilds = ({ roles }: NodeView): boolean => roles.includes('worker')
 
 const free = (node: NodeView, what: 'memoryBytes' | 'diskBytes'): string =>
-  isGone(node) || !runsBuilds(node)
+  isLostOrBroken(node) || !runsBuilds(node)
     ? '-'
     : formatSize(Math.max(0, node.capacity[what] - node.allocated[what]))
 
@@ -87,7 +86,7 @@ export function nodeLines(nodes: readonly NodeView[], options: ViewOptions): str
 
 function cpusText(node: NodeView): string {
   if (!runsBuilds(node)) return '-'
-  return `${isGone(node) ? '-' : node.allocated.cpus}/${node.capacity.cpus}`
+  return `${isLostOrBroken(node) ? '-' : node.allocated.cpus}/${node.capacity.cpus}`
 }
 
 function sealed({ environments }: NodeView): string {
@@ -109,23 +108,23 @@ function nodeNote(node: NodeView, options: ViewOptions): string {
         ? ''
         : `, running jobs are preempted ${inTime(drain.deadline, options)}`
     parts.push(
-      `${drain.reason === '' ? 'drained' : drain.reason} (${drain.by}, ${since(drain.at, options)} ago${until})`,
+      `${drain.reason === '' ? 'drained' : drain.reason} (${drain.by}, ${formatAge(drain.at, options)} ago${until})`,
     )
   }
   if (quarantine !== undefined)
     parts.push(`${quarantine.reason}; tried again ${inTime(quarantine.until, options)}`)
-  if (isGone(node) && node.note === '')
-    parts.push(`last seen ${since(node.lastSeenAt, options)} ago`)
+  if (isLostOrBroken(node) && node.note === '')
+    parts.push(`last seen ${formatAge(node.lastSeenAt, options)} ago`)
   // An online node's own note may already include the drain reason.
-  const isTwice = drain !== undefined && !isGone(node) && node.note.includes(drain.reason)
+  const isTwice = drain !== undefined && !isLostOrBroken(node) && node.note.includes(drain.reason)
   if (node.note !== '' && !isTwice) parts.unshift(node.note)
-  if (!isGone(node)) parts.push(...restrictionNote(node.policy))
+  if (!isLostOrBroken(node)) parts.push(...restrictionNote(node.policy))
   if (node.forgottenAfterMs !== undefined) parts.push(ephemeralNote(node, options))
   return parts.join('; ')
 }
 
 function ephemeralNote(node: NodeView, { nowWallMs }: ViewOptions): string {
-  if (!isGone(node)) return 'ephemeral'
+  if (!isLostOrBroken(node)) return 'ephemeral'
   const leftMs = Date.parse(node.lastSeenAt) + (node.forgottenAfterMs ?? 0) - nowWallMs
   return `ephemeral: forgotten in ${formatDuration(leftMs)}`
 }
@@ -208,7 +207,7 @@ export function nodeShowLines(
     ['roles', node.roles.join(', ')],
     ['address', node.http ?? 'cannot be reached from outside'],
     ['version', [node.versions.mesh, ...node.versions.protocols].join('  ')],
-    ['last seen', `${since(node.lastSeenAt, options)} ago`],
+    ['last seen', `${formatAge(node.lastSeenAt, options)} ago`],
     ['cpus', `${allocated.cpus} of ${capacity.cpus} in use`],
     ...(node.policy === undefined
       ? []

@@ -1,10 +1,10 @@
 /** The output of operator actions (drain, hold, …): what changed, what still runs, and how to undo it. Pure. */
-import type { DrainView, JobView, RequestView, Undrained } from '../../wire/api/api.ts'
+import type { DrainView, JobView, RequestView, UndrainResponse } from '../../wire/api/api.ts'
 import { quote } from '../../base/quote.ts'
 import { formatDuration, plural } from '../../base/units.ts'
 import { momentText } from '../../client/options/moment.ts'
 import { shortPeer } from './node-views.ts'
-import { since, type ViewOptions } from './query-views.ts'
+import { formatAge, type ViewOptions } from './query-views.ts'
 import { printableLine } from '../../client/text/style.ts'
 import { table } from '../../client/text/table.ts'
 
@@ -57,14 +57,13 @@ function runningText({ running, runningCount }: DrainView['nodes'][number]): str
   ].join(', ')
 }
 
-/** Formats the list of active drains. */
 export function drainListLines(drains: readonly DrainView[], options: ViewOptions): string[] {
   if (drains.length === 0) return ['nothing is drained']
   return table(
     [
       { header: 'SELECTOR', cell: ({ selector }) => selector },
       { header: 'BY', cell: ({ by }) => by },
-      { header: 'AGE', align: 'right', cell: ({ at }) => since(at, options) },
+      { header: 'AGE', align: 'right', cell: ({ at }) => formatAge(at, options) },
       {
         header: 'DEADLINE',
         cell: ({ deadline }) => (deadline === null ? '' : atTime(deadline, options)),
@@ -82,7 +81,7 @@ export function drainListLines(drains: readonly DrainView[], options: ViewOption
   )
 }
 
-export function undrainedLine(selector: string, { drains, nodes }: Undrained): string {
+export function undrainedLine(selector: string, { drains, nodes }: UndrainResponse): string {
   if (drains.length === 0 && nodes.length === 0)
     return `nothing was drained by ${quoted(selector)}; mesh drain --list shows what is`
   if (nodes.length === 0)
@@ -90,11 +89,11 @@ export function undrainedLine(selector: string, { drains, nodes }: Undrained): s
   return `${nodes.map(printableLine).join(', ')} ${nodes.length === 1 ? 'takes' : 'take'} jobs again`
 }
 
-export type Lever = 'boost' | 'hold' | 'release' | 'retry' | 'cancel'
+export type OperatorActionName = 'boost' | 'hold' | 'release' | 'retry' | 'cancel'
 
 /** Describes the effect of an operator action. Only `release` needs the earlier state, `before`. */
 export function actionLine(
-  lever: Lever,
+  lever: OperatorActionName,
   view: JobView | RequestView,
   before?: Pick<JobView, 'held'>,
 ): string {

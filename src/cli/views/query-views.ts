@@ -10,11 +10,11 @@ import {
   type RequestView,
   type Status,
 } from '../../wire/api/api.ts'
-import type { SlotsMark } from '../../wire/machines/slots.ts'
+import type { SlotsOverride } from '../../wire/machines/slots.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import { paint, printableLine, type Style } from '../../client/text/style.ts'
 import { table, type Column, type TableOptions } from '../../client/text/table.ts'
-import type { CopiesState } from '../../wire/blobs/copies.ts'
+import type { ReplicationStatus } from '../../wire/blobs/copies.ts'
 import { bucketText } from './bucket-text.ts'
 import { withoutAddress } from '../../base/connect-reason.ts'
 import { formatDuration, formatSize, plural } from '../../base/units.ts'
@@ -24,10 +24,9 @@ export interface ViewOptions extends TableOptions {
 }
 
 /** Formats the time elapsed since an ISO timestamp. */
-export const since = (iso: string, { nowWallMs }: ViewOptions): string =>
+export const formatAge = (iso: string, { nowWallMs }: ViewOptions): string =>
   formatDuration(nowWallMs - Date.parse(iso))
 
-/** Returns the formatting options for stdout. */
 export const viewOptions = ({ stdout, clock }: Context): ViewOptions => ({
   style: stdout.style,
   width: stdout.columns(),
@@ -59,8 +58,8 @@ export function jobLines(jobs: readonly JobView[], options: ViewOptions): string
 export const jobStateWord = (job: JobView): string =>
   job.cached ? 'cached' : job.held !== undefined && job.state === 'waiting' ? 'held' : job.state
 
-const slotsText = ({ cpus, by, at }: SlotsMark, options: ViewOptions): string =>
-  `${plural(cpus, 'CPU')}, set by ${by} ${since(at, options)} ago`
+const slotsText = ({ cpus, by, at }: SlotsOverride, options: ViewOptions): string =>
+  `${plural(cpus, 'CPU')}, set by ${by} ${formatAge(at, options)} ago`
 
 /** Formats an attempt's duration, up to now if it is still running. */
 export function attemptTime(attempt: AttemptView | undefined, { nowWallMs }: ViewOptions): string {
@@ -126,7 +125,7 @@ export function requestLines(requests: readonly RequestView[], options: ViewOpti
     [
       { header: 'REQUEST', cell: ({ id }) => id },
       { header: 'BY', spare: 1, cell: ({ user }) => user },
-      { header: 'AGE', align: 'right', cell: ({ submittedAt }) => since(submittedAt, options) },
+      { header: 'AGE', align: 'right', cell: ({ submittedAt }) => formatAge(submittedAt, options) },
       { header: 'STATE', cell: requestStateWord },
       {
         header: 'PRIO',
@@ -213,7 +212,7 @@ export function statusLines(status: Status, style: Style): string[] {
   return lines
 }
 
-function copiesText({ waiting, unavailable, problems }: CopiesState): string {
+function copiesText({ waiting, unavailable, problems }: ReplicationStatus): string {
   return [
     waiting === 0 ? 'none waiting' : `${waiting} waiting`,
     ...(unavailable === 0 ? [] : [`${unavailable} without a connected source`]),

@@ -4,7 +4,7 @@ import type { JobView } from '../../wire/api/api.ts'
 import type { JobSlotsView, NodeSlotsView, SlotsView } from '../../wire/machines/slots.ts'
 import { quoted } from './operator-views.ts'
 import { momentText } from '../../client/options/moment.ts'
-import { since, type ViewOptions } from './query-views.ts'
+import { formatAge, type ViewOptions } from './query-views.ts'
 import { printableLine } from '../../client/text/style.ts'
 import { table } from '../../client/text/table.ts'
 
@@ -25,7 +25,7 @@ const nodeTable = (nodes: readonly NodeSlotsView[], options: ViewOptions): strin
       { header: 'NODES', cell: ({ selector }) => selector },
       { header: 'SLOTS', align: 'right', cell: ({ cpus }) => String(cpus) },
       { header: 'BY', cell: ({ by }) => by },
-      { header: 'AGE', align: 'right', cell: ({ at }) => since(at, options) },
+      { header: 'AGE', align: 'right', cell: ({ at }) => formatAge(at, options) },
       { header: 'UNTIL', cell: ({ until }) => (until === null ? '' : untilText(until, options)) },
       { header: 'NOW', spare: 1, cell: ({ nodes: held }) => held.map(nowText).join(', ') },
       { header: 'REASON', cell: ({ reason }) => reason },
@@ -42,7 +42,7 @@ const jobTable = (jobs: readonly JobSlotsView[], options: ViewOptions): string[]
       { header: 'HAS', align: 'right', cell: ({ has }) => (has === null ? '' : String(has)) },
       { header: 'STATE', cell: ({ state }) => state },
       { header: 'BY', cell: ({ by }) => by },
-      { header: 'AGE', align: 'right', cell: ({ at }) => since(at, options) },
+      { header: 'AGE', align: 'right', cell: ({ at }) => formatAge(at, options) },
       { header: 'NAME', cell: ({ name }) => name },
     ],
     jobs,

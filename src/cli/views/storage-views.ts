@@ -91,7 +91,6 @@ export function gcLines(report: GcReport): string[] {
   ]
 }
 
-/** Returns the CID of the pinned object. */
 export const pinnedCid = ({ digest, kind }: Pick<Pin, 'digest' | 'kind'>): string =>
   cidOf(digest, kind === 'dir' ? 'object' : 'raw')
 

@@ -4,10 +4,10 @@
  * Sections are in order of importance: problems, nodes, running jobs, wait reasons, usage by user. When rows are short,
  * the longest sections are truncated first and say how much they omit.
  */
-import { BLOCKING, type Top } from '../../wire/api/api.ts'
+import { BLOCKING_WAIT_CLASSES, type TopSnapshot } from '../../wire/api/api.ts'
 import { formatDuration, plural } from '../../base/units.ts'
 import { timeOfDay, zoneAt } from '../../client/options/moment.ts'
-import { isGone, restrictionNote, shortPeer, STATE_ORDER } from './node-views.ts'
+import { isLostOrBroken, restrictionNote, shortPeer, STATE_ORDER } from './node-views.ts'
 import { jobNameIn } from './query-views.ts'
 import { bar, sparkline } from '../../client/text/bars.ts'
 import { paint, printableLine, truncate, type Style } from '../../client/text/style.ts'
@@ -37,7 +37,7 @@ interface Section {
   readonly lines: readonly string[]
 }
 
-export function topLines(top: Top, options: TopOptions): string[] {
+export function topLines(top: TopSnapshot, options: TopOptions): string[] {
   const { style, width } = options
   const cut = (line: string): string => (width === undefined ? line : truncate(style, line, width))
   const head = [...headLines(top, options).map(cut)]
@@ -66,7 +66,7 @@ export function topLines(top: Top, options: TopOptions): string[] {
   return [...lines, ...filler, ...footer].slice(0, options.height)
 }
 
-function headLines({ at, name, totals }: Top, { style, history }: TopOptions): string[] {
+function headLines({ at, name, totals }: TopSnapshot, { style, history }: TopOptions): string[] {
   const { cpus, jobs, requests, perSecond } = totals
   const states = Object.entries(totals.nodes).filter(([, count]) => count > 0)
   const nodes = states.reduce((sum, [, count]) => sum + count, 0)
@@ -83,15 +83,15 @@ function headLines({ at, name, totals }: Top, { style, history }: TopOptions): s
 }
 
 /** Lists lost, broken and quarantined nodes, and jobs that could not start even on an idle node. */
-function problemLines({ nodes, waiting }: Top): string[] {
-  const bad = nodes.filter(({ state }) => isGone({ state }) || state === 'quarantined')
+function problemLines({ nodes, waiting }: TopSnapshot): string[] {
+  const bad = nodes.filter(({ state }) => isLostOrBroken({ state }) || state === 'quarantined')
   return [
     ...bad.map(
       ({ name, state, note }) =>
         `${printableLine(name)} is ${state}${note === '' ? '' : `: ${printableLine(note)}`}`,
     ),
     ...waiting
-      .filter((reason) => BLOCKING.has(reason.class))
+      .filter((reason) => BLOCKING_WAIT_CLASSES.has(reason.class))
       .map(
         ({ count, oldestMs, text }) =>
           `${plural(count, 'job')} cannot start (${formatDuration(oldestMs)}): ${printableLine(text)}`,
@@ -99,7 +99,7 @@ function problemLines({ nodes, waiting }: Top): string[] {
   ]
 }
 
-function nodeSection({ nodes }: Top, options: TopOptions): string[] {
+function nodeSection({ nodes }: TopSnapshot, options: TopOptions): string[] {
   const { style } = options
   const names = nodes.map(({ name }) => name)
   return table(
@@ -113,13 +113,13 @@ function nodeSection({ nodes }: Top, options: TopOptions): string[] {
       {
         header: 'CPUS',
         align: 'right',
-        cell: ({ state, busy, cpus }) => `${isGone({ state }) ? '-' : busy}/${cpus}`,
+        cell: ({ state, busy, cpus }) => `${isLostOrBroken({ state }) ? '-' : busy}/${cpus}`,
       },
       {
         header: 'BUSY',
         spare: 1,
         cell: ({ state, busy, cpus }) =>
-          isGone({ state }) ? '' : bar(style, busy, cpus, BAR_WIDTH),
+          isLostOrBroken({ state }) ? '' : bar(style, busy, cpus, BAR_WIDTH),
       },
       { header: 'JOBS', align: 'right', cell: ({ running }) => String(running) },
       {
@@ -127,7 +127,7 @@ function nodeSection({ nodes }: Top, options: TopOptions): string[] {
         cell: ({ state, note, policy }) =>
           [
             ...(note === '' ? [] : [note]),
-            ...(isGone({ state }) ? [] : restrictionNote(policy)),
+            ...(isLostOrBroken({ state }) ? [] : restrictionNote(policy)),
           ].join('; '),
       },
     ],
@@ -141,7 +141,7 @@ function nodeSection({ nodes }: Top, options: TopOptions): string[] {
   )
 }
 
-function runningSection({ running }: Top, options: TopOptions): string[] {
+function runningSection({ running }: TopSnapshot, options: TopOptions): string[] {
   return table(
     [
       { header: 'RUNNING', cell: ({ job }) => job },
@@ -161,7 +161,7 @@ function runningSection({ running }: Top, options: TopOptions): string[] {
   )
 }
 
-function waitingSection({ waiting }: Top, options: TopOptions): string[] {
+function waitingSection({ waiting }: TopSnapshot, options: TopOptions): string[] {
   return table(
     [
       { header: 'WAITING', align: 'right', cell: ({ count }) => String(count) },
@@ -173,7 +173,7 @@ function waitingSection({ waiting }: Top, options: TopOptions): string[] {
   )
 }
 
-function userSection({ users }: Top, options: TopOptions): string[] {
+function userSection({ users }: TopSnapshot, options: TopOptions): string[] {
   const whole = users.reduce((sum, { runningCpus }) => sum + runningCpus, 0)
   return table(
     [

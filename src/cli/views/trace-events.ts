@@ -3,7 +3,14 @@
  * concurrent job, and arrows from each dependency to its job.
  */
 import type { AttemptView, JobView } from '../../wire/api/api.ts'
-import { PHASES, rowsInTime, spansOf, WAITING, type Span, type Traced } from '../../views/spans.ts'
+import {
+  PHASES,
+  assignSpanRows,
+  spansOf,
+  WAITING,
+  type Span,
+  type TimelineInput,
+} from '../../views/spans.ts'
 
 /** Times are in microseconds. */
 interface TraceEvent {
@@ -21,7 +28,7 @@ interface TraceEvent {
   readonly args?: Readonly<Record<string, unknown>>
 }
 
-export function traceEvents(traced: Traced): TraceEvent[] {
+export function traceEvents(traced: TimelineInput): TraceEvent[] {
   const { spans, waits } = spansOf(traced)
   const groups = [...new Set([...(waits.length === 0 ? [] : [WAITING]), ...spans.map(groupOf)])]
   const events: TraceEvent[] = groups.map((name, at) => ({
@@ -37,7 +44,7 @@ export function traceEvents(traced: Traced): TraceEvent[] {
   /** Each job's last and first event, which anchor the dependency arrows. */
   const ends = new Map<string, TraceEvent>()
   const begins = new Map<string, TraceEvent>()
-  for (const [span, row] of rowsInTime([...waits, ...spans])) {
+  for (const [span, row] of assignSpanRows([...waits, ...spans])) {
     const { job, attempt, fromMs, toMs } = span
     const place = { pid: groups.indexOf(span.group) + 1, tid: row + 1 }
     const ts = micros(fromMs)

@@ -1,15 +1,15 @@
 /** Explains why a job was cancelled: by a user, or because another job of its request failed. */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
-import { RequestView, type Why } from '../../wire/api/api.ts'
-import { Deed, DEEDS_MAX } from '../../wire/trust/audit-entries.ts'
+import { RequestView, type WhyResponse } from '../../wire/api/api.ts'
+import { AuditEntry, AUDIT_ENTRIES_MAX } from '../../wire/trust/audit-entries.ts'
 import type { Client } from '../../client/api/client.ts'
 import { dateTime } from '../../client/options/moment.ts'
 import { printableLine } from '../../client/text/style.ts'
 
 export async function fetchCancelReason(
   client: Client,
-  { job, request: id }: Pick<Why, 'job' | 'request'>,
+  { job, request: id }: Pick<WhyResponse, 'job' | 'request'>,
 ): Promise<string> {
   const request = await client.json(RequestView, `/api/requests/${encodeURIComponent(id)}`)
   return cancelReason(job, request, await deedsSince(client, Date.parse(request.submittedAt)))
@@ -24,7 +24,7 @@ export function cancelReason(
     endedAt,
     state,
   }: Pick<RequestView, 'id' | 'failures' | 'endedAt'> & Partial<Pick<RequestView, 'state'>>,
-  deeds: readonly Deed[],
+  deeds: readonly AuditEntry[],
 ): string {
   const deed = deeds.find(
     ({ did, to, denied }) => did === 'cancel' && (to === id || to === job) && !denied,
@@ -40,10 +40,10 @@ export function cancelReason(
   return `${deed?.to ?? id} was cancelled${who}${time}; submitted again, it takes what was built from the cache`
 }
 
-async function deedsSince(client: Client, sinceWallMs: number): Promise<readonly Deed[]> {
+async function deedsSince(client: Client, sinceWallMs: number): Promise<readonly AuditEntry[]> {
   try {
-    const query = `sinceWallMs=${sinceWallMs}&limit=${DEEDS_MAX}`
-    return await client.json(z.array(Deed), `/api/deeds?${query}`)
+    const query = `sinceWallMs=${sinceWallMs}&limit=${AUDIT_ENTRIES_MAX}`
+    return await client.json(z.array(AuditEntry), `/api/deeds?${query}`)
   } catch (error) {
     if (error instanceof MeshError) return []
     throw error

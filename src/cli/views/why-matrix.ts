@@ -1,6 +1,6 @@
 /** The table of `mesh why` for a terminal. Pure. */
 import { whyTable, type Cell } from '../../views/why-table.ts'
-import type { Why } from '../../wire/api/api.ts'
+import type { WhyResponse } from '../../wire/api/api.ts'
 import { displayWidth, padEnd, paint, printableLine, type Style } from '../../client/text/style.ts'
 
 /** Width to use when the output is not a terminal. */
@@ -14,7 +14,10 @@ export interface MatrixOptions {
 }
 
 /** Formats the table of requirements by node. Columns that do not fit continue in further blocks below. */
-export function matrixLines(why: Why, { style, width = WIDTH_DEFAULT }: MatrixOptions): string[] {
+export function matrixLines(
+  why: WhyResponse,
+  { style, width = WIDTH_DEFAULT }: MatrixOptions,
+): string[] {
   const { columns, rows } = whyTable(why)
   const labels = ['requirement', ...rows.map(({ label }) => printableLine(label))]
   const labelWidth = Math.max(...labels.map(displayWidth))

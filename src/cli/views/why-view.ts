@@ -1,5 +1,5 @@
 /** What `mesh why` prints: the reason, every requirement against every node, and what can be done. Pure. */
-import type { Why } from '../../wire/api/api.ts'
+import type { WhyResponse } from '../../wire/api/api.ts'
 import { formatDuration, formatLimit } from '../../base/units.ts'
 import { dateTime, zoneAt } from '../../client/options/moment.ts'
 import { displayWidth, padEnd, paint, printableLine, type Style } from '../../client/text/style.ts'
@@ -12,7 +12,6 @@ export interface WhyViewOptions {
   readonly style: Style
   /** Terminal width; undefined disables wrapping. */
   readonly width?: number | undefined
-  /** Restricts the output to this node. */
   readonly onlyNode?: string | undefined
 }
 
@@ -23,7 +22,7 @@ const NODELESS: readonly string[] = ['inputs', 'lookup', 'held', 'retry', 'recov
 /** Wait reasons that are normal queueing and clear on their own. */
 const ORDERLY: readonly string[] = ['busy', 'share', 'faster', 'reserved', 'locality']
 
-export function whyLines(why: Why, options: WhyViewOptions): string[] {
+export function whyLines(why: WhyResponse, options: WhyViewOptions): string[] {
   const { style, width, onlyNode } = options
   const sentence = (text: string, indent = ''): string[] =>
     width === undefined ? [text] : wrap(text, width, indent)
@@ -54,7 +53,7 @@ export function whyLines(why: Why, options: WhyViewOptions): string[] {
 }
 
 /** Formats the first line, such as `kernel-arm (j-4fz8) has waited 3m 12s: no node matches its requirements.` */
-function headline(why: Why): string {
+function headline(why: WhyResponse): string {
   const summary = printableLine(why.summary)
   if (why.state !== 'waiting') return `${summary} (${why.job})`
   // Strip the job name from the daemon's summary, to avoid repeating it.
@@ -73,11 +72,11 @@ function headline(why: Why): string {
 /** Converts `3m12s` to `3m 12s`. */
 const spaced = (duration: string): string => duration.replaceAll(/([a-z])(?=\d)/g, '$1 ')
 
-const showsMatrix = (why: Why): boolean =>
+const showsMatrix = (why: WhyResponse): boolean =>
   !NODELESS.includes(why.class ?? '') || typeof why.closest === 'string'
 
 /** Formats every requirement for one node, including the default requirements. */
-function nodeLines(node: Why['nodes'][number], { style, width }: WhyViewOptions): string[] {
+function nodeLines(node: WhyResponse['nodes'][number], { style, width }: WhyViewOptions): string[] {
   return table(
     [
       {
@@ -103,7 +102,7 @@ function nodeLines(node: Why['nodes'][number], { style, width }: WhyViewOptions)
   ).map((line) => `  ${line}`)
 }
 
-function verdictLine({ node, verdicts }: Why['nodes'][number]): string {
+function verdictLine({ node, verdicts }: WhyResponse['nodes'][number]): string {
   const failing = verdicts.filter(({ ok }) => !ok)
   const name = printableLine(node)
   if (failing.length === 0) return `${name} matches, and has free capacity for it now.`
@@ -122,7 +121,7 @@ function verdictLine({ node, verdicts }: Why['nodes'][number]): string {
 }
 
 /** Formats suggestions with their commands alongside, or below them on a narrow terminal. */
-function adviceLines(why: Why, width: number | undefined): string[] {
+function adviceLines(why: WhyResponse, width: number | undefined): string[] {
   const advice = why.advice ?? why.fixes.map((text) => ({ text, how: '' }))
   if (advice.length === 0) return []
   const rows = advice.map(({ text, how }) => ({
@@ -145,7 +144,7 @@ function adviceLines(why: Why, width: number | undefined): string[] {
 }
 
 /** Says when the job will hit its wait limit, for reasons that may never clear on their own. */
-function endLine({ class: reason, failsAt, waitLimitMs, asOf }: Why): string | undefined {
+function endLine({ class: reason, failsAt, waitLimitMs, asOf }: WhyResponse): string | undefined {
   if (typeof failsAt !== 'string' || reason === null) return undefined
   if (NODELESS.includes(reason) || ORDERLY.includes(reason)) return undefined
   const limit = waitLimitMs === undefined ? '' : ` (wait limit ${formatLimit(waitLimitMs)})`

@@ -6,9 +6,9 @@ import { systemClock } from '../../base/clock.ts'
 import { systemRandom } from '../../base/random.ts'
 import { drained } from '../../io/async/drained.ts'
 import type { Context, Output } from '../../client/invocation/context.ts'
-import { runCommandLine, specOf, tellError } from '../dispatch/run-command-line.ts'
+import { runCommandLine, specOf, printCommandError } from '../dispatch/run-command-line.ts'
 import { styleOf } from '../../client/text/style.ts'
-import { ToldLines } from './told-lines.ts'
+import { NoticeThrottle } from './notice-throttle.ts'
 
 const HEAD_BYTES = 5
 /** Maximum frame size, larger than any process's arguments and environment. */
@@ -26,12 +26,12 @@ interface Call {
 }
 
 /** The error that stops a command's remaining work after it exits or its caller disconnects. */
-export class Left extends Error {}
+export class CommandExited extends Error {}
 
 /** The currently executing command, used to attribute uncaught errors. */
-export const running = new AsyncLocalStorage<WarmCommand>()
+export const currentCommand = new AsyncLocalStorage<WarmCommand>()
 
-const toldLines = new ToldLines()
+const toldLines = new NoticeThrottle()
 
 export class WarmCommand {
   #call: Call | undefined
@@ -54,13 +54,13 @@ export class WarmCommand {
 
   /** Aborts the command because its caller has disconnected. */
   abandon(): void {
-    this.#gone.abort(new Left('the caller is gone'))
+    this.#gone.abort(new CommandExited('the caller is gone'))
   }
 
   /** Reports an uncaught error and ends the command. */
   async fail(error: unknown): Promise<void> {
     if (this.#call === undefined || this.#gone.signal.aborted) return
-    this.#end('X', await tellError(this.#contextOf(this.#call), this.#call.argv, error))
+    this.#end('X', await printCommandError(this.#contextOf(this.#call), this.#call.argv, error))
   }
 
   #take(bytes: Buffer): void {
@@ -72,7 +72,7 @@ export class WarmCommand {
       if (this.#pieces.byteLength < end) return
       const body = this.#pieces.subarray(HEAD_BYTES, end)
       this.#pieces = this.#pieces.subarray(end)
-      if (type === 'R') void running.run(this, () => this.#run(readCall(body, this.#size)))
+      if (type === 'R') void currentCommand.run(this, () => this.#run(readCall(body, this.#size)))
       else if (type === 'I') this.#interrupt(body.readUInt8(0))
       else if (type === 'W') {
         readSize(body.toString().replace('\0', ''), this.#size)
@@ -105,7 +105,7 @@ export class WarmCommand {
     try {
       for (const listener of this.#interrupts) listener()
     } catch (error) {
-      if (!(error instanceof Left)) throw error
+      if (!(error instanceof CommandExited)) throw error
     }
   }
 
@@ -140,11 +140,11 @@ export class WarmCommand {
           this.#send('H', program)
           this.abandon()
         }
-        throw new Left('the caller runs it')
+        throw new CommandExited('the caller runs it')
       },
       leave: (code) => {
         this.#end('X', code)
-        throw new Left('the command has left')
+        throw new CommandExited('the command has left')
       },
     }
   }

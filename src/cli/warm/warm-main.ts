@@ -9,7 +9,7 @@ import { connect, createServer, type Socket } from 'node:net'
 import { dirname, join } from 'node:path'
 import { systemClock } from '../../base/clock.ts'
 import { EXIT, messageOf } from '../../base/errors.ts'
-import { Left, running, WarmCommand } from './warm-command.ts'
+import { CommandExited, currentCommand, WarmCommand } from './warm-command.ts'
 import { watchSources } from './watch-sources.ts'
 
 const IDLE_MS = 5 * 60_000
@@ -88,8 +88,8 @@ async function tidy(): Promise<boolean> {
 /** Fails the command that threw, and retires this process because its state may be corrupt. Other commands finish. */
 function onUncaught(error: unknown): void {
   // Ignore the aborted background work of a command that has already exited.
-  if (error instanceof Left) return
-  const command = running.getStore()
+  if (error instanceof CommandExited) return
+  const command = currentCommand.getStore()
   if (command === undefined) {
     console.error(error)
     process.exit(EXIT.internal)

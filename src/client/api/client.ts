@@ -9,15 +9,15 @@ import { Readable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import type { z } from 'zod'
 import { backoffMs } from '../../base/backoff.ts'
-import { silenceLimit, sleep } from '../../base/clock.ts'
+import { idleDeadline, sleep } from '../../base/clock.ts'
 import { EXIT, hasCode, isErrorCode, MeshError, messageOf } from '../../base/errors.ts'
 import { VERIFIES_HEADER, type Digest } from '../../wire/core/digest.ts'
-import { Event, PART_HEADER, PREFER_BRIEF, Problem } from '../../wire/api/api.ts'
+import { Event, PARTIAL_VIEW_HEADER, PREFER_BRIEF, Problem } from '../../wire/api/api.ts'
 import type { Arguments } from '../invocation/command.ts'
 import { printLines, type Context } from '../invocation/context.ts'
 import { findRoute } from '../remote/find-route.ts'
-import { ForeignError } from '../invocation/report-error.ts'
-import type { Asked, Route } from '../remote/route.ts'
+import { UnknownDaemonError } from '../invocation/report-error.ts'
+import type { OutgoingCall, Route } from '../remote/route.ts'
 
 const ANSWER_BYTES_MAX = 256 * 1024 * 1024
 /** A daemon that neither accepts nor sends a byte for this long counts as hung. */
@@ -26,7 +26,7 @@ const SILENCE_MS_MAX = 120_000
 const PIECE_BYTES = 64 * 1024
 /** How long to retry a lost connection to the daemon. Commands that follow a request use the longer limit below. */
 const PATIENCE_MS = 3000
-export const FOLLOW_PATIENCE_MS = 120_000
+export const FOLLOW_RECONNECT_TIMEOUT_MS = 120_000
 const RECONNECT = { firstMs: 100, maxMs: 3000 } as const
 const LOST = [
   'ECONNREFUSED',
@@ -55,7 +55,7 @@ export interface RequestOptions {
   /** Set if the command displays the response. A response that covers only part of the mesh is noted on stderr. */
   readonly isShown?: boolean
   /** The subject to sign, if it cannot be derived from the path and body. */
-  readonly subject?: Asked['subject']
+  readonly subject?: OutgoingCall['subject']
   /** Asks the daemon to hash its copy of the blob before it answers (`cache-control: no-cache`). */
   readonly isFresh?: boolean
   /** Omits job events from a request's event stream. */
@@ -92,7 +92,7 @@ export class Client implements Disposable {
   /** Sends a request (GET by default) and parses the JSON response. */
   async json<T>(schema: z.ZodType<T>, path: string, options: RequestOptions = {}): Promise<T> {
     const ask = async (): Promise<Buffer> => {
-      using limit = silenceLimit(
+      using limit = idleDeadline(
         this.context.clock,
         options.isLong === true ? Infinity : SILENCE_MS_MAX,
         () =>
@@ -104,7 +104,7 @@ export class Client implements Disposable {
       )
       const { signal, heard } = limit
       const response = await this.#open(path, { ...options, signal }, heard)
-      const part = response.headers[PART_HEADER]
+      const part = response.headers[PARTIAL_VIEW_HEADER]
       if (options.isShown === true && part !== undefined)
         await printLines(this.context.stderr, [
           `note: the root is unreachable: this covers only ${String(part)}`,
@@ -115,7 +115,6 @@ export class Client implements Disposable {
     return parseAnswer(schema, await this.#patiently(options.signal, ask, patienceMs), path)
   }
 
-  /** Sends a value as JSON. */
   send<T>(
     schema: z.ZodType<T>,
     method: 'POST' | 'PUT',
@@ -422,7 +421,7 @@ async function problemOf(response: IncomingMessage, what: string): Promise<Error
   const { code, detail, where, hints } = parsed.data
   if (isErrorCode(code))
     return new MeshError(code, detail, { ...(where === undefined ? {} : { where }), hints })
-  return new ForeignError(code, detail, { where, hints, exit: exitOf(status) })
+  return new UnknownDaemonError(code, detail, { where, hints, exit: exitOf(status) })
 }
 
 /** Maps an HTTP status to an exit code, for error codes that this version does not know. */

@@ -3,7 +3,7 @@ import { MeshError } from '../../base/errors.ts'
 import { cidOf, parseCid } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import type { Client } from './client.ts'
-import { orNothing } from './or-nothing.ts'
+import { ignoreNotFound } from './not-found.ts'
 
 /** Returns the CID of an entry, or undefined for a symlink. */
 export function entryCid(entry: Entry): string | undefined {
@@ -20,7 +20,7 @@ export async function entryOfCid(client: Client, text: string): Promise<Entry> {
       'MESH0002',
       `${JSON.stringify(text)} is no CID of a file or directory (bafkrei…, bafyrei… or 64 hex digits)`,
     )
-  const size = await orNothing(client.sizeOf(object.digest))
+  const size = await ignoreNotFound(client.sizeOf(object.digest))
   if (size === undefined)
     throw new MeshError(
       'MESH0601',

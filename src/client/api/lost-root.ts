@@ -7,7 +7,7 @@ import type { Client } from './client.ts'
 const LOOK_MS = 5_000
 
 /** Polls the job until disposed, and prints one warning per outage of the root. */
-export function tellOfLostRoot(
+export function warnIfRootUnreachable(
   { client, clock }: { readonly client: Client; readonly clock: Clock },
   job: string,
   say: (text: string) => void,

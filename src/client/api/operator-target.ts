@@ -2,7 +2,7 @@
 import { MeshError } from '../../base/errors.ts'
 import { JobView, RequestView } from '../../wire/api/api.ts'
 import type { Client } from './client.ts'
-import { orNothing } from './or-nothing.ts'
+import { ignoreNotFound } from './not-found.ts'
 import { fetchJobs, resolveJob } from './resolve-job.ts'
 
 export type OperatorTarget =
@@ -18,7 +18,7 @@ export async function operatorTarget(client: Client, text: string): Promise<Oper
   if (text.startsWith('j-')) return { kind: 'job', id: text }
   if (text.startsWith('r-')) return { kind: 'request', id: text }
   const [named] = (await fetchJobs(client, { name: text })).filter(({ name }) => name === text)
-  const request = await orNothing(
+  const request = await ignoreNotFound(
     client.json(RequestView, `/api/requests/${encodeURIComponent(text)}`),
   )
   if (named !== undefined && request?.id.startsWith(`r-${text}`) === true)

@@ -4,7 +4,7 @@ import type { ReadBlob } from '../../files/materialize.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
 import { cidOf, Hasher } from '../../wire/core/digest.ts'
 import { decodeTree, type Tree } from '../../wire/core/tree.ts'
-import { wrongBytes } from './wrong-bytes.ts'
+import { digestMismatchError } from './digest-mismatch.ts'
 
 /** Reads a tree. If `isTree` is set, the daemon also prefetches its contents. Throws MESH0210 or MESH0502. */
 export async function readTree(read: ReadBlob, ref: Parameters<ReadBlob>[0]): Promise<Tree> {
@@ -21,6 +21,6 @@ export async function readTree(read: ReadBlob, ref: Parameters<ReadBlob>[0]): Pr
     hasher.update(piece)
     pieces.push(piece)
   }
-  if (hasher.digest() !== ref.digest) throw wrongBytes(ref.digest, 'object')
+  if (hasher.digest() !== ref.digest) throw digestMismatchError(ref.digest, 'object')
   return decodeTree(Buffer.concat(pieces))
 }

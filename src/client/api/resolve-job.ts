@@ -2,10 +2,10 @@
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { listSome } from '../../base/units.ts'
-import { hashedNames, shortName } from '../../views/short-name.ts'
+import { hashedNameGlob, shortName } from '../../views/short-name.ts'
 import { JobView, LIST_MAX } from '../../wire/api/api.ts'
 import type { Client } from './client.ts'
-import { orNothing } from './or-nothing.ts'
+import { ignoreNotFound } from './not-found.ts'
 
 const Jobs = z.array(JobView)
 const NAMED_MAX = 10
@@ -47,7 +47,7 @@ export async function resolveJobs(client: Client, text: string): Promise<[JobVie
   )
   const isName = request === undefined && named.length === 0
   const ofRequest = isName
-    ? await orNothing(fetchJobs(client, { request: text }), 'MESH0602')
+    ? await ignoreNotFound(fetchJobs(client, { request: text }), 'MESH0602')
     : undefined
   const exact = ofRequest ?? named
   const [first, ...rest] =
@@ -65,7 +65,7 @@ async function byShortName(
   request: string | undefined,
   name: string,
 ): Promise<JobView[]> {
-  const all = (await fetchJobs(client, { request, name: hashedNames(name) })).filter(
+  const all = (await fetchJobs(client, { request, name: hashedNameGlob(name) })).filter(
     (job) => shortName(job.name) === name,
   )
   const newest = all.filter((job) => job.request === all[0]?.request)
@@ -74,15 +74,14 @@ async function byShortName(
   throw new MeshError('MESH0602', `"${name}" may be any of ${listSome(ids, NAMED_MAX)}`)
 }
 
-/** Returns whether `text`, which resolved to the given jobs, names a request rather than a job. */
-export const isRequest = (text: string, [job]: readonly [JobView, ...JobView[]]): boolean =>
+export const refersToRequest = (text: string, [job]: readonly [JobView, ...JobView[]]): boolean =>
   !/^[ja]-|\//.test(text) && job.name !== text && shortName(job.name) !== text
 
 /** Resolves `text` to the newest job with that name, or to a request's only job. Throws MESH0602 if ambiguous. */
 export async function resolveJob(client: Client, text: string): Promise<JobView> {
   const jobs = await resolveJobs(client, text)
   const [first, ...rest] = jobs
-  if (isRequest(text, jobs) && rest.length > 0)
+  if (refersToRequest(text, jobs) && rest.length > 0)
     throw new MeshError(
       'MESH0602',
       `the request ${text} has ${rest.length + 1} jobs: ${[first, ...rest]

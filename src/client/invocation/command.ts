@@ -32,7 +32,6 @@ export interface CommandSpec {
   readonly isCommand?: true
   /** Treats all arguments as operands, even if they look like options, except for a lone `--help`. */
   readonly takesAll?: true
-  /** One-sentence description for the help. */
   readonly sentence: string
   readonly examples: readonly (readonly [command: string, text: string])[]
   readonly options: readonly OptionSpec[]
@@ -98,11 +97,9 @@ export class Arguments {
   withOperands(operands: readonly string[]): Arguments {
     return new Arguments(this.#values, operands, this.#spec)
   }
-  /** Returns a copy with `--name value` set. */
   withValue(name: string, value: string): Arguments {
     return new Arguments(new Map([...this.#values, [name, [value]]]), this.operands, this.#spec)
   }
-  /** Returns a copy without `--name`. */
   without(name: string): Arguments {
     return new Arguments(
       new Map([...this.#values].filter(([given]) => given !== name)),

@@ -49,10 +49,9 @@ export async function printLines(output: Output, lines: readonly string[]): Prom
 }
 
 /** Prints tabular lines, word-wrapped to the terminal width. */
-export const printFolded = (output: Output, lines: readonly string[]): Promise<void> =>
+export const printWrapped = (output: Output, lines: readonly string[]): Promise<void> =>
   printLines(output, fold(lines, output.columns(), displayWidth))
 
-/** Prints a value as one line of JSON, for `--json`. */
 export function printJson(output: Output, value: unknown): Promise<void> {
   return output.write(`${JSON.stringify(value)}\n`)
 }

@@ -8,8 +8,8 @@ import {
 import { paint, printable, type Style } from '../text/style.ts'
 
 /** An error from a newer daemon with a code unknown to this version. It is displayed unchanged. */
-export class ForeignError extends Error {
-  override readonly name = 'ForeignError'
+export class UnknownDaemonError extends Error {
+  override readonly name = 'UnknownDaemonError'
   readonly code: string
   readonly where: string | undefined
   readonly hints: readonly string[]
@@ -46,12 +46,11 @@ const FILE_ERRORS: SystemErrors = {
 }
 
 export function reportOf(error: unknown): ErrorReport {
-  if (!(error instanceof ForeignError)) return baseReportOf(error, FILE_ERRORS)
+  if (!(error instanceof UnknownDaemonError)) return baseReportOf(error, FILE_ERRORS)
   const { code, message, where, hints, exit } = error
   return { code, message, ...(where === undefined ? {} : { where }), hints, exit }
 }
 
-/** Formats an error for stderr. */
 export function errorLines(report: ErrorReport, style: Style): string[] {
   return baseErrorLines(report, {
     code: (text) => paint(style, 'bad', text),

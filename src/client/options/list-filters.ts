@@ -27,14 +27,14 @@ export function filterQuery(args: Arguments, states: readonly string[]): string 
     if (value !== undefined) query.set(name, value)
   }
   const limit = limitOf(args)
-  // Display-only states are filtered by `askedRows`, so the limit must be applied there instead.
+  // Display-only states are filtered by `applyListFilters`, so the limit must be applied there instead.
   if (limit !== undefined && !asked?.some((state) => Object.hasOwn(SHOWN, state)))
     query.set('limit', String(limit))
   return query.size === 0 ? '' : `?${query.toString()}`
 }
 
 /** Filters the coordinator's rows by their actual or displayed state, and applies `--limit`. */
-export function askedRows<R extends { readonly state: string }>(
+export function applyListFilters<R extends { readonly state: string }>(
   args: Arguments,
   states: readonly string[],
   { rows, wordOf }: { readonly rows: readonly R[]; readonly wordOf: (row: R) => string },

@@ -4,8 +4,7 @@ import { parseDuration } from '../../base/units.ts'
 import { clockText, parseClock } from '../../base/week-hours.ts'
 import type { Arguments } from '../invocation/command.ts'
 
-/** Whether the point in time is in the past or in the future. */
-export type Side = 'past' | 'future'
+export type TimeDirection = 'past' | 'future'
 
 /** Tolerated clock skew: a past time taken from another machine may be this far ahead of the local clock. */
 const CLOCKS_APART_MS = 5 * 60_000
@@ -16,14 +15,14 @@ const DATE =
   /^(?:(\d{4})[-/](\d{1,2})[-/](\d{1,2})|(\d{1,2})\.(\d{1,2})\.(\d{4}))(?:$|(?:[T ]|, )(?=\d))/i
 const TIME = /^(\d{1,2}):(\d{2})(?::(\d{2})(?:\.(\d{1,3})\d*)?)?(?: ?(Z|UTC|[+-]\d{2}:?\d{2}))?$/i
 
-const EXPECTED: Readonly<Record<Side, string>> = {
+const EXPECTED: Readonly<Record<TimeDirection, string>> = {
   past: 'expected a time ago such as 7d, or a moment such as 14:00, 2026-12-01 or "2026-12-01 14:00"',
   future:
     'expected how long, such as 90m, or a moment such as 18:00, 2026-12-01 or "2026-12-01 18:00"',
 }
 
 /** Parses a time or duration. A bare time of day means its nearest occurrence on `side`; a bare date means midnight. */
-export function readMoment(text: string, nowWallMs: number, side: Side): Read {
+export function readMoment(text: string, nowWallMs: number, side: TimeDirection): Read {
   const words = text.trim().replaceAll(/\s+/g, ' ')
   const direction = side === 'past' ? -1 : 1
   if (/^\d+$/.test(words))
@@ -76,7 +75,7 @@ function withoutHalfDay(text: string): string {
   return minute === undefined ? text : clockText(minute)
 }
 
-function onSide(atWallMs: number, nowWallMs: number, side: Side): Read {
+function onSide(atWallMs: number, nowWallMs: number, side: TimeDirection): Read {
   if (side === 'past' && atWallMs > nowWallMs + CLOCKS_APART_MS)
     return { problem: `${dateTime(atWallMs)} is still to come` }
   if (side === 'future' && atWallMs <= nowWallMs)
@@ -94,7 +93,7 @@ function offsetMs(zone: string): number {
 export function momentOption(
   args: Arguments,
   name: string,
-  { nowWallMs, side }: { readonly nowWallMs: number; readonly side: Side },
+  { nowWallMs, side }: { readonly nowWallMs: number; readonly side: TimeDirection },
 ): number | undefined {
   const text = args.text(name)
   if (text === undefined) return undefined

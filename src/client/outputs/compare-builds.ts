@@ -4,17 +4,17 @@ import { Hasher } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import type { Client } from '../api/client.ts'
 import { readTree } from '../api/read-tree.ts'
-import { wrongBytes } from '../api/wrong-bytes.ts'
+import { digestMismatchError } from '../api/digest-mismatch.ts'
 import { compareOutputs, type Comparison, type Outputs, type Reader } from './compare-outputs.ts'
 
 type Vote = JobDiff['votes'][number] & { readonly outputs: Outputs }
-export interface VotePair {
+export interface BuildPair {
   readonly first: Vote
   readonly second: Vote
 }
 
 /** Returns the first build and the first build whose outputs differ from it. Undefined if any build failed. */
-export function differingPair({ votes }: JobDiff): VotePair | undefined {
+export function differingPair({ votes }: JobDiff): BuildPair | undefined {
   const [first, ...others] = votes
   if (first === undefined || !isBuilt(first)) return undefined
   if (others.some((vote) => !isBuilt(vote))) return undefined
@@ -29,7 +29,10 @@ const sorted = (outputs: Outputs): [string, Entry][] =>
   Object.entries(outputs).toSorted(([a], [b]) => (a < b ? -1 : 1))
 
 /** Compares the outputs of two builds, reading blobs through the daemon. */
-export function compareDiff(client: Client, { first, second }: VotePair): Promise<Comparison> {
+export function compareBuildPair(
+  client: Client,
+  { first, second }: BuildPair,
+): Promise<Comparison> {
   const roots = new Set<Entry>([...Object.values(first.outputs), ...Object.values(second.outputs)])
   const reader: Reader = {
     // Only the locations of root trees are indexed, so fetch their contents along with them.
@@ -41,7 +44,7 @@ export function compareDiff(client: Client, { first, second }: VotePair): Promis
         hasher.update(piece)
         pieces.push(piece)
       }
-      if (hasher.digest() !== entry.digest) throw wrongBytes(entry.digest)
+      if (hasher.digest() !== entry.digest) throw digestMismatchError(entry.digest)
       return Buffer.concat(pieces)
     },
   }

@@ -30,7 +30,7 @@ import {
   type BlobRef,
   type Digest,
 } from '../../wire/core/digest.ts'
-import { decodeSignedResult, openResult } from '../../wire/jobs/result.ts'
+import { decodeSignedResult, verifySignedResult } from '../../wire/jobs/result.ts'
 import { Pin } from '../../wire/blobs/storage.ts'
 import { blobOf, decodeTree, TREE_DEPTH_MAX, type Entry } from '../../wire/core/tree.ts'
 import type { Client } from '../api/client.ts'
@@ -38,7 +38,7 @@ import { entryOfCid } from '../api/entry-cid.ts'
 import type { Context } from '../invocation/context.ts'
 import { requestWithOutputs } from '../api/request-outputs.ts'
 import { fetchJobs } from '../api/resolve-job.ts'
-import { wrongBytes } from '../api/wrong-bytes.ts'
+import { digestMismatchError } from '../api/digest-mismatch.ts'
 
 const BLOBS_AT_ONCE = 8
 /** Maximum number of distinct blobs per export, to bound memory use. */
@@ -52,7 +52,7 @@ const LEFT_BEHIND_MS = 24 * 3600_000
 /** Interval between progress updates, with and without a terminal. */
 const PROGRESS_MS = { tty: 200, plain: 10_000 } as const
 
-export interface Exported {
+export interface MirrorExportStats {
   readonly blobs: { readonly written: number; readonly present: number; readonly bytes: number }
   readonly chunkLists: number
   /** Counts of signed job results. `absent` counts results that the daemon does not have. */
@@ -69,7 +69,7 @@ export async function exportMirror(
   deps: Deps,
   directory: string,
   options: { readonly names: readonly string[]; readonly isPinned: boolean },
-): Promise<Exported> {
+): Promise<MirrorExportStats> {
   const temporary = join(directory, `${TEMPORARY}${randomId(deps.context.random, 'x')}`)
   try {
     await makeReadable(temporary)
@@ -142,7 +142,7 @@ class Export {
     this.#toldAtMs = deps.context.clock.nowMs()
   }
 
-  get exported(): Exported {
+  get exported(): MirrorExportStats {
     return { blobs: this.#blobs, chunkLists: this.#chunkLists, results: this.#results }
   }
 
@@ -220,7 +220,7 @@ class Export {
     // For a root tree, the daemon prefetches all contents.
     const source = this.#deps.client.blob({ ...ref, isTree: isRoot })
     const bytes = await collectBytes(source, ref.size)
-    if (sha256(bytes) !== ref.digest) throw wrongBytes(ref.digest)
+    if (sha256(bytes) !== ref.digest) throw digestMismatchError(ref.digest)
     await this.#publish(path, [bytes])
     this.#count(ref.size)
     return bytes
@@ -259,7 +259,7 @@ class Export {
         this.#results.absent++
         continue
       }
-      const result = openResult(decodeSignedResult(bytes), { countersigned: true })
+      const result = verifySignedResult(decodeSignedResult(bytes), { countersigned: true })
       if (result.action !== action)
         throw new MeshError(
           'MESH0210',

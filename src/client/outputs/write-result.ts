@@ -4,7 +4,7 @@ import { dirname, resolve } from 'node:path'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import { makeDirectories } from '../../io/fs/make-directories.ts'
 import type { Context } from '../invocation/context.ts'
-import { checkWritable } from './output-place.ts'
+import { checkWritable } from './output-directory.ts'
 
 /** Writes the file, creating parent directories. Writes `-` to stdout and returns undefined. Throws MESH0209. */
 export async function writeResult(

@@ -5,7 +5,7 @@
 import { MeshError } from '../../base/errors.ts'
 import type { Arguments } from '../invocation/command.ts'
 import { printLines, type Context } from '../invocation/context.ts'
-import { reachSocket } from './find-socket.ts'
+import { connectToDaemon } from './find-socket.ts'
 import { nodeFilterOf } from '../options/list-filters.ts'
 import { SocketRoute, type Route } from './route.ts'
 
@@ -51,7 +51,7 @@ export async function findRoute(context: Context, args: Arguments): Promise<Rout
     case 'member':
       return elsewhere(context, undefined)
     case 'here':
-      return SocketRoute.open(context.clock, () => reachSocket(context, args))
+      return SocketRoute.open(context.clock, () => connectToDaemon(context, args))
     case undefined:
       return found(context, args)
   }
@@ -62,7 +62,7 @@ const NONE_HERE: readonly string[] = ['MESH0101', 'MESH0102']
 
 async function found(context: Context, args: Arguments): Promise<Route> {
   try {
-    return await SocketRoute.open(context.clock, () => reachSocket(context, args))
+    return await SocketRoute.open(context.clock, () => connectToDaemon(context, args))
   } catch (error) {
     if (!(error instanceof MeshError) || !NONE_HERE.includes(error.code)) throw error
     const { readLogin } = await import('./login-file.ts')

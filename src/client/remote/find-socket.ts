@@ -9,7 +9,7 @@ import { isAbsolute, join, resolve } from 'node:path'
 import * as z from 'zod'
 import { sleep } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
-import { homePath } from '../../base/home-path.ts'
+import { expandHome } from '../../base/home-path.ts'
 import { isAlive } from '../../io/process/is-alive.ts'
 import { LOCK_FILE, NODE_FILE, NodeFile } from '../../wire/machines/node-file.ts'
 import type { Arguments } from '../invocation/command.ts'
@@ -36,15 +36,14 @@ interface Attempt {
   readonly isStarting?: boolean
 }
 
-/** A daemon's socket path and an open connection to it. */
-export interface Reached {
+export interface DaemonConnection {
   readonly path: string
   readonly connection: Socket
 }
 
-/** Returns the path of a listening daemon socket. Throws the errors of `reachSocket`. */
-export async function findSocket(...where: Parameters<typeof reachSocket>): Promise<string> {
-  const { path, connection } = await reachSocket(...where)
+/** Returns the path of a listening daemon socket. Throws the errors of `connectToDaemon`. */
+export async function findSocket(...where: Parameters<typeof connectToDaemon>): Promise<string> {
+  const { path, connection } = await connectToDaemon(...where)
   connection.destroy()
   return path
 }
@@ -53,11 +52,11 @@ export async function findSocket(...where: Parameters<typeof reachSocket>): Prom
  * Connects to the local daemon, waiting if it is starting. Throws MESH0101, or MESH0102 if access is denied. Tests
  * override `shared`.
  */
-export async function reachSocket(
+export async function connectToDaemon(
   context: Place,
   args: Pick<Arguments, 'text'>,
   shared = SHARED_SOCKET,
-): Promise<Reached> {
+): Promise<DaemonConnection> {
   const { clock } = context
   const endMs = clock.nowMs() + START_MS
   for (;;) {
@@ -72,7 +71,7 @@ export async function reachSocket(
 async function lookForSocket(
   places: readonly Candidate[],
   { isLast }: { readonly isLast: boolean },
-): Promise<Reached | readonly Attempt[]> {
+): Promise<DaemonConnection | readonly Attempt[]> {
   const attempts: Attempt[] = []
   for (const candidate of places) {
     // Wait for the user's starting daemon: the shared socket may open sooner, but grants fewer permissions.
@@ -105,7 +104,7 @@ function candidates(
     ['socket', env['MESH_SOCKET'] || undefined],
     ['data', env['MESH_DATA'] || undefined],
   ] as const)
-    if (path !== undefined) return [{ kind, path: resolve(cwd, homePath(path, home)) }]
+    if (path !== undefined) return [{ kind, path: resolve(cwd, expandHome(path, home)) }]
   // The XDG specification says that a relative path is to be ignored.
   const xdg = env['XDG_DATA_HOME']
   const dataHome = xdg && isAbsolute(xdg) ? xdg : join(home, '.local/share')

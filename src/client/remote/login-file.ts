@@ -7,7 +7,7 @@ import { openPrivateDirectory, readPrivate, writePrivate } from '../../io/fs/pri
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import { ROOTS_MAX } from '../../wire/trust/roots.ts'
 import { SEED_BYTES } from '../../wire/core/signature.ts'
-import { Joined } from '../../wire/trust/greeting.ts'
+import { JoinResponse } from '../../wire/trust/handshake.ts'
 import type { Context } from '../invocation/context.ts'
 
 const FILE = 'login'
@@ -22,8 +22,8 @@ export const Login = z.object({
     .max(4 * ROOTS_MAX)
     .optional(),
   seed: z.instanceof(Uint8Array).refine((bytes) => bytes.byteLength === SEED_BYTES),
-  certificate: Joined.shape.certificate,
-  successions: Joined.shape.successions,
+  certificate: JoinResponse.shape.certificate,
+  successions: JoinResponse.shape.successions,
 })
 export type Login = z.infer<typeof Login>
 

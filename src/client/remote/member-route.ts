@@ -3,24 +3,28 @@ import { deadline, sleep } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import type { RootList } from '../../wire/trust/roots.ts'
 import { signerOfSeed, type Signer } from '../../wire/core/signature.ts'
-import { isRenewalDue, openCertificate, type Certificate } from '../../wire/trust/certificate.ts'
 import {
-  ANY_QUESTION,
-  CALL_MS,
+  isRenewalDue,
+  verifyCertificateSignature,
+  type Certificate,
+} from '../../wire/trust/certificate.ts'
+import {
+  READ_ONLY_SUBJECT,
+  CALL_PROOF_TTL_MS,
   PASS_PREFIX,
   PROOF_SCHEME,
-  QUESTION_HEADER,
+  READ_PROOF_HEADER,
   signProof,
   subjectOfCall,
   type Proof,
 } from '../../wire/trust/proof.ts'
 import { httpsUrlOf } from '../../wire/trust/join-token.ts'
-import { openJoined } from '../../wire/trust/trust-book.ts'
+import { verifyJoinResponse } from '../../wire/trust/trust-store.ts'
 import { printLines, type Context } from '../invocation/context.ts'
-import type { Aim, Asked, Route } from './route.ts'
-import { TOKEN_HINTS } from './greet.ts'
+import type { HttpTarget, OutgoingCall, Route } from './route.ts'
+import { TOKEN_HINTS } from './handshake.ts'
 import { writeLogin, type Login } from './login-file.ts'
-import { meetFirst, type Meeting, type Visitor } from './meeting.ts'
+import { connectToFirstNode, type NodeConnection, type MemberIdentity } from './node-connection.ts'
 import { fetchRenewal, storeRenewal } from './renew-login.ts'
 
 const NONCE_BYTES = 8
@@ -45,13 +49,18 @@ export class MemberRoute implements Route {
   readonly #context: Context
   readonly #lifetime = new AbortController()
   #member: Member
-  #visitor: Visitor
-  #met: Meeting
+  #visitor: MemberIdentity
+  #met: NodeConnection
   #renewal: { readonly done: Promise<void>; readonly atMs: number } | undefined
   /** Cached proof of identity, shared by all read-only requests. */
   #question: { readonly proof: string; readonly madeAtMs: number } | undefined
 
-  private constructor(context: Context, member: Member, visitor: Visitor, met: Meeting) {
+  private constructor(
+    context: Context,
+    member: Member,
+    visitor: MemberIdentity,
+    met: NodeConnection,
+  ) {
     this.#context = context
     this.#member = member
     this.#visitor = visitor
@@ -72,7 +81,7 @@ export class MemberRoute implements Route {
     const urls = url
       ? [url]
       : [...new Set([login.url, ...(login.roots ?? [])])].map((one) => new URL(one))
-    const met = await meetFirst(visitor, urls, { signal: new AbortController().signal })
+    const met = await connectToFirstNode(visitor, urls, { signal: new AbortController().signal })
     const roots = urlsOf(met.roots)
     const areNew = roots.some((one) => login.roots?.includes(one) !== true)
     if (areNew && url === undefined && !env['MESH_TOKEN'])
@@ -93,9 +102,10 @@ export class MemberRoute implements Route {
       )
       using limit = deadline(clock, LOOK_MS_MAX, () => new Error('no other root leads'), signal)
       const fits = (theirs: RootList | undefined): boolean => (theirs?.term ?? 0) > term
-      const next = await meetFirst(this.#visitor, others, { fits, signal: limit.signal }).catch(
-        () => undefined,
-      )
+      const next = await connectToFirstNode(this.#visitor, others, {
+        fits,
+        signal: limit.signal,
+      }).catch(() => undefined)
       if (next === undefined) continue
       this.#met.agent.destroy()
       this.#met = next
@@ -138,16 +148,19 @@ export class MemberRoute implements Route {
     }
   }
 
-  async aim(asked: Asked): Promise<Aim> {
+  async aim(asked: OutgoingCall): Promise<HttpTarget> {
     await this.renew(0)
     return this.#aim(asked)
   }
 
-  #aim({ method, path, text, subject }: Asked): Aim {
+  #aim({ method, path, text, subject }: OutgoingCall): HttpTarget {
     const { agent, url } = this.#met
     const isOrder = method !== 'GET'
     const proof = isOrder
-      ? this.#prove(subject?.() ?? subjectOfCall({ verb: method, path, body: text }), CALL_MS)
+      ? this.#prove(
+          subject?.() ?? subjectOfCall({ verb: method, path, body: text }),
+          CALL_PROOF_TTL_MS,
+        )
       : this.#questionProof()
     return {
       agent,
@@ -155,7 +168,7 @@ export class MemberRoute implements Route {
       headers: {
         host: url.host,
         authorization: `${PROOF_SCHEME} ${proof}`,
-        ...(isOrder ? { [QUESTION_HEADER]: this.#questionProof() } : {}),
+        ...(isOrder ? { [READ_PROOF_HEADER]: this.#questionProof() } : {}),
       },
     }
   }
@@ -185,8 +198,8 @@ export class MemberRoute implements Route {
 
   #questionProof(): string {
     const nowMs = this.#context.clock.nowMs()
-    if (this.#question === undefined || nowMs - this.#question.madeAtMs > CALL_MS / 2)
-      this.#question = { proof: this.#prove(ANY_QUESTION, CALL_MS), madeAtMs: nowMs }
+    if (this.#question === undefined || nowMs - this.#question.madeAtMs > CALL_PROOF_TTL_MS / 2)
+      this.#question = { proof: this.#prove(READ_ONLY_SUBJECT, CALL_PROOF_TTL_MS), madeAtMs: nowMs }
     return this.#question.proof
   }
 
@@ -196,12 +209,16 @@ export class MemberRoute implements Route {
   }
 }
 
-function openLogin(login: Login, holder: string, wallMs: number): ReturnType<typeof openJoined> {
+function openLogin(
+  login: Login,
+  holder: string,
+  wallMs: number,
+): ReturnType<typeof verifyJoinResponse> {
   try {
-    return openJoined(login, holder, wallMs, 'kept')
+    return verifyJoinResponse(login, holder, wallMs, 'kept')
   } catch (error) {
     if (!hasCode(error, 'MESH0114')) throw error
-    const { name } = openCertificate(login.certificate)
+    const { name } = verifyCertificateSignature(login.certificate)
     const freeing = `to keep your name, an operator frees it first: mesh nodes revoke ${name}, then mesh nodes forget ${name}`
     throw new MeshError('MESH0114', messageOf(error), { hints: [...TOKEN_HINTS, freeing] })
   }

@@ -9,9 +9,9 @@ import { sha256 } from '../../wire/core/digest.ts'
 import { signerOfSeed } from '../../wire/core/signature.ts'
 import { decodeJoinToken, httpsUrlOf, type JoinToken } from '../../wire/trust/join-token.ts'
 import type { Context } from '../invocation/context.ts'
-import { join, TOKEN_HINTS } from './greet.ts'
+import { join, TOKEN_HINTS } from './handshake.ts'
 import { readLogin, type Login } from './login-file.ts'
-import { unreachable } from './meeting.ts'
+import { toUnreachableError } from './node-connection.ts'
 import { TlsAgent } from './tls-agent.ts'
 
 /** Returns the identity from MESH_TOKEN or the login file. Throws MESH0603 if neither exists, or a join error. */
@@ -69,7 +69,7 @@ export async function joinByToken(
       const { certificate, successions } = joined
       return { v: 1, url: url.origin, roots, seed, certificate, successions }
     } catch (error) {
-      failure = unreachable(error, url)
+      failure = toUnreachableError(error, url)
       if (!hasCode(failure, ...NOT_THE_ROOT)) throw failure
     } finally {
       agent.destroy()

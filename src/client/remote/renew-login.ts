@@ -2,13 +2,13 @@
 import { request, type IncomingMessage } from 'node:http'
 import { deadline } from '../../base/clock.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
-import { answered } from '../../wire/work/api-answer.ts'
+import { parseApiResponse } from '../../wire/work/api-response.ts'
 import { decodeObject, parseWith } from '../../wire/codec/cbor.ts'
-import { ANSWER_BYTES_MAX, Joined } from '../../wire/trust/greeting.ts'
-import { Renewed } from '../../wire/api/members.ts'
+import { HANDSHAKE_RESPONSE_BYTES_MAX, JoinResponse } from '../../wire/trust/handshake.ts'
+import { RenewCertificateResponse } from '../../wire/api/members.ts'
 import type { Context } from '../invocation/context.ts'
 import { readLogin, writeLogin, type Login } from './login-file.ts'
-import type { Aim, Asked } from './route.ts'
+import type { HttpTarget, OutgoingCall } from './route.ts'
 
 const PATH = '/api/renewals'
 /** Timeout of a renewal; short because it delays the user's command. */
@@ -18,7 +18,7 @@ const ANSWER_MS = 5_000
 export async function fetchRenewal(
   { clock }: Context,
   login: Login,
-  aim: (asked: Asked) => Aim,
+  aim: (asked: OutgoingCall) => HttpTarget,
 ): Promise<Login> {
   const text = JSON.stringify({ certificate: Buffer.from(login.certificate).toString('base64') })
   const call = { method: 'POST', path: PATH } as const
@@ -30,14 +30,14 @@ export async function fetchRenewal(
       .on('error', reject)
       .end(text)
   })
-  const body = Buffer.from(await collectBytes(response, ANSWER_BYTES_MAX)).toString()
+  const body = Buffer.from(await collectBytes(response, HANDSHAKE_RESPONSE_BYTES_MAX)).toString()
   const { joined } = parseWith(
-    Renewed,
-    answered({ status: response.statusCode ?? 0, body }),
+    RenewCertificateResponse,
+    parseApiResponse({ status: response.statusCode ?? 0, body }),
     'renewal',
   )
   const { certificate, successions } = decodeObject(
-    Joined,
+    JoinResponse,
     Buffer.from(joined, 'base64'),
     'renewal',
   )

@@ -3,7 +3,7 @@ import { Agent } from 'node:http'
 import { connect, type Socket } from 'node:net'
 import type { Clock, Timer } from '../../base/clock.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import type { Reached } from './find-socket.ts'
+import type { DaemonConnection } from './find-socket.ts'
 
 /** Maximum number of concurrent connections. */
 export const SOCKETS_MAX = 8
@@ -12,7 +12,7 @@ const LONG_SOCKETS_MAX = 4_096
 /** Timeout for closing an unused connection, well before the daemon would time it out with an error. */
 const UNUSED_MS = 1_000
 
-export interface Asked {
+export interface OutgoingCall {
   readonly method: 'GET' | 'POST' | 'PUT'
   readonly path: string
   /** The JSON body, or an empty string. */
@@ -23,7 +23,7 @@ export interface Asked {
 }
 
 /** Connection options and headers for a node:http request. */
-export interface Aim {
+export interface HttpTarget {
   readonly agent: Agent
   readonly host?: string
   readonly socketPath?: string
@@ -35,7 +35,7 @@ export interface Aim {
 export interface Route extends Disposable {
   /** Whether the daemon is on this machine. */
   readonly isHere: boolean
-  aim(asked: Asked): Promise<Aim>
+  aim(asked: OutgoingCall): Promise<HttpTarget>
   /** Returns a bearer token for this user, limited to `subject` unless null. Undefined if the node issues the token. */
   pass(lifeMs: number, subject: Digest | null): string | undefined
   /** Renews the login's certificate if renewal is due or the certificate expires within `neededMs`. */
@@ -49,13 +49,17 @@ export class SocketRoute implements Route {
   readonly isHere = true
   readonly #agent = new Agent({ keepAlive: true, maxSockets: SOCKETS_MAX })
   readonly #longAgent = new Agent({ keepAlive: true, maxSockets: LONG_SOCKETS_MAX })
-  readonly #reach: () => Promise<Reached>
+  readonly #reach: () => Promise<DaemonConnection>
   #path: string
   /** The connection opened while finding the daemon, reused for the first request. */
   #unused: Socket | undefined
   readonly #unusedTimer: Timer
 
-  private constructor(clock: Clock, reach: () => Promise<Reached>, { path, connection }: Reached) {
+  private constructor(
+    clock: Clock,
+    reach: () => Promise<DaemonConnection>,
+    { path, connection }: DaemonConnection,
+  ) {
     this.#reach = reach
     this.#path = path
     this.#unused = connection
@@ -64,7 +68,7 @@ export class SocketRoute implements Route {
       agent.createConnection = () => this.#connect()
   }
 
-  static async open(clock: Clock, reach: () => Promise<Reached>): Promise<SocketRoute> {
+  static async open(clock: Clock, reach: () => Promise<DaemonConnection>): Promise<SocketRoute> {
     return new SocketRoute(clock, reach, await reach())
   }
 
@@ -74,7 +78,7 @@ export class SocketRoute implements Route {
     return unused?.writable === true ? unused : connect(this.#path)
   }
 
-  async aim({ isLong }: Asked): Promise<Aim> {
+  async aim({ isLong }: OutgoingCall): Promise<HttpTarget> {
     return {
       agent: isLong === true ? this.#longAgent : this.#agent,
       socketPath: this.#path,

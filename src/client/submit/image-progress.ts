@@ -36,7 +36,6 @@ export class ProgressLine {
   }
 }
 
-/** Counts the files that are read. */
 export class FileProgress {
   readonly #line: ProgressLine
   readonly #verb: string

@@ -5,7 +5,7 @@ import {
   pullImage,
   type ImageCalls,
   type ObtainedImage,
-  type PullOrder,
+  type ImagePullRequest,
   type PullProgress,
 } from '../../wire/images/image-pull.ts'
 import type { ImageView } from '../../wire/images/images.ts'
@@ -14,15 +14,23 @@ import { printableLine } from '../text/style.ts'
 import { ProgressLine } from './image-progress.ts'
 
 /** Resolves an image name, pulling the image if needed. Throws MESH0601 with suggestions, or a pull error. */
-export async function imageOf(client: Client, name: string, order: PullOrder): Promise<ImageView> {
+export async function imageOf(
+  client: Client,
+  name: string,
+  order: ImagePullRequest,
+): Promise<ImageView> {
   return (await shown(client, name, (calls) => obtainImage(calls, name, order))).image
 }
 
 /** Pulls from the registry, even if the mesh already has the image. */
-export function pullNow(client: Client, reference: string, system: string): Promise<ObtainedImage> {
+export function pullFromRegistry(
+  client: Client,
+  reference: string,
+  system: string,
+): Promise<ObtainedImage> {
   const { clock } = client.context
   let beganAtMs: number | undefined
-  const order = (): PullOrder => {
+  const order = (): ImagePullRequest => {
     const nowMs = clock.nowMs()
     return { system, maxAgeMs: nowMs - (beganAtMs ??= nowMs) }
   }

@@ -7,7 +7,7 @@ import { randomId } from '../../base/random.ts'
 import { checkActionLimits } from '../../wire/jobs/action-limits.ts'
 import { RequestView, type Event, type Submission } from '../../wire/api/api.ts'
 import { subjectOfRequest } from '../../wire/work/journal-records.ts'
-import { systemNamed } from '../../wire/core/systems.ts'
+import { normalizeSystemName } from '../../wire/core/systems.ts'
 import { Traceparent } from '../../wire/core/traceparent.ts'
 import { API_BODY_BYTES_MAX } from '../../wire/work/work-messages.ts'
 import type { Client } from '../api/client.ts'
@@ -19,7 +19,7 @@ const UNANSWERED_MS = 3_000
 /** Returns this machine's system, such as `x86_64-linux`, which is the default for derivations. */
 export function thisSystem(): string {
   const machine = arch === 'ppc64' && endianness() === 'LE' ? 'ppc64le' : arch
-  return (systemNamed(machine) ?? `${machine}-linux`).replace(/linux$/, platform)
+  return (normalizeSystemName(machine) ?? `${machine}-linux`).replace(/linux$/, platform)
 }
 
 /** Uploads missing blobs and submits the graph. The client chooses the request id, so retries are idempotent. */
@@ -32,20 +32,20 @@ export async function submitGraph(
   submission: Submission,
   onNotice: (text: string) => void,
 ): Promise<RequestView> {
-  checkSize(submission.graph)
+  checkGraphSize(submission.graph)
   await upload.send(client, onNotice)
   const id = randomId(context.random, 'r')
   const { data: traceparent } = Traceparent.safeParse(context.env['TRACEPARENT'])
   const traced = traceparent === undefined ? submission : { ...submission, traceparent }
   // Acceptance can stall, for example when the root's disk is full and it cannot journal the request.
-  using _ = tellUnanswered(context.clock, onNotice, 'the request is not accepted yet')
+  using _ = warnIfNoResponse(context.clock, onNotice, 'the request is not accepted yet')
   return await client.send(RequestView, 'PUT', `/api/requests/${id}`, traced, {
     subject: () => subjectOfRequest({ id, ...submission }),
   })
 }
 
 /** Checks the daemon's size limits before uploading. Throws MESH0211. */
-export function checkSize(graph: Submission['graph']): void {
+export function checkGraphSize(graph: Submission['graph']): void {
   let bytes = 0
   for (const derivation of graph.derivations) {
     checkActionLimits(derivation)
@@ -60,7 +60,7 @@ export function checkSize(graph: Submission['graph']): void {
 }
 
 /** Prints a notice unless disposed within a few seconds. The daemon delays responses while it waits for a lost root. */
-export function tellUnanswered(
+export function warnIfNoResponse(
   clock: Clock,
   say: (text: string) => void,
   what = 'the request waits on this machine: it has no coordinator yet',

@@ -2,7 +2,7 @@
 import type { ReadBlob } from '../../files/materialize.ts'
 import type { Graph } from '../../wire/jobs/derivation.ts'
 import type { Client } from '../api/client.ts'
-import type { OutputPlace } from '../outputs/output-place.ts'
+import type { NamedOutput } from '../outputs/output-directory.ts'
 import type { Upload } from './upload.ts'
 
 export interface GraphPart {
@@ -19,5 +19,5 @@ export interface GraphSource {
   /** Builds the graph, rereading all files on each call. */
   graph(client: Client, upload: Upload): Promise<GraphPart>
   /** Selects the part of an output to write. By default the whole output is written. */
-  readonly placed?: ((place: OutputPlace, read: ReadBlob) => Promise<OutputPlace>) | undefined
+  readonly placed?: ((place: NamedOutput, read: ReadBlob) => Promise<NamedOutput>) | undefined
 }

@@ -1,6 +1,6 @@
 /** Uploads small blobs to a node, many per request, reading them as they are sent. */
 import type { IngestedBlob } from '../../files/ingest.ts'
-import { BATCH_BYTES_MAX, BATCH_CONTENT_TYPE, BatchAnswer } from '../../wire/api/api.ts'
+import { BATCH_BYTES_MAX, BATCH_CONTENT_TYPE, BatchUploadResponse } from '../../wire/api/api.ts'
 import { BATCH_HEAD_BYTES, batchHead } from '../../wire/blobs/blob-batch.ts'
 import type { Client } from '../api/client.ts'
 
@@ -9,7 +9,7 @@ const PIECE_BYTES = 256 * 1024
 
 export async function uploadBatches(client: Client, blobs: readonly IngestedBlob[]): Promise<void> {
   for (const { batch, bytes } of batchesOf(blobs))
-    await client.json(BatchAnswer, '/api/blobs', {
+    await client.json(BatchUploadResponse, '/api/blobs', {
       method: 'POST',
       body: () => bodyOf(batch),
       contentLength: bytes,

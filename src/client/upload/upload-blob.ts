@@ -6,7 +6,7 @@ import { backoffMs } from '../../base/backoff.ts'
 import { sleep } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import { formatSize } from '../../base/units.ts'
-import { BatchAnswer, RESUMED_BYTES_MIN } from '../../wire/api/api.ts'
+import { BatchUploadResponse, RESUMABLE_UPLOAD_BYTES_MIN } from '../../wire/api/api.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import type { Client } from '../api/client.ts'
 
@@ -24,9 +24,13 @@ export async function uploadBlob(
 ): Promise<void> {
   const { clock, random } = client.context
   const put = { method: 'PUT', contentType: 'application/octet-stream' } as const
-  const first = ref.size < RESUMED_BYTES_MIN ? undefined : await askWhere(client, ref)
+  const first = ref.size < RESUMABLE_UPLOAD_BYTES_MIN ? undefined : await askWhere(client, ref)
   if (first === undefined) {
-    await client.json(BatchAnswer, pathOf(ref), { ...put, body: open, contentLength: ref.size })
+    await client.json(BatchUploadResponse, pathOf(ref), {
+      ...put,
+      body: open,
+      contentLength: ref.size,
+    })
     return
   }
   let startBytes: number = first
@@ -34,7 +38,7 @@ export async function uploadBlob(
   for (let attempt = 1; ; attempt++) {
     const from = startBytes
     try {
-      await client.json(BatchAnswer, pathOf(ref), {
+      await client.json(BatchUploadResponse, pathOf(ref), {
         ...put,
         body: () => after(open(), from),
         contentLength: ref.size - from,
@@ -73,7 +77,7 @@ const pathOf = ({ digest }: BlobRef): string => `/cas/${digest}`
 /** Returns how many bytes of the blob the node has received, or undefined if the node is too old to resume uploads. */
 async function askWhere(client: Client, ref: BlobRef): Promise<number | undefined> {
   try {
-    const answer = await client.json(BatchAnswer, pathOf(ref), {
+    const answer = await client.json(BatchUploadResponse, pathOf(ref), {
       method: 'PUT',
       body: new Uint8Array(),
       contentType: 'application/octet-stream',

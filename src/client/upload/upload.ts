@@ -9,7 +9,7 @@ import { Digests } from '../../wire/api/api.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { blobOf, type Entry } from '../../wire/core/tree.ts'
 import type { Client } from '../api/client.ts'
-import { orNothing } from '../api/or-nothing.ts'
+import { ignoreNotFound } from '../api/not-found.ts'
 import { uploadBatches } from './upload-batch.ts'
 import { uploadBlob } from './upload-blob.ts'
 import { formatSize, plural } from '../../base/units.ts'
@@ -74,7 +74,6 @@ export class Upload {
     if (!this.#blobs.has(blob.ref.digest)) this.#blobs.set(blob.ref.digest, blob)
   }
 
-  /** Adds bytes that are in memory. */
   addBytes(digest: Digest, bytes: Uint8Array): void {
     this.add({
       ref: { digest, size: bytes.byteLength },
@@ -123,5 +122,5 @@ export class Upload {
 export async function announce(client: Client, entry: Entry): Promise<void> {
   const root = blobOf(entry)
   if (root !== undefined)
-    await orNothing(client.send(Digests, 'POST', '/api/blobs/announce', [root]))
+    await ignoreNotFound(client.send(Digests, 'POST', '/api/blobs/announce', [root]))
 }

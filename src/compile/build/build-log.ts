@@ -6,22 +6,22 @@ import { appendFileSync, mkdirSync, readSync, rmSync, statSync, watch } from 'no
 import { dirname, join } from 'node:path'
 import * as z from 'zod'
 import { openFile, PIECE_BYTES } from '../../io/fs/file-io.ts'
-import { ifThere } from '../../io/fs/if-there.ts'
-import { namesIn } from '../../io/fs/names-in.ts'
+import { ifAccessible } from '../../io/fs/if-accessible.ts'
+import { readdirOrEmptySync } from '../../io/fs/readdir-or-empty.ts'
 import {
   REPORT_FILES_MAX,
   REPORT_REASONS_MAX,
   REPORT_SLOWEST_MAX,
   REPORT_TEXT_MAX,
   type BuildReport,
-  type Reasons,
+  type ReasonCounts,
 } from '../../wire/jobs/build-report.ts'
 
 /** Number of build logs to keep; older logs are removed. */
 const BUILDS_KEPT = 20
 const OTHER_REASONS = 'other reasons'
 
-const Compile = z.object({
+const CompileLogEntry = z.object({
   file: z.string(),
   outcome: z.enum(['localHit', 'remoteHit', 'remote', 'local', 'failed']),
   /** How long the compiler ran, and on which node. */
@@ -31,9 +31,9 @@ const Compile = z.object({
   /** Why the compile ran locally. */
   local: z.string().optional(),
 })
-export type Compile = z.infer<typeof Compile>
+export type CompileLogEntry = z.infer<typeof CompileLogEntry>
 const Line = z.union([
-  Compile,
+  CompileLogEntry,
   z.object({ name: z.string() }),
   /** `mesh with` writes `command` when its command exits; the resident process then writes `request`. */
   z.object({ ended: z.enum(['command', 'request']) }),
@@ -47,8 +47,11 @@ export interface BuildStats extends BuildReport {
 }
 
 const logsIn = (directory: string): string[] =>
-  namesIn(directory)
-    .map((name) => ({ name, atMs: ifThere(() => statSync(join(directory, name)))?.mtimeMs ?? 0 }))
+  readdirOrEmptySync(directory)
+    .map((name) => ({
+      name,
+      atMs: ifAccessible(() => statSync(join(directory, name)))?.mtimeMs ?? 0,
+    }))
     .toSorted((a, b) => b.atMs - a.atMs)
     .map(({ name }) => name)
 
@@ -156,7 +159,7 @@ export class BuildLog {
 }
 
 class ReasonTally {
-  readonly #reasons = new Map<string, Reasons[number]>()
+  readonly #reasons = new Map<string, ReasonCounts[number]>()
   #fileCount = 0
 
   add(given: string, file: string): void {
@@ -172,7 +175,7 @@ class ReasonTally {
     this.#fileCount += 1
   }
 
-  list(): Reasons {
+  list(): ReasonCounts {
     return [...this.#reasons.values()].toSorted((a, b) => b.count - a.count)
   }
 }

@@ -5,7 +5,7 @@ import { onDemand } from '../../base/on-demand.ts'
 import { checkedBytes } from '../../files/checked-bytes.ts'
 import { batched } from '../../io/async/batcher.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
-import type { Ending } from '../../jobs/port.ts'
+import type { JobOutcome } from '../../jobs/port.ts'
 import { Status } from '../../wire/api/api.ts'
 import { HIT_JOBS_MAX, Hits } from '../../wire/jobs/cache-hits.ts'
 import type { Derivation } from '../../wire/jobs/derivation.ts'
@@ -16,15 +16,15 @@ import { imageOf } from '../../client/submit/obtain-image.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import { thisSystem } from '../../client/submit/submission.ts'
-import type { Derivations, Submittable, Job } from '../job/derivation.ts'
+import type { Derivations, DerivationWithBlobs, Job } from '../job/derivation.ts'
 import { LocalCache } from '../job/local-cache.ts'
 import { decodeResult } from '../job/result.ts'
 import type { Settings } from '../local/settings.ts'
-import type { Traced } from '../trace/tracer.ts'
+import type { TracedCompilerOutput } from '../trace/tracer.ts'
 import { BuildLog } from './build-log.ts'
 import { CompileTimes } from './compile-times.ts'
 import { Dispatcher, type MeshState, type Placement } from './dispatcher.ts'
-import { isOver, type Identity } from './identity.ts'
+import { hasBuildEnded, type BuildIdentity } from './identity.ts'
 import { InvalidationStamp } from './invalidation-stamp.ts'
 import type { LocalCpus } from './local-cpus.ts'
 import { MeshJobs } from './mesh-jobs.ts'
@@ -47,19 +47,18 @@ const OF_WHOLE_MESH = /^MESH0(?:1\d\d|30[123]|60[35])$/
 const PRESUMED_MS_MAX = 2_000
 const RESULT_BYTES_MAX = 2 * 1024 ** 3 - 1
 
-export const concernsAll = (error: unknown): boolean =>
+export const isMeshWideError = (error: unknown): boolean =>
   error instanceof MeshError && OF_WHOLE_MESH.test(error.code)
 
 const compilerKeyOf = ({ words, cwd, layers }: Job): string =>
   JSON.stringify([words, cwd, layers.at(-1)?.text])
 
 /** A finished remote job. `bytes` is its encoded result, or undefined if it failed. */
-export interface Ended extends Ending {
+export interface RemoteCompileResult extends JobOutcome {
   readonly bytes: Buffer | undefined
 }
 
-/** A run of the local compiler. */
-export interface Compiled extends Traced {
+export interface LocalCompileResult extends TracedCompilerOutput {
   readonly code: number
   readonly ms: number
   readonly startWallMs: number
@@ -87,8 +86,8 @@ export class Build {
   readonly log: BuildLog
   readonly stamp: InvalidationStamp
   readonly #deps: Deps
-  readonly #identity: Identity
-  readonly #dispatcher: Dispatcher<Ended, Compiled>
+  readonly #identity: BuildIdentity
+  readonly #dispatcher: Dispatcher<RemoteCompileResult, LocalCompileResult>
   readonly #times: CompileTimes
   /** Jobs that compare a worker's compiler with the local compiler, keyed by command line and compiler. */
   readonly #checks = new Map<string, Promise<void>>()
@@ -107,7 +106,7 @@ export class Build {
   #activeAtMs: number
   #statusAtMs = Number.NEGATIVE_INFINITY
 
-  constructor(deps: Deps, identity: Identity) {
+  constructor(deps: Deps, identity: BuildIdentity) {
     const { context, settings, cpus } = deps
     this.#deps = deps
     this.#identity = identity
@@ -167,11 +166,11 @@ export class Build {
   /** Runs a compile locally or on the mesh. Throws MESH0304 if the build was cancelled, or the mesh's error. */
   place(
     plan: PlannedCompile,
-    runHere: (stop: AbortSignal) => Promise<Compiled>,
+    runHere: (stop: AbortSignal) => Promise<LocalCompileResult>,
     signal: AbortSignal,
-  ): Promise<Placement<Ended, Compiled>> {
+  ): Promise<Placement<RemoteCompileResult, LocalCompileResult>> {
     const { job, object } = plan
-    const send = async (stop: AbortSignal): Promise<Ended> => {
+    const send = async (stop: AbortSignal): Promise<RemoteCompileResult> => {
       // The stamp must not be newer than the result.
       void this.stamp.first()
       const [, ended] = await Promise.all([this.#check(plan), this.#run(job, object, stop)])
@@ -232,7 +231,7 @@ export class Build {
   }
 
   /** Runs a job on the mesh. If the mesh cannot run jobs, looks for the result on the cache keepers. */
-  async #run(job: Job, name: string, signal?: AbortSignal): Promise<Ended> {
+  async #run(job: Job, name: string, signal?: AbortSignal): Promise<RemoteCompileResult> {
     const { clock } = this.#deps.context
     const submittable = this.#deps.derivations.of(job, name)
     if (this.#down === undefined || clock.nowMs() >= this.#down.untilMs)
@@ -241,7 +240,7 @@ export class Build {
       } catch (error) {
         if (hasCode(error, 'MESH0304') && this.#identity.isBuildTool)
           this.#down = { error, untilMs: Infinity }
-        else if (concernsAll(error)) this.#down = { error, untilMs: clock.nowMs() + DOWN_MS }
+        else if (isMeshWideError(error)) this.#down = { error, untilMs: clock.nowMs() + DOWN_MS }
         else throw error
       }
     const { error } = this.#down
@@ -255,7 +254,10 @@ export class Build {
     })
   }
 
-  async #submit(submittable: Submittable, signal = new AbortController().signal): Promise<Ended> {
+  async #submit(
+    submittable: DerivationWithBlobs,
+    signal = new AbortController().signal,
+  ): Promise<RemoteCompileResult> {
     const { client, request } = await this.#connected.get()
     signal.throwIfAborted()
     const result = await request.run(submittable, signal)
@@ -267,7 +269,7 @@ export class Build {
     }
   }
 
-  async #download(client: Client, { blobs, ...result }: Ending): Promise<Ended> {
+  async #download(client: Client, { blobs, ...result }: JobOutcome): Promise<RemoteCompileResult> {
     const { failure } = result
     if (failure !== undefined && OF_WHOLE_MESH.test(failure.code))
       throw new MeshError('MESH0301', failure.message)
@@ -340,7 +342,7 @@ export class Build {
     const idleMsMax = this.#identity.isBuildTool ? TOOL_IDLE_MS : LOOSE_IDLE_MS
     if (
       this.#activeCount === 0 &&
-      (isOver(this.#identity) || nowMs - this.#activeAtMs > idleMsMax)
+      (hasBuildEnded(this.#identity) || nowMs - this.#activeAtMs > idleMsMax)
     ) {
       void this.end({ isLast: true })
       return

@@ -22,7 +22,7 @@ const UNSENT_MAX = 16
 const UPLOAD_MS = 3_000
 const LOST = new Error('the compile has ended elsewhere')
 
-export interface Remote {
+export interface RemoteOutcome {
   readonly cached: boolean
   readonly buildMs?: number | undefined
   /** Undefined if the job failed. */
@@ -33,7 +33,7 @@ interface Local {
   readonly code: number | null
 }
 
-export interface Candidate<R, L> {
+export interface CompileTask<R, L> {
   /** The path of the object, which identifies the compile across builds. */
   readonly object: string
   /** Runs the compile on the mesh. Keeps the result in memory, since the local compiler may be writing the outputs. */
@@ -48,7 +48,7 @@ export type Placement<R, L> =
   | { readonly where: 'mesh'; readonly result: R }
   | { readonly where: 'here'; readonly result: L; readonly wasSent: boolean }
 
-interface Ticket<R, L> extends Candidate<R, L>, PromiseWithResolvers<Placement<R, L>> {
+interface Ticket<R, L> extends CompileTask<R, L>, PromiseWithResolvers<Placement<R, L>> {
   readonly stop: AbortController
   estimate?: Estimate
   sent?: { readonly atMs: number; readonly expectedMs: number }
@@ -75,7 +75,7 @@ interface Deps {
   readonly onAbandoned: () => void
 }
 
-export class Dispatcher<R extends Remote, L extends Local> {
+export class Dispatcher<R extends RemoteOutcome, L extends Local> {
   readonly #deps: Deps
   readonly #startMs: number
   readonly #waiting = new Set<Ticket<R, L>>()
@@ -94,7 +94,7 @@ export class Dispatcher<R extends Remote, L extends Local> {
     this.#startMs = deps.clock.nowMs()
   }
 
-  async place(candidate: Candidate<R, L>, signal: AbortSignal): Promise<Placement<R, L>> {
+  async place(candidate: CompileTask<R, L>, signal: AbortSignal): Promise<Placement<R, L>> {
     signal.throwIfAborted()
     const ticket: Ticket<R, L> = {
       ...candidate,

@@ -15,7 +15,7 @@ const DEPTH_MAX = 64
 const KNOWN_MAX = 1_024
 const NAME_CHARS_MAX = 100
 
-export interface Identity {
+export interface BuildIdentity {
   /** The build's request id, derived identically by every process. */
   readonly id: string
   readonly name: string
@@ -26,10 +26,10 @@ export interface Identity {
 }
 
 /** Cache of the outermost build tool at or above a process, keyed by pid and start time. */
-const known = new BoundedMap<string, Identity | undefined>(KNOWN_MAX)
+const known = new BoundedMap<string, BuildIdentity | undefined>(KNOWN_MAX)
 let machine: string | undefined
 
-export function identityOf({ env, cwd, pid }: Pick<Context, 'env' | 'cwd' | 'pid'>): Identity {
+export function identityOf({ env, cwd, pid }: Pick<Context, 'env' | 'cwd' | 'pid'>): BuildIdentity {
   const declared = Number(env[BUILD_VARIABLE])
   const wrapper = declared > 0 ? liveStatOf(declared) : undefined
   if (wrapper !== undefined) return wrapperIdentity(wrapper)
@@ -42,7 +42,7 @@ export function identityOf({ env, cwd, pid }: Pick<Context, 'env' | 'cwd' | 'pid
   return { id: idOf(leader), name: `${basename(cwd)}: cc`, leader, isBuildTool: false }
 }
 
-export function identityOfLeader(leader: Identity['leader']): Identity {
+export function identityOfLeader(leader: BuildIdentity['leader']): BuildIdentity {
   const { pid } = leader
   const words = readProcess(() => readFileSync(`/proc/${pid}/cmdline`, 'utf8'))?.split('\0') ?? []
   const start = words.findIndex((word) => word === '--' || BUILD_TOOL.test(basename(word)))
@@ -63,18 +63,18 @@ export function identityOfLeader(leader: Identity['leader']): Identity {
   }
 }
 
-export const isOver = ({ leader }: Identity): boolean =>
+export const hasBuildEnded = ({ leader }: BuildIdentity): boolean =>
   leader.startTicks > 0 && liveStatOf(leader.pid)?.startTicks !== leader.startTicks
 
 /** Returns the identity of a `mesh with` process, cached because every compile of the build needs it. */
-function wrapperIdentity(wrapper: ProcessStat): Identity {
+function wrapperIdentity(wrapper: ProcessStat): BuildIdentity {
   const key = `wrapper ${wrapper.pid} ${wrapper.startTicks}`
   const identity = known.get(key) ?? identityOfLeader(wrapper)
   known.setNewest(key, identity)
   return identity
 }
 
-function toolAbove(pid: number, depth: number): Identity | undefined {
+function toolAbove(pid: number, depth: number): BuildIdentity | undefined {
   const stat = pid > 0 && depth < DEPTH_MAX ? liveStatOf(pid) : undefined
   if (stat === undefined) return undefined
   return remembered(stat, () => {
@@ -84,7 +84,10 @@ function toolAbove(pid: number, depth: number): Identity | undefined {
   })
 }
 
-function remembered(stat: ProcessStat, find: () => Identity | undefined): Identity | undefined {
+function remembered(
+  stat: ProcessStat,
+  find: () => BuildIdentity | undefined,
+): BuildIdentity | undefined {
   // A shell that ends with `exec make` keeps its id and its start time.
   const key = `${stat.pid} ${stat.startTicks} ${stat.name}`
   const identity = known.has(key) ? known.get(key) : find()
@@ -92,7 +95,7 @@ function remembered(stat: ProcessStat, find: () => Identity | undefined): Identi
   return identity
 }
 
-function idOf({ pid, startTicks }: Identity['leader']): string {
+function idOf({ pid, startTicks }: BuildIdentity['leader']): string {
   machine ??= `${hostname()} ${bootId()} ${readProcess(() => readlinkSync('/proc/self/ns/pid'))}`
   return derivedId('r', `${machine} ${pid} ${startTicks}`)
 }

@@ -5,7 +5,7 @@ import { MeshError } from '../../base/errors.ts'
 import { randomId } from '../../base/random.ts'
 import { batched } from '../../io/async/batcher.ts'
 import { JobQueue } from '../../jobs/job-queue.ts'
-import type { DirectPort, Ending, Job, JobPort, Part } from '../../jobs/port.ts'
+import type { DirectPort, JobOutcome, Job, JobPort, Part } from '../../jobs/port.ts'
 import {
   PRIORITY_DEFAULT,
   RequestView,
@@ -20,7 +20,7 @@ import type { Client } from '../../client/api/client.ts'
 import { submitGraph } from '../../client/submit/submission.ts'
 import { uploadBatches } from '../../client/upload/upload-batch.ts'
 import { Upload } from '../../client/upload/upload.ts'
-import type { Submittable } from '../job/derivation.ts'
+import type { DerivationWithBlobs } from '../job/derivation.ts'
 
 const UPLOAD_JOBS_MAX = 256
 /** Up to these limits, uploading to a local daemon is faster than first querying for missing blobs. */
@@ -55,7 +55,9 @@ export class MeshJobs {
   readonly #owner: Owner
   readonly #port: JobPort
   readonly #uploaded = new Set<Digest>()
-  readonly #upload = batched(UPLOAD_JOBS_MAX, (jobs: readonly Submittable[]) => this.#send(jobs))
+  readonly #upload = batched(UPLOAD_JOBS_MAX, (jobs: readonly DerivationWithBlobs[]) =>
+    this.#send(jobs),
+  )
   #request: RequestView | undefined
   #isClosed = false
 
@@ -91,9 +93,9 @@ export class MeshJobs {
 
   /** Uploads a job's inputs and runs it. Throws MESH0304 if the request is cancelled, or the mesh's error. */
   async run(
-    submittable: Submittable,
+    submittable: DerivationWithBlobs,
     signal: AbortSignal,
-  ): Promise<Ending & { readonly name: string }> {
+  ): Promise<JobOutcome & { readonly name: string }> {
     await this.#upload(submittable)
     // The build may have finished locally during the upload. A request opened now would never be closed.
     if (this.#isClosed) throw new Error('the build has ended')
@@ -106,7 +108,11 @@ export class MeshJobs {
   }
 
   /** Reruns a job whose output was lost. Throws the errors of `run`, or MESH0501 if the root does not support this. */
-  async rebuild(submittable: Submittable, name: string, signal: AbortSignal): Promise<Ending> {
+  async rebuild(
+    submittable: DerivationWithBlobs,
+    name: string,
+    signal: AbortSignal,
+  ): Promise<JobOutcome> {
     const request = this.#request
     if (request?.isOpen === undefined || this.queue.has(name))
       throw new MeshError('MESH0501', `no node has the output of ${name}`)
@@ -122,14 +128,14 @@ export class MeshJobs {
     return this.queue.close(options)
   }
 
-  #jobOf({ derivation }: Submittable, name: string, signal: AbortSignal): Job {
+  #jobOf({ derivation }: DerivationWithBlobs, name: string, signal: AbortSignal): Job {
     return { derivation: { ...derivation, name }, title: this.#owner.name, signal }
   }
 
   async #ended(
     name: string,
-    running: Promise<Ending>,
-  ): Promise<Ending & { readonly name: string }> {
+    running: Promise<JobOutcome>,
+  ): Promise<JobOutcome & { readonly name: string }> {
     const ending = await running
     // The daemon may have evicted a blob.
     if (ending.failure?.code === 'MESH0501') this.#uploaded.clear()
@@ -142,7 +148,7 @@ export class MeshJobs {
     return { ...ending, name }
   }
 
-  async #send(jobs: readonly Submittable[]): Promise<never[]> {
+  async #send(jobs: readonly DerivationWithBlobs[]): Promise<never[]> {
     const client = this.#client
     const upload = new Upload()
     for (const job of jobs)

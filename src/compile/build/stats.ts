@@ -1,7 +1,7 @@
 /** The statistics of a build for a terminal: `mesh cc --stats`, and the summary of `mesh with`. Pure. */
 import { formatDuration, listSome, plural } from '../../base/units.ts'
 import { reportOutcomes, percentOf, unitOf } from '../../views/build.ts'
-import type { Reasons } from '../../wire/jobs/build-report.ts'
+import type { ReasonCounts } from '../../wire/jobs/build-report.ts'
 import { bar } from '../../client/text/bars.ts'
 import { printableLine, type Style } from '../../client/text/style.ts'
 import { table, type TableOptions } from '../../client/text/table.ts'
@@ -11,7 +11,7 @@ const LABEL_COLUMNS = 20
 const BAR_COLUMNS = 24
 const FILES_NAMED = 3
 
-export const totalOf = ({ counts }: BuildStats): number =>
+export const compileCountOf = ({ counts }: BuildStats): number =>
   Object.values(counts).reduce((sum, count) => sum + count, 0)
 
 /** Formats the statistics. Each list has at most `rowsMax` rows; `command` is suggested for seeing the rest. */
@@ -25,7 +25,7 @@ export function statsLines(
   const where = requests.length === 0 ? '' : ` (${requests.join(', ')})`
   const sections = [
     [
-      `${printableLine(name)}: ${plural(totalOf(stats), unitOf(stats))}${where}`,
+      `${printableLine(name)}: ${plural(compileCountOf(stats), unitOf(stats))}${where}`,
       ...chartOf(stats, options.style),
     ],
     reasonLines('CACHE MISS', misses, options, { rowsMax, command }),
@@ -50,7 +50,7 @@ export function statsLines(
 }
 
 function chartOf(stats: BuildStats, style: Style): string[] {
-  const total = totalOf(stats)
+  const total = compileCountOf(stats)
   return reportOutcomes(stats).map(({ label, count }) => {
     const figures = `${String(count).padStart(String(total).length)} ${percentOf(count, total).padStart(4)}`
     return `  ${label.padEnd(LABEL_COLUMNS)}  ${bar(style, count, total, BAR_COLUMNS)}  ${figures}`
@@ -59,12 +59,12 @@ function chartOf(stats: BuildStats, style: Style): string[] {
 
 function reasonLines(
   header: string,
-  reasons: Reasons,
+  reasons: ReasonCounts,
   options: TableOptions,
   { rowsMax, command }: { readonly rowsMax: number; readonly command: string },
 ): string[] {
   if (reasons.length === 0) return []
-  const examplesOf = ({ files, count }: Reasons[number]): string =>
+  const examplesOf = ({ files, count }: ReasonCounts[number]): string =>
     files.slice(0, FILES_NAMED).join(' ') + (count > FILES_NAMED ? ' ...' : '')
   const lines = table(
     [

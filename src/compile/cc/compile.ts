@@ -7,17 +7,22 @@ import { relative, resolve } from 'node:path'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import type { Context } from '../../client/invocation/context.ts'
-import { Build, concernsAll, type Compiled, type Ended } from '../build/build.ts'
-import type { Compile } from '../build/build-log.ts'
-import { identityOf, type Identity } from '../build/identity.ts'
+import {
+  Build,
+  isMeshWideError,
+  type LocalCompileResult,
+  type RemoteCompileResult,
+} from '../build/build.ts'
+import type { CompileLogEntry } from '../build/build-log.ts'
+import { identityOf, type BuildIdentity } from '../build/identity.ts'
 import { LocalCpus } from '../build/local-cpus.ts'
 import { LocalOnly } from '../local/local-only.ts'
-import { findResult, OWN_STAMP, storeResult } from '../job/cached-results.ts'
+import { findResult, LOCAL_RESULT_STAMP, storeResult } from '../job/cached-results.ts'
 import { deliver, NotRelocatable, print, resultOfLocal } from './job/deliver.ts'
 import { Derivations } from '../job/derivation.ts'
 import { LocalCache } from '../job/local-cache.ts'
 import { missReason } from './job/miss-reason.ts'
-import { Planner, type Asked, type Plan } from './job/plan.ts'
+import { Planner, type PlanRequest, type Plan } from './job/plan.ts'
 import { decodeResult, encodeResult, type Result } from '../job/result.ts'
 import { mismatchOf } from './job/verify.ts'
 import { parseTrace } from '../trace/trace.ts'
@@ -43,7 +48,7 @@ const derivations = new Derivations()
 const builds = new Map<string, Build>()
 let planner: Planner | undefined
 
-type Call = Pick<Asked, 'command' | 'words' | 'responseFiles'>
+type Call = Pick<PlanRequest, 'command' | 'words' | 'responseFiles'>
 
 /** Resolves to the compiler's exit status. */
 export async function compile(context: Context, args: Arguments, call: Call): Promise<number> {
@@ -72,7 +77,7 @@ export async function compile(context: Context, args: Arguments, call: Call): Pr
 function buildOf(
   context: Context,
   args: Arguments,
-  { settings, identity }: { readonly settings: Settings; readonly identity: Identity },
+  { settings, identity }: { readonly settings: Settings; readonly identity: BuildIdentity },
 ): Build {
   const route = [
     ...ROUTE_VARIABLES.map((name) => context.env[name]),
@@ -115,7 +120,7 @@ class Run {
   readonly #deps: RunDeps
   readonly #cache: LocalCache
   readonly #planner: Planner
-  #images: Asked['images'] = []
+  #images: PlanRequest['images'] = []
   #mayRelocate = true
   #miss: string | undefined
 
@@ -209,7 +214,7 @@ class Run {
     return mismatch
   }
 
-  async #take(plan: Plan, ended: Ended, stamp: string | undefined): Promise<number> {
+  async #take(plan: Plan, ended: RemoteCompileResult, stamp: string | undefined): Promise<number> {
     const { context, settings } = this.#deps
     const { bytes, failure, cached, node, buildMs = 0, job = failure?.job } = ended
     const result = bytes && decodeResult(bytes)
@@ -244,7 +249,7 @@ class Run {
   }
 
   /** Runs the local compiler and prints nothing. Throws LocalOnly. */
-  async #compile(plan: Plan, reason: string, signal: AbortSignal): Promise<Compiled> {
+  async #compile(plan: Plan, reason: string, signal: AbortSignal): Promise<LocalCompileResult> {
     const { context } = this.#deps
     if (plan.command.colour === 'recorded' && context.stderr.isTty) throw new LocalOnly(reason)
     const startMs = context.clock.nowMs()
@@ -268,18 +273,19 @@ class Run {
    * Caches a result if its trace matches the key and the inputs have not changed meanwhile; resolves to the mismatch, if
    * any. The outputs are read before the call returns, so the build tool may then change them.
    */
-  async #store(plan: Plan, compiled: Compiled): Promise<string | undefined> {
+  async #store(plan: Plan, compiled: LocalCompileResult): Promise<string | undefined> {
     const result = compiled.code === 0 ? resultOfLocal(plan, compiled) : undefined
     if (result === undefined) return undefined
     const after = await this.#plan().catch(() => undefined)
     if (after?.key !== plan.key || after.changedAtMs > compiled.startWallMs) return undefined
     const observed = { trace: parseTrace(compiled.trace), outputs: result.files, isHermetic: false }
     const mismatch = mismatchOf(after, observed, this.#deps.context.env)
-    if (mismatch === undefined) storeResult(this.#cache, plan.key, encodeResult(result), OWN_STAMP)
+    if (mismatch === undefined)
+      storeResult(this.#cache, plan.key, encodeResult(result), LOCAL_RESULT_STAMP)
     return mismatch
   }
 
-  async #finish(plan: Plan, compiled: Compiled, reason: string): Promise<number> {
+  async #finish(plan: Plan, compiled: LocalCompileResult, reason: string): Promise<number> {
     await print(this.#deps.context, plan, compiled)
     if (compiled.code !== 0) return this.record({ outcome: 'failed' }, compiled.code)
     return this.record({ outcome: 'local', ms: compiled.ms, local: reason })
@@ -300,12 +306,12 @@ class Run {
     const size = statSync(resolve(context.cwd, command.source), { throwIfNoEntry: false })?.size
     const isTrial = !context.stderr.isTty && (size ?? 0) < TRIAL_BYTES_MAX
     const line = reasonOf(error)
-    const isShared = concernsAll(error) || hasCode(error, 'MESH0406')
+    const isShared = isMeshWideError(error) || hasCode(error, 'MESH0406')
     if (!isTrial && (!isShared || context.isDue?.(line) !== false))
       await context.stderr.write(`mesh cc: compiled here: ${line}\n`)
   }
 
-  record(how: Omit<Compile, 'file' | 'miss'>, code = 0): number {
+  record(how: Omit<CompileLogEntry, 'file' | 'miss'>, code = 0): number {
     const { build, command, context } = this.#deps
     const path = resolve(context.cwd, command.source)
     const near = relative(context.cwd, path)

@@ -17,8 +17,8 @@ import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { quote } from '../../base/quote.ts'
 import { derivedId, randomId } from '../../base/random.ts'
 import { findOnPath } from '../../io/fs/find-program.ts'
-import { ifThere } from '../../io/fs/if-there.ts'
-import { namesIn } from '../../io/fs/names-in.ts'
+import { ifAccessible } from '../../io/fs/if-accessible.ts'
+import { readdirOrEmptySync } from '../../io/fs/readdir-or-empty.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import { isCompiler } from './command/compile-command.ts'
 
@@ -46,7 +46,9 @@ export function makeLaunchers(context: Context, cacheDirectory: string): Record<
   const directories = PATH.split(':').filter((one) => one.startsWith('/') && !one.startsWith(home))
   const compilers = new Map<string, string>()
   for (const directory of directories)
-    for (const name of namesIn(directory).filter((one) => isCompiler(one) && !compilers.has(one))) {
+    for (const name of readdirOrEmptySync(directory).filter(
+      (one) => isCompiler(one) && !compilers.has(one),
+    )) {
       const path = findOnPath(name, directory)
       if (path !== undefined && !STAND_IN.test(basename(realpathSync(path))))
         compilers.set(name, path)
@@ -99,7 +101,7 @@ function linkInstallation(bin: string, place: string): void {
     [bin, place, /\.cfg$/],
     [dirname(realpathSync(bin)), dirname(place), OF_INSTALLATION],
   ] as const)
-    for (const name of namesIn(from).filter((one) => pattern.test(one)))
+    for (const name of readdirOrEmptySync(from).filter((one) => pattern.test(one)))
       try {
         symlinkSync(join(from, name), join(to, name))
       } catch (error) {
@@ -124,7 +126,7 @@ exec ${[...mesh, 'cc', compiler].map(quote).join(' ')} "$@"
 
 /** An unchanged launcher keeps its modification time, which build tools may compare. */
 function write({ random }: Context, path: string, script: string): void {
-  if (ifThere(() => readFileSync(path, 'utf8')) === script) return
+  if (ifAccessible(() => readFileSync(path, 'utf8')) === script) return
   const draft = `${path}.${randomId(random, 'new')}`
   writeFileSync(draft, script, { mode: 0o755 })
   renameSync(draft, path)

@@ -6,8 +6,8 @@ import { realpathSync } from 'node:fs'
 import { join, relative, resolve } from 'node:path'
 import { systemClock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
-import { ifThere } from '../../io/fs/if-there.ts'
-import { namesIn } from '../../io/fs/names-in.ts'
+import { ifAccessible } from '../../io/fs/if-accessible.ts'
+import { readdirOrEmptySync } from '../../io/fs/readdir-or-empty.ts'
 import { readHeaderOptions } from './command/compile-command.ts'
 import { LocalOnly } from '../local/local-only.ts'
 import { isInside } from './job/relocation.ts'
@@ -130,7 +130,7 @@ export class ProjectFiles {
     // The set grows while it is read.
     const directories = new Set(tops.filter(({ path }) => this.#has(path)))
     for (const directory of directories)
-      for (const name of namesIn(directory.path).filter((one) => !one.startsWith('.'))) {
+      for (const name of readdirOrEmptySync(directory.path).filter((one) => !one.startsWith('.'))) {
         if ((count += 1) > LISTED_MAX)
           throw new LocalOnly(
             `macros compute their names, and the search path has more than ${LISTED_MAX} files`,
@@ -144,7 +144,8 @@ export class ProjectFiles {
 
   /** Rejects `..` paths that leave a symlinked directory, since they would resolve differently in the job's copy. */
   #checkEscapes({ escapes }: Inputs): void {
-    const realOf = (path: string): string | undefined => ifThere(() => realpathSync.native(path))
+    const realOf = (path: string): string | undefined =>
+      ifAccessible(() => realpathSync.native(path))
     for (const [from, path] of escapes) {
       if (path.startsWith('/') || !this.#has(from.path)) continue
       const real = realOf(`${from.path}/${path}`)
@@ -163,7 +164,7 @@ function isLoop({ parent, device, inode }: FileNode): boolean {
 
 const systemDirectories = (): string[] => [
   SYSTEM_HEADERS,
-  ...namesIn(SYSTEM_HEADERS).flatMap((name) =>
+  ...readdirOrEmptySync(SYSTEM_HEADERS).flatMap((name) =>
     name.includes('-linux-') ? [join(SYSTEM_HEADERS, name)] : [],
   ),
 ]

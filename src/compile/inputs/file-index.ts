@@ -65,7 +65,7 @@ export class FileNode {
 }
 
 /** A resolved path: its node, and the directory in which its last component was looked up. */
-export interface Reached {
+export interface ResolvedPath {
   readonly node: FileNode
   readonly directory: FileNode
 }
@@ -133,12 +133,12 @@ export class FileIndex {
    * Resolves a path as the kernel does. Appends to `passed` the nodes that a worker also needs to resolve it: symlinks,
    * and directories left through `..`. Throws LocalOnly.
    */
-  walk(from: FileNode, path: string | SplitPath, passed?: FileNode[]): Reached | undefined {
+  walk(from: FileNode, path: string | SplitPath, passed?: FileNode[]): ResolvedPath | undefined {
     this.#linkCount = 0
     return this.#walk(from, typeof path === 'string' ? splitPath(path) : path, passed)
   }
 
-  #walk(from: FileNode, path: SplitPath, passed: FileNode[] | undefined): Reached | undefined {
+  #walk(from: FileNode, path: SplitPath, passed: FileNode[] | undefined): ResolvedPath | undefined {
     let node = path.isAbsolute ? this.#root : from
     let directory = node
     for (const name of path.names) {

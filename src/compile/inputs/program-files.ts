@@ -2,7 +2,7 @@
 import { realpathSync } from 'node:fs'
 import { dirname } from 'node:path'
 import { readElf } from '../../formats/elf.ts'
-import { Libraries } from '../../formats/libraries.ts'
+import { LibraryResolver } from '../../formats/libraries.ts'
 import { interpreterOf } from '../../io/fs/find-program.ts'
 import { LocalOnly } from '../local/local-only.ts'
 
@@ -17,7 +17,7 @@ export function programFiles(
   programs: readonly string[],
   env: Readonly<Record<string, string | undefined>>,
 ): ProgramFiles {
-  const libraries = new Libraries()
+  const libraries = new LibraryResolver()
   const preferred = (env['LD_LIBRARY_PATH'] ?? '').split(':').filter((one) => one.startsWith('/'))
   const directories = new Set<string>()
   // The map grows while it is read. Its values are the run paths that a library inherits.

@@ -6,8 +6,7 @@ import type { Digest } from '../../wire/core/digest.ts'
 import type { LocalCache } from './local-cache.ts'
 import { decodeResult, type Result } from './result.ts'
 
-/** The stamp of a result that this machine compiled. */
-export const OWN_STAMP = 'local'
+export const LOCAL_RESULT_STAMP = 'local'
 
 export function storeResult(cache: LocalCache, key: Digest, bytes: Buffer, stamp: string): void {
   cache.set('result', key, Buffer.concat([Buffer.from(`${stamp}\n`), bytes]))
@@ -22,6 +21,6 @@ export async function findResult(
   if (entry === undefined) return undefined
   const end = entry.indexOf('\n')
   const stamp = entry.toString('utf8', 0, end)
-  const isValid = stamp === OWN_STAMP || stamp === (await currentStamp())
+  const isValid = stamp === LOCAL_RESULT_STAMP || stamp === (await currentStamp())
   return isValid ? decodeResult(entry.subarray(end + 1)) : undefined
 }

@@ -47,7 +47,7 @@ shift $count
 { wc -c -- "$@" && echo && exec cat -- "$@"; } >"$out"`
 
 /** An entry of the file system as it was when the compile was planned. */
-export type Placed = { readonly path: string } & (
+export type LayerEntry = { readonly path: string } & (
   | { readonly kind: 'dir' }
   | { readonly kind: 'link'; readonly target: string }
   | {
@@ -63,11 +63,11 @@ export type Placed = { readonly path: string } & (
 export interface Layer {
   /** Serialized form with one line per entry, used to compare layers. */
   readonly text: string
-  readonly entries: readonly Placed[]
+  readonly entries: readonly LayerEntry[]
 }
 
-export function layerOf(entries: readonly Placed[]): Layer {
-  const lineOf = (one: Placed): string => {
+export function layerOf(entries: readonly LayerEntry[]): Layer {
+  const lineOf = (one: LayerEntry): string => {
     if (one.kind === 'file') return `${one.path}\0${one.digest}${one.executable ? 'x' : ''}\n`
     return `${one.path}\0${one.kind === 'link' ? `>${one.target}` : '/'}\n`
   }
@@ -87,7 +87,7 @@ export interface Job {
   readonly images: readonly Entry[]
 }
 
-export interface Submittable {
+export interface DerivationWithBlobs {
   readonly derivation: Derivation
   /** The blobs of each layer, by the digest of the layer. */
   readonly blobs: ReadonlyMap<Digest, readonly IngestedBlob[]>
@@ -104,7 +104,7 @@ export class Derivations {
   readonly #listings = new Listings()
 
   /** Builds the derivation for a job. Its name is the base name of `output` plus a hash of the job. */
-  of(job: Job, output: string): Submittable {
+  of(job: Job, output: string): DerivationWithBlobs {
     const trees = job.layers.flatMap((layer, at) =>
       // The project layer differs for each compile, so it is not cached.
       layer.entries.length === 0

@@ -6,7 +6,6 @@
 export interface Result {
   readonly stdout: Buffer
   readonly stderr: Buffer
-  /** The log of the tracer. */
   readonly trace: Buffer
   /** Output files, keyed by their paths in the job. */
   readonly files: ReadonlyMap<string, Buffer>

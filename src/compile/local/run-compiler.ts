@@ -7,7 +7,7 @@ import type { Context } from '../../client/invocation/context.ts'
 /** Maximum output per stream, sized for a preprocessed source. */
 const OUTPUT_BYTES_MAX = 256 * 1024 * 1024
 
-export interface Printed {
+export interface CompilerOutput {
   /** Exit code; null if the process was killed by a signal. */
   readonly code: number | null
   readonly stdout: Buffer
@@ -19,7 +19,7 @@ export async function runCompiler(
   { cwd, env, gone }: Pick<Context, 'cwd' | 'env' | 'gone'>,
   [program = '', ...words]: readonly string[],
   input = '',
-): Promise<Printed | undefined> {
+): Promise<CompilerOutput | undefined> {
   // Use a separate process group, so that the compiler's subprocesses can be killed with the driver.
   const child = spawn(program, words, { cwd, env, detached: gone !== undefined })
   const stop = (): void => {

@@ -65,6 +65,5 @@ const NOT_IN_KEY: ReadonlySet<string> = new Set([
   ...['FAKEROOTKEY', 'FAKED_MODE', 'FAKEROOTDONTTRYCHOWN', 'FAKEROOT_FD_BASE'],
 ])
 
-/** The variables of a trace whose values must be in the key. */
-export const steeringVariables = ({ variables }: Trace): string[] =>
+export const cacheKeyVariables = ({ variables }: Trace): string[] =>
   variables.filter((name) => !NOT_IN_KEY.has(name))

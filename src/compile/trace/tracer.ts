@@ -3,10 +3,10 @@ import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSyn
 import { join, resolve } from 'node:path'
 import { messageOf } from '../../base/errors.ts'
 import { findProgram, type CProgram } from '../../install/c-program.ts'
-import { ifThere } from '../../io/fs/if-there.ts'
+import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import { LocalOnly } from '../local/local-only.ts'
-import { runCompiler, type Printed } from '../local/run-compiler.ts'
+import { runCompiler, type CompilerOutput } from '../local/run-compiler.ts'
 import { traceVariables } from './trace.ts'
 
 export const TRACER: CProgram = {
@@ -15,7 +15,7 @@ export const TRACER: CProgram = {
   isPreloaded: true,
 }
 
-export interface Traced extends Printed {
+export interface TracedCompilerOutput extends CompilerOutput {
   /** The tracer's log; empty if the compiler could not be traced. */
   readonly trace: Buffer
 }
@@ -35,7 +35,7 @@ export async function runTraced(
   where: Pick<Context, 'cwd' | 'env' | 'gone'>,
   words: readonly string[],
   { tracer, source }: { readonly tracer: string; readonly source: string },
-): Promise<Traced | undefined> {
+): Promise<TracedCompilerOutput | undefined> {
   using cleanup = new DisposableStack()
   let directory: string
   try {
@@ -55,6 +55,6 @@ export async function runTraced(
     LD_PRELOAD: `${join(directory, TRACER.name)} ${where.env['LD_PRELOAD'] ?? ''}`,
   }
   const printed = await runCompiler({ ...where, env }, words)
-  const lines = ifThere(() => readFileSync(env.MESH_TRACE, 'latin1'))?.split('\n')
+  const lines = ifAccessible(() => readFileSync(env.MESH_TRACE, 'latin1'))?.split('\n')
   return printed && { ...printed, trace: Buffer.from([...new Set(lines)].join('\n'), 'latin1') }
 }

@@ -1,13 +1,13 @@
 /** Derives an image's metadata from its contents. */
 import { MeshError } from '../../base/errors.ts'
-import type { ImageOrder } from '../../wire/images/images.ts'
+import type { PutImageRequest } from '../../wire/images/images.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import type { ReadBlob } from '../materialize.ts'
-import { Inside } from './inside.ts'
-import { recognise } from './recognise.ts'
+import { ImageRootFs } from './image-root-fs.ts'
+import { detectImageInfo } from './recognise.ts'
 
-export type Described = Pick<
-  ImageOrder,
+export type ImageDescription = Pick<
+  PutImageRequest,
   'digest' | 'size' | 'system' | 'label' | 'sizeBytes' | 'fileCount'
 >
 
@@ -26,10 +26,10 @@ export async function describeImage(
   entry: Entry,
   system: string | undefined,
   declared?: string,
-): Promise<Described> {
+): Promise<ImageDescription> {
   if (entry.kind !== 'dir') throw new MeshError('MESH0207', 'an image is a directory')
-  const inside = new Inside(read, entry)
-  const found = await recognise(inside)
+  const inside = new ImageRootFs(read, entry)
+  const found = await detectImageInfo(inside)
   const [first] = found.systems
   const known = system ?? first ?? declared
   if (known === undefined)

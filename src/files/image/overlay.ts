@@ -31,7 +31,7 @@ interface Level {
  * Resolves symlinks in a layer path's parent directories within the image, as containerd does: `lib/a` becomes
  * `usr/lib/a` unless the layer replaced the link. A path through a file or symlink loop is unchanged.
  */
-export function throughLinks(path: readonly string[], top: Level): readonly string[] {
+export function resolveLayerPath(path: readonly string[], top: Level): readonly string[] {
   const rest = path.slice(0, -1).toReversed()
   const walked: (Level & { readonly name: string })[] = []
   let linkCount = 0

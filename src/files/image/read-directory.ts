@@ -3,19 +3,19 @@ import { accessSync, constants, type BigIntStats } from 'node:fs'
 import { MeshError } from '../../base/errors.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import { ingest, type IngestSink } from '../ingest.ts'
-import { kindOf } from '../refusal.ts'
-import type { Found } from '../walk.ts'
-import { isOfSystem, type LeftOut } from './left-out.ts'
+import { kindOf } from '../file-errors.ts'
+import type { WalkedFile } from '../walk.ts'
+import { isInRuntimeDirectory, type SkippedFiles } from './skipped-files.ts'
 
 /** Throws MESH0207 for an unreadable file, unless `skipsUnreadable` is set. */
 export async function readDirectory(
-  to: { readonly sink: IngestSink; readonly leftOut: LeftOut },
+  to: { readonly sink: IngestSink; readonly leftOut: SkippedFiles },
   path: string,
   options: { readonly skipsUnreadable: boolean; readonly signal?: AbortSignal },
 ): Promise<Entry> {
   const { sink, leftOut } = to
-  const leaveOut = ({ path: at, relative, stat }: Found): boolean => {
-    if (isOfSystem(relative)) leftOut.add('system', relative)
+  const leaveOut = ({ path: at, relative, stat }: WalkedFile): boolean => {
+    if (isInRuntimeDirectory(relative)) leftOut.add('system', relative)
     else if (!isHeld(stat)) leftOut.add(reasonOf(stat), relative)
     else if (stat.isSymbolicLink() || isReadable(at, stat)) return false
     else if (options.skipsUnreadable) leftOut.add('unreadable', relative)

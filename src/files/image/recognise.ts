@@ -1,9 +1,9 @@
 /** Detects an image's system and distribution label from its files. */
 import { parseElf } from '../../formats/elf.ts'
 import { KERNEL_BYTES_MAX, KERNEL_NAME, kernelSystemOf } from '../../formats/kernel-image.ts'
-import type { Inside } from './inside.ts'
+import type { ImageRootFs } from './image-root-fs.ts'
 
-export interface Recognised {
+export interface DetectedImageInfo {
   /** Systems of the programs in the image, that of its shell first; empty where no program was found. */
   readonly systems: readonly string[]
   readonly label: string
@@ -25,11 +25,11 @@ const RELEASE_FILES = ['/etc/os-release', '/usr/lib/os-release']
 const RELEASE_BYTES_MAX = 64 * 1024
 const LABEL_MAX = 64
 
-export async function recognise(inside: Inside): Promise<Recognised> {
+export async function detectImageInfo(inside: ImageRootFs): Promise<DetectedImageInfo> {
   return { systems: await systemsOf(inside), label: await labelOf(inside) }
 }
 
-async function systemsOf(inside: Inside): Promise<readonly string[]> {
+async function systemsOf(inside: ImageRootFs): Promise<readonly string[]> {
   const systems = new Set<string>()
   for (const path of PROGRAMS) {
     const bytes = await inside.read(path, PROGRAM_BYTES_MAX)
@@ -40,7 +40,7 @@ async function systemsOf(inside: Inside): Promise<readonly string[]> {
 }
 
 /** An image may have nothing but a kernel, for `needs.kernel`. */
-async function kernelSystems(inside: Inside): Promise<readonly string[]> {
+async function kernelSystems(inside: ImageRootFs): Promise<readonly string[]> {
   const name = (await inside.list('/boot')).findLast((one) => KERNEL_NAME.test(one))
   const bytes =
     name === undefined ? undefined : await inside.read(`/boot/${name}`, KERNEL_BYTES_MAX)
@@ -48,7 +48,7 @@ async function kernelSystems(inside: Inside): Promise<readonly string[]> {
   return system === undefined ? [] : [system]
 }
 
-async function labelOf(inside: Inside): Promise<string> {
+async function labelOf(inside: ImageRootFs): Promise<string> {
   for (const path of RELEASE_FILES) {
     const bytes = await inside.read(path, RELEASE_BYTES_MAX)
     if (bytes === undefined) continue

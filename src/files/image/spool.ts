@@ -9,7 +9,6 @@ import { Hasher } from '../../wire/core/digest.ts'
 import { IMAGE_BYTES_MAX } from '../../wire/images/images.ts'
 import type { IngestedBlob } from '../ingest.ts'
 
-/** Size of the write buffer. */
 const WRITE_BYTES = 4 * 1024 * 1024
 
 export interface SpoolOptions {

@@ -12,28 +12,28 @@ export const OciDigest = z
   .string()
   .regex(/^(?:sha256:[0-9a-f]{64}|sha512:[0-9a-f]{128})$/, 'expected a sha256 or sha512 digest')
 
-export interface Expected {
+export interface ExpectedContent {
   /** Description for error messages, e.g. `the layer sha256:…`. */
   readonly what: string
   readonly digest?: string | undefined
   readonly size?: number | undefined
 }
 
-export interface Content extends Expected {
+export interface Content extends ExpectedContent {
   /** Streams the unverified bytes. Throws MESH0207 if they are missing. */
   open(): AsyncIterable<Uint8Array>
 }
 
 /** Hashes a stream while it is read. Its reader may stop early: `finish` reads the rest. */
 export class DigestCheck implements AsyncIterable<Uint8Array> {
-  readonly #expected: Expected
+  readonly #expected: ExpectedContent
   readonly #algorithm: string
   readonly #hash: Hash
   readonly #pieces: AsyncGenerator<Uint8Array>
   #sizeBytes = 0
   #failure: { readonly error: unknown } | undefined
 
-  constructor(source: AsyncIterable<Uint8Array>, expected: Expected) {
+  constructor(source: AsyncIterable<Uint8Array>, expected: ExpectedContent) {
     this.#expected = expected
     this.#algorithm = expected.digest?.split(':')[0] ?? 'sha256'
     this.#hash = createHash(this.#algorithm)

@@ -5,7 +5,7 @@
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
-import { systemNamed } from '../../wire/core/systems.ts'
+import { normalizeSystemName } from '../../wire/core/systems.ts'
 import { OciDigest, readDocument, type Content } from './content.ts'
 
 /** Maximum number of layers per image, and of entries per index. */
@@ -82,7 +82,7 @@ export const platformText = ({ os, architecture, variant = '' }: Platform): stri
 
 /** Maps an OCI platform to a system; undefined for non-Linux, or a CPU variant that not all such machines support. */
 export const systemOf = (platform: Platform): string | undefined =>
-  systemNamed(platformText(platform).replace(/\/v1$/, ''))
+  normalizeSystemName(platformText(platform).replace(/\/v1$/, ''))
 
 /** Reads the config. Throws MESH0207, and MESH0210 for a config without the digests of its layers. */
 export async function imageOfParts(
@@ -105,7 +105,7 @@ export async function imageOfParts(
  * Returns the images reachable from an index or manifest. If an index has `system`, its other platforms are skipped.
  * Throws MESH0207, MESH0210 and MESH0211.
  */
-export function imagesBelow(
+export function findImagesInManifest(
   source: ContentSource,
   top: Content,
   system: string | undefined,

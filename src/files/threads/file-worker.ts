@@ -1,26 +1,26 @@
 /** The entry point of a file thread (see file-workers.ts): runs any number of file jobs, interleaved in slices. */
 import { parentPort } from 'node:worker_threads'
-import { JOBS, type Job, type JobName, type Sent } from './jobs.ts'
+import { JOBS, type Job, type JobName, type JobResumeValue } from './jobs.ts'
 import {
   failureOf,
-  givenAway,
-  type Answer,
-  type Begin,
-  type Order,
+  transferListOf,
+  type FileJobResponse,
+  type BeginJobCommand,
+  type FileThreadCommand,
   type Report,
 } from './messages.ts'
 
 class ActiveJob<N extends JobName> {
   readonly #job: Job<N>
-  readonly #answer: (answer: Answer<N>) => void
+  readonly #answer: (answer: FileJobResponse<N>) => void
   /** Values received while the job was busy. */
-  readonly #inbox: Sent<N>[] = []
+  readonly #inbox: JobResumeValue<N>[] = []
   /** The promise that the job is waiting for. */
   #waiting: Promise<void> | undefined
   #isAsking = false
   #isEnded = false
 
-  constructor({ name, input }: Begin<N>, answer: (answer: Answer<N>) => void) {
+  constructor({ name, input }: BeginJobCommand<N>, answer: (answer: FileJobResponse<N>) => void) {
     this.#job = JOBS[name](input)
     this.#answer = answer
   }
@@ -29,7 +29,7 @@ class ActiveJob<N extends JobName> {
     this.#advance(() => this.#job.next())
   }
 
-  next(sent: Sent<N>): void {
+  next(sent: JobResumeValue<N>): void {
     this.#inbox.push(sent)
     if (this.#isAsking) this.#takeNext()
   }
@@ -77,7 +77,7 @@ class ActiveJob<N extends JobName> {
     )
   }
 
-  #end(answer: Answer<N>): void {
+  #end(answer: FileJobResponse<N>): void {
     this.#isEnded = true
     this.#answer(answer)
   }
@@ -85,9 +85,12 @@ class ActiveJob<N extends JobName> {
 
 const port = parentPort
 if (port === null) throw new Error('this file is run as a worker thread')
-const active = new Map<number, { next(sent: Sent<JobName>): void; stop(): Promise<void> }>()
+const active = new Map<
+  number,
+  { next(sent: JobResumeValue<JobName>): void; stop(): Promise<void> }
+>()
 
-function begin<N extends JobName>(order: Begin<N>): void {
+function begin<N extends JobName>(order: BeginJobCommand<N>): void {
   const { id } = order
   const job = new ActiveJob<N>(order, (answer) => {
     if (answer.kind !== 'part') active.delete(id)
@@ -105,10 +108,10 @@ async function stop(id: number): Promise<void> {
 
 function report<N extends JobName>(message: Report<N>): void {
   const { answer } = message
-  port?.postMessage(message, answer.kind === 'part' ? givenAway(answer.part) : [])
+  port?.postMessage(message, answer.kind === 'part' ? transferListOf(answer.part) : [])
 }
 
-port.on('message', (order: Order) => {
+port.on('message', (order: FileThreadCommand) => {
   switch (order.kind) {
     case 'begin':
       begin(order)

@@ -17,14 +17,14 @@ import {
   type JobName,
   type Part,
   type Result,
-  type Sent,
+  type JobResumeValue,
 } from './jobs.ts'
 import {
   errorOf,
-  givenAway,
-  type Answer,
-  type Begin,
-  type Order,
+  transferListOf,
+  type FileJobResponse,
+  type BeginJobCommand,
+  type FileThreadCommand,
   type Report,
   type Step,
 } from './messages.ts'
@@ -42,7 +42,7 @@ export interface RunningJob<N extends JobName> {
    * Starts or resumes the job, and returns its next part or result. Overlapping calls resolve in order. Rejects with
    * the job's error.
    */
-  next(...sent: [] | [Sent<N>]): Promise<Step<N>>
+  next(...sent: [] | [JobResumeValue<N>]): Promise<Step<N>>
   /** Aborts the job and waits until it has released its resources. Does nothing if it has ended. */
   stop(): Promise<void>
 }
@@ -55,7 +55,6 @@ export interface FileWorkers extends AsyncDisposable {
 /** Jobs that yield no intermediate parts. */
 type PlainJobName = { [N in JobName]: [Part<N>] extends [never] ? N : never }[JobName]
 
-/** Runs a job to completion. */
 export async function runJob<N extends PlainJobName>(
   workers: Pick<FileWorkers, 'start'>,
   name: N,
@@ -85,13 +84,13 @@ class InlineJob<N extends JobName> implements RunningJob<N> {
     this.#job = job
   }
 
-  next(...[sent]: [] | [Sent<N>]): Promise<Step<N>> {
+  next(...[sent]: [] | [JobResumeValue<N>]): Promise<Step<N>> {
     const step = this.#last.then(() => this.#advance(sent))
     this.#last = Promise.allSettled([step])
     return step
   }
 
-  async #advance(sent: Sent<N> | undefined): Promise<Step<N>> {
+  async #advance(sent: JobResumeValue<N> | undefined): Promise<Step<N>> {
     if (this.#isStopped) throw new Error('the job was stopped')
     let step = this.#job.next(sent)
     for (;;) {
@@ -277,13 +276,13 @@ class Thread {
 }
 
 interface ActiveJob {
-  settle(answer: Answer<JobName>): void
+  settle(answer: FileJobResponse<JobName>): void
   fail(error: Error): void
 }
 
 interface ThreadJobOptions<N extends JobName> {
-  readonly begin: Begin<N>
-  readonly post: (order: Order, given: ArrayBuffer[]) => void
+  readonly begin: BeginJobCommand<N>
+  readonly post: (order: FileThreadCommand, given: ArrayBuffer[]) => void
   readonly onEnd: () => void
 }
 
@@ -299,18 +298,18 @@ class ThreadJob<N extends JobName> implements RunningJob<N>, ActiveJob {
     this.#options = options
   }
 
-  next(...[sent]: [] | [Sent<N>]): Promise<Step<N>> {
+  next(...[sent]: [] | [JobResumeValue<N>]): Promise<Step<N>> {
     if (this.#isEnded) return Promise.reject(new Error('the job has ended'))
     const step = Promise.withResolvers<Step<N>>()
     this.#waiting.push(step)
     const { begin, post } = this.#options
-    if (this.#isBegun) post({ kind: 'next', id: begin.id, sent }, givenAway(sent))
+    if (this.#isBegun) post({ kind: 'next', id: begin.id, sent }, transferListOf(sent))
     else post(begin, [])
     this.#isBegun = true
     return step.promise
   }
 
-  settle(answer: Answer<N>): void {
+  settle(answer: FileJobResponse<N>): void {
     switch (answer.kind) {
       case 'part':
         this.#waiting.shift()?.resolve(answer)

@@ -10,12 +10,12 @@ import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import { checkFilesJob, type CheckedFile, type FileToCheck } from './check-job.ts'
 import {
-  layDirectoriesJob,
-  type LaidOut,
-  type LayInput,
-  type LayQuestion,
-  type LaySource,
-} from './lay-job.ts'
+  materializeDirectoriesJob,
+  type MaterializeResult,
+  type MaterializeInput,
+  type SourcePathsRequest,
+  type MaterializeSource,
+} from './materialize-job.ts'
 import {
   chunkFileJob,
   hashFileJob,
@@ -25,12 +25,12 @@ import {
 } from './read-jobs.ts'
 import { removeTreeJob } from './remove-job.ts'
 import {
-  takeFileJob,
-  takeTreeJob,
+  importFileJob,
+  importTreeJob,
   writeFileJob,
-  type Finish,
-  type TakenFile,
-  type TakeOptions,
+  type BlobFileAttributes,
+  type ImportedFile,
+  type FileImportOptions,
   type WritePiece,
   type WrittenPiece,
 } from './write-jobs.ts'
@@ -50,22 +50,36 @@ interface JobTypes {
   >
   'chunk-file': JobType<string, readonly Chunk[]>
   'check-files': JobType<readonly FileToCheck[], readonly CheckedFile[]>
-  'write-file': JobType<Finish & { readonly path: string }, BlobRef, WrittenPiece, WritePiece>
-  'take-file': JobType<TakeOptions & { readonly path: string }, TakenFile>
-  'take-tree': JobType<TakeOptions & { readonly path: string }, Entry, readonly TakenFile[]>
-  'lay-directories': JobType<LayInput, LaidOut, LayQuestion, readonly LaySource[]>
+  'write-file': JobType<
+    BlobFileAttributes & { readonly path: string },
+    BlobRef,
+    WrittenPiece,
+    WritePiece
+  >
+  'take-file': JobType<FileImportOptions & { readonly path: string }, ImportedFile>
+  'take-tree': JobType<
+    FileImportOptions & { readonly path: string },
+    Entry,
+    readonly ImportedFile[]
+  >
+  'lay-directories': JobType<
+    MaterializeInput,
+    MaterializeResult,
+    SourcePathsRequest,
+    readonly MaterializeSource[]
+  >
   'remove-tree': JobType<string, void>
 }
 export type JobName = keyof JobTypes
 export type Input<N extends JobName> = JobTypes[N]['input']
 export type Result<N extends JobName> = JobTypes[N]['result']
 export type Part<N extends JobName> = JobTypes[N]['part']
-export type Sent<N extends JobName> = JobTypes[N]['sent']
+export type JobResumeValue<N extends JobName> = JobTypes[N]['sent']
 
 export type Job<N extends JobName> = Generator<
   Part<N> | Promise<void> | undefined,
   Result<N>,
-  Sent<N> | undefined
+  JobResumeValue<N> | undefined
 >
 
 export const JOBS: {
@@ -76,8 +90,8 @@ export const JOBS: {
   'chunk-file': chunkFileJob,
   'check-files': checkFilesJob,
   'write-file': writeFileJob,
-  'take-file': takeFileJob,
-  'take-tree': takeTreeJob,
-  'lay-directories': layDirectoriesJob,
+  'take-file': importFileJob,
+  'take-tree': importTreeJob,
+  'lay-directories': materializeDirectoriesJob,
   'remove-tree': removeTreeJob,
 }

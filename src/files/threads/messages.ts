@@ -1,23 +1,23 @@
 /** Messages between the main thread and a file thread. Both run the same code, so they are not validated. */
 import { isErrorCode, MeshError } from '../../base/errors.ts'
-import type { Input, JobName, Part, Result, Sent } from './jobs.ts'
+import type { Input, JobName, Part, Result, JobResumeValue } from './jobs.ts'
 
 /** `begin` starts a job and asks for its first part, `next` for another; `stop` ends it. */
-export interface Begin<N extends JobName = JobName> {
+export interface BeginJobCommand<N extends JobName = JobName> {
   readonly kind: 'begin'
   readonly id: number
   readonly name: N
   readonly input: Input<N>
 }
-export type Order =
-  | Begin
-  | { readonly kind: 'next'; readonly id: number; readonly sent: Sent<JobName> }
+export type FileThreadCommand =
+  | BeginJobCommand
+  | { readonly kind: 'next'; readonly id: number; readonly sent: JobResumeValue<JobName> }
   | { readonly kind: 'stop'; readonly id: number }
 
 export type Step<N extends JobName> =
   | { readonly kind: 'part'; readonly part: Part<N> }
   | { readonly kind: 'result'; readonly result: Result<N> }
-export type Answer<N extends JobName> =
+export type FileJobResponse<N extends JobName> =
   | Step<N>
   | { readonly kind: 'failed'; readonly failure: Failure }
   | { readonly kind: 'stopped' }
@@ -25,7 +25,7 @@ export type Answer<N extends JobName> =
 /** A thread's response. Responses for one job arrive in command order. */
 export interface Report<N extends JobName = JobName> {
   readonly id: number
-  readonly answer: Answer<N>
+  readonly answer: FileJobResponse<N>
 }
 
 /** A serialized error. Structured cloning would lose the error's `code` and class. */
@@ -55,8 +55,7 @@ export function errorOf({ message, code, where, hints = [] }: Failure): Error {
   return Object.assign(new Error(message), { code })
 }
 
-/** Returns the buffers to transfer when posting a value. */
-export function givenAway(value: unknown): ArrayBuffer[] {
+export function transferListOf(value: unknown): ArrayBuffer[] {
   return typeof value === 'object' &&
     value !== null &&
     'buffer' in value &&

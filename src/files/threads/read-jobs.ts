@@ -11,14 +11,14 @@ import {
 import { Chunker } from '../../formats/fastcdc.ts'
 import { PIECE_BYTES } from '../../io/fs/file-io.ts'
 import {
-  mustBeSame,
+  assertFileUnchanged,
   openFile,
   readSmall,
-  regularFile,
+  statRegularFile,
   SMALL_FILE_BYTES,
   type FileIdentity,
 } from '../ingest.ts'
-import { unreadable } from '../refusal.ts'
+import { unreadableFileError } from '../file-errors.ts'
 
 export interface HashedFile {
   readonly ref: BlobRef
@@ -34,12 +34,12 @@ export interface FileRange {
 export function* hashFileJob(path: string): Generator<undefined, HashedFile> {
   const file = openFile(path)
   try {
-    const { size, identity } = regularFile(path, file)
+    const { size, identity } = statRegularFile(path, file)
     const digest = yield* hashPieces(file, size)
-    mustBeSame(path, file, identity)
+    assertFileUnchanged(path, file, identity)
     return { ref: { digest, size }, identity }
   } catch (error) {
-    throw unreadable(path, error)
+    throw unreadableFileError(path, error)
   } finally {
     closeSync(file)
   }
@@ -65,7 +65,7 @@ export function* hashRangesJob(input: {
     }
     return digests
   } catch (error) {
-    throw unreadable(input.path, error)
+    throw unreadableFileError(input.path, error)
   } finally {
     closeSync(file)
   }
@@ -82,7 +82,7 @@ export function* chunkFileJob(path: string): Generator<undefined, readonly Chunk
     }
     return chunker.finish()
   } catch (error) {
-    throw unreadable(path, error)
+    throw unreadableFileError(path, error)
   } finally {
     closeSync(file)
   }

@@ -20,8 +20,14 @@ import { hasCode, isDiskFull } from '../../base/errors.ts'
 import { Hasher, type BlobRef } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import { writeAllAt } from '../../io/fs/file-io.ts'
-import { identityOf, mustBeSame, openFile, regularFile, type FileIdentity } from '../ingest.ts'
-import { unreadable } from '../refusal.ts'
+import {
+  identityOf,
+  assertFileUnchanged,
+  openFile,
+  statRegularFile,
+  type FileIdentity,
+} from '../ingest.ts'
+import { unreadableFileError } from '../file-errors.ts'
 import { walk } from '../walk.ts'
 import { hashPieces } from './read-jobs.ts'
 
@@ -31,7 +37,7 @@ const TAKEN_PER_PART = 256
 const FILES_PER_TURN = 32
 
 /** Attributes applied to every store file. */
-export interface Finish {
+export interface BlobFileAttributes {
   readonly mode: number
   /** Fixed mtime, so that a build cannot see when its inputs were fetched. */
   readonly timeSeconds: number
@@ -50,7 +56,7 @@ export interface WrittenPiece {
 
 /** Writes and hashes a new file from the pieces sent to the job. Each yielded part requests the next piece. */
 export function* writeFileJob(
-  input: Finish & { readonly path: string },
+  input: BlobFileAttributes & { readonly path: string },
 ): Generator<WrittenPiece | Promise<void>, BlobRef, WritePiece | undefined> {
   const file = openSync(input.path, 'wx', input.mode)
   try {
@@ -76,7 +82,7 @@ export function* writeFileJob(
   }
 }
 
-export interface TakeOptions extends Finish {
+export interface FileImportOptions extends BlobFileAttributes {
   /** An unused path for the file's copy, or for a directory of copies and listings. The caller removes it. */
   readonly temporary: string
   /** Whether the file itself may become the blob. */
@@ -84,29 +90,29 @@ export interface TakeOptions extends Finish {
 }
 
 /** A finalized file that can be renamed into the store if it still matches `identity`. */
-export interface TakenFile {
+export interface ImportedFile {
   readonly ref: BlobRef
   readonly path: string
   readonly identity: FileIdentity
 }
 
 /** Prepares a regular file for the store. Throws MESH0205, MESH0207. */
-export function* takeFileJob(
-  input: TakeOptions & { readonly path: string },
-): Generator<undefined, TakenFile> {
+export function* importFileJob(
+  input: FileImportOptions & { readonly path: string },
+): Generator<undefined, ImportedFile> {
   return yield* new Taker(input, () => input.temporary).take(input.path)
 }
 
 /** Prepares a file, symlink or directory tree for the store, yielding children before their parents. */
-export function* takeTreeJob(
-  input: TakeOptions & { readonly path: string },
-): Generator<readonly TakenFile[] | undefined, Entry> {
+export function* importTreeJob(
+  input: FileImportOptions & { readonly path: string },
+): Generator<readonly ImportedFile[] | undefined, Entry> {
   let madeCount = 0
   const taker = new Taker(input, () => {
     if (madeCount === 0) mkdirSync(input.temporary)
     return join(input.temporary, String(++madeCount))
   })
-  let taken: TakenFile[] = []
+  let taken: ImportedFile[] = []
   const walking = walk(input.path)
   let step = walking.next()
   while (step.done !== true) {
@@ -136,24 +142,24 @@ export function* takeTreeJob(
 
 /** Finalizes files for the store, in place if possible. */
 class Taker {
-  readonly #options: TakeOptions
+  readonly #options: FileImportOptions
   readonly #newPath: () => string
   readonly #device: bigint
 
-  constructor(options: TakeOptions, newPath: () => string) {
+  constructor(options: FileImportOptions, newPath: () => string) {
     this.#options = options
     this.#newPath = newPath
     this.#device = statSync(dirname(options.temporary), { bigint: true }).dev
   }
 
-  *take(path: string): Generator<undefined, TakenFile> {
+  *take(path: string): Generator<undefined, ImportedFile> {
     const file = openFile(path)
     let copy: { readonly path: string; readonly file: number } | undefined
     try {
-      const { stat, size, identity } = regularFile(path, file)
+      const { stat, size, identity } = statRegularFile(path, file)
       if (!this.#canStay(stat)) copy = this.#create()
       const digest = yield* hashPieces(file, size, writerTo(copy))
-      mustBeSame(path, file, identity)
+      assertFileUnchanged(path, file, identity)
       if (copy === undefined && !becomeOurs(file, stat)) {
         copy = this.#create()
         yield* hashPieces(file, size, writerTo(copy))
@@ -161,14 +167,14 @@ class Taker {
       return { ref: { digest, size }, ...this.#finish(copy ?? { path, file }) }
     } catch (error) {
       if (copy !== undefined) rmSync(copy.path, { force: true })
-      throw isDiskFull(error) ? error : unreadable(path, error)
+      throw isDiskFull(error) ? error : unreadableFileError(path, error)
     } finally {
       closeSync(file)
       if (copy !== undefined) closeSync(copy.file)
     }
   }
 
-  write(ref: BlobRef, bytes: Uint8Array): TakenFile {
+  write(ref: BlobRef, bytes: Uint8Array): ImportedFile {
     const made = this.#create()
     try {
       writeAll(made.file, bytes)
@@ -216,7 +222,7 @@ function becomeOurs(file: number, stat: BigIntStats): boolean {
   }
 }
 
-function finish(file: number, { mode, timeSeconds }: Finish): void {
+function finish(file: number, { mode, timeSeconds }: BlobFileAttributes): void {
   fchmodSync(file, mode) // override the umask
   futimesSync(file, timeSeconds, timeSeconds)
 }

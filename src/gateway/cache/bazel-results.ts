@@ -58,7 +58,7 @@ export async function putResult(
   >,
 ): Promise<void> {
   const { cache } = deps
-  await counted(cache, async () => {
+  await countFailedWrite(cache, async () => {
     for (const { size } of refs) checkWrite(cache, size)
     const result = await receiveValue(deps, bytes, undefined)
     const blobs = refs.filter(({ digest }) => digest !== EMPTY_DIGEST)
@@ -71,8 +71,7 @@ export async function putResult(
   })
 }
 
-/** Counts a write that fails as refused. */
-export async function counted<T>(cache: OpenCache, write: () => Promise<T>): Promise<T> {
+export async function countFailedWrite<T>(cache: OpenCache, write: () => Promise<T>): Promise<T> {
   try {
     return await write()
   } catch (error) {

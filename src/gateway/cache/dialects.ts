@@ -71,28 +71,28 @@ export const sentHeadersOf = ({ headers = [] }: CacheValue): Record<string, stri
 export const refusedWriteStatus = (status: number, tool: Tool): number =>
   tool === 'nx' && status !== 401 ? 403 : status
 
-export interface FixedAnswer {
+export interface StaticResponse {
   readonly status: number
   readonly type: string
   readonly body: string
 }
 
-const json = (value: unknown): FixedAnswer => ({
+const json = (value: unknown): StaticResponse => ({
   status: 200,
   type: 'application/json',
   body: JSON.stringify(value),
 })
-const empty = (status: number): FixedAnswer => ({ status, type: 'text/plain', body: '' })
+const empty = (status: number): StaticResponse => ({ status, type: 'text/plain', body: '' })
 
 /** sccache asks for the directory of a key before each write, and stores nothing unless it is a collection. */
-const COLLECTION: FixedAnswer = {
+const COLLECTION: StaticResponse = {
   status: 207,
   type: 'application/xml; charset=utf-8',
   body: '<?xml version="1.0" encoding="utf-8"?><D:multistatus xmlns:D="DAV:"><D:response><D:href>/</D:href><D:propstat><D:prop><D:resourcetype><D:collection/></D:resourcetype><D:getlastmodified>Thu, 01 Jan 1970 00:00:00 GMT</D:getlastmodified></D:prop><D:status>HTTP/1.1 200 OK</D:status></D:propstat></D:response></D:multistatus>',
 }
 
 /** Returns the static response to a request that concerns no entry. It reveals nothing, so it needs no permission. */
-export function fixedAnswerOf(method: string, path: string): FixedAnswer | undefined {
+export function staticResponseOf(method: string, path: string): StaticResponse | undefined {
   if (method === 'PROPFIND') return COLLECTION
   if (method === 'MKCOL') return empty(201)
   if (method === 'GET' && path.endsWith('v8/artifacts/status')) return json({ status: 'enabled' })

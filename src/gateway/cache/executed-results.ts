@@ -15,7 +15,7 @@ import {
 } from '../../wire/jobs/derivation.ts'
 import { DigestHex, sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
-import type { ClientText } from '../reapi/client-text.ts'
+import type { ClientEncoding } from '../reapi/client-encoding.ts'
 import { outputsOf, putResult } from './bazel-results.ts'
 import type { OpenCache } from './open-cache.ts'
 
@@ -41,7 +41,7 @@ export function originOf(
     hasMovableImage,
   }: { readonly derivation: Derivation; readonly hasMovableImage: boolean },
   output: BlobRef,
-  text: ClientText,
+  text: ClientEncoding,
 ): Origin {
   const { vm } = derivation
   const forms =
@@ -57,7 +57,7 @@ export function originOf(
   }
 }
 
-export interface ExecutedDeps {
+export interface ExecutedResultsDeps {
   readonly log: Logger
   readonly store: BlobStore
   /** Verified results that are neither revoked nor withdrawn, the newest first. */
@@ -70,7 +70,7 @@ export interface ExecutedDeps {
 
 interface Reader {
   /** The client's text encoding; unknown for HTTP clients. */
-  readonly text?: ClientText
+  readonly text?: ClientEncoding
   readonly mayExecute: boolean
 }
 
@@ -78,11 +78,11 @@ interface Reader {
 export const executedKey = (action: Digest): string => `executed ${action}`
 
 export class ExecutedResults {
-  readonly #deps: ExecutedDeps
+  readonly #deps: ExecutedResultsDeps
   readonly #writes = new Set<Promise<void>>()
   #isClosed = false
 
-  constructor(deps: ExecutedDeps) {
+  constructor(deps: ExecutedResultsDeps) {
     this.#deps = deps
   }
 

@@ -7,9 +7,9 @@ import type { IncomingMessage, OutgoingHttpHeaders, ServerResponse } from 'node:
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf, type ErrorCode } from '../../base/errors.ts'
-import { sent } from '../../io/async/drained.ts'
+import { writeAndFlush } from '../../io/async/drained.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
-import { pourFrom } from '../../store/read-blob.ts'
+import { pipeBlobReader } from '../../store/read-blob.ts'
 import { openVerified } from '../../store/verified-blob.ts'
 import type { CacheValue } from '../../wire/caches/cache-messages.ts'
 import { CACHE_PATH, type Tool } from '../../wire/caches/caches.ts'
@@ -17,7 +17,7 @@ import type { BlobRef } from '../../wire/core/digest.ts'
 import { outputsOf } from './bazel-results.ts'
 import {
   bazelKeyOf,
-  fixedAnswerOf,
+  staticResponseOf,
   isProbe,
   keptHeadersOf,
   keyOf,
@@ -102,7 +102,7 @@ export class HttpCache {
     const tool = toolOf(path, headers['user-agent'])
     const exchange = { request, response, path, key: keyOf(path, query, tool), tool }
     try {
-      const fixed = fixedAnswerOf(method, path)
+      const fixed = staticResponseOf(method, path)
       if (fixed !== undefined) send(response, fixed.status, fixed.type, fixed.body)
       else if (method === 'PUT') await this.#write(await open(name), exchange)
       else if (method !== 'GET' && method !== 'HEAD')
@@ -194,7 +194,7 @@ export class HttpCache {
     await using reader = await openVerified({ store, fetch }, value.blob)
     if (reader === undefined) return false
     response.writeHead(200, headers)
-    await pourFrom(reader, (bytes) => sent(response, bytes))
+    await pipeBlobReader(reader, (bytes) => writeAndFlush(response, bytes))
     response.end()
     return true
   }

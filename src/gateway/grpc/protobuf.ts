@@ -141,21 +141,23 @@ function valueOf(reader: BinaryReader, type: WireType, no: number): Value | unde
   return value
 }
 
-/** A field with its value. */
-export type Pair = (writer: BinaryWriter) => void
+export type FieldWriter = (writer: BinaryWriter) => void
 
 export const set =
-  <Write>(field: Field<unknown, Write>, value: Write): Pair =>
+  <Write>(field: Field<unknown, Write>, value: Write): FieldWriter =>
   (writer) =>
     field.write(writer, value)
 
 /** Encodes a message with one `bytes` field as a header and the value, without copying the value. */
-export const around = ({ no }: Field<Uint8Array>, value: Uint8Array): readonly Uint8Array[] => [
+export const encodeWithoutCopy = (
+  { no }: Field<Uint8Array>,
+  value: Uint8Array,
+): readonly Uint8Array[] => [
   new BinaryWriter().tag(no, WireType.LengthDelimited).uint32(value.byteLength).finish(),
   value,
 ]
 
-export function encode(...pairs: readonly Pair[]): Uint8Array<ArrayBuffer> {
+export function encode(...pairs: readonly FieldWriter[]): Uint8Array<ArrayBuffer> {
   const writer = new BinaryWriter()
   for (const pair of pairs) pair(writer)
   return writer.finish()

@@ -1,5 +1,5 @@
 /** gRPC status codes, and their mapping from mesh errors. */
-import { MeshError, messageOf, placed } from '../../base/errors.ts'
+import { MeshError, messageOf, messageWithLocation } from '../../base/errors.ts'
 
 export const STATUS = {
   ok: 0,
@@ -55,6 +55,6 @@ export function grpcErrorOf(error: unknown): GrpcError {
   if (error instanceof GrpcError) return error
   if (!(error instanceof MeshError)) return new GrpcError(STATUS.internal, messageOf(error))
   const { code, hints } = error
-  const text = [`${code}: ${placed(error)}`, ...hints].join('; ')
+  const text = [`${code}: ${messageWithLocation(error)}`, ...hints].join('; ')
   return new GrpcError(STATUS_OF[code] ?? STATUS.internal, text)
 }

@@ -8,15 +8,15 @@
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import type { Logger } from 'pino'
 import { hasCode, messageOf } from '../../base/errors.ts'
-import { whenClientLeaves } from '../../io/async/client-left.ts'
+import { abortOnDisconnect } from '../../io/async/client-left.ts'
 import type { StoreObject } from '../../nix/closure.ts'
 import { cacheInfo, fingerprintOf, nixHash, printNarInfo } from '../../nix/narinfo.ts'
-import { baseOf, hashIn, type StoreDirectory } from '../../nix/store-path.ts'
+import { baseOf, hashPartOfPath, type StoreDirectory } from '../../nix/store-path.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { GuixSigner } from '../../nix/guix-signature.ts'
 import type { CacheKeys } from './cache-key.ts'
-import { send, sendArchive } from './answers.ts'
-import { archiveIn } from './uploads.ts'
+import { send, sendArchive } from './responses.ts'
+import { archiveDigestOf } from './uploads.ts'
 import type { StoreObjects } from './store-objects.ts'
 import { uploadInfoOf } from './upload-records.ts'
 import type { UploadInfo } from '../../wire/jobs/store-objects.ts'
@@ -47,7 +47,7 @@ export function binaryCache(
       await answer(deps, request, response, {
         name: path.slice(prefix.length),
         store,
-        signal: whenClientLeaves(response),
+        signal: abortOnDisconnect(response),
       })
     } catch (error) {
       // Respond if possible: a load balancer treats a closed connection as a dead node. A miss lets Nix continue.
@@ -92,7 +92,7 @@ async function answer(
     send(response, request, 200, `${key.publicKey}\n`)
     return
   }
-  const uploaded = archiveIn(name)
+  const uploaded = archiveDigestOf(name)
   if (uploaded !== undefined) {
     await sendUploaded(deps.objects, uploaded, { request, response })
     return
@@ -139,7 +139,7 @@ async function answer(
 type Described = Pick<StoreObject, 'path' | 'nar' | 'references'>
 
 const urlOf = ({ path, nar }: Pick<StoreObject, 'path' | 'nar'>): string =>
-  `nar/${hashIn(path)}-${nixHash(nar)}.nar`
+  `nar/${hashPartOfPath(path)}-${nixHash(nar)}.nar`
 
 /** Formats a narinfo for Guix, whose signature covers all preceding lines. */
 function guixInfoOf(key: GuixSigner, { path, nar, references }: Described): string {
@@ -182,7 +182,7 @@ async function sendUploaded(
   digest: Digest,
   { request, response }: { readonly request: IncomingMessage; readonly response: ServerResponse },
 ): Promise<void> {
-  const signal = whenClientLeaves(response)
+  const signal = abortOnDisconnect(response)
   const size = await objects.obtainArchive(digest, signal)
   if (size === undefined) send(response, request, 404, 'not here\n')
   else

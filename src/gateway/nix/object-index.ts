@@ -6,7 +6,7 @@
  */
 import type { Logger } from 'pino'
 import * as z from 'zod'
-import { hashIn, isDerivation } from '../../nix/store-path.ts'
+import { hashPartOfPath, isDerivation } from '../../nix/store-path.ts'
 import type { OldFormat } from '../../store/caches/migration.ts'
 import type { InlineValue, SignedEntries } from '../../store/caches/signed-entries.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
@@ -29,7 +29,7 @@ export interface IndexedObject {
 /** The hash of a store path has 32 characters, and a key has 32 bytes. */
 const keyOf = (hash: string): Digest => digestFromBytes(Buffer.alloc(32, hash))
 const valueOf = (object: IndexedObject): InlineValue => ({
-  key: keyOf(hashIn(object.path)),
+  key: keyOf(hashPartOfPath(object.path)),
   inline: encodeObject(IndexedPath, object),
 })
 
@@ -78,7 +78,7 @@ export class ObjectIndex implements AsyncDisposable {
 const Numbered = IndexedPath.extend({ sequence: z.int().min(0) })
 
 /** The index of version 0.1: row `o` + hash has the object, with its number in the order of arrival. */
-export const OLD_PATHS: OldFormat = {
+export const LEGACY_OBJECT_INDEX: OldFormat = {
   prefix: 'o',
   rowsFor: ({ keys = [] }) =>
     keys.map((key) => `o${Buffer.from(digestBytes(key)).toString('latin1')}`),

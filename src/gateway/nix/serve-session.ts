@@ -13,12 +13,12 @@ import {
   meshDerivation,
   nameOfDerivation,
   recipeOf,
-  STORE_RUN,
+  STORE_RUN_LIMITS,
   EMPTY_ROOT,
 } from '../../nix/mesh-derivation.ts'
 import { ObjectPlan } from '../../nix/object-plan.ts'
 import { narNumber, narString } from '../../nix/nar.ts'
-import { readKnownNar, sinkInto } from '../../nix/nar-reader.ts'
+import { readVerifiedNar, blobStoreSink } from '../../nix/nar-reader.ts'
 import { nixHash } from '../../nix/narinfo.ts'
 import { parseHash } from '../../nix/hash-text.ts'
 import { hashOf, parseStorePath, isDerivation } from '../../nix/store-path.ts'
@@ -26,7 +26,7 @@ import type { BlobStore } from '../../store/blob-store.ts'
 import type { RequestView } from '../../wire/api/api.ts'
 import type { Derivation, Graph } from '../../wire/jobs/derivation.ts'
 import { isDigest, refOfBytes } from '../../wire/core/digest.ts'
-import type { Announce, PlacedObject, StoreObjects } from './store-objects.ts'
+import type { UploadReporter, LocatedStoreObject, StoreObjects } from './store-objects.ts'
 import { uploadInfoOf } from './upload-records.ts'
 
 const CLIENT_MAGIC = 0x390c9deb
@@ -63,8 +63,7 @@ export interface ServeDeps {
     onLog: (bytes: Uint8Array) => void,
     signal: AbortSignal,
   ) => Promise<RequestView>
-  /** Reports uploaded objects to the coordinator. */
-  readonly announce: Announce
+  readonly announce: UploadReporter
 }
 
 export interface Client {
@@ -184,7 +183,7 @@ class Session {
     const { store, objects } = this.#deps
     const nar = { sha256: digest, sizeBytes }
     const content = this.#reader.content(sizeBytes)
-    const entry = await readKnownNar(content, sinkInto(store), { nar, where: path })
+    const entry = await readVerifiedNar(content, blobStoreSink(store), { nar, where: path })
     const object = { path, entry, nar, references: references.toSorted() }
     // A `.drv` file sent over this protocol is only for a build at this node, so it gets no upload record.
     const described = isDerivation(path)
@@ -194,8 +193,8 @@ class Session {
     await this.#send(narNumber(1))
   }
 
-  async #findAll(paths: readonly string[]): Promise<Map<string, PlacedObject>> {
-    const found = new Map<string, PlacedObject>()
+  async #findAll(paths: readonly string[]): Promise<Map<string, LocatedStoreObject>> {
+    const found = new Map<string, LocatedStoreObject>()
     await mapLimited(paths, LOOKUPS_AT_ONCE, async (path) => {
       const base = parseStorePath(path)?.base
       const object = base && (await this.#deps.objects.find(hashOf(base), this.#client.signal))
@@ -221,7 +220,7 @@ class Session {
     let message = ''
     try {
       const made = await this.#prepare(path, derivation, {
-        ...STORE_RUN,
+        ...STORE_RUN_LIMITS,
         ...(maxSilentS === 0 ? {} : { maxSilentMs: maxSilentS * 1000 }),
         ...(timeoutS === 0 ? {} : { timeoutMs: timeoutS * 1000 }),
         ...(maxLogBytes === 0 ? {} : { maxLogBytes: Math.max(1024, maxLogBytes) }),

@@ -5,18 +5,18 @@ import { sameLists } from '../../base/same-lists.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import { encodeClosure, readClosure, type Closure, type StoreObject } from '../../nix/closure.ts'
 import { listingOf, type Listing } from '../../nix/listing.ts'
-import { pourNar, type PourBlob, type Take } from '../../nix/nar.ts'
+import { streamNar, type BlobStreamer, type ChunkConsumer } from '../../nix/nar.ts'
 import type { NarInfo } from '../../nix/narinfo.ts'
 import type { FoundObject } from '../../nix/object-plan.ts'
-import { isDerivation, hashIn, hashOf, parseStorePath } from '../../nix/store-path.ts'
+import { isDerivation, hashPartOfPath, hashOf, parseStorePath } from '../../nix/store-path.ts'
 import type { BlobReader, BlobStore } from '../../store/blob-store.ts'
-import { pourFrom } from '../../store/read-blob.ts'
+import { pipeBlobReader } from '../../store/read-blob.ts'
 import { openVerified } from '../../store/verified-blob.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
-import { printedIn } from '../../wire/logs/log-record.ts'
+import { buildOutputOf } from '../../wire/logs/log-record.ts'
 import {
-  OBJECTS_ASKED_MAX,
-  type ObjectsTaken,
+  OBJECTS_PER_QUERY_MAX,
+  type NewObjectsResponse,
   type UploadInfo,
   type UploadReport,
 } from '../../wire/jobs/store-objects.ts'
@@ -25,7 +25,7 @@ import type { IndexedObject, ObjectIndex } from './object-index.ts'
 import type { Upstreams } from './upstreams.ts'
 import { recordHashOf, uploadInfoOf, uploadRecord } from './upload-records.ts'
 import type { Clock } from '../../base/clock.ts'
-import { orLate } from '../../base/or-late.ts'
+import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 
 /** Maximum number of objects whose metadata is cached, at about 1 KiB each. */
 const KNOWN_MAX = 50_000
@@ -58,16 +58,15 @@ export interface StoreObjectsDeps {
 }
 
 /** Reports uploads to the coordinator in the name of their client. */
-export type Announce = (uploads: UploadReport) => Promise<ObjectsTaken>
+export type UploadReporter = (uploads: UploadReport) => Promise<NewObjectsResponse>
 
-/** A closure and the tree in which it is stored. */
-export interface Place {
+export interface StoredClosure {
   readonly entry: Extract<Entry, { kind: 'dir' }>
   readonly objects: Closure
 }
 
-export interface PlacedObject extends StoreObject {
-  readonly place: Place
+export interface LocatedStoreObject extends StoreObject {
+  readonly place: StoredClosure
 }
 
 export interface UploadedObject extends StoreObject {
@@ -81,11 +80,11 @@ interface Question {
 
 export class StoreObjects {
   readonly #deps: StoreObjectsDeps
-  readonly #known = new BoundedMap<string, PlacedObject>(KNOWN_MAX)
+  readonly #known = new BoundedMap<string, LocatedStoreObject>(KNOWN_MAX)
   /** Objects whose content no node could supply. Builds avoid them until they are uploaded, built or fetched again. */
   readonly #lost = new BoundedMap<string, true>(KNOWN_MAX)
   readonly #bringing = new Map<string, Promise<StoreObject>>()
-  readonly #loading = new Map<string, Promise<Place | undefined>>()
+  readonly #loading = new Map<string, Promise<StoredClosure | undefined>>()
   #question: Question | undefined
   #pausedUntilMs = Number.NEGATIVE_INFINITY
 
@@ -94,7 +93,7 @@ export class StoreObjects {
   }
 
   /** Looks up an object by the hash of its store path. Returns undefined if no node has it. */
-  async find(hash: string, signal: AbortSignal): Promise<PlacedObject | undefined> {
+  async find(hash: string, signal: AbortSignal): Promise<LocatedStoreObject | undefined> {
     const known = this.#known.get(hash)
     // If the closure was evicted here, that may have been its last copy, so look it up again.
     if (known !== undefined && (await this.sizeOf(known.place.entry.digest)) !== undefined)
@@ -112,7 +111,7 @@ export class StoreObjects {
   /** The signatures, deriver and content address with which these contents were uploaded. */
   async uploadInfo(object: StoreObject): Promise<UploadInfo | undefined> {
     const { clock, index } = this.#deps
-    const hash = hashIn(object.path)
+    const hash = hashPartOfPath(object.path)
     const infoIn = (record: IndexedObject | undefined): UploadInfo | undefined =>
       record &&
       record.closure.digest === encodeClosure(new Map([[object.path, object]])).entry.digest
@@ -120,7 +119,7 @@ export class StoreObjects {
         : undefined
     const own = infoIn((await index.find([recordHashOf(hash)]))[0])
     if (own !== undefined || clock.nowMs() < this.#pausedUntilMs) return own
-    const told = await orLate(
+    const told = await withTimeoutFallback(
       clock,
       this.#ask(hash).catch(() => undefined),
       { limitMs: RECORD_MS, late: undefined },
@@ -141,7 +140,7 @@ export class StoreObjects {
     await this.#deps.obtainBlob(log, signal)
     const open = (): Promise<BlobReader> => this.#open(log, signal)
     // The blob is opened only if the log is read.
-    return printedIn({
+    return buildOutputOf({
       async *[Symbol.asyncIterator]() {
         yield* await open()
       },
@@ -156,31 +155,34 @@ export class StoreObjects {
   }
 
   /** Reads verified blobs, and fetches those that are missing or damaged here. */
-  pourer(signal: AbortSignal): PourBlob {
-    return async (ref, take) => pourFrom(await this.#open(ref, signal), take)
+  pourer(signal: AbortSignal): BlobStreamer {
+    return async (ref, take) => pipeBlobReader(await this.#open(ref, signal), take)
   }
 
   /** Sends the verified archive of an object that was obtained. Throws MESH0501 and MESH0502. */
-  pourArchive(object: StoreObject, take: Take, signal: AbortSignal): Promise<void> {
+  pourArchive(object: StoreObject, take: ChunkConsumer, signal: AbortSignal): Promise<void> {
     // Nodes announce trees and not their small files, so a damaged file is fetched as a part of its object.
     const source = { store: this.#deps.store, fetch: () => this.obtain(object, signal) }
-    const pour: PourBlob = async (ref, give) =>
-      pourFrom((await openVerified(source, ref)) ?? (await this.#open(ref, signal)), give)
-    return pourNar(object.entry, pour, take)
+    const pour: BlobStreamer = async (ref, give) =>
+      pipeBlobReader((await openVerified(source, ref)) ?? (await this.#open(ref, signal)), give)
+    return streamNar(object.entry, pour, take)
   }
 
   /** Like `find`, but only while some node has the content. */
-  async findServed(hash: string, signal: AbortSignal): Promise<PlacedObject | undefined> {
+  async findServed(hash: string, signal: AbortSignal): Promise<LocatedStoreObject | undefined> {
     const { clock, mayFetchLater } = this.#deps
     if (this.#lost.has(hash)) return this.findWhole(hash, signal)
     const known = await this.find(hash, signal)
     const content = known && blobOf(known.entry)
     if (content === undefined || (await mayFetchLater(content, signal))) return known
-    return orLate(clock, this.findWhole(hash, signal), { limitMs: CHECK_MS, late: known })
+    return withTimeoutFallback(clock, this.findWhole(hash, signal), {
+      limitMs: CHECK_MS,
+      late: known,
+    })
   }
 
   /** Like `find`, and fetches the content. Undefined if no node sends it. */
-  async findWhole(hash: string, signal: AbortSignal): Promise<PlacedObject | undefined> {
+  async findWhole(hash: string, signal: AbortSignal): Promise<LocatedStoreObject | undefined> {
     const known = await this.find(hash, signal)
     if (known === undefined || (await this.#canObtain(known, signal))) return known
     // The path may have been built or uploaded again through another node.
@@ -221,7 +223,10 @@ export class StoreObjects {
   }
 
   /** Stores the object's minimal closure, so that equal builds have equal inputs wherever the object was found. */
-  async #ownClosure({ path, place }: PlacedObject): Promise<{ closure: BlobRef; needs: string[] }> {
+  async #ownClosure({
+    path,
+    place,
+  }: LocatedStoreObject): Promise<{ closure: BlobRef; needs: string[] }> {
     const own = new Map<string, StoreObject>()
     const needs: string[] = []
     const pending = [path]
@@ -242,7 +247,7 @@ export class StoreObjects {
 
   /** Queries the coordinator. Lookups of one event loop turn are batched, since clients send a hundred at once. */
   #ask(hash: string): Promise<ReadonlyMap<string, IndexedObject>> {
-    if (this.#question === undefined || this.#question.hashes.size + 2 > OBJECTS_ASKED_MAX) {
+    if (this.#question === undefined || this.#question.hashes.size + 2 > OBJECTS_PER_QUERY_MAX) {
       const hashes = new Set<string>()
       const answer = new Promise<void>((resolve) => void setImmediate(resolve)).then(async () => {
         if (this.#question?.hashes === hashes) this.#question = undefined
@@ -255,7 +260,7 @@ export class StoreObjects {
   }
 
   /** Loads a closure and caches its objects. Returns undefined if it is no longer available. */
-  load({ digest, size }: BlobRef, signal: AbortSignal): Promise<Place | undefined> {
+  load({ digest, size }: BlobRef, signal: AbortSignal): Promise<StoredClosure | undefined> {
     const loading = this.#loading.get(digest)
     if (loading !== undefined) return loading
     const loaded = this.#read({ digest, size }, signal).finally(() => this.#loading.delete(digest))
@@ -263,12 +268,12 @@ export class StoreObjects {
     return loaded
   }
 
-  async #read(ref: BlobRef, signal: AbortSignal): Promise<Place | undefined> {
+  async #read(ref: BlobRef, signal: AbortSignal): Promise<StoredClosure | undefined> {
     try {
       const objects = await readClosure(ref, (blob, bytesMax) =>
         this.#whole(blob, bytesMax, signal),
       )
-      const place: Place = { entry: { kind: 'dir', ...ref }, objects }
+      const place: StoredClosure = { entry: { kind: 'dir', ...ref }, objects }
       await this.#keep(place)
       return place
     } catch (error) {
@@ -287,9 +292,9 @@ export class StoreObjects {
   }
 
   /** Caches and indexes all objects of a closure, because clients usually request an object's references next. */
-  async #keep(place: Place): Promise<void> {
+  async #keep(place: StoredClosure): Promise<void> {
     for (const [path, object] of place.objects)
-      this.#known.setNewest(hashIn(path), { ...object, place })
+      this.#known.setNewest(hashPartOfPath(path), { ...object, place })
     const { digest, size } = place.entry
     // Skip `.drv` paths: the index uses those keys for build logs.
     const paths = [...place.objects.keys()].filter((path) => !isDerivation(path))
@@ -302,11 +307,11 @@ export class StoreObjects {
    */
   async upload(
     { upload, ...object }: UploadedObject,
-    announce: Announce,
+    announce: UploadReporter,
     signal: AbortSignal,
   ): Promise<boolean> {
     const { path, nar, references } = object
-    const known = await this.findWhole(hashIn(path), signal)
+    const known = await this.findWhole(hashPartOfPath(path), signal)
     if (known !== undefined) {
       const isSame =
         known.path === path &&
@@ -331,7 +336,7 @@ export class StoreObjects {
   }
 
   /** Stores a closure that contains only this object, without its references. */
-  async #store(object: StoreObject): Promise<Place> {
+  async #store(object: StoreObject): Promise<StoredClosure> {
     const objects = new Map([[object.path, object]])
     const { entry, blobs } = encodeClosure(objects)
     for (const [ref, bytes] of blobs) {
@@ -343,9 +348,9 @@ export class StoreObjects {
     return { entry, objects }
   }
 
-  async #add(place: Place): Promise<void> {
+  async #add(place: StoredClosure): Promise<void> {
     await this.#keep(place)
-    for (const path of place.objects.keys()) this.#lost.delete(hashIn(path))
+    for (const path of place.objects.keys()) this.#lost.delete(hashPartOfPath(path))
   }
 
   /** Returns a blob's size if it is in the local store. */
@@ -368,12 +373,14 @@ export class StoreObjects {
         .then(async (entry) => {
           const object = { path, entry, nar, references: references.toSorted() }
           const place = await this.#store(object)
-          await this.#deps.index.add([uploadRecord(hashIn(path), place.entry, uploadInfoOf(info))])
+          await this.#deps.index.add([
+            uploadRecord(hashPartOfPath(path), place.entry, uploadInfoOf(info)),
+          ])
           await this.#add(place)
           return object
         })
         .catch((error: unknown) => {
-          this.#deps.upstreams.lacks(hashIn(path))
+          this.#deps.upstreams.lacks(hashPartOfPath(path))
           throw error
         })
         .finally(() => this.#bringing.delete(path))
@@ -391,22 +398,21 @@ export class StoreObjects {
   async obtain({ path, entry }: StoreObject, signal: AbortSignal): Promise<void> {
     try {
       if (blobOf(entry) !== undefined) await this.#deps.obtain(entry, signal)
-      this.#lost.delete(hashIn(path))
+      this.#lost.delete(hashPartOfPath(path))
     } catch (error) {
-      if (hasCode(error, 'MESH0501')) this.#lost.setNewest(hashIn(path), true)
+      if (hasCode(error, 'MESH0501')) this.#lost.setNewest(hashPartOfPath(path), true)
       throw error
     }
   }
 
-  /** Registers the outputs of a build. */
   async built(closure: BlobRef, signal: AbortSignal): Promise<void> {
     const place = await this.load(closure, signal)
-    for (const path of place?.objects.keys() ?? []) this.#lost.delete(hashIn(path))
+    for (const path of place?.objects.keys() ?? []) this.#lost.delete(hashPartOfPath(path))
   }
 }
 
 const byHash = (found: readonly IndexedObject[]): Map<string, IndexedObject> =>
-  new Map(found.map((object) => [hashIn(object.path), object]))
+  new Map(found.map((object) => [hashPartOfPath(object.path), object]))
 
 /** Returns the index entry with the object's closure. For a `.drv` that is its upload record, not its log entry. */
 function placeOf(

@@ -1,31 +1,31 @@
 /** Handles uploads to the binary cache (`nix copy --to http://…/nix`): first an archive named by its hash, then its narinfo. */
 import { Readable } from 'node:stream'
 import { MeshError } from '../../base/errors.ts'
-import { readKnownNar, sinkInto } from '../../nix/nar-reader.ts'
+import { readVerifiedNar, blobStoreSink } from '../../nix/nar-reader.ts'
 import { narInfoText, parseNarInfo } from '../../nix/narinfo.ts'
 import { decodeNix32 } from '../../nix/nix32.ts'
-import { hashIn } from '../../nix/store-path.ts'
+import { hashPartOfPath } from '../../nix/store-path.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { readerOf } from '../../store/read-blob.ts'
-import { unpacked } from '../../store/unpacked.ts'
+import { decompressArchive } from '../../store/decompress-archive.ts'
 import { isDigest, type Digest } from '../../wire/core/digest.ts'
 import type { StoreObjects, UploadedObject } from './store-objects.ts'
 import { uploadInfoOf } from './upload-records.ts'
 
 /** The digest of the file that a name such as `nar/….nar.xz` stands for. */
-export function archiveIn(name: string): Digest | undefined {
+export function archiveDigestOf(name: string): Digest | undefined {
   const [, hash = ''] = /^nar\/([0-9a-z]{52})\.nar(?:\.[a-z0-9]+)?$/.exec(name) ?? []
   const digest = Buffer.from(decodeNix32(hash, 32) ?? []).toString('hex')
   return isDigest(digest) ? digest : undefined
 }
 
 /** Handles one uploaded file. Returns the object for a narinfo. Throws MESH0210, MESH0501 or MESH0502. */
-export async function takeUpload(
+export async function receiveNixUpload(
   { store, objects }: { readonly store: BlobStore; readonly objects: StoreObjects },
   { name, body }: { readonly name: string; readonly body: Readable },
   signal: AbortSignal,
 ): Promise<UploadedObject | undefined> {
-  const archive = archiveIn(name)
+  const archive = archiveDigestOf(name)
   if (archive !== undefined) {
     const { digest } = await store.put(body)
     if (digest === archive) return undefined
@@ -38,10 +38,10 @@ export async function takeUpload(
   // Ignore uploaded listings; this cache generates its own.
   if (name.endsWith('.ls')) return undefined
   const info = parseNarInfo(text)
-  if (info === undefined || hashIn(info.path) !== hash)
+  if (info === undefined || hashPartOfPath(info.path) !== hash)
     throw new MeshError('MESH0210', `${name} does not describe the object in its name`)
   const { path, url, compression, nar, references } = info
-  const file = archiveIn(url)
+  const file = archiveDigestOf(url)
   const described = { path, nar, references: references.toSorted(), upload: uploadInfoOf(info) }
   // `nix store sign` sends back the narinfo that it was served, with one more signature.
   const served = file === undefined ? await objects.findWhole(hash, signal) : undefined
@@ -51,9 +51,13 @@ export async function takeUpload(
   if (file === undefined || size === undefined)
     throw new MeshError('MESH0501', `${name} needs ${url}, which was not uploaded before it`)
   const packed = Readable.from(readerOf(store)({ digest: file, size }), { objectMode: false })
-  const entry = await readKnownNar(unpacked(packed, compression), sinkInto(store), {
-    nar,
-    where: url,
-  })
+  const entry = await readVerifiedNar(
+    decompressArchive(packed, compression),
+    blobStoreSink(store),
+    {
+      nar,
+      where: url,
+    },
+  )
   return { ...described, entry }
 }

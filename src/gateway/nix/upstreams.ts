@@ -5,8 +5,8 @@ import type { Clock, Timer } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { isSigned, narInfoText, parseNarInfo, type NarInfo } from '../../nix/narinfo.ts'
-import { hashIn } from '../../nix/store-path.ts'
-import { openOutward } from '../../store/outward.ts'
+import { hashPartOfPath } from '../../nix/store-path.ts'
+import { openRedirectingAgent } from '../../store/external-http.ts'
 
 /** How long a miss is cached. */
 const ABSENT_MS = 30_000
@@ -20,7 +20,6 @@ const SILENT_MS = 500
 const CONNECTIONS_MAX = 32
 /** Maximum number of cached lookups, at about 500 bytes each. */
 const KNOWN_MAX = 100_000
-/** Built-in keys of the public caches. */
 const PUBLIC_KEYS: Readonly<Record<string, string>> = {
   'https://cache.nixos.org/': 'cache.nixos.org-1:6NCHdD59X431o0gWypbMrAURkbJ16ZPMQFGspcDShjY=',
   'https://ci.guix.gnu.org/': '8D156F295D24B0D9A86FA5741A840FF2D24F60F7B6C4134814AD55625971B394',
@@ -67,7 +66,7 @@ export class Upstreams implements AsyncDisposable {
   get #all(): readonly Cache[] {
     this.#caches ??= this.#urls.map((url) => ({
       url,
-      dispatcher: openOutward(url, {
+      dispatcher: openRedirectingAgent(url, {
         connectMs: ANSWER_MS,
         headersTimeout: ANSWER_MS,
         bodyTimeout: ANSWER_MS,
@@ -156,7 +155,7 @@ export class Upstreams implements AsyncDisposable {
     if (statusCode === 404 || statusCode === 403) return undefined
     if (statusCode !== 200) throw new Error(`HTTP status ${statusCode}`)
     const info = parseNarInfo(text)
-    if (info === undefined || hashIn(info.path) !== hash) {
+    if (info === undefined || hashPartOfPath(info.path) !== hash) {
       this.#log.warn({ cache: url, hash }, 'a binary cache tells of something else')
       return undefined
     }

@@ -13,14 +13,14 @@ import type { BlobRef } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import type { ImageView } from '../../wire/images/images.ts'
 import { Message } from '../grpc/protobuf.ts'
-import type { Wanted } from './action-result.ts'
-import { ACTION_SCRIPT, outputWords } from './action-script.ts'
+import type { DeclaredOutputs } from './action-result.ts'
+import { ACTION_SCRIPT, outputArguments } from './action-script.ts'
 import type { Blobs } from './blob-methods.ts'
 import { MissingBlobs, type InputRoots } from './input-roots.ts'
 import { parseRef, refOf } from './messages.ts'
-import { imageIn, kernelIn, wantedBy } from './platform.ts'
+import { imageIn, kernelIn, platformRequirements } from './platform.ts'
 import { readStored } from './stored-blobs.ts'
-import { placesOf, segmentsOf, workingTree } from './working-tree.ts'
+import { outputGroupsOf, segmentsOf, workingTree } from './working-tree.ts'
 import { unsupported } from './node-properties.ts'
 import { ACTION_VARIABLE } from '../../wire/jobs/remote-action.ts'
 import * as proto from './fields.ts'
@@ -50,7 +50,7 @@ export function actionOf({ env, where = '' }: Derivation): BlobRef | undefined {
   return hash === undefined ? undefined : parseRef(hash, Number(size))
 }
 
-export interface ActionDerivation extends Wanted {
+export interface ActionDerivation extends DeclaredOutputs {
   readonly derivation: Derivation
   /** False for `do_not_cache`. */
   readonly isCacheable: boolean
@@ -102,7 +102,7 @@ export async function derivationOf(
     outputs,
     made: hasDirectories ? directories : [],
   })
-  const kept = outputWords(placesOf(outputs))
+  const kept = outputArguments(outputGroupsOf(outputs))
   const environment = command
     .get(proto.COMMAND.environmentVariables)
     .map(
@@ -117,7 +117,7 @@ export async function derivationOf(
   const image =
     imageName === undefined
       ? undefined
-      : await imageNamed(imageName, wantedBy(platform, system).system)
+      : await imageNamed(imageName, platformRequirements(platform, system).system)
   const words = [
     ...Object.entries(image?.env ?? {}).map(([variable, value]) => `${variable}=${value}`),
     ...[...environment, ...envCommand(command.get(proto.COMMAND.arguments))].map(read),
@@ -125,7 +125,7 @@ export async function derivationOf(
   const isLong = words.length + kept.length > WORDS_MAX
   const isForAny = image === undefined || image.system === 'any'
   const timeoutMs = millisecondsOf(action.get(proto.ACTION.timeout)) || TIMEOUT_MS
-  const asked = wantedBy(platform, isForAny ? system : image.system)
+  const asked = platformRequirements(platform, isForAny ? system : image.system)
   const kernelName = kernelIn(platform)
   const kernel =
     kernelName === undefined ? {} : { kernel: inputOf(await imageNamed(kernelName, asked.system)) }

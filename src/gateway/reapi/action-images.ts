@@ -1,8 +1,12 @@
 /** The images that actions name in `container-image`. Actions of a build that wait for one pull share the calls to the root. */
 import { hasCode, MeshError } from '../../base/errors.ts'
-import { answered } from '../../wire/work/api-answer.ts'
+import { parseApiResponse } from '../../wire/work/api-response.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
-import { obtainImage, type ImageCalls, type PullOrder } from '../../wire/images/image-pull.ts'
+import {
+  obtainImage,
+  type ImageCalls,
+  type ImagePullRequest,
+} from '../../wire/images/image-pull.ts'
 import type { ImageView } from '../../wire/images/images.ts'
 import { GrpcError, grpcErrorOf, STATUS } from '../grpc/status.ts'
 import type { Requests } from '../requests.ts'
@@ -26,7 +30,7 @@ export class ActionImages {
   obtain(
     { user, requests }: { readonly user: string; readonly requests: Pick<Requests, 'ask'> },
     name: string,
-    order: PullOrder,
+    order: ImagePullRequest,
   ): Promise<ImageView> {
     const key = JSON.stringify([user, name, order])
     const asking =
@@ -39,11 +43,15 @@ export class ActionImages {
 async function ask(
   requests: Pick<Requests, 'ask'>,
   name: string,
-  order: PullOrder,
+  order: ImagePullRequest,
 ): Promise<ImageView> {
   const calls: ImageCalls = {
     ask: async (schema, path, body) =>
-      parseWith(schema, answered(await requests.ask(path, body && JSON.stringify(body))), 'image'),
+      parseWith(
+        schema,
+        parseApiResponse(await requests.ask(path, body && JSON.stringify(body))),
+        'image',
+      ),
   }
   try {
     return (await obtainImage(calls, name, order)).image

@@ -3,17 +3,17 @@ import { EMPTY_DIGEST, refOfBytes, type BlobRef, type Digest } from '../../wire/
 import type { BlobStore } from '../../store/blob-store.ts'
 import { entryIn, type Entry, type Tree } from '../../wire/core/tree.ts'
 import { encode, set } from '../grpc/protobuf.ts'
-import { LEFT, WORK } from './action-script.ts'
+import { OUTPUT_STREAM_FILES, INPUT_ROOT_PATH } from './action-script.ts'
 import type { DirEntry, InputRoots } from './input-roots.ts'
 import { digestMessage } from './messages.ts'
-import type { Result } from './known-results.ts'
-import { placesOf, segmentsOf } from './working-tree.ts'
+import type { EncodedActionResult } from './local-result-cache.ts'
+import { outputGroupsOf, segmentsOf } from './working-tree.ts'
 import * as proto from './fields.ts'
 
 /** Stdout and stderr up to this size are inlined in the result. */
 const INLINE_BYTES_MAX = 64 * 1024
 
-export interface Ended {
+export interface FinishedAction {
   readonly exitCode: number
   /** The output directory of the action script; undefined if it was lost. */
   readonly left: DirEntry | undefined
@@ -29,7 +29,7 @@ export interface Ended {
  * The outputs that an action declares. Before API version 2.1 they are typed as files or directories (`isTyped`), and
  * so are the symlinks in the result.
  */
-export interface Wanted {
+export interface DeclaredOutputs {
   /** The working directory, to which the output paths are relative. */
   readonly directory: string
   readonly outputs: readonly string[]
@@ -38,7 +38,6 @@ export interface Wanted {
   readonly arePrograms: boolean
   /** Whether each output directory is stored as a separate blob, in addition to the `Tree`. */
   readonly hasDirectoryBlobs: boolean
-  /** The action's input root. */
   readonly inputs: DirEntry
 }
 
@@ -55,9 +54,9 @@ export class ActionResults {
 
   /** Builds the `ActionResult`. The script's whole output tree must be in the store. */
   async resultOf(
-    wanted: Wanted,
-    { exitCode, left, work, logTail = '', metadata }: Ended,
-  ): Promise<Result> {
+    wanted: DeclaredOutputs,
+    { exitCode, left, work, logTail = '', metadata }: FinishedAction,
+  ): Promise<EncodedActionResult> {
     const refs: BlobRef[] = []
     const write = (text: string): string => this.#roots.text.write(text)
     const found = left === undefined ? [] : await this.#listing(left)
@@ -97,8 +96,8 @@ export class ActionResults {
       else fileLinks.push(link)
     }
     const [stdout, stderr] = await Promise.all([
-      this.#printed(entryIn(found, LEFT.stdout), refs),
-      this.#printed(entryIn(found, LEFT.stderr), refs),
+      this.#printed(entryIn(found, OUTPUT_STREAM_FILES.stdout), refs),
+      this.#printed(entryIn(found, OUTPUT_STREAM_FILES.stderr), refs),
     ])
     const bytes = encode(
       set(proto.ACTION_RESULT.outputFiles, files),
@@ -117,9 +116,9 @@ export class ActionResults {
   }
 
   /** The outputs that the script has kept, by their paths, outer ones first. */
-  async #keptOutputs(found: Tree, { outputs }: Wanted): Promise<Map<string, Entry>> {
+  async #keptOutputs(found: Tree, { outputs }: DeclaredOutputs): Promise<Map<string, Entry>> {
     const all: [string, Entry][] = []
-    for (const [at, { paths }] of placesOf(outputs).entries()) {
+    for (const [at, { paths }] of outputGroupsOf(outputs).entries()) {
       const place = entryIn(found, String(at))
       if (place?.kind !== 'dir') continue
       const listing = await this.#listing(place)
@@ -132,7 +131,7 @@ export class ActionResults {
   }
 
   /** Reassembles the outputs at their paths in the input root, to resolve symlinks between them. */
-  #unpacked(kept: ReadonlyMap<string, Entry>, { directory }: Wanted): Entry {
+  #unpacked(kept: ReadonlyMap<string, Entry>, { directory }: DeclaredOutputs): Entry {
     const top: Directory = new Map()
     for (const [output, entry] of kept) {
       const path = [...segmentsOf(directory), ...segmentsOf(output)]
@@ -212,7 +211,7 @@ export class ActionResults {
     path: string,
     entry: DirEntry,
     to: Described,
-    { hasDirectoryBlobs }: Wanted,
+    { hasDirectoryBlobs }: DeclaredOutputs,
   ): Promise<Uint8Array> {
     const children = new Map<Digest, Uint8Array>()
     const root = await this.#describe(entry, children, to)
@@ -307,8 +306,8 @@ const LINKS_MAX = 40
 
 /** Returns an absolute link target as segments under the input root, or undefined if it points elsewhere. */
 function placeIn(target: string): string[] | undefined {
-  return `${target}/`.startsWith(`${WORK}/`)
-    ? resolved(target.slice(WORK.length).split('/'))
+  return `${target}/`.startsWith(`${INPUT_ROOT_PATH}/`)
+    ? resolved(target.slice(INPUT_ROOT_PATH.length).split('/'))
     : undefined
 }
 

@@ -1,18 +1,18 @@
 /** The shell script by which an action of the Remote Execution API runs on a worker. */
 import { OVERLAID_VARIABLE } from '../../wire/jobs/remote-action.ts'
-import type { Place } from './working-tree.ts'
+import type { OutputGroup } from './working-tree.ts'
 
 /** Maximum bytes of each output stream that are copied to the log. The result has all of them. */
 const PRINTED_BYTES_MAX = 1024 * 1024
 
 /** Names of the files in the script's output that hold the action's stdout and stderr. */
-export const LEFT = { stdout: 'stdout', stderr: 'stderr' } as const
+export const OUTPUT_STREAM_FILES = { stdout: 'stdout', stderr: 'stderr' } as const
 
 /** The input root of the action while it runs. */
-export const WORK = '/build/out/work'
+export const INPUT_ROOT_PATH = '/build/out/work'
 
 /** Returns the script's arguments for the outputs: per group, `copy:DIRECTORY` or `move:DIRECTORY` and its paths. */
-export const outputWords = (places: readonly Place[]): string[] =>
+export const outputArguments = (places: readonly OutputGroup[]): string[] =>
   places.flatMap(({ parent, paths, isCopied }) => [
     `${isCopied ? 'copy' : 'move'}:${parent}`,
     ...paths.map((path) => `./${path || '.'}`),
@@ -33,10 +33,10 @@ export const ACTION_SCRIPT = `top=\${out%/*}
 cd "$top/work/$1" || exit 125
 count=$2
 shift 2
-(shift "$count" && exec env -i -- "$@") >"$out/${LEFT.stdout}" 2>"$out/${LEFT.stderr}" </dev/null
+(shift "$count" && exec env -i -- "$@") >"$out/${OUTPUT_STREAM_FILES.stdout}" 2>"$out/${OUTPUT_STREAM_FILES.stderr}" </dev/null
 code=$?
-[ ! -s "$out/${LEFT.stdout}" ] || head -c ${PRINTED_BYTES_MAX} "$out/${LEFT.stdout}"
-[ ! -s "$out/${LEFT.stderr}" ] || head -c ${PRINTED_BYTES_MAX} "$out/${LEFT.stderr}" >&2
+[ ! -s "$out/${OUTPUT_STREAM_FILES.stdout}" ] || head -c ${PRINTED_BYTES_MAX} "$out/${OUTPUT_STREAM_FILES.stdout}"
+[ ! -s "$out/${OUTPUT_STREAM_FILES.stderr}" ] || head -c ${PRINTED_BYTES_MAX} "$out/${OUTPUT_STREAM_FILES.stderr}" >&2
 copy() { cp -RPp "$@" "$out/$at" || exit 125; }
 move() {
   mv -f "$@" "$out/$at" 2>/dev/null || for one; do

@@ -7,14 +7,14 @@ import type { BlobStore } from '../../store/blob-store.ts'
 import type { Uploads } from '../../store/uploads.ts'
 import { openVerified } from '../../store/verified-blob.ts'
 import { EMPTY_DIGEST, type BlobRef, type Digest } from '../../wire/core/digest.ts'
-import { lazily, around, encode, Message, set } from '../grpc/protobuf.ts'
+import { lazily, encodeWithoutCopy, encode, Message, set } from '../grpc/protobuf.ts'
 import type { Call, Method } from '../grpc/server.ts'
 import { GrpcError, grpcErrorOf, STATUS } from '../grpc/status.ts'
 import { requestOf, unary } from '../grpc/unary.ts'
 import { CompressedBlobs } from './compressed-blobs.ts'
 import { API, digestMessage, INSTANCE, refOf, withSha256 } from './messages.ts'
 import { blobToRead } from './resource-name.ts'
-import { DIRECTORY_BYTES_MAX, missingOf } from './stored-blobs.ts'
+import { DIRECTORY_BYTES_MAX, findMissingBlobs } from './stored-blobs.ts'
 import { queryWrite, write } from './stream-uploads.ts'
 import * as proto from './fields.ts'
 
@@ -99,16 +99,21 @@ async function findMissing(blobs: ClientBlobs, request: Message): Promise<Uint8A
     .get(lazily(proto.FIND_MISSING_BLOBS_REQUEST.blobDigests))
     .map(refOf)
     .toArray()
-  const absent = await absentOf(blobs, refs)
+  const absent = await findUnavailableBlobs(blobs, refs)
   return encode(
     set(proto.FIND_MISSING_BLOBS_RESPONSE.missingBlobDigests, absent.map(digestMessage)),
   )
 }
 
 /** Returns the blobs that are neither in the store nor available from `gather`. */
-export async function absentOf(blobs: ReadBlobs, refs: readonly BlobRef[]): Promise<BlobRef[]> {
-  const absent = await missingOf(blobs.store, refs)
-  return absent.length > 0 && (await blobs.gather(absent)) ? missingOf(blobs.store, absent) : absent
+export async function findUnavailableBlobs(
+  blobs: ReadBlobs,
+  refs: readonly BlobRef[],
+): Promise<BlobRef[]> {
+  const absent = await findMissingBlobs(blobs.store, refs)
+  return absent.length > 0 && (await blobs.gather(absent))
+    ? findMissingBlobs(blobs.store, absent)
+    : absent
 }
 
 const statusMessage = (error: unknown): Uint8Array => {
@@ -311,5 +316,5 @@ async function* read(packingOf: PackingOf, call: Call): AsyncGenerator<readonly 
     : bytes
   for await (const piece of pieces)
     for (let at = 0; at < piece.byteLength; at += PIECE_BYTES_MAX)
-      yield around(proto.READ_RESPONSE.data, piece.subarray(at, at + PIECE_BYTES_MAX))
+      yield encodeWithoutCopy(proto.READ_RESPONSE.data, piece.subarray(at, at + PIECE_BYTES_MAX))
 }

@@ -56,7 +56,6 @@ export interface DownloadDeps {
   readonly store: Pick<BlobStore, 'sizeOf' | 'putFile'>
   /** Downloads one of the URLs to `path`. Returns an error message if all fail. */
   fetch(urls: readonly string[], path: string, signal: AbortSignal): Promise<string | undefined>
-  /** Downloads entries into the store. */
   obtainAll(entries: readonly Entry[], signal: AbortSignal): Promise<void>
   readonly clientOf: (call: Call) => { readonly requests: Requests; readonly isRemote: boolean }
 }

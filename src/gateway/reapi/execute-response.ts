@@ -7,14 +7,14 @@ import { parseCid, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import { entryIn, type Entry, type Tree } from '../../wire/core/tree.ts'
 import { encode, set } from '../grpc/protobuf.ts'
 import { GrpcError, grpcErrorOf, STATUS } from '../grpc/status.ts'
-import type { ActionResults, Ended, Wanted } from './action-result.ts'
+import type { ActionResults, FinishedAction, DeclaredOutputs } from './action-result.ts'
 import type { Blobs } from './blob-methods.ts'
 import { metadataOf } from './executed-metadata.ts'
 import { MissingBlobs, type InputRoots } from './input-roots.ts'
-import type { Ending } from '../../jobs/port.ts'
-import type { Result } from './known-results.ts'
+import type { JobOutcome } from '../../jobs/port.ts'
+import type { EncodedActionResult } from './local-result-cache.ts'
 import { anyMessage } from './messages.ts'
-import { asProperties } from './platform.ts'
+import { rewordForPlatform } from './platform.ts'
 import * as proto from './fields.ts'
 
 /** Timeout and retry interval for fetching the outputs of a failed action. */
@@ -35,14 +35,13 @@ interface Deps extends ResponseDeps {
 }
 
 interface Finished {
-  readonly action: Wanted
-  readonly ending: Ending
-  /** The name of the operation. */
+  readonly action: DeclaredOutputs
+  readonly ending: JobOutcome
   readonly name: string
   readonly queuedMs: number
 }
 
-interface Outcome extends Omit<Ended, 'metadata'> {
+interface Outcome extends Omit<FinishedAction, 'metadata'> {
   readonly status?: number
   readonly message?: string
 }
@@ -52,7 +51,7 @@ export async function responseOf(
   deps: Deps,
   { action, ending, name, queuedMs }: Finished,
   signal: AbortSignal,
-): Promise<{ readonly bytes: Uint8Array; readonly result: Result }> {
+): Promise<{ readonly bytes: Uint8Array; readonly result: EncodedActionResult }> {
   const { outputs, failure, attempt } = ending
   // Avoid CANCELLED, after which a client would restart the action.
   if (outputs === undefined && failure === undefined)
@@ -98,7 +97,7 @@ async function failed(
   const out = entryIn(kept, 'out')
   const left = out?.kind === 'dir' ? out : undefined
   if (code !== 'MESH0401') {
-    const message = `${code}: ${asProperties(failure.message)}; see: mesh why ${job}`
+    const message = `${code}: ${rewordForPlatform(failure.message)}; see: mesh why ${job}`
     return { left, logTail, work: entryIn(kept, 'work'), status: statusOf(failure), message }
   }
   if (left !== undefined) return { left }

@@ -1,11 +1,11 @@
 /** Encodes where and when an action ran as `ExecutedActionMetadata`, from which clients report durations. */
 import { encode, set } from '../grpc/protobuf.ts'
-import type { Ending } from '../../jobs/port.ts'
+import type { JobOutcome } from '../../jobs/port.ts'
 import * as proto from './fields.ts'
 
 export function metadataOf(
   queuedMs: number,
-  { node, attempt }: Pick<Ending, 'node' | 'attempt'>,
+  { node, attempt }: Pick<JobOutcome, 'node' | 'attempt'>,
 ): Uint8Array {
   if (attempt === undefined) return encode()
   const startedMs = Date.parse(attempt.startedAt)

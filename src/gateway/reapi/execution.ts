@@ -13,8 +13,8 @@ import { orAborted } from '../../base/or-aborted.ts'
 import { randomId, type Random } from '../../base/random.ts'
 import { PRIORITY_DEFAULT, RequestView } from '../../wire/api/api.ts'
 import { JobQueue } from '../../jobs/job-queue.ts'
-import { cancelJob, type Ending, type Job } from '../../jobs/port.ts'
-import { answered } from '../../wire/work/api-answer.ts'
+import { cancelJob, type JobOutcome, type Job } from '../../jobs/port.ts'
+import { parseApiResponse } from '../../wire/work/api-response.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import { GraphJson } from '../../wire/jobs/derivation.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
@@ -26,12 +26,12 @@ import type { Requests } from '../requests.ts'
 import { actionOf, derivationOf, type ActionDerivation } from './action-derivation.ts'
 import { ActionImages } from './action-images.ts'
 import { ActionResults } from './action-result.ts'
-import { BYTES_AS_LATIN, UNICODE, type ClientText } from './client-text.ts'
+import { BYTES_AS_LATIN, UNICODE, type ClientEncoding } from './client-encoding.ts'
 import { errorResponse, responseOf, type ResponseDeps } from './execute-response.ts'
 import { InputRoots, MissingBlobs } from './input-roots.ts'
 import { Invocations, type Connection, type Invocation } from './invocations.ts'
 import { portOf, ROOT_PATIENCE } from './job-port.ts'
-import { KnownResults, type Result } from './known-results.ts'
+import { LocalResultCache, type EncodedActionResult } from './local-result-cache.ts'
 import { anyMessage, API, digestMessage, INSTANCE, refOf } from './messages.ts'
 import { callerOf, type Caller } from './request-metadata.ts'
 import { originOf, type ExecutedResults } from '../cache/executed-results.ts'
@@ -52,7 +52,6 @@ const ENDED_MAX = 1_000
 export interface ExecutionDeps extends ResponseDeps {
   readonly random: Random
   readonly executed: Pick<ExecutedResults, 'add' | 'find'>
-  /** The id of this node, if it is an endpoint. */
   readonly endpointId: string | undefined
   /** Shares watcher counts between endpoints, since a client may reattach to its operation at another one. */
   readonly watchers: {
@@ -100,7 +99,7 @@ interface Operation {
 
 interface Finished {
   readonly action: ActionDerivation
-  readonly ending: Ending
+  readonly ending: JobOutcome
   readonly queuedMs: number
   /** Whether this node derived the job from the action. Any user can submit a derivation that claims an action. */
   readonly isDerivedHere: boolean
@@ -108,15 +107,15 @@ interface Finished {
 
 /** The converters for clients of one text encoding. */
 interface Speaker {
-  readonly text: ClientText
+  readonly text: ClientEncoding
   readonly roots: InputRoots
   readonly results: ActionResults
 }
 
 export class Executions {
   readonly #deps: ExecutionDeps
-  readonly #speakers: ReadonlyMap<ClientText, Speaker>
-  readonly known: KnownResults
+  readonly #speakers: ReadonlyMap<ClientEncoding, Speaker>
+  readonly known: LocalResultCache
   readonly #invocations: Invocations
   readonly #images = new ActionImages()
   readonly #operations = new Map<string, Operation>()
@@ -131,7 +130,7 @@ export class Executions {
         return [text, { text, roots, results: new ActionResults(deps.store, roots) }]
       }),
     )
-    this.known = new KnownResults(deps)
+    this.known = new LocalResultCache(deps)
     this.#invocations = new Invocations(deps)
     deps.watchers.share((name) => this.#operations.get(name)?.watchers ?? 0)
   }
@@ -200,13 +199,13 @@ export class Executions {
     const answer = await requests.ask(`${path}/graph${query}`)
     // Report other errors as NOT_FOUND too: the client then resubmits, which waits for an unreachable root.
     const isUnknown = known === undefined && ![200, 403].includes(answer.status)
-    const graph = isUnknown ? undefined : parseWith(GraphJson, answered(answer), 'graph')
+    const graph = isUnknown ? undefined : parseWith(GraphJson, parseApiResponse(answer), 'graph')
     const derivation = graph?.derivations.find((one) => job === undefined || one.name === job)
     const ref = derivation && actionOf(derivation)
     if (derivation === undefined || ref === undefined)
       throw new GrpcError(STATUS.notFound, `there is no operation ${JSON.stringify(name)}`)
     if (known !== undefined) return known
-    const request = parseWith(RequestView, answered(await requests.ask(path)), 'request')
+    const request = parseWith(RequestView, parseApiResponse(await requests.ask(path)), 'request')
     const caller = callerOf(headers)
     const isShared =
       request.isOpen === true && request.user === user && request.name === caller.invocation
@@ -317,7 +316,8 @@ export class Executions {
     const { user, abort } = await this.find(name, client)
     const { id, job } = placeOf(name)
     if (user === client.user) abort.abort(new MeshError('MESH0304', 'the client has cancelled it'))
-    else if (job === undefined) answered(await client.requests.cancel(encodeURIComponent(id)))
+    else if (job === undefined)
+      parseApiResponse(await client.requests.cancel(encodeURIComponent(id)))
     else await cancelJob(portOf(client.requests), id, job)
   }
 
@@ -412,7 +412,7 @@ export class Executions {
   async #remember(
     { action, user, cache, speaker: { text } }: Operation,
     { action: derived, ending, isDerivedHere }: Finished,
-    built: Result,
+    built: EncodedActionResult,
   ): Promise<void> {
     const { derivation, isCacheable } = derived
     const output = ending.outputs?.['out']

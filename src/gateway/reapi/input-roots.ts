@@ -14,9 +14,9 @@ import {
   type TreeEntry,
 } from '../../wire/core/tree.ts'
 import { Message } from '../grpc/protobuf.ts'
-import { UNICODE, type ClientText } from './client-text.ts'
+import { UNICODE, type ClientEncoding } from './client-encoding.ts'
 import { refOf } from './messages.ts'
-import { DIRECTORY_BYTES_MAX, missingOf, readStored } from './stored-blobs.ts'
+import { DIRECTORY_BYTES_MAX, findMissingBlobs, readStored } from './stored-blobs.ts'
 import { checkNodeProperties } from './node-properties.ts'
 import * as proto from './fields.ts'
 
@@ -60,8 +60,7 @@ interface Made {
 
 export class InputRoots {
   readonly #store: BlobStore
-  /** The text encoding of the clients that send these directories. */
-  readonly text: ClientText
+  readonly text: ClientEncoding
   readonly #known = new BoundedMap<Digest, Promise<Made>>(KNOWN_MAX)
 
   constructor(store: BlobStore, text = UNICODE) {
@@ -138,7 +137,7 @@ export class InputRoots {
       return { name, entry: { kind: 'symlink', target } }
     })
     const blobs = files.flatMap(({ entry }) => blobOf(entry) ?? [])
-    for (const { digest, size } of await missingOf(this.#store, blobs))
+    for (const { digest, size } of await findMissingBlobs(this.#store, blobs))
       missing.push({ digest, size })
     if (files.some(({ entry }) => entry.kind === 'file' && entry.digest === EMPTY_DIGEST))
       await this.#putEmpty()

@@ -4,8 +4,8 @@
  */
 import type { Clock, Timer } from '../../base/clock.ts'
 import { randomId, type Random } from '../../base/random.ts'
-import { JobQueue, type Group, type QueueOptions } from '../../jobs/job-queue.ts'
-import type { Ending } from '../../jobs/port.ts'
+import { JobQueue, type BuildGroup, type QueueOptions } from '../../jobs/job-queue.ts'
+import type { JobOutcome } from '../../jobs/port.ts'
 import {
   REPORT_SLOWEST_MAX,
   REPORT_TEXT_MAX,
@@ -64,10 +64,10 @@ export class Invocations {
   }
 }
 
-export class Invocation implements Group {
+export class Invocation implements BuildGroup {
   readonly #deps: Deps
   readonly title: string
-  readonly share: Group['share']
+  readonly share: BuildGroup['share']
   readonly #onEnd: () => void
   /** One queue per combination of priority and `replacesCached`, which are fixed for a request. */
   readonly #queues = new Map<string, JobQueue>()
@@ -142,7 +142,7 @@ export class Invocation implements Group {
     this.#report.counts.localHit += 1
   }
 
-  count(label: string, { cached, node, outputs, failure, attempt }: Ending): void {
+  count(label: string, { cached, node, outputs, failure, attempt }: JobOutcome): void {
     const report = this.#report
     const file = label.slice(0, REPORT_TEXT_MAX).toWellFormed()
     if (failure !== undefined) {

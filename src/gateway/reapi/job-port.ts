@@ -1,7 +1,7 @@
 /** Connects the job queue to this node's API, with the credentials of one gRPC call. */
 import type { JobPort } from '../../jobs/port.ts'
-import type { RootPatience } from '../../jobs/root-deadline.ts'
-import { answered } from '../../wire/work/api-answer.ts'
+import type { RootWaitPolicy } from '../../jobs/root-deadline.ts'
+import { parseApiResponse } from '../../wire/work/api-response.ts'
 import { RequestView } from '../../wire/api/api.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import { GrpcError, STATUS } from '../grpc/status.ts'
@@ -9,7 +9,7 @@ import { eventsOf, type Requests } from '../requests.ts'
 
 const ROOT_MS = 5 * 60_000
 
-export const ROOT_PATIENCE: RootPatience = {
+export const ROOT_PATIENCE: RootWaitPolicy = {
   waitMs: () => ROOT_MS,
   error: () =>
     new GrpcError(
@@ -21,14 +21,18 @@ export const ROOT_PATIENCE: RootPatience = {
 export const portOf = (requests: Requests): JobPort => ({
   async submit(id, part) {
     if (part.partOf !== undefined)
-      return parseWith(RequestView, answered(await requests.submitPart(id, part)), 'request')
+      return parseWith(
+        RequestView,
+        parseApiResponse(await requests.submitPart(id, part)),
+        'request',
+      )
     await requests.submit(id, part)
     return { id, accepted: 'owned' }
   },
   cancel: (id) => requests.cancel(id),
-  get: async (path) => answered(await requests.ask(path)),
+  get: async (path) => parseApiResponse(await requests.ask(path)),
   post: async (path, body) =>
-    answered(await requests.ask(path, body === undefined ? '' : JSON.stringify(body))),
+    parseApiResponse(await requests.ask(path, body === undefined ? '' : JSON.stringify(body))),
   events: (id, signal, isBrief) => eventsOf(requests.events(id, signal, isBrief)),
   direct: requests.direct,
 })

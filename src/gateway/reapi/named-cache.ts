@@ -2,10 +2,10 @@
 import type { BlobStore } from '../../store/blob-store.ts'
 import { checkDigest } from '../../store/check-digest.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import { casKey, counted, outputsOf } from '../cache/bazel-results.ts'
+import { casKey, countFailedWrite, outputsOf } from '../cache/bazel-results.ts'
 import { checkWrite, receiveValue, type OpenCache } from '../cache/open-cache.ts'
 import type { ClientBlobs } from './blob-methods.ts'
-import type { Result } from './known-results.ts'
+import type { EncodedActionResult } from './local-result-cache.ts'
 import { readStored } from './stored-blobs.ts'
 
 interface Deps {
@@ -14,9 +14,12 @@ interface Deps {
 }
 
 /** Returns the `ActionResult` that was uploaded to the cache. Any failure is a miss. */
-export async function findResult(deps: Deps, action: Digest): Promise<Result | undefined> {
+export async function findResult(
+  deps: Deps,
+  action: Digest,
+): Promise<EncodedActionResult | undefined> {
   const { store, cache } = deps
-  const find = async (): Promise<Result | undefined> => {
+  const find = async (): Promise<EncodedActionResult | undefined> => {
     const [value] = await cache.find([`ac/${action}`], { isRead: true })
     const refs = value && (await outputsOf(deps, value.blob))
     const bytes = value && refs && (await readStored(store, value.blob))
@@ -53,7 +56,7 @@ export function blobsOfCache(deps: Deps): ClientBlobs {
         return reader
       },
       put: (source, expected) =>
-        counted(cache, async () => {
+        countFailedWrite(cache, async () => {
           checkWrite(cache, expected?.size ?? 0)
           const blob = await receiveValue(deps, source, expected?.digest)
           checkDigest(blob, expected)

@@ -7,7 +7,7 @@ import { shortened } from '../../base/shortened.ts'
 import { parseSize } from '../../base/units.ts'
 import { DEFAULT_NEEDS, type Derivation } from '../../wire/jobs/derivation.ts'
 import { Feature } from '../../wire/core/names.ts'
-import { systemNamed } from '../../wire/core/systems.ts'
+import { normalizeSystemName } from '../../wire/core/systems.ts'
 import type { Message } from '../grpc/protobuf.ts'
 import * as proto from './fields.ts'
 
@@ -18,7 +18,7 @@ const IMAGE = 'container-image'
 const KERNEL = 'kernel-image'
 
 const systemRule: Rule = (wanted, value) => {
-  const system = systemNamed(ISA[value] ?? value)
+  const system = normalizeSystemName(ISA[value] ?? value)
   return system === undefined ? undefined : { ...wanted, system }
 }
 const ISA: Readonly<Record<string, string>> = { 'arm-a64': 'aarch64', 'arm-a32': 'armv7l' }
@@ -116,7 +116,7 @@ const isReuseHint = (name: string): boolean =>
   )
 
 /** Rewrites the derivation keys in an error message in terms of platform properties. */
-export const asProperties = (message: string): string =>
+export const rewordForPlatform = (message: string): string =>
   message
     .replaceAll(/\bneeds\.(cpus|memory|disk|features)\b/g, 'the platform property $1')
     .replaceAll(/\brun\.timeout\b/g, 'the time limit of the action')
@@ -142,7 +142,7 @@ function nameIn(platform: Message | undefined, key: string): string | undefined 
 const shown = (text: string): string => JSON.stringify(shortened(text, 200))
 
 /** Returns the requirements of a platform. Throws MESH0210 for an unknown property or invalid value. */
-export function wantedBy(platform: Message | undefined, system: string): Wanted {
+export function platformRequirements(platform: Message | undefined, system: string): Wanted {
   let wanted: Wanted = { system, needs: DEFAULT_NEEDS, network: false, env: {} }
   for (const property of platform?.get(proto.PLATFORM.properties) ?? []) {
     const [name, value] = [

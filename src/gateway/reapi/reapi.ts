@@ -7,7 +7,7 @@ import { encode, Message, set } from '../grpc/protobuf.ts'
 import type { Call, Method } from '../grpc/server.ts'
 import { GrpcError, STATUS } from '../grpc/status.ts'
 import { requestOf, unary } from '../grpc/unary.ts'
-import { absentOf, BLOBS_BYTES_MAX, blobMethods, readWhole } from './blob-methods.ts'
+import { findUnavailableBlobs, BLOBS_BYTES_MAX, blobMethods, readWhole } from './blob-methods.ts'
 import { downloadMethods, type DownloadDeps } from './downloads.ts'
 import { Executions, operationMessage, type Client, type ExecutionDeps } from './execution.ts'
 import { API, INSTANCE, OPERATIONS, refOf, SHA256, withSha256 } from './messages.ts'
@@ -18,7 +18,7 @@ import { CACHE_METHODS, METHOD_RIGHTS } from './method-rights.ts'
 import type { OperationName } from '../../wire/trust/roles.ts'
 import { putResult } from '../cache/bazel-results.ts'
 import { readStored } from './stored-blobs.ts'
-import type { ClientText } from './client-text.ts'
+import type { ClientEncoding } from './client-encoding.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import * as proto from './fields.ts'
 
@@ -110,7 +110,7 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
           client === undefined
             ? []
             : await blobsNamedBy(result, (ref) => readWhole(deps, ref, call.signal))
-        if ((await absentOf(deps, refs)).length > 0)
+        if ((await findUnavailableBlobs(deps, refs)).length > 0)
           throw new GrpcError(STATUS.failedPrecondition, 'the result names blobs that are missing')
         // A view would keep the connection's whole read buffer in memory.
         const bytes = new Uint8Array(result.encoded)
@@ -196,7 +196,7 @@ async function builtResult(
     user,
   }: {
     readonly cache: OpenCache | undefined
-    readonly text: ClientText
+    readonly text: ClientEncoding
     readonly user: string | undefined
   },
 ): Promise<Uint8Array | undefined> {

@@ -2,7 +2,7 @@
 import type { IncomingHttpHeaders } from 'node:http2'
 import { DerivationName } from '../../wire/core/names.ts'
 import { Message } from '../grpc/protobuf.ts'
-import { textOf, type ClientText } from './client-text.ts'
+import { clientEncodingOf, type ClientEncoding } from './client-encoding.ts'
 import { API } from './messages.ts'
 import * as proto from './fields.ts'
 
@@ -29,7 +29,7 @@ export interface Caller {
   readonly job: string
   /** The name of the invocation's request: tool and invocation ID. Undefined if each action gets its own request. */
   readonly invocation: string | undefined
-  readonly text: ClientText
+  readonly text: ClientEncoding
   /** Whether output directories must exist before the action runs, as Bazel's rules expect. */
   readonly makesDirectories: boolean
   /** Whether the client cancels explicitly, as the BuildBox tools do. Other clients just disconnect. */
@@ -38,7 +38,7 @@ export interface Caller {
 
 export function callerOf(headers: IncomingHttpHeaders): Caller {
   const { tool, version, mnemonic, target, invocation } = metadataIn(headers)
-  const writing = textOf({ tool, version })
+  const writing = clientEncodingOf({ tool, version })
   const kind = DerivationName.safeParse(mnemonic).data
   const derivation = kind ?? 'action'
   const label = writing.read(target)

@@ -3,7 +3,6 @@ import { nextTurn } from '../../io/async/map-limited.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { EMPTY_DIGEST, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 
-/** Maximum size of a directory listing. */
 export const DIRECTORY_BYTES_MAX = 16 * 1024 * 1024
 /** Lookup batch size, small enough that the index records are still cached when the sizes are compared. */
 const ASKED_AT_ONCE = 256
@@ -16,7 +15,7 @@ export async function isStored(
 }
 
 /** Returns the distinct blobs that the store lacks. Marks the others as used, which delays their eviction. */
-export async function missingOf(
+export async function findMissingBlobs(
   store: Pick<BlobStore, 'sizeOf' | 'missing'>,
   refs: readonly BlobRef[],
 ): Promise<BlobRef[]> {

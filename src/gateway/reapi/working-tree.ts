@@ -17,7 +17,7 @@ export function segmentsOf(path: string): string[] {
 }
 
 /** A group of outputs with the same parent directory, which the action script collects together. */
-export interface Place {
+export interface OutputGroup {
   /** The parent directory, relative to the working directory; empty for the working directory itself. */
   readonly parent: string
   /** Output paths, relative to the working directory. The empty path gets a group of its own. */
@@ -27,17 +27,19 @@ export interface Place {
 }
 
 /** Groups outputs by parent. Groups are stored by index, so a result has two levels however deep its outputs are. */
-export function placesOf(outputs: readonly string[]): Place[] {
+export function outputGroupsOf(outputs: readonly string[]): OutputGroup[] {
   const all = new Set(outputs.map((output) => segmentsOf(output).join('/')))
   const hasWhole = all.delete('')
   const parentOf = (path: string): string => path.slice(0, Math.max(0, path.lastIndexOf('/')))
   const isInside = (parent: string): boolean =>
     parent !== '' && (all.has(parent) || isInside(parentOf(parent)))
-  const places = [...Map.groupBy([...all].toSorted(), parentOf)].map(([parent, paths]): Place => ({
-    parent,
-    paths,
-    isCopied: isInside(parent),
-  }))
+  const places = [...Map.groupBy([...all].toSorted(), parentOf)].map(
+    ([parent, paths]): OutputGroup => ({
+      parent,
+      paths,
+      isCopied: isInside(parent),
+    }),
+  )
   return hasWhole ? [...places, { parent: '', paths: [''], isCopied: true }] : places
 }
 
@@ -64,7 +66,10 @@ export async function workingTree(
     addPlace(places, [...working, ...segmentsOf(path)]).set('', new Map())
   for (const output of outputs) addPlace(places, [...working, ...segmentsOf(output)])
   const empty = await roots.put([])
-  const kept = placesOf(outputs).map((_, at): TreeEntry => ({ name: String(at), entry: empty }))
+  const kept = outputGroupsOf(outputs).map((_, at): TreeEntry => ({
+    name: String(at),
+    entry: empty,
+  }))
   return roots.put([
     { name: 'out', entry: await roots.put(kept) },
     { name: 'work', entry: await layOut(roots, inputs, places) },

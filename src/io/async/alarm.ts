@@ -14,7 +14,6 @@ export class Alarm {
     for (const wake of this.#sleepers) wake()
   }
 
-  /** Calls the listener at each ring. */
   onRing(listener: () => void): Disposable {
     this.#sleepers.add(listener)
     return { [Symbol.dispose]: () => this.#sleepers.delete(listener) }

@@ -18,11 +18,13 @@ export async function collectBytes(
       )
     pieces.push(piece)
   }
-  return joined(pieces, size)
+  return concatBytes(pieces, size)
 }
 
-/** Concatenates pieces into a new, unpooled array of `sizeBytes`. */
-export function joined(pieces: readonly Uint8Array[], sizeBytes: number): Uint8Array<ArrayBuffer> {
+export function concatBytes(
+  pieces: readonly Uint8Array[],
+  sizeBytes: number,
+): Uint8Array<ArrayBuffer> {
   const bytes = new Uint8Array(sizeBytes)
   let at = 0
   for (const piece of pieces) {

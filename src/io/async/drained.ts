@@ -14,7 +14,7 @@ export function drained(stream: Writable): Promise<void> {
 }
 
 /** Writes bytes and resolves once they are flushed. Rejects if the stream closes. */
-export function sent(stream: Writable, bytes: Uint8Array): Promise<void> {
+export function writeAndFlush(stream: Writable, bytes: Uint8Array): Promise<void> {
   return new Promise((resolve, reject) => {
     const onClose = (): void => reject(new Error('the reader left'))
     if (stream.destroyed) onClose()

@@ -18,7 +18,7 @@ export async function diskSpace(path: string): Promise<DiskSpace> {
 }
 
 /** Synchronous `diskSpace`, which is cheaper for frequent callers. */
-export const diskSpaceNow = (path: string): DiskSpace => spaceOf(statfsSync(path))
+export const diskSpaceSync = (path: string): DiskSpace => spaceOf(statfsSync(path))
 
 /**
  * `frsize` is missing in older versions of Node, and 0 on some file systems: blocks are then counted in units of

@@ -5,7 +5,7 @@ import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { decodeObject } from '../../wire/codec/cbor.ts'
 import { openFile } from './file-io.ts'
 import { makeDirectories } from './make-directories.ts'
-import { replaceFileLater } from './replace-file.ts'
+import { replaceFileAsync } from './replace-file.ts'
 
 /** Creates a private directory if needed. Throws MESH0104 if other users can access it. */
 export async function openPrivateDirectory(path: string): Promise<void> {
@@ -56,7 +56,7 @@ export const writePrivate = (
   directory: string,
   name: string,
   bytes: Uint8Array | string,
-): Promise<void> => replaceFileLater(join(directory, name), bytes, 0o600)
+): Promise<void> => replaceFileAsync(join(directory, name), bytes, 0o600)
 
 function refuseOthers(path: string, { mode }: { readonly mode: number }, right: string): void {
   if ((mode & 0o077) === 0) return

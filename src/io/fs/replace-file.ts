@@ -16,7 +16,7 @@ export function replaceFile(path: string, text: string): void {
 }
 
 /** Like `replaceFile`, but syncs asynchronously. Callers must serialize calls for the same path. */
-export async function replaceFileLater(
+export async function replaceFileAsync(
   path: string,
   content: Uint8Array | string,
   mode = 0o644,

@@ -1,17 +1,17 @@
 /** Authorization for the routes that a node serves itself. The node's own Unix user may use all of them. */
 import { MeshError } from '../../base/errors.ts'
-import { may } from '../../wire/trust/roles.ts'
+import { hasPermission } from '../../wire/trust/roles.ts'
 import { ROUTES } from '../routes/route-table.ts'
 import type { Permission } from '../routes/route.ts'
-import { denied } from '../trust/denied.ts'
+import { permissionDeniedError } from '../trust/denied.ts'
 import type { Principal } from '../trust/principals.ts'
 
 /** The pattern of the routes that a node forwards to the coordinator, which checks their permissions. */
-export const FORWARDED = '/api/*'
+export const FORWARDED_ROUTE_PATTERN = '/api/*'
 
 /** Looks up a route by its pattern in Fastify's syntax. Throws MESH0001 if the route table lacks it. */
 export function permissionOf(method: string, pattern: string): Permission {
-  if (pattern === FORWARDED) return 'nothing'
+  if (pattern === FORWARDED_ROUTE_PATTERN) return 'nothing'
   const name = `${method} ${pattern.replaceAll(/:(\w+)/g, '{$1}').replace('*', '{file}')}`
   const route = ROUTES.get(name)
   if (route === undefined) throw new MeshError('MESH0001', `the route table has no ${name}`)
@@ -36,7 +36,7 @@ export function checkAccess(
   if (rule === 'nothing' || rule === 'public' || rule === 'machine') return
   // Only the coordinator knows who submitted a request, so it checks these permissions.
   if (rule === 'read' || rule === 'steer') return
-  if (!may(principal.roles, rule)) throw denied(principal, rule)
+  if (!hasPermission(principal.roles, rule)) throw permissionDeniedError(principal, rule)
   if (rule === 'writeBlobs' && !node.isStore)
     throw new MeshError('MESH0603', `${node.name} keeps no blobs for others`, {
       hints: ['name a node with the role store: mesh --node https://HOST:PORT', 'see: mesh nodes'],

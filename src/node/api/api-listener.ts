@@ -14,11 +14,11 @@ import { subjectOfRequest } from '../../wire/work/journal-records.ts'
 import type { Status } from '../../wire/api/api.ts'
 import type { MirrorView } from '../../wire/blobs/mirrors.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
-import { answered } from '../../wire/work/api-answer.ts'
-import { ObjectsTaken, type NewObjects } from '../../wire/jobs/store-objects.ts'
-import { PassOrder } from '../../wire/api/members.ts'
+import { parseApiResponse } from '../../wire/work/api-response.ts'
+import { NewObjectsResponse, type NewObjects } from '../../wire/jobs/store-objects.ts'
+import { CreatePassRequest } from '../../wire/api/members.ts'
 import { PASS_PREFIX, subjectOfCall } from '../../wire/trust/proof.ts'
-import { may } from '../../wire/trust/roles.ts'
+import { hasPermission } from '../../wire/trust/roles.ts'
 import type { Coordinator } from '../coordinator/calls/coordinator.ts'
 import type { Blobs } from '../blobs/blobs.ts'
 import type { BucketSaver } from '../bucket/bucket-saver.ts'
@@ -27,28 +27,28 @@ import type { Config } from '../config/config.ts'
 import { mirrorViews } from '../blobs/mirrors.ts'
 import { testMirrors } from '../blobs/test-mirror.ts'
 import { diskSpace } from '../../io/fs/disk-space.ts'
-import { denied } from '../trust/denied.ts'
+import { permissionDeniedError } from '../trust/denied.ts'
 import type { LocalCoordinator } from '../coordinator/local-coordinator.ts'
-import type { Caller, Principals, Purpose } from '../trust/principals.ts'
+import type { Caller, Principals, ProofPurpose } from '../trust/principals.ts'
 import type { NodeWorker } from '../worker/node-worker.ts'
 import { checkAccess } from './api-access.ts'
 import { queryCoordinator } from '../coordinator/calls/query-coordinator.ts'
-import type { ApiBackend, Incoming } from './http-server.ts'
+import type { ApiBackend, IncomingApiRequest } from './http-server.ts'
 import type { Logs } from '../logs/logs.ts'
-import { Live } from './live/live.ts'
+import { LiveQueries } from './live/live.ts'
 import { pinsOf, storageOf } from './storage.ts'
-import type { Sessions } from './web/sessions.ts'
+import type { BrowserSessions } from './web/sessions.ts'
 import { openShell } from './shell.ts'
 import { statusOf } from './status.ts'
 import { requestFrom } from './submission.ts'
-import { memberOf } from '../../scheduler/state/crowding.ts'
+import { memberOf } from '../../scheduler/state/admission-limits.ts'
 import type { WebAccess } from './web/access.ts'
-import { SEE_SPACE } from '../../views/problems.ts'
-import type { StoreRoom } from '../worker/store-room.ts'
-import { Bodies } from './bodies.ts'
+import { DISK_SPACE_HINT } from '../../views/problems.ts'
+import type { StoreSpaceMonitor } from '../worker/store-space-monitor.ts'
+import { RequestBodyLimiter } from './request-body-limiter.ts'
 import type { DirectJobs } from '../direct/direct-jobs.ts'
 
-export interface ApiParts extends HitDeps {
+export interface ApiBackendDeps extends HitDeps {
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
@@ -68,12 +68,12 @@ export interface ApiParts extends HitDeps {
   readonly logs: Logs
   readonly direct: DirectJobs
   readonly worker: NodeWorker | undefined
-  readonly room: Pick<StoreRoom, 'now'>
+  readonly room: Pick<StoreSpaceMonitor, 'now'>
   readonly principals: Principals
   /** Renews this node's certificate if it expires within `neededMs`. */
   readonly renew: (neededMs: number) => Promise<void>
   readonly web: WebAccess
-  readonly sessions: Sessions
+  readonly sessions: BrowserSessions
   /** Streams a backup; undefined except at a root. */
   readonly backup: (() => AsyncIterable<Uint8Array>) | undefined
   /** The current URL of the HTTP server, empty if there is none. */
@@ -84,12 +84,16 @@ export interface ApiParts extends HitDeps {
   readonly signal: AbortSignal
 }
 
-export function apiBackendOf(parts: ApiParts): ApiBackend {
+export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
   const { clock, random, log, config, coordinator, store, blobs, worker, principals } = parts
   const { web, self, signal: lifetime } = parts
-  const bodies = new Bodies()
+  const bodies = new RequestBodyLimiter()
   const ending = (signal: AbortSignal): AbortSignal => AbortSignal.any([signal, lifetime])
-  const askerOf = ({ request, by }: Incoming, subject: Digest, purpose: Purpose): Caller => {
+  const askerOf = (
+    { request, by }: IncomingApiRequest,
+    subject: Digest,
+    purpose: ProofPurpose,
+  ): Caller => {
     switch (by) {
       case 'own':
         return { principal: principals.local }
@@ -116,7 +120,7 @@ export function apiBackendOf(parts: ApiParts): ApiBackend {
       machineProblems: [
         ...(worker?.problems ?? []),
         ...parts.listenerProblems(),
-        ...(parts.room.now.state === 'full' ? [`${parts.room.now.note}: ${SEE_SPACE}`] : []),
+        ...(parts.room.now.state === 'full' ? [`${parts.room.now.note}: ${DISK_SPACE_HINT}`] : []),
       ],
     })
   const mirrors = (): MirrorView[] => mirrorViews(blobs, clock)
@@ -134,14 +138,14 @@ export function apiBackendOf(parts: ApiParts): ApiBackend {
     ['/api/storage', () => storageOf(storage)],
     ['/api/pins', () => pinsOf(storage)],
   ])
-  const live = new Live({
+  const live = new LiveQueries({
     clock,
     questionsOf: (by) => ({
       async ask(path) {
         const answer = own.get(path)
         if (answer === undefined) return await queryCoordinator({ coordinator, by }, path)
         const principal = principalOf(by)
-        if (!may(principal.roles, 'look')) throw denied(principal, 'look')
+        if (!hasPermission(principal.roles, 'look')) throw permissionDeniedError(principal, 'look')
         return await answer(by)
       },
       events: (request, signal) =>
@@ -151,12 +155,12 @@ export function apiBackendOf(parts: ApiParts): ApiBackend {
   const accept = async (
     id: string,
     body: unknown,
-    from: Incoming,
+    from: IncomingApiRequest,
   ): Promise<{ readonly by: Caller; readonly shown: string | undefined }> => {
     const draft = requestFrom(id, body, { entry: self(), user: '', wallMs: clock.wallMs() })
     const by = askerOf(from, subjectOfRequest(draft), 'submission')
     const principal = principalOf(by)
-    if (!may(principal.roles, 'submit')) throw denied(principal, 'submit')
+    if (!hasPermission(principal.roles, 'submit')) throw permissionDeniedError(principal, 'submit')
     return {
       by,
       shown: await coordinator.submit(
@@ -232,7 +236,7 @@ export function apiBackendOf(parts: ApiParts): ApiBackend {
       }
     },
     async pass(by, body) {
-      const { ttlMs } = parseWith(PassOrder, body, 'bearer token')
+      const { ttlMs } = parseWith(CreatePassRequest, body, 'bearer token')
       // The token expires with its embedded certificate. The client warns if that is earlier than requested.
       await parts
         .renew(ttlMs)
@@ -270,7 +274,11 @@ export function apiBackendOf(parts: ApiParts): ApiBackend {
       const path = '/api/object-places'
       const answer = await coordinator.answer({ verb: 'POST', path, body, by, hops: 0 })
       // A coordinator of an earlier version lacks the route, and then only this node finds the objects.
-      return parseWith(ObjectsTaken, answer.status === 404 ? {} : answered(answer), 'uploads')
+      return parseWith(
+        NewObjectsResponse,
+        answer.status === 404 ? {} : parseApiResponse(answer),
+        'uploads',
+      )
     },
     storage: {
       ...storage,

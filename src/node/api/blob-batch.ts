@@ -8,7 +8,7 @@ import { plural } from '../../base/units.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { BATCH_BYTES_MAX } from '../../wire/api/api.ts'
-import { BatchCutter, type BatchBlob } from '../../wire/blobs/blob-batch.ts'
+import { BatchParser, type BatchBlob } from '../../wire/blobs/blob-batch.ts'
 
 /** Maximum body size, with slack for older clients, which count blob headers differently. */
 const BODY_BYTES_MAX = BATCH_BYTES_MAX + 1024 * 1024
@@ -36,7 +36,7 @@ export async function storeBatch(store: Pick<BlobStore, 'put'>, body: Readable):
 
 /** Yields the blobs completed by each chunk of the body. Their bytes are only valid until the next iteration. */
 async function* blobsOf(body: AsyncIterable<unknown>): AsyncGenerator<readonly BatchBlob[]> {
-  const batch = new BatchCutter()
+  const batch = new BatchParser()
   let bodyBytes = 0
   for await (const piece of body) {
     if (!Buffer.isBuffer(piece)) continue

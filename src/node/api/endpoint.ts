@@ -11,21 +11,21 @@ import { networkOf } from '../../base/network-of.ts'
 import { TokenBuckets } from '../../base/token-bucket.ts'
 import { HttpCache } from '../../gateway/cache/http-cache.ts'
 import type { OpenCache } from '../../gateway/cache/open-cache.ts'
-import { archiveIn } from '../../gateway/nix/uploads.ts'
+import { archiveDigestOf } from '../../gateway/nix/uploads.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { OIDC_TOKEN_CHARS_MAX } from '../../wire/caches/cache-catalog.ts'
 import type { Credential } from '../../wire/caches/cache-messages.ts'
 import { BINARY_CACHE, CACHE_TOKEN_PREFIX, CacheName } from '../../wire/caches/caches.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
-import { isOfThisMachine, isPrivate } from '../blobs/gate.ts'
-import type { LateCaches } from '../caches/late-caches.ts'
+import { isLocalConnection, isSecureConnection } from '../blobs/gate.ts'
+import type { LazyCaches } from '../caches/lazy-caches.ts'
 import type { EndpointConfig } from '../config/endpoint-settings.ts'
 import { problemOf } from '../process/problem.ts'
-import { isOwnPeer } from './local-peer.ts'
+import { isPeerSameUserOrRoot } from './local-peer.ts'
 import { bearerTokenIn, type WebAccess } from './web/access.ts'
 import { pathOf } from './web/listener.ts'
 import { ExecutedResults } from '../../gateway/cache/executed-results.ts'
-import { followHosts } from './worker-hosts.ts'
+import { trackWorkerHostDigests } from './worker-hosts.ts'
 
 /** Rate limit per user and node. Over the limit, reads miss and writes are refused. */
 const REQUESTS = { perSecond: 50_000, burst: 200_000 }
@@ -35,14 +35,13 @@ const FAILURES = { perSecond: 10, burst: 200 }
 const INSTANCE_MS = 5_000
 
 /** The listener that received a request. `mayBeLocal` means that it shows no sign of a proxy or web page. */
-export type Arrival = 'own' | 'shared' | { readonly mayBeLocal: boolean }
+export type RequestTransport = 'own' | 'shared' | { readonly mayBeLocal: boolean }
 
 interface EndpointDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly store: BlobStore
-  readonly caches: LateCaches
-  /** Asks the root for its cache stamp. */
+  readonly caches: LazyCaches
   readonly askStamp: () => Promise<unknown>
   readonly web: Pick<WebAccess, 'callerOf' | 'admit'>
   /** Serves reads of the blob store and the binary caches. */
@@ -63,7 +62,7 @@ export class Endpoint {
     this.executed = new ExecutedResults({
       ...deps,
       resultsOf: (keys) => deps.caches.index.actions.resultsOf(keys),
-      hosts: followHosts(deps.clock, deps.askStamp),
+      hosts: trackWorkerHostDigests(deps.clock, deps.askStamp),
     })
     this.#http = new HttpCache(deps, this.executed)
   }
@@ -73,19 +72,26 @@ export class Endpoint {
   }
 
   /** Handles a request for `/cache/`. Never rejects. */
-  serveCache(request: IncomingMessage, response: ServerResponse, arrival: Arrival): Promise<void> {
+  serveCache(
+    request: IncomingMessage,
+    response: ServerResponse,
+    arrival: RequestTransport,
+  ): Promise<void> {
     return this.#http.serve(request, response, async (name) => {
       const credential = await this.#credentialOf(request, arrival)
       return this.open(name, credential, request.socket)
     })
   }
 
-  async #credentialOf({ headers, socket }: IncomingMessage, arrival: Arrival): Promise<Credential> {
+  async #credentialOf(
+    { headers, socket }: IncomingMessage,
+    arrival: RequestTransport,
+  ): Promise<Credential> {
     if (typeof arrival === 'object') this.checkReach(socket)
     const shown = this.credentialIn(headers)
     if (shown !== undefined) return shown
     if (typeof arrival === 'string') return { kind: 'socket', isShared: arrival === 'shared' }
-    if (arrival.mayBeLocal && this.#config === undefined && (await isOwnPeer(socket)))
+    if (arrival.mayBeLocal && this.#config === undefined && (await isPeerSameUserOrRoot(socket)))
       return { kind: 'socket', isShared: false }
     throw new MeshError('MESH0607', 'a cache needs a token, as bearer token or as password', {
       hints: ['make one: mesh token pass --cache NAME'],
@@ -95,7 +101,11 @@ export class Endpoint {
   /** Throws MESH0603 for a connection from another machine that this node does not serve. */
   checkReach(socket: Socket): void {
     const config = this.#config
-    if (config === undefined ? isOfThisMachine(socket) : config.allowsPlain || isPrivate(socket))
+    if (
+      config === undefined
+        ? isLocalConnection(socket)
+        : config.allowsPlain || isSecureConnection(socket)
+    )
       return
     throw config === undefined
       ? new MeshError(
@@ -220,7 +230,7 @@ export class Endpoint {
         hints: [`make one that only reads: mesh token pass --cache ${BINARY_CACHE}`],
       })
     // An uploaded archive's URL is a digest, which would allow reading any blob. No narinfo uses such a URL.
-    if (archiveIn(pathOf(request).replace(/^\/\w+\//, '')) !== undefined)
+    if (archiveDigestOf(pathOf(request).replace(/^\/\w+\//, '')) !== undefined)
       throw new MeshError('MESH0601', 'this token reads only the archives that a narinfo names')
   }
 

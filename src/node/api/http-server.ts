@@ -5,31 +5,31 @@ import fastify, { type FastifyReply, type FastifyRequest } from 'fastify'
 import type { Logger } from 'pino'
 import type { z } from 'zod'
 import { MeshError, hasCode } from '../../base/errors.ts'
-import { whenClientLeaves } from '../../io/async/client-left.ts'
+import { abortOnDisconnect } from '../../io/async/client-left.ts'
 import { drained } from '../../io/async/drained.ts'
-import type { ObjectsTaken, UploadReport } from '../../wire/jobs/store-objects.ts'
+import type { NewObjectsResponse, UploadReport } from '../../wire/jobs/store-objects.ts'
 import type { Requests } from '../../gateway/requests.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import {
   BATCH_CONTENT_TYPE,
-  type BatchAnswer,
+  type BatchUploadResponse,
   BlobRefs,
-  RESUMED_BYTES_MIN,
+  RESUMABLE_UPLOAD_BYTES_MIN,
   Entries,
-  PART_HEADER,
+  PARTIAL_VIEW_HEADER,
   PREFER_BRIEF,
   type Status,
 } from '../../wire/api/api.ts'
 import type { DirectPort } from '../../jobs/port.ts'
-import { DirectJob, Release } from '../../wire/api/direct-jobs.ts'
+import { DirectJob, ReleaseSlotsRequest } from '../../wire/api/direct-jobs.ts'
 import { HitQuery, type Hits } from '../../wire/jobs/cache-hits.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import type { Permission } from '../routes/route.ts'
-import { FORWARDED, permissionOf } from './api-access.ts'
+import { FORWARDED_ROUTE_PATTERN, permissionOf } from './api-access.ts'
 import { isDigest, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import { MirrorTestQuery, type MirrorTest, type MirrorView } from '../../wire/blobs/mirrors.ts'
 import type { Entry } from '../../wire/core/tree.ts'
-import { API_BODY_BYTES_MAX, type ApiAnswer } from '../../wire/work/work-messages.ts'
+import { API_BODY_BYTES_MAX, type ApiResponse } from '../../wire/work/work-messages.ts'
 import { parseLogQuery } from '../routes/log-query.ts'
 import { BACKUP_PATH } from '../../wire/trust/roots.ts'
 import type { Caller } from '../trust/principals.ts'
@@ -42,8 +42,8 @@ import { storeBatch } from './blob-batch.ts'
 import { addLocalBuildRoutes } from './local-builds.ts'
 import { addNixRoutes, type NixEndpoint } from './nix.ts'
 import { logText } from './web/log-text.ts'
-import { LOG_PAGES } from './web/pages.ts'
-import type { LocalTakers } from '../worker/local-takers.ts'
+import { LOG_PATH_PREFIX } from './web/pages.ts'
+import type { LocalBuildCpus } from '../worker/local-build-cpus.ts'
 
 export interface ApiBackend {
   readonly store: BlobStore
@@ -52,16 +52,21 @@ export interface ApiBackend {
   admit(from: Arrived): Promise<void>
   /** Returns the caller, or throws if the caller may not use `route`, a pattern such as `GET /api/pins`. */
   askerOf(
-    from: Incoming,
+    from: IncomingApiRequest,
     call: Asked & { readonly route: string; readonly needs: Permission },
   ): Caller
   /** Forwards a call to the coordinator. */
-  answer(call: { verb: 'GET' | 'POST'; path: string; body: string; by: Caller }): Promise<ApiAnswer>
+  answer(call: {
+    verb: 'GET' | 'POST'
+    path: string
+    body: string
+    by: Caller
+  }): Promise<ApiResponse>
   status(by: Caller): Promise<Status>
   /** Submits a request. Authenticates the caller itself, since the signature covers the request. */
-  submit(id: string, body: unknown, from: Incoming): Promise<ApiAnswer>
+  submit(id: string, body: unknown, from: IncomingApiRequest): Promise<ApiResponse>
   /** Like `submit`, but does not return the request's view. */
-  accept(id: string, body: unknown, from: Incoming): Promise<void>
+  accept(id: string, body: unknown, from: IncomingApiRequest): Promise<void>
   /** Returns the cache hits whose outputs this node could fetch. Throws MESH0505 if no keeper is connected. */
   hits(query: HitQuery, by: Caller, signal: AbortSignal): Promise<Hits>
   /** Returns a port that sends the user's direct jobs to the user's slots on workers. */
@@ -102,13 +107,13 @@ export interface ApiBackend {
   /** Announces blobs, including the contents of trees, to the mesh. Returns the digests that this node has. */
   announceBlobs(refs: readonly BlobRef[]): Promise<Digest[]>
   /** Reports a client's uploaded store objects to the coordinator. */
-  announce(uploads: UploadReport, by: Caller): Promise<ObjectsTaken>
+  announce(uploads: UploadReport, by: Caller): Promise<NewObjectsResponse>
   readonly storage: StorageDeps
   nix(): NixEndpoint
   /** Returns the registry of local builds that share this node's CPUs; undefined without a worker. */
-  takers(): LocalTakers | undefined
+  takers(): LocalBuildCpus | undefined
   /** Streams a backup. Throws MESH0603 unless the caller is the node's own user, and MESH0604 on a non-root node. */
-  backup(from: Incoming): AsyncIterable<Uint8Array>
+  backup(from: IncomingApiRequest): AsyncIterable<Uint8Array>
   mirrors(): MirrorView[]
   testMirrors(query: MirrorTestQuery, signal: AbortSignal): Promise<MirrorTest[]>
   readonly cas: (request: IncomingMessage, response: ServerResponse) => Promise<boolean>
@@ -116,13 +121,13 @@ export interface ApiBackend {
 
 /** `own` is the unix socket of the node's user, and `shared` the unix socket for a group. */
 export type ListenerName = 'own' | 'shared' | 'tcp'
-export interface Incoming {
+export interface IncomingApiRequest {
   readonly request: Pick<IncomingMessage, 'headers'>
   readonly by: ListenerName
 }
 
 /** An incoming request whose body has not been read. */
-interface Arrived extends Incoming {
+interface Arrived extends IncomingApiRequest {
   readonly request: IncomingMessage
 }
 
@@ -135,7 +140,11 @@ interface Asked {
 }
 
 /** Returns the request API that the Nix and Bazel gateways use on behalf of a caller. */
-export const requestsOf = (backend: ApiBackend, from: Incoming, by: Caller): Requests => ({
+export const gatewayRequestsOf = (
+  backend: ApiBackend,
+  from: IncomingApiRequest,
+  by: Caller,
+): Requests => ({
   submit: (id, submission) => backend.accept(id, submission, from),
   submitPart: (id, submission) => backend.submit(id, submission, from),
   cancel: (id) =>
@@ -227,7 +236,7 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
   addNixRoutes(
     app,
     () => backend.nix(),
-    (request) => requestsOf(backend, incoming(request), askerOf(request)),
+    (request) => gatewayRequestsOf(backend, incoming(request), askerOf(request)),
   )
   app.get('/api/mirrors', async () => backend.mirrors())
   app.post('/api/sessions', async (request) => backend.invite(askerOf(request), request.body))
@@ -238,7 +247,7 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
   app.post('/api/mirrors/test', async (request, reply) =>
     backend.testMirrors(
       parseWith(MirrorTestQuery, request.body, 'mirror test'),
-      whenClientLeaves(reply.raw),
+      abortOnDisconnect(reply.raw),
     ),
   )
   app.get('/ac/:hex', async (request, reply) => {
@@ -249,18 +258,18 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
     backend.hits(
       parseWith(HitQuery, request.body, 'cache lookup'),
       askerOf(request),
-      whenClientLeaves(reply.raw),
+      abortOnDisconnect(reply.raw),
     ),
   )
   app.post('/api/direct-jobs', async (request, reply) => {
     const job = parseWith(DirectJob, request.body, 'direct job')
     return withSmallOutputs(
       backend.store,
-      await backend.direct(askerOf(request)).run(job, whenClientLeaves(reply.raw)),
+      await backend.direct(askerOf(request)).run(job, abortOnDisconnect(reply.raw)),
     )
   })
   app.post('/api/direct-jobs/release', async (request) => {
-    const release = parseWith(Release, request.body, 'release of slots')
+    const release = parseWith(ReleaseSlotsRequest, request.body, 'release of slots')
     await backend.direct(askerOf(request)).release(release.session)
     return release
   })
@@ -273,10 +282,10 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
   )
   app.post('/api/blobs/fetch', async (request, reply) => {
     const entries = parseWith(Entries, request.body, 'entries')
-    await backend.obtainAll(entries, whenClientLeaves(reply.raw))
+    await backend.obtainAll(entries, abortOnDisconnect(reply.raw))
     return { fetched: entries.length }
   })
-  app.post('/api/blobs', async (request): Promise<z.infer<typeof BatchAnswer>> => {
+  app.post('/api/blobs', async (request): Promise<z.infer<typeof BatchUploadResponse>> => {
     const isBatch =
       request.headers['content-type']?.toLowerCase().startsWith(BATCH_CONTENT_TYPE) === true
     if (!isBatch || !(request.body instanceof Readable))
@@ -285,7 +294,7 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
   })
   app.put<{ Params: { hex: string } }>(
     '/cas/:hex',
-    async (request): Promise<z.infer<typeof BatchAnswer>> => {
+    async (request): Promise<z.infer<typeof BatchUploadResponse>> => {
       const { hex } = request.params
       const length = Number(request.headers['content-length'])
       if (!isDigest(hex) || !Number.isSafeInteger(length))
@@ -302,7 +311,7 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
       const ref = { digest: hex, size: range.sizeBytes }
       if (range.startBytes === undefined)
         return { stored: 0, received: await uploads.resumeAt(ref) }
-      if (ref.size < RESUMED_BYTES_MIN) await backend.store.put(request.body, ref)
+      if (ref.size < RESUMABLE_UPLOAD_BYTES_MIN) await backend.store.put(request.body, ref)
       else await uploads.receive(ref, request.body, range.startBytes)
       return { stored: 1 }
     },
@@ -324,7 +333,7 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
             isTree: tree === '1',
             within: within !== undefined && isDigest(within) ? within : undefined,
           },
-          whenClientLeaves(reply.raw),
+          abortOnDisconnect(reply.raw),
         )
       }
       reply.hijack()
@@ -336,12 +345,12 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
     return reply
   })
   app.get<{ Params: { id: string } }>('/api/jobs/:id/shell', (request, reply) => {
-    const signal = whenClientLeaves(reply.raw)
+    const signal = abortOnDisconnect(reply.raw)
     const answer = backend.shell(request.params.id, request.query, askerOf(request), signal)
     void streamTo(reply, 'application/x-ndjson', lines(answer), backend.log)
   })
   app.get<{ Params: { id: string } }>('/api/requests/:id/events', (request, reply) => {
-    const signal = whenClientLeaves(reply.raw)
+    const signal = abortOnDisconnect(reply.raw)
     const isBrief = request.headers['prefer'] === PREFER_BRIEF
     const events = backend.events(request.params.id, askerOf(request), signal, isBrief)
     void streamTo(reply, 'application/x-ndjson', lines(events), backend.log)
@@ -355,7 +364,7 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
         [watch].flat(),
         askerOf(request),
         typeof last === 'string' ? last : after,
-        whenClientLeaves(reply.raw),
+        abortOnDisconnect(reply.raw),
       )
       void streamTo(reply, 'text/event-stream', events, backend.log)
     },
@@ -364,7 +373,7 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
     Params: { id: string }
   }>('/api/jobs/:id/log', (request, reply) => {
     const question = parseLogQuery(request.query)
-    const signal = whenClientLeaves(reply.raw)
+    const signal = abortOnDisconnect(reply.raw)
     const bytes = backend.readLog(request.params.id, {
       ...question,
       by: askerOf(request),
@@ -372,8 +381,8 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
     })
     void streamTo(reply, 'application/octet-stream', bytes, backend.log)
   })
-  app.get<{ Params: { id: string } }>(`${LOG_PAGES}:id`, (request, reply) => {
-    const signal = whenClientLeaves(reply.raw)
+  app.get<{ Params: { id: string } }>(`${LOG_PATH_PREFIX}:id`, (request, reply) => {
+    const signal = abortOnDisconnect(reply.raw)
     const by = askerOf(request)
     const { attempt } = parseLogQuery(request.query)
     const log = backend.readLog(request.params.id, {
@@ -383,7 +392,7 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
   })
   app.route({
     method: ['GET', 'POST'],
-    url: FORWARDED,
+    url: FORWARDED_ROUTE_PATTERN,
     async handler(request, reply) {
       if (request.body instanceof Readable)
         throw new MeshError('MESH0210', `${request.method} ${request.url} takes JSON`)
@@ -500,8 +509,8 @@ function sendProblem(reply: FastifyReply, error: unknown, log: Logger): void {
     .send(JSON.stringify(problem))
 }
 
-function sendAnswer(reply: FastifyReply, { status, body, part }: ApiAnswer): void {
+function sendAnswer(reply: FastifyReply, { status, body, part }: ApiResponse): void {
   const type = status < 400 ? 'application/json' : 'application/problem+json'
-  if (part !== undefined) void reply.header(PART_HEADER, part)
+  if (part !== undefined) void reply.header(PARTIAL_VIEW_HEADER, part)
   void reply.code(status).header('content-type', type).send(body)
 }

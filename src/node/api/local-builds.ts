@@ -3,12 +3,12 @@ import type { ServerResponse } from 'node:http'
 import type { FastifyInstance } from 'fastify'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import { LOCAL_BUILDS_PATH, LocalBuild, type LocalShare } from '../../wire/machines/local-build.ts'
-import type { LocalTakers } from '../worker/local-takers.ts'
+import type { LocalBuildCpus } from '../worker/local-build-cpus.ts'
 
 /** Registers the routes. Without a worker, `takers` returns undefined and builds get all the CPUs they request. */
 export function addLocalBuildRoutes(
   app: FastifyInstance,
-  takers: () => LocalTakers | undefined,
+  takers: () => LocalBuildCpus | undefined,
 ): void {
   app.post(LOCAL_BUILDS_PATH, (request, reply) => {
     const { cpus, pid } = parseWith(LocalBuild, request.body, 'local build')

@@ -13,7 +13,7 @@ type Ends = Pick<Socket, 'remoteAddress' | 'remotePort' | 'localPort'>
 const known = new WeakMap<Ends, Promise<boolean>>()
 
 /** Returns whether the peer runs as this user or root, and so could also open the node's private socket. */
-export function isOwnPeer(connection: Ends): Promise<boolean> {
+export function isPeerSameUserOrRoot(connection: Ends): Promise<boolean> {
   const isOwn = known.get(connection) ?? lookUp(connection)
   known.set(connection, isOwn)
   return isOwn

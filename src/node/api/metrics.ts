@@ -1,8 +1,8 @@
 /** A node's Prometheus metrics. They use base units and labels of bounded cardinality. */
 import { collectDefaultMetrics, Counter, Gauge, Registry } from 'prom-client'
-import type { Durations, JobTally } from '../coordinator/driver/job-tally.ts'
-import type { Top } from '../../wire/api/api.ts'
-import type { CopiesState, CopyReason } from '../../wire/blobs/copies.ts'
+import type { DurationHistogram, JobTally } from '../coordinator/driver/job-tally.ts'
+import type { TopSnapshot } from '../../wire/api/api.ts'
+import type { ReplicationStatus, CopyReason } from '../../wire/blobs/copies.ts'
 import type { CopyCounts } from '../blobs/replicator.ts'
 import type { BucketState } from '../../wire/blobs/bucket.ts'
 import type { CacheView, Tool, Traffic } from '../../wire/caches/caches.ts'
@@ -21,7 +21,7 @@ export interface MetricsSource {
     | undefined
   tally(): JobTally
   /** Returns the reasons why jobs are waiting. */
-  waiting(): Top['waiting']
+  waiting(): TopSnapshot['waiting']
   store(): { readonly count: number; readonly bytes: number; readonly diskFreeBytes: number }
   /** Returns the bytes transferred, and the number of corrupt blobs received. */
   transferred(): {
@@ -30,7 +30,6 @@ export interface MetricsSource {
     readonly mirror: number
     readonly wrong: number
   }
-  /** Returns the numbers of exported and dropped trace spans. */
   traces(): { readonly sent: number; readonly dropped: number } | undefined
   /** Returns the counts of blob lookup and announcement messages, and of digests looked up. */
   lookups(): {
@@ -45,11 +44,10 @@ export interface MetricsSource {
   mirror(): PullStats | undefined
   /** Returns the bucket's state: merged from all store nodes at the root, and local elsewhere. */
   bucket(): BucketState | undefined
-  copies(): CopiesState
+  copies(): ReplicationStatus
   copyCounts(): ReadonlyMap<CopyReason, CopyCounts>
   /** Returns the named caches; empty except at the root. */
   caches(): readonly CacheView[]
-  /** Returns the traffic of this node's clients, by cache and tool. */
   cacheTraffic(): Promise<ReadonlyMap<string, ReadonlyMap<Tool, Traffic>>>
 }
 
@@ -327,7 +325,7 @@ export function openMetrics(source: MetricsSource): { metrics(): Promise<string>
 function histogram(
   name: string,
   help: string,
-  series: readonly (readonly [label: string, Durations])[],
+  series: readonly (readonly [label: string, DurationHistogram])[],
 ): string {
   const lines = [`# HELP ${name} ${help}`, `# TYPE ${name} histogram`]
   for (const [label, { endsS, counts, sumS }] of series) {

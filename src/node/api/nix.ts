@@ -2,26 +2,26 @@
 import { randomId, type Random } from '../../base/random.ts'
 import type { Clock } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
-import { whenClientLeaves } from '../../io/async/client-left.ts'
-import { sent } from '../../io/async/drained.ts'
+import { abortOnDisconnect } from '../../io/async/client-left.ts'
+import { writeAndFlush } from '../../io/async/drained.ts'
 import { serveNix, type ServeDeps } from '../../gateway/nix/serve-session.ts'
-import { takeUpload } from '../../gateway/nix/uploads.ts'
+import { receiveNixUpload } from '../../gateway/nix/uploads.ts'
 import { eventsOf, type Requests } from '../../gateway/requests.ts'
 import { printNarInfo } from '../../nix/narinfo.ts'
-import { ObjectPlaces, PathsQuery, type FoundObjects } from '../../wire/jobs/store-objects.ts'
+import { ObjectLocations, PathsQuery, type FoundObjects } from '../../wire/jobs/store-objects.ts'
 import type { StoreObjects } from '../../gateway/nix/store-objects.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
-import { BLOCKING } from '../../wire/api/api.ts'
+import { BLOCKING_WAIT_CLASSES } from '../../wire/api/api.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import { GraphJson } from '../../wire/jobs/derivation.ts'
-import { printedIn } from '../../wire/logs/log-record.ts'
+import { buildOutputOf } from '../../wire/logs/log-record.ts'
 import type { FastifyInstance, FastifyRequest } from 'fastify'
 import { Readable } from 'node:stream'
 import { problemOf } from '../process/problem.ts'
-import { hashIn, isDerivation, parseStorePath } from '../../nix/store-path.ts'
-import { answered } from '../../wire/work/api-answer.ts'
+import { hashPartOfPath, isDerivation, parseStorePath } from '../../nix/store-path.ts'
+import { parseApiResponse } from '../../wire/work/api-response.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
-import { BUILD_LOGS } from './web/pages.ts'
+import { BUILD_LOG_ROUTES } from './web/pages.ts'
 
 /** Frame types for the client's standard output and standard error. */
 const FRAME = { output: 1, error: 2 } as const
@@ -41,7 +41,7 @@ export function addNixRoutes(
 ): void {
   app.post('/api/nix/objects', async (request, reply): Promise<FoundObjects> => {
     const { paths } = parseWith(PathsQuery, request.body, 'question for store objects')
-    const found = await endpoint().objects.locate(paths, whenClientLeaves(reply.raw))
+    const found = await endpoint().objects.locate(paths, abortOnDisconnect(reply.raw))
     return {
       objects: [...found.values()].map((object) =>
         object.kind === 'cache'
@@ -50,13 +50,13 @@ export function addNixRoutes(
       ),
     }
   })
-  for (const [prefix, store] of BUILD_LOGS)
+  for (const [prefix, store] of BUILD_LOG_ROUTES)
     app.route<{ Params: { name: string } }>({
       method: ['GET', 'HEAD'],
       url: `${prefix}:name`,
       async handler(request, reply) {
         const log = await logOf(requestsOf(request), `${store}/${request.params.name}`)
-        const printed = await endpoint().objects.log(log, whenClientLeaves(reply.raw))
+        const printed = await endpoint().objects.log(log, abortOnDisconnect(reply.raw))
         void reply.header('cache-control', 'no-cache').type('text/plain; charset=utf-8')
         return request.method === 'GET' ? Readable.from(printed, { objectMode: false }) : ''
       },
@@ -69,8 +69,12 @@ export function addNixRoutes(
       const { body } = request
       if (!(body instanceof Readable)) throw new MeshError('MESH0210', 'an upload has a body')
       try {
-        const signal = whenClientLeaves(reply.raw)
-        const object = await takeUpload(endpoint(), { name: request.params['*'], body }, signal)
+        const signal = abortOnDisconnect(reply.raw)
+        const object = await receiveNixUpload(
+          endpoint(),
+          { name: request.params['*'], body },
+          signal,
+        )
         const { announce } = requestsOf(request)
         // Two jobs may push the same path, and any error would fail `nix copy` of the later one.
         if (object && !(await endpoint().objects.upload(object, announce, signal)))
@@ -90,7 +94,7 @@ export function addNixRoutes(
       throw new MeshError('MESH0210', 'POST /api/nix/serve takes application/octet-stream')
     reply.hijack()
     const response = reply.raw
-    const gone = whenClientLeaves(response)
+    const gone = abortOnDisconnect(response)
     // Send raw frames until the connection closes, without chunked encoding.
     response.removeHeader('transfer-encoding')
     response.writeHead(200, { connection: 'close', 'content-type': 'application/octet-stream' })
@@ -108,7 +112,7 @@ export function addNixRoutes(
       input: body,
       write(bytes: Uint8Array): Promise<void> {
         response.write(head(FRAME.output, bytes.byteLength))
-        return sent(response, bytes)
+        return writeAndFlush(response, bytes)
       },
       tell,
       signal: gone,
@@ -127,9 +131,13 @@ export function addNixRoutes(
 
 /** Returns a derivation's build log. Throws MESH0601 if there is none, and MESH0603 if the user may not read it. */
 async function logOf(requests: Requests, derivation: string): Promise<BlobRef> {
-  const hashes = parseStorePath(derivation) === undefined ? [] : [hashIn(derivation)]
+  const hashes = parseStorePath(derivation) === undefined ? [] : [hashPartOfPath(derivation)]
   const answer = await requests.ask('/api/objects', JSON.stringify({ hashes }))
-  const { objects, withheld = [] } = parseWith(ObjectPlaces, answered(answer), 'place of a log')
+  const { objects, withheld = [] } = parseWith(
+    ObjectLocations,
+    parseApiResponse(answer),
+    'place of a log',
+  )
   if (withheld.includes(derivation))
     throw new MeshError('MESH0603', `the log of ${derivation} belongs to another user`, {
       hints: ['reading it requires the role operator, or trust.open-logs = true at the root'],
@@ -154,7 +162,12 @@ function buildBy(
         if (event.type === 'notice' && event.root !== undefined)
           onLog(Buffer.from(`mesh: ${event.text}\n`))
         const why = event.type === 'job' ? event.job.why : undefined
-        if (event.type === 'job' && why && BLOCKING.has(why.class) && why.text !== reason) {
+        if (
+          event.type === 'job' &&
+          why &&
+          BLOCKING_WAIT_CLASSES.has(why.class) &&
+          why.text !== reason
+        ) {
           reason = why.text
           onLog(Buffer.from(`mesh: ${event.job.name} waits: ${reason}: mesh why ${event.job.id}\n`))
         }
@@ -189,7 +202,7 @@ async function passLog(
   onLog: (bytes: Uint8Array) => void,
 ): Promise<void> {
   try {
-    for await (const bytes of printedIn(log)) onLog(bytes)
+    for await (const bytes of buildOutputOf(log)) onLog(bytes)
   } catch (error) {
     // Do not reject: the build continues without its log, and this promise may not be awaited yet.
     onLog(Buffer.from(`mesh: the rest of the log cannot be read: ${messageOf(error)}\n`))

@@ -6,7 +6,7 @@ import type { RequestListener } from 'node:http'
 import type { Socket } from 'node:net'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
-import { withLastResult } from '../../base/last-result.ts'
+import { memoizeLast } from '../../base/memoize-last.ts'
 import { onDemand } from '../../base/on-demand.ts'
 import type { Random } from '../../base/random.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
@@ -17,23 +17,28 @@ import type { Config } from '../config/config.ts'
 import { isLoopback, type HostPort } from '../config/config-values.ts'
 import { Uploads } from '../../store/uploads.ts'
 import type { DataPlane } from '../blobs/data-plane.ts'
-import type { LateCaches } from '../caches/late-caches.ts'
+import type { LazyCaches } from '../caches/lazy-caches.ts'
 import type { Members } from '../trust/open-members.ts'
-import { apiBackendOf, type ApiParts } from './api-listener.ts'
-import { lateApi } from './late-api.ts'
-import { PublicCertificate, type ShownCertificate } from './public-certificate.ts'
-import { openPublic, urlOf, type PublicEndpoint, type PublicServer } from './public-server.ts'
+import { apiBackendOf, type ApiBackendDeps } from './api-listener.ts'
+import { lazyApi } from './lazy-api.ts'
+import { PublicCertificate, type LoadedCertificate } from './public-certificate.ts'
+import {
+  openPublicServer,
+  urlOf,
+  type PublicServerDeps,
+  type PublicServer,
+} from './public-server.ts'
 import { listenOnSocket } from './unix-socket.ts'
 import { openWebAccess } from './web/access.ts'
 import { WebListener } from './web/listener.ts'
 import type { ProgramFiles } from './web/program-file.ts'
-import { Sessions } from './web/sessions.ts'
+import { BrowserSessions } from './web/sessions.ts'
 import { SharedLogins } from './web/shared-logins.ts'
 import { OutputTrees } from './output-trees.ts'
 import type { EndpointLinks } from '../caches/endpoint-links.ts'
 import { queryCoordinator } from '../coordinator/calls/query-coordinator.ts'
 
-export interface ListenersDeps extends Pick<PublicEndpoint, 'cas' | 'bulk'> {
+export interface ListenersDeps extends Pick<PublicServerDeps, 'cas' | 'bulk'> {
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
@@ -49,12 +54,12 @@ export interface ListenersDeps extends Pick<PublicEndpoint, 'cas' | 'bulk'> {
 }
 
 interface ListenerParts extends Omit<
-  ApiParts,
+  ApiBackendDeps,
   'web' | 'sessions' | 'http' | 'config' | 'listenerProblems'
 > {
   readonly metrics: () => Promise<string>
   readonly etcdProblem: () => string | undefined
-  readonly caches: LateCaches
+  readonly caches: LazyCaches
 }
 
 export interface Listeners extends AsyncDisposable {
@@ -97,7 +102,10 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
   const { book } = members.trust
   const shared =
     config.endpoint && book && SharedLogins.open(deps, { directory: config.data, mesh: book.mesh })
-  const sessions = await Sessions.open({ clock, random, log, principals, shared }, config.data)
+  const sessions = await BrowserSessions.open(
+    { clock, random, log, principals, shared },
+    config.data,
+  )
   stack.defer(() => sessions.written())
   const access = await openWebAccess({ principals, sessions, random }, { directory: config.data })
   const web = new WebListener({
@@ -114,7 +122,7 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
   let server: PublicServer | undefined
   if (config.http !== undefined) {
     server = stack.use(
-      await openPublic(
+      await openPublicServer(
         {
           clock,
           log,
@@ -156,7 +164,7 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
       log.warn({ http: config.http }, 'everybody who reaches the HTTP address may read blobs')
   }
   // The server answers other machines over TLS only.
-  const urlAt = withLastResult((host: string, port: number) =>
+  const urlAt = memoizeLast((host: string, port: number) =>
     urlOf(isLoopback(host) ? 'http' : 'https', { host, port }),
   )
   const url = (): string => {
@@ -205,7 +213,7 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
         http: url,
         listenerProblems,
       })
-      const api = closing.use(lateApi(backend))
+      const api = closing.use(lazyApi(backend))
       reapi = onDemand(async () =>
         (await import('./reapi.ts')).openReapi(backend, await endpoint(), {
           ...parts,
@@ -231,7 +239,7 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
 function endpointUrlsOf(
   { httpUrl, endpoint }: Config,
   { host, port }: HostPort,
-  certificate: ShownCertificate | undefined,
+  certificate: LoadedCertificate | undefined,
 ): EndpointUrls {
   const named = { host: certificate?.host ?? host, port }
   const plainUrl = endpoint?.allowsPlain === true ? urlOf('http', named) : undefined

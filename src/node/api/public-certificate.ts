@@ -5,13 +5,13 @@ import { createSecureContext } from 'node:tls'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
-import { pinOf } from '../blobs/tls-identity.ts'
+import { publicKeyPinOf } from '../blobs/tls-identity.ts'
 
 /** Minimum interval between reloads, which are triggered by TLS handshakes. */
 const READ_MS = 1_000
 const EXPIRY_WARNING_MS = 7 * 24 * 3600_000
 
-export interface ShownCertificate {
+export interface LoadedCertificate {
   /** PEM-encoded private key. */
   readonly key: string
   /** PEM-encoded certificate chain. */
@@ -32,7 +32,7 @@ export class PublicCertificate {
   readonly #clock: Clock
   readonly #log: Logger
   readonly #files: CertificateFiles
-  #shown: ShownCertificate
+  #shown: LoadedCertificate
   #readAtMs: number
   /** Error of the last reload, if it failed. */
   #fault: string | undefined
@@ -50,7 +50,7 @@ export class PublicCertificate {
   }
 
   /** The current certificate; the same object until the files change. A mismatched pair, as in mid-renewal, is ignored. */
-  get current(): ShownCertificate {
+  get current(): LoadedCertificate {
     if (this.#clock.nowMs() - this.#readAtMs < READ_MS) return this.#shown
     this.#readAtMs = this.#clock.nowMs()
     try {
@@ -81,7 +81,7 @@ export class PublicCertificate {
     ]
   }
 
-  #read(before: ShownCertificate | undefined): ShownCertificate {
+  #read(before: LoadedCertificate | undefined): LoadedCertificate {
     const files = this.#files
     try {
       const [certificate, key] = [
@@ -95,7 +95,7 @@ export class PublicCertificate {
       createSecureContext({ cert: certificate, key })
       return {
         ...{ certificate, key, notAfterWallMs: leaf.validToDate.getTime() },
-        pin: pinOf(leaf),
+        pin: publicKeyPinOf(leaf),
         host: /(?:^|, )(?:DNS|IP Address):([\w.:-]+)(?:,|$)/.exec(leaf.subjectAltName ?? '')?.[1],
       }
     } catch (error) {

@@ -6,25 +6,25 @@ import { TLSSocket } from 'node:tls'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
-import { READ_ONLY } from '../../store/http-routes.ts'
+import { READ_ONLY_MESSAGE } from '../../store/http-routes.ts'
 import { CACHE_PATH } from '../../wire/caches/caches.ts'
 import { openOwnHosts } from '../links/own-hosts.ts'
 import type { HostPort } from '../config/config-values.ts'
-import { isPrivate, type Gate } from '../blobs/gate.ts'
+import { isSecureConnection, type BlobAccessGate } from '../blobs/gate.ts'
 import type { TlsIdentity } from '../blobs/tls-identity.ts'
 import { LISTENER_LIMITS, openListener, type Listener } from './tls-or-plain.ts'
 import { pathOf, type WebListener } from './web/listener.ts'
 import { isBuildLog } from './web/pages.ts'
-import { isForwarded, isOwnPeer } from './local-peer.ts'
-import type { ShownCertificate } from './public-certificate.ts'
+import { isForwarded, isPeerSameUserOrRoot } from './local-peer.ts'
+import type { LoadedCertificate } from './public-certificate.ts'
 
 /** Pattern of the metric lines that contain a cache name. */
 const NAMED_SERIES = /^\w+\{(?:.*,)?cache=".*\n/gm
 
-export interface PublicEndpoint {
+export interface PublicServerDeps {
   readonly clock: Clock
   readonly log: Logger
-  readonly gate: Gate
+  readonly gate: BlobAccessGate
   readonly web: Pick<WebListener, 'isFor' | 'serve'>
   readonly cas: (request: IncomingMessage, response: ServerResponse) => Promise<boolean>
   /** Serves a named cache. `mayBeLocal` means that the request shows no sign of a proxy or web page. */
@@ -42,7 +42,6 @@ export interface PublicEndpoint {
   /** Returns whether it has taken the socket as a bulk connection. */
   readonly bulk?: ((socket: Socket, protocol: string) => boolean) | undefined
   readonly metrics: () => Promise<string>
-  /** Whether the request has the valid token of a member. */
   readonly isMember?: (request: IncomingMessage) => boolean
   /** Returns the failing readiness checks; empty when ready. */
   readonly failing: () => readonly string[]
@@ -62,12 +61,12 @@ export interface PublicServer extends AsyncDisposable {
 }
 
 /** Listens on TCP. Throws MESH0103. */
-export async function openPublic(
-  endpoint: PublicEndpoint,
+export async function openPublicServer(
+  endpoint: PublicServerDeps,
   options: {
     readonly listen: HostPort
     readonly tls: TlsIdentity
-    readonly publicTls?: (() => ShownCertificate) | undefined
+    readonly publicTls?: (() => LoadedCertificate) | undefined
   },
 ): Promise<PublicServer> {
   const { clock, log, http2, ownHosts = openOwnHosts(endpoint) } = endpoint
@@ -117,7 +116,7 @@ export async function openPublic(
 }
 
 async function answer(
-  endpoint: PublicEndpoint,
+  endpoint: PublicServerDeps,
   request: IncomingMessage,
   response: ServerResponse,
 ): Promise<void> {
@@ -177,7 +176,7 @@ async function answer(
       )
       return
     }
-    if (isPrivate(request.socket) || (isProxied && endpoint.allowsPlain === true))
+    if (isSecureConnection(request.socket) || (isProxied && endpoint.allowsPlain === true))
       await web.serve(request, response)
     else plain(response, 421, 'logins and the API take https on the same port\n')
     return
@@ -196,17 +195,17 @@ async function answer(
   else if (await isOtherUserOfEndpoint(endpoint, request))
     plain(response, 403, 'an endpoint serves blobs only with a token: mesh token pass\n')
   else if (await endpoint.cas(request, response)) return
-  else if (request.method !== 'GET') plain(response, 405, `${READ_ONLY}\n`)
+  else if (request.method !== 'GET') plain(response, 405, `${READ_ONLY_MESSAGE}\n`)
   else plain(response, 404, 'not found\n')
 }
 
 /** Returns whether an endpoint must refuse a local peer. The node's user and root can read the store anyway. */
 async function isOtherUserOfEndpoint(
-  { binaryCache, gate }: PublicEndpoint,
+  { binaryCache, gate }: PublicServerDeps,
   request: IncomingMessage,
 ): Promise<boolean> {
   if (binaryCache === undefined || gate.isOpen || isTls(request)) return false
-  return !(await isOwnPeer(request.socket))
+  return !(await isPeerSameUserOrRoot(request.socket))
 }
 
 const isBinaryCacheRead = (request: IncomingMessage): boolean =>
@@ -217,7 +216,7 @@ const isBinaryCacheRead = (request: IncomingMessage): boolean =>
 /** Checks the Host header to prevent DNS rebinding. TLS connections and public blob reads may use any name. */
 function isForUs(
   { headers, socket }: IncomingMessage,
-  { gate, isForPeople }: { readonly gate: Gate; readonly isForPeople: boolean },
+  { gate, isForPeople }: { readonly gate: BlobAccessGate; readonly isForPeople: boolean },
 ): boolean {
   if ((gate.isOpen && !isForPeople) || isTls({ socket })) return true
   const name = nameIn(headers.host)

@@ -8,19 +8,19 @@ import { GrpcError, STATUS } from '../../gateway/grpc/status.ts'
 import { reapiMethods, type ReapiDeps } from '../../gateway/reapi/reapi.ts'
 import { fetchSource } from '../../build/inputs/builtin-fetch.ts'
 import { systemOfKernel } from '../../build/probe/systems.ts'
-import { answered } from '../../wire/work/api-answer.ts'
+import { parseApiResponse } from '../../wire/work/api-response.ts'
 import { CacheStamp, NodeView } from '../../wire/api/api.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import type { Uploads } from '../../store/uploads.ts'
 import type { Endpoint } from './endpoint.ts'
-import { requestsOf, type ApiBackend, type Incoming } from './http-server.ts'
-import { isForwarded, isOwnPeer } from './local-peer.ts'
-import type { ApiAnswer } from '../../wire/work/work-messages.ts'
+import { gatewayRequestsOf, type ApiBackend, type IncomingApiRequest } from './http-server.ts'
+import { isForwarded, isPeerSameUserOrRoot } from './local-peer.ts'
+import type { ApiResponse } from '../../wire/work/work-messages.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
-import { missingOf } from '../../gateway/reapi/stored-blobs.ts'
+import { findMissingBlobs } from '../../gateway/reapi/stored-blobs.ts'
 import type { Connection } from '../../gateway/reapi/invocations.ts'
 import type { EndpointLinks } from '../caches/endpoint-links.ts'
-import type { ApiParts } from './api-listener.ts'
+import type { ApiBackendDeps } from './api-listener.ts'
 import type { OutputTrees } from './output-trees.ts'
 
 const NO_CALL = { verb: 'POST', path: '/reapi', body: '' } as const
@@ -28,7 +28,7 @@ const NO_CALL = { verb: 'POST', path: '/reapi', body: '' } as const
 /** Placeholder for proxied connections, which do not track a client; their invocations end by idle timeout. */
 const PROXY: Connection = { destroyed: false, once: () => undefined }
 
-interface ReapiParts extends Pick<ApiParts, 'self' | 'signal'> {
+interface ReapiParts extends Pick<ApiBackendDeps, 'self' | 'signal'> {
   readonly uploads: Uploads
   readonly outputs: OutputTrees
   readonly endpointLinks: EndpointLinks
@@ -40,12 +40,13 @@ async function cacheStampOf(backend: ApiBackend): Promise<string> {
     { request: { headers: {} }, by: 'own' },
     { ...NO_CALL, route: '', needs: 'look' },
   )
-  const ask = (path: string): Promise<ApiAnswer> =>
+  const ask = (path: string): Promise<ApiResponse> =>
     backend.answer({ verb: 'GET', path, body: '', by })
   const answer = await ask('/api/cache-stamp')
-  if (answer.status !== 404) return parseWith(CacheStamp, answered(answer), 'cache stamp').stamp
+  if (answer.status !== 404)
+    return parseWith(CacheStamp, parseApiResponse(answer), 'cache stamp').stamp
   // An older root has no stamp, so derive one from its nodes' userlands.
-  const nodes = parseWith(z.array(NodeView), answered(await ask('/api/nodes')), 'nodes')
+  const nodes = parseWith(z.array(NodeView), parseApiResponse(await ask('/api/nodes')), 'nodes')
   const bases = nodes.flatMap(({ environments }) => environments.map(({ base }) => base))
   return [...new Set(bases)].toSorted().join()
 }
@@ -58,14 +59,14 @@ export function openReapi(
   const { clock, random, store } = backend.nix()
   const own = new WeakMap<Http2Session, Promise<boolean>>()
   /** Resolves the call's credentials. Returns undefined for a cache-only token. */
-  const incoming = async ({ headers, session }: Call): Promise<Incoming | undefined> => {
+  const incoming = async ({ headers, session }: Call): Promise<IncomingApiRequest | undefined> => {
     endpoint.checkReach(session.socket)
     if (headers.authorization !== undefined) {
       const ofMember = await endpoint.asMember(headers, session.socket)
       return ofMember && { request: { headers: ofMember }, by: 'tcp' }
     }
     if (!endpoint.isEnabled && !isForwarded({ headers })) {
-      const isOwn = own.get(session) ?? isOwnPeer(session.socket)
+      const isOwn = own.get(session) ?? isPeerSameUserOrRoot(session.socket)
       own.set(session, isOwn)
       if (await isOwn) return { request: { headers }, by: 'own' }
     }
@@ -81,7 +82,7 @@ export function openReapi(
     const { headers, session } = call
     const { socket } = session
     const credential = endpoint.credentialIn(headers) ?? { kind: 'socket', isShared: false }
-    let from: Incoming | undefined
+    let from: IncomingApiRequest | undefined
     try {
       from = await incoming(call)
     } catch (error) {
@@ -98,7 +99,7 @@ export function openReapi(
       client: {
         cacheNamed,
         user: by.principal?.user ?? '',
-        requests: requestsOf(backend, from, by),
+        requests: gatewayRequestsOf(backend, from, by),
         headers,
         connection: isForwarded({ headers }) ? PROXY : session,
         isRemote: endpoint.isEnabled,
@@ -130,10 +131,10 @@ export function openReapi(
       },
       async gather(refs) {
         const gotSome = endpoint.isEnabled && (await endpoint.gather(refs))
-        const rest = gotSome ? await missingOf(store, refs) : refs
+        const rest = gotSome ? await findMissingBlobs(store, refs) : refs
         // Only newly fetched blobs count as progress: a tree may already be present without the blob.
         const gotOutputs =
-          (await fetchOutputs(rest)) && (await missingOf(store, rest)).length < rest.length
+          (await fetchOutputs(rest)) && (await findMissingBlobs(store, rest)).length < rest.length
         return gotSome || gotOutputs
       },
       onOutputs: (tree, refs) => outputs.add(tree, refs),

@@ -3,8 +3,8 @@ import * as z from 'zod'
 import { deadline, type Clock } from '../../base/clock.ts'
 import { orAborted } from '../../base/or-aborted.ts'
 import { formatDuration, plural } from '../../base/units.ts'
-import { BLOCKING, Status, Top } from '../../wire/api/api.ts'
-import { SEE_LOST, SEE_WAITING } from '../../views/problems.ts'
+import { BLOCKING_WAIT_CLASSES, Status, TopSnapshot } from '../../wire/api/api.ts'
+import { LOST_NODES_HINT, WAITING_JOBS_HINT } from '../../views/problems.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { Coordinator } from '../coordinator/calls/coordinator.ts'
@@ -30,7 +30,7 @@ export const Totals = z.object({
   copies: Status.shape.copies,
 })
 
-const Waiting = Top.pick({ waiting: true })
+const Waiting = TopSnapshot.pick({ waiting: true })
 
 /** Totals reported while the coordinator is unreachable. */
 const NOTHING: Omit<z.infer<typeof Totals>, 'root' | 'isRecovering'> = {
@@ -104,12 +104,12 @@ export async function statusOf(
       ...own.machineProblems,
       ...(bucket?.problems ?? []),
       ...amiss(totals?.brokenMachines ?? broken, 'machine', 'broken: mesh machine ls'),
-      ...amiss(totals?.isRecovering === true ? 0 : lost, 'node', SEE_LOST),
+      ...amiss(totals?.isRecovering === true ? 0 : lost, 'node', LOST_NODES_HINT),
       ...(top?.waiting ?? [])
-        .filter((reason) => BLOCKING.has(reason.class))
+        .filter((reason) => BLOCKING_WAIT_CLASSES.has(reason.class))
         .map(
           ({ count, oldestMs, text }) =>
-            `${plural(count, 'job')} cannot start, for ${formatDuration(oldestMs)}: ${text}: ${SEE_WAITING}`,
+            `${plural(count, 'job')} cannot start, for ${formatDuration(oldestMs)}: ${text}: ${WAITING_JOBS_HINT}`,
         ),
     ],
   }

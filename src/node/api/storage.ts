@@ -2,7 +2,7 @@
 import type { FastifyInstance } from 'fastify'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
-import { whenClientLeaves } from '../../io/async/client-left.ts'
+import { abortOnDisconnect } from '../../io/async/client-left.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { Space as StoreSpace } from '../../store/retention/space.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
@@ -41,7 +41,7 @@ export function addStorageRoutes(app: FastifyInstance, deps: StorageDeps): void 
   )
   app.get('/api/pins', async () => pinsOf(deps))
   app.post('/api/pins', (request, reply) =>
-    pin(deps, parseWith(PinRequest, request.body, 'pin'), whenClientLeaves(reply.raw)),
+    pin(deps, parseWith(PinRequest, request.body, 'pin'), abortOnDisconnect(reply.raw)),
   )
   app.post('/api/pins/remove', async (request): Promise<Pin> => {
     const { digest } = parseWith(UnpinRequest, request.body, 'unpin')

@@ -14,10 +14,10 @@ import {
 } from 'node:tls'
 import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
-import { withLastResult } from '../../base/last-result.ts'
+import { memoizeLast } from '../../base/memoize-last.ts'
 import { networkOf } from '../../base/network-of.ts'
 import { hasFirstRecord, isMemberHello, protocolOf } from './client-hello.ts'
-import { guarded } from './guarded.ts'
+import { ignoreResponseErrors } from './response-errors.ts'
 
 /** Content type of the first record of TLS (RFC 8446, 5.1). */
 const TLS_HANDSHAKE = 22
@@ -88,10 +88,10 @@ export async function openListener(
     if (socket.alpnProtocol === 'h2' && deps.http2 !== undefined) deps.http2(socket)
     else http.emit('connection', socket)
   }
-  const forMembers = withLastResult((pem: Pem) =>
+  const forMembers = memoizeLast((pem: Pem) =>
     openTls(pem, limits, MEMBERS).on('secureConnection', onSecure),
   )
-  const forOthers = withLastResult((pem: Pem) =>
+  const forOthers = memoizeLast((pem: Pem) =>
     openTls(pem, limits, OTHERS).on('secureConnection', onSecure),
   )
   let hasTlsFailed = false
@@ -178,7 +178,7 @@ function openHttp(
       keepAliveTimeout: KEEP_ALIVE_MS,
       connectionsCheckingInterval: Math.ceil(limits.headersMs / 4),
     },
-    guarded((request, response) => {
+    ignoreResponseErrors((request, response) => {
       response.once('finish', () => {
         if (request.complete) return
         const timer = clock.setTimer(limits.restMs, () => request.destroy())

@@ -4,7 +4,7 @@ import { chmod, chown, rm, stat } from 'node:fs/promises'
 import { createServer, type RequestListener } from 'node:http'
 import { dirname } from 'node:path'
 import { MeshError, messageOf } from '../../base/errors.ts'
-import { guarded } from './guarded.ts'
+import { ignoreResponseErrors } from './response-errors.ts'
 
 const KEEP_ALIVE_MS = 72_000
 /** Maximum number of connections to a group-shared socket. */
@@ -18,7 +18,7 @@ export async function listenOnSocket(
   // No request timeout, since builds upload large inputs.
   const server = createServer(
     { keepAliveTimeout: KEEP_ALIVE_MS, requestTimeout: 0 },
-    guarded(listener),
+    ignoreResponseErrors(listener),
   )
   server.on('error', () => {
     // A failed accept affects only one client, which sees the error on its own socket.

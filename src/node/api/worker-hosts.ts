@@ -1,6 +1,6 @@
 /** Tracks the digests of the workers' userlands and kernels, used to validate results built without an image. */
 import type { Clock } from '../../base/clock.ts'
-import { orLate } from '../../base/or-late.ts'
+import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import { CacheStamp } from '../../wire/api/api.ts'
 
 /** Time for which the root's response is cached. */
@@ -9,7 +9,7 @@ const FRESH_MS = 500
 const WAIT_MS = 1_000
 
 /** Returns a getter for the digests. It keeps the last known value while the root is offline or has no workers. */
-export function followHosts(
+export function trackWorkerHostDigests(
   clock: Clock,
   askStamp: () => Promise<unknown>,
 ): () => Promise<readonly string[] | undefined> {
@@ -26,7 +26,7 @@ export function followHosts(
   }
   return async () => {
     if (clock.nowMs() >= dueMs)
-      answered = orLate(clock, refresh(), { limitMs: WAIT_MS, late: undefined })
+      answered = withTimeoutFallback(clock, refresh(), { limitMs: WAIT_MS, late: undefined })
     await answered
     return known
   }

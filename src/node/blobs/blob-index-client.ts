@@ -9,16 +9,16 @@ import { Announcer } from '../../gossip/announcer.ts'
 import { singleIndex, type BlobDirectory } from '../../gossip/directory.ts'
 import { BlobLookups } from '../../gossip/blob-lookups.ts'
 import { SourceError, type BlobSource } from '../../store/blob-source.ts'
-import type { Announced, Announcement } from '../../wire/core/announcement.ts'
+import type { AnnouncementAck, Announcement } from '../../wire/core/announcement.ts'
 import { EMPTY_DIGEST, type BlobRef } from '../../wire/core/digest.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { Entry } from '../../wire/core/tree.ts'
-import type { BlobLocations, Question } from '../../wire/work/work-messages.ts'
+import type { BlobLocations, LocateBlobsRequest } from '../../wire/work/work-messages.ts'
 
 /** Both methods throw when the index cannot be reached. */
 export interface BlobIndex {
-  locate(question: Question, signal: AbortSignal): Promise<BlobLocations>
-  announce(announcement: Announcement, signal: AbortSignal): Promise<Announced>
+  locate(question: LocateBlobsRequest, signal: AbortSignal): Promise<BlobLocations>
+  announce(announcement: Announcement, signal: AbortSignal): Promise<AnnouncementAck>
 }
 
 export interface LocateQuery {
@@ -35,7 +35,6 @@ interface BlobIndexClientDeps {
   readonly random: Random
   readonly log: Logger
   readonly index: BlobIndex
-  /** Returns the sources for reading from the given store nodes. */
   readonly sourcesOf: (peers: readonly PeerRecord[]) => readonly BlobSource[]
 }
 

@@ -6,23 +6,27 @@ import type { Clock } from '../../base/clock.ts'
 import type { Random } from '../../base/random.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
-import { SIZE_MS, SourceError, type BlobSource } from '../../store/blob-source.ts'
+import { SIZE_QUERY_TIMEOUT_MS, SourceError, type BlobSource } from '../../store/blob-source.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { BulkPeers } from '../../store/bulk/bulk-peers.ts'
 import type { BulkThread } from '../../store/bulk/bulk-thread.ts'
 import { openCasLink, type CasLink } from '../../store/cas-link.ts'
 import type { ChunkIndex } from '../../store/chunks/chunk-index.ts'
-import { firstAnswer } from '../../store/fetch/hedge.ts'
+import { hedgedQuery } from '../../store/fetch/hedge.ts'
 import { CompleteTrees } from '../../store/fetch/complete-trees.ts'
 import { SourceHealth } from '../../store/fetch/source-health.ts'
-import { LACKS_IT, notGiven, Trail } from '../../store/fetch/trail.ts'
+import {
+  SOURCE_LACKS_BLOB,
+  blobUnavailableError,
+  SourceQueue,
+} from '../../store/fetch/source-queue.ts'
 import {
   openFetcher,
   type CopyLocal,
   type FetchedBytes,
   type Fetcher,
   type FetchMeter,
-  type Relay,
+  type FetchRelay,
 } from '../../store/fetcher.ts'
 import { openHttpSource, type HttpSource } from '../../store/http-source.ts'
 import type { PartialBlobs } from '../../store/partial/partial-blobs.ts'
@@ -33,24 +37,24 @@ import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { cidOf, EMPTY_DIGEST, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
 import { blobOf, type Entry } from '../../wire/core/tree.ts'
-import { blobsBelow } from '../../store/blobs-below.ts'
-import { togetherOrAlone } from '../../store/fetch/together.ts'
+import { listReachableBlobs } from '../../store/reachable-blobs.ts'
+import { fetchBatchedWithFallback } from '../../store/fetch/batch-fallback.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { LOCATE_ITEMS_MAX, type BlobLocations } from '../../wire/work/work-messages.ts'
 import { BlobIndexClient, type BlobIndex } from './blob-index-client.ts'
 import { noRoute, type ChannelKind } from './peer-routes.ts'
-import { firstOpen, PeerSources, type PeerSourcesDeps } from './peer-sources.ts'
+import { firstReachableSource, PeerSources, type PeerSourcesDeps } from './peer-sources.ts'
 import { ReadMeter } from './read-meter.ts'
 import { StoreRelay } from './store-relay.ts'
-import { takeOffers } from './take-offers.ts'
+import { createOfferHandlers } from './offer-handlers.ts'
 
 const ENTRIES_AT_ONCE = 8
 
 /** Ends a pull whose holders are all blocked, so that the coordinator can try another store node. */
-const FAIL_WITHOUT_ROUTE: Relay = {
+const FAIL_WITHOUT_ROUTE: FetchRelay = {
   found: [],
   async find(others) {
-    if (others.length === 0 || (await firstOpen(others)) !== undefined) return []
+    if (others.length === 0 || (await firstReachableSource(others)) !== undefined) return []
     throw noRoute(others.map(({ name }) => name).join(', '))
   },
 }
@@ -69,12 +73,12 @@ export interface BlobsDeps extends Omit<PeerSourcesDeps, 'wrap'> {
   readonly store: BlobStore
   readonly index: BlobIndex
   /** Enables chunked transfer of large blobs. If absent, blobs are fetched whole. */
-  readonly parts?: BlobParts | undefined
+  readonly parts?: ChunkTransferDeps | undefined
   /** Set on a store node with a bucket: the bucket as a source, and a store that falls back to the bucket. */
   readonly bucket?: { readonly source: BlobSource; readonly served: BlobStore } | undefined
 }
 
-export interface BlobParts {
+export interface ChunkTransferDeps {
   readonly reserve?: FsBlobStore['reserveParts']
   readonly thread: BulkThread
   readonly self: () => PeerRecord
@@ -148,7 +152,7 @@ export class Blobs implements AsyncDisposable {
     )
   }
 
-  #openSwarms(parts: BlobParts | undefined): Swarms | undefined {
+  #openSwarms(parts: ChunkTransferDeps | undefined): Swarms | undefined {
     if (parts === undefined) return undefined
     return new Swarms({
       ...this.#deps,
@@ -323,9 +327,9 @@ export class Blobs implements AsyncDisposable {
     // Ignore failed mirrors: whether the mesh itself has the blob does not depend on them.
     const mirrors = new Set(this.mirrors.map(({ name }) => name))
     const isDoubtful = [...results].some(
-      ([name, result]) => result !== LACKS_IT && !mirrors.has(name),
+      ([name, result]) => result !== SOURCE_LACKS_BLOB && !mirrors.has(name),
     )
-    if (last === undefined && isDoubtful) throw notGiven(digest, cidOf(digest), results)
+    if (last === undefined && isDoubtful) throw blobUnavailableError(digest, cidOf(digest), results)
     return last
   }
 
@@ -394,13 +398,13 @@ export class Blobs implements AsyncDisposable {
     const { clock } = this.#deps
     const { health } = this
     const { lastly, results, signal } = options
-    const trail = new Trail({ health }, [async () => sources], new Map(), lastly)
+    const trail = new SourceQueue({ health }, [async () => sources], new Map(), lastly)
     for (;;) {
-      const told = await firstAnswer(
+      const told = await hedgedQuery(
         { clock, health },
         trail,
         (source, sourceSignal) => source.sizeOf?.(digest, { signal: sourceSignal }),
-        { signal, limitMs: () => SIZE_MS },
+        { signal, limitMs: () => SIZE_QUERY_TIMEOUT_MS },
       )
       if (told === undefined) {
         for (const [name, result] of trail.results) results?.set(name, result)
@@ -455,7 +459,7 @@ export class Blobs implements AsyncDisposable {
         encodedListOf,
         // Only store nodes accept uploads: no other role holds blobs on behalf of other nodes.
         ...(this.#isStore
-          ? takeOffers({
+          ? createOfferHandlers({
               fetcher: this.fetcher,
               swarms: this.#swarms,
               encodedListOf,
@@ -489,7 +493,7 @@ export class Blobs implements AsyncDisposable {
     // Fail early on blocked routes only if no mirror or bucket could still serve the blobs.
     const relay = this.#outside.length === 0 ? { relay: FAIL_WITHOUT_ROUTE } : {}
     let bytes = 0
-    await togetherOrAlone(sized, async (some) => {
+    await fetchBatchedWithFallback(sized, async (some) => {
       const moved = await this.#fetchTrees(some, { hints, signal, ...relay })
       bytes += moved.peer + moved.mirror
     })
@@ -527,7 +531,7 @@ export class Blobs implements AsyncDisposable {
 
   /** Uploads trees to a store node, skipping the blobs that it already has. */
   async push(entries: readonly Entry[], to: PeerRecord, signal: AbortSignal): Promise<number> {
-    const refs = await blobsBelow(this.#deps.store, entries)
+    const refs = await listReachableBlobs(this.#deps.store, entries)
     const link = await this.#peers.linkTo(to, signal)
     const before = this.served.bytes
     await link.offer(refs, { signal })

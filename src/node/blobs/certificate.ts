@@ -23,7 +23,7 @@ const COMMON_NAME = element(TAG.oid, Buffer.from('550403', 'hex'))
 /** The first year that RFC 5280 encodes with four digits instead of two. */
 const FOUR_DIGIT_YEAR = 2050
 
-export function selfSigned(
+export function createSelfSignedCertificate(
   keys: { readonly privateKey: KeyObject; readonly publicKey: KeyObject },
   says: {
     /** At most 64 characters. */

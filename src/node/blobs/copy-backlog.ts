@@ -1,26 +1,26 @@
 /** Replication goal for untracked blobs, such as the logs of failed jobs: uploads each to a store node once. */
 import { COPY_TRIES_MAX } from '../../base/copy-retry.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
-import { hasBytes, type BlobEntry } from '../../store/whole-entries.ts'
+import { hasBytes, type BlobEntry } from '../../store/incomplete-entries.ts'
 import type { CopyReason } from '../../wire/blobs/copies.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
-import { GATHER_MS, type Goal, type Shortfall } from './copy-goal.ts'
-import { NO_STORE, NOT_HERE, type Route } from './copy-routes.ts'
+import { COPY_BATCH_DELAY_MS, type ReplicationGoal, type Shortfall } from './copy-goal.ts'
+import { NO_STORE, MISSING_LOCALLY, type CopyRoute } from './copy-routes.ts'
 
 /** Maximum number of entries awaiting upload; the oldest is dropped and never replicated. */
 export const COPY_BACKLOG_MAX = 4_096
 
-export class CopyBacklog implements Goal {
+export class CopyBacklog implements ReplicationGoal {
   readonly reason: CopyReason
-  readonly gatherMs = GATHER_MS
-  readonly #copy: Route
+  readonly gatherMs = COPY_BATCH_DELAY_MS
+  readonly #copy: CopyRoute
   readonly #waiting = new BoundedMap<Digest, { readonly entry: BlobEntry; failureCount: number }>(
     COPY_BACKLOG_MAX,
   )
   #problem: string | undefined
 
-  constructor(reason: CopyReason, copy: Route) {
+  constructor(reason: CopyReason, copy: CopyRoute) {
     this.reason = reason
     this.#copy = copy
   }
@@ -38,7 +38,9 @@ export class CopyBacklog implements Goal {
       batch.map(({ entry }) => entry),
       signal,
     )
-    const failed = missing.filter(({ problem }) => problem !== NO_STORE && problem !== NOT_HERE)
+    const failed = missing.filter(
+      ({ problem }) => problem !== NO_STORE && problem !== MISSING_LOCALLY,
+    )
     const again = new Set(failed.map(({ entry }) => entry))
     for (const one of batch)
       if (!again.has(one.entry) || ++one.failureCount >= COPY_TRIES_MAX)

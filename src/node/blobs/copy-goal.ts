@@ -1,18 +1,18 @@
 /** The interface between the replicator and the parts of a node that know which copies should exist. */
 import type { CopyReason } from '../../wire/blobs/copies.ts'
-import type { Missing } from './copy-routes.ts'
+import type { FailedCopy } from './copy-routes.ts'
 
 /** How long background copies are delayed so that they can be batched. */
-export const GATHER_MS = 1_000
+export const COPY_BATCH_DELAY_MS = 1_000
 
-/** The copies that a goal still lacks. See `CopiesState` for the fields. */
+/** The copies that a goal still lacks. See `ReplicationStatus` for the fields. */
 export interface Shortfall {
   readonly waiting: number
   readonly unavailable?: number
   readonly problem?: string | undefined
 }
 
-export interface Goal {
+export interface ReplicationGoal {
   readonly reason: CopyReason
   /** The delay before each run. */
   readonly gatherMs?: number | undefined
@@ -23,12 +23,12 @@ export interface Goal {
   shortfall(): Shortfall
 }
 
-export interface Watched extends AsyncDisposable {
+export interface GoalHandle extends AsyncDisposable {
   /** Schedules a run of the goal. Call this when the desired state has changed. */
   wake(): void
 }
 
-export const shortfallOf = (missing: readonly Missing[]): Shortfall => ({
+export const shortfallOf = (missing: readonly FailedCopy[]): Shortfall => ({
   waiting: missing.length,
   problem: missing[0]?.problem,
 })

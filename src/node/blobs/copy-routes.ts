@@ -2,7 +2,7 @@
 import { hasCode, messageOf } from '../../base/errors.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
-import { lackingOf } from '../../store/whole-entries.ts'
+import { findIncompleteEntries } from '../../store/incomplete-entries.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import type { Blobs } from './blobs.ts'
@@ -10,9 +10,9 @@ import type { Blobs } from './blobs.ts'
 const ALONE_AT_ONCE = 8
 
 export const NO_STORE = 'no other store node is connected'
-export const NOT_HERE = 'this node does not have all of its blobs'
+export const MISSING_LOCALLY = 'this node does not have all of its blobs'
 
-export interface Missing {
+export interface FailedCopy {
   readonly entry: Entry
   readonly problem: string
   /** A download failed at its sources, not at this node. */
@@ -20,9 +20,12 @@ export interface Missing {
 }
 
 /** Tries once to copy the entries and returns the failed ones. A rejection means that all entries failed. */
-export type Route = (entries: readonly Entry[], signal: AbortSignal) => Promise<readonly Missing[]>
+export type CopyRoute = (
+  entries: readonly Entry[],
+  signal: AbortSignal,
+) => Promise<readonly FailedCopy[]>
 
-export const allMissing = (entries: readonly Entry[], problem: string): Missing[] =>
+export const failedCopiesOf = (entries: readonly Entry[], problem: string): FailedCopy[] =>
   entries.map((entry) => ({ entry, problem }))
 
 /** Uploads to the first store node that accepts the entries; a store node may be full or unreachable. */
@@ -32,10 +35,10 @@ export function pushRoute(
     blobs,
   }: { readonly store: Pick<BlobStore, 'missing' | 'read'>; readonly blobs: Pick<Blobs, 'push'> },
   storesOf: (signal: AbortSignal) => Promise<readonly PeerRecord[]>,
-): Route {
+): CopyRoute {
   return async (entries, signal) => {
-    const lacking = new Set(await lackingOf(store, entries))
-    const absent = allMissing([...lacking], NOT_HERE)
+    const lacking = new Set(await findIncompleteEntries(store, entries))
+    const absent = failedCopiesOf([...lacking], MISSING_LOCALLY)
     const whole = entries.filter((entry) => !lacking.has(entry))
     if (whole.length === 0) return absent
     let problem: string | undefined
@@ -47,20 +50,20 @@ export function pushRoute(
         signal.throwIfAborted()
         problem ??= `${to.name}: ${messageOf(error)}`
       }
-    return [...absent, ...allMissing(whole, problem ?? NO_STORE)]
+    return [...absent, ...failedCopiesOf(whole, problem ?? NO_STORE)]
   }
 }
 
 /** Downloads from these nodes, or else from any other. A lost blob fails only the entries that contain it. */
-export function pullRoute(blobs: Pick<Blobs, 'obtain'>, peers: readonly PeerRecord[]): Route {
-  const route: Route = async (entries, signal) => {
+export function pullRoute(blobs: Pick<Blobs, 'obtain'>, peers: readonly PeerRecord[]): CopyRoute {
+  const route: CopyRoute = async (entries, signal) => {
     try {
       await blobs.obtain(entries, { peers, signal })
       return []
     } catch (error) {
       signal.throwIfAborted()
       if (!hasCode(error, 'MESH0501', 'MESH0210', 'MESH0211'))
-        return allMissing(entries, messageOf(error))
+        return failedCopiesOf(entries, messageOf(error))
       if (entries.length === 1)
         return entries.map((entry) => ({ entry, problem: messageOf(error), isNotGiven: true }))
       return (await mapLimited(entries, ALONE_AT_ONCE, (entry) => route([entry], signal))).flat()

@@ -8,22 +8,21 @@ import type { Random } from '../../base/random.ts'
 import { openHttpSource, type HttpSource } from '../../store/http-source.ts'
 import type { PeerAccess } from '../../store/pinned-connector.ts'
 import type { TokenHolder } from '../../wire/trust/access-token.ts'
-import type { PeerFacts, PeerRecord } from '../../wire/trust/peer-record.ts'
+import type { UnsignedPeerRecord, PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { Signer } from '../../wire/core/signature.ts'
 import { identityDirectory } from '../process/identity.ts'
 import { loopbackId } from '../process/loopback-id.ts'
-import { Gate } from './gate.ts'
+import { BlobAccessGate } from './gate.ts'
 import { openRecordSigner } from './own-record.ts'
-import { PeerBook } from './peer-book.ts'
+import { PeerRegistry } from './peer-registry.ts'
 import { openTlsIdentity, type TlsIdentity } from './tls-identity.ts'
-import { Tokens } from './tokens.ts'
+import { AccessTokenSource } from './tokens.ts'
 
 export interface DataPlane {
   readonly tls: TlsIdentity
-  readonly tokens: Tokens
-  readonly gate: Gate
-  /** Returns this node's signed peer record. */
-  sign(facts: Omit<PeerFacts, 'peerId' | 'tls' | 'loopback'>): PeerRecord
+  readonly tokens: AccessTokenSource
+  readonly gate: BlobAccessGate
+  sign(facts: Omit<UnsignedPeerRecord, 'peerId' | 'tls' | 'loopback'>): PeerRecord
   /** Returns the peer's record with only the addresses usable from here, or undefined if no signed record is known. */
   find(record: PeerRecord): PeerRecord | undefined
   /** Opens an HTTP source at `url` for a peer returned by `find`. The caller must dispose of the source. */
@@ -50,12 +49,15 @@ export async function openDataPlane(
     openRecordSigner({ clock, signer }, { directory }),
     loopbackId(),
   ])
-  const tokens = new Tokens({ clock, log, ask }, { holder: peerId, certificate: tls.digest })
-  const book = new PeerBook({ clock, log }, { loopback })
+  const tokens = new AccessTokenSource(
+    { clock, log, ask },
+    { holder: peerId, certificate: tls.digest },
+  )
+  const book = new PeerRegistry({ clock, log }, { loopback })
   return {
     tls,
     tokens,
-    gate: new Gate({ clock, tokens, isRevoked }, { isOpen: options.isOpen }),
+    gate: new BlobAccessGate({ clock, tokens, isRevoked }, { isOpen: options.isOpen }),
     sign: (facts) => signRecord({ ...facts, peerId, tls: tls.digest, loopback }),
     find: (record) => book.find(record),
     openHttp({ name, tls: certificate }, url) {

@@ -6,7 +6,7 @@ import type { StoredBlob } from '../../store/blob-store.ts'
 import type { ChunkIndex } from '../../store/chunks/chunk-index.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { ANNOUNCED_MAX } from '../../wire/core/announcement.ts'
-import type { Doubt } from '../../wire/jobs/invalidation.ts'
+import type { Invalidation } from '../../wire/jobs/invalidation.ts'
 
 export interface FollowDeps {
   readonly log: Logger
@@ -15,7 +15,7 @@ export interface FollowDeps {
   readonly announcer: Announcer
   readonly completeTrees: Pick<CompleteTrees, 'forget'>
   /** Called when builds may have used damaged inputs. */
-  readonly takeBack: (doubt: Doubt) => Promise<void>
+  readonly takeBack: (doubt: Invalidation) => Promise<void>
 }
 
 /** Watches the store until disposed. Existing blobs are announced in the background. */

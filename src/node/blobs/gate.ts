@@ -9,12 +9,12 @@ import { deadline, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { orAborted } from '../../base/or-aborted.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
-import { openToken, type AccessToken } from '../../wire/trust/access-token.ts'
+import { verifyAccessToken, type AccessToken } from '../../wire/trust/access-token.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
-import { SKEW_MS } from '../../wire/trust/greeting.ts'
-import { may, OPERATIONS, type OperationName } from '../../wire/trust/roles.ts'
+import { SKEW_MS } from '../../wire/trust/handshake.ts'
+import { hasPermission, OPERATIONS, type OperationName } from '../../wire/trust/roles.ts'
 import { isLoopback } from '../config/config-values.ts'
-import type { Tokens } from './tokens.ts'
+import type { AccessTokenSource } from './tokens.ts'
 
 /** How long requests wait after startup for this node to learn the token issuer. */
 const FIRST_MS = 5_000
@@ -33,9 +33,9 @@ interface Connection {
   readonly holders: Set<string>
 }
 
-export class Gate {
+export class BlobAccessGate {
   readonly #clock: Clock
-  readonly #tokens: Pick<Tokens, 'issuer' | 'first'>
+  readonly #tokens: Pick<AccessTokenSource, 'issuer' | 'first'>
   readonly #isRevoked: (peerId: string) => boolean
   /** Whether unauthenticated reads are allowed. */
   readonly isOpen: boolean
@@ -48,7 +48,7 @@ export class Gate {
     deps: {
       readonly clock: Clock
       /** This node's own tokens. Only tokens from the same issuer are accepted. */
-      readonly tokens: Pick<Tokens, 'issuer' | 'first'>
+      readonly tokens: Pick<AccessTokenSource, 'issuer' | 'first'>
       readonly isRevoked: (peerId: string) => boolean
     },
     options: { readonly isOpen: boolean },
@@ -66,7 +66,7 @@ export class Gate {
       const operation = url.startsWith('/ac/') ? 'readResults' : 'readBlobs'
       return this.#refusalOfToken(socket, headers.authorization, operation)
     }
-    if (isOfThisMachine(socket)) return undefined
+    if (isLocalConnection(socket)) return undefined
     return {
       status: 421,
       text: 'plain HTTP is served only to this machine; nodes of the mesh use https on the same port. To let everybody read: mesh-node --http-open, or open = true in [http]',
@@ -89,7 +89,7 @@ export class Gate {
     try {
       if (this.#tokens.issuer === undefined) await (this.#starting ??= this.#first())
       const { roles, holder } = this.#judge(token, socket)
-      if (may(roles, operation)) return undefined
+      if (hasPermission(roles, operation)) return undefined
       const text = `${holder} may not ${OPERATIONS[operation].text}: its roles are ${roles.join(', ')}`
       return { status: 403, text, headers: {} }
     } catch (error) {
@@ -137,7 +137,7 @@ export class Gate {
   #open(token: string): AccessToken {
     const known = this.#signed.get(token)
     if (known !== undefined) return known
-    const said = openToken(token)
+    const said = verifyAccessToken(token)
     // Do not cache tokens from other issuers: they could evict valid tokens.
     if (said.issuer !== this.#tokens.issuer) return said
     this.#signed.set(token, said)
@@ -157,11 +157,10 @@ export class Gate {
 }
 
 /** Returns whether the connection is safe from eavesdropping: TLS or local. */
-export const isPrivate = (socket: Socket): boolean =>
-  socket instanceof TLSSocket || isOfThisMachine(socket)
+export const isSecureConnection = (socket: Socket): boolean =>
+  socket instanceof TLSSocket || isLocalConnection(socket)
 
-/** Returns whether the connection comes from this machine. */
-export function isOfThisMachine({ remoteAddress, localAddress }: Socket): boolean {
+export function isLocalConnection({ remoteAddress, localAddress }: Socket): boolean {
   if (remoteAddress === undefined) return false
   return remoteAddress === localAddress || isLoopback(remoteAddress)
 }

@@ -4,7 +4,7 @@ import type { Clock } from '../../base/clock.ts'
 import type { BlobSource } from '../../store/blob-source.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { openPullThrough, type PullThrough } from '../../store/mirror/pull-through.ts'
-import { within } from '../../store/stall-limit.ts'
+import { awaitWithTimeout } from '../../store/stall-limit.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { MirrorView } from '../../wire/blobs/mirrors.ts'
 import type { BlobLocations } from '../../wire/work/work-messages.ts'
@@ -42,7 +42,6 @@ export function openMirrorRole(
     readonly store: BlobStore
     readonly reserve: (sizeBytes: number) => Promise<Disposable>
     readonly blobs: Pick<Blobs, 'mirrors' | 'health' | 'sourcesOf' | 'obtain'>
-    /** Returns the peers that may have any of the blobs. */
     readonly locate: (refs: BlobRef[], signal: AbortSignal) => Promise<Pick<BlobLocations, 'peers'>>
   },
   options: { readonly directory: string },
@@ -50,7 +49,7 @@ export function openMirrorRole(
   const { clock, log, store, reserve, blobs } = deps
   const located = async (digest: Digest, signal: AbortSignal): Promise<readonly BlobSource[]> => {
     try {
-      const { peers } = await within(
+      const { peers } = await awaitWithTimeout(
         clock,
         deps.locate([{ digest, size: 0 }], signal),
         LOCATE_MS,

@@ -1,6 +1,6 @@
 /** Handles the coordinator's calls to pull blobs from peers or push them to a store node. */
 import { messageOf } from '../../base/errors.ts'
-import type { Call, Done } from '../../wire/work/work-messages.ts'
+import type { Call, CallStatus } from '../../wire/work/work-messages.ts'
 import type { Blobs } from './blobs.ts'
 
 /** Runs the transfer. Reports a failure in the response, and throws only when aborted. */
@@ -8,7 +8,7 @@ export async function moveBlobs(
   blobs: Blobs,
   call: Extract<Call, { method: 'pull' | 'push' }>,
   signal: AbortSignal,
-): Promise<Done> {
+): Promise<CallStatus> {
   try {
     if (call.method === 'push' && call.entries.length === 0) {
       await blobs.callBack(call.to)

@@ -5,7 +5,11 @@
 import { join } from 'node:path'
 import * as z from 'zod'
 import type { Clock } from '../../base/clock.ts'
-import { signRecord, type PeerFacts, type PeerRecord } from '../../wire/trust/peer-record.ts'
+import {
+  signRecord,
+  type UnsignedPeerRecord,
+  type PeerRecord,
+} from '../../wire/trust/peer-record.ts'
 import type { Signer } from '../../wire/core/signature.ts'
 import { readPrivate, writePrivate } from '../../io/fs/private-file.ts'
 
@@ -20,7 +24,7 @@ const LastSeq = z.coerce.number().pipe(z.int().min(0)).catch(0)
 export async function openRecordSigner(
   deps: { readonly clock: Clock; readonly signer: Signer },
   options: { readonly directory: string },
-): Promise<(facts: PeerFacts) => PeerRecord> {
+): Promise<(facts: UnsignedPeerRecord) => PeerRecord> {
   const last = LastSeq.parse(readPrivate(join(options.directory, FILE))?.toString())
   let seq = Math.max(deps.clock.wallMs(), last + SEQS_PER_START)
   await writePrivate(options.directory, FILE, `${seq}\n`)

@@ -8,7 +8,7 @@
 import { deadline, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
-import { within } from '../../store/stall-limit.ts'
+import { awaitWithTimeout } from '../../store/stall-limit.ts'
 import { CAS_FRAME_BYTES_MAX, type FrameChannel } from '../../wire/codec/frame-channel.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { CAS_PROTOCOL } from '../../wire/work/work-messages.ts'
@@ -147,7 +147,7 @@ export class PeerRoutes {
       if ((await this.#contact(peer, 'dial')) !== false) route.callBack = undefined
     }
     const ended = ask()
-    const decided = within(clock, ended, CALL_BACK_MS, () => noRoute(peer.name))
+    const decided = awaitWithTimeout(clock, ended, CALL_BACK_MS, () => noRoute(peer.name))
     route.callBack = { ended, decided: decided.catch(() => undefined) }
     return route.callBack
   }

@@ -17,9 +17,7 @@ const SOURCES_MAX = 256
 
 export interface PeerSourcesDeps extends PeerRoutesDeps {
   readonly log: Logger
-  /** Verifies peer records and opens HTTP sources. */
   readonly peers: Pick<DataPlane, 'find' | 'openHttp'>
-  /** Wraps a channel in a bidirectional CAS link. */
   readonly wrap: (channel: FrameChannel) => CasLink
 }
 
@@ -31,7 +29,9 @@ interface Peer extends SwarmPeer {
 }
 
 /** The first source whose route is not blocked. */
-export async function firstOpen(sources: readonly BlobSource[]): Promise<BlobSource | undefined> {
+export async function firstReachableSource(
+  sources: readonly BlobSource[],
+): Promise<BlobSource | undefined> {
   for (const source of sources) if ((await source.isBlocked?.()) !== true) return source
   return undefined
 }
@@ -69,7 +69,6 @@ export class PeerSources implements AsyncDisposable {
     return this.#others(peers, hasAll)
   }
 
-  /** Returns the peer that the source reads from. */
   ownerOf(source: BlobSource): SwarmPeer | undefined {
     return this.#swarmPeers.get(source)
   }

@@ -4,10 +4,15 @@
  */
 import type { Clock } from '../../base/clock.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
-import { asEntry, lackingOf } from '../../store/whole-entries.ts'
+import { asEntry, findIncompleteEntries } from '../../store/incomplete-entries.ts'
 import type { Blobs } from './blobs.ts'
-import { GATHER_MS, shortfallOf, type Goal, type Shortfall } from './copy-goal.ts'
-import { NO_STORE, NOT_HERE, pullRoute, type Missing } from './copy-routes.ts'
+import {
+  COPY_BATCH_DELAY_MS,
+  shortfallOf,
+  type ReplicationGoal,
+  type Shortfall,
+} from './copy-goal.ts'
+import { NO_STORE, MISSING_LOCALLY, pullRoute, type FailedCopy } from './copy-routes.ts'
 import type { Replicator } from './replicator.ts'
 
 /** Pinned trees are walked at this interval, and when pins or store nodes have changed. */
@@ -22,13 +27,13 @@ interface PinGoalDeps {
   readonly replicator: Replicator
 }
 
-export class PinGoal implements Goal, AsyncDisposable {
+export class PinGoal implements ReplicationGoal, AsyncDisposable {
   readonly reason = 'pin'
-  readonly gatherMs = GATHER_MS
+  readonly gatherMs = COPY_BATCH_DELAY_MS
   readonly roundMs = 60_000
   readonly #deps: PinGoalDeps
   readonly #stack = new AsyncDisposableStack()
-  #missing: readonly Missing[] = []
+  #missing: readonly FailedCopy[] = []
   #walked: { readonly state: string; readonly atMs: number } | undefined
 
   constructor(deps: PinGoalDeps) {
@@ -58,7 +63,7 @@ export class PinGoal implements Goal, AsyncDisposable {
     ].join()
     if (this.#walked?.state === state && clock.nowMs() - this.#walked.atMs < WALK_MS) return true
     this.#walked = { state, atMs: clock.nowMs() }
-    const lacking = await lackingOf(store, entries)
+    const lacking = await findIncompleteEntries(store, entries)
     const notHere = await replicator.copy(
       { reason, entries: lacking, route: pullRoute(blobs, []) },
       signal,
@@ -66,7 +71,7 @@ export class PinGoal implements Goal, AsyncDisposable {
     const notThere = stores.length === 0 ? [] : await replicator.copy({ reason, entries }, signal)
     this.#missing = [
       ...notHere,
-      ...notThere.filter(({ problem }) => problem !== NO_STORE && problem !== NOT_HERE),
+      ...notThere.filter(({ problem }) => problem !== NO_STORE && problem !== MISSING_LOCALLY),
     ]
     if (this.#missing.length > 0) this.#walked = undefined
     return this.#missing.length === 0

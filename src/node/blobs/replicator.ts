@@ -13,8 +13,8 @@ import { Alarm } from '../../io/async/alarm.ts'
 import {
   COPY_PROBLEM_CHARS_MAX,
   COPY_REASONS,
-  sumOfCopies,
-  type CopiesState,
+  sumReplicationStatus,
+  type ReplicationStatus,
   type CopyReason,
 } from '../../wire/blobs/copies.ts'
 import type { Entry } from '../../wire/core/tree.ts'
@@ -22,13 +22,19 @@ import { CopyBacklog } from './copy-backlog.ts'
 import {
   shortfallOf,
   sumOfShortfalls,
-  type Goal,
+  type ReplicationGoal,
   type Shortfall,
-  type Watched,
+  type GoalHandle,
 } from './copy-goal.ts'
 import { CopyQueue } from './copy-queue.ts'
-import { allMissing, NO_STORE, NOT_HERE, type Missing, type Route } from './copy-routes.ts'
-import { transferMs } from './transfer-limit.ts'
+import {
+  failedCopiesOf,
+  NO_STORE,
+  MISSING_LOCALLY,
+  type FailedCopy,
+  type CopyRoute,
+} from './copy-routes.ts'
+import { transferTimeoutMs } from './transfer-limit.ts'
 
 const COPY_BATCH_MAX = 1_000
 /** Timeout of a transfer. A retry reuses the blobs that have arrived. */
@@ -39,11 +45,11 @@ const COPY_TREE_MS = 1_800_000
 const NODES_MS = 200
 const ROUND_MS = 3600_000
 
-export interface Want {
+export interface CopyRequest {
   readonly reason: CopyReason
   readonly entries: readonly Entry[]
   /** By default the entries go from this node to another store node. */
-  readonly route?: Route
+  readonly route?: CopyRoute
 }
 
 /** Numbers of files and directories. */
@@ -56,7 +62,7 @@ export interface CopyCounts {
 interface ReplicatorDeps {
   readonly clock: Clock
   readonly log: Logger
-  readonly toStore: Route
+  readonly toStore: CopyRoute
 }
 
 export class Replicator implements Disposable {
@@ -64,8 +70,8 @@ export class Replicator implements Disposable {
   readonly #name: string
   readonly #queue = new CopyQueue()
   readonly #counts = new Map<CopyReason, CopyCounts>()
-  readonly #goals = new Map<Goal, Watched>()
-  readonly #backlogs = new Map<CopyReason, readonly [CopyBacklog, Watched]>()
+  readonly #goals = new Map<ReplicationGoal, GoalHandle>()
+  readonly #backlogs = new Map<CopyReason, readonly [CopyBacklog, GoalHandle]>()
   /** The calls of `ensure` that wait for their next try. */
   readonly #retrying = new Set<readonly [CopyReason, Shortfall]>()
   readonly #nodesChanged: Alarm
@@ -80,18 +86,18 @@ export class Replicator implements Disposable {
   }
 
   /** Tries once, and returns the entries that have not arrived. Never rejects. */
-  async copy(want: Want, signal: AbortSignal): Promise<Missing[]> {
+  async copy(want: CopyRequest, signal: AbortSignal): Promise<FailedCopy[]> {
     const { reason, entries, route = this.#deps.toStore } = want
     const counts = this.#counts.get(reason) ?? { queued: 0, copied: 0, failed: 0 }
     this.#counts.set(reason, counts)
     counts.queued += entries.length
     const both = AbortSignal.any([signal, this.#lifetime.signal])
-    const missing: Missing[] = []
+    const missing: FailedCopy[] = []
     for (let at = 0; at < entries.length; at += COPY_BATCH_MAX) {
       const batch = entries.slice(at, at + COPY_BATCH_MAX)
       const failed = await this.#queue
         .run(reason, () => this.#transfer(route, batch, both), both)
-        .catch((error: unknown) => allMissing(batch, messageOf(error)))
+        .catch((error: unknown) => failedCopiesOf(batch, messageOf(error)))
       counts.queued -= batch.length
       counts.copied += batch.length - failed.length
       counts.failed += failed.filter(({ problem }) => problem !== NO_STORE).length
@@ -105,9 +111,13 @@ export class Replicator implements Disposable {
     return missing
   }
 
-  async #transfer(route: Route, entries: readonly Entry[], signal: AbortSignal): ReturnType<Route> {
+  async #transfer(
+    route: CopyRoute,
+    entries: readonly Entry[],
+    signal: AbortSignal,
+  ): ReturnType<CopyRoute> {
     const hasTree = entries.some(({ kind }) => kind === 'dir')
-    const limitMs = transferMs(hasTree ? COPY_TREE_MS : COPY_MS, entries)
+    const limitMs = transferTimeoutMs(hasTree ? COPY_TREE_MS : COPY_MS, entries)
     const late = (): Error =>
       new MeshError('MESH0505', `not copied within ${Math.floor(limitMs / 60_000)} min`)
     using limit = deadline(this.#deps.clock, limitMs, late, signal)
@@ -115,14 +125,14 @@ export class Replicator implements Disposable {
   }
 
   /** Like `copy`, but retries until the signal aborts. Entries that this node would upload and lacks are not retried. */
-  async ensure(want: Want, signal: AbortSignal): Promise<Missing[]> {
+  async ensure(want: CopyRequest, signal: AbortSignal): Promise<FailedCopy[]> {
     const both = AbortSignal.any([signal, this.#lifetime.signal])
-    let absent: Missing[] = []
+    let absent: FailedCopy[] = []
     for (let { entries } = want, failureCount = 1; ; failureCount++) {
       const changeCount = this.#changeCount
       const missing = await this.copy({ ...want, entries }, signal)
-      absent = absent.concat(missing.filter(({ problem }) => problem === NOT_HERE))
-      const failed = missing.filter(({ problem }) => problem !== NOT_HERE)
+      absent = absent.concat(missing.filter(({ problem }) => problem === MISSING_LOCALLY))
+      const failed = missing.filter(({ problem }) => problem !== MISSING_LOCALLY)
       if (failed.length === 0) return absent
       const retry = [want.reason, shortfallOf(failed)] as const
       this.#retrying.add(retry)
@@ -141,7 +151,7 @@ export class Replicator implements Disposable {
     if (backlog.add(entries)) watched.wake()
   }
 
-  #openBacklog(reason: CopyReason): readonly [CopyBacklog, Watched] {
+  #openBacklog(reason: CopyReason): readonly [CopyBacklog, GoalHandle] {
     const backlog = new CopyBacklog(reason, (entries, signal) =>
       this.copy({ reason, entries }, signal),
     )
@@ -151,7 +161,7 @@ export class Replicator implements Disposable {
   }
 
   /** Runs the goal now, when it is woken, when nodes change, after a failure, and once in each round. */
-  watch(goal: Goal): Watched {
+  watch(goal: ReplicationGoal): GoalHandle {
     const { clock } = this.#deps
     const ended = new AbortController()
     const signal = AbortSignal.any([ended.signal, this.#lifetime.signal])
@@ -170,7 +180,7 @@ export class Replicator implements Disposable {
     }
     // Defer the first run: `watch` may be called from the goal's constructor.
     const running = Promise.resolve().then(run)
-    const watched: Watched = {
+    const watched: GoalHandle = {
       wake() {
         isDue = true
         alarm.ring()
@@ -185,7 +195,7 @@ export class Replicator implements Disposable {
     return watched
   }
 
-  async #repair(goal: Goal, signal: AbortSignal): Promise<boolean> {
+  async #repair(goal: ReplicationGoal, signal: AbortSignal): Promise<boolean> {
     try {
       signal.throwIfAborted()
       return await goal.repair(signal)
@@ -217,10 +227,10 @@ export class Replicator implements Disposable {
   }
 
   /** Returns the replication status, summed over the given copy reasons. */
-  state(reasons: readonly CopyReason[] = COPY_REASONS): CopiesState {
+  state(reasons: readonly CopyReason[] = COPY_REASONS): ReplicationStatus {
     const ofGoals = this.#goals.keys().map((goal) => [goal.reason, goal.shortfall()] as const)
     const byReason = Map.groupBy([...ofGoals, ...this.#retrying], ([reason]) => reason)
-    return sumOfCopies(
+    return sumReplicationStatus(
       reasons.map((reason) => {
         const {
           waiting,

@@ -5,9 +5,9 @@
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
-import { asEntry } from '../../store/whole-entries.ts'
-import { shortfallOf, type Goal, type Shortfall } from './copy-goal.ts'
-import { NO_STORE, type Missing } from './copy-routes.ts'
+import { asEntry } from '../../store/incomplete-entries.ts'
+import { shortfallOf, type ReplicationGoal, type Shortfall } from './copy-goal.ts'
+import { NO_STORE, type FailedCopy } from './copy-routes.ts'
 import type { Replicator } from './replicator.ts'
 
 /** How many entries are moved before the free space is checked again. */
@@ -26,11 +26,11 @@ interface SpaceGoalDeps {
   readonly onProblem: (problem: string, isStuck: boolean) => void
 }
 
-export class SpaceGoal implements Goal, AsyncDisposable {
+export class SpaceGoal implements ReplicationGoal, AsyncDisposable {
   readonly reason = 'space'
   readonly #deps: SpaceGoalDeps
   readonly #stack = new AsyncDisposableStack()
-  #missing: readonly Missing[] = []
+  #missing: readonly FailedCopy[] = []
   #failsSinceMs: number | undefined
 
   constructor(deps: SpaceGoalDeps) {

@@ -7,14 +7,14 @@ import { orAborted } from '../../base/or-aborted.ts'
 import { SourceError, type BlobSource } from '../../store/blob-source.ts'
 import { lazySource } from '../../store/cas/lazy-source.ts'
 import type { SourceHealth } from '../../store/fetch/source-health.ts'
-import type { Relay } from '../../store/fetcher.ts'
+import type { FetchRelay } from '../../store/fetcher.ts'
 import { FEATURE_FORWARD, FORWARD_HOLDERS_MAX } from '../../wire/blobs/cas-messages.ts'
 import { isChunked } from '../../wire/blobs/chunk-list.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { blobOf, type Entry } from '../../wire/core/tree.ts'
 import type { BlobIndexClient } from './blob-index-client.ts'
-import { firstOpen, type PeerSources } from './peer-sources.ts'
+import { firstReachableSource, type PeerSources } from './peer-sources.ts'
 
 /** Maximum number of store nodes to try in turn. */
 const STORES_TRIED_MAX = 4
@@ -34,7 +34,7 @@ interface Copy {
 }
 
 /** Relays a single fetch of the given entries. Starts no copy after it is disposed. */
-export class StoreRelay implements Relay, Disposable {
+export class StoreRelay implements FetchRelay, Disposable {
   readonly #deps: StoreRelayDeps
   readonly #entries: readonly Entry[]
   readonly #signal: AbortSignal
@@ -57,7 +57,8 @@ export class StoreRelay implements Relay, Disposable {
 
   async find(others: readonly BlobSource[]): Promise<readonly BlobSource[]> {
     const hopeful = others.filter((source) => !this.#deps.health.isDoubtful(source))
-    if (others.length === 0 || (await firstOpen(hopeful)) !== undefined || this.#isOver) return []
+    if (others.length === 0 || (await firstReachableSource(hopeful)) !== undefined || this.#isOver)
+      return []
     const { early, done } = await (this.#copy ??= this.#begin(others))
     // Ignore an unreachable index: the direct sources may still deliver.
     return early.length > 0 ? early : await done.catch(() => [])
@@ -76,7 +77,7 @@ export class StoreRelay implements Relay, Disposable {
     let chosen: PeerRecord | undefined
     const blocked: string[] = []
     for (const store of stores.filter(({ peerId }) => !failed.includes(peerId))) {
-      if ((await firstOpen(peers.of([store]))) !== undefined) {
+      if ((await firstReachableSource(peers.of([store]))) !== undefined) {
         chosen = store
         break
       }
@@ -103,7 +104,7 @@ export class StoreRelay implements Relay, Disposable {
         'sources are out of reach: a store node was asked to get their blobs',
       )
       this.found = this.#deps.peers.of(peers)
-      if (peers.length === 0 || (await firstOpen(this.found)) !== undefined) break
+      if (peers.length === 0 || (await firstReachableSource(this.found)) !== undefined) break
       failed.push(...peers.map(({ peerId }) => peerId))
     }
     return this.found
@@ -114,7 +115,7 @@ export class StoreRelay implements Relay, Disposable {
     const { peers } = this.#deps
     const name = `${from.map((holder) => holder.name).join(', ')} (through ${store.name})`
     const copied = async (): Promise<BlobSource> => {
-      const source = await firstOpen(await done)
+      const source = await firstReachableSource(await done)
       if (source === undefined) throw new SourceError('failed', 'no store node could get it')
       return source
     }

@@ -10,11 +10,10 @@ import { formatSize, plural } from '../../base/units.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { CONNECT_MS } from '../../store/blob-source.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
-import { openOutward, withoutPassword } from '../../store/outward.ts'
+import { openRedirectingAgent, withoutPassword } from '../../store/external-http.ts'
 import { digestFromBytes, Hasher, type Digest } from '../../wire/core/digest.ts'
 import type { MirrorTest, MirrorTestQuery } from '../../wire/blobs/mirrors.ts'
 
-/** Timeout for the whole test of one mirror. */
 const TEST_MS = 30_000
 /** Maximum size of a blob whose content is verified. */
 const TEST_BLOB_BYTES_MAX = 64 * 1024 * 1024
@@ -77,7 +76,7 @@ async function testMirror(deps: Deps, query: Query, signal: AbortSignal): Promis
     () => new Error(`the test took longer than ${TEST_MS / 1000} s`),
     signal,
   )
-  const outward = openOutward(query.url, { connectMs: CONNECT_MS })
+  const outward = openRedirectingAgent(query.url, { connectMs: CONNECT_MS })
   const trial = new Trial({ ...deps, outward }, query, limit.signal)
   try {
     await trial.run()

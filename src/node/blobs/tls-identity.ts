@@ -9,7 +9,7 @@ import type { Clock } from '../../base/clock.ts'
 import type { Random } from '../../base/random.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
 import { readPrivate, writePrivate } from '../../io/fs/private-file.ts'
-import { selfSigned } from './certificate.ts'
+import { createSelfSignedCertificate } from './certificate.ts'
 
 const FILE = 'tls.pem'
 const DAY_MS = 24 * 3600_000
@@ -41,7 +41,7 @@ export async function openTlsIdentity(
   if (usable !== undefined) return usable
   const keys = await promisify(generateKeyPair)('ec', { namedCurve: 'P-256' })
   const certificate = new X509Certificate(
-    selfSigned(keys, {
+    createSelfSignedCertificate(keys, {
       name: peerId,
       serial: deps.random.bytes(SERIAL_BYTES),
       notBeforeWallMs: wallMs - DAY_MS,
@@ -73,8 +73,8 @@ function parse(pem: string, wallMs: number): TlsIdentity | undefined {
 
 const identityOf = (key: string, certificate: X509Certificate): TlsIdentity => ({
   ...{ key, certificate: certificate.toString(), digest: sha256(certificate.raw) },
-  pin: pinOf(certificate),
+  pin: publicKeyPinOf(certificate),
 })
 
-export const pinOf = ({ publicKey }: X509Certificate): string =>
+export const publicKeyPinOf = ({ publicKey }: X509Certificate): string =>
   hash('sha256', publicKey.export({ format: 'der', type: 'spki' }), 'base64')

@@ -6,7 +6,7 @@ import type { Logger } from 'pino'
 import { deadline, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { orAborted } from '../../base/or-aborted.ts'
-import { openToken, TOKEN_MS, type TokenHolder } from '../../wire/trust/access-token.ts'
+import { verifyAccessToken, TOKEN_MS, type TokenHolder } from '../../wire/trust/access-token.ts'
 
 /** Token age at which renewal starts, leaving two thirds of the lifetime to survive a parent's outage. */
 const RENEW_MS = TOKEN_MS / 3
@@ -20,7 +20,7 @@ interface Held {
   readonly sinceMs: number
 }
 
-export class Tokens {
+export class AccessTokenSource {
   readonly #clock: Clock
   readonly #log: Logger
   readonly #self: TokenHolder
@@ -100,7 +100,7 @@ export class Tokens {
       () => new MeshError('MESH0120', `no token came within ${ASK_MS_MAX / 1000} s`),
     )
     const text = await orAborted(this.#ask(this.#self, limit.signal), limit.signal)
-    const { holder, certificate, issuer } = openToken(text)
+    const { holder, certificate, issuer } = verifyAccessToken(text)
     if (holder !== this.#self.holder || certificate !== this.#self.certificate)
       throw new MeshError('MESH0210', `the token that came is for another node, ${holder}`)
     this.#held = { text, issuer, sinceMs }

@@ -8,7 +8,7 @@ const BYTES_PER_MS_MIN = 64
  * Returns `leastMs` plus the transfer time of the entries on the slowest link. For a directory only the listing counts,
  * since the size of its contents is unknown here.
  */
-export function transferMs(leastMs: number, entries: readonly Entry[]): number {
+export function transferTimeoutMs(leastMs: number, entries: readonly Entry[]): number {
   const bytes = entries.reduce((sum, entry) => sum + ('size' in entry ? entry.size : 0), 0)
   return leastMs + Math.floor(bytes / BYTES_PER_MS_MIN)
 }

@@ -6,20 +6,20 @@ import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { orAborted } from '../../base/or-aborted.ts'
 import type { Random } from '../../base/random.ts'
 import { TokenBuckets } from '../../base/token-bucket.ts'
-import { isSweepable, makeRoom, sweep } from '../../store/bucket/bucket-collector.ts'
+import { isSweepable, freeBucketSpace, sweep } from '../../store/bucket/bucket-collector.ts'
 import { BucketWriter } from '../../store/bucket/bucket-writer.ts'
-import { wereLost } from '../../store/bucket/collect-plan.ts'
+import { werePacksLost } from '../../store/bucket/collect-plan.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
-import { BATCH_ENTRIES_MAX, type BucketState, type Saved } from '../../wire/blobs/bucket.ts'
+import { BATCH_ENTRIES_MAX, type BucketState, type ContentRef } from '../../wire/blobs/bucket.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { Pin } from '../../wire/blobs/storage.ts'
 import type { Blobs } from '../blobs/blobs.ts'
-import type { LateCaches } from '../caches/late-caches.ts'
+import type { LazyCaches } from '../caches/lazy-caches.ts'
 import type { OpenReplica } from '../caches/open-replica.ts'
 import { bucketState } from './bucket-state.ts'
 import { CacheSaver } from './cache-saver.ts'
-import { gather, type GathererDeps } from './gatherer.ts'
-import { HoldKeeper } from './hold-keeper.ts'
+import { gatherBlobs, type GathererDeps } from './gatherer.ts'
+import { HoldController } from './hold-controller.ts'
 import type { OpenBucket } from './open-bucket.ts'
 import { RootLink } from './root-link.ts'
 
@@ -42,24 +42,24 @@ export interface BucketSaverDeps {
   readonly bucket: OpenBucket
   readonly store: FsBlobStore
   readonly blobs: Pick<Blobs, 'fromBucket'>
-  readonly caches: LateCaches
+  readonly caches: LazyCaches
   readonly self: { readonly name: string; readonly peerId: string }
   /** Sends a command to the root in this node's name. */
   readonly ask: (path: string, body: string) => Promise<unknown>
 }
 
 /** The contents of the bucket, according to a fresh listing. */
-export interface InBucket {
+export interface BucketContents {
   /** The bucket has all entries of this node's caches, with their values. */
   readonly hasCaches: boolean
   /** The outputs on this node that cached results refer to, saved or not. */
-  readonly outputs: readonly Saved[]
+  readonly outputs: readonly ContentRef[]
   has(ref: BlobRef): boolean
   hasPin(digest: Digest): boolean
 }
 
 interface Unsaved {
-  readonly outputs: readonly Saved[]
+  readonly outputs: readonly ContentRef[]
   /** No other node will save the entries of caches. */
   readonly isLastKeeper: boolean
 }
@@ -70,7 +70,7 @@ export class BucketSaver implements AsyncDisposable {
   readonly #pace = new TokenBuckets(SMALL_PACKS)
   readonly #gatherer: GathererDeps
   readonly #writer: BucketWriter
-  readonly #holds: HoldKeeper
+  readonly #holds: HoldController
   readonly #caches: CacheSaver
   readonly #root: RootLink
   #running: Promise<unknown> | undefined
@@ -107,7 +107,7 @@ export class BucketSaver implements AsyncDisposable {
     }
     this.#writer = new BucketWriter({ ...deps, ...bucket, obtain: (refs) => this.#obtain(refs) })
     const parts = { ...deps, ...bucket, ...this.#gatherer, writer: this.#writer }
-    this.#holds = new HoldKeeper({
+    this.#holds = new HoldController({
       ...parts,
       pins: store.pins,
       images: () => this.#root.images,
@@ -153,7 +153,7 @@ export class BucketSaver implements AsyncDisposable {
    * Lists the bucket. If `unsaved` is given, also saves its outputs, all holds and all cache entries immediately.
    * Throws MESH0510 to MESH0512.
    */
-  settle(unsaved: Unsaved | undefined, limit: AbortSignal): Promise<InBucket> {
+  settle(unsaved: Unsaved | undefined, limit: AbortSignal): Promise<BucketContents> {
     const signal = AbortSignal.any([limit, this.#lifetime.signal])
     return orAborted(
       this.#inTurn(() => this.#settle(unsaved, signal)),
@@ -161,7 +161,7 @@ export class BucketSaver implements AsyncDisposable {
     )
   }
 
-  async #settle(unsaved: Unsaved | undefined, signal: AbortSignal): Promise<InBucket> {
+  async #settle(unsaved: Unsaved | undefined, signal: AbortSignal): Promise<BucketContents> {
     const { bucket, caches } = this.#deps
     signal.throwIfAborted()
     await this.#refresh()
@@ -187,16 +187,19 @@ export class BucketSaver implements AsyncDisposable {
     }
   }
 
-  async #cachedOutputs(replica: OpenReplica | undefined, signal: AbortSignal): Promise<Saved[]> {
+  async #cachedOutputs(
+    replica: OpenReplica | undefined,
+    signal: AbortSignal,
+  ): Promise<ContentRef[]> {
     const outputs = replica === undefined ? [] : await this.#caches.outputsOf(replica, signal)
     return outputs.filter(({ digest }) => this.#deps.store.isListed(digest))
   }
 
   /** Saves the blobs that the bucket lacks. Neither refreshes copies in old packs nor fetches from other nodes. */
-  async #saveAbsent(entries: readonly Saved[], signal: AbortSignal): Promise<void> {
+  async #saveAbsent(entries: readonly ContentRef[], signal: AbortSignal): Promise<void> {
     const { reader } = this.#deps.bucket
     let absent: BlobRef[] = []
-    for await (const [, refs = []] of gather(
+    for await (const [, refs = []] of gatherBlobs(
       { ...this.#gatherer, bring: async () => undefined },
       entries,
     )) {
@@ -223,7 +226,7 @@ export class BucketSaver implements AsyncDisposable {
       log,
       bucket: { view, quota },
     } = this.#deps
-    if (wereLost(view, view.vanished, quota.bytes)) {
+    if (werePacksLost(view, view.vanished, quota.bytes)) {
       log.warn({ packs: view.vanished.size }, 'the bucket has lost objects; data is saved again')
       this.#lossWallMs = Math.floor(clock.wallMs())
       this.#mustRewind = true
@@ -296,7 +299,7 @@ export class BucketSaver implements AsyncDisposable {
       hasMore = (await this.#paced('caches', () => this.#caches.save(replica, signal))) || hasMore
     this.#areCachesBehind = isBehind()
     if (!bucket.quota.isPending)
-      await makeRoom(bucket, { neededBytes: 0, spared: new Set() }, signal)
+      await freeBucketSpace(bucket, { neededBytes: 0, spared: new Set() }, signal)
     return hasMore
   }
 
@@ -319,7 +322,7 @@ export class BucketSaver implements AsyncDisposable {
   }
 
   /** Saves the outputs and returns the digests of those that were unavailable. */
-  async #saveOutputs(entries: readonly Saved[], signal: AbortSignal): Promise<Digest[]> {
+  async #saveOutputs(entries: readonly ContentRef[], signal: AbortSignal): Promise<Digest[]> {
     const failed: Digest[] = []
     const group = new Map<Digest, BlobRef[]>()
     let blobCount = 0
@@ -330,7 +333,7 @@ export class BucketSaver implements AsyncDisposable {
       group.clear()
       blobCount = 0
     }
-    for await (const [{ digest }, refs] of gather(this.#gatherer, entries)) {
+    for await (const [{ digest }, refs] of gatherBlobs(this.#gatherer, entries)) {
       if (refs === undefined) failed.push(digest)
       else group.set(digest, refs)
       blobCount += refs?.length ?? 0

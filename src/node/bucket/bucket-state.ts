@@ -5,7 +5,7 @@ import { formatSize, plural } from '../../base/units.ts'
 import type { BucketWriter } from '../../store/bucket/bucket-writer.ts'
 import { heldBytesOf, usedBytesOf } from '../../store/bucket/collect-plan.ts'
 import { PROBLEM_CHARS_MAX, type BucketState } from '../../wire/blobs/bucket.ts'
-import type { HoldKeeper } from './hold-keeper.ts'
+import type { HoldController } from './hold-controller.ts'
 import type { OpenBucket } from './open-bucket.ts'
 
 /** Damage and oversized blobs are reported for this long after they were found. */
@@ -14,7 +14,7 @@ const REPORTED_MS = 24 * 3600_000
 interface Facts {
   readonly node: string
   readonly nowMs: number
-  readonly holds: HoldKeeper
+  readonly holds: HoldController
   readonly failure: unknown
   readonly tooLarge: BucketWriter['tooLarge']
   /** Number of items waiting to be saved, excluding pins and images. */

@@ -3,7 +3,7 @@
  * entries of each pack. Values stay in the bucket until a client asks for them.
  */
 import type { BucketWriter } from '../../store/bucket/bucket-writer.ts'
-import { wantedBy, type WantedBlob } from '../../store/caches/built-in.ts'
+import { blobsReferencedBy, type ReferencedBlob } from '../../store/caches/built-in.ts'
 import { CACHE_ITEMS_MAX, type CacheEntry } from '../../wire/caches/cache-messages.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import type { OpenReplica } from '../caches/open-replica.ts'
@@ -46,9 +46,9 @@ export class CacheSaver {
    * Returns the outputs and logs of cached results, and the indexed Nix paths. Uses the local index, since the root may
    * be offline or have forgotten the jobs.
    */
-  async outputsOf({ table }: OpenReplica, signal: AbortSignal): Promise<WantedBlob[]> {
+  async outputsOf({ table }: OpenReplica, signal: AbortSignal): Promise<ReferencedBlob[]> {
     const count = (await table.caches()).reduce((sum, id) => sum + table.usageOf(id).entries, 0)
-    const outputs: WantedBlob[] = []
+    const outputs: ReferencedBlob[] = []
     const { head } = table
     for (
       let after = count > SEARCHED_ENTRIES_MAX ? head - SEARCHED_ENTRIES_MAX : 0;
@@ -56,7 +56,9 @@ export class CacheSaver {
     ) {
       signal.throwIfAborted()
       const { entries, upTo } = await table.changes(after, CACHE_ITEMS_MAX)
-      outputs.push(...entries.flatMap((entry) => (entry.inline ? wantedBy(entry).blobs : [])))
+      outputs.push(
+        ...entries.flatMap((entry) => (entry.inline ? blobsReferencedBy(entry).blobs : [])),
+      )
       after = upTo
     }
     return outputs

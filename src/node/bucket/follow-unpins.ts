@@ -4,7 +4,7 @@
  */
 import type { BucketView } from '../../store/bucket/bucket-view.ts'
 import type { Pin, Pins } from '../../store/retention/pins.ts'
-import { pinningOf } from '../../wire/caches/bucket-format.ts'
+import { pinIdOf } from '../../wire/caches/bucket-format.ts'
 
 /** Applies tombstones to `older`, the pins that predate the listing. A newer pin may have been made after the unpin. */
 export function followUnpins(
@@ -23,7 +23,7 @@ export function followUnpins(
     const hold = byDigest.get(digest)
     const atWall = pin.holdAtWall ?? pin.atWall
     if (hold === undefined) {
-      if (unpinned.has(pinningOf({ digest, atWall }))) pins.remove(digest)
+      if (unpinned.has(pinIdOf({ digest, atWall }))) pins.remove(digest)
     } else if (hold.atWall !== atWall) pins.add({ ...pin, holdAtWall: hold.atWall })
   }
 }

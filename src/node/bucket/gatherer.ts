@@ -2,7 +2,7 @@
 import { hasCode } from '../../base/errors.ts'
 import { nextTurn } from '../../io/async/map-limited.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
-import type { Saved } from '../../wire/blobs/bucket.ts'
+import type { ContentRef } from '../../wire/blobs/bucket.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import { decodeTree } from '../../wire/core/tree.ts'
@@ -17,15 +17,15 @@ export interface GathererDeps {
   /** Returns whether the store or the bucket has the blob, without reading it. */
   readonly isAtHand: (ref: BlobRef) => boolean
   /** Asks the root to copy the entries to this node. Never rejects. */
-  readonly bring: (entries: readonly Saved[]) => Promise<void>
+  readonly bring: (entries: readonly ContentRef[]) => Promise<void>
 }
 
 /** Yields each entry with its blobs, or with undefined if any blob is unavailable. */
-export async function* gather(
+export async function* gatherBlobs(
   deps: GathererDeps,
-  entries: readonly Saved[],
-): AsyncGenerator<readonly [Saved, BlobRef[] | undefined]> {
-  const lacking: Saved[] = []
+  entries: readonly ContentRef[],
+): AsyncGenerator<readonly [ContentRef, BlobRef[] | undefined]> {
+  const lacking: ContentRef[] = []
   for (const entry of entries) {
     const refs = await blobsOf(deps, entry)
     if (refs === undefined) lacking.push(entry)
@@ -36,12 +36,12 @@ export async function* gather(
 }
 
 /** Lists a tree's blobs breadth-first, like the fetcher, so that each fetch batch is one contiguous range of a pack. */
-async function blobsOf(deps: GathererDeps, root: Saved): Promise<BlobRef[] | undefined> {
+async function blobsOf(deps: GathererDeps, root: ContentRef): Promise<BlobRef[] | undefined> {
   const refs: BlobRef[] = []
   // Tracked per kind, since a file can have the same digest as a directory listing.
   const seen = { file: new Set<Digest>(), dir: new Set<Digest>() }
   for (let level = [root]; level.length > 0;) {
-    const next: Saved[] = []
+    const next: ContentRef[] = []
     for (const { digest, size, kind } of level) {
       if (size === 0) continue
       if (refs.push({ digest, size }) % BLOBS_PER_TURN === 1) await nextTurn()
@@ -57,7 +57,10 @@ async function blobsOf(deps: GathererDeps, root: Saved): Promise<BlobRef[] | und
   return refs
 }
 
-async function childrenOf({ served }: GathererDeps, digest: Digest): Promise<Saved[] | undefined> {
+async function childrenOf(
+  { served }: GathererDeps,
+  digest: Digest,
+): Promise<ContentRef[] | undefined> {
   try {
     const bytes = await served.read(digest, OBJECT_BYTES_MAX)
     return (

@@ -34,7 +34,6 @@ export interface OpenBucket {
   readonly presigner: Presigner
   /** The endpoint is on loopback, so presigned URLs are of no use on other machines. */
   readonly isLocal: boolean
-  /** Wakes the `BucketSaver`. */
   readonly alarm: Alarm
 }
 

@@ -6,11 +6,11 @@ import { orAborted } from '../../base/or-aborted.ts'
 import { Alarm } from '../../io/async/alarm.ts'
 import type { BucketQuota } from '../../store/bucket/bucket-quota.ts'
 import {
-  Brought,
+  CopyToNodeResponse,
   BucketWork,
-  type BringOrder,
-  type BucketTurn,
-  type Saved,
+  type CopyToNodeRequest,
+  type BucketPollRequest,
+  type ContentRef,
 } from '../../wire/blobs/bucket.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import type { Digest } from '../../wire/core/digest.ts'
@@ -25,7 +25,7 @@ interface RootLinkDeps {
   readonly selfId: string
   readonly ask: (path: string, body: string) => Promise<unknown>
   readonly report: () => Pick<
-    BucketTurn,
+    BucketPollRequest,
     'state' | 'isWell' | 'wantsBatch' | 'hasCacheIndex' | 'writtenBytes' | 'losses'
   >
   readonly quota: BucketQuota
@@ -46,7 +46,7 @@ export class RootLink {
   reportedLosses = 0
   readonly #deps: RootLinkDeps
   readonly #alarm: Alarm
-  #done: BucketTurn['done']
+  #done: BucketPollRequest['done']
 
   constructor(deps: RootLinkDeps) {
     this.#deps = deps
@@ -86,7 +86,7 @@ export class RootLink {
   async #turn(): Promise<boolean> {
     const { selfId, report, onWork } = this.#deps
     const done = this.#done
-    const turn: BucketTurn = {
+    const turn: BucketPollRequest = {
       ...report(),
       node: selfId,
       keepsLost: true,
@@ -111,12 +111,16 @@ export class RootLink {
   }
 
   /** Asks the root to copy the entries to this node. Never rejects; the caller checks which entries arrived. */
-  async bring(entries: readonly Saved[]): Promise<void> {
+  async bring(entries: readonly ContentRef[]): Promise<void> {
     const { log, selfId } = this.#deps
-    const order: BringOrder = { node: selfId, entries: [...entries] }
+    const order: CopyToNodeRequest = { node: selfId, entries: [...entries] }
     try {
       for (let isDone = false; !isDone;)
-        ({ isDone } = parseWith(Brought, await this.#ask('/api/bucket-bring', order), 'copies'))
+        ({ isDone } = parseWith(
+          CopyToNodeResponse,
+          await this.#ask('/api/bucket-bring', order),
+          'copies',
+        ))
     } catch (error) {
       log.debug({ reason: messageOf(error) }, 'outputs were not brought')
     }

@@ -3,15 +3,15 @@ import { deadline, type Clock } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { orAborted } from '../../base/or-aborted.ts'
-import { GRANT, GrantMade, type Grant } from '../../wire/caches/cache-catalog.ts'
+import { GRANT, OidcGrantResponse, type Grant } from '../../wire/caches/cache-catalog.ts'
 import type { Credential } from '../../wire/caches/cache-messages.ts'
 import { CACHE_TOKEN_PREFIX } from '../../wire/caches/caches.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
-import { SKEW_MS } from '../../wire/trust/greeting.ts'
-import { may } from '../../wire/trust/roles.ts'
+import { SKEW_MS } from '../../wire/trust/handshake.ts'
+import { hasPermission } from '../../wire/trust/roles.ts'
 import type { Principal, Principals } from '../trust/principals.ts'
-import type { Standing } from '../trust/standing.ts'
+import type { PeerPermissions } from '../trust/peer-permissions.ts'
 import type { CatalogFollower } from './catalog-follower.ts'
 
 /** Maximum number of cached grants, and of cached verified bearer tokens. */
@@ -34,7 +34,7 @@ export interface CacheIdentity {
 export interface Forwarder {
   readonly peerId: string
   readonly name: string
-  readonly standing: Standing
+  readonly standing: PeerPermissions
 }
 
 interface AccessDeps {
@@ -175,7 +175,7 @@ export class CacheAccess {
         ask('/api/oidc-grants', JSON.stringify({ token })),
         limit.signal,
       )
-      const signed = Buffer.from(parseWith(GrantMade, answer, 'grant').grant, 'base64')
+      const signed = Buffer.from(parseWith(OidcGrantResponse, answer, 'grant').grant, 'base64')
       const grant = catalog.openSigned(GRANT, signed)
       if (grant.token !== digest || clock.wallMs() > grant.notAfterWallMs + SKEW_MS)
         throw new Error('the grant is for another token, or has expired')
@@ -189,6 +189,6 @@ export class CacheAccess {
 
 const ofMember = ({ user, roles }: Pick<Principal, 'user' | 'roles'>): CacheIdentity => ({
   user,
-  mayRead: () => may(roles, 'readCaches'),
-  mayWrite: () => may(roles, 'writeCaches'),
+  mayRead: () => hasPermission(roles, 'readCaches'),
+  mayWrite: () => hasPermission(roles, 'writeCaches'),
 })

@@ -2,7 +2,7 @@
 import { join } from 'node:path'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
-import { ObjectIndex, OLD_PATHS } from '../../gateway/nix/object-index.ts'
+import { ObjectIndex, LEGACY_OBJECT_INDEX } from '../../gateway/nix/object-index.ts'
 import { CacheScope, type ScopeCatalog } from '../../store/caches/cache-scope.ts'
 import { openEntryTable, type EntryTable } from '../../store/caches/entry-table.ts'
 import { startMigration } from '../../store/caches/migration.ts'
@@ -59,7 +59,7 @@ export async function openCacheIndex(
   const paths = new SignedEntries(deps, 'paths')
   for (const [entries, name, format] of [
     [actions.entries, 'actions', OLD_RESULTS],
-    [paths, 'objects', OLD_PATHS],
+    [paths, 'objects', LEGACY_OBJECT_INDEX],
   ] as const)
     stack.use(await startMigration({ log, entries }, { directory: join(data, name), format }))
   const objects = stack.use(new ObjectIndex(log, paths))

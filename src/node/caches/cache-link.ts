@@ -1,6 +1,6 @@
 /** RPC over one `/mesh/cache/1` stream. The node that opened the stream is the client. */
 import type * as z from 'zod'
-import { setLimit, type Clock } from '../../base/clock.ts'
+import { setPeerTimeout, type Clock } from '../../base/clock.ts'
 import { isErrorCode, MeshError, messageOf } from '../../base/errors.ts'
 import { shortened } from '../../base/shortened.ts'
 import { CacheCall, CacheFrame } from '../../wire/caches/cache-messages.ts'
@@ -34,7 +34,7 @@ export class CacheLink {
     const id = this.#nextId++
     const answer = Promise.withResolvers<Uint8Array>()
     this.#asked.set(id, answer)
-    const timer = setLimit(this.#clock, limitMs, () => this.close())
+    const timer = setPeerTimeout(this.#clock, limitMs, () => this.close())
     try {
       const frame = encodeObject(CacheFrame, {
         type: 'call',

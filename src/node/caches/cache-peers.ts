@@ -6,7 +6,11 @@ import { MeshError, messageOf } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
 import { Alarm } from '../../io/async/alarm.ts'
 import type { CatalogNode } from '../../wire/caches/cache-catalog.ts'
-import { CACHE_FRAME_BYTES_MAX, CACHE_ITEMS_MAX, Held } from '../../wire/caches/cache-messages.ts'
+import {
+  CACHE_FRAME_BYTES_MAX,
+  CACHE_ITEMS_MAX,
+  HasBlobsResponse,
+} from '../../wire/caches/cache-messages.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { CACHE_PROTOCOL } from '../../wire/work/work-messages.ts'
@@ -20,7 +24,7 @@ const REDIAL = { firstMs: 200, maxMs: 10_000 }
 const FIRST_DIAL_MS = 2_000
 const HAS_MS = 3_000
 
-export interface Peer {
+export interface CachePeer {
   readonly node: CatalogNode
   readonly link: CacheLink
 }
@@ -42,8 +46,7 @@ export interface CachePeersDeps {
   readonly host: Pick<Host, 'open'>
   readonly plane: Pick<DataPlane, 'find'>
   readonly blobs: Pick<Blobs, 'fetcher' | 'sourcesOf' | 'fromBucket'>
-  /** Called for each new link. */
-  readonly onLink: (peer: Peer) => void
+  readonly onLink: (peer: CachePeer) => void
 }
 
 export class CachePeers implements Disposable {
@@ -88,7 +91,7 @@ export class CachePeers implements Disposable {
   }
 
   /** The connected nodes, in the order in which they were passed to `want`. */
-  get connected(): Peer[] {
+  get connected(): CachePeer[] {
     return [...this.#wanted.values()].flatMap(({ node, link }) => (link ? [{ node, link }] : []))
   }
 
@@ -97,8 +100,8 @@ export class CachePeers implements Disposable {
   }
 
   /** Returns the connected peers that match `fits`. If there are none, waits briefly for the initial dials. */
-  async firstConnected(fits: (node: CatalogNode) => boolean): Promise<Peer[]> {
-    const fitting = (): Peer[] => this.connected.filter(({ node }) => fits(node))
+  async firstConnected(fits: (node: CatalogNode) => boolean): Promise<CachePeer[]> {
+    const fitting = (): CachePeer[] => this.connected.filter(({ node }) => fits(node))
     const isKnown = (): boolean =>
       fitting().length > 0 || this.#wanted.values().every(({ wasDialled }) => wasDialled)
     await this.#dialled.until(isKnown, FIRST_DIAL_MS)
@@ -150,7 +153,7 @@ export class CachePeers implements Disposable {
 
   /** Fetches each blob from the first node that reports it, so an unresponsive node delays only blobs that others lack. */
   async #gatherFrom(
-    peers: readonly Peer[],
+    peers: readonly CachePeer[],
     refs: readonly BlobRef[],
     fetch: FetchFrom,
   ): Promise<number> {
@@ -158,7 +161,7 @@ export class CachePeers implements Disposable {
     const wantedCount = rest.size
     const answers = new Map(
       peers.map((peer) => {
-        const asked = peer.link.call({ method: 'has', blobs: [...refs] }, Held, HAS_MS)
+        const asked = peer.link.call({ method: 'has', blobs: [...refs] }, HasBlobsResponse, HAS_MS)
         const answer = asked.catch(() => ({ digests: [] }))
         return [peer, answer.then(({ digests }) => ({ peer, digests }))]
       }),

@@ -5,7 +5,7 @@ import { messageOf } from '../../base/errors.ts'
 import {
   COUNTS_REPORTED_MAX,
   type CacheReport,
-  type Counted,
+  type TrafficCount,
   type ReplicaState,
 } from '../../wire/caches/cache-catalog.ts'
 import {
@@ -36,7 +36,7 @@ export class CacheReporter implements Disposable {
   readonly totals = new Map<string, Map<Tool, Traffic>>()
   readonly #deps: ReporterDeps
   readonly #selfId: string
-  #counts = new Map<string, Counted>()
+  #counts = new Map<string, TrafficCount>()
   #timer: Timer | undefined
   #isSending = false
   #isDue = false
@@ -48,7 +48,7 @@ export class CacheReporter implements Disposable {
     this.#selfId = selfId
   }
 
-  count(of: Omit<Counted, 'traffic'>, traffic: Partial<Traffic>): void {
+  count(of: Omit<TrafficCount, 'traffic'>, traffic: Partial<Traffic>): void {
     const tools = this.totals.get(of.cache) ?? new Map<Tool, Traffic>()
     this.totals.set(
       of.cache,
@@ -58,7 +58,7 @@ export class CacheReporter implements Disposable {
     this.due()
   }
 
-  #add({ cache, tool, user }: Omit<Counted, 'traffic'>, traffic: Partial<Traffic>): void {
+  #add({ cache, tool, user }: Omit<TrafficCount, 'traffic'>, traffic: Partial<Traffic>): void {
     const key = `${cache} ${tool} ${user}`
     const known = this.#counts.get(key)
     if (known !== undefined) addTraffic(known.traffic, traffic)
@@ -68,7 +68,6 @@ export class CacheReporter implements Disposable {
       this.#counts.set(key, { cache, tool, user, traffic: addTraffic(noTraffic(), traffic) })
   }
 
-  /** Schedules a report. */
   due(): void {
     this.#isDue = true
     if (this.#timer !== undefined || this.#isSending || this.#isClosed) return

@@ -9,14 +9,14 @@ import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { queryOfJobs } from '../../store/results/action-cache.ts'
 import type { CatalogCache } from '../../wire/caches/cache-catalog.ts'
 import {
-  Changes,
-  Entries,
-  Found,
+  ChangesResponse,
+  EntriesResponse,
+  FindValuesResponse,
   INLINE_BATCH_BYTES_MAX,
   type CacheEntry,
   type EntryQuery,
-  Held,
-  Stored,
+  HasBlobsResponse,
+  PutValuesResponse,
   type CacheCall,
   type Credential,
   type KeyedValue,
@@ -26,28 +26,28 @@ import { encodeObject } from '../../wire/codec/cbor.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
 import { sha256 } from '../../wire/core/digest.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
-import { may } from '../../wire/trust/roles.ts'
+import { hasPermission } from '../../wire/trust/roles.ts'
 import type { Principals } from '../trust/principals.ts'
-import type { Standing } from '../trust/standing.ts'
+import type { PeerPermissions } from '../trust/peer-permissions.ts'
 import { CacheAccess, type CacheIdentity, type Forwarder } from './cache-access.ts'
 import type { CacheIndex } from './cache-index.ts'
 import { serveCalls } from './cache-link.ts'
-import { CachePeers, type CachePeersDeps, type Peer } from './cache-peers.ts'
+import { CachePeers, type CachePeersDeps, type CachePeer } from './cache-peers.ts'
 import { CacheReporter } from './cache-reporter.ts'
 import type { CatalogFollower } from './catalog-follower.ts'
-import { LOADING_MS } from './keeper-lookups.ts'
-import type { KeptBlobsDeps } from './kept-blobs.ts'
+import { REPLICA_LOAD_WAIT_MS } from './keeper-lookups.ts'
+import type { KeeperBlobFetcherDeps } from './keeper-blob-fetcher.ts'
 import { openReplica, type OpenReplica } from './open-replica.ts'
 import { RemoteIndex } from './remote-index.ts'
 import type { EndpointLinks } from './endpoint-links.ts'
-import { EndpointAnswer } from '../../wire/caches/endpoint-messages.ts'
+import { EndpointResponse } from '../../wire/caches/endpoint-messages.ts'
 
 /** Maximum number of replicas that a node outside the catalog connects to; keepers are preferred. */
 const CONTACTS_MAX = 4
 
 export interface CachesDeps
-  extends Omit<CachePeersDeps, 'onLink'>, Pick<KeptBlobsDeps, 'replicator' | 'bucket'> {
-  readonly blobs: CachePeersDeps['blobs'] & KeptBlobsDeps['blobs']
+  extends Omit<CachePeersDeps, 'onLink'>, Pick<KeeperBlobFetcherDeps, 'replicator' | 'bucket'> {
+  readonly blobs: CachePeersDeps['blobs'] & KeeperBlobFetcherDeps['blobs']
   readonly clock: Clock
   readonly log: Logger
   readonly store: FsBlobStore
@@ -56,7 +56,7 @@ export interface CachesDeps
   readonly principals: Principals
   readonly endpointLinks: EndpointLinks
   /** The roles of a connected node; undefined once it is revoked. */
-  readonly standingOf: (peerId: string) => Standing | undefined
+  readonly standingOf: (peerId: string) => PeerPermissions | undefined
   readonly self: () => PeerRecord
   /** Sends a command to the root in this node's name. */
   readonly ask: (path: string, body: string) => Promise<unknown>
@@ -101,7 +101,7 @@ export class Caches implements AsyncDisposable {
   }
 
   /** Returns the connected replicas that may have built-in cache entries which this node lacks. */
-  async ahead(): Promise<Peer[]> {
+  async ahead(): Promise<CachePeer[]> {
     const { scope } = this.#deps.cacheIndex
     if (!scope.isReplica())
       return (await this.peers.firstConnected(({ hasIndex }) => hasIndex)).slice(0, 1)
@@ -208,13 +208,13 @@ export class Caches implements AsyncDisposable {
     if (standing === undefined) throw new MeshError('MESH0603', `${peerId} is no member any more`)
     if (call.method === 'endpoint')
       return encodeObject(
-        EndpointAnswer,
+        EndpointResponse,
         await this.#deps.endpointLinks.answer(call.call, standing),
       )
     if (call.method === 'has') {
       const missing = new Set((await store.missing(call.blobs)).map(({ digest }) => digest))
       const digests = call.blobs.flatMap(({ digest }) => (missing.has(digest) ? [] : [digest]))
-      return encodeObject(Held, { digests })
+      return encodeObject(HasBlobsResponse, { digests })
     }
     const { scope } = this.#deps.cacheIndex
     const isForNamed = call.method === 'find' || call.method === 'put'
@@ -222,20 +222,20 @@ export class Caches implements AsyncDisposable {
       throw new MeshError('MESH0604', `${self().name} has no index of the caches`)
     if (call.method === 'results') {
       const query = queryOfJobs(call.jobs.map(sha256))
-      return encodeObject(Entries, {
+      return encodeObject(EntriesResponse, {
         entries: await this.#builtIn(scope.root?.results.id ?? '', query),
       })
     }
     if (call.method === 'entries') {
-      if (!may(standing.roles, 'readResults'))
+      if (!hasPermission(standing.roles, 'readResults'))
         throw new MeshError('MESH0603', `${peerId} may not read action cache entries`)
-      return encodeObject(Entries, { entries: await this.#builtIn(call.cache, call) })
+      return encodeObject(EntriesResponse, { entries: await this.#builtIn(call.cache, call) })
     }
     const open = await this.#replica.get()
     if (call.method === 'changes') {
       if (!scope.isReplica(peerId))
         throw new MeshError('MESH0603', `the root has not given ${peerId} an index of the caches`)
-      return encodeObject(Changes, await open.replication.changes(call, signal))
+      return encodeObject(ChangesResponse, await open.replication.changes(call, signal))
     }
     const from = { peerId, name: call.from.name, standing }
     const identity = await this.access.identify(call.credential, from)
@@ -243,7 +243,7 @@ export class Caches implements AsyncDisposable {
     if (call.method === 'find') {
       const found = await open.find(cache, call.keys, { isRead: false })
       const values = found.flatMap((entry) => (entry ? [valueOf(entry)] : []))
-      return encodeObject(Found, { values })
+      return encodeObject(FindValuesResponse, { values })
     }
     const refs = call.values.map(({ blob }) => blob)
     for (const { digest, size } of refs) {
@@ -253,7 +253,7 @@ export class Caches implements AsyncDisposable {
     }
     await blobs.fetcher.fetchAll(refs, { hints: blobs.sourcesOf([call.from]), signal })
     await this.#put(call.cache, call.values, call.credential, from)
-    return encodeObject(Stored, {})
+    return encodeObject(PutValuesResponse, {})
   }
 
   /** Looks up entries in a built-in cache. Entries that do not fit in one response count as misses. */
@@ -261,7 +261,7 @@ export class Caches implements AsyncDisposable {
     const { scope, replica } = this.#deps.cacheIndex
     const cache = scope.shared(id)
     if (cache === undefined || !isBuiltIn(cache)) return []
-    await replica.untilLoaded(LOADING_MS)
+    await replica.untilLoaded(REPLICA_LOAD_WAIT_MS)
     let bytes = 0
     return replica
       .find(cache, query)

@@ -9,23 +9,23 @@ import { deadline, sleep, type Clock } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { orAborted } from '../../base/or-aborted.ts'
 import { Alarm } from '../../io/async/alarm.ts'
-import { replaceFileLater } from '../../io/fs/replace-file.ts'
+import { replaceFileAsync } from '../../io/fs/replace-file.ts'
 import {
   CATALOG,
-  Synced,
+  CatalogSyncResponse,
   type Catalog,
   type CatalogCache,
   type CatalogNode,
   type CatalogToken,
   type EndpointUrls,
   type SignedByRoot,
-  type SyncOrder,
+  type CatalogSyncRequest,
 } from '../../wire/caches/cache-catalog.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import { openObject, type StatementKind } from '../../wire/core/signed-object.ts'
+import { verifySignedObject, type StatementKind } from '../../wire/core/signed-object.ts'
 import { readCertificate } from '../../wire/trust/certificate.ts'
-import type { TrustBook } from '../../wire/trust/trust-book.ts'
+import type { TrustStore } from '../../wire/trust/trust-store.ts'
 
 const RETRY_MS = 5_000
 /** Poll interval for a version 0.1 root, which has no catalog. */
@@ -53,7 +53,7 @@ interface FollowerDeps {
   readonly clock: Clock
   readonly log: Logger
   /** The trust state. Undefined on a node that joined without a certificate and trusts its parent. */
-  readonly book: TrustBook | undefined
+  readonly book: TrustStore | undefined
   /** Sends a command to the root in this node's name. */
   readonly ask: (path: string, body: string) => Promise<unknown>
 }
@@ -176,12 +176,17 @@ export class CatalogFollower implements AsyncDisposable {
     const { clock, ask } = this.#deps
     const endpoint = this.#endpoint()
     const { version = 0, signed } = this.#current ?? {}
-    const order: SyncOrder = { node: this.#selfId, version, mayWait, ...(endpoint && { endpoint }) }
+    const order: CatalogSyncRequest = {
+      node: this.#selfId,
+      version,
+      mayWait,
+      ...(endpoint && { endpoint }),
+    }
     this.#askedAtMs = clock.nowMs()
     await this.#applied
-    const send = async (more: Partial<SyncOrder>): Promise<Synced> =>
+    const send = async (more: Partial<CatalogSyncRequest>): Promise<CatalogSyncResponse> =>
       parseWith(
-        Synced,
+        CatalogSyncResponse,
         await ask('/api/cache-sync', JSON.stringify({ ...order, ...more })),
         'catalog of caches',
       )
@@ -213,10 +218,10 @@ export class CatalogFollower implements AsyncDisposable {
     await this.#applied
   }
 
-  /** Verifies and decodes a statement signed by the root. Throws MESH0210, MESH0603 and `TrustBook.admit` errors. */
+  /** Verifies and decodes a statement signed by the root. Throws MESH0210, MESH0603 and `TrustStore.admit` errors. */
   openSigned<T extends SignedByRoot>(kind: StatementKind<T>, signed: Uint8Array): T {
     const { book, clock } = this.#deps
-    const said = openObject(kind, signed)
+    const said = verifySignedObject(kind, signed)
     const { certificate, root } = said
     if (book === undefined) return said
     if (certificate && book.admit(certificate, root, clock.wallMs()).roles.includes('root'))
@@ -226,7 +231,7 @@ export class CatalogFollower implements AsyncDisposable {
 
   async #write(signed: Uint8Array): Promise<void> {
     mkdirSync(dirname(this.#file), { recursive: true, mode: 0o700 })
-    await replaceFileLater(this.#file, signed, 0o600)
+    await replaceFileAsync(this.#file, signed, 0o600)
   }
 
   /** Reads the catalog from disk. Ignores certificate expiry, which may have happened while this node was down. */
@@ -234,7 +239,7 @@ export class CatalogFollower implements AsyncDisposable {
     const { book, log } = this.#deps
     try {
       const signed = readFileSync(this.#file)
-      const catalog = openObject(CATALOG, signed)
+      const catalog = verifySignedObject(CATALOG, signed)
       const mesh = catalog.certificate && readCertificate(catalog.certificate).mesh
       return book === undefined || mesh === book.mesh ? indexed(signed, catalog) : undefined
     } catch (error) {

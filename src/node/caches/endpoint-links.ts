@@ -1,12 +1,12 @@
 /** RPC between endpoint nodes, carried over the cache links. */
 import type { Clock } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
-import { orLate } from '../../base/or-late.ts'
-import { EndpointAnswer, type EndpointCall } from '../../wire/caches/endpoint-messages.ts'
+import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
+import { EndpointResponse, type EndpointCall } from '../../wire/caches/endpoint-messages.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
-import { may } from '../../wire/trust/roles.ts'
-import type { Standing } from '../trust/standing.ts'
-import type { Peer } from './cache-peers.ts'
+import { hasPermission } from '../../wire/trust/roles.ts'
+import type { PeerPermissions } from '../trust/peer-permissions.ts'
+import type { CachePeer } from './cache-peers.ts'
 
 /** A caller waits this long for a silent endpoint. */
 const WAIT_MS = 2_000
@@ -20,9 +20,9 @@ type Handler<C> = (call: C) => Promise<number | void> | number | void
 export class EndpointLinks {
   readonly #clock: Clock
   readonly #isEndpoint: boolean
-  readonly #linked = new Set<Peer>()
+  readonly #linked = new Set<CachePeer>()
   /** Peers that cannot handle endpoint calls: keepers that are not endpoints, and older nodes. */
-  readonly #unable = new WeakSet<Peer>()
+  readonly #unable = new WeakSet<CachePeer>()
   readonly #handlers = new Map<Kind, Handler<EndpointCall>>()
   readonly #states: (() => Iterable<EndpointCall>)[] = []
 
@@ -46,14 +46,14 @@ export class EndpointLinks {
     this.#states.push(state)
   }
 
-  onLink(peer: Peer): void {
+  onLink(peer: CachePeer): void {
     if (!this.#isEndpoint) return
     this.#linked.add(peer)
     void peer.link.closed.then(() => this.#linked.delete(peer))
     for (const state of this.#states) void this.#sendAll(peer, state())
   }
 
-  async #sendAll(peer: Peer, calls: Iterable<EndpointCall>): Promise<void> {
+  async #sendAll(peer: CachePeer, calls: Iterable<EndpointCall>): Promise<void> {
     for (const call of calls) if ((await this.#call(peer, call)) === undefined) return
   }
 
@@ -63,15 +63,18 @@ export class EndpointLinks {
       [...this.#linked]
         .filter((peer) => !this.#unable.has(peer))
         .map((peer) =>
-          orLate(this.#clock, this.#call(peer, call), { limitMs: WAIT_MS, late: undefined }),
+          withTimeoutFallback(this.#clock, this.#call(peer, call), {
+            limitMs: WAIT_MS,
+            late: undefined,
+          }),
         ),
     )
     return answers.flatMap((answer) => answer?.value ?? [])
   }
 
-  async #call(peer: Peer, call: EndpointCall): Promise<EndpointAnswer | undefined> {
+  async #call(peer: CachePeer, call: EndpointCall): Promise<EndpointResponse | undefined> {
     try {
-      return await peer.link.call({ method: 'endpoint', call }, EndpointAnswer, ANSWER_MS)
+      return await peer.link.call({ method: 'endpoint', call }, EndpointResponse, ANSWER_MS)
     } catch (error) {
       if (hasCode(error, 'MESH0210', 'MESH0603', 'MESH0604')) this.#unable.add(peer)
       // The failed call may have been a logout. Reconnecting sends it again.
@@ -81,9 +84,9 @@ export class EndpointLinks {
   }
 
   /** Handles a call from another endpoint. Throws MESH0603 and MESH0604. */
-  async answer(call: EndpointCall, { roles }: Standing): Promise<EndpointAnswer> {
+  async answer(call: EndpointCall, { roles }: PeerPermissions): Promise<EndpointResponse> {
     if (!this.#isEndpoint) throw new MeshError('MESH0604', 'this node is no endpoint')
-    if (!may(roles, 'answer'))
+    if (!hasPermission(roles, 'answer'))
       throw new MeshError('MESH0603', `a node with the roles ${roles.join()} cannot be an endpoint`)
     const value = await this.#handlers.get(call.kind)?.(call)
     return { value: typeof value === 'number' ? value : null }

@@ -4,7 +4,7 @@
  */
 import { isPrivate } from '../../scheduler/state/credentials.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
-import { lackingOf } from '../../store/whole-entries.ts'
+import { findIncompleteEntries } from '../../store/incomplete-entries.ts'
 import type { HitQuery, Hits } from '../../wire/jobs/cache-hits.ts'
 import {
   jobKey,
@@ -14,18 +14,18 @@ import {
 } from '../../wire/jobs/derivation.ts'
 import { needsRoot } from '../../wire/jobs/direct.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
-import type { TrustBook } from '../../wire/trust/trust-book.ts'
+import type { TrustStore } from '../../wire/trust/trust-store.ts'
 import { blobOf, type Entry } from '../../wire/core/tree.ts'
 import type { Blobs } from '../blobs/blobs.ts'
 import type { Principal } from '../trust/principals.ts'
 import { requiresVm } from '../trust/vm-policy.ts'
-import type { LateCaches } from './late-caches.ts'
+import type { LazyCaches } from './lazy-caches.ts'
 
 export interface HitDeps {
   readonly store: FsBlobStore
   readonly blobs: Blobs
-  readonly caches: LateCaches
-  readonly book: TrustBook | undefined
+  readonly caches: LazyCaches
+  readonly book: TrustStore | undefined
 }
 
 /** Fetches the outputs of the hits from the keepers. A result whose outputs they lack is a miss. */
@@ -37,7 +37,7 @@ export async function fetchHits(
 ): Promise<Hits> {
   const hits = await hitsOf(deps, derivations, by)
   if (indexOnly === true) return { outputs: hits.map((hit) => hit?.outputs ?? null) }
-  const wanted = await lackingOf(
+  const wanted = await findIncompleteEntries(
     deps.store,
     hits.flatMap((hit) => Object.values(hit?.outputs ?? {})),
   )
@@ -67,7 +67,7 @@ async function fetchOutputs(
       unconfirmed.delete(tree)
     }),
   )
-  return lackingOf(store, [...unconfirmed])
+  return findIncompleteEntries(store, [...unconfirmed])
 }
 
 /** Returns a cache hit or undefined for each derivation, without checking that the outputs still exist. */

@@ -9,7 +9,7 @@ import { Alarm } from '../../io/async/alarm.ts'
 import type { EntryTable } from '../../store/caches/entry-table.ts'
 import type { CacheEntry } from '../../wire/caches/cache-messages.ts'
 import type { CopyReason } from '../../wire/blobs/copies.ts'
-import { sumOfShortfalls, type Shortfall, type Watched } from '../blobs/copy-goal.ts'
+import { sumOfShortfalls, type Shortfall, type GoalHandle } from '../blobs/copy-goal.ts'
 import type { Replicator } from '../blobs/replicator.ts'
 
 const BATCH = 256
@@ -20,14 +20,14 @@ const UNAVAILABLE_MS = 3600_000
 const FIRST_AUDIT_MS = 600_000
 const AUDIT_MS = 24 * 3600_000
 
-export interface Pass {
+export interface CopyPass {
   /** Only a `new` pass marks local blobs as recently used, since a new change may record a use on another node. */
   readonly kind: 'new' | 'retry' | 'audit'
   /** The time since the first failure. */
   readonly failedForMs: number
 }
 
-export interface KeptKind {
+export interface KeeperGoalSpec {
   readonly reason: CopyReason
   /** Name of the persisted log position up to which no blobs are pending. */
   readonly mark: string
@@ -35,7 +35,7 @@ export interface KeptKind {
   /** Downloads the blobs of these entries that the store lacks. */
   readonly fetch: (
     entries: readonly CacheEntry[],
-    pass: Pass,
+    pass: CopyPass,
     signal: AbortSignal,
   ) => Promise<Shortfall>
 }
@@ -62,9 +62,9 @@ interface Gap {
 
 export class KeeperGoal implements AsyncDisposable {
   readonly #deps: KeeperGoalDeps
-  readonly #kind: KeptKind
-  readonly #following: Watched
-  readonly #repairing: Watched
+  readonly #kind: KeeperGoalSpec
+  readonly #following: GoalHandle
+  readonly #repairing: GoalHandle
   readonly #advanced: Alarm
   /** Log position up to which every entry has been tried at least once. */
   #position: number
@@ -72,7 +72,7 @@ export class KeeperGoal implements AsyncDisposable {
   #auditAtMs: number
   #changeCount = 0
 
-  constructor(deps: KeeperGoalDeps, kind: KeptKind) {
+  constructor(deps: KeeperGoalDeps, kind: KeeperGoalSpec) {
     const { clock, table, replicator, isKeeper } = deps
     const { reason } = kind
     this.#deps = deps
@@ -142,7 +142,7 @@ export class KeeperGoal implements AsyncDisposable {
   }
 
   /** Returns the position after the batch. */
-  async #tryBatch(after: number, kind: Pass['kind'], signal: AbortSignal): Promise<number> {
+  async #tryBatch(after: number, kind: CopyPass['kind'], signal: AbortSignal): Promise<number> {
     const { clock, table } = this.#deps
     const { entries, upTo } = await table.changes(after, BATCH)
     const shortfall = await this.#kind.fetch(entries, { kind, failedForMs: 0 }, signal)

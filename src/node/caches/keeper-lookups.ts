@@ -10,20 +10,20 @@ import { Alarm } from '../../io/async/alarm.ts'
 import type { CacheScope } from '../../store/caches/cache-scope.ts'
 import type { EntryTable } from '../../store/caches/entry-table.ts'
 import type { Replica } from '../../store/caches/replica.ts'
-import type { Keepers } from '../../store/caches/signed-entries.ts'
+import type { RemoteReplicas } from '../../store/caches/signed-entries.ts'
 import {
   CACHE_ITEMS_MAX,
-  Entries,
+  EntriesResponse,
   type CacheEntry,
   type EntryQuery,
 } from '../../wire/caches/cache-messages.ts'
-import type { Peer } from './cache-peers.ts'
+import type { CachePeer } from './cache-peers.ts'
 
 /** For this long after its start, a new leader holds lookups until a keeper has connected. */
 const FIRST_KEEPER_MS = 10_000
 /** A lookup waits this long for a keeper that is still reading its bucket. */
-export const LOADING_MS = 3_000
-const ANSWER_MS = LOADING_MS + 2_000
+export const REPLICA_LOAD_WAIT_MS = 3_000
+const ANSWER_MS = REPLICA_LOAD_WAIT_MS + 2_000
 /** Short timeout for the lookup that precedes a write, since the journal waits for the write. */
 const BEFORE_WRITE_MS = 500
 
@@ -32,7 +32,7 @@ export interface ReplicaLinks {
   /** Whether the catalog is not known yet, or lists other replicas of which none is connected. */
   isAlone(): boolean
   /** The connected replicas that may have entries which this node lacks. */
-  ahead(): Promise<readonly Peer[]>
+  ahead(): Promise<readonly CachePeer[]>
   confirmWrites(): Promise<boolean>
 }
 
@@ -44,7 +44,7 @@ interface LookupDeps {
   readonly scope: CacheScope
 }
 
-export class KeeperLookups implements Keepers {
+export class KeeperLookups implements RemoteReplicas {
   /** Must be signalled when `isAlone` may have changed. */
   readonly changed: Alarm
   /** Set once the node's network is up. */
@@ -74,7 +74,7 @@ export class KeeperLookups implements Keepers {
         () => this.links?.isAlone() === false,
         this.#waitsUntilMs - clock.nowMs(),
       )
-      await replica.untilLoaded(LOADING_MS)
+      await replica.untilLoaded(REPLICA_LOAD_WAIT_MS)
     }
     const peers = (await this.links?.ahead()) ?? []
     if (peers.length === 0) return []
@@ -83,9 +83,9 @@ export class KeeperLookups implements Keepers {
       mayWait ? ANSWER_MS : BEFORE_WRITE_MS,
       () => new Error('the lookup timed out'),
     )
-    const ask = async ({ node, link }: Peer, batch: EntryQuery): Promise<CacheEntry[]> => {
+    const ask = async ({ node, link }: CachePeer, batch: EntryQuery): Promise<CacheEntry[]> => {
       try {
-        const answer = link.call({ method: 'entries', cache, ...batch }, Entries, ANSWER_MS)
+        const answer = link.call({ method: 'entries', cache, ...batch }, EntriesResponse, ANSWER_MS)
         return (await orAborted(answer, limit.signal)).entries
       } catch (error) {
         log.debug(

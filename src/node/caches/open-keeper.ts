@@ -1,14 +1,18 @@
 /** Registers a keeper's replication goals. Values and outputs have separate goals, since writes wait for values. */
 import type { Alarm } from '../../io/async/alarm.ts'
-import { wantedBy } from '../../store/caches/built-in.ts'
+import { blobsReferencedBy } from '../../store/caches/built-in.ts'
 import type { EntryTable } from '../../store/caches/entry-table.ts'
-import { asEntry } from '../../store/whole-entries.ts'
+import { asEntry } from '../../store/incomplete-entries.ts'
 import type { CacheEntry } from '../../wire/caches/cache-messages.ts'
-import { GATHER_MS } from '../blobs/copy-goal.ts'
+import { COPY_BATCH_DELAY_MS } from '../blobs/copy-goal.ts'
 import type { CachePeers } from './cache-peers.ts'
 import type { CatalogFollower } from './catalog-follower.ts'
 import { KeeperGoal } from './keeper-goal.ts'
-import { KeptBlobs, type KeptBlobsDeps, type WantedOutput } from './kept-blobs.ts'
+import {
+  KeeperBlobFetcher,
+  type KeeperBlobFetcherDeps,
+  type WantedOutput,
+} from './keeper-blob-fetcher.ts'
 
 export interface Keeper extends AsyncDisposable {
   /** This node has the blobs of the entries up to this position of its log, except those that no connected node has. */
@@ -20,7 +24,7 @@ export interface Keeper extends AsyncDisposable {
   untilCopied(limitMs: number): Promise<void>
 }
 
-interface KeeperDeps extends KeptBlobsDeps {
+interface KeeperDeps extends KeeperBlobFetcherDeps {
   readonly table: EntryTable
   readonly peers: CachePeers
   readonly catalog: Pick<CatalogFollower, 'self' | 'current'>
@@ -32,7 +36,7 @@ interface KeeperDeps extends KeptBlobsDeps {
 export function openKeeper(deps: KeeperDeps): Keeper {
   const { store, peers, catalog, grown } = deps
   const stack = new AsyncDisposableStack()
-  const kept = new KeptBlobs(deps)
+  const kept = new KeeperBlobFetcher(deps)
   const hasNamedCaches = (): boolean => (catalog.current?.byId.size ?? 0) > 0
   const common = {
     ...deps,
@@ -42,7 +46,7 @@ export function openKeeper(deps: KeeperDeps): Keeper {
   const values = new KeeperGoal(common, {
     reason: 'cache',
     mark: 'copied',
-    gatherMs: () => (hasNamedCaches() ? undefined : GATHER_MS),
+    gatherMs: () => (hasNamedCaches() ? undefined : COPY_BATCH_DELAY_MS),
     fetch: (entries, pass, signal) =>
       kept.fetchValues(
         entries.flatMap(({ inline, blob }) => (inline === undefined ? blob : [])),
@@ -53,7 +57,7 @@ export function openKeeper(deps: KeeperDeps): Keeper {
   const outputs = new KeeperGoal(common, {
     reason: 'output',
     mark: 'outputs copied',
-    gatherMs: () => GATHER_MS,
+    gatherMs: () => COPY_BATCH_DELAY_MS,
     fetch: (entries, pass, signal) => kept.fetchOutputs(entries.flatMap(outputsOf), pass, signal),
   })
   for (const goal of [values, outputs]) {
@@ -81,6 +85,6 @@ export function openKeeper(deps: KeeperDeps): Keeper {
 
 function outputsOf(entry: CacheEntry): WantedOutput[] {
   if (entry.inline === undefined) return []
-  const { blobs, builder } = wantedBy(entry)
+  const { blobs, builder } = blobsReferencedBy(entry)
   return blobs.map((blob) => ({ entry: asEntry(blob), builder, usedAtWallMs: entry.usedAtWallMs }))
 }

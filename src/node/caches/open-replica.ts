@@ -9,20 +9,20 @@ import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import {
   WRITERS_REPORTED_MAX,
   type CatalogCache,
-  type Holding,
+  type ReplicaCacheUsage,
   type ReplicaState,
 } from '../../wire/caches/cache-catalog.ts'
 import type { CacheEntry } from '../../wire/caches/cache-messages.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { Blobs } from '../blobs/blobs.ts'
-import type { CachePeers, Peer } from './cache-peers.ts'
+import type { CachePeers, CachePeer } from './cache-peers.ts'
 import type { CatalogFollower } from './catalog-follower.ts'
 import type { CacheIndex } from './cache-index.ts'
-import { inTime } from './in-time.ts'
+import { withTransferTimeout } from './transfer-timeout.ts'
 import { Replication } from './replication.ts'
 import { CacheSweeper } from './sweeper.ts'
 import { openKeeper } from './open-keeper.ts'
-import type { KeptBlobsDeps } from './kept-blobs.ts'
+import type { KeeperBlobFetcherDeps } from './keeper-blob-fetcher.ts'
 
 /** Maximum number of a cache's writers that are scanned to find the largest. */
 const WRITERS_READ_MAX = 10_000
@@ -46,12 +46,12 @@ export interface OpenReplica extends AsyncDisposable {
     how: { readonly isRead: boolean },
   ): Promise<(CacheEntry | undefined)[]>
   onCatalog(): void
-  onLink(peer: Peer): void
+  onLink(peer: CachePeer): void
   state(): Promise<ReplicaState>
 }
 
 export function openReplica(
-  deps: KeptBlobsDeps & {
+  deps: KeeperBlobFetcherDeps & {
     readonly clock: Clock
     readonly log: Logger
     readonly store: FsBlobStore
@@ -96,8 +96,8 @@ export function openReplica(
   const sweeper = new CacheSweeper({ ...deps, table, scope, replica })
   const running = sweeper.run(lifetime.signal)
   const watching = store.onSpace(deps.onChange)
-  const followed = new WeakSet<Peer['link']>()
-  const holdingOf = async (cache: string): Promise<Holding> => {
+  const followed = new WeakSet<CachePeer['link']>()
+  const holdingOf = async (cache: string): Promise<ReplicaCacheUsage> => {
     const writers = await table.writersOf(cache, WRITERS_READ_MAX)
     const largest = writers.toSorted((a, b) => b.bytes - a.bytes).slice(0, WRITERS_REPORTED_MAX)
     return { cache, ...table.usageOf(cache), writers: largest }
@@ -114,7 +114,7 @@ export function openReplica(
         ? values.filter(({ digest }) => !store.isListed(digest))
         : await store.missing(values)
       if (missing.length === 0) return entries
-      await inTime(clock, missing, gather(missing)).catch((error: unknown) =>
+      await withTransferTimeout(clock, missing, gather(missing)).catch((error: unknown) =>
         log.debug({ reason: messageOf(error) }, 'values of a cache were not fetched'),
       )
       const lacking = new Set((await store.missing(missing)).map(({ digest }) => digest))

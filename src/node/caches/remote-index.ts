@@ -5,10 +5,10 @@ import { hasCode, MeshError } from '../../base/errors.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import {
   CACHE_ITEMS_MAX,
-  Entries,
-  Found,
+  EntriesResponse,
+  FindValuesResponse,
   type CacheEntry,
-  Stored,
+  PutValuesResponse,
   type CacheCall,
   type Credential,
   type KeyedValue,
@@ -17,10 +17,10 @@ import { encodeJob, type ResolvedDerivation } from '../../wire/jobs/derivation.t
 import type { Digest } from '../../wire/core/digest.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { CachePeers } from './cache-peers.ts'
-import { inTime, WAIT_MS_MAX } from './in-time.ts'
+import { withTransferTimeout, TRANSFER_WAIT_MS_MAX } from './transfer-timeout.ts'
 
 /** Call timeout, slightly longer than the remote node's own transfer timeout. */
-const ANSWER_MS = WAIT_MS_MAX + 5_000
+const ANSWER_MS = TRANSFER_WAIT_MS_MAX + 5_000
 
 interface RemoteDeps {
   readonly clock: Clock
@@ -52,14 +52,14 @@ export class RemoteIndex {
       const some = keys.slice(at, at + CACHE_ITEMS_MAX)
       const { values } = await this.#call(
         { method: 'find', ...asker, from: self(), keys: some },
-        Found,
+        FindValuesResponse,
       )
       for (const value of values) found.set(value.key, value)
     }
     const missing = isRead ? await store.missing([...found.values()].map(({ blob }) => blob)) : []
     if (
       missing.length > 0 &&
-      (await inTime(clock, missing, peers.gather(missing))) < missing.length
+      (await withTransferTimeout(clock, missing, peers.gather(missing))) < missing.length
     )
       throw new MeshError('MESH0501', 'no connected node has the value')
     return keys.map((key) => found.get(key))
@@ -68,13 +68,17 @@ export class RemoteIndex {
   /** Returns unverified action cache entries for up to `CACHE_ITEMS_MAX` jobs. Throws MESH0505 if no keeper responds. */
   async resultsOf(jobs: readonly ResolvedDerivation[]): Promise<CacheEntry[]> {
     if (jobs.length === 0) return []
-    return (await this.#call({ method: 'results', jobs: jobs.map(encodeJob) }, Entries)).entries
+    return (await this.#call({ method: 'results', jobs: jobs.map(encodeJob) }, EntriesResponse))
+      .entries
   }
 
   async put(asker: Asker, values: readonly KeyedValue[]): Promise<void> {
     for (let at = 0; at < values.length; at += CACHE_ITEMS_MAX) {
       const some = values.slice(at, at + CACHE_ITEMS_MAX)
-      await this.#call({ method: 'put', ...asker, from: this.#deps.self(), values: some }, Stored)
+      await this.#call(
+        { method: 'put', ...asker, from: this.#deps.self(), values: some },
+        PutValuesResponse,
+      )
     }
   }
 
@@ -89,7 +93,7 @@ export class RemoteIndex {
       let isAnswered = false
       const answer = link.call(call, schema, ANSWER_MS).finally(() => (isAnswered = true))
       try {
-        return await inTime(clock, blobs, answer)
+        return await withTransferTimeout(clock, blobs, answer)
       } catch (error) {
         if (hasCode(error, 'MESH0211', 'MESH0603', 'MESH0607')) throw error
         failure = error

@@ -12,11 +12,11 @@ import type { Replica } from '../../store/caches/replica.ts'
 import type { EntryTable } from '../../store/caches/entry-table.ts'
 import {
   CACHE_ITEMS_MAX,
-  Changes,
+  ChangesResponse,
   type CacheCall,
   type CacheEntry,
 } from '../../wire/caches/cache-messages.ts'
-import type { Peer } from './cache-peers.ts'
+import type { CachePeer } from './cache-peers.ts'
 import type { CatalogFollower } from './catalog-follower.ts'
 import type { Keeper } from './open-keeper.ts'
 
@@ -79,7 +79,7 @@ export class Replication {
   }
 
   /** Reads the peer's log for as long as both nodes have an index and the link lasts. Never rejects. */
-  async follow({ node, link }: Peer): Promise<void> {
+  async follow({ node, link }: CachePeer): Promise<void> {
     const { clock, log, scope, onChange } = this.#deps
     const { peerId, name } = node.record
     const ended = new AbortController()
@@ -101,7 +101,7 @@ export class Replication {
     onChange()
   }
 
-  async #pull({ node, link }: Peer): Promise<void> {
+  async #pull({ node, link }: CachePeer): Promise<void> {
     const { table, scope, replica, copier, catalog, onChange, onCaughtUp } = this.#deps
     const { peerId } = node.record
     // A root without an index has read only the built-in caches, and starts over when it gets one.
@@ -119,7 +119,7 @@ export class Replication {
       log,
       session: table.session,
     } as const
-    const changes = await link.call(call, Changes, ANSWER_MS)
+    const changes = await link.call(call, ChangesResponse, ANSWER_MS)
     // Apply the peer's catalog first: the entries may belong to a cache that this node does not know yet.
     if (changes.catalog !== undefined) await catalog.take(changes.catalog)
     if (!scope.isReplica()) return
@@ -144,7 +144,7 @@ export class Replication {
   async changes(
     call: Extract<CacheCall, { method: 'changes' }>,
     signal: AbortSignal,
-  ): Promise<Changes> {
+  ): Promise<ChangesResponse> {
     const { table, scope, replica, catalog } = this.#deps
     const { version, mayWait, log, session } = call
     const after = (log ?? table.id) === table.id ? call.after : 0

@@ -1,7 +1,7 @@
 /** The `[bucket]` configuration section: the S3 bucket that a store node uses for durable storage. */
 import * as z from 'zod'
 import { formatSize, parseSize } from '../../base/units.ts'
-import type { S3Credentials, S3Place } from '../../store/bucket/s3-store.ts'
+import type { S3Credentials, S3Location } from '../../store/bucket/s3-store.ts'
 import { QUOTA_BYTES_DEFAULT } from '../../wire/blobs/bucket.ts'
 import type { Env } from './config-io.ts'
 import { isOrigin, isPath, PATH_FORM } from './config-values.ts'
@@ -37,7 +37,7 @@ export const BucketSettings = z.strictObject({
 })
 type BucketSettings = z.infer<typeof BucketSettings>
 
-export interface BucketConfig extends S3Place {
+export interface BucketConfig extends S3Location {
   readonly quotaBytes: number
   /** Path of the key file, or credentials from the environment. */
   readonly key: string | S3Credentials

@@ -1,9 +1,9 @@
 /** The flags of `mesh-node`: one for each setting, each with a line of help. */
 import type { z } from 'zod'
-import { splitCommandLine, type OptionForm } from '../../base/command-line.ts'
+import { splitCommandLine, type OptionSyntax } from '../../base/command-line.ts'
 import { MeshError } from '../../base/errors.ts'
 import { nearestOf } from '../../base/nearest.ts'
-import { parseTruth } from './config-values.ts'
+import { parseBoolean } from './config-values.ts'
 import { SETTINGS } from './setting-table.ts'
 import { configSchema } from './settings.ts'
 
@@ -14,19 +14,19 @@ export interface CommandLine {
 }
 
 /** A flag specific to one `mesh-node` subcommand, as opposed to a setting. */
-export interface OwnFlag {
+export interface SubcommandFlag {
   readonly name: string
   /** Describes the value for error messages, as in `--root needs a directory`. Absent for a boolean flag. */
   readonly value?: string
 }
 
-export interface LineOfCommand extends CommandLine {
+export interface SubcommandLine extends CommandLine {
   /** The last value of each subcommand flag, by name; an empty string for a boolean flag. */
   readonly own: ReadonlyMap<string, string>
 }
 
 const SWITCHES = ['help', 'version']
-const SETTING_FLAGS: readonly OptionForm[] = [
+const SETTING_FLAGS: readonly OptionSyntax[] = [
   ...SETTINGS.map(({ flag, isSwitch }) => ({
     name: flag,
     value: isSwitch === true ? ('optional' as const) : ('required' as const),
@@ -39,11 +39,11 @@ const SETTING_FLAGS: readonly OptionForm[] = [
 /** Parses the arguments. Throws MESH0104 for a bad setting or unknown flag, and MESH0002 for a bad `own` flag. */
 export function readCommandLine(
   argv: readonly string[],
-  own: readonly OwnFlag[] = [],
-): LineOfCommand {
-  const forms: readonly OptionForm[] = [
+  own: readonly SubcommandFlag[] = [],
+): SubcommandLine {
+  const forms: readonly OptionSyntax[] = [
     ...SETTING_FLAGS,
-    ...own.map(({ name, value }): OptionForm => ({
+    ...own.map(({ name, value }): OptionSyntax => ({
       name,
       value: value === undefined ? 'none' : 'required',
     })),
@@ -78,10 +78,10 @@ export function readCommandLine(
 }
 
 /** Throws MESH0002 if there are positional arguments, or settings that `command` does not use. */
-export function checkLine(
+export function checkCommandLine(
   command: string,
   { words, flags }: CommandLine,
-  known: { readonly settings: readonly string[] | 'all'; readonly own: readonly OwnFlag[] },
+  known: { readonly settings: readonly string[] | 'all'; readonly own: readonly SubcommandFlag[] },
 ): void {
   const [word] = words
   const help = `mesh-node ${command} --help`
@@ -109,7 +109,7 @@ function withJoinedTruths(argv: readonly string[]): string[] {
   for (const word of argv) {
     const before = words.at(-1) ?? ''
     const isValue =
-      before.startsWith('--') && isSetting(before.slice(2)) && parseTruth(word) !== undefined
+      before.startsWith('--') && isSetting(before.slice(2)) && parseBoolean(word) !== undefined
     if (isValue) words[words.length - 1] = `${before}=${word}`
     else words.push(word)
   }
@@ -119,7 +119,6 @@ function withJoinedTruths(argv: readonly string[]): string[] {
 const isSetting = (flag: string): boolean =>
   SETTINGS.some((spec) => spec.flag === flag && spec.isSwitch === true)
 
-/** One line of help for each flag. */
 export function flagHelp(): string[] {
   const schema = configSchema()
   const lines = SETTINGS.map(({ section, key, flag, value, isList }) => {

@@ -2,7 +2,7 @@
 import { MeshError, type ErrorCode } from '../../base/errors.ts'
 import { shortened } from '../../base/shortened.ts'
 import { DEPTH_MAX, Outline, type Path, type Position } from '../../formats/outline.ts'
-import { TomlProblem, tomlValue } from '../../formats/toml-value.ts'
+import { TomlSyntaxError, tomlValue } from '../../formats/toml-value.ts'
 
 const EXCERPT_COLUMNS_MAX = 160
 
@@ -27,7 +27,7 @@ export class ConfigFile {
     try {
       return tomlValue(text)
     } catch (error) {
-      if (!(error instanceof TomlProblem)) throw error
+      if (!(error instanceof TomlSyntaxError)) throw error
       throw this.#error('MESH0201', error, error.message, [])
     }
   }

@@ -52,7 +52,6 @@ const FOR_BUILDS = ['http_proxy', 'https_proxy', 'ftp_proxy', 'all_proxy', 'no_p
   (name) => [name, name.toUpperCase()],
 )
 
-/** Returns the proxy variables that are set in `env`. */
 export function proxiesIn(env: Env): Record<string, string> {
   const proxies: Record<string, string> = {}
   for (const name of FOR_BUILDS) {

@@ -2,7 +2,7 @@
 import type { z } from 'zod'
 import type { MeshError } from '../../base/errors.ts'
 import { nearest } from '../../base/nearest.ts'
-import { expectationOf } from '../../wire/jobs/expectation.ts'
+import { describeSchemaIssue } from '../../wire/jobs/expectation.ts'
 import type { ConfigFile } from './config-file.ts'
 import { IMAGE_KEYS } from './image-settings.ts'
 import { POLICY_KEYS } from './policy-settings.ts'
@@ -13,7 +13,9 @@ import { GROUP_KEYS, ShareSettings } from './share-settings.ts'
 /** Converts a schema issue into errors that point at lines of the file. */
 export function fileProblems(file: ConfigFile, issue: z.core.$ZodIssue): MeshError[] {
   if (issue.code !== 'unrecognized_keys')
-    return [file.errorAt('value', issue.path, `${issue.path.join('.')}: ${wordsOf(issue)}`)]
+    return [
+      file.errorAt('value', issue.path, `${issue.path.join('.')}: ${describeSettingIssue(issue)}`),
+    ]
   const [section] = issue.path
   const known = section === undefined ? Object.keys(Settings.shape) : knownKeys(section, issue.path)
   const place = section === undefined ? 'at the top' : `in [${tableOf(issue.path)}]`
@@ -25,8 +27,8 @@ export function fileProblems(file: ConfigFile, issue: z.core.$ZodIssue): MeshErr
 }
 
 /** Returns a user-facing message for an issue: a setting's custom message, or a rewording of Zod's default. */
-export const wordsOf = (issue: z.core.$ZodIssue): string =>
-  /^(?:Invalid|Too) /.test(issue.message) ? expectationOf(issue) : issue.message
+export const describeSettingIssue = (issue: z.core.$ZodIssue): string =>
+  /^(?:Invalid|Too) /.test(issue.message) ? describeSchemaIssue(issue) : issue.message
 
 /** Returns the TOML table name for a path, omitting array indices. */
 const tableOf = (path: readonly PropertyKey[]): string =>

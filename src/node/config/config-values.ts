@@ -108,7 +108,7 @@ export function isLoopback(host: string): boolean {
 }
 
 /** Returns whether `host` is IPv6 link-local and so needs an interface name, which libp2p and URLs cannot carry. */
-export const needsInterface = (host: string): boolean => /^fe[89ab][\da-f]:/i.test(host)
+export const isIpv6LinkLocal = (host: string): boolean => /^fe[89ab][\da-f]:/i.test(host)
 
 export function isHttpUrl(text: string): boolean {
   return URL.canParse(text) && /^https?:$/.test(new URL(text).protocol)
@@ -120,7 +120,7 @@ export function isOrigin(text: string): boolean {
 }
 
 /** Parses a boolean: true/false, yes/no, on/off or 1/0. */
-export function parseTruth(text: string): boolean | undefined {
+export function parseBoolean(text: string): boolean | undefined {
   if (/^(?:true|yes|on|1)$/i.test(text)) return true
   return /^(?:false|no|off|0)$/i.test(text) ? false : undefined
 }

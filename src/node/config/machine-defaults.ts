@@ -11,7 +11,7 @@ export type FilledSettings = Settings & {
   readonly node: { readonly data: string; readonly name: string; readonly roles: readonly Role[] }
 }
 
-export function fillIn(
+export function applyMachineDefaults(
   settings: Settings,
   env: Env,
   io: ConfigIo,

@@ -1,6 +1,6 @@
 /** Settings that limit how much of a machine builds may use: `[worker]`, `[worker.owner]` and `[[worker.window]]`. */
 import * as z from 'zod'
-import { formatDuration, parseDuration, parseSize, writeSize } from '../../base/units.ts'
+import { formatDuration, parseDuration, parseSize, formatExactSize } from '../../base/units.ts'
 import { POLICIES, type PolicySettings, type PolicyWindow } from './policy.ts'
 import {
   clockText,
@@ -40,7 +40,7 @@ export const PolicyName = z
   .default('dedicated')
   .describe(`how much of the machine is for builds: ${POLICIES.join(', ')}`)
 
-export const OwnerSettings = z.strictObject({
+export const WorkstationSettings = z.strictObject({
   cpus: cpus.default(1).describe('CPUs for builds while the workstation is in use or busy'),
   memory: written(
     (text) => text === 'auto' || (parseSize(text) ?? 0) > 0,
@@ -80,7 +80,7 @@ const WindowSettings = z
     error: 'it changes nothing: give it cpus or policy',
   })
 
-export const Windows = z
+export const PolicyWindowSettings = z
   .array(WindowSettings)
   .max(WINDOWS_MAX)
   .default([])
@@ -88,15 +88,14 @@ export const Windows = z
 
 /** Valid keys of each subtable of `[worker]`, for error hints. */
 export const POLICY_KEYS: Readonly<Record<string, readonly string[]>> = {
-  owner: Object.keys(OwnerSettings.shape),
+  owner: Object.keys(WorkstationSettings.shape),
   window: Object.keys(WindowSettings.shape),
 }
 
-/** Converts validated `[worker]` settings into `PolicySettings`. */
 export function policyConfigOf(worker: {
   readonly policy: PolicySettings['name']
-  readonly owner: z.infer<typeof OwnerSettings>
-  readonly window: z.infer<typeof Windows>
+  readonly owner: z.infer<typeof WorkstationSettings>
+  readonly window: z.infer<typeof PolicyWindowSettings>
 }): PolicySettings {
   const { owner } = worker
   return {
@@ -118,12 +117,12 @@ export function policyConfigOf(worker: {
 }
 
 /** Formats the policy as TOML lines for `mesh-node config check`. */
-export function shownPolicy({ owner, windows }: PolicySettings): string[] {
+export function formatPolicyToml({ owner, windows }: PolicySettings): string[] {
   return [
     '',
     '[worker.owner]',
     `cpus = ${owner.cpus}`,
-    `memory = ${owner.memoryBytes === undefined ? '"auto"' : JSON.stringify(writeSize(owner.memoryBytes))}`,
+    `memory = ${owner.memoryBytes === undefined ? '"auto"' : JSON.stringify(formatExactSize(owner.memoryBytes))}`,
     `idle-after = ${JSON.stringify(formatDuration(owner.idleAfterMs))}`,
     `battery = ${owner.isBatteryFine}`,
     ...windows.flatMap(shownWindow),

@@ -4,7 +4,7 @@
  * Capacity drops quickly and rises slowly (as in FASTBuild's worker modes: up in 5 s, down twice as fast), so a
  * returning user does not wait and short load spikes cause no flapping. The measurements exclude mesh's own builds.
  */
-import type { Reading } from './reading.ts'
+import type { MachineReading } from './reading.ts'
 import { windowAt, type LocalTime, type TimeWindow } from '../../base/week-hours.ts'
 
 export const POLICIES = ['dedicated', 'proportional', 'when-idle', 'disabled'] as const
@@ -33,14 +33,14 @@ export interface PolicySettings {
 }
 
 /** A manual CPU limit set with `mesh slots`. */
-export interface Override {
+export interface CpuOverride {
   readonly cpus: number
   /** Expiry time by the node's clock; null if the override lasts until it is cleared. */
   readonly untilMs: number | null
 }
 
 /** The maximum resources that builds may ever use on this machine. */
-export interface Machine {
+export interface MachineResources {
   readonly cpus: number
   readonly memoryBytes: number
 }
@@ -57,7 +57,7 @@ type Cause =
   | 'memory'
   | 'unknown'
 
-export interface Decision {
+export interface PolicyDecision {
   readonly policy: PolicyName
   /** Number of CPUs for builds, from 0 to the machine's total. */
   readonly cpus: number
@@ -83,14 +83,14 @@ export interface PolicyState {
 
 export interface PolicyInput {
   readonly settings: PolicySettings
-  readonly machine: Machine
-  readonly reading: Reading
+  readonly machine: MachineResources
+  readonly reading: MachineReading
   readonly localTime: LocalTime
-  readonly override: Override | undefined
+  readonly override: CpuOverride | undefined
   readonly nowMs: number
 }
 
-export const FIRST_STATE: PolicyState = {
+export const INITIAL_POLICY_STATE: PolicyState = {
   foreignCpus: undefined,
   level: undefined,
   levelAtMs: Number.NEGATIVE_INFINITY,
@@ -100,9 +100,9 @@ export const FIRST_STATE: PolicyState = {
   memoryBytes: undefined,
 }
 
-/** Minimum time after a change before the CPU level may rise. `DOWN_MS` applies to lowering it. */
-export const UP_MS = 5000
-export const DOWN_MS = 2500
+/** Minimum time after a change before the CPU level may rise. `LOWER_DELAY_MS` applies to lowering it. */
+export const RAISE_DELAY_MS = 5000
+export const LOWER_DELAY_MS = 2500
 /** CPU usage by other processes at which the machine becomes busy. It stays busy down to `QUIET_SHARE`. */
 const BUSY_SHARE = 0.2
 const QUIET_SHARE = 0.15
@@ -118,10 +118,10 @@ const MEMORY_STEP = 1 / 16
 const LESS_BELOW = 0.5
 const MORE_FROM = 0.9
 
-export function step(
+export function evaluatePolicy(
   before: PolicyState,
   input: PolicyInput,
-): { readonly state: PolicyState; readonly decision: Decision } {
+): { readonly state: PolicyState; readonly decision: PolicyDecision } {
   const state = observe(before, input)
   const decision = decide(state, input)
   const { settings, override } = input
@@ -157,12 +157,12 @@ function observe(before: PolicyState, input: PolicyInput): PolicyState {
 /** Smooths the load exponentially, following increases twice as fast as decreases. */
 function smoothed(
   { foreignCpus: before, steppedAtMs }: PolicyState,
-  seen: Reading['foreignCpus'],
+  seen: MachineReading['foreignCpus'],
   nowMs: number,
 ): number | undefined {
   if (seen === 'soon') return before
   if (seen === undefined || before === undefined) return seen
-  const settleMs = seen > before ? DOWN_MS : UP_MS
+  const settleMs = seen > before ? LOWER_DELAY_MS : RAISE_DELAY_MS
   return before + (seen - before) * (1 - Math.exp(-Math.max(0, nowMs - steppedAtMs) / settleMs))
 }
 
@@ -175,14 +175,15 @@ function levelled(
   if (left === undefined) return { level: undefined, levelAtMs }
   const fit = (level: number): number => Math.min(machine.cpus, Math.max(0, level))
   if (before === undefined) return { level: fit(Math.round(left)), levelAtMs: nowMs }
-  const isLess = left < before - LESS_BELOW && nowMs - levelAtMs >= DOWN_MS
-  const isMore = left >= before + MORE_FROM && before < machine.cpus && nowMs - levelAtMs >= UP_MS
+  const isLess = left < before - LESS_BELOW && nowMs - levelAtMs >= LOWER_DELAY_MS
+  const isMore =
+    left >= before + MORE_FROM && before < machine.cpus && nowMs - levelAtMs >= RAISE_DELAY_MS
   if (isLess) return { level: fit(Math.round(left)), levelAtMs: nowMs }
   if (isMore) return { level: fit(Math.floor(left + 1 - MORE_FROM)), levelAtMs: nowMs }
   return { level: fit(before), levelAtMs }
 }
 
-function decide(state: PolicyState, input: PolicyInput): Decision {
+function decide(state: PolicyState, input: PolicyInput): PolicyDecision {
   const { settings, machine, localTime, override } = input
   const at = windowAt(settings.windows, localTime)
   const window = at === undefined ? undefined : settings.windows[at]
@@ -201,7 +202,7 @@ function decide(state: PolicyState, input: PolicyInput): Decision {
   return { ...whole, cpus: cap, cause: 'window', reason: 'the limit of these hours' }
 }
 
-type Given = Pick<Decision, 'cpus' | 'cause' | 'reason'>
+type Given = Pick<PolicyDecision, 'cpus' | 'cause' | 'reason'>
 
 function byPolicy(policy: PolicyName, state: PolicyState, input: PolicyInput): Given {
   const { machine } = input

@@ -1,14 +1,14 @@
 /** Locates and reads the configuration file. */
 import { join, resolve } from 'node:path'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
-import { homePath } from '../../base/home-path.ts'
+import { expandHome } from '../../base/home-path.ts'
 import type { CommandLine } from './command-line.ts'
 import { ConfigFile } from './config-file.ts'
 import type { ConfigIo, Env } from './config-io.ts'
 import { parseAbsolutePath } from './config-values.ts'
 
 /** Returns the candidate paths: the one from `--config` or MESH_CONFIG, the user's default and the system default. */
-export function configPlaces(
+export function configFilePaths(
   flags: CommandLine['flags'],
   env: Env,
   io: ConfigIo,
@@ -27,9 +27,9 @@ export function readConfigFile(
   env: Env,
   io: ConfigIo,
 ): ConfigFile | undefined {
-  const { named, ofUser, ofMachine } = configPlaces(flags, env, io)
+  const { named, ofUser, ofMachine } = configFilePaths(flags, env, io)
   const paths =
-    named === undefined ? [ofUser, ofMachine] : [resolve(io.cwd, homePath(named, io.home))]
+    named === undefined ? [ofUser, ofMachine] : [resolve(io.cwd, expandHome(named, io.home))]
   for (const path of paths) {
     let text: string | undefined
     try {

@@ -1,7 +1,7 @@
 /** A snapshot of a machine's load and user activity, the input to the worker policies. Unknown values are explicit. */
 
 /** The user who is, or most recently was, active at the machine. */
-export type Presence =
+export type UserPresence =
   /** A logged-in user. If `idleMs` is unknown, the user counts as active. */
   | {
       readonly kind: 'somebody'
@@ -14,8 +14,8 @@ export type Presence =
   /** No source of user activity is available. */
   | { readonly kind: 'unknown' }
 
-export interface Reading {
-  readonly presence: Presence
+export interface MachineReading {
+  readonly presence: UserPresence
   /** Total number of CPUs on the machine; undefined if unknown. */
   readonly cpus: number | undefined
   /** Average CPUs used by processes outside mesh since the last reading. `soon` on the first; undefined if unknown. */
@@ -29,7 +29,7 @@ export interface Reading {
   readonly missing: readonly string[]
 }
 
-export const NOTHING_READ: Reading = {
+export const EMPTY_READING: MachineReading = {
   presence: { kind: 'unknown' },
   cpus: undefined,
   foreignCpus: undefined,

@@ -5,21 +5,20 @@
  */
 import { resolve } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
-import { homePath } from '../../base/home-path.ts'
+import { expandHome } from '../../base/home-path.ts'
 import { bucketProblemOf } from './bucket-settings.ts'
 import type { CommandLine } from './command-line.ts'
 import { readConfigFile } from './read-config-file.ts'
 import type { ConfigIo, Env } from './config-io.ts'
-import { fileProblems, wordsOf } from './config-problems.ts'
+import { fileProblems, describeSettingIssue } from './config-problems.ts'
 import { configOf, type Config } from './config.ts'
-import { parseTruth } from './config-values.ts'
+import { parseBoolean } from './config-values.ts'
 import { endpointProblemOf } from './endpoint-settings.ts'
-import { fillIn } from './machine-defaults.ts'
+import { applyMachineDefaults } from './machine-defaults.ts'
 import { meshWideValuesOf } from './mesh-wide.ts'
 import { SETTINGS, type SettingSpec } from './setting-table.ts'
 import { Settings } from './settings.ts'
 
-/** A resolved setting, prepared for display. */
 interface ShownSetting extends SettingSpec {
   /** The value in TOML syntax; undefined if unset. */
   readonly toml: string | undefined
@@ -31,13 +30,15 @@ export interface Resolution {
   /** Undefined when there are problems. */
   readonly config: Config | undefined
   readonly settings: readonly ShownSetting[]
-  /** The file that was read. */
   readonly file: string | undefined
   readonly problems: readonly MeshError[]
 }
 
 /** Returns whether a setting such as `node.name` was set by a flag, a variable or the file. */
-export const isSaid = ({ settings }: Pick<Resolution, 'settings'>, name: string): boolean =>
+export const isExplicitlySet = (
+  { settings }: Pick<Resolution, 'settings'>,
+  name: string,
+): boolean =>
   settings.some(({ section, key, source }) => `${section}.${key}` === name && source !== 'default')
 
 /** Disables Zod's parser compilation, which takes longer than parsing the settings once. */
@@ -67,7 +68,10 @@ export function resolveConfig({ flags }: CommandLine, env: Env, io: ConfigIo): R
   for (const issue of parsed.error?.issues ?? []) {
     const override = overrides.get(issue.path.slice(0, 2).join('.'))
     problems.push(
-      new MeshError('MESH0104', `${override?.source} ${override?.text}: ${wordsOf(issue)}`),
+      new MeshError(
+        'MESH0104',
+        `${override?.source} ${override?.text}: ${describeSettingIssue(issue)}`,
+      ),
     )
   }
   const found = { file: file?.path, problems, settings: [] }
@@ -85,7 +89,7 @@ export function resolveConfig({ flags }: CommandLine, env: Env, io: ConfigIo): R
     overrides.has(`${section}.${key}`) ||
     Object.hasOwn(Object(Reflect.get(Object(file?.value), section)), key)
   const isDataFromFile = !overrides.has('node.data') && file !== undefined
-  const resolved = fillIn(parsed.data, env, io, {
+  const resolved = applyMachineDefaults(parsed.data, env, io, {
     // A path in the configuration file is relative to that file.
     dataBase: isDataFromFile ? resolve(io.cwd, file.path, '..') : io.cwd,
   })
@@ -126,7 +130,7 @@ const isListed = (section: string, key: string): boolean =>
 
 /** Expands a leading `~` in all strings. This is safe because only paths can start with it. */
 function withHome(value: unknown, home: string): unknown {
-  if (typeof value === 'string') return homePath(value, home)
+  if (typeof value === 'string') return expandHome(value, home)
   if (Array.isArray(value)) return value.map((item) => withHome(item, home))
   if (typeof value !== 'object' || value === null || value instanceof Date) return value
   return Object.fromEntries(
@@ -158,7 +162,7 @@ function overrideOf(
     return { source, text: JSON.stringify(texts.join(',')), value }
   }
   const isNumber = (key === 'cpus' || key === 'agree') && /^\d{1,9}$/.test(last)
-  const truth = isTruth ? parseTruth(last) : undefined
+  const truth = isTruth ? parseBoolean(last) : undefined
   return { source, text: JSON.stringify(last), value: isNumber ? Number(last) : (truth ?? last) }
 }
 

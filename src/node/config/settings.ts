@@ -25,7 +25,7 @@ import { BucketSettings } from './bucket-settings.ts'
 import { EndpointSettings } from './endpoint-settings.ts'
 import { HaSettings } from './ha-settings.ts'
 import { DeclaredImages } from './image-settings.ts'
-import { OwnerSettings, PolicyName, Windows } from './policy-settings.ts'
+import { WorkstationSettings, PolicyName, PolicyWindowSettings } from './policy-settings.ts'
 import { RegistrySettings } from './registry-settings.ts'
 import { ShareSettings } from './share-settings.ts'
 import { TrustSettings } from './trust-settings.ts'
@@ -188,8 +188,8 @@ export const Settings = z.strictObject({
       )
         .default('/')
         .describe("where a container mounts the host's /proc, /sys, /run and /dev"),
-      owner: OwnerSettings.prefault({}),
-      window: Windows,
+      owner: WorkstationSettings.prefault({}),
+      window: PolicyWindowSettings,
       image: DeclaredImages,
     })
     .prefault({}),
@@ -323,7 +323,6 @@ export const Settings = z.strictObject({
 })
 export type Settings = z.infer<typeof Settings>
 
-/** The JSON schema of the configuration file. */
 export function configSchema(): z.core.JSONSchema.JSONSchema {
   return z.toJSONSchema(Settings, { io: 'input' })
 }

@@ -1,54 +1,54 @@
 /** The coordinator that runs on this node: the scheduler and its driver, the child nodes, and the blob index. */
 import type { Logger } from 'pino'
-import { exactMs, threadMs, type Clock } from '../../base/clock.ts'
+import { exactMs, threadCpuMs, type Clock } from '../../base/clock.ts'
 import type { Random } from '../../base/random.ts'
 import { MeshError } from '../../base/errors.ts'
 import { systemOfKernel } from '../../build/probe/systems.ts'
 import type { ShareOptions } from '../../scheduler/queue/shares.ts'
-import { standingView, type StandingView } from '../../scheduler/explain/standing-view.ts'
-import { totals } from '../../scheduler/explain/views.ts'
-import type { ImageFact } from '../../scheduler/state/images.ts'
+import { nodeStatusView, type NodeStatusView } from '../../scheduler/explain/node-status-view.ts'
+import { schedulerTotals } from '../../scheduler/explain/views.ts'
+import type { ImageJournalRecord } from '../../scheduler/state/images.ts'
 import type { Step } from '../../scheduler/state/model.ts'
 import { isTrusted, type ActionCache } from '../../store/results/action-cache.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
-import type { Top } from '../../wire/api/api.ts'
-import { sumOfCopies, type CopiesState } from '../../wire/blobs/copies.ts'
+import type { TopSnapshot } from '../../wire/api/api.ts'
+import { sumReplicationStatus, type ReplicationStatus } from '../../wire/blobs/copies.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { RequestWire } from '../../wire/work/journal-records.ts'
-import type { Announced, Announcement } from '../../wire/core/announcement.ts'
+import type { AnnouncementAck, Announcement } from '../../wire/core/announcement.ts'
 import { mintToken, TOKEN_MS, type TokenHolder } from '../../wire/trust/access-token.ts'
 import type { SignedResult } from '../../wire/jobs/result.ts'
 import type { Signer } from '../../wire/core/signature.ts'
 import { subjectOfCall, subjectOfEvents } from '../../wire/trust/proof.ts'
-import type { HandOverAnswer, HandOverCall } from '../../wire/caches/hand-over.ts'
+import type { HandOverResponse, HandOverCall } from '../../wire/caches/hand-over.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
-import type { BesideNode } from '../power/power-controller.ts'
+import type { LocalPowerControl } from '../power/power-controller.ts'
 import {
   type Call,
-  type ApiAnswer,
+  type ApiResponse,
   type BlobLocations,
-  type Owner as OwnerAnswer,
-  type Question,
+  type SubmitResponse as OwnerAnswer,
+  type LocateBlobsRequest,
 } from '../../wire/work/work-messages.ts'
 import {
-  answerChild,
+  childCallHandler,
   type ApiCall,
   type Coordinator,
-  type Certified,
-  type Passed,
-  type Watching,
+  type CertifiedMember,
+  type ForwardedCallContext,
+  type EventStreamOptions,
 } from './calls/coordinator.ts'
 import type { Blobs } from '../blobs/blobs.ts'
 import type { CachesApi } from './caches/caches-api.ts'
 import { Children } from './children/children.ts'
 import { Departures } from './fleet/departures.ts'
 import { EphemeralMembers } from './fleet/ephemeral-members.ts'
-import { eventsOf, linesOf } from './driver/event-feed.ts'
-import { resultsOf } from './driver/result-feed.ts'
+import { eventsOf, encodeEventLines } from './driver/event-feed.ts'
+import { resultEventsOf } from './driver/result-feed.ts'
 import type { DurableState, Journal } from '../state/durable-state.ts'
 import { ImageApi } from './fleet/image-api.ts'
 import { BucketFeed } from './blobs/bucket-feed.ts'
-import { ImageGoal } from './blobs/image-goal.ts'
+import { ImageReplicationGoal } from './blobs/image-goal.ts'
 import { LocalBlobIndex } from './blobs/local-blob-index.ts'
 import { openPulls, type Pulls } from './pulls/open-pulls.ts'
 import { mayUseSecret } from './pulls/registry-access.ts'
@@ -56,20 +56,20 @@ import type { RegistryConfig } from '../config/registry-settings.ts'
 import { KnownNodes } from './journal/known-nodes.ts'
 import { LeaseSets } from './blobs/lease-sets.ts'
 import type { Replicator } from '../blobs/replicator.ts'
-import type { Watched } from '../blobs/copy-goal.ts'
+import type { GoalHandle } from '../blobs/copy-goal.ts'
 import { BlobEffects, type BlobEffectsDeps } from './blobs/blob-effects.ts'
-import { Carrier, type CarrierDeps } from './blobs/carry.ts'
-import { saveOutputs, wantedEntries } from './blobs/last-copies.ts'
-import { Survey } from './children/survey.ts'
-import { problemAnswer } from '../process/problem.ts'
+import { BlobCopier, type BlobCopierDeps } from './blobs/blob-copier.ts'
+import { saveLastCopies, wantedEntries } from './blobs/last-copies.ts'
+import { SubtreeSurvey } from './children/survey.ts'
+import { problemResponse } from '../process/problem.ts'
 import type { ObjectIndex } from '../../gateway/nix/object-index.ts'
-import { Callers } from './calls/callers.ts'
+import { MemberRateLimits } from './calls/member-rate-limits.ts'
 import { BuilderRules } from './routes/builder-rules.ts'
 import type { StoreObjects } from '../../gateway/nix/store-objects.ts'
 import { UploadedObjects } from './blobs/uploaded-objects.ts'
 import { BuiltObjects } from './blobs/built-objects.ts'
 import { NodeCalls } from './children/node-calls.ts'
-import { attachOwnNode, type OwnHello } from './children/own-child.ts'
+import { attachOwnNode, type LocalHandshake } from './children/own-child.ts'
 import { Driver } from './driver/driver.ts'
 import { SharedResults } from './blobs/shared-results.ts'
 import { RequestSources } from './blobs/request-sources.ts'
@@ -82,13 +82,13 @@ import type { MembersApi } from './fleet/members-api.ts'
 import type { RootsApi } from './fleet/roots.ts'
 import type { Members } from '../trust/open-members.ts'
 import type { Caller } from '../trust/principals.ts'
-import type { RootCopies } from '../trust/root-copy.ts'
-import type { Standing } from '../trust/standing.ts'
+import type { DuplicateRootDetector } from '../trust/duplicate-root.ts'
+import type { PeerPermissions } from '../trust/peer-permissions.ts'
 import type { OwnNode } from '../worker/own-node.ts'
 import { graphOf } from '../../scheduler/state/make-request.ts'
 import { readSteps } from '../../scheduler/state/archive.ts'
 
-export interface LocalDeps {
+export interface LocalCoordinatorDeps {
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
@@ -109,9 +109,9 @@ export interface LocalDeps {
   readonly onWork: (peerId: string, jobCount: number) => void
   /** Exporter for the traces of finished requests. */
   readonly traces?: TraceExport | undefined
-  readonly power: BesideNode
-  readonly answerHandOver: (call: HandOverCall) => Promise<HandOverAnswer>
-  readonly rootCopies: Pick<RootCopies, 'problems'> | undefined
+  readonly power: LocalPowerControl
+  readonly answerHandOver: (call: HandOverCall) => Promise<HandOverResponse>
+  readonly rootCopies: Pick<DuplicateRootDetector, 'problems'> | undefined
   /** Whether this node has parents, whose leases it relays. */
   readonly hasParents: boolean
   readonly takesChildren: boolean
@@ -126,7 +126,6 @@ export interface LocalDeps {
   readonly caches: () => CachesApi
 }
 
-/** The local coordinator's interface to its parent. */
 interface ParentPort {
   /** Schedules a state report to the parent. */
   sync(): void
@@ -142,8 +141,8 @@ const KEEP_NODES_MS = 30_000
 
 /** Replays the journal; throws MESH0105, MESH0106, MESH0109. */
 export async function openLocalCoordinator(
-  deps: LocalDeps,
-  hello: OwnHello,
+  deps: LocalCoordinatorDeps,
+  hello: LocalHandshake,
 ): Promise<LocalCoordinator> {
   const { state, log } = deps
   const journal = await state.openJournal()
@@ -164,11 +163,11 @@ class LocalCoordinator implements Coordinator {
   readonly pulls: Pulls
   readonly bucket: BucketFeed
   readonly departures: Departures
-  readonly #deps: LocalDeps
+  readonly #deps: LocalCoordinatorDeps
   readonly #journal: Journal
   readonly #knownNodes: KnownNodes
   #keptAtMs = 0
-  readonly #hello: OwnHello
+  readonly #hello: LocalHandshake
   readonly #locator: LocalBlobIndex
   readonly #rules: BuilderRules
   readonly #submissions: Submissions
@@ -177,12 +176,12 @@ class LocalCoordinator implements Coordinator {
   readonly #sources: RequestSources
   readonly #effects: BlobEffects
   readonly #leaseSets: LeaseSets
-  readonly #imageKeeper: ImageGoal
-  #imageWatch: Watched | undefined
+  readonly #imageKeeper: ImageReplicationGoal
+  #imageWatch: GoalHandle | undefined
   readonly #children: Children
   readonly #api: CoordinatorApi
-  readonly #survey: Survey
-  readonly #askers: Callers
+  readonly #survey: SubtreeSurvey
+  readonly #askers: MemberRateLimits
   /** Undefined except at the root. */
   readonly #ephemeral: EphemeralMembers | undefined
   readonly #lifetime = new AbortController()
@@ -190,16 +189,16 @@ class LocalCoordinator implements Coordinator {
   readonly waiting: ReadonlyMap<string, RequestWire> = new Map()
 
   constructor(
-    deps: LocalDeps,
+    deps: LocalCoordinatorDeps,
     { journal, knownNodes }: { readonly journal: Journal; readonly knownNodes: KnownNodes },
-    hello: OwnHello,
+    hello: LocalHandshake,
   ) {
     const { clock, random, log, actions, blobs, signer, self } = deps
     this.#deps = deps
     this.#journal = journal
     this.#knownNodes = knownNodes
     this.#hello = hello
-    this.#askers = new Callers({ clock: deps.clock, exactMs, threadMs })
+    this.#askers = new MemberRateLimits({ clock: deps.clock, exactMs, threadMs: threadCpuMs })
     this.driver = new Driver({
       clock,
       log: log.child({ component: 'owner' }),
@@ -285,7 +284,7 @@ class LocalCoordinator implements Coordinator {
       callDown: (peerId, call, signal) => this.calls.move(peerId, call, signal),
       tell: (peerId, digests) => void this.calls.tellAppeared(peerId, digests),
     })
-    const holders: CarrierDeps = {
+    const holders: BlobCopierDeps = {
       recordOf: (peerId) => this.calls.recordOf(peerId),
       providersOf: (digest) => this.#locator.providersOf(digest),
       onCopied: (entry, peerId) => this.#locator.add(entry, peerId),
@@ -294,12 +293,12 @@ class LocalCoordinator implements Coordinator {
     const check: BlobEffectsDeps['check'] = (peerId, entries, limit) =>
       this.calls.check(peerId, entries, limit)
     const { replicator } = deps
-    const copying = { ...holders, check, replicator, carrier: new Carrier(holders) }
+    const copying = { ...holders, check, replicator, carrier: new BlobCopier(holders) }
     this.#sources = new RequestSources({
       driver: this.driver,
       replicator,
       // The submitter is waiting, so use a timeout to move on from an unresponsive store node.
-      carrier: new Carrier({
+      carrier: new BlobCopier({
         ...holders,
         carry: (peerId, call, limit) => this.calls.move(peerId, call, limit),
       }),
@@ -333,7 +332,7 @@ class LocalCoordinator implements Coordinator {
           .filter((peerId) => this.calls.recordOf(peerId) !== undefined),
       call: (peerId, keep, limit) => this.calls.keep(peerId, keep, limit),
     })
-    this.#imageKeeper = new ImageGoal({
+    this.#imageKeeper = new ImageReplicationGoal({
       clock,
       log: log.child({ component: 'images' }),
       images: this.driver.scheduler.state.images,
@@ -360,7 +359,7 @@ class LocalCoordinator implements Coordinator {
         checkRecord(record, { book: deps.members.trust.book, by, nowWallMs: clock.wallMs() }),
     })
     deps.members.doorkeeper.onArrival((arrival) => this.#children.checkArrival(arrival))
-    this.#survey = new Survey({
+    this.#survey = new SubtreeSurvey({
       clock,
       driver: this.driver,
       self,
@@ -370,7 +369,7 @@ class LocalCoordinator implements Coordinator {
     const { secrets, audit } = deps.members
     const naming = {
       images: this.driver.scheduler.state.images,
-      record: (fact: ImageFact) => this.driver.applyDurably({ type: 'image', fact }),
+      record: (fact: ImageJournalRecord) => this.driver.applyDurably({ type: 'image', fact }),
       keeper: this.#imageKeeper,
       onChange: () => {
         this.#imageKeeper.nameOrigins()
@@ -426,7 +425,7 @@ class LocalCoordinator implements Coordinator {
               .providersOf(digest)
               .filter((peerId) => peerId === node.peerId || !resting.has(peerId)),
         }
-        return saveOutputs({ ...copying, ...lasting }, node, this.#lifetime.signal)
+        return saveLastCopies({ ...copying, ...lasting }, node, this.#lifetime.signal)
       },
       audit,
       tickets: deps.members.tickets,
@@ -463,29 +462,29 @@ class LocalCoordinator implements Coordinator {
   }
 
   /** The drain that applies to this node, if any. */
-  get ownDrain(): StandingView['drain'] {
+  get ownDrain(): NodeStatusView['drain'] {
     const { scheduler } = this.driver
     const self = scheduler.nodes.get(this.#deps.self().peerId)
     return self === undefined
       ? undefined
-      : standingView(scheduler, self, this.driver.moment()).drain
+      : nodeStatusView(scheduler, self, this.driver.moment()).drain
   }
 
   /** Returns this node's replication state, including that of the cache keepers at the root. */
-  copies(): CopiesState {
+  copies(): ReplicationStatus {
     const { replicator, members, caches, signer } = this.#deps
     const reported =
       members.trust.registrar === undefined ? [] : caches().copiesExcept(signer.peerId)
     const bucket = { waiting: this.bucket.waitingCount, unavailable: 0, problems: [] }
-    return sumOfCopies([replicator.state(), bucket, ...reported])
+    return sumReplicationStatus([replicator.state(), bucket, ...reported])
   }
 
-  waitingReasons(): Top['waiting'] {
+  waitingReasons(): TopSnapshot['waiting'] {
     return this.#api.top.waiting
   }
 
-  totals(): ReturnType<typeof totals> {
-    return totals(this.driver.scheduler)
+  totals(): ReturnType<typeof schedulerTotals> {
+    return schedulerTotals(this.driver.scheduler)
   }
 
   /** Returns the blob's known providers, which may include this node. */
@@ -500,11 +499,11 @@ class LocalCoordinator implements Coordinator {
   submit(request: RequestWire): Promise<string | undefined> {
     return this.#submissions.submit(request)
   }
-  handOver(request: RequestWire, from: Pick<Passed, 'via'>): Promise<OwnerAnswer> {
+  handOver(request: RequestWire, from: Pick<ForwardedCallContext, 'via'>): Promise<OwnerAnswer> {
     return this.#submissions.handOver(request, from)
   }
 
-  async answer({ verb, path, body, by, hops }: ApiCall): Promise<ApiAnswer> {
+  async answer({ verb, path, body, by, hops }: ApiCall): Promise<ApiResponse> {
     try {
       const subject = subjectOfCall({ verb, path, body })
       const principal = this.#deps.members.principals.judge(
@@ -515,14 +514,14 @@ class LocalCoordinator implements Coordinator {
       if (by.proof !== undefined) this.#askers.begin(principal)
       return await this.#api.answer({ verb, path, body, principal, hops, via: by.via })
     } catch (error) {
-      return problemAnswer(error)
+      return problemResponse(error)
     }
   }
 
   async *events(
     request: string,
     by: Caller,
-    { signal, isBrief = false, via, onPlaces }: Watching,
+    { signal, isBrief = false, via, onPlaces }: EventStreamOptions,
   ): AsyncIterable<string> {
     const { clock, self, members } = this.#deps
     const subject = subjectOfEvents(request)
@@ -538,21 +537,25 @@ class LocalCoordinator implements Coordinator {
     const found = this.#api.findRequest(request)
     const events =
       isBrief && found.inParts !== undefined
-        ? resultsOf(deps, found, found.inParts, both)
+        ? resultEventsOf(deps, found, found.inParts, both)
         : eventsOf(deps, found, { signal: both, isBrief })
     for await (const gathered of events) {
       const last = gathered.at(-1)
       const places = last && via !== undefined ? this.#locator.outputPlaces(last, via) : undefined
       if (places !== undefined) onPlaces?.(places)
-      yield linesOf(gathered)
+      yield encodeEventLines(gathered)
     }
   }
 
-  locate(question: Question, asker: string, signal: AbortSignal): Promise<BlobLocations> {
+  locate(question: LocateBlobsRequest, asker: string, signal: AbortSignal): Promise<BlobLocations> {
     return this.#locator.locate(question, asker, signal)
   }
 
-  announce(announcement: Announcement, from: string, signal: AbortSignal): Promise<Announced> {
+  announce(
+    announcement: Announcement,
+    from: string,
+    signal: AbortSignal,
+  ): Promise<AnnouncementAck> {
     return this.#locator.announce(announcement, from, signal)
   }
 
@@ -561,7 +564,7 @@ class LocalCoordinator implements Coordinator {
     return this.#locator.relayedBytes
   }
 
-  async token(to: TokenHolder, { via }: Pick<Passed, 'via'>): Promise<string> {
+  async token(to: TokenHolder, { via }: Pick<ForwardedCallContext, 'via'>): Promise<string> {
     const { clock, signer, members } = this.#deps
     const { roles } =
       via === undefined ? members.principals.node : this.#children.standingOf(to.holder, via)
@@ -571,7 +574,7 @@ class LocalCoordinator implements Coordinator {
     return mintToken(token, clock.wallMs() + TOKEN_MS, signer)
   }
 
-  async certify({ holder, certificate }: Certified): Promise<Uint8Array<ArrayBuffer>> {
+  async certify({ holder, certificate }: CertifiedMember): Promise<Uint8Array<ArrayBuffer>> {
     const { registrar } = this.#deps.members.trust
     if (registrar === undefined)
       throw new MeshError('MESH0120', 'certificates are renewed by the root, which is unreachable')
@@ -608,13 +611,13 @@ class LocalCoordinator implements Coordinator {
     ]
   }
 
-  attach(link: PeerLink, onCall = answerChild(this)): LinkHandlers {
+  attach(link: PeerLink, onCall = childCallHandler(this)): LinkHandlers {
     this.#ephemeral?.expect(link.peerId)
     return this.#children.attach(link, onCall)
   }
 
   /** Handles a parent's query about this node's subtree. */
-  survey(call: Extract<Call, { method: 'survey' }>, signal: AbortSignal): Promise<ApiAnswer> {
+  survey(call: Extract<Call, { method: 'survey' }>, signal: AbortSignal): Promise<ApiResponse> {
     return this.#survey.answer(call, signal)
   }
 
@@ -672,7 +675,7 @@ class LocalCoordinator implements Coordinator {
     this.bucket.beat()
   }
 
-  #standingOf(peerId: string): Standing {
+  #standingOf(peerId: string): PeerPermissions {
     const standing = this.#deps.members.doorkeeper.standingOf(peerId)
     if (standing !== undefined) return standing
     throw new MeshError('MESH0123', `${peerId} does not belong to this mesh any more`)

@@ -3,8 +3,8 @@ import { join } from 'node:path'
 import type { Logger } from 'pino'
 import { MeshError } from '../../base/errors.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
-import type { Greeting } from '../../wire/trust/greeting.ts'
-import { may } from '../../wire/trust/roles.ts'
+import type { Handshake } from '../../wire/trust/handshake.ts'
+import { hasPermission } from '../../wire/trust/roles.ts'
 import type { Config } from '../config/config.ts'
 import type { Host } from '../links/libp2p-host.ts'
 import { Links, PROTOCOLS, type LinkRules } from '../links/links.ts'
@@ -13,16 +13,20 @@ import { identityDirectory } from '../process/identity.ts'
 import { openCachesApi, type CachesApi } from './caches/caches-api.ts'
 import type { Coordinator } from './calls/coordinator.ts'
 import { followRevocations } from './driver/follow-revocations.ts'
-import { openLocalCoordinator, type LocalCoordinator, type LocalDeps } from './local-coordinator.ts'
+import {
+  openLocalCoordinator,
+  type LocalCoordinator,
+  type LocalCoordinatorDeps,
+} from './local-coordinator.ts'
 import { TraceExport } from './driver/trace-export.ts'
-import { rootsApiOf, RootsTeller, singleRoot, type Roots } from './fleet/roots.ts'
+import { rootsApiOf, RootListBroadcaster, singleRoot, type Roots } from './fleet/roots.ts'
 import { openTreeCoordinator } from './tree-coordinator.ts'
 import { RootFinder } from './uplink/root-finder.ts'
 
 const PROBE_MS = 3_000
 
 export interface OpenCoordinatorDeps extends Omit<
-  LocalDeps,
+  LocalCoordinatorDeps,
   | 'onWork'
   | 'traces'
   | 'hasParents'
@@ -54,7 +58,7 @@ export interface OpenedCoordinator {
   readonly local: LocalCoordinator
   readonly links: Links
   readonly traces: TraceExport | undefined
-  readonly teller: RootsTeller | undefined
+  readonly teller: RootListBroadcaster | undefined
   /** Set only if the node has parents. */
   readonly finder?: Pick<RootFinder, 'knowsSeveralRoots'>
   /** Undefined except at the root. */
@@ -119,7 +123,7 @@ export async function openCoordinator(
     await cachesApi?.reload(next.trust)
   })
   stack.use(followRevocations(trust, local.driver))
-  const teller = deps.roots && new RootsTeller(clock, deps.roots)
+  const teller = deps.roots && new RootListBroadcaster(clock, deps.roots)
   const onLink: LinkRules['onLink'] = (link, how) => {
     members.rules.onLink(link, how)
     teller?.add(link)
@@ -149,7 +153,7 @@ export async function openCoordinator(
         return link
       },
       principals,
-      may: (operation) => may(members.own().roles, operation),
+      may: (operation) => hasPermission(members.own().roles, operation),
     },
     { directory: join(config.data, 'outbox'), addresses: config.parents },
   )
@@ -161,7 +165,7 @@ function openFinder(
   { data }: Config,
 ): RootFinder {
   const termAt = async (address: string, root: string): Promise<number | undefined> => {
-    const greet = (peerId: string): Greeting | undefined =>
+    const greet = (peerId: string): Handshake | undefined =>
       peerId === root ? members.doorkeeper.greet() : undefined
     const { answer } = await probe({ clock, log }, address, { seed, limitMs: PROBE_MS, greet })
     return answer?.type === 'welcome' ? answer.roots?.term : undefined

@@ -4,68 +4,72 @@
  * requests submitted in that time until they finish.
  */
 import type { Logger } from 'pino'
-import { programsIn } from './queries/dry-run.ts'
+import { requiredProgramsOf } from './queries/dry-run.ts'
 import { deadline, sleep, type Clock } from '../../base/clock.ts'
 import { MeshError, messageOf, hasCode } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
 import type { RequestView } from '../../wire/api/api.ts'
 import type { TokenHolder } from '../../wire/trust/access-token.ts'
-import { Announced, type Announcement } from '../../wire/core/announcement.ts'
+import { AnnouncementAck, type Announcement } from '../../wire/core/announcement.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { subjectOfRequest, type RequestWire } from '../../wire/work/journal-records.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
-import type { BesideNode } from '../power/power-controller.ts'
-import { claimOf, type SignedResult } from '../../wire/jobs/result.ts'
-import { openProof, subjectOfCall, subjectOfEvents } from '../../wire/trust/proof.ts'
+import type { LocalPowerControl } from '../power/power-controller.ts'
+import { decodeUnverifiedResult, type SignedResult } from '../../wire/jobs/result.ts'
+import { verifyProofSignature, subjectOfCall, subjectOfEvents } from '../../wire/trust/proof.ts'
 import type { OperationName } from '../../wire/trust/roles.ts'
 import {
-  ApiAnswer,
-  Certified as CertifiedAnswer,
+  ApiResponse,
+  CertifyResponse as CertifiedAnswer,
   Call,
-  Checked,
-  Done,
+  CheckEntriesResponse,
+  CallStatus,
   FEATURE_ANNOUNCE,
   FEATURE_TOKEN,
   FEATURE_TREE,
   BlobLocations,
-  Owner as OwnerAnswer,
+  SubmitResponse as OwnerAnswer,
   Results,
-  Token,
-  type Question,
+  AccessTokenResponse,
+  type LocateBlobsRequest,
 } from '../../wire/work/work-messages.ts'
 import {
-  answerChild,
+  childCallHandler,
   type ApiCall,
   type Coordinator,
-  type Certified,
-  type Passed,
-  type Watching,
+  type CertifiedMember,
+  type ForwardedCallContext,
+  type EventStreamOptions,
 } from './calls/coordinator.ts'
 import type { Blobs } from '../blobs/blobs.ts'
-import { checkBlobs, keepBlobs, type CaredStore } from '../blobs/look-after-blobs.ts'
+import { checkBlobs, keepBlobs, type RetentionStore } from '../blobs/keep-and-check.ts'
 import { moveBlobs } from '../blobs/move-blobs.ts'
-import { problemAnswer } from '../process/problem.ts'
-import { fromParent } from '../trust/link-rules.ts'
+import { problemResponse } from '../process/problem.ts'
+import { requireParentCall } from '../trust/link-rules.ts'
 import { usesSecrets } from '../trust/secret-store.ts'
-import { readOnTheWay } from './routes/secrets-api.ts'
-import { REQUEST_MS, type Caller, type Principals } from '../trust/principals.ts'
-import { handUpOrders } from './uplink/hand-up-orders.ts'
-import { holdImages } from './blobs/hold-images.ts'
-import { HandOverAnswer } from '../../wire/caches/hand-over.ts'
+import { forwardedSecretError } from './routes/secrets-api.ts'
+import { SUBMISSION_PROOF_MS, type Caller, type Principals } from '../trust/principals.ts'
+import { forwardNodeCommands } from './uplink/forward-node-commands.ts'
+import { syncImagePins } from './blobs/image-pins.ts'
+import { HandOverResponse } from '../../wire/caches/hand-over.ts'
 import type { ParentStatus } from '../links/parents.ts'
 import type { LinkHandlers, PeerLink } from '../links/peer-link.ts'
-import { checkSteer } from './routes/api-rules.ts'
+import { checkMayControlRequest } from './routes/api-rules.ts'
 import { openOutbox, type Outbox } from './uplink/outbox.ts'
 import { joinLists } from './queries/join-lists.ts'
 import { isRefusal, OutgoingRequests } from './uplink/outgoing-requests.ts'
-import { holdsEnd, linesOf } from './driver/event-feed.ts'
-import { decodeWord, urlOfPath } from './calls/api-path.ts'
+import { hasEndEvent, encodeEventLines } from './driver/event-feed.ts'
+import { decodePathSegment, urlOfPath } from './calls/api-path.ts'
 import type { LocalCoordinator } from './local-coordinator.ts'
-import { RootAbsence, silent, whileHeard } from './uplink/root-absence.ts'
+import {
+  RootOutageNotices,
+  parentUnresponsiveError,
+  abortWhenUnresponsive,
+} from './uplink/root-outage.ts'
 import type { RootFinder } from './uplink/root-finder.ts'
-import { Unshared } from './uplink/unshared.ts'
-import { unreachable, viewOfWaiting } from './uplink/waiting-requests.ts'
+import { UnreportedResults } from './uplink/unreported-results.ts'
+import { rootUnreachableError, viewOfWaiting } from './uplink/waiting-requests.ts'
 import { Uplink } from './uplink/uplink.ts'
 
 /** Timeout of a call to the coordinator. */
@@ -74,12 +78,12 @@ const ANSWER_MS = 15_000
 const RESULTS_MS = 3_000
 const RETRY_MS = 500
 
-export interface TreeDeps {
+export interface TreeCoordinatorDeps {
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
   readonly blobs: Blobs
-  readonly store: CaredStore
+  readonly store: RetentionStore
   /** The local scheduler, which coordinates this node's own requests and relays leases. */
   readonly local: LocalCoordinator
   readonly self: () => PeerRecord
@@ -92,14 +96,14 @@ export interface TreeDeps {
   /** Called on connecting to a parent, since the coordinator may have changed. */
   readonly onParent: () => void
   readonly finder: Pick<RootFinder, 'start' | 'take'>
-  readonly power: BesideNode
+  readonly power: LocalPowerControl
   readonly principals: Principals
   /** Returns whether this node's roles permit the operation. */
   readonly may: (operation: OperationName) => boolean
 }
 
 export async function openTreeCoordinator(
-  deps: TreeDeps,
+  deps: TreeCoordinatorDeps,
   options: { readonly directory: string; readonly addresses: readonly string[] },
 ): Promise<Coordinator> {
   const outbox = await openOutbox({ directory: options.directory })
@@ -107,13 +111,13 @@ export async function openTreeCoordinator(
 }
 
 class TreeCoordinator implements Coordinator {
-  readonly #deps: TreeDeps
+  readonly #deps: TreeCoordinatorDeps
   readonly #local: LocalCoordinator
   readonly #outgoing: OutgoingRequests
   readonly #uplink: Uplink
-  readonly #unshared = new Unshared()
+  readonly #unshared = new UnreportedResults()
 
-  constructor(deps: TreeDeps, outbox: Outbox, addresses: readonly string[]) {
+  constructor(deps: TreeCoordinatorDeps, outbox: Outbox, addresses: readonly string[]) {
     const { clock, random, log, local, self } = deps
     this.#deps = deps
     this.#local = local
@@ -199,7 +203,7 @@ class TreeCoordinator implements Coordinator {
   }
 
   attach(link: PeerLink): LinkHandlers {
-    return this.#local.attach(link, answerChild(this))
+    return this.#local.attach(link, childCallHandler(this))
   }
 
   // ---- calls from the parent
@@ -209,34 +213,37 @@ class TreeCoordinator implements Coordinator {
     { signal, peerId: parentId }: { readonly signal: AbortSignal; readonly peerId: string },
   ): Promise<Uint8Array<ArrayBuffer>> {
     const { store, blobs, self } = this.#deps
-    const call = fromParent(any)
+    const call = requireParentCall(any)
     switch (call.method) {
       case 'appeared':
         blobs.index.appeared(call.digests)
-        return encodeObject(Done, { ok: true, bytes: 0, message: '' })
+        return encodeObject(CallStatus, { ok: true, bytes: 0, message: '' })
       case 'check':
-        return encodeObject(Checked, await checkBlobs(store, call.entries, signal))
+        return encodeObject(CheckEntriesResponse, await checkBlobs(store, call.entries, signal))
       case 'keep':
-        return encodeObject(Done, keepBlobs(store.leases, parentId, call))
+        return encodeObject(CallStatus, keepBlobs(store.leases, parentId, call))
       case 'images':
-        return encodeObject(Done, holdImages({ clock: this.#deps.clock, pins: store.pins }, call))
+        return encodeObject(
+          CallStatus,
+          syncImagePins({ clock: this.#deps.clock, pins: store.pins }, call),
+        )
       case 'pull':
       case 'push':
-        return encodeObject(Done, await moveBlobs(blobs, call, signal))
+        return encodeObject(CallStatus, await moveBlobs(blobs, call, signal))
       case 'power':
         if (call.programs === undefined) this.#deps.power.look()
         else await this.#deps.power.checkPrograms(call.programs)
-        return encodeObject(Done, { ok: true, bytes: 0, message: '' })
+        return encodeObject(CallStatus, { ok: true, bytes: 0, message: '' })
       case 'handOver':
         return encodeObject(
-          HandOverAnswer,
+          HandOverResponse,
           await this.#local.calls.handOver(self().peerId, call.call, signal),
         )
       case 'roots':
         this.#deps.finder.take(call.list, parentId)
-        return encodeObject(Done, { ok: true, bytes: 0, message: '' })
+        return encodeObject(CallStatus, { ok: true, bytes: 0, message: '' })
       case 'survey':
-        return encodeObject(ApiAnswer, await this.#local.survey(call, signal))
+        return encodeObject(ApiResponse, await this.#local.survey(call, signal))
       case 'down': {
         if (call.to !== self().peerId) return this.#local.calls.passDown(call, signal)
         const inner = decodeObject(Call, call.call, 'call that was passed down')
@@ -249,7 +256,7 @@ class TreeCoordinator implements Coordinator {
   /** Returns the link to the parent, or throws MESH0120. */
   #link(): PeerLink {
     const link = this.#uplink.link()
-    if (link === undefined) throw unreachable(this.#uplink.status())
+    if (link === undefined) throw rootUnreachableError(this.#uplink.status())
     return link
   }
 
@@ -278,11 +285,11 @@ class TreeCoordinator implements Coordinator {
     if (this.#uplink.isTop) return true
     const { driver } = this.#local
     // Start looking for the required programs, so that the result is known when the sender retries.
-    driver.apply(programsIn(request.graph))
+    driver.apply(requiredProgramsOf(request.graph))
     return driver.scheduler.couldBuild(request)
   }
 
-  async handOver(asked: RequestWire, from: Passed): Promise<OwnerAnswer> {
+  async handOver(asked: RequestWire, from: ForwardedCallContext): Promise<OwnerAnswer> {
     const { signal, hops, via } = from
     if (this.#answersFor(asked)) return this.#local.handOver(asked, from)
     const { proof, partOf } = asked
@@ -296,7 +303,7 @@ class TreeCoordinator implements Coordinator {
   /** Submits a request. Resolves when the coordinator has accepted it, or after a timeout with it queued on disk. */
   async submit(asked: RequestWire, by: Caller): Promise<string | undefined> {
     const subject = subjectOfRequest(asked)
-    const proof = this.#deps.principals.prove(by, subject, REQUEST_MS)
+    const proof = this.#deps.principals.prove(by, subject, SUBMISSION_PROOF_MS)
     const request = { ...asked, proof }
     return this.#answersFor(request) ? this.#local.submit(request) : this.#outgoing.send(request)
   }
@@ -325,7 +332,7 @@ class TreeCoordinator implements Coordinator {
       await this.#unshared.share(
         (peerId) => this.#uplink.isKnownAbove(peerId),
         async (results) => {
-          await link.call({ method: 'offer', results: [...results] }, Done, {
+          await link.call({ method: 'offer', results: [...results] }, CallStatus, {
             signal: limit.signal,
           })
         },
@@ -338,7 +345,7 @@ class TreeCoordinator implements Coordinator {
   async #handUpOrders(): Promise<void> {
     const by = { principal: this.#deps.principals.local }
     try {
-      await handUpOrders({
+      await forwardNodeCommands({
         driver: this.#local.driver,
         log: this.#deps.log,
         ask: (path, body) => this.#askUp({ verb: 'POST', path, body, by, hops: 0 }),
@@ -354,7 +361,7 @@ class TreeCoordinator implements Coordinator {
 
   // ---- API calls
 
-  async answer(call: ApiCall): Promise<ApiAnswer> {
+  async answer(call: ApiCall): Promise<ApiResponse> {
     const id = idIn(call.path)
     // If the parents form a cycle, this node's own cancellation of a duplicate request comes back to it.
     if (
@@ -363,14 +370,17 @@ class TreeCoordinator implements Coordinator {
       this.#outgoing.wasOffered(id) &&
       this.#isOwnWord(call.by)
     )
-      return problemAnswer(new MeshError('MESH0505', `${id} is being settled by this node itself`))
-    if (id !== undefined && this.#local.knows(decodeWord(id))) return this.#local.answer(call)
+      return problemResponse(
+        new MeshError('MESH0505', `${id} is being settled by this node itself`),
+      )
+    if (id !== undefined && this.#local.knows(decodePathSegment(id)))
+      return this.#local.answer(call)
     const kept = id === undefined ? undefined : await this.#viewOfKept(id, call)
     if (kept !== undefined) return { status: 200, body: JSON.stringify(kept) }
     const isList = call.verb === 'GET' && /^\/api\/(?:requests|jobs)(?:\?|$)/.test(call.path)
     if (this.#uplink.link() === undefined) return this.#answerAlone(call)
     if (call.verb === 'POST' && /^\/api\/secrets\/[^/]+$/.test(call.path))
-      return problemAnswer(readOnTheWay('ROOT'))
+      return problemResponse(forwardedSecretError('ROOT'))
     const above = await this.#askUp(call)
     if (!isList || above.status !== 200 || this.#local.requestCount === 0) return above
     return joinLists(call.path, above, await this.#local.answer(call))
@@ -385,22 +395,23 @@ class TreeCoordinator implements Coordinator {
       return waiting === undefined ? withdrawn : this.#view(waiting)
     if (pathname !== `/api/requests/${id}/cancel`) return undefined
     if (waiting === undefined || by.principal === undefined) return withdrawn
-    checkSteer(by.principal, waiting)
+    checkMayControlRequest(by.principal, waiting)
     return this.#outgoing.withdraw(waiting)
   }
 
   /** Returns whether this node signed the call itself. */
   #isOwnWord({ proof }: Caller): boolean {
-    return proof !== undefined && openProof(proof).holder === this.#deps.self().peerId
+    return proof !== undefined && verifyProofSignature(proof).holder === this.#deps.self().peerId
   }
 
   /** Handles an API call while no parent is reachable. */
-  async #answerAlone(call: ApiCall): Promise<ApiAnswer> {
+  async #answerAlone(call: ApiCall): Promise<ApiResponse> {
     const isList = /^\/api\/requests(?:\?|$)/.test(call.path)
     // Only the root has authoritative image names and the list of roots.
     const isForRoot = /^\/api\/(?:images|roots)(?:[/?]|$)/.test(call.path) && !this.#uplink.isTop
-    if (isForRoot) return problemAnswer(unreachable(this.#uplink.status()))
-    if (!this.#uplink.isCutOff && !isList) return problemAnswer(unreachable(this.#uplink.status()))
+    if (isForRoot) return problemResponse(rootUnreachableError(this.#uplink.status()))
+    if (!this.#uplink.isCutOff && !isList)
+      return problemResponse(rootUnreachableError(this.#uplink.status()))
     const answer = await this.#local.answer(call)
     if (answer.status !== 200 || this.#uplink.isTop) return answer
     const part = `${this.#deps.self().name} and the nodes below it`
@@ -410,7 +421,7 @@ class TreeCoordinator implements Coordinator {
     return joinLists(call.path, { status: 200, body: JSON.stringify(kept), part }, local)
   }
 
-  async #askUp({ verb, path, body, by, hops }: ApiCall): Promise<ApiAnswer> {
+  async #askUp({ verb, path, body, by, hops }: ApiCall): Promise<ApiResponse> {
     using limit = deadline(
       this.#deps.clock,
       ANSWER_MS,
@@ -422,21 +433,21 @@ class TreeCoordinator implements Coordinator {
     try {
       const proof = this.#deps.principals.prove(by, subjectOfCall({ verb, path, body }))
       const call: Call = { method: 'api', verb, path, body, proof, hops }
-      return await this.#link().call(call, ApiAnswer, { signal: limit.signal })
+      return await this.#link().call(call, ApiResponse, { signal: limit.signal })
     } catch (error) {
-      return problemAnswer(error)
+      return problemResponse(error)
     }
   }
 
   #view(request: RequestWire): RequestView {
-    const notice = `${unreachable(this.#uplink.status()).message}; the request is kept and sent when the root is back`
+    const notice = `${rootUnreachableError(this.#uplink.status()).message}; the request is kept and sent when the root is back`
     return viewOfWaiting(request, { nowWallMs: this.#deps.clock.wallMs(), notice })
   }
 
-  async *events(id: string, by: Caller, from: Watching): AsyncIterable<string> {
+  async *events(id: string, by: Caller, from: EventStreamOptions): AsyncIterable<string> {
     const { clock, principals } = this.#deps
     const { hops, signal, isBrief } = from
-    const absence = new RootAbsence(clock)
+    const absence = new RootOutageNotices(clock)
     while (!signal.aborted) {
       if (this.#local.ownsRequest(id)) {
         yield* this.#local.events(id, by, from)
@@ -444,7 +455,7 @@ class TreeCoordinator implements Coordinator {
       }
       const withdrawn = this.#outgoing.withdrawnView(id)
       if (withdrawn !== undefined) {
-        yield linesOf([
+        yield encodeEventLines([
           { type: 'end', at: new Date(clock.wallMs()).toISOString(), request: withdrawn },
         ])
         return
@@ -458,30 +469,31 @@ class TreeCoordinator implements Coordinator {
         // Send the notice both in the request view and as an event. Clients read either, and show duplicates once.
         const notices = absence.tell(view.notices.join('; '))
         const at = new Date(clock.wallMs()).toISOString()
-        if (notices.length > 0) yield linesOf([{ type: 'request', at, request: view }, ...notices])
+        if (notices.length > 0)
+          yield encodeEventLines([{ type: 'request', at, request: view }, ...notices])
         await sleep(clock, RETRY_MS, signal)
         continue
       }
       try {
-        if (link === undefined) throw unreachable(this.#uplink.status())
-        if (!link.isHeard) throw silent(link)
-        using heard = whileHeard(clock, link, signal)
+        if (link === undefined) throw rootUnreachableError(this.#uplink.status())
+        if (!link.isHeard) throw parentUnresponsiveError(link)
+        using heard = abortWhenUnresponsive(clock, link, signal)
         const proof = principals.prove(by, subjectOfEvents(id))
         for await (const { status, body, places } of link.stream(
           { method: 'events', request: id, proof, hops, ...(isBrief === true ? { isBrief } : {}) },
-          ApiAnswer,
+          ApiResponse,
           { signal: heard.signal },
         )) {
           if (status !== 200)
             throw new MeshError('MESH0601', `request ${id} is not known to the root`)
-          for (const notice of absence.ends()) yield linesOf([notice])
+          for (const notice of absence.ends()) yield encodeEventLines([notice])
           if (places !== undefined) {
             this.#deps.blobs.index.told(places)
             from.onPlaces?.(places)
           }
           // Forward the lines unparsed; the client validates them.
           yield body
-          if (holdsEnd(body)) return
+          if (hasEndEvent(body)) return
         }
       } catch (error) {
         signal.throwIfAborted()
@@ -489,7 +501,7 @@ class TreeCoordinator implements Coordinator {
         const reason = messageOf(error)
         if (!hasCode(error, 'MESH0120'))
           this.#deps.log.info({ request: id, reason }, 'events broke off')
-        for (const notice of absence.lasts(reason)) yield linesOf([notice])
+        for (const notice of absence.lasts(reason)) yield encodeEventLines([notice])
         await sleep(clock, RETRY_MS, signal)
       }
     }
@@ -498,7 +510,11 @@ class TreeCoordinator implements Coordinator {
   // ---- blobs and results
 
   /** Queries the root's blob index, or this subtree's index while the parent is unreachable. */
-  async locate(question: Question, asker: string, signal: AbortSignal): Promise<BlobLocations> {
+  async locate(
+    question: LocateBlobsRequest,
+    asker: string,
+    signal: AbortSignal,
+  ): Promise<BlobLocations> {
     const link = this.#uplink.link()
     if (link === undefined) return this.#local.locate(question, asker, signal)
     if (asker === this.#deps.self().peerId)
@@ -512,17 +528,20 @@ class TreeCoordinator implements Coordinator {
     announcement: Announcement,
     from: string,
     signal: AbortSignal,
-  ): Promise<Announced> {
+  ): Promise<AnnouncementAck> {
     const here = await this.#local.announce(announcement, from, signal)
     const link = this.#uplink.link()
     if (link === undefined) return here
     if (!link.remote.features.includes(FEATURE_ANNOUNCE))
       throw new MeshError('MESH0121', `${link.remote.record.name} keeps no index: upgrade it`)
     const of = from === this.#deps.self().peerId ? {} : { of: from }
-    return link.call({ method: 'announce', ...announcement, ...of }, Announced, { signal })
+    return link.call({ method: 'announce', ...announcement, ...of }, AnnouncementAck, { signal })
   }
 
-  async token(to: TokenHolder, from: Pick<Passed, 'via' | 'signal'>): Promise<string> {
+  async token(
+    to: TokenHolder,
+    from: Pick<ForwardedCallContext, 'via' | 'signal'>,
+  ): Promise<string> {
     const link = this.#uplink.link()
     const { signal } = from
     if (link === undefined && this.#uplink.isCutOff) return this.#local.token(to, from)
@@ -531,11 +550,11 @@ class TreeCoordinator implements Coordinator {
     const { holder, certificate } = to
     if (holder !== this.#deps.self().peerId) await this.#uplink.untilKnownAbove(holder, signal)
     const call = { method: 'token', holder, certificate } as const
-    return (await this.#link().call(call, Token, { signal })).token
+    return (await this.#link().call(call, AccessTokenResponse, { signal })).token
   }
 
   async certify(
-    { holder, certificate }: Certified,
+    { holder, certificate }: CertifiedMember,
     signal: AbortSignal,
   ): Promise<Uint8Array<ArrayBuffer>> {
     const call = { method: 'certify', holder, certificate } as const
@@ -544,7 +563,7 @@ class TreeCoordinator implements Coordinator {
 
   async results(keys: readonly Digest[], signal: AbortSignal): Promise<readonly SignedResult[]> {
     const here = await this.#local.results(keys)
-    const found = new Set(here.map((signed) => claimOf(signed).jobKey))
+    const found = new Set(here.map((signed) => decodeUnverifiedResult(signed).jobKey))
     const missed = keys.filter((key) => !found.has(key))
     return missed.length === 0 ? here : [...here, ...(await this.#resultsAbove(missed, signal))]
   }

@@ -7,15 +7,15 @@ import { lossesOf } from '../../views/node-check.ts'
 import { decodeObject, parseWith } from '../../wire/codec/cbor.ts'
 import {
   HandOverPlan,
-  PackedAnswer,
-  type HandOverAnswer,
+  EncodedHandOverResponse,
+  type HandOverResponse,
   type HandOverCall,
   type NodeCheck,
-  type PlanOrder,
+  type HandOverPlanRequest,
 } from '../../wire/caches/hand-over.ts'
-import { OfferTaker, type OfferTakerDeps } from './offer-taker.ts'
-import { Pass, unsafe, type PassDeps } from './pass.ts'
-import type { PassOptions } from './successors.ts'
+import { OfferReceiver, type OfferReceiverDeps } from './offer-receiver.ts'
+import { HandOverPass, markCheckUnsafe, type HandOverPassDeps } from './pass.ts'
+import type { HandOverPassOptions } from './successors.ts'
 
 const PLAN_MS = 10_000
 /** Delay before retrying an incomplete pass. */
@@ -28,7 +28,7 @@ const SAFE_PASSES_MAX = 3
 const ANSWER_MS = 8_000
 const NO_PLAN: HandOverPlan = { successors: [], outputs: [], sources: [], images: [], isCut: false }
 
-export interface HandOverDeps extends PassDeps, OfferTakerDeps {
+export interface HandOverDeps extends HandOverPassDeps, OfferReceiverDeps {
   readonly log: Logger
   readonly isOnlyRoot: boolean
 }
@@ -42,7 +42,7 @@ interface Passed {
 
 export class HandOver {
   readonly #deps: HandOverDeps
-  readonly #taker: OfferTaker
+  readonly #taker: OfferReceiver
   /** Running checks, keyed by whether they also copy data. */
   readonly #checks = new Map<boolean, Promise<Passed>>()
   #isLeaving = false
@@ -51,10 +51,10 @@ export class HandOver {
 
   constructor(deps: HandOverDeps) {
     this.#deps = deps
-    this.#taker = new OfferTaker(deps)
+    this.#taker = new OfferReceiver(deps)
   }
 
-  async answer(call: HandOverCall): Promise<HandOverAnswer> {
+  async answer(call: HandOverCall): Promise<HandOverResponse> {
     switch (call.kind) {
       case 'bucket':
         return this.#deps.saver ? { bucket: await this.#deps.saver.currentState() } : {}
@@ -66,7 +66,7 @@ export class HandOver {
     }
   }
 
-  async #check(options: PassOptions): Promise<HandOverAnswer> {
+  async #check(options: HandOverPassOptions): Promise<HandOverResponse> {
     const { clock, isOnlyRoot } = this.#deps
     const running =
       this.#checks.get(options.copies) ??
@@ -76,7 +76,7 @@ export class HandOver {
     try {
       const { check } = await orAborted(running, limit.signal)
       const state = 'the node is the only root, and has the CA key and the members; see mesh backup'
-      return { check: isOnlyRoot ? unsafe(check, state) : check }
+      return { check: isOnlyRoot ? markCheckUnsafe(check, state) : check }
     } catch (error) {
       if (limit.signal.aborted) return {}
       throw error
@@ -127,7 +127,7 @@ export class HandOver {
     )
   }
 
-  async #pass(options: PassOptions): Promise<Passed> {
+  async #pass(options: HandOverPassOptions): Promise<Passed> {
     let plan: HandOverPlan | undefined
     let problem = 'no other store node is connected and stays'
     try {
@@ -138,12 +138,12 @@ export class HandOver {
     // Without the root, a store node that has no index cannot tell which of its blobs are wanted.
     const isCut =
       this.#deps.self().roles.includes('store') && this.#deps.caches.catalog.self?.hasIndex !== true
-    const pass = new Pass(this.#deps, plan ?? { ...NO_PLAN, isCut }, options)
+    const pass = new HandOverPass(this.#deps, plan ?? { ...NO_PLAN, isCut }, options)
     const check = await pass.run()
     if (plan === undefined && !this.#isLeaving) throw new MeshError('MESH0120', problem)
     const successorCount = plan?.successors.length
     return {
-      check: check.isSafe || (successorCount ?? 0) > 0 ? check : unsafe(check, problem),
+      check: check.isSafe || (successorCount ?? 0) > 0 ? check : markCheckUnsafe(check, problem),
       copiedBlobs: pass.copiedBlobs,
       successorCount,
     }
@@ -165,13 +165,13 @@ export class HandOver {
   async #askPlan(prefix: string, signal: AbortSignal): Promise<HandOverPlan> {
     const { clock, ask, self, blobs, caches } = this.#deps
     using limit = deadline(clock, PLAN_MS, () => new Error('it did not answer in time'), signal)
-    const order: PlanOrder = { node: self().peerId, isLeaving: this.#isLeaving, prefix }
+    const order: HandOverPlanRequest = { node: self().peerId, isLeaving: this.#isLeaving, prefix }
     try {
       const answer = await orAborted(
         ask('/api/hand-over-plan', JSON.stringify(order)),
         limit.signal,
       )
-      const { packed } = parseWith(PackedAnswer, answer, 'plan of a hand-over')
+      const { packed } = parseWith(EncodedHandOverResponse, answer, 'plan of a hand-over')
       return decodeObject(HandOverPlan, Buffer.from(packed, 'base64'), 'plan of a hand-over')
     } catch (error) {
       if (!hasCode(error, 'MESH0601')) throw error

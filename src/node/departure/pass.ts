@@ -4,13 +4,13 @@
  */
 import { hasCode, messageOf } from '../../base/errors.ts'
 import { shortened } from '../../base/shortened.ts'
-import { blobsBelow } from '../../store/blobs-below.ts'
-import { asEntry } from '../../store/whole-entries.ts'
-import { PROBLEM_CHARS_MAX, PROBLEMS_MAX, type Saved } from '../../wire/blobs/bucket.ts'
+import { listReachableBlobs } from '../../store/reachable-blobs.ts'
+import { asEntry } from '../../store/incomplete-entries.ts'
+import { PROBLEM_CHARS_MAX, PROBLEMS_MAX, type ContentRef } from '../../wire/blobs/bucket.ts'
 import type { CacheEntry } from '../../wire/caches/cache-messages.ts'
 import { cidOf, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import {
-  NAMED_MAX,
+  REPORT_ITEMS_MAX,
   OFFERED_BLOBS_MAX,
   type HandOverPlan,
   type NodeCheck,
@@ -18,25 +18,25 @@ import {
 } from '../../wire/caches/hand-over.ts'
 import type { Pin } from '../../wire/blobs/storage.ts'
 import type { Entry } from '../../wire/core/tree.ts'
-import type { BucketSaver, InBucket } from '../bucket/bucket-saver.ts'
-import { isImagePin } from '../bucket/hold-keeper.ts'
-import type { LateCaches } from '../caches/late-caches.ts'
-import { Successors, type PassOptions, type SuccessorsDeps } from './successors.ts'
+import type { BucketSaver, BucketContents } from '../bucket/bucket-saver.ts'
+import { isImagePin } from '../bucket/hold-controller.ts'
+import type { LazyCaches } from '../caches/lazy-caches.ts'
+import { Successors, type HandOverPassOptions, type SuccessorsDeps } from './successors.ts'
 
 const ENTRIES_PER_OFFER = 256
 /** Maximum number of digests tracked for deduplication; beyond it, shared blobs may be counted twice. */
 const SEEN_MAX = 500_000
 
-export interface PassDeps extends SuccessorsDeps {
-  readonly caches: LateCaches
+export interface HandOverPassDeps extends SuccessorsDeps {
+  readonly caches: LazyCaches
   readonly saver: BucketSaver | undefined
   readonly recentOutputs: () => readonly Entry[]
 }
 
-export class Pass {
-  readonly #deps: PassDeps
+export class HandOverPass {
+  readonly #deps: HandOverPassDeps
   readonly #plan: HandOverPlan
-  readonly #options: PassOptions
+  readonly #options: HandOverPassOptions
   readonly #successors: Successors
   readonly #keepers: readonly Successor[]
   readonly #seen = new Set<Digest>()
@@ -44,10 +44,10 @@ export class Pass {
   readonly #lone = { blobs: 0, bytes: 0, images: new Array<string>(), pins: new Array<string>() }
   readonly #loneEntries = new Map<string, number>()
   /** The bucket's contents; undefined without a working bucket. */
-  #bucket: InBucket | undefined
+  #bucket: BucketContents | undefined
   #isComplete = true
 
-  constructor(deps: PassDeps, plan: HandOverPlan, options: PassOptions) {
+  constructor(deps: HandOverPassDeps, plan: HandOverPlan, options: HandOverPassOptions) {
     this.#deps = deps
     this.#plan = plan
     this.#options = options
@@ -63,7 +63,7 @@ export class Pass {
   async run(): Promise<NodeCheck> {
     const { store, caches, self, recentOutputs } = this.#deps
     const { images, sources, isCut, successors } = this.#plan
-    const isHere = ({ digest, size }: Saved): boolean => size > 0 && store.isListed(digest)
+    const isHere = ({ digest, size }: ContentRef): boolean => size > 0 && store.isListed(digest)
     const recent = recentOutputs().flatMap((entry) => (entry.kind === 'symlink' ? [] : entry))
     const outputs = [...recent, ...this.#plan.outputs].filter(isHere)
     await this.#settleBucket(outputs)
@@ -92,7 +92,7 @@ export class Pass {
     return this.#report()
   }
 
-  async #settleBucket(outputs: readonly Saved[]): Promise<void> {
+  async #settleBucket(outputs: readonly ContentRef[]): Promise<void> {
     const { copies, signal } = this.#options
     const unsaved = copies ? { outputs, isLastKeeper: this.#keepers.length === 0 } : undefined
     try {
@@ -159,10 +159,10 @@ export class Pass {
   }
 
   /** Returns the entry's local blobs; empty if one of its trees is missing or invalid. */
-  async #blobsOf(root: Saved): Promise<BlobRef[]> {
+  async #blobsOf(root: ContentRef): Promise<BlobRef[]> {
     const { store } = this.#deps
     try {
-      const refs = await blobsBelow(store, [asEntry(root)])
+      const refs = await listReachableBlobs(store, [asEntry(root)])
       return refs.filter(({ digest, size }) => size > 0 && store.isListed(digest))
     } catch (error) {
       if (hasCode(error, 'MESH0210', 'MESH0211', 'MESH0501', 'MESH0502')) return []
@@ -170,7 +170,7 @@ export class Pass {
     }
   }
 
-  async *#below(roots: readonly Saved[]): AsyncGenerator<BlobRef> {
+  async *#below(roots: readonly ContentRef[]): AsyncGenerator<BlobRef> {
     for (const root of roots) yield* await this.#blobsOf(root)
   }
 
@@ -223,15 +223,15 @@ export class Pass {
     ]
     const check = {
       ...{ node: this.#deps.self().name, isSafe, blobs, bytes, problems: [] },
-      images: images.slice(0, NAMED_MAX),
-      pins: pins.slice(0, NAMED_MAX),
-      caches: caches.slice(0, NAMED_MAX),
+      images: images.slice(0, REPORT_ITEMS_MAX),
+      pins: pins.slice(0, REPORT_ITEMS_MAX),
+      caches: caches.slice(0, REPORT_ITEMS_MAX),
     }
-    return isSafe ? check : unsafe(check, ...problems)
+    return isSafe ? check : markCheckUnsafe(check, ...problems)
   }
 }
 
-export const unsafe = (check: NodeCheck, ...problems: readonly string[]): NodeCheck => ({
+export const markCheckUnsafe = (check: NodeCheck, ...problems: readonly string[]): NodeCheck => ({
   ...check,
   isSafe: false,
   problems: [...problems, ...check.problems]

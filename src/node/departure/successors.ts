@@ -1,29 +1,29 @@
 /** Asks the store nodes that stay which data they lack, and copies that data to them. One instance serves one pass. */
 import { hasCode, messageOf } from '../../base/errors.ts'
 import { orAborted } from '../../base/or-aborted.ts'
-import { asEntry } from '../../store/whole-entries.ts'
+import { asEntry } from '../../store/incomplete-entries.ts'
 import { decodeObject, encodeObject, parseWith } from '../../wire/codec/cbor.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import {
-  Lacking,
+  HandOverOfferResponse,
   Offer,
   OFFERED_BLOBS_MAX,
-  PackedAnswer,
-  type OfferOrder,
+  EncodedHandOverResponse,
+  type HandOverOfferRequest,
   type Successor,
 } from '../../wire/caches/hand-over.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { blobOf } from '../../wire/core/tree.ts'
 import { pushRoute } from '../blobs/copy-routes.ts'
-import type { OfferTakerDeps } from './offer-taker.ts'
+import type { OfferReceiverDeps } from './offer-receiver.ts'
 
-export interface SuccessorsDeps extends Pick<OfferTakerDeps, 'store' | 'blobs' | 'replicator'> {
+export interface SuccessorsDeps extends Pick<OfferReceiverDeps, 'store' | 'blobs' | 'replicator'> {
   readonly self: () => PeerRecord
   /** Sends a command to the root with this node's identity. */
   readonly ask: (path: string, body: string) => Promise<unknown>
 }
 
-export interface PassOptions {
+export interface HandOverPassOptions {
   /** Whether to copy data; false for a read-only check. */
   readonly copies: boolean
   readonly signal: AbortSignal
@@ -34,31 +34,35 @@ export class Successors {
   readonly problems = new Map<string, string>()
   copiedBlobs = 0
   readonly #deps: SuccessorsDeps
-  readonly #options: PassOptions
+  readonly #options: HandOverPassOptions
   readonly #failed = new Set<Successor>()
   /** Successors that are too old for offers, or behind such a relay. Only a successful upload confirms their copies. */
   readonly #old = new Set<Successor>()
   readonly #takesNoUploads = new Set<Successor>()
 
-  constructor(deps: SuccessorsDeps, options: PassOptions) {
+  constructor(deps: SuccessorsDeps, options: HandOverPassOptions) {
     this.#deps = deps
     this.#options = options
   }
 
   /** Sends an offer through the root. Returns the data that the node lacks, or undefined on failure. */
-  async offer(to: Successor, offer: Offer): Promise<Lacking | undefined> {
+  async offer(to: Successor, offer: Offer): Promise<HandOverOfferResponse | undefined> {
     const { ask, self } = this.#deps
     const { signal } = this.#options
     if (signal.aborted || this.#failed.has(to) || this.#old.has(to)) return undefined
-    const order: OfferOrder = {
+    const order: HandOverOfferRequest = {
       node: self().peerId,
       to: to.record.peerId,
       offer: Buffer.from(encodeObject(Offer, offer)).toString('base64'),
     }
     try {
       const answer = await orAborted(ask('/api/hand-over-offer', JSON.stringify(order)), signal)
-      const { packed } = parseWith(PackedAnswer, answer, 'answer to an offer')
-      const lacking = decodeObject(Lacking, Buffer.from(packed, 'base64'), 'answer to an offer')
+      const { packed } = parseWith(EncodedHandOverResponse, answer, 'answer to an offer')
+      const lacking = decodeObject(
+        HandOverOfferResponse,
+        Buffer.from(packed, 'base64'),
+        'answer to an offer',
+      )
       if (lacking.problem !== undefined) this.problems.set(to.record.name, lacking.problem)
       return lacking
     } catch (error) {

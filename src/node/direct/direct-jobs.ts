@@ -1,7 +1,7 @@
 /** Direct jobs on a node: sends its clients' jobs to workers, runs other nodes' jobs, and forwards job streams. */
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { orAborted } from '../../base/or-aborted.ts'
-import { orLate } from '../../base/or-late.ts'
+import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { decodeObject } from '../../wire/codec/cbor.ts'
 import { jobKey, resolveDerivation } from '../../wire/jobs/derivation.ts'
@@ -10,7 +10,7 @@ import type { DirectJob, DirectOutcome } from '../../wire/api/direct-jobs.ts'
 import { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { JobRoutes, type JobRoutesDeps } from './job-routes.ts'
 import { serveJobs, type JobServerDeps } from './job-server.ts'
-import { answerOf, outcomeOf } from './outcomes.ts'
+import { workerResponseOf, outcomeOf } from './outcomes.ts'
 import { WorkerLink, type OutgoingJob } from './worker-link.ts'
 
 /** Maximum number of workers with an open stream; jobs for further workers count as lost. */
@@ -88,7 +88,10 @@ class Holder implements DirectJobs {
     const { clock, signer, slots } = this.#deps
     const releases = [...this.#links.values()].map((link) => link.release(session, user))
     if (slots !== undefined) releases.push(slots.release({ holder: signer.peerId, session, user }))
-    await orLate(clock, Promise.allSettled(releases), { limitMs: RELEASE_MS_MAX, late: [] })
+    await withTimeoutFallback(clock, Promise.allSettled(releases), {
+      limitMs: RELEASE_MS_MAX,
+      late: [],
+    })
   }
 
   async #runHere(
@@ -98,7 +101,7 @@ class Holder implements DirectJobs {
     const { peerId } = this.#deps.signer
     const pool = await this.#deps.slots?.poolFor({ holder: peerId, session, user }, derivation)
     const done = await pool?.run({ derivation, peers: [], dropped: signal, cancelled: signal })
-    return outcomeOf(answerOf(0, done), {
+    return outcomeOf(workerResponseOf(0, done), {
       name: derivation.name,
       key: jobKey(resolved),
       worker: peerId,
@@ -113,7 +116,7 @@ class Holder implements DirectJobs {
       const isFull = this.#links.size + this.#opening.size >= WORKER_LINKS_MAX
       if (isFull || clock.nowMs() < (this.#redialAtMs.get(peerId) ?? -Infinity)) return undefined
       const link = this.#open(worker).finally(() => this.#opening.delete(peerId))
-      opening = orLate(clock, link, { limitMs: CONNECT_MS_MAX, late: undefined })
+      opening = withTimeoutFallback(clock, link, { limitMs: CONNECT_MS_MAX, late: undefined })
       this.#opening.set(peerId, opening)
     }
     return await opening

@@ -1,6 +1,6 @@
 /** Opens and accepts the channels of job streams: on a connection that either node dials, or through a store node. */
 import type { Logger } from 'pino'
-import { setLimit, type Clock } from '../../base/clock.ts'
+import { setPeerTimeout, type Clock } from '../../base/clock.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
 import {
@@ -116,7 +116,7 @@ export class JobRoutes {
     channel: FrameChannel,
     exchange: () => Promise<FrameChannel>,
   ): Promise<FrameChannel> {
-    const timer = setLimit(this.#deps.clock, HANDSHAKE_MS_MAX, () => channel.close())
+    const timer = setPeerTimeout(this.#deps.clock, HANDSHAKE_MS_MAX, () => channel.close())
     try {
       return await exchange()
     } catch (error) {

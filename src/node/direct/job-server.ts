@@ -6,12 +6,12 @@ import type { JobRunner, LeasedSlots } from '../../build/slots/leased-slots.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
-import { HolderMessage, JOB_CALLS_MAX, WorkerAnswer } from '../../wire/work/job-messages.ts'
+import { SlotHolderMessage, JOB_CALLS_MAX, WorkerResponse } from '../../wire/work/job-messages.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
-import { claimOf } from '../../wire/jobs/result.ts'
-import { Cargo, storeCarried } from './carried-blobs.ts'
+import { decodeUnverifiedResult } from '../../wire/jobs/result.ts'
+import { InlineBlobs, storeInlineBlobs } from './inline-blobs.ts'
 import { MessageStream } from './message-stream.ts'
-import { answerOf } from './outcomes.ts'
+import { workerResponseOf } from './outcomes.ts'
 
 /** Maximum total size of one stream's unanswered jobs; further jobs are bounced. */
 const HELD_BYTES_MAX = 64 * 1024 * 1024
@@ -26,7 +26,7 @@ export interface JobServerDeps {
   readonly onJob: (blobCount: number) => void
 }
 
-type JobMessage = Extract<HolderMessage, { type: 'job' }>
+type JobMessage = Extract<SlotHolderMessage, { type: 'job' }>
 
 interface Call {
   readonly dropped: AbortController
@@ -59,7 +59,7 @@ class JobServer {
   }
 
   #take(bytes: Uint8Array): void {
-    const message = decodeObject(HolderMessage, bytes, 'message of a job stream')
+    const message = decodeObject(SlotHolderMessage, bytes, 'message of a job stream')
     const { id } = message
     if (message.type === 'cancel') {
       this.#calls.get(id)?.dropped.abort()
@@ -74,7 +74,7 @@ class JobServer {
   }
 
   async #answer(
-    message: Exclude<HolderMessage, { type: 'cancel' }>,
+    message: Exclude<SlotHolderMessage, { type: 'cancel' }>,
     sizeBytes: number,
   ): Promise<void> {
     const { id, session, user } = message
@@ -83,13 +83,13 @@ class JobServer {
     this.#calls.set(id, call)
     this.#heldBytes += sizeBytes
     try {
-      let answer: WorkerAnswer = { type: 'reported', id }
+      let answer: WorkerResponse = { type: 'reported', id }
       if (message.type === 'job') answer = await this.#run(message, call)
       else await this.#deps.slots.release({ holder, session, user })
       // Bound memory use if the sender does not read its responses.
       if (this.#heldBytes > 2 * HELD_BYTES_MAX)
         throw new MeshError('MESH0211', `open calls hold ${this.#heldBytes} bytes`)
-      await this.#stream.send(encodeObject(WorkerAnswer, answer))
+      await this.#stream.send(encodeObject(WorkerResponse, answer))
     } catch (error) {
       this.#deps.log.warn({ err: error, peer: holder }, 'direct job was not answered')
       this.#channel.close()
@@ -98,7 +98,7 @@ class JobServer {
     this.#calls.delete(id)
   }
 
-  async #run(message: JobMessage, { dropped, cancelled }: Call): Promise<WorkerAnswer> {
+  async #run(message: JobMessage, { dropped, cancelled }: Call): Promise<WorkerResponse> {
     const { id, derivation, record } = message
     if (record?.peerId === this.#channel.remotePeer) this.#peers = [record]
     const pool = await this.#admit(message)
@@ -108,11 +108,11 @@ class JobServer {
       dropped: dropped.signal,
       cancelled: cancelled.signal,
     }
-    const answer = answerOf(id, await pool?.run(job))
+    const answer = workerResponseOf(id, await pool?.run(job))
     if (answer.type !== 'built' || dropped.signal.aborted) return answer
-    const cargo = new Cargo(this.#deps.store)
+    const cargo = new InlineBlobs(this.#deps.store)
     if (this.#stream.unsentBytes < HELD_BYTES_MAX)
-      await cargo.addOutputs(Object.values(claimOf(answer.result).outputs))
+      await cargo.addOutputs(Object.values(decodeUnverifiedResult(answer.result).outputs))
     return { ...answer, blobs: cargo.blobs, omitted: cargo.omitted }
   }
 
@@ -125,7 +125,7 @@ class JobServer {
     if (pool === undefined) return undefined
     onJob(blobs.length)
     this.#storing = this.#storing
-      .then(() => storeCarried(store, blobs))
+      .then(() => storeInlineBlobs(store, blobs))
       .catch((error: unknown) => log.debug({ err: error }, 'carried inputs were not stored'))
     await this.#storing
     return pool

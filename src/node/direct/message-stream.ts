@@ -5,7 +5,7 @@
 import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
-import { Packer, unpacked } from '../../store/packing.ts'
+import { PieceCompressor, decompressPiece } from '../../store/transfer-compression.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
 import { JOB_MESSAGE_BYTES_MAX } from '../../wire/work/job-messages.ts'
 
@@ -25,7 +25,7 @@ interface MessageStreamDeps {
 
 export class MessageStream {
   readonly #deps: MessageStreamDeps
-  readonly #packer = new Packer()
+  readonly #packer = new PieceCompressor()
   #pieces: Uint8Array[] = []
   #timer: Timer | undefined
   #silentBeats = 0
@@ -88,7 +88,7 @@ export class MessageStream {
     if (kind === KIND.more) return undefined
     const bytes = Buffer.concat(this.#pieces)
     this.#pieces = []
-    return kind === KIND.last ? bytes : unpacked(bytes, JOB_MESSAGE_BYTES_MAX)
+    return kind === KIND.last ? bytes : decompressPiece(bytes, JOB_MESSAGE_BYTES_MAX)
   }
 
   get #isBusy(): boolean {

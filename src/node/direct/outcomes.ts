@@ -2,12 +2,12 @@
 import { MeshError } from '../../base/errors.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { DirectOutcome } from '../../wire/api/direct-jobs.ts'
-import type { WorkerAnswer } from '../../wire/work/job-messages.ts'
-import { openResult } from '../../wire/jobs/result.ts'
+import type { WorkerResponse } from '../../wire/work/job-messages.ts'
+import { verifySignedResult } from '../../wire/jobs/result.ts'
 import type { SlotJob } from '../../wire/work/slot-leases.ts'
 
 /** Builds the worker's response. `job` is undefined if it never started. */
-export function answerOf(id: number, job: SlotJob | undefined): WorkerAnswer {
+export function workerResponseOf(id: number, job: SlotJob | undefined): WorkerResponse {
   if (job?.finished === undefined) return { type: 'bounced', id }
   const {
     startedAtWall,
@@ -27,14 +27,17 @@ export function answerOf(id: number, job: SlotJob | undefined): WorkerAnswer {
 
 /** Verifies a response from the authenticated `worker`. Throws MESH0210 for another job's or node's result. */
 export function outcomeOf(
-  answer: WorkerAnswer,
+  answer: WorkerResponse,
   { name, key, worker }: { readonly name: string; readonly key: Digest; readonly worker: string },
 ): DirectOutcome {
   if (answer.type !== 'built') return { kind: answer.type }
-  const { jobKey, builder, outputs, usage, exitCode, endedAtWallMs } = openResult(answer.result, {
-    countersigned: false,
-    from: worker,
-  })
+  const { jobKey, builder, outputs, usage, exitCode, endedAtWallMs } = verifySignedResult(
+    answer.result,
+    {
+      countersigned: false,
+      from: worker,
+    },
+  )
   if (jobKey !== key || builder.peerId !== worker)
     throw new MeshError(
       'MESH0210',

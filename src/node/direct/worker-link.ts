@@ -10,14 +10,14 @@ import { jobKey, type Derivation, type ResolvedDerivation } from '../../wire/job
 import type { Digest } from '../../wire/core/digest.ts'
 import type { DirectOutcome } from '../../wire/api/direct-jobs.ts'
 import {
-  HolderMessage,
+  SlotHolderMessage,
   JOB_CALLS_MAX,
   JOB_MESSAGE_BYTES_MAX,
-  WorkerAnswer,
+  WorkerResponse,
 } from '../../wire/work/job-messages.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { blobOf } from '../../wire/core/tree.ts'
-import { Cargo, SeenBlobs, storeCarried } from './carried-blobs.ts'
+import { InlineBlobs, SeenBlobs, storeInlineBlobs } from './inline-blobs.ts'
 import { MessageStream } from './message-stream.ts'
 import { outcomeOf } from './outcomes.ts'
 
@@ -45,7 +45,7 @@ export interface OutgoingJob {
 interface Call {
   readonly id: number
   /** The worker's response; undefined if the stream ends first. */
-  readonly answer: Promise<WorkerAnswer | undefined>
+  readonly answer: Promise<WorkerResponse | undefined>
 }
 
 export class WorkerLink {
@@ -54,7 +54,7 @@ export class WorkerLink {
   readonly #channel: FrameChannel
   readonly #stream: MessageStream
   readonly #seen = new SeenBlobs()
-  readonly #calls = new Map<number, (answer: WorkerAnswer | undefined) => void>()
+  readonly #calls = new Map<number, (answer: WorkerResponse | undefined) => void>()
   readonly #sessions = new BoundedMap<string, true>(SESSIONS_MAX)
   /** Serializes the packing and sending of jobs, since each omits the blobs sent with earlier jobs. */
   #turn: Promise<unknown> = Promise.resolve()
@@ -73,7 +73,7 @@ export class WorkerLink {
 
   /** Sends a job to the worker and returns its outcome. Throws only on abort. */
   async run(job: OutgoingJob, signal: AbortSignal): Promise<DirectOutcome> {
-    const cargo = new Cargo(this.#deps.store, this.#seen)
+    const cargo = new InlineBlobs(this.#deps.store, this.#seen)
     const sending = this.#turn.then(() => this.#send(job, cargo, signal))
     this.#turn = sending.then(() => this.#stream.sent).catch(() => undefined)
     try {
@@ -107,7 +107,7 @@ export class WorkerLink {
 
   async #send(
     { resolved, ...job }: OutgoingJob,
-    cargo: Cargo,
+    cargo: InlineBlobs,
     signal: AbortSignal,
   ): Promise<Call | undefined> {
     if (signal.aborted) return undefined
@@ -128,15 +128,15 @@ export class WorkerLink {
   }
 
   /** Sends a message and registers its call. Returns undefined if it cannot be sent. */
-  #call(message: HolderMessage): Call | undefined {
-    const bytes = encodeObject(HolderMessage, message)
+  #call(message: SlotHolderMessage): Call | undefined {
+    const bytes = encodeObject(SlotHolderMessage, message)
     if (
       this.#isClosed ||
       this.#calls.size >= JOB_CALLS_MAX ||
       bytes.byteLength > JOB_MESSAGE_BYTES_MAX
     )
       return undefined
-    const { promise, resolve } = Promise.withResolvers<WorkerAnswer | undefined>()
+    const { promise, resolve } = Promise.withResolvers<WorkerResponse | undefined>()
     this.#calls.set(message.id, resolve)
     this.#idleTimer?.cancel()
     void this.#stream.send(bytes)
@@ -145,12 +145,12 @@ export class WorkerLink {
 
   #cancel(call: Call | undefined): void {
     if (call !== undefined && this.#calls.has(call.id))
-      void this.#stream.send(encodeObject(HolderMessage, { type: 'cancel', id: call.id }))
+      void this.#stream.send(encodeObject(SlotHolderMessage, { type: 'cancel', id: call.id }))
   }
 
   async #accept(
     { derivation: { name }, resolved }: OutgoingJob,
-    answer: WorkerAnswer,
+    answer: WorkerResponse,
   ): Promise<DirectOutcome> {
     const outcome = outcomeOf(answer, {
       name,
@@ -159,7 +159,7 @@ export class WorkerLink {
     })
     if (answer.type !== 'built' || outcome.kind !== 'built') return outcome
     // A full disk does not fail the job here; downloading its outputs reports the error.
-    const stored = await storeCarried(this.#deps.store, answer.blobs).catch(() => [])
+    const stored = await storeInlineBlobs(this.#deps.store, answer.blobs).catch(() => [])
     const roots = Object.values(outcome.result.outputs ?? {}).flatMap(
       (entry) => blobOf(entry) ?? [],
     )
@@ -170,7 +170,7 @@ export class WorkerLink {
 
   async #read(): Promise<void> {
     await this.#stream.read((bytes) => {
-      const answer = decodeObject(WorkerAnswer, bytes, 'answer of a worker')
+      const answer = decodeObject(WorkerResponse, bytes, 'answer of a worker')
       this.#calls.get(answer.id)?.(answer)
       if (this.#calls.delete(answer.id) && this.#calls.size === 0) this.#closeWhenIdle()
     })

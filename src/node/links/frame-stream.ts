@@ -34,15 +34,13 @@ interface UnsentFrame {
   readonly reject: (error: Error) => void
 }
 
-/** Hooks for pacing and accounting reads. */
-export interface FrameReading {
+export interface FrameReadHooks {
   /** Calls back when the next frame may be delivered. If absent, frames are delivered immediately. */
   readonly nextTurn?: (callback: () => void) => void
-  /** Called for each frame that is read. */
   readonly onRead?: (sizeBytes: number) => void
 }
 
-interface FrameStreamDeps extends FrameReading {
+interface FrameStreamDeps extends FrameReadHooks {
   readonly stream: Stream
   readonly log: Logger
   /** Closes the stream's underlying connection. */
@@ -67,7 +65,7 @@ class FrameStream implements FrameChannel {
   readonly #stream: Stream
   readonly #hangUp: (() => void) | undefined
   readonly #log: Logger
-  readonly #reading: FrameReading
+  readonly #reading: FrameReadHooks
   readonly #frameBytesMax: number
 
   #isOpen = true

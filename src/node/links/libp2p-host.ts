@@ -9,19 +9,19 @@ import type { Connection, Libp2p, Listener, PeerId, Stream } from '@libp2p/inter
 import type { Multiaddr } from '@multiformats/multiaddr'
 import type { Logger } from 'pino'
 import { deadline, sleep, type Clock } from '../../base/clock.ts'
-import { connectReason } from '../../base/connect-reason.ts'
+import { connectErrorText } from '../../base/connect-reason.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { allPids } from '../../proc/process-stat.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
 import { publicKeyBytes, signerOfSeed } from '../../wire/core/signature.ts'
-import { needsInterface } from '../config/config-values.ts'
+import { isIpv6LinkLocal } from '../config/config-values.ts'
 import { withFewerWindowUpdates } from './fewer-packets.ts'
 import { frameStream } from './frame-stream.ts'
-import { GreetingNoise, type Greeter } from './greeting-noise.ts'
-import { ARRIVALS_MAX } from './arrivals.ts'
-import { Guests, HELD_MAX } from './guests.ts'
-import { LostAddresses, ownAddresses } from './lost-addresses.ts'
+import { HandshakeEncrypter, type HandshakeHandler } from './handshake-encrypter.ts'
+import { PENDING_HANDSHAKES_MAX } from './handshake-limiter.ts'
+import { InboundPeerLimits, HELD_CONNECTIONS_MAX } from './inbound-peer-limits.ts'
+import { AddressLossMonitor, ownAddresses } from './lost-addresses.ts'
 
 /** How long the listen addresses are cached. */
 const ADDRESSES_MS = 2_000
@@ -68,7 +68,6 @@ export interface Host extends AsyncDisposable {
   isConnected(peerId: string): boolean
   /** Credits the peer's time budget for jobs that it has finished. */
   worked(peerId: string, jobCount: number): void
-  /** Closes all connections with the peer. */
   hangUp(peerId: string): Promise<void>
   /** Aborts all connections with the peer without a graceful close, for a peer that may be unresponsive. */
   cut(peerId: string): void
@@ -82,7 +81,7 @@ export interface HostOptions {
   /** Multiaddrs; empty for a node that only dials. */
   readonly listen: readonly string[]
   /** Authorizes every inbound and outbound connection before any stream is opened. */
-  readonly greeter: Greeter
+  readonly greeter: HandshakeHandler
   readonly connectionsMax: number
   /** Returns whether a previously accepted peer is still admitted. Defaults to true. */
   readonly isWelcome?: (peerId: string) => boolean
@@ -126,8 +125,8 @@ export async function openHost(deps: HostDeps, options: HostOptions): Promise<Ho
   ])
   const log = deps.log.child({ part: 'host' })
   const refusals = new Refusals()
-  const guests = new Guests({ clock: deps.clock, log }, options)
-  const lostAddresses = new LostAddresses({ ownAddresses, ...deps })
+  const guests = new InboundPeerLimits({ clock: deps.clock, log }, options)
+  const lostAddresses = new AddressLossMonitor({ ownAddresses, ...deps })
   const encrypter = noise()
   const listen = options.listen.map((address) => parse(multiaddr, address, 'MESH0104'))
   const node = await createLibp2p({
@@ -137,7 +136,7 @@ export async function openHost(deps: HostDeps, options: HostOptions): Promise<Ho
     transports: [tcp()],
     connectionEncrypters: [
       (components) =>
-        new GreetingNoise({
+        new HandshakeEncrypter({
           noise: encrypter(components),
           lpStream,
           greeter: options.greeter,
@@ -167,8 +166,8 @@ export async function openHost(deps: HostDeps, options: HostOptions): Promise<Ho
     connectionMonitor: { enabled: false },
     connectionManager: {
       maxConnections: options.connectionsMax,
-      // Set above the limits in `Guests`: libp2p would reject the newest connections and keep the stalled ones.
-      maxIncomingPendingConnections: 2 * (ARRIVALS_MAX + HELD_MAX),
+      // Set above the limits in `InboundPeerLimits`: libp2p would reject the newest connections and keep the stalled ones.
+      maxIncomingPendingConnections: 2 * (PENDING_HANDSHAKES_MAX + HELD_CONNECTIONS_MAX),
       inboundConnectionThreshold: INBOUND_PER_HOST_PER_SECOND_MAX,
     },
   })
@@ -222,7 +221,7 @@ function parse(
   code: 'MESH0104' | 'MESH0120',
 ): Multiaddr {
   const [, , host = ''] = address.split('/')
-  if (needsInterface(host))
+  if (isIpv6LinkLocal(host))
     throw new MeshError(code, `${host} is a link-local address, which nodes cannot use`, {
       where: address,
       hints: ['take another one of that machine: `ip address` lists them with "scope global"'],
@@ -262,8 +261,8 @@ class Libp2pHost implements Host {
   readonly #clock: Clock
   readonly #peerIdFromString: (text: string) => PeerId
   readonly #refusals: Refusals
-  readonly #guests: Guests
-  readonly #lostAddresses: LostAddresses
+  readonly #guests: InboundPeerLimits
+  readonly #lostAddresses: AddressLossMonitor
   readonly #isWelcome: (peerId: string) => boolean
   #addresses: { readonly atMs: number; readonly all: readonly string[] } | undefined
 
@@ -274,8 +273,8 @@ class Libp2pHost implements Host {
       readonly peerIdFromString: (text: string) => PeerId
       readonly listeners: readonly Listener[]
       readonly refusals: Refusals
-      readonly guests: Guests
-      readonly lostAddresses: LostAddresses
+      readonly guests: InboundPeerLimits
+      readonly lostAddresses: AddressLossMonitor
       readonly isWelcome: (peerId: string) => boolean
     },
   ) {
@@ -345,7 +344,7 @@ class Libp2pHost implements Host {
         failures.push(
           error instanceof MeshError
             ? error
-            : new MeshError('MESH0120', `${where}: ${connectReason(error, where)}`, {
+            : new MeshError('MESH0120', `${where}: ${connectErrorText(error, where)}`, {
                 where,
                 cause: error,
               }),

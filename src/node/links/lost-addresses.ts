@@ -10,7 +10,7 @@ import type { MessageStream } from '@libp2p/interface'
 export const ownAddresses = (): readonly string[] =>
   Object.values(networkInterfaces()).flatMap((some = []) => some.map(({ address }) => address))
 
-export class LostAddresses {
+export class AddressLossMonitor {
   readonly #ownAddresses: () => readonly string[]
   /** The local address of each tracked connection. */
   readonly #connections = new Map<MessageStream, string>()

@@ -18,7 +18,7 @@ LINK_LOCAL.addSubnet('127.0.0.0', 8, 'ipv4')
 LINK_LOCAL.addAddress('::1', 'ipv6')
 
 /** Whether other machines can use an IP address; host names count as usable. */
-export function isForOthers(host: string): boolean {
+export function isExternalHost(host: string): boolean {
   const family = isIP(host)
   return family === 0
     ? host !== 'localhost'
@@ -36,7 +36,7 @@ export function hostsOf({ interfaces, defaults }: Network): string[] {
   const rankOf = (name: string): number => defaults.indexOf(name) + 1 || defaults.length + 1
   const found = Object.entries(interfaces).flatMap(([name, addresses = []]) =>
     addresses
-      .filter(({ internal, address }) => !internal && isForOthers(address))
+      .filter(({ internal, address }) => !internal && isExternalHost(address))
       .map(({ address, family }) => ({ address, family, rank: rankOf(name) })),
   )
   return ['IPv4', 'IPv6']
@@ -60,12 +60,12 @@ export function openOwnHosts({ clock }: { readonly clock: Clock }): () => readon
 }
 
 /** Returns the listen addresses that other machines can use, ordered as in `own`, or all if none qualifies. */
-export function forOthers<T>(
+export function externalAddressesOf<T>(
   addresses: readonly T[],
   hostOf: (address: T) => string,
   own: readonly string[],
 ): T[] {
-  const usable = addresses.filter((address) => isForOthers(hostOf(address)))
+  const usable = addresses.filter((address) => isExternalHost(hostOf(address)))
   const rankOf = (address: T): number => own.indexOf(hostOf(address)) + 1 || own.length + 1
   return usable.length === 0 ? [...addresses] : usable.toSorted((a, b) => rankOf(a) - rankOf(b))
 }

@@ -6,7 +6,7 @@ import type { Logger } from 'pino'
 import { deadline, sleep, type Clock } from '../../base/clock.ts'
 import { MeshError, messageOf, type ErrorCode } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
-import { ParentRounds } from './parent-rounds.ts'
+import { ParentDialSchedule } from './parent-dial-schedule.ts'
 import type { PeerLink } from './peer-link.ts'
 
 /** Timeout for dialling one address and exchanging hellos. */
@@ -26,7 +26,6 @@ export interface ParentStatus {
 export interface Parents extends AsyncDisposable {
   /** Returns the current link, or undefined while disconnected. */
   link(): PeerLink | undefined
-  /** Returns the status of each parent, in order of preference. */
   status(): ParentStatus[]
   start(): void
   /** Cancels the current dial or backoff and starts a new round. An established link is kept. */
@@ -108,13 +107,13 @@ class ParentSupervisor implements Parents {
     const { clock, random } = this.#deps
     const { addresses } = this.#options
     const { signal } = this.#stopping
-    let rounds = new ParentRounds(addresses.length)
+    let rounds = new ParentDialSchedule(addresses.length)
     let turn = AbortSignal.any([signal, this.#redial.signal])
     while (!signal.aborted) {
       if (turn.aborted) {
         this.#redial = new AbortController()
         turn = AbortSignal.any([signal, this.#redial.signal])
-        rounds = new ParentRounds(addresses.length)
+        rounds = new ParentDialSchedule(addresses.length)
       }
       const { at, delayMs } = rounds.next(random)
       if (delayMs > 0) {

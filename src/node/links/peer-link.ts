@@ -9,7 +9,7 @@ import type { z } from 'zod'
 import { deadline, type Clock, type Timer } from '../../base/clock.ts'
 import { hasCode, isErrorCode, MeshError, messageOf } from '../../base/errors.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
-import { withLast } from '../../base/with-last.ts'
+import { withLastFlag } from '../../base/with-last.ts'
 import { WORK_FRAME_BYTES_MAX, type FrameChannel } from '../../wire/codec/frame-channel.ts'
 import {
   WorkMessage,
@@ -40,7 +40,6 @@ const ERROR_HINT_TEXT_MAX = 1024
 
 export interface PeerLink {
   readonly peerId: string
-  /** The peer's hello message. */
   readonly remote: HelloMessage
   /**
    * Schedules a `sync` message. `make` is called once the channel is ready, no earlier than the end of this tick, and
@@ -318,7 +317,7 @@ class Link implements PeerLink {
       const answers = handlers.onCall(call, { signal: controller.signal, peerId: this.peerId })
       if (Symbol.asyncIterator in answers) {
         let isDone = false
-        for await (const { item: body, isLast } of withLast(answers)) {
+        for await (const { item: body, isLast } of withLastFlag(answers)) {
           controller.signal.throwIfAborted()
           await this.#send({ type: 'answer', id, body, done: isLast })
           isDone = isLast

@@ -3,7 +3,7 @@ import { connect } from 'node:net'
 import type { Logger } from 'pino'
 import { deadline, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
-import type { Greeting, GreetingAnswer } from '../../wire/trust/greeting.ts'
+import type { Handshake, HandshakeResponse } from '../../wire/trust/handshake.ts'
 import { WORK_PROTOCOL } from '../../wire/work/work-messages.ts'
 import { openHost } from './libp2p-host.ts'
 
@@ -38,10 +38,10 @@ export async function probe(
   }: {
     readonly seed: Uint8Array
     readonly limitMs: number
-    readonly greet?: (peerId: string) => Greeting | undefined
+    readonly greet?: (peerId: string) => Handshake | undefined
   },
-): Promise<{ peerId?: string; answer?: GreetingAnswer }> {
-  const found: { peerId?: string; answer?: GreetingAnswer } = {}
+): Promise<{ peerId?: string; answer?: HandshakeResponse }> {
+  const found: { peerId?: string; answer?: HandshakeResponse } = {}
   const hangUp = (): never => {
     throw new MeshError('MESH0108', 'this was only a probe')
   }

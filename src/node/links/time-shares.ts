@@ -21,7 +21,7 @@ export interface TimeSharesDeps {
   readonly threadMs: () => number
 }
 
-export interface Share {
+export interface TimeBudget {
   /** Milliseconds of budget added per second. */
   readonly perSecond: number
   /** Maximum accumulated budget, in milliseconds. */
@@ -35,7 +35,11 @@ export class TimeShares {
   #isCounting = false
 
   /** `weightOf` returns the multiplier for a key's budget. */
-  constructor(deps: TimeSharesDeps, share: Share, weightOf: (key: string) => number = () => 1) {
+  constructor(
+    deps: TimeSharesDeps,
+    share: TimeBudget,
+    weightOf: (key: string) => number = () => 1,
+  ) {
     this.#deps = deps
     this.#buckets = new TokenBuckets(share)
     this.#weightOf = weightOf

@@ -7,7 +7,6 @@ import { Worker } from 'node:worker_threads'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 
-/** Maximum number of concurrent search threads. */
 const SEARCHES_MAX = 4
 /** Maximum numbers of queued searches, in total and per reader; more are refused. */
 const WAITING_MAX = 32

@@ -5,9 +5,9 @@ import type { AttemptRecords } from '../../build/attempt/attempt-records.ts'
 import type { LiveLog } from '../../build/attempt/attempt.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
-import { showsAll, type LogView } from '../../wire/logs/log-view.ts'
+import { isUnfiltered, type LogView } from '../../wire/logs/log-view.ts'
 import { tailStart } from './tail-start.ts'
-import { viewedLog, type ViewDeps } from './viewed-log.ts'
+import { applyLogView, type ViewDeps } from './apply-log-view.ts'
 
 const READ_BYTES = 64 * 1024
 
@@ -16,13 +16,12 @@ export interface ReadOptions {
   /** Whether to keep reading until the attempt ends. */
   readonly follow: boolean
   readonly view: LogView
-  /** Name of the member reading the log. */
   readonly reader: string
   readonly signal: AbortSignal
 }
 
 /** The reason why this node does not have a log. */
-export interface Absent {
+export interface MissingLog {
   readonly absent: string
 }
 
@@ -44,7 +43,10 @@ export class LocalLogs {
   }
 
   /** Returns the requested part of the log. The caller must exhaust or close the iterator. */
-  async read(attempt: string, options: ReadOptions): Promise<AsyncIterable<Uint8Array> | Absent> {
+  async read(
+    attempt: string,
+    options: ReadOptions,
+  ): Promise<AsyncIterable<Uint8Array> | MissingLog> {
     const { worker } = this.#deps
     const live = worker?.liveLog(attempt)
     if (live !== undefined) {
@@ -100,9 +102,9 @@ export class LocalLogs {
     { offsetBytes, view, reader }: Pick<ReadOptions, 'offsetBytes' | 'view' | 'reader'>,
     sizeBytes: number,
   ): AsyncIterable<Uint8Array> {
-    return showsAll(view)
+    return isUnfiltered(view)
       ? source
-      : viewedLog(this.#deps, source, { view, offsetBytes, sizeBytes, reader })
+      : applyLogView(this.#deps, source, { view, offsetBytes, sizeBytes, reader })
   }
 }
 

@@ -18,10 +18,9 @@ interface Open {
   sizeBytes: number
 }
 
-export class LineCutter {
+export class LogLineSplitter {
   readonly #open = new Map<LogStream, Open>()
 
-  /** Returns the lines that this record completes. */
   push({ stream, atMs, bytes }: LogRecord): LogLine[] {
     // Flush incomplete lines first, so that mesh's own messages follow all earlier output.
     const lines: LogLine[] = stream === 'mesh' ? this.rest() : []

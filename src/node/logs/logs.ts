@@ -11,14 +11,14 @@ import { sleep, type Clock } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import { TokenBuckets } from '../../base/token-bucket.ts'
 import type { Worker } from '../../build/worker.ts'
-import { memberOf } from '../../scheduler/state/crowding.ts'
+import { memberOf } from '../../scheduler/state/admission-limits.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { decodeObject, encodeObject, parseWith } from '../../wire/codec/cbor.ts'
 import { LOG_FRAME_BYTES_MAX, type FrameChannel } from '../../wire/codec/frame-channel.ts'
 import { LogProgress } from '../../wire/logs/log-progress.ts'
 import { encodeLogRecord, lostLogText } from '../../wire/logs/log-record.ts'
 import { LogRequest, LogTarget } from '../../wire/logs/log-messages.ts'
-import { showsAll, type LogView } from '../../wire/logs/log-view.ts'
+import { isUnfiltered, type LogView } from '../../wire/logs/log-view.ts'
 import { LOG_PROTOCOL } from '../../wire/work/work-messages.ts'
 import type { Blobs } from '../blobs/blobs.ts'
 import type { Coordinator } from '../coordinator/calls/coordinator.ts'
@@ -75,7 +75,6 @@ export interface LogOptions {
 
 interface Reading extends LogOptions {
   readonly view: LogView
-  /** Name of the member reading the log. */
   readonly reader: string
 }
 
@@ -228,7 +227,7 @@ export class Logs {
         offsetBytes,
         follow,
         ticket,
-        ...(showsAll(view) ? {} : { view }),
+        ...(isUnfiltered(view) ? {} : { view }),
       }
       await channel.send(encodeObject(LogRequest, request))
       for (

@@ -8,7 +8,7 @@ import {
   LogDecoder,
   logRecordHead,
 } from '../../wire/logs/log-record.ts'
-import { LineCutter } from './log-lines.ts'
+import { LogLineSplitter } from './log-lines.ts'
 import type { LogView } from '../../wire/logs/log-view.ts'
 
 /** Size of the first chunk searched, and its growth factor. */
@@ -39,7 +39,7 @@ export async function tailStart(
     const from = sizeBytes - length
     if (from <= offsetBytes) return offsetBytes
     const piece = await readAt(from, length)
-    const start = firstCertainRecord(piece)
+    const start = firstRecordBoundary(piece)
     if (start !== undefined && hasLines(piece.subarray(start), view, tail)) return from + start
   }
   return offsetBytes
@@ -49,7 +49,7 @@ export async function tailStart(
  * Returns the first unambiguous record boundary. Build output may resemble records, so this follows every chain of
  * records that leads exactly to the end. One chain is real, so the point where all converge is a boundary.
  */
-export function firstCertainRecord(piece: Buffer): number | undefined {
+export function firstRecordBoundary(piece: Buffer): number | undefined {
   const end = piece.byteLength
   const leadsToEnd = new Uint8Array(end + 1)
   leadsToEnd[end] = 1
@@ -78,10 +78,10 @@ export function firstCertainRecord(piece: Buffer): number | undefined {
  * Whether the piece contains the last lines completely: the first line of each stream may have begun before the piece.
  */
 function hasLines(bytes: Buffer, { streams, sinceMs = 0 }: LogView, tail: number): boolean {
-  const cutter = new LineCutter()
+  const cutter = new LogLineSplitter()
   const seen = new Set<string>()
   let [count, lastFirst] = [0, 0]
-  const add = (lines: ReturnType<LineCutter['rest']>): void => {
+  const add = (lines: ReturnType<LogLineSplitter['rest']>): void => {
     for (const { stream } of lines) {
       count += 1
       if (!seen.has(stream)) lastFirst = count

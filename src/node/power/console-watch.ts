@@ -2,8 +2,8 @@
 import type { Clock } from '../../base/clock.ts'
 import type { PowerTarget } from './driver.ts'
 import { parsePower } from './power-address.ts'
-import { scriptLine } from './program-drivers.ts'
-import { runProgram, type ProgramLine } from './run-program.ts'
+import { scriptInvocation } from './program-drivers.ts'
+import { runProgram, type ProgramInvocation } from './run-program.ts'
 
 /** Time without console output after which the boot counts as hung. */
 const SILENT_MS = 5 * 60_000
@@ -25,7 +25,7 @@ const FATAL: readonly RegExp[] = [
 ]
 
 /** Returns the first fatal line in `text`, if any, and the unterminated last line as `rest`. */
-export function fatalIn(text: string): {
+export function findFatalLine(text: string): {
   readonly line: string | undefined
   readonly rest: string
 } {
@@ -48,11 +48,14 @@ export function openConsole(
 ): Promise<string | undefined> {
   const place = parsePower(power)
   const address = place.kind === 'script' ? place.address : 'host' in place ? place.host : ''
-  return watchConsole(scriptLine(program, 'console', { address, target }), deps)
+  return watchConsole(scriptInvocation(program, 'console', { address, target }), deps)
 }
 
 /** Runs `program`, which prints the console. Returns the boot failure, or undefined if it exits or none is seen. */
-async function watchConsole(program: ProgramLine, deps: WatchDeps): Promise<string | undefined> {
+async function watchConsole(
+  program: ProgramInvocation,
+  deps: WatchDeps,
+): Promise<string | undefined> {
   const { clock } = deps
   const stopping = new AbortController()
   const end = Promise.withResolvers<string | undefined>()
@@ -64,7 +67,7 @@ async function watchConsole(program: ProgramLine, deps: WatchDeps): Promise<stri
   const onOutput = (text: string): void => {
     silent.cancel()
     silent = clock.setTimer(SILENT_MS, silence)
-    const { line, rest } = fatalIn(begun + text)
+    const { line, rest } = findFatalLine(begun + text)
     begun = rest
     if (line !== undefined) end.resolve(line)
   }

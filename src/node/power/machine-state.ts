@@ -1,8 +1,8 @@
 /** Derives the displayed state of a power-managed machine and of its offline node. */
 import type { MachineView, StoredCommand, StoredMachine } from '../../wire/machines/machines.ts'
-import type { AwayState } from '../../scheduler/state/events.ts'
-import { about } from '../../scheduler/explain/words.ts'
-import type { Fact } from '../../wire/machines/machine-fact.ts'
+import type { OfflineState } from '../../scheduler/state/events.ts'
+import { formatRoughDuration } from '../../scheduler/explain/duration-text.ts'
+import type { MachineFact } from '../../wire/machines/machine-fact.ts'
 
 /** Name of the machine fact that lists MAC addresses, separated by spaces. */
 export const MACS_FACT = 'mac'
@@ -10,7 +10,7 @@ export const MACS_FACT = 'mac'
 interface Named {
   readonly name: string
   readonly isThere: boolean
-  readonly facts?: readonly Fact[] | undefined
+  readonly facts?: readonly MachineFact[] | undefined
 }
 
 /** Returns a lookup from a machine to its node, by name or else by MAC address. Online nodes are preferred. */
@@ -49,16 +49,19 @@ export const isStarting = (
 ): boolean => wokenWallMs !== null || next?.action === 'on' || next?.action === 'provision'
 
 /** Returns why a machine's node is offline, or `lost` if the machine's power state does not explain it. */
-export function stateOfAwayNode(
+export function stateOfOfflineNode(
   machine: StoredMachine,
   next: StoredCommand | undefined,
   wallMs: number,
-): { readonly state: AwayState; readonly note: string } {
+): { readonly state: OfflineState; readonly note: string } {
   const { name, broken, isOn, wokenWallMs, wakeMs, wake } = machine
   if (broken !== null) return { state: 'broken', note: broken }
   if (isStarting(machine, next)) {
     const inMs = wakeMs === null ? 0 : (wokenWallMs ?? wallMs) + wakeMs - wallMs
-    return { state: 'waking', note: inMs <= 0 ? 'starts' : `wakes in about ${about(inMs)}` }
+    return {
+      state: 'waking',
+      note: inMs <= 0 ? 'starts' : `wakes in about ${formatRoughDuration(inMs)}`,
+    }
   }
   const note = wake ? 'wakes when jobs need it' : `switched off: mesh power on ${name}`
   return isOn === false ? { state: 'sleeping', note } : { state: 'lost', note: '' }

@@ -5,7 +5,7 @@
 import { readFile } from 'node:fs/promises'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { listSome } from '../../base/units.ts'
-import { runProgram, type ProgramEnd, type ProgramLine } from './run-program.ts'
+import { runProgram, type ProgramExit, type ProgramInvocation } from './run-program.ts'
 
 type ProgramDeps = Parameters<typeof runProgram>[1]
 
@@ -57,7 +57,7 @@ export async function setNextBoot(
 }
 
 /** Runs a program, or returns undefined if it is not installed. */
-async function tried(line: ProgramLine, deps: ProgramDeps): Promise<ProgramEnd | undefined> {
+async function tried(line: ProgramInvocation, deps: ProgramDeps): Promise<ProgramExit | undefined> {
   try {
     return await runProgram(line, deps)
   } catch (error) {
@@ -66,7 +66,7 @@ async function tried(line: ProgramLine, deps: ProgramDeps): Promise<ProgramEnd |
   }
 }
 
-async function mustRun(line: ProgramLine, deps: ProgramDeps): Promise<void> {
+async function mustRun(line: ProgramInvocation, deps: ProgramDeps): Promise<void> {
   const { code, output } = await runProgram(line, deps)
   if (code !== 0)
     throw new MeshError(
@@ -105,7 +105,7 @@ async function grubIn(
     const suffix = directory.endsWith('2') ? '2' : ''
     return {
       name: 'GRUB',
-      entries: entriesOfGrub(config),
+      entries: parseGrubEntries(config),
       async choose(id) {
         await checkGrub(directory, config, suffix, deps)
         const args = [`--boot-directory=${directory.replace(/\/[^/]+$/, '')}`, id]
@@ -117,7 +117,7 @@ async function grubIn(
 }
 
 /** Parses the menu entries of a grub.cfg. An entry in a submenu has the ID `SUBMENU>ENTRY`. */
-export function entriesOfGrub(config: string): Entry[] {
+export function parseGrubEntries(config: string): Entry[] {
   const entries: Entry[] = []
   const menus: string[] = []
   let depth = 0

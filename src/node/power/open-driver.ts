@@ -1,8 +1,8 @@
 /** Selects the power driver for a machine's power address. */
 import type { DriverDeps, PowerDriver, PowerTarget } from './driver.ts'
 import { parsePower } from './power-address.ts'
-import { fence, ipmi, script, virsh } from './program-drivers.ts'
-import { redfish } from './redfish.ts'
+import { fenceAgentDriver, ipmiDriver, scriptDriver, virshDriver } from './program-drivers.ts'
+import { redfishDriver } from './redfish.ts'
 import { wakeOnLan } from './wake-on-lan.ts'
 
 /** Opens the driver for `power`. Throws MESH0002 for an invalid address. */
@@ -10,16 +10,16 @@ export function openDriver(power: string, target: PowerTarget, deps: DriverDeps)
   const address = parsePower(power)
   switch (address.kind) {
     case 'ipmi':
-      return ipmi(address, target, deps)
+      return ipmiDriver(address, target, deps)
     case 'redfish':
-      return redfish(address, target, deps)
+      return redfishDriver(address, target, deps)
     case 'wol':
       return wakeOnLan(address)
     case 'virsh':
-      return virsh(address, target, deps)
+      return virshDriver(address, target, deps)
     case 'fence':
-      return fence(address, target, deps)
+      return fenceAgentDriver(address, target, deps)
     case 'script':
-      return script(address, target, deps)
+      return scriptDriver(address, target, deps)
   }
 }

@@ -80,7 +80,7 @@ export function parsePower(text: string): PowerAddress {
 }
 
 /** Returns a key for the power controller, used to serialize its commands: many machines may share one power strip. */
-export function placeOf(address: PowerAddress): string {
+export function controllerKeyOf(address: PowerAddress): string {
   switch (address.kind) {
     case 'ipmi':
       return `ipmi ${address.host}:${address.port}`

@@ -16,11 +16,11 @@ import {
   type PowerReport,
   type PowerTask,
 } from '../../wire/machines/machines.ts'
-import { openReleased } from '../../wire/trust/secrets.ts'
+import { decryptSecrets } from '../../wire/trust/secrets.ts'
 import { makeBoxKeys } from '../../wire/trust/sealed-box.ts'
 import type { Provisioner } from './boot/provisioner.ts'
 import type { PowerTarget } from './driver.ts'
-import { obey, startFromNetwork, type Obeyed } from './obey.ts'
+import { executePowerCommand, bootFromNetwork, type PowerCommandResult } from './execute-command.ts'
 
 /** Timeout for a command, including all retries. */
 const COMMAND_MS = 300_000
@@ -31,10 +31,9 @@ const RETRY_MS = 5_000
 const NOTE_CHARS_MAX = 512
 
 /** The `PowerController` methods that the coordinator uses. */
-export type BesideNode = Pick<PowerController, 'look' | 'checkPrograms'>
+export type LocalPowerControl = Pick<PowerController, 'look' | 'checkPrograms'>
 
 export interface PowerControllerDeps {
-  /** The name of this node. */
   readonly node: string
   readonly clock: Clock
   readonly random: Random
@@ -192,7 +191,7 @@ export class PowerController implements AsyncDisposable {
     this.look()
   }
 
-  async #run(task: PowerTask, { password, token }: Secrets): Promise<Obeyed> {
+  async #run(task: PowerTask, { password, token }: Secrets): Promise<PowerCommandResult> {
     const { clock, path, scripts } = this.#deps
     const limitMs = task.action === 'provision' ? PROVISION_MS : COMMAND_MS
     const late = (): Error =>
@@ -211,7 +210,7 @@ export class PowerController implements AsyncDisposable {
     const driver = openDriver(task.machine.power, target, { clock, signal, path, scripts })
     const fatal = this.#watch(task, target)
     const deps = { ...this.#deps, signal: AbortSignal.any([signal, fatal]) }
-    if (action !== 'provision') return await obey(driver, { ...task, action }, deps)
+    if (action !== 'provision') return await executePowerCommand(driver, { ...task, action }, deps)
     if (start === undefined || token === undefined)
       throw new MeshError('MESH0604', 'the root names no boot image for the machine')
     const provisioner = await this.#provisioner?.get()
@@ -219,7 +218,7 @@ export class PowerController implements AsyncDisposable {
     const { name, macs } = task.machine
     await provisioner.provision(
       { name, macs, token, ...start },
-      () => startFromNetwork(driver, deps),
+      () => bootFromNetwork(driver, deps),
       deps.signal,
     )
     return { isOn: true, note: 'it has its system, and joins' }
@@ -260,7 +259,7 @@ interface ConsoleWatch {
 
 function secretsIn({ sealed }: PowerTask, keys: ReturnType<typeof makeBoxKeys>): Secrets {
   if (sealed === undefined) return {}
-  const secrets = openReleased(sealed, keys)
+  const secrets = decryptSecrets(sealed, keys)
   const find = (isToken: boolean): string | undefined => {
     const found = secrets.find(({ name }) => (name === JOIN_TOKEN) === isToken)
     return found && Buffer.from(found.value).toString().trim()

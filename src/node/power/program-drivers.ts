@@ -3,7 +3,7 @@ import { join } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import type { DriverDeps, PowerDriver, PowerTarget, PowerVerb } from './driver.ts'
 import type { PowerAddress } from './power-address.ts'
-import { runProgram, type ProgramEnd, type ProgramLine } from './run-program.ts'
+import { runProgram, type ProgramExit, type ProgramInvocation } from './run-program.ts'
 
 type AddressOf<Kind extends PowerAddress['kind']> = Extract<PowerAddress, { kind: Kind }>
 type Opened<Kind extends PowerAddress['kind']> = (
@@ -13,19 +13,19 @@ type Opened<Kind extends PowerAddress['kind']> = (
 ) => PowerDriver
 
 /** Runs a program and returns its output. On failure, throws MESH0606 with the last line of output. */
-async function mustRun(line: ProgramLine, deps: DriverDeps): Promise<string> {
+async function mustRun(line: ProgramInvocation, deps: DriverDeps): Promise<string> {
   const { code, output } = await runProgram(line, deps)
   if (code !== 0) throw failure(line, { code, output })
   return output
 }
 
-function failure({ program }: ProgramLine, { code, output }: ProgramEnd): MeshError {
+function failure({ program }: ProgramInvocation, { code, output }: ProgramExit): MeshError {
   const last = output.split('\n').findLast((text) => text.trim() !== '') ?? ''
   return new MeshError('MESH0606', `${program} ended with ${code}: ${last || 'it says nothing'}`)
 }
 
-export const ipmi: Opened<'ipmi'> = ({ host, port }, { user = '', password = '' }, deps) => {
-  const line = (...words: readonly string[]): ProgramLine => ({
+export const ipmiDriver: Opened<'ipmi'> = ({ host, port }, { user = '', password = '' }, deps) => {
+  const line = (...words: readonly string[]): ProgramInvocation => ({
     program: 'ipmitool',
     args: [
       ...['-I', 'lanplus', '-H', host.replaceAll(/[[\]]/g, ''), '-p', String(port)],
@@ -51,8 +51,8 @@ export const ipmi: Opened<'ipmi'> = ({ host, port }, { user = '', password = '' 
   }
 }
 
-export const virsh: Opened<'virsh'> = ({ uri, domain }, _target, deps) => {
-  const line = (verb: string): ProgramLine => ({
+export const virshDriver: Opened<'virsh'> = ({ uri, domain }, _target, deps) => {
+  const line = (verb: string): ProgramInvocation => ({
     program: 'virsh',
     args: ['--connect', uri, verb, domain],
   })
@@ -76,10 +76,10 @@ export const virsh: Opened<'virsh'> = ({ uri, domain }, _target, deps) => {
 }
 
 /** Driver for fence agents, which report status by exit code: 0 for on, 2 for off. */
-export const fence: Opened<'fence'> = (address, { user, password, outlet }, deps) => {
+export const fenceAgentDriver: Opened<'fence'> = (address, { user, password, outlet }, deps) => {
   const { agent, host, port, options } = address
   const place = { ip: host.replaceAll(/[[\]]/g, ''), ipport: port }
-  const line = (action: string): ProgramLine => ({
+  const line = (action: string): ProgramInvocation => ({
     program: `fence_${agent}`,
     args: [],
     input: Object.entries({
@@ -103,11 +103,11 @@ export const fence: Opened<'fence'> = (address, { user, password, outlet }, deps
 }
 
 /** Returns a script invocation with the environment variables that Beaker passes to its power scripts. */
-export const scriptLine = (
+export const scriptInvocation = (
   program: string,
   mode: string,
   { address, target }: { readonly address: string; readonly target: PowerTarget },
-): ProgramLine => ({
+): ProgramInvocation => ({
   program,
   args: [],
   env: {
@@ -120,12 +120,12 @@ export const scriptLine = (
 })
 
 /** Driver for Beaker-style scripts. They define no status mode, so status is never queried. */
-export const script: Opened<'script'> = ({ name, address }, target, deps) => ({
+export const scriptDriver: Opened<'script'> = ({ name, address }, target, deps) => ({
   verbs: ['on', 'off', 'interrupt'],
   hasStatus: false,
   isOn: () => Promise.resolve(undefined),
   async send(verb: PowerVerb) {
-    await mustRun(scriptLine(join(deps.scripts, name), verb, { address, target }), deps)
+    await mustRun(scriptInvocation(join(deps.scripts, name), verb, { address, target }), deps)
   },
 })
 

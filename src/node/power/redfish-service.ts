@@ -6,7 +6,7 @@ import * as z from 'zod'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { certificateFault } from '../../io/net/pinned-tls.ts'
-import { openOutward } from '../../store/outward.ts'
+import { openRedirectingAgent } from '../../store/external-http.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
 import { BusyError, type DriverDeps, type PowerTarget } from './driver.ts'
@@ -99,7 +99,7 @@ export function redfishService(
 }
 
 const outward = (origin: string): Dispatcher =>
-  openOutward(origin, {
+  openRedirectingAgent(origin, {
     ...{ connectMs: CONNECT_MS, headersTimeout: ANSWER_MS, bodyTimeout: ANSWER_MS },
     connections: 1,
   })

@@ -33,7 +33,7 @@ const RESETS: Readonly<Record<Exclude<PowerVerb, 'network'>, readonly string[]>>
   interrupt: ['Nmi'],
 }
 
-export function redfish(
+export function redfishDriver(
   address: Extract<PowerAddress, { kind: 'redfish' }>,
   target: PowerTarget,
   deps: DriverDeps,

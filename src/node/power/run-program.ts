@@ -9,7 +9,7 @@ const OUTPUT_CHARS_MAX = 64 * 1024
 /** Delay between SIGTERM and SIGKILL. */
 const GRACE_MS = 1_000
 
-export interface ProgramLine {
+export interface ProgramInvocation {
   readonly program: string
   readonly args: readonly string[]
   readonly env?: Readonly<Record<string, string>>
@@ -19,7 +19,7 @@ export interface ProgramLine {
   readonly onOutput?: (text: string) => void
 }
 
-export interface ProgramEnd {
+export interface ProgramExit {
   /** The exit code, or 128 if the program was killed by a signal. */
   readonly code: number
   readonly output: string
@@ -27,13 +27,13 @@ export interface ProgramEnd {
 
 /** Runs a program. On abort, kills its process tree and then rejects. Throws MESH0601 if the program is missing. */
 export function runProgram(
-  { program, args, env = {}, input = '', onOutput }: ProgramLine,
+  { program, args, env = {}, input = '', onOutput }: ProgramInvocation,
   {
     clock,
     signal,
     path,
   }: { readonly clock: Clock; readonly signal: AbortSignal; readonly path: string },
-): Promise<ProgramEnd> {
+): Promise<ProgramExit> {
   return new Promise((resolve, reject) => {
     signal.throwIfAborted()
     const child = spawnPiped(program, args, {

@@ -9,7 +9,7 @@ import {
 } from '../../base/week-hours.ts'
 import {
   SCALE_HOURS_MAX,
-  type ScaleOrder,
+  type AutoscaleRequest,
   type ScalePolicy,
   type ScaleRule,
 } from '../../wire/machines/machines.ts'
@@ -35,9 +35,9 @@ export function scaleRuleAt(
 }
 
 /** Returns the policy with a change applied. Throws MESH0604 if there would be too many time windows. */
-export function changedScale(
+export function updateScalePolicy(
   scale: ScalePolicy,
-  { hours, idleMs, waitMs, awake }: Omit<ScaleOrder, 'machines' | 'isOn'>,
+  { hours, idleMs, waitMs, awake }: Omit<AutoscaleRequest, 'machines' | 'isOn'>,
 ): ScalePolicy {
   const rule = {
     ...(idleMs === undefined ? {} : { idleMs }),

@@ -3,8 +3,8 @@
  * I/O; the only state is how long each machine has been idle or wanted.
  */
 import { formatLimit, plural } from '../../base/units.ts'
-import type { Coming, Pressure } from '../../scheduler/explain/pressures.ts'
-import { about } from '../../scheduler/explain/words.ts'
+import type { UpcomingNode, QueuePressure } from '../../scheduler/explain/pressures.ts'
+import { formatRoughDuration } from '../../scheduler/explain/duration-text.ts'
 import type { NodeEntry } from '../../scheduler/state/node-entry.ts'
 import type { MachineView, ScaleRule } from '../../wire/machines/machines.ts'
 
@@ -16,7 +16,7 @@ const WOKEN_MAX = 16
 const IDLE_PER_WAKE = 3
 
 /** A power-managed machine and the node that runs on it. */
-export interface Scaled {
+export interface ScalableMachine {
   readonly name: string
   readonly node: NodeEntry
   readonly state: MachineView['state']
@@ -29,7 +29,7 @@ export interface Scaled {
   readonly held: string | undefined
 }
 
-export interface Decision {
+export interface ScalerDecision {
   readonly machine: string
   readonly action: 'on' | 'off' | null
   readonly why: string
@@ -41,16 +41,16 @@ export class Scaler {
 
   /** Returns a decision for each machine. */
   look(
-    machines: readonly Scaled[],
-    pressures: readonly Pressure[],
+    machines: readonly ScalableMachine[],
+    pressures: readonly QueuePressure[],
     rule: ScaleRule,
     nowMs: number,
-  ): Decision[] {
+  ): ScalerDecision[] {
     const wanted = wantedOf(machines, pressures, rule)
     keepOnly(this.#wantedSinceMs, wanted)
     keepOnly(this.#idleSinceMs, new Set(machines.map(({ name }) => name)))
     const awake = new Map<string, number>()
-    const decisions: Decision[] = []
+    const decisions: ScalerDecision[] = []
     // Visit the most efficient machines first, so that they are the ones kept awake.
     for (const machine of machines.toSorted(byWorth)) {
       const decided = this.#judge(machine, wanted.get(machine.name), { rule, awake, nowMs })
@@ -64,18 +64,19 @@ export class Scaler {
   }
 
   #judge(
-    machine: Scaled,
+    machine: ScalableMachine,
     want: Want | undefined,
     context: {
       readonly rule: ScaleRule
       readonly awake: ReadonlyMap<string, number>
       readonly nowMs: number
     },
-  ): Omit<Decision, 'machine'> {
+  ): Omit<ScalerDecision, 'machine'> {
     const { name, state, held, comesInMs } = machine
     if (state === 'on') return this.#judgeIdle(machine, context)
     this.#idleSinceMs.delete(name)
-    if (state === 'waking') return { action: null, why: `it is back in about ${about(comesInMs)}` }
+    if (state === 'waking')
+      return { action: null, why: `it is back in about ${formatRoughDuration(comesInMs)}` }
     if (held !== undefined) return { action: null, why: held }
     if (want === undefined) return { action: null, why: 'no job needs it' }
     const sinceMs = this.#wantedSinceMs.get(name) ?? context.nowMs
@@ -87,7 +88,7 @@ export class Scaler {
   }
 
   #judgeIdle(
-    machine: Scaled,
+    machine: ScalableMachine,
     {
       rule,
       awake,
@@ -97,7 +98,7 @@ export class Scaler {
       readonly awake: ReadonlyMap<string, number>
       readonly nowMs: number
     },
-  ): Omit<Decision, 'machine'> {
+  ): Omit<ScalerDecision, 'machine'> {
     const { name, node, held, wakeMs } = machine
     const jobCount = node.attempts.size + node.relayed.size
     if (jobCount > 0) {
@@ -128,8 +129,8 @@ interface Want {
 
 /** Returns the machines that should be powered on, most efficient first. */
 function wantedOf(
-  machines: readonly Scaled[],
-  pressures: readonly Pressure[],
+  machines: readonly ScalableMachine[],
+  pressures: readonly QueuePressure[],
   { waitMs, awake }: ScaleRule,
 ): Map<string, Want> {
   const sleepers = machines
@@ -137,7 +138,7 @@ function wantedOf(
     .toSorted(byWorth)
   const wanted = neverFewer(machines, sleepers, awake)
   if (sleepers.length === 0) return wanted
-  const coming: Coming[] = machines.flatMap(({ name, state, node, comesInMs, wakeMs }) =>
+  const coming: UpcomingNode[] = machines.flatMap(({ name, state, node, comesInMs, wakeMs }) =>
     state === 'waking' || wanted.has(name)
       ? [{ node, inMs: state === 'waking' ? comesInMs : wakeMs }]
       : [],
@@ -157,7 +158,7 @@ function wantedOf(
         pressure.count === 1
           ? pressure.name
           : `${pressure.name} and ${plural(pressure.count - 1, 'other')}`
-      const until = startMs === undefined ? 'for long' : `for about ${about(startMs)}`
+      const until = startMs === undefined ? 'for long' : `for about ${formatRoughDuration(startMs)}`
       wanted.set(sleeper.name, {
         // No machine that is on, or will be, could do the jobs.
         isSure: isOnly,
@@ -173,8 +174,8 @@ function wantedOf(
 
 /** Returns the machines to wake so that at least `awake` of each kind are on, regardless of demand. */
 function neverFewer(
-  machines: readonly Scaled[],
-  sleepers: readonly Scaled[],
+  machines: readonly ScalableMachine[],
+  sleepers: readonly ScalableMachine[],
   awake: number,
 ): Map<string, Want> {
   const wanted = new Map<string, Want>()
@@ -197,13 +198,15 @@ const staysOn = (awake: number, kind: string): string =>
   `${plural(awake, 'machine')} for ${kind} ${awake === 1 ? 'stays' : 'stay'} on`
 
 /** Sorts machines by performance per watt, best first. */
-const byWorth = (a: Scaled, b: Scaled): number =>
+const byWorth = (a: ScalableMachine, b: ScalableMachine): number =>
   worthOf(b) - worthOf(a) || (a.name < b.name ? -1 : 1)
 
-const worthOf = ({ node, watts }: Scaled): number => (node.capacity.cpus * node.speed) / watts
+const worthOf = ({ node, watts }: ScalableMachine): number =>
+  (node.capacity.cpus * node.speed) / watts
 
 /** Returns the machine's system type. Machines of one type are interchangeable. */
-const kindOf = ({ node }: Scaled): string => node.environments[0]?.system ?? 'other systems'
+const kindOf = ({ node }: ScalableMachine): string =>
+  node.environments[0]?.system ?? 'other systems'
 
 function keepOnly(map: Map<string, unknown>, names: { has(name: string): boolean }): void {
   for (const name of map.keys()) if (!names.has(name)) map.delete(name)

@@ -5,13 +5,13 @@ const LOOK_MS = 1_000
 /** Interval at which an unchanged notice is repeated. */
 const AGAIN_MS = 5_000
 
-export interface Draining {
+export interface DrainProgress {
   readonly builds: number
   readonly leftMs: number
 }
 
 /** Reports drain progress until disposed, or until no builds remain. */
-export function noticeDrain(
+export function reportDrainProgress(
   {
     clock,
     running,
@@ -20,7 +20,7 @@ export function noticeDrain(
     readonly clock: Clock
     /** Returns the number of unfinished builds. */
     readonly running: () => number
-    readonly tell: (text: string, draining: Draining) => void
+    readonly tell: (text: string, draining: DrainProgress) => void
   },
   { deadlineMs }: { readonly deadlineMs: number },
 ): Disposable {

@@ -21,7 +21,7 @@ import { lstat, mkdir, mkdtemp, readFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import * as z from 'zod'
 import { hasCode, isDiskFull, MeshError, messageOf } from '../../base/errors.ts'
-import { quoted } from '../../base/quote.ts'
+import { quoteIfNeeded } from '../../base/quote.ts'
 import { statOf } from '../../proc/process-stat.ts'
 import { makeDirectories } from '../../io/fs/make-directories.ts'
 import { sha256 } from '../../wire/core/digest.ts'
@@ -52,7 +52,6 @@ export interface NodeDirectory extends AsyncDisposable {
  * daemon holds the directory, and MESH0104 if it is unusable.
  */
 export async function openNodeDirectory(options: {
-  /** Absolute path of the data directory. */
   readonly path: string
   /** Fallback directory for the socket, if a path in the data directory would be too long. */
   readonly temporary: string
@@ -109,7 +108,7 @@ async function makePrivate(path: string): Promise<void> {
       hints: [
         // EPERM occurs on Kubernetes volumes that are shared through a group.
         hasCode(error, 'EPERM')
-          ? `it belongs to another user: name a directory in it, which the node makes: --data ${quoted(join(path, 'node'))}`
+          ? `it belongs to another user: name a directory in it, which the node makes: --data ${quoteIfNeeded(join(path, 'node'))}`
           : 'choose another one: --data DIR',
       ],
       cause: error,
@@ -168,7 +167,7 @@ function parseHolder(text: string): Holder | undefined {
 }
 
 /** Returns the PID of the process that holds the data directory, if any. */
-export async function findHolder(directory: string): Promise<number | undefined> {
+export async function findLockHolder(directory: string): Promise<number | undefined> {
   let text: string
   try {
     text = await readFile(join(directory, LOCK_FILE), 'utf8')

@@ -1,7 +1,7 @@
 /** Converts errors to API responses: RFC 9457 problem documents with a MESH code. */
 import { ERRORS, EXIT, MeshError, messageOf, type ErrorCode } from '../../base/errors.ts'
 import type { Problem } from '../../wire/api/api.ts'
-import type { ApiAnswer } from '../../wire/work/work-messages.ts'
+import type { ApiResponse } from '../../wire/work/work-messages.ts'
 
 export function problemOf(error: unknown): Problem {
   if (!(error instanceof MeshError)) {
@@ -23,7 +23,7 @@ export function problemOf(error: unknown): Problem {
   }
 }
 
-export function problemAnswer(error: unknown): ApiAnswer {
+export function problemResponse(error: unknown): ApiResponse {
   const problem = problemOf(error)
   return { status: problem.status, body: JSON.stringify(problem) }
 }

@@ -7,7 +7,6 @@ const FILE = 'reloaded.json'
 
 const ReloadOutcome = z.object({
   pid: z.int(),
-  /** Number of reloads by this process. */
   count: z.int(),
   /** Configuration errors that prevented the reload. */
   problems: z.array(z.string()),

@@ -31,7 +31,7 @@ interface ReloadDeps {
   readonly tell: (outcome: Omit<ReloadOutcome, 'pid'>) => void
 }
 
-export class Reloads {
+export class ConfigReloader {
   readonly #log: Logger
   readonly #read: () => Resolution
   readonly #tell: ReloadDeps['tell']

@@ -16,7 +16,6 @@ export interface DaemonDeps {
 }
 
 export interface Daemon {
-  /** The content of node.json. */
   readonly ready: NodeFile
   /** Human-readable description of how this node runs builds. */
   readonly summary: readonly string[]
@@ -28,7 +27,6 @@ export interface Daemon {
   reload(config: Config): Promise<void>
   /** Stops accepting work and waits for running builds, or until `signal` aborts. */
   drain(signal: AbortSignal): Promise<void>
-  /** Returns the number of attempts running on this node. */
   running(): number
   /** Stops running builds and notifies their coordinator, which reschedules them immediately. */
   handBack(): Promise<void>

@@ -10,7 +10,7 @@ import { EXIT, MeshError } from '../../base/errors.ts'
 import { foldText } from '../../base/fold.ts'
 import { nearestOf } from '../../base/nearest.ts'
 import { COMMANDS } from './commands/command-table.ts'
-import type { NodeCommand, OwnLineCommand } from './commands/node-command.ts'
+import type { NodeCommand, CustomFlagsCommand } from './commands/node-command.ts'
 import { nodeHelp } from './commands/node-help.ts'
 import { readCommandLine, type CommandLine } from '../config/command-line.ts'
 import { resolveConfig, type Resolution } from '../config/resolve-config.ts'
@@ -43,7 +43,7 @@ export async function runNode(argv: readonly string[], system: NodeSystem): Prom
   }
 }
 
-const hasOwnLine = (command: NodeCommand): command is OwnLineCommand =>
+const hasOwnLine = (command: NodeCommand): command is CustomFlagsCommand =>
   command.reads === 'its own line'
 
 async function runLine(line: CommandLine, system: NodeSystem): Promise<number> {

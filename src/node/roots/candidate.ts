@@ -7,7 +7,7 @@ import { hasCode, MeshError } from '../../base/errors.ts'
 import { randomId, type Random } from '../../base/random.ts'
 import { textOf } from '../../base/text.ts'
 import { sha256 } from '../../wire/core/digest.ts'
-import { ROOTS_MAX, type EtcdPlace } from '../../wire/trust/roots.ts'
+import { ROOTS_MAX, type EtcdLocation } from '../../wire/trust/roots.ts'
 import type { Config } from '../config/config.ts'
 import { PREFIX_DEFAULT } from '../config/ha-settings.ts'
 import { digestOfValue } from '../config/mesh-wide.ts'
@@ -24,14 +24,14 @@ import type { Documents } from '../state/documents.ts'
 import { Restoration } from '../state/restoration.ts'
 import { readAuthority } from '../trust/authority-key.ts'
 import { ownSettings } from '../trust/own-settings.ts'
-import { Election, removedRoot } from './election.ts'
-import { EtcdClient, readSetting } from './etcd-client.ts'
+import { Election, removedRootError } from './election.ts'
+import { EtcdClient, readSettingFile } from './etcd-client.ts'
 import { markerFile, readMarker, removeMarker, type EtcdMarker } from './etcd-marker.ts'
 import { EtcdSpace } from './etcd-space.ts'
 import { writeSnapshot } from './etcd-state.ts'
 import { hasLocalState, moveLocalState, withLocalSnapshot } from './local-state.ts'
-import { placesOf } from './own-places.ts'
-import { FOUNDER, readRoots, UNREAD_ROOTS, type RootsState } from './roots-state.ts'
+import { rootAddressesOf } from './own-addresses.ts'
+import { FOUNDER_KEY, readRoots, UNREAD_ROOTS, type RootsState } from './roots-state.ts'
 import { sharedFiles } from './shared-identity.ts'
 import type { Term } from './term.ts'
 
@@ -50,7 +50,7 @@ interface CandidateDeps {
 
 export interface Candidate extends AsyncDisposable {
   readonly identity: Identity
-  readonly place: EtcdPlace
+  readonly place: EtcdLocation
   readonly space: EtcdSpace
   readonly election: Election
   /** Finishes migrating local state to etcd. Call this after winning a term. */
@@ -70,9 +70,9 @@ export interface Candidate extends AsyncDisposable {
 export async function openCandidate(deps: CandidateDeps, config: Config): Promise<Candidate> {
   const { clock, random, log } = deps
   const { data, ha } = config
-  const places = placesOf(clock, config)
+  const places = rootAddressesOf(clock, config)
   const before = readMarker(data)
-  if (before?.isRemoved === true) throw removedRoot(config.name)
+  if (before?.isRemoved === true) throw removedRootError(config.name)
   const urls = [...(ha.urls.length > 0 ? ha.urls : (before?.urls ?? []))]
   const place = { urls, prefix: ha.prefix ?? before?.prefix ?? PREFIX_DEFAULT }
   const identity = await identityFor(random, config)
@@ -93,7 +93,7 @@ export async function openCandidate(deps: CandidateDeps, config: Config): Promis
   const store = (): Promise<void> => file.write(marker)
   if (state.removed.includes(instance)) {
     await file.write({ ...marker, isRemoved: true })
-    throw removedRoot(config.name)
+    throw removedRootError(config.name)
   }
   const checkFounder = ({ founder }: RootsState): void => {
     if (!marker.mayFound || (founder ?? instance) === instance || !hasLocalState(data)) return
@@ -177,12 +177,12 @@ export async function openCandidate(deps: CandidateDeps, config: Config): Promis
     async settle(term) {
       checkFounder(election.state)
       await term.begin()
-      if (!term.rows.has(FOUNDER)) {
+      if (!term.rows.has(FOUNDER_KEY)) {
         if (hasLocalState(data))
           await withLocalSnapshot(data, (local) =>
             writeSnapshot(term, { ...local, files: sharedFiles(local.files) }),
           )
-        await term.write([{ put: FOUNDER, value: Buffer.from(instance) }])
+        await term.write([{ put: FOUNDER_KEY, value: Buffer.from(instance) }])
       }
       if (marker.mayFound) await finishMove()
     },
@@ -237,7 +237,7 @@ async function firstRead(
 /** Returns the root's identity. Identically started roots, as in a StatefulSet, derive it from a shared key file. */
 async function identityFor(random: Random, { data, ha: { keyFile } }: Config): Promise<Identity> {
   if (keyFile === undefined) return openIdentity({ random }, { directory: data })
-  const text = textOf(readSetting(keyFile), keyFile).trim()
+  const text = textOf(readSettingFile(keyFile), keyFile).trim()
   if (text.length < KEY_CHARS_MIN)
     throw new MeshError(
       'MESH0104',

@@ -16,14 +16,14 @@ import type { Change, EtcdSpace } from './etcd-space.ts'
 import { LeaseGuard } from './lease-guard.ts'
 import { isBehind, NO_POSITION, type Position } from './position.ts'
 import {
-  CALL_MS,
-  knownChange,
-  LEADER,
-  NEXT,
-  POSITION,
+  ETCD_TIMEOUT_MS,
+  putKnownRoot,
+  LEADER_KEY,
+  NEXT_LEADER_KEY,
+  POSITION_KEY,
   readRoots,
   RESTARTING,
-  ROOTS,
+  ROOTS_PREFIX,
   type KnownRoot,
   type RootsState,
 } from './roots-state.ts'
@@ -128,7 +128,7 @@ export class Election implements AsyncDisposable {
     if (this.isBehind && position.founder !== '')
       return `etcd has gone back to its state of ${new Date(position.atWallMs).toISOString()}, and lacks confirmed changes up to ${new Date(this.seen.atWallMs).toISOString()}; unless a running leader writes them back, restore a later snapshot, or restart a root to go on without them`
     if (leader?.lease === 0)
-      return `this etcd was copied from another one while ${leader.name} was the leader there; start that root on this etcd, or stop it and run etcdctl del ${this.#deps.space.prefix}${LEADER}`
+      return `this etcd was copied from another one while ${leader.name} was the leader there; start that root on this etcd, or stop it and run etcdctl del ${this.#deps.space.prefix}${LEADER_KEY}`
     return undefined
   }
 
@@ -188,7 +188,11 @@ export class Election implements AsyncDisposable {
     }
     // A leader key with our name is stale: this process holds the data directory, so the earlier one has exited.
     if (leader?.name === self.name)
-      await space.write([[LEADER, 'createdAt', leader.createdAt]], [{ delete: LEADER }], CALL_MS)
+      await space.write(
+        [[LEADER_KEY, 'createdAt', leader.createdAt]],
+        [{ delete: LEADER_KEY }],
+        ETCD_TIMEOUT_MS,
+      )
     if (await this.#stand(await this.#register())) await this.#tick()
   }
 
@@ -196,7 +200,7 @@ export class Election implements AsyncDisposable {
     const { clock, log } = this.#deps
     const { self } = this.#options
     this.state = state
-    if (state.removed.includes(self.instance)) throw removedRoot(self.name)
+    if (state.removed.includes(self.instance)) throw removedRootError(self.name)
     const listed = state.known.find(({ name }) => name === self.name)
     if (!state.live.has(self.name) || !isDeepStrictEqual(listed?.settings, self.settings))
       this.#isLive = false
@@ -233,12 +237,15 @@ export class Election implements AsyncDisposable {
     )
       return false
     const conditions: m.Condition[] = [
-      [LEADER, 'createdAt', 0],
-      [NEXT, 'createdAt', nextAt],
-      [POSITION, 'modifiedAt', positionAt],
+      [LEADER_KEY, 'createdAt', 0],
+      [NEXT_LEADER_KEY, 'createdAt', nextAt],
+      [POSITION_KEY, 'modifiedAt', positionAt],
     ]
-    const changes = [{ put: LEADER, value: Buffer.from(name), lease }, { delete: NEXT }]
-    return (await this.#deps.space.write(conditions, changes, CALL_MS)) !== undefined
+    const changes = [
+      { put: LEADER_KEY, value: Buffer.from(name), lease },
+      { delete: NEXT_LEADER_KEY },
+    ]
+    return (await this.#deps.space.write(conditions, changes, ETCD_TIMEOUT_MS)) !== undefined
   }
 
   async #renew(): Promise<void> {
@@ -252,7 +259,7 @@ export class Election implements AsyncDisposable {
     const answer = await space.client.call(
       'Lease/LeaseKeepAlive',
       encode(set(proto.LEASE_KEEP_ALIVE_REQUEST.id, this.#lease)),
-      CALL_MS,
+      ETCD_TIMEOUT_MS,
     )
     this.#renewedAtMs = nowMs
     if (answer.get(proto.LEASE_KEEP_ALIVE_RESPONSE.ttl) > 0) return
@@ -265,8 +272,8 @@ export class Election implements AsyncDisposable {
     const lease = (this.#lease ??= await this.#grant(leaseSeconds))
     this.#guard?.follow(lease)
     if (this.#isLive) return lease
-    const live = { put: `${ROOTS}/live/${self.name}`, value: new Uint8Array(), lease }
-    await this.#deps.space.write([], [knownChange(self), live], CALL_MS)
+    const live = { put: `${ROOTS_PREFIX}/live/${self.name}`, value: new Uint8Array(), lease }
+    await this.#deps.space.write([], [putKnownRoot(self), live], ETCD_TIMEOUT_MS)
     this.#isLive = true
     return lease
   }
@@ -279,14 +286,14 @@ export class Election implements AsyncDisposable {
       set(proto.LEASE_GRANT_REQUEST.ttl, ttlSeconds),
       set(proto.LEASE_GRANT_REQUEST.id, id),
     )
-    await space.client.call('Lease/LeaseGrant', request, CALL_MS)
+    await space.client.call('Lease/LeaseGrant', request, ETCD_TIMEOUT_MS)
     return id
   }
 
   /** Revokes a lease. Errors are ignored, since the lease expires anyway. */
   async #revoke(lease: number): Promise<void> {
     await this.#deps.space.client
-      .call('Lease/LeaseRevoke', encode(set(proto.LEASE_REVOKE_REQUEST.id, lease)), CALL_MS)
+      .call('Lease/LeaseRevoke', encode(set(proto.LEASE_REVOKE_REQUEST.id, lease)), ETCD_TIMEOUT_MS)
       .catch(() => undefined)
   }
 
@@ -311,11 +318,11 @@ export class Election implements AsyncDisposable {
   async handOver(name: string): Promise<void> {
     const changes = async (): Promise<Change[]> => [
       {
-        put: `${ROOTS}/live/${this.#options.self.name}`,
+        put: `${ROOTS_PREFIX}/live/${this.#options.self.name}`,
         value: Buffer.from(RESTARTING),
         lease: await this.#grant(RESTART_SECONDS),
       },
-      { put: NEXT, value: Buffer.from(name), lease: await this.#grant(NEXT_SECONDS) },
+      { put: NEXT_LEADER_KEY, value: Buffer.from(name), lease: await this.#grant(NEXT_SECONDS) },
     ]
     const late = (): Error =>
       new MeshError('MESH0117', this.problem ?? 'etcd has not stored the hand-over in time')
@@ -333,7 +340,7 @@ export class Election implements AsyncDisposable {
   }
 }
 
-export const removedRoot = (name: string): MeshError =>
+export const removedRootError = (name: string): MeshError =>
   new MeshError('MESH0113', `the root ${name} was removed from its mesh`, {
     hints: ['delete its data directory, which has the keys of the mesh'],
   })

@@ -2,7 +2,7 @@
 import { readFileSync } from 'node:fs'
 import { connect, constants, type ClientHttp2Session, type IncomingHttpHeaders } from 'node:http2'
 import { getCACertificates, type SecureContextOptions } from 'node:tls'
-import { setLimit, type Clock } from '../../base/clock.ts'
+import { setPeerTimeout, type Clock } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import { textOf } from '../../base/text.ts'
 import { formatDuration } from '../../base/units.ts'
@@ -124,8 +124,8 @@ export class EtcdClient implements Disposable {
       ...getCACertificates('system'),
     ]
     return {
-      ...(ca === undefined ? needsAuthorities && { ca: trusted() } : { ca: readSetting(ca) }),
-      ...(cert !== undefined && { cert: readSetting(cert), key: readSetting(key ?? cert) }),
+      ...(ca === undefined ? needsAuthorities && { ca: trusted() } : { ca: readSettingFile(ca) }),
+      ...(cert !== undefined && { cert: readSettingFile(cert), key: readSettingFile(key ?? cert) }),
     }
   }
 
@@ -133,7 +133,7 @@ export class EtcdClient implements Disposable {
     const { passwordFile } = this.access
     return passwordFile === undefined
       ? ''
-      : textOf(readSetting(passwordFile), passwordFile).replace(/\r?\n$/, '')
+      : textOf(readSettingFile(passwordFile), passwordFile).replace(/\r?\n$/, '')
   }
 
   [Symbol.dispose](): void {
@@ -154,7 +154,7 @@ function messageIn(frame: Buffer): Message {
   return new Message(bytes)
 }
 
-export function readSetting(path: string): Buffer {
+export function readSettingFile(path: string): Buffer {
   try {
     return readFileSync(path)
   } catch (error) {
@@ -180,7 +180,7 @@ function exchange(
       hasleader: 'true',
       ...(token !== undefined && { token }),
     })
-    const timer = setLimit(clock, limitMs, () => {
+    const timer = setPeerTimeout(clock, limitMs, () => {
       reject(new Error(`the call timed out after ${formatDuration(limitMs)}`))
       stream.close(constants.NGHTTP2_CANCEL)
     })

@@ -11,7 +11,7 @@
  */
 import { MeshError } from '../../base/errors.ts'
 import { nextTurn } from '../../io/async/map-limited.ts'
-import { endOf, type Change } from './etcd-space.ts'
+import { prefixEndOf, type Change } from './etcd-space.ts'
 import type { StateRows, Term } from './term.ts'
 
 /** Maximum size of one part, below etcd's request limit of 1.5 MiB. */
@@ -57,7 +57,7 @@ function valuesIn(parts: readonly Uint8Array[]): Uint8Array[] {
 }
 
 /** Reads the log `name` from the state rows. Throws MESH0109 if parts are missing. */
-export function logIn(state: StateRows, name: string): LogContent {
+export function readEtcdLog(state: StateRows, name: string): LogContent {
   const generation = generationIn(state, name)
   const start = `${name}/part/${generation}/`
   const total = state.keys().reduce((sum, key) => sum + Number(key.startsWith(start)), 0)
@@ -88,7 +88,7 @@ export class EtcdLog {
 
   /** Throws MESH0109. */
   constructor(term: Term, name: string) {
-    const { generation, partCount, values } = logIn(term.rows, name)
+    const { generation, partCount, values } = readEtcdLog(term.rows, name)
     this.#term = term
     this.#name = name
     this.#generation = generation
@@ -99,7 +99,7 @@ export class EtcdLog {
 
   /** All durable values, from the term's copy of the state. */
   values(): Uint8Array[] {
-    return logIn(this.#term.rows, this.#name).values.slice(0, this.length)
+    return readEtcdLog(this.#term.rows, this.#name).values.slice(0, this.length)
   }
 
   /** Appends the values atomically. Throws MESH0116. */
@@ -126,7 +126,9 @@ export class EtcdLog {
     }
     const first = kept.concat(more)
     // An earlier leader may have left parts of an unfinished generation.
-    await this.#term.write([{ delete: `${name}/part/${generation}`, end: endOf(`${name}/part/`) }])
+    await this.#term.write([
+      { delete: `${name}/part/${generation}`, end: prefixEndOf(`${name}/part/`) },
+    ])
     const written = await this.#writeBatch(generation, 0, first)
     await this.#inTurn(async () => {
       const later = this.values().slice(judged.length)
@@ -176,4 +178,7 @@ export class EtcdLog {
   }
 }
 
-export const removalOf = (name: string): Change => ({ delete: `${name}/`, end: endOf(`${name}/`) })
+export const removalOf = (name: string): Change => ({
+  delete: `${name}/`,
+  end: prefixEndOf(`${name}/`),
+})

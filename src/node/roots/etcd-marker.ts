@@ -9,7 +9,7 @@ import * as z from 'zod'
 import { readPrivateObject } from '../../io/fs/private-file.ts'
 import { encodeObject } from '../../wire/codec/cbor.ts'
 import { NodeName } from '../../wire/core/names.ts'
-import { EtcdPlace } from '../../wire/trust/roots.ts'
+import { EtcdLocation } from '../../wire/trust/roots.ts'
 import { Role, ROLES } from '../../wire/trust/roles.ts'
 import { identityDirectory } from '../process/identity.ts'
 import { fileDocument } from '../state/documents.ts'
@@ -17,7 +17,7 @@ import { Position } from './position.ts'
 
 const FILE = 'etcd'
 
-const Marker = EtcdPlace.extend({
+const Marker = EtcdLocation.extend({
   v: z.literal(1),
   instance: z.string(),
   /** Whether this root has never seen its state in etcd, and so may seed it. */

@@ -29,7 +29,7 @@ export type Change =
   | { readonly delete: string; readonly end?: string }
 
 /** Returns a key that sorts after every key with the given prefix. */
-export const endOf = (prefix: string): string => `${prefix}\x7f`
+export const prefixEndOf = (prefix: string): string => `${prefix}\x7f`
 
 export class EtcdSpace {
   readonly client: EtcdClient
@@ -57,7 +57,7 @@ export class EtcdSpace {
     for (let from = start; ; from = `${rows.at(-1)?.key}\0`) {
       const range = encode(
         set(asText(proto.RANGE_REQUEST.key), this.prefix + from),
-        set(asText(proto.RANGE_REQUEST.rangeEnd), this.prefix + endOf(start)),
+        set(asText(proto.RANGE_REQUEST.rangeEnd), this.prefix + prefixEndOf(start)),
         set(proto.RANGE_REQUEST.limit, ROWS_AT_ONCE),
         set(proto.RANGE_REQUEST.revision, revision),
       )

@@ -3,13 +3,13 @@ import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { nextTurn } from '../../io/async/map-limited.ts'
 import { decodeObject, encodeEach } from '../../wire/codec/cbor.ts'
-import { Fact, unknownFactType } from '../../wire/work/journal-records.ts'
+import { JournalRecord, unknownRecordType } from '../../wire/work/journal-records.ts'
 import type { DurableState, Journal, Snapshot, Table } from '../state/durable-state.ts'
-import { EtcdLog, logIn, removalOf } from './etcd-log.ts'
+import { EtcdLog, readEtcdLog, removalOf } from './etcd-log.ts'
 import type { EtcdSpace } from './etcd-space.ts'
 import { changeOf, EtcdTable, rowsOf } from './etcd-table.ts'
-import { readRoots, REMOVED, removedValue } from './roots-state.ts'
-import { LOGS, readState, type StateRows, type Term } from './term.ts'
+import { readRoots, REMOVED_ROOTS_KEY, encodeRemovedRoots } from './roots-state.ts'
+import { ETCD_LOG_NAMES, readState, type StateRows, type Term } from './term.ts'
 
 /** Minimum journal size for compaction. The journal must also have tripled since its last compaction. */
 const JOURNAL_BYTES_MIN = 16 * 1024 ** 2
@@ -49,23 +49,23 @@ export function openEtcdState(
     }),
     openMembers: async () => members,
     openJournal: async () => new EtcdJournal(journal),
-    snapshot: async () => snapshotIn(term.rows, removed()),
+    snapshot: async () => snapshotFromRows(term.rows, removed()),
   }
 }
 
 /** Reads a consistent snapshot, which excludes the encryption key. Works on any root. */
 export async function snapshotOf(space: EtcdSpace): Promise<Snapshot> {
   const { revision, removed } = await readRoots(space, READ_MS)
-  return snapshotIn(await readState(space, revision), removed)
+  return snapshotFromRows(await readState(space, revision), removed)
 }
 
-export function snapshotIn(state: StateRows, removed: readonly string[]): Snapshot {
-  const files = rowsOf(logIn(state, 'files').values)
-  if (removed.length > 0) files.set(REMOVED_FILE, removedValue(removed))
+export function snapshotFromRows(state: StateRows, removed: readonly string[]): Snapshot {
+  const files = rowsOf(readEtcdLog(state, 'files').values)
+  if (removed.length > 0) files.set(REMOVED_FILE, encodeRemovedRoots(removed))
   return {
     files,
-    members: rowsOf(logIn(state, 'members').values),
-    facts: logIn(state, 'journal').values,
+    members: rowsOf(readEtcdLog(state, 'members').values),
+    facts: readEtcdLog(state, 'journal').values,
   }
 }
 
@@ -81,10 +81,10 @@ export async function writeSnapshot(
     members: changesOf(members),
     files: changesOf(files),
   }
-  await term.write(LOGS.map(removalOf))
-  for (const name of LOGS) await new EtcdLog(term, name).append(contents[name])
+  await term.write(ETCD_LOG_NAMES.map(removalOf))
+  for (const name of ETCD_LOG_NAMES) await new EtcdLog(term, name).append(contents[name])
   const removed = files.get(REMOVED_FILE)
-  if (removed !== undefined) await term.write([{ put: REMOVED, value: removed }])
+  if (removed !== undefined) await term.write([{ put: REMOVED_ROOTS_KEY, value: removed }])
 }
 
 class EtcdJournal implements Journal {
@@ -106,30 +106,36 @@ class EtcdJournal implements Journal {
     return this.#log.sizeBytes > this.#largeBytes
   }
 
-  async *replay(): AsyncIterable<Fact> {
+  async *replay(): AsyncIterable<JournalRecord> {
     for (const [at, value] of this.#log.values().entries()) {
       if (at % REPLAYED_PER_TURN === REPLAYED_PER_TURN - 1) await nextTurn()
       yield factOf(value)
     }
   }
 
-  async append(facts: readonly Fact[]): Promise<void> {
-    if (facts.length > 0) await this.#log.append(encodeEach(Fact, facts))
+  async append(facts: readonly JournalRecord[]): Promise<void> {
+    if (facts.length > 0) await this.#log.append(encodeEach(JournalRecord, facts))
   }
 
-  async compact(isNeeded: (fact: Fact) => boolean, more: Iterable<Fact> = []): Promise<void> {
-    await this.#log.rewrite((value) => isNeeded(factOf(value)), encodeEach(Fact, [...more]))
+  async compact(
+    isNeeded: (fact: JournalRecord) => boolean,
+    more: Iterable<JournalRecord> = [],
+  ): Promise<void> {
+    await this.#log.rewrite(
+      (value) => isNeeded(factOf(value)),
+      encodeEach(JournalRecord, [...more]),
+    )
     this.#largeBytes = Math.max(JOURNAL_BYTES_MIN, 3 * this.#log.sizeBytes)
   }
 
   async [Symbol.asyncDispose](): Promise<void> {}
 }
 
-function factOf(value: Uint8Array): Fact {
+function factOf(value: Uint8Array): JournalRecord {
   try {
-    return decodeObject(Fact, value, 'journaled fact')
+    return decodeObject(JournalRecord, value, 'journaled fact')
   } catch (error) {
-    const type = unknownFactType(value)
+    const type = unknownRecordType(value)
     if (type === undefined) throw error
     throw new MeshError(
       'MESH0106',

@@ -10,9 +10,9 @@ import type { Roots, RootsHealth } from '../coordinator/fleet/roots.ts'
 import type { Candidate } from './candidate.ts'
 import type { Election } from './election.ts'
 import {
-  knownChange,
-  REMOVED,
-  removedValue,
+  putKnownRoot,
+  REMOVED_ROOTS_KEY,
+  encodeRemovedRoots,
   type KnownRoot,
   type RootsState,
 } from './roots-state.ts'
@@ -153,11 +153,11 @@ export class Leadership implements Roots {
     )
     // Write both `isRemoved`, which older roots read, and the removal list, which survives reuse of the name.
     const removal = {
-      put: REMOVED,
-      value: removedValue([...election.state.removed, root.instance]),
+      put: REMOVED_ROOTS_KEY,
+      value: encodeRemovedRoots([...election.state.removed, root.instance]),
     }
     await orAborted(
-      this.#term.write([knownChange({ ...root, isRemoved: true }), removal]),
+      this.#term.write([putKnownRoot({ ...root, isRemoved: true }), removal]),
       limit.signal,
     )
     await election.changed.until(() => !listed(election).some((one) => one.name === name), CALL_MS)

@@ -7,15 +7,15 @@ import { keepAlive } from '../../base/keep-alive.ts'
 import type { Random } from '../../base/random.ts'
 import type { Config } from '../config/config.ts'
 import { openNodeDirectory } from '../process/node-directory.ts'
-import { nameIn } from '../trust/register.ts'
+import { memberNameOf } from '../trust/member-registry.ts'
 import { openCandidate } from './candidate.ts'
 import { REPAIR_LEASES } from './election.ts'
 import { removalOf } from './etcd-log.ts'
 import { readMarker } from './etcd-marker.ts'
-import { snapshotIn } from './etcd-state.ts'
+import { snapshotFromRows } from './etcd-state.ts'
 import { writeLocalState } from './local-state.ts'
-import { FOUNDER, POSITION, REMOVED, ROOTS } from './roots-state.ts'
-import { LOGS } from './term.ts'
+import { FOUNDER_KEY, POSITION_KEY, REMOVED_ROOTS_KEY, ROOTS_PREFIX } from './roots-state.ts'
+import { ETCD_LOG_NAMES } from './term.ts'
 
 /** Roots that were killed are listed until their leases expire. */
 const ALONE_MS = 2_000
@@ -52,13 +52,13 @@ export async function leaveEtcd(
   }
   const term = await election.won
   await term.begin()
-  const snapshot = snapshotIn(term.rows, election.state.removed)
+  const snapshot = snapshotFromRows(term.rows, election.state.removed)
   await writeLocalState(data, snapshot, (documents) => candidate.noteLoss(documents))
   await candidate.leave()
   const removals = [
-    ...[...LOGS, `${ROOTS}/known`].map(removalOf),
-    ...[FOUNDER, POSITION, REMOVED].map((key) => ({ delete: key })),
+    ...[...ETCD_LOG_NAMES, `${ROOTS_PREFIX}/known`].map(removalOf),
+    ...[FOUNDER_KEY, POSITION_KEY, REMOVED_ROOTS_KEY].map((key) => ({ delete: key })),
   ]
   await term.resign(async () => removals, term.lost)
-  return nameIn(snapshot.members, identity.peerId)
+  return memberNameOf(snapshot.members, identity.peerId)
 }

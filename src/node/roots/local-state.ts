@@ -7,7 +7,7 @@ import type { Logger } from 'pino'
 import { openPrivateDirectory, readPrivate, writePrivate } from '../../io/fs/private-file.ts'
 import { syncDirectory } from '../../io/fs/replace-file.ts'
 import { decodeObject } from '../../wire/codec/cbor.ts'
-import { Fact } from '../../wire/work/journal-records.ts'
+import { JournalRecord } from '../../wire/work/journal-records.ts'
 import { openJournal, type LevelJournal } from '../coordinator/journal/journal.ts'
 import { identityDirectory } from '../process/identity.ts'
 import { DOCUMENTS, documentsIn, KNOWN_NODES_FILE, type Documents } from '../state/documents.ts'
@@ -51,7 +51,6 @@ export function identityFilesIn(data: string): Map<string, Uint8Array> {
   )
 }
 
-/** Returns whether the data directory contains a root's local state. */
 export const hasLocalState = (data: string): boolean => existsSync(join(data, MEMBERS_DIRECTORY))
 
 /** Calls `use` with a snapshot of a stopped root's state. */
@@ -101,9 +100,9 @@ export async function writeLocalState(
       await using table = await state.openMembers()
       await table.write(members)
       await using journal = await state.openJournal()
-      const batch: Fact[] = []
+      const batch: JournalRecord[] = []
       for await (const bytes of facts)
-        if (batch.push(decodeObject(Fact, bytes, 'journaled fact')) === APPENDED_AT_ONCE)
+        if (batch.push(decodeObject(JournalRecord, bytes, 'journaled fact')) === APPENDED_AT_ONCE)
           await journal.append(batch.splice(0))
       await journal.append(batch)
     }

@@ -5,7 +5,7 @@ import type { Identity } from '../process/identity.ts'
 import { packageVersion } from '../process/version.ts'
 import { backupOf } from '../state/backup-file.ts'
 import type { Snapshot } from '../state/durable-state.ts'
-import { nameIn } from '../trust/register.ts'
+import { memberNameOf } from '../trust/member-registry.ts'
 
 export async function* rootBackup(
   clock: Clock,
@@ -15,7 +15,7 @@ export async function* rootBackup(
   // Every change before this time is in the backup.
   const at = new Date(clock.wallMs()).toISOString()
   const snapshot = await take()
-  const root = nameIn(snapshot.members, peerId)
+  const root = memberNameOf(snapshot.members, peerId)
   if (root === undefined) throw new MeshError('MESH0604', 'etcd has no state of this mesh')
   const head = { root, program: packageVersion(), at }
   yield* backupOf(head, { ...snapshot, files: new Map([...snapshot.files, ['key', seed]]) })

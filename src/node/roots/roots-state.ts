@@ -16,15 +16,15 @@ import { RootInfo } from '../../wire/trust/roots.ts'
 import type { Change, EtcdSpace, Row } from './etcd-space.ts'
 import { NO_POSITION, Position } from './position.ts'
 
-export const ROOTS = 'roots'
-export const FOUNDER = `${ROOTS}/founder`
-export const LEADER = `${ROOTS}/leader`
-export const NEXT = `${ROOTS}/next`
-export const POSITION = `${ROOTS}/position`
-export const REMOVED = `${ROOTS}/removed`
+export const ROOTS_PREFIX = 'roots'
+export const FOUNDER_KEY = `${ROOTS_PREFIX}/founder`
+export const LEADER_KEY = `${ROOTS_PREFIX}/leader`
+export const NEXT_LEADER_KEY = `${ROOTS_PREFIX}/next`
+export const POSITION_KEY = `${ROOTS_PREFIX}/position`
+export const REMOVED_ROOTS_KEY = `${ROOTS_PREFIX}/removed`
 export const RESTARTING = 'restarting'
 /** Timeout for an etcd call, short enough to renew the lease at another etcd member in time. */
-export const CALL_MS = 1_000
+export const ETCD_TIMEOUT_MS = 1_000
 /** Maximum number of removed roots remembered; the oldest is dropped. */
 const REMOVED_ROOTS_MAX = 256
 
@@ -50,7 +50,6 @@ export interface RootsState {
   readonly position: Position
   /** The revision at which the position was written; 0 if no leader has written one. */
   readonly positionAt: number
-  /** The instances of removed roots. */
   readonly removed: readonly string[]
   readonly known: readonly KnownRoot[]
   readonly live: ReadonlySet<string>
@@ -74,18 +73,18 @@ export const UNREAD_ROOTS: RootsState = {
 }
 
 /** Reads the election keys from etcd. Throws the errors of `EtcdSpace.read`. */
-export async function readRoots(space: EtcdSpace, limitMs = CALL_MS): Promise<RootsState> {
-  const { rows, revision } = await space.read(`${ROOTS}/`, { limitMs })
+export async function readRoots(space: EtcdSpace, limitMs = ETCD_TIMEOUT_MS): Promise<RootsState> {
+  const { rows, revision } = await space.read(`${ROOTS_PREFIX}/`, { limitMs })
   const at = (key: string): Row | undefined => rows.find((row) => row.key === key)
   const below = (kind: string): Row[] =>
-    rows.filter(({ key }) => key.startsWith(`${ROOTS}/${kind}/`))
+    rows.filter(({ key }) => key.startsWith(`${ROOTS_PREFIX}/${kind}/`))
   const namesOf = (some: readonly Row[]): Set<string> =>
     new Set(some.map(({ key }) => key.slice(key.lastIndexOf('/') + 1)))
-  const [leader, next, position] = [at(LEADER), at(NEXT), at(POSITION)]
-  const founder = at(FOUNDER)?.value.toString()
+  const [leader, next, position] = [at(LEADER_KEY), at(NEXT_LEADER_KEY), at(POSITION_KEY)]
+  const founder = at(FOUNDER_KEY)?.value.toString()
   const known = below('known').map((row) => parsed(Known, row))
   const removed = new Set([
-    ...rows.flatMap((row) => (row.key === REMOVED ? parsed(Instances, row) : [])),
+    ...rows.flatMap((row) => (row.key === REMOVED_ROOTS_KEY ? parsed(Instances, row) : [])),
     ...known.flatMap(({ instance, isRemoved }) => (isRemoved === true ? instance : [])),
   ])
   // Ignore keys without a lease: they come from a copy of etcd and would never expire.
@@ -108,10 +107,10 @@ export async function readRoots(space: EtcdSpace, limitMs = CALL_MS): Promise<Ro
 const parsed = <T>(schema: z.ZodType<T>, { value }: Row): T =>
   schema.parse(JSON.parse(String(value)))
 
-export const knownChange = (root: KnownRoot): Change => ({
-  put: `${ROOTS}/known/${root.name}`,
+export const putKnownRoot = (root: KnownRoot): Change => ({
+  put: `${ROOTS_PREFIX}/known/${root.name}`,
   value: Buffer.from(JSON.stringify(root)),
 })
 
-export const removedValue = (instances: readonly string[]): Uint8Array =>
+export const encodeRemovedRoots = (instances: readonly string[]): Uint8Array =>
   Buffer.from(JSON.stringify(instances.slice(-REMOVED_ROOTS_MAX)))

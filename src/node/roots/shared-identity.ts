@@ -12,7 +12,7 @@ export const sharedFiles = (files: Table['rows']): Table['rows'] =>
   new Map([...files].filter(([name]) => name !== 'key' && name !== 'addresses'))
 
 /** Copies the identity files from etcd to disk. A locally rotated CA key is uploaded instead, before it is used. */
-export async function takeIdentity(
+export async function loadSharedIdentity(
   data: string,
   files: Table,
   names: readonly string[] = SHARED,

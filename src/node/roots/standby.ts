@@ -10,7 +10,7 @@ import type { Clock } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import type { NodeFile } from '../../wire/machines/node-file.ts'
 import { BACKUP_PATH } from '../../wire/trust/roots.ts'
-import { guarded } from '../api/guarded.ts'
+import { ignoreResponseErrors } from '../api/response-errors.ts'
 import { listenOnSocket } from '../api/unix-socket.ts'
 import type { Config } from '../config/config.ts'
 import type { NodeDirectory } from '../process/node-directory.ts'
@@ -89,7 +89,7 @@ async function listenOnPort(
   listener: RequestListener,
   { host, port }: NonNullable<Config['http']>,
 ): Promise<Disposable> {
-  const server = createServer(guarded(listener))
+  const server = createServer(ignoreResponseErrors(listener))
   server.maxConnections = STANDBY_CONNECTIONS_MAX
   try {
     // Without a host, Node also works on a machine that has no IPv6.

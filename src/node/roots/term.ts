@@ -13,18 +13,18 @@ import { Alarm } from '../../io/async/alarm.ts'
 import type { Change, EtcdSpace } from './etcd-space.ts'
 import { isBehind, type Position } from './position.ts'
 import {
-  FOUNDER,
-  knownChange,
-  LEADER,
-  NEXT,
-  POSITION,
+  FOUNDER_KEY,
+  putKnownRoot,
+  LEADER_KEY,
+  NEXT_LEADER_KEY,
+  POSITION_KEY,
   readRoots,
-  REMOVED,
+  REMOVED_ROOTS_KEY,
   type KnownRoot,
   type RootsState,
 } from './roots-state.ts'
 
-export const LOGS = ['journal', 'members', 'files'] as const
+export const ETCD_LOG_NAMES = ['journal', 'members', 'files'] as const
 export type StateRows = ReadonlyMap<string, Uint8Array>
 
 const WRITE_MS = 5_000
@@ -36,7 +36,7 @@ const TXN_BYTES = 1024 * 1024
 
 /** Reads all state keys at `revision` (default: current). Throws the errors of `EtcdSpace.read`. */
 export async function readState(space: EtcdSpace, revision = 0): Promise<Map<string, Uint8Array>> {
-  const starts = [...LOGS.map((name) => `${name}/`), FOUNDER, REMOVED]
+  const starts = [...ETCD_LOG_NAMES.map((name) => `${name}/`), FOUNDER_KEY, REMOVED_ROOTS_KEY]
   const ranges = await Promise.all(
     starts.map((start) => space.read(start, { limitMs: READ_MS, revision })),
   )
@@ -47,7 +47,6 @@ interface TermDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly space: EtcdSpace
-  /** The current lease of this root. */
   readonly lease: () => number | undefined
   /** Returns the roots as they were listed before etcd was rolled back. */
   readonly known: () => readonly KnownRoot[]
@@ -142,10 +141,10 @@ export class Term {
       this.lost.throwIfAborted()
       await this.#reconcile()
       signal.throwIfAborted()
-      const last = [...(await changes()), { delete: LEADER }]
+      const last = [...(await changes()), { delete: LEADER_KEY }]
       // Advance the position, so that this root recognizes any snapshot from its own term as outdated.
       const next = this.#positionAfter(last)
-      if (!last.some((one) => 'delete' in one && one.delete === POSITION))
+      if (!last.some((one) => 'delete' in one && one.delete === POSITION_KEY))
         last.push(positionChange(next))
       if (!(await this.#commit(last))) throw changedMeanwhile()
       this.#position = next
@@ -190,7 +189,8 @@ export class Term {
     const { term, count } = this.#position
     let { founder } = this.#position
     for (const change of changes)
-      if ('put' in change && change.put === FOUNDER) founder = Buffer.from(change.value).toString()
+      if ('put' in change && change.put === FOUNDER_KEY)
+        founder = Buffer.from(change.value).toString()
     return {
       founder,
       term: this.#ordinal,
@@ -204,8 +204,8 @@ export class Term {
   async #commit(changes: readonly Change[]): Promise<boolean> {
     const revision = await this.#deps.space.write(
       [
-        [LEADER, 'createdAt', this.#leaderAt],
-        [POSITION, 'modifiedAt', this.#positionAt],
+        [LEADER_KEY, 'createdAt', this.#leaderAt],
+        [POSITION_KEY, 'modifiedAt', this.#positionAt],
       ],
       changes,
       WRITE_MS,
@@ -256,12 +256,12 @@ export class Term {
     this.#leaderAt = found.leader?.createdAt ?? 0
     this.#positionAt = found.positionAt
     // The key is created anew, which fences off any root that has won on the older state.
-    await step([{ delete: LEADER }, { put: NEXT, ...own }])
+    await step([{ delete: LEADER_KEY }, { put: NEXT_LEADER_KEY, ...own }])
     this.#leaderAt = 0
-    await step([{ put: LEADER, ...own }, { delete: NEXT }])
+    await step([{ put: LEADER_KEY, ...own }, { delete: NEXT_LEADER_KEY }])
     this.#leaderAt = this.#positionAt
     const changes = changesBetween(await readState(space), this.#rows)
-    for (const some of transactionsOf([...changes, ...known().map(knownChange)])) await step(some)
+    for (const some of transactionsOf([...changes, ...known().map(putKnownRoot)])) await step(some)
     await step([], this.#position)
     this.repairCount++
     log.warn(
@@ -272,7 +272,7 @@ export class Term {
 }
 
 const positionChange = (position: Position): Change => ({
-  put: POSITION,
+  put: POSITION_KEY,
   value: Buffer.from(JSON.stringify(position)),
 })
 
@@ -284,7 +284,7 @@ const changedMeanwhile = (): MeshError =>
 
 /** Diffs two states, ordered so that the logs are readable after any prefix: parts, then heads, then the founder. */
 function changesBetween(stored: StateRows, wanted: StateRows): Change[] {
-  const rankOf = (key: string): number => (key === FOUNDER ? 2 : Number(key.includes('/head/')))
+  const rankOf = (key: string): number => (key === FOUNDER_KEY ? 2 : Number(key.includes('/head/')))
   const puts = [...wanted]
     .filter(([key, value]) => {
       const old = stored.get(key)

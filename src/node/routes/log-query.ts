@@ -24,7 +24,7 @@ export const LogQuery = z.object({
   ignoreCase: z.string().optional(),
 })
 
-export interface LogQuestion {
+export interface ParsedLogQuery {
   readonly attempt: string
   readonly offsetBytes: number
   readonly follow: boolean
@@ -32,7 +32,7 @@ export interface LogQuestion {
 }
 
 /** Parses the query. Throws MESH0210 with the name of an invalid parameter. */
-export function parseLogQuery(query: unknown): LogQuestion {
+export function parseLogQuery(query: unknown): ParsedLogQuery {
   const parsed = LogQuery.safeParse(query)
   if (!parsed.success) throw refused(parsed.error)
   const { attempt, offset, follow, stream, since, tail, grep, ignoreCase } = parsed.data

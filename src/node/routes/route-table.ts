@@ -12,7 +12,7 @@ import {
   ShellQuery,
 } from '../../wire/api/api.ts'
 import { Span } from '../../wire/caches/caches.ts'
-import { DeedQuery } from '../../wire/trust/audit-entries.ts'
+import { AuditQuery } from '../../wire/trust/audit-entries.ts'
 import { HISTORY_MINUTES_MAX } from '../../wire/work/timeline.ts'
 import { TokenQuery } from '../../wire/api/members.ts'
 import type { Content, Permission, Route } from './route.ts'
@@ -58,7 +58,6 @@ function actions(noun: 'request' | 'job', view: Content): Record<string, Route> 
   ])
 }
 
-/** Returns a GET route and its HEAD counterpart. */
 const withHead = (path: string, { response, ...doc }: Route): Record<string, Route> => ({
   [`GET ${path}`]: { ...doc, ...(response === undefined ? {} : { response }) },
   [`HEAD ${path}`]: { ...doc, summary: `${doc.summary} (headers only)` },
@@ -409,7 +408,7 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
       isBodyOptional: true,
     }),
     'GET /api/deeds': get('audit', 'Read the audit log, newest first', 'Deed[]', {
-      query: DeedQuery,
+      query: AuditQuery,
     }),
     'GET /install/{machine}': get('public', 'Download mesh as a single file', BYTES),
   },

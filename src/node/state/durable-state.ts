@@ -3,7 +3,7 @@
  * only the journal and the `trust-facts` document. The action cache, blobs and audit log are not included.
  * test/node/state has the conformance tests.
  */
-import type { Fact } from '../../wire/work/journal-records.ts'
+import type { JournalRecord } from '../../wire/work/journal-records.ts'
 import type { Documents } from './documents.ts'
 
 /** Ordered records of the scheduler. */
@@ -12,11 +12,11 @@ export interface Journal extends AsyncDisposable {
    * Yields all readable records, oldest first. Then repairs any damage, which `problems` reports. Throws MESH0106 if a
    * newer version wrote some of the records.
    */
-  replay(): AsyncIterable<Fact>
+  replay(): AsyncIterable<JournalRecord>
   /** Appends records durably. Callers must await each append before the next, and retry one that throws. */
-  append(facts: readonly Fact[]): Promise<void>
+  append(facts: readonly JournalRecord[]): Promise<void>
   /** Keeps only the records that pass `isNeeded`, followed by `more` and then any records appended meanwhile. */
-  compact(isNeeded: (fact: Fact) => boolean, more?: Iterable<Fact>): Promise<void>
+  compact(isNeeded: (fact: JournalRecord) => boolean, more?: Iterable<JournalRecord>): Promise<void>
   /** Number of records now in the journal. */
   readonly length: number
   /** Whether the journal's size in bytes calls for a compaction. */

@@ -1,6 +1,6 @@
 /** The table of members and join tokens in Level. */
 import { join } from 'node:path'
-import { LevelHealer } from '../../store/level-healer.ts'
+import { LevelReopener } from '../../store/level-reopener.ts'
 import { openLevel, readAll } from '../../store/open-level.ts'
 import { applyChanges, type Table } from './durable-state.ts'
 
@@ -14,7 +14,7 @@ export async function openLevelMembers(data: string): Promise<Table> {
     without: 'the root then starts without join tokens, and knows members again when they connect',
   }
   const db = await openLevel(place)
-  const healer = new LevelHealer(db)
+  const healer = new LevelReopener(db)
   const rows = new Map<string, Uint8Array>()
   for await (const [key, value] of readAll(db, place)) rows.set(Buffer.from(key).toString(), value)
   let last: Promise<unknown> = Promise.resolve()

@@ -6,10 +6,10 @@ import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { readPrivateObject } from '../../io/fs/private-file.ts'
 import { encodeObject } from '../../wire/codec/cbor.ts'
-import { LostTime } from '../../wire/trust/roots.ts'
+import { RestoreGap } from '../../wire/trust/roots.ts'
 import type { Document } from './documents.ts'
 
-const Stored = LostTime.extend({ v: z.literal(1), isConfirmed: z.boolean() })
+const Stored = RestoreGap.extend({ v: z.literal(1), isConfirmed: z.boolean() })
 
 export const CONFIRM_ADVICE =
   'repeat the revocations of tokens, removals of secrets and clearings of caches from that time, then run: mesh root confirm-restore'
@@ -28,7 +28,7 @@ export class Restoration {
   }
 
   /** The period whose changes were lost by the last restore. */
-  get lost(): LostTime | undefined {
+  get lost(): RestoreGap | undefined {
     return this.#stored && { fromWallMs: this.#stored.fromWallMs, toWallMs: this.#stored.toWallMs }
   }
 
@@ -41,7 +41,7 @@ export class Restoration {
   }
 
   /** Records a restore, merging it with any earlier one that is still unconfirmed. */
-  begin({ fromWallMs, toWallMs }: LostTime): Promise<void> {
+  begin({ fromWallMs, toWallMs }: RestoreGap): Promise<void> {
     const earlier = this.isPending ? this.lost : undefined
     return this.#write({
       v: 1,

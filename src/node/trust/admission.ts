@@ -1,6 +1,6 @@
 /** Decides which peers are admitted without a mesh certificate. */
 import type { Config } from '../config/config.ts'
-import type { OtherEnd } from '../links/greeting-noise.ts'
+import type { RemoteEnd } from '../links/handshake-encrypter.ts'
 import { splitAddress } from '../links/links.ts'
 import { isSameUser } from './same-user.ts'
 
@@ -8,9 +8,9 @@ import { isSameUser } from './same-user.ts'
  * Admits peers listed in `--allow`, and the configured parents of a node that has not joined. Without `--allow`, admits
  * this user's local processes, which could use the node's socket anyway.
  */
-export async function admits(
+export async function admitsWithoutCertificate(
   { allow, parents }: Pick<Config, 'allow' | 'parents'>,
-  { peerId, address }: OtherEnd,
+  { peerId, address }: RemoteEnd,
   self: { readonly hasJoined: boolean; readonly uid: number },
 ): Promise<boolean> {
   if (allow === 'any') return true

@@ -8,7 +8,7 @@ import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { hasCode } from '../../base/errors.ts'
 import { makeDirectories } from '../../io/fs/make-directories.ts'
-import { Deed, type DeedQuery } from '../../wire/trust/audit-entries.ts'
+import { AuditEntry, type AuditQuery } from '../../wire/trust/audit-entries.ts'
 
 const FILE_BYTES_MAX = 8 * 1024 * 1024
 const FILES_MAX = 64
@@ -39,10 +39,10 @@ export class AuditLog implements AsyncDisposable {
     to,
     note = '',
     ...deed
-  }: Omit<Deed, 'at' | 'note'> & { readonly note?: string }): Promise<void> {
+  }: Omit<AuditEntry, 'at' | 'note'> & { readonly note?: string }): Promise<void> {
     const { clock, log } = this.#deps
     const at = new Date(clock.wallMs()).toISOString()
-    const whole: Deed = {
+    const whole: AuditEntry = {
       at,
       ...deed,
       to: to.slice(0, TO_CHARS_MAX),
@@ -57,8 +57,8 @@ export class AuditLog implements AsyncDisposable {
   }
 
   /** Returns the matching entries, newest first. */
-  async read({ user, sinceWallMs, limit }: DeedQuery): Promise<Deed[]> {
-    const found: Deed[] = []
+  async read({ user, sinceWallMs, limit }: AuditQuery): Promise<AuditEntry[]> {
+    const found: AuditEntry[] = []
     for (const number of (await this.#numbers()).toReversed()) {
       const text = await readFile(this.#path(number), 'utf8')
       for (const line of text.split('\n').toReversed()) {
@@ -125,9 +125,9 @@ export class AuditLog implements AsyncDisposable {
 }
 
 /** Parses a line, or returns undefined if a crash truncated it. */
-function parse(line: string): Deed | undefined {
+function parse(line: string): AuditEntry | undefined {
   try {
-    return Deed.safeParse(JSON.parse(line)).data
+    return AuditEntry.safeParse(JSON.parse(line)).data
   } catch {
     return undefined
   }

@@ -173,7 +173,7 @@ const write = (directory: string, file: AuthorityFile): Promise<void> =>
   writePrivate(directory, FILE, encodeObject(AuthorityFile, file))
 
 /** Returns the error for a root whose CA key has been superseded, e.g. after a restore from backup. */
-export const outdatedKey = (): MeshError =>
+export const outdatedCaKeyError = (): MeshError =>
   new MeshError(
     'MESH0604',
     'the key of this root was replaced by a newer one, which it does not have, so it cannot revoke members or rotate the key',

@@ -4,21 +4,21 @@ import { OPERATIONS, type OperationName } from '../../wire/trust/roles.ts'
 import type { Principal } from './principals.ts'
 
 /** Returns whether `user` is the principal or a user on its node: `ann/local` belongs to `ann`. */
-export const isOf = (user: string, principal: Pick<Principal, 'user'>): boolean =>
+export const belongsToPrincipal = (user: string, principal: Pick<Principal, 'user'>): boolean =>
   user === principal.user || user.startsWith(`${principal.user}/`)
 
 export type Submitter = Pick<Principal, 'user' | 'holder'>
 
-/** Like `isOf`, but also compares keys, in case the name was reused. Requests from older versions have no key. */
+/** Like `belongsToPrincipal`, but also compares keys, in case the name was reused. Requests from older versions have no key. */
 export const isSubmitter = ({ user, holder }: Submitter, principal: Submitter): boolean =>
-  isOf(user, principal) && (holder === undefined || holder === principal.holder)
+  belongsToPrincipal(user, principal) && (holder === undefined || holder === principal.holder)
 
 /** Hint for workstation users, who can limit their own machine without an operator. */
 const OWN_MACHINE =
   'for your own machine: worker.policy in its configuration, then mesh-node reload'
 
 /** Returns a MESH0603 error that lists the roles `operation` needs. `owner` is the user who owns the target. */
-export function denied(
+export function permissionDeniedError(
   { user, roles }: Principal,
   operation: OperationName,
   owner?: string,

@@ -4,12 +4,12 @@
  */
 import { MeshError } from '../../base/errors.ts'
 import type { Policy } from '../../wire/trust/trust-fact.ts'
-import type { TrustBook } from '../../wire/trust/trust-book.ts'
+import type { TrustStore } from '../../wire/trust/trust-store.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
-import { may, type OperationName } from '../../wire/trust/roles.ts'
+import { hasPermission, type OperationName } from '../../wire/trust/roles.ts'
 import type { Call, SyncMessage } from '../../wire/work/work-messages.ts'
-import { tagsUnder } from './policy.ts'
-import { standingOf, type Standing } from './standing.ts'
+import { effectiveTagsOf } from './policy.ts'
+import { permissionsOfCertificate, type PeerPermissions } from './peer-permissions.ts'
 
 interface CallRule {
   /** The end of a link that may send the call. */
@@ -50,13 +50,13 @@ type CallFrom<End> = Extract<Call, { method: MethodFrom<End> }>
 export type ChildCall = CallFrom<'child'>
 
 /** Throws MESH0603 for a call that only a parent may send. */
-export function fromChild(call: Call): ChildCall {
+export function requireChildCall(call: Call): ChildCall {
   if (isFrom(call, 'child')) return call
   throw new MeshError('MESH0603', `only a parent may send ${call.method}`)
 }
 
 /** Throws MESH0603 for a call that only a child may send. */
-export function fromParent(call: Call): CallFrom<'parent'> {
+export function requireParentCall(call: Call): CallFrom<'parent'> {
   if (isFrom(call, 'parent')) return call
   throw new MeshError('MESH0603', `a parent does not ask for ${call.method}`)
 }
@@ -65,11 +65,11 @@ const isFrom = <End extends CallRule['from']>(call: Call, end: End): call is Cal
   CALLS[call.method].from === end
 
 /** Throws MESH0123 if the peer's roles do not permit the call. */
-export function checkCall(call: Call, { roles }: Standing, name: string): void {
+export function checkCall(call: Call, { roles }: PeerPermissions, name: string): void {
   const { needs }: CallRule = CALLS[call.method]
   // Every node may report that it has no descendants.
   const isEmpty = call.method === 'below' && call.added.length === 0
-  if (needs === undefined || isEmpty || may(roles, needs)) return
+  if (needs === undefined || isEmpty || hasPermission(roles, needs)) return
   throw new MeshError(
     'MESH0123',
     `${name} may not ask for "${call.method}": its roles are ${roles.join(', ')}`,
@@ -78,7 +78,7 @@ export function checkCall(call: Call, { roles }: Standing, name: string): void {
 
 /**
  * Validates a peer record and returns the node's permissions. A node without a certificate gets those of `by`, the peer
- * that reported it. Throws MESH0123 if the record claims more, and the errors of `TrustBook.admit`.
+ * that reported it. Throws MESH0123 if the record claims more, and the errors of `TrustStore.admit`.
  */
 export function checkRecord(
   { peerId, name, roles, certificate }: PeerRecord,
@@ -87,18 +87,18 @@ export function checkRecord(
     by,
     nowWallMs,
   }: {
-    readonly book: TrustBook | undefined
-    readonly by: Standing
+    readonly book: TrustStore | undefined
+    readonly by: PeerPermissions
     readonly nowWallMs: number
   },
-): Standing {
+): PeerPermissions {
   // Ancestors see only the record, so a node that omitted its certificate would gain its parent's permissions.
   if (certificate === undefined && by.certificate?.holder === peerId)
     throw new MeshError('MESH0123', `${name} leaves its certificate out of its record`)
   const standing =
     book === undefined || certificate === undefined
       ? { roles: by.roles, tags: [] }
-      : standingOf(book.admit(certificate, peerId, nowWallMs))
+      : permissionsOfCertificate(book.admit(certificate, peerId, nowWallMs))
   const stray = roles.filter((role) => !standing.roles.includes(role))
   if (stray.length > 0)
     throw new MeshError(
@@ -114,18 +114,18 @@ export function checkRecord(
 const TAG = 'tag:'
 
 /** Strips what a child's roles do not allow from its sync message, and adds its certified tags. */
-export function allowedSync(
+export function restrictSyncToRoles(
   message: SyncMessage,
-  { roles, tags }: Standing,
+  { roles, tags }: PeerPermissions,
   policy: Policy | undefined,
 ): SyncMessage {
-  const isRelay = may(roles, 'relay')
+  const isRelay = hasPermission(roles, 'relay')
   const { bundle, away, recoveringMs, ...own } = message
   const isSubtree = isRelay && bundle !== undefined
-  if (!may(roles, 'build')) return { ...own, environments: [], running: [], finished: [] }
+  if (!hasPermission(roles, 'build')) return { ...own, environments: [], running: [], finished: [] }
   return {
     // For a subtree, keep the tags that the relay took from its descendants' certificates.
-    ...(isSubtree ? { ...own, bundle } : withTags(own, tagsUnder(policy, tags))),
+    ...(isSubtree ? { ...own, bundle } : withTags(own, effectiveTagsOf(policy, tags))),
     ...(isRelay && away !== undefined ? { away } : {}),
     ...(isRelay && recoveringMs !== undefined ? { recoveringMs } : {}),
   }

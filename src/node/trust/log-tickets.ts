@@ -7,12 +7,16 @@ import { MeshError } from '../../base/errors.ts'
 import type { Clock } from '../../base/clock.ts'
 import { AttemptId, PeerId, text } from '../../wire/core/names.ts'
 import type { Signer } from '../../wire/core/signature.ts'
-import { openObject, signObject, type StatementKind } from '../../wire/core/signed-object.ts'
+import {
+  verifySignedObject,
+  signObject,
+  type StatementKind,
+} from '../../wire/core/signed-object.ts'
 import { CERTIFICATE_BYTES_MAX, CertificateBytes, WallMs } from '../../wire/trust/certificate.ts'
-import { SKEW_MS } from '../../wire/trust/greeting.ts'
-import { may } from '../../wire/trust/roles.ts'
-import type { TrustBook } from '../../wire/trust/trust-book.ts'
-import type { Standing } from './standing.ts'
+import { SKEW_MS } from '../../wire/trust/handshake.ts'
+import { hasPermission } from '../../wire/trust/roles.ts'
+import type { TrustStore } from '../../wire/trust/trust-store.ts'
+import type { PeerPermissions } from './peer-permissions.ts'
 
 const TICKET_MS = 15 * 60_000
 
@@ -40,9 +44,8 @@ export interface LogTicketsDeps {
   readonly clock: Clock
   readonly signer: Signer
   readonly certificate: () => Uint8Array<ArrayBuffer> | undefined
-  readonly book: TrustBook | undefined
-  /** Returns the permissions of a connected peer. */
-  readonly standingOf: (peerId: string) => Standing | undefined
+  readonly book: TrustStore | undefined
+  readonly standingOf: (peerId: string) => PeerPermissions | undefined
 }
 
 export class LogTickets {
@@ -68,16 +71,20 @@ export class LogTickets {
 
   /** Validates a ticket sent by the peer `from` and returns the reader. Throws MESH0603, MESH0210, certificate errors. */
   check(ticket: string, attempt: string, from: string): string {
-    const said = openObject(KIND, Buffer.from(ticket, 'base64url'))
+    const said = verifySignedObject(KIND, Buffer.from(ticket, 'base64url'))
     const nowWallMs = this.#deps.clock.wallMs()
     if (said.attempt !== attempt || nowWallMs > said.notAfterWallMs + SKEW_MS)
       throw new MeshError('MESH0603', 'the ticket is for another log, or has expired')
-    if (!may(this.#rolesOf(said, from, nowWallMs), 'lead'))
+    if (!hasPermission(this.#rolesOf(said, from, nowWallMs), 'lead'))
       throw new MeshError('MESH0603', `${said.issuer} coordinates no jobs`)
     return said.reader ?? ''
   }
 
-  #rolesOf({ issuer, certificate }: LogTicket, from: string, nowWallMs: number): Standing['roles'] {
+  #rolesOf(
+    { issuer, certificate }: LogTicket,
+    from: string,
+    nowWallMs: number,
+  ): PeerPermissions['roles'] {
     const { book, signer, standingOf } = this.#deps
     if (book !== undefined && certificate !== null)
       return book.admit(certificate, issuer, nowWallMs).roles

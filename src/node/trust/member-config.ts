@@ -1,8 +1,8 @@
 /** Fills in the configuration of a node that has joined a mesh with values from its membership. */
 import { MeshError } from '../../base/errors.ts'
-import { openCertificate } from '../../wire/trust/certificate.ts'
+import { verifyCertificateSignature } from '../../wire/trust/certificate.ts'
 import type { Config } from '../config/config.ts'
-import { isSaid, type Resolution } from '../config/resolve-config.ts'
+import { isExplicitlySet, type Resolution } from '../config/resolve-config.ts'
 import { isLoopback, parseListenAddress } from '../config/config-values.ts'
 import { identityDirectory } from '../process/identity.ts'
 import { readMembership } from './membership-file.ts'
@@ -24,8 +24,8 @@ export async function joinedConfig(
 ): Promise<Config | undefined> {
   const membership = await readMembership(identityDirectory(config.data))
   if (membership === undefined) return undefined
-  const { name, roles } = openCertificate(membership.certificate)
-  const areRolesSaid = isSaid(resolution, 'node.roles')
+  const { name, roles } = verifyCertificateSignature(membership.certificate)
+  const areRolesSaid = isExplicitlySet(resolution, 'node.roles')
   const stray = areRolesSaid ? config.roles.filter((role) => !roles.includes(role)) : []
   if (stray.length > 0)
     throw new MeshError(

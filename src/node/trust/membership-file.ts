@@ -5,7 +5,7 @@ import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import { PeerId, text } from '../../wire/core/names.ts'
-import { CertificateBytes, openCertificate } from '../../wire/trust/certificate.ts'
+import { CertificateBytes, verifyCertificateSignature } from '../../wire/trust/certificate.ts'
 import { TrustFactBytes } from '../../wire/trust/trust-fact.ts'
 import { readPrivate, writePrivate } from '../../io/fs/private-file.ts'
 import { readPeerId } from '../process/identity.ts'
@@ -28,7 +28,8 @@ export type Membership = z.infer<typeof Membership>
 export async function readMembership(directory: string): Promise<Membership | undefined> {
   const next = await readFile(directory, NEXT_FILE)
   const isNow =
-    next !== undefined && openCertificate(next.certificate).holder === (await readPeerId(directory))
+    next !== undefined &&
+    verifyCertificateSignature(next.certificate).holder === (await readPeerId(directory))
   if (!isNow) return await readFile(directory, FILE)
   await rename(join(directory, NEXT_FILE), join(directory, FILE))
   return next

@@ -8,7 +8,7 @@ import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { readPrivateObject } from '../../io/fs/private-file.ts'
 import { encodeObject } from '../../wire/codec/cbor.ts'
-import type { TrustBook } from '../../wire/trust/trust-book.ts'
+import type { TrustStore } from '../../wire/trust/trust-store.ts'
 import type { Config } from '../config/config.ts'
 import {
   digestOfValue,
@@ -36,7 +36,7 @@ interface SettingsDeps {
   readonly log: Logger
   readonly audit: Pick<AuditLog, 'add'>
   readonly document: Document
-  readonly book: TrustBook
+  readonly book: TrustStore
   readonly registrar: Pick<Registrar, 'setPolicy' | 'certificateMs'>
   /** All roots, including this one; undefined without etcd. */
   readonly roots: (() => readonly RootSettings[]) | undefined
@@ -56,7 +56,7 @@ const withoutDefaults = (values: SettingValues): SettingValues =>
  * Returns the settings in the signed policies. These override the stored document: older roots write only the policies,
  * and members supply newer ones after a restore.
  */
-const signedIn = ({ policy, vmPolicy }: TrustBook): SettingValues => ({
+const signedIn = ({ policy, vmPolicy }: TrustStore): SettingValues => ({
   ...(policy && {
     'trust.builders': policy.builders,
     'trust.agree': policy.agree,

@@ -6,46 +6,48 @@ import type { Random } from '../../base/random.ts'
 import { encodeObject } from '../../wire/codec/cbor.ts'
 import type { RootList, StandbyGrant } from '../../wire/trust/roots.ts'
 import type { Signer } from '../../wire/core/signature.ts'
-import { may } from '../../wire/trust/roles.ts'
-import { Trusted, type HelloMessage } from '../../wire/work/work-messages.ts'
+import { hasPermission } from '../../wire/trust/roles.ts'
+import { TrustSyncResponse, type HelloMessage } from '../../wire/work/work-messages.ts'
 import type { Config } from '../config/config.ts'
 import type { LinkRules } from '../links/links.ts'
 import type { LinkHandlers, PeerLink } from '../links/peer-link.ts'
 import { identityDirectory } from '../process/identity.ts'
-import { openCertificate } from '../../wire/trust/certificate.ts'
-import { MachineBook } from '../power/machine-book.ts'
+import { verifyCertificateSignature } from '../../wire/trust/certificate.ts'
+import { MachineRegistry } from '../power/machine-registry.ts'
 import type { DurableState } from '../state/durable-state.ts'
 import { AuditLog } from './audit-log.ts'
 import { SecretStore } from './secret-store.ts'
-import { admits } from './admission.ts'
-import { Doorkeeper, type DoorkeeperOptions } from './doorkeeper.ts'
+import { admitsWithoutCertificate } from './admission.ts'
+import { PeerAuthorizer, type PeerAuthorizerOptions } from './peer-authorizer.ts'
 import { checkCall, checkRecord } from './link-rules.ts'
 import { LogTickets } from './log-tickets.ts'
 import { MeshSettings, type RootSettings } from './mesh-settings.ts'
-import { Neighbours } from './neighbours.ts'
+import { TrustGossip } from './trust-gossip.ts'
 import { OlderChildren } from './older-children.ts'
 import { Principals } from './principals.ts'
-import { standingOf, TRUSTED, type Standing } from './standing.ts'
+import {
+  permissionsOfCertificate,
+  FULL_PERMISSIONS,
+  type PeerPermissions,
+} from './peer-permissions.ts'
 import { openTrust, type Trust } from './trust.ts'
 
 type Bytes = Uint8Array<ArrayBuffer>
 
 export interface Members extends AsyncDisposable {
   readonly trust: Trust
-  /** Authorizes connections. */
-  readonly doorkeeper: Doorkeeper
+  readonly doorkeeper: PeerAuthorizer
   readonly principals: Principals
   readonly tickets: LogTickets
   readonly rules: LinkRules
   /** Set only on the root, like `machines` and `settings`. */
   readonly secrets: SecretStore | undefined
-  readonly machines: MachineBook | undefined
+  readonly machines: MachineRegistry | undefined
   readonly settings: MeshSettings | undefined
   readonly audit: AuditLog
   /** Restrictions that need an operator's attention. They do not make the node unready. */
   warnings(): string[]
-  /** Returns this node's own permissions. */
-  own(): Standing
+  own(): PeerPermissions
   /** Periodically syncs trust statements with the parents and renews the certificate. `certify` calls the root. */
   beat(certify: (certificate: Bytes) => Promise<Bytes>): void
 }
@@ -68,7 +70,7 @@ export async function openMembers(
     readonly program: string
     readonly uid: number
     /** Identifies this process run in handshakes. */
-    readonly start: DoorkeeperOptions['start']
+    readonly start: PeerAuthorizerOptions['start']
   },
 ): Promise<Members> {
   const { clock, random, log, signer, state, roots } = deps
@@ -81,7 +83,7 @@ export async function openMembers(
   })
   const { book, registrar } = trust
   const secrets = registrar && new SecretStore({ clock }, state.documents('secrets'))
-  const machines = registrar && new MachineBook({ clock, random }, state.documents('machines'))
+  const machines = registrar && new MachineRegistry({ clock, random }, state.documents('machines'))
   const audit = new AuditLog({ clock, log }, { directory: options.audit })
   const settings =
     book &&
@@ -105,23 +107,23 @@ export async function openMembers(
       settings?.update().catch(unapplied)
   })
   const older = new OlderChildren()
-  const own = (): Standing =>
-    trust.certificate === undefined ? TRUSTED : standingOf(trust.certificate)
+  const own = (): PeerPermissions =>
+    trust.certificate === undefined ? FULL_PERMISSIONS : permissionsOfCertificate(trust.certificate)
   const hasJoined = trust.membership !== undefined
-  const doorkeeper = new Doorkeeper(
+  const doorkeeper = new PeerAuthorizer(
     {
       clock,
       log,
       book,
       certificate: () => trust.certificateBytes,
       take: (facts) => trust.take(facts),
-      admits: (peer) => admits(config, peer, { hasJoined, uid: options.uid }),
+      admits: (peer) => admitsWithoutCertificate(config, peer, { hasJoined, uid: options.uid }),
       roots: roots && (() => roots.list()),
       join:
         registrar &&
         (async (request, holder) => {
           const { joined, isNew, token } = await registrar.join(request, holder)
-          const says = openCertificate(joined.certificate)
+          const says = verifyCertificateSignature(joined.certificate)
           if (isNew) await audit.add({ by: says.name, did: 'join', to: token.id, note: holder })
           if (token.isStandby !== true) return joined
           if (roots !== undefined) return { ...joined, standby: roots.standby }
@@ -133,16 +135,16 @@ export async function openMembers(
     },
     { program: options.program, name, peerId: signer.peerId, start: options.start },
   )
-  const standing = (peerId: string): Standing => {
+  const standing = (peerId: string): PeerPermissions => {
     const found = doorkeeper.standingOf(peerId)
     if (found !== undefined) return found
     throw new MeshError('MESH0123', `${peerId} does not belong to this mesh any more`)
   }
   const neighbours =
-    book && new Neighbours({ clock, log, book, take: (facts) => trust.take(facts) })
+    book && new TrustGossip({ clock, log, book, take: (facts) => trust.take(facts) })
   trust.onFacts((facts) => neighbours?.tell(facts.map(({ bytes }) => bytes)))
 
-  const check = ({ record }: HelloMessage): Standing =>
+  const check = ({ record }: HelloMessage): PeerPermissions =>
     checkRecord(record, { book, by: standing(record.peerId), nowWallMs: clock.wallMs() })
   const guard = (handlers: LinkHandlers, link: PeerLink): LinkHandlers => ({
     ...handlers,
@@ -150,7 +152,7 @@ export async function openMembers(
       checkCall(call, standing(link.peerId), link.remote.record.name)
       if (call.method !== 'trust') return handlers.onCall(call, how)
       const answer = neighbours?.answer(call) ?? Promise.resolve({ known: call.known, facts: [] })
-      return answer.then((trusted) => encodeObject(Trusted, trusted))
+      return answer.then((trusted) => encodeObject(TrustSyncResponse, trusted))
     },
   })
   const known = {
@@ -168,7 +170,7 @@ export async function openMembers(
     rules: {
       checkParent(remote) {
         const { roles } = check(remote)
-        if (may(roles, 'lead')) return
+        if (hasPermission(roles, 'lead')) return
         throw new MeshError(
           'MESH0123',
           `${remote.record.name} may not give work to others: its roles are ${roles.join(', ')}`,

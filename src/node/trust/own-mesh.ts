@@ -2,16 +2,16 @@
 import { MeshError } from '../../base/errors.ts'
 import { plural } from '../../base/units.ts'
 import { openLevelMembers } from '../state/level-members.ts'
-import { registerIn } from './register.ts'
+import { loadMemberRegistry } from './member-registry.ts'
 
 /** Throws MESH0604 with `hints` if the mesh has other members. The root must not be running. */
-export async function checkAlone(
+export async function checkNoOtherMembers(
   data: string,
   own: { readonly peerId: string },
   hints: readonly string[],
 ): Promise<void> {
   await using table = await openLevelMembers(data)
-  const others = [...registerIn(table).members.values()].filter(
+  const others = [...loadMemberRegistry(table).members.values()].filter(
     ({ holder }) => holder !== own.peerId,
   )
   if (others.length === 0) return

@@ -5,25 +5,24 @@ import type { Policy } from '../../wire/trust/trust-fact.ts'
 
 type Rules = Pick<Policy, 'builders' | 'agree'> | undefined
 
-/** Returns whether a node with these tags is one of the policy's trusted builders. */
-export const countsUnder = (policy: Rules, tags: readonly string[]): boolean =>
+export const isTrustedBuilder = (policy: Rules, tags: readonly string[]): boolean =>
   policy?.builders.some((tag) => tags.includes(tag)) === true
 
-export const tagsUnder = (policy: Rules, tags: readonly string[]): readonly string[] =>
-  countsUnder(policy, tags) ? [...tags, BUILDER_TAG] : tags
+export const effectiveTagsOf = (policy: Rules, tags: readonly string[]): readonly string[] =>
+  isTrustedBuilder(policy, tags) ? [...tags, BUILDER_TAG] : tags
 
 /** Returns the root's own tags. The root always counts as a trusted builder. */
-export const rootTagsUnder = (policy: Rules): readonly string[] =>
+export const rootBuilderTags = (policy: Rules): readonly string[] =>
   (policy?.builders.length ?? 0) === 0 ? [] : [BUILDER_TAG]
 
 /** Adds the policy's builder requirements to a request. Fetches are exempt, since their digest verifies them. */
-export function underPolicy(request: RequestWire, policy: Rules): RequestWire {
+export function applyResultPolicy(request: RequestWire, policy: Rules): RequestWire {
   if (policy === undefined || (policy.builders.length === 0 && policy.agree === 1)) return request
   const derivations = request.graph.derivations.map((derivation) => {
     if (derivation.builder === BUILTIN_FETCH) return derivation
     const { needs, run } = derivation
     const features = [
-      ...new Set([...needs.features, ...rootTagsUnder(policy).map((tag) => `tag:${tag}`)]),
+      ...new Set([...needs.features, ...rootBuilderTags(policy).map((tag) => `tag:${tag}`)]),
     ]
     const verify = Math.max(run.verify ?? 1, policy.agree)
     return {

@@ -6,23 +6,23 @@ import { MeshError } from '../../base/errors.ts'
 import type { Clock } from '../../base/clock.ts'
 import type { Random } from '../../base/random.ts'
 import type { Certificate } from '../../wire/trust/certificate.ts'
-import type { TrustBook } from '../../wire/trust/trust-book.ts'
+import type { TrustStore } from '../../wire/trust/trust-store.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
 import type { Signer } from '../../wire/core/signature.ts'
-import { SKEW_MS } from '../../wire/trust/greeting.ts'
+import { SKEW_MS } from '../../wire/trust/handshake.ts'
 import {
-  ANY_QUESTION,
-  CALL_MS,
-  openProof,
+  READ_ONLY_SUBJECT,
+  CALL_PROOF_TTL_MS,
+  verifyProofSignature,
   signProof,
   USER_CHARS_MAX,
   type Proof,
 } from '../../wire/trust/proof.ts'
-import { may, type Role } from '../../wire/trust/roles.ts'
-import type { Standing } from './standing.ts'
+import { hasPermission, type Role } from '../../wire/trust/roles.ts'
+import type { PeerPermissions } from './peer-permissions.ts'
 
 /** Lifetime of a submission's signature: a request may wait for its root as long as a job may wait for a node. */
-export const REQUEST_MS = 30 * 24 * 3600_000
+export const SUBMISSION_PROOF_MS = 30 * 24 * 3600_000
 /** Maximum number of commands remembered for replay protection; the oldest is evicted. */
 const SEEN_MAX = 100_000
 const SHARED_ROLES: readonly Role[] = ['client']
@@ -51,19 +51,17 @@ export interface Caller {
  * The kind of call that a signature is checked for. A command (`order`) is accepted only once; a submission has an ID
  * and may be repeated. A signature limited to queries (`question`) is valid for neither.
  */
-export type Purpose = 'question' | 'order' | 'submission'
+export type ProofPurpose = 'question' | 'order' | 'submission'
 
 export interface PrincipalsDeps {
   readonly clock: Clock
   readonly random: Random
   readonly signer: Signer
   readonly name: string
-  readonly book: TrustBook | undefined
+  readonly book: TrustStore | undefined
   readonly certificate: () => Uint8Array<ArrayBuffer> | undefined
-  /** Returns the permissions of a connected child. */
-  readonly standingOf: (peerId: string) => Standing | undefined
-  /** Returns this node's own permissions. */
-  readonly own: () => Standing
+  readonly standingOf: (peerId: string) => PeerPermissions | undefined
+  readonly own: () => PeerPermissions
 }
 
 export class Principals {
@@ -102,7 +100,7 @@ export class Principals {
   prove(
     { principal, proof, via }: Caller,
     subject: Digest | null,
-    lifeMs = CALL_MS,
+    lifeMs = CALL_PROOF_TTL_MS,
   ): Uint8Array<ArrayBuffer> {
     if (proof !== undefined) return this.passOn(proof, via)
     if (principal === undefined) throw new Error('nobody asks')
@@ -127,7 +125,7 @@ export class Principals {
   passOn(proof: Uint8Array<ArrayBuffer>, via: string | undefined): Uint8Array<ArrayBuffer> {
     const { standingOf, signer } = this.#deps
     if (via === undefined || standingOf(via)?.certificate === undefined) return proof
-    const said = openProof(proof)
+    const said = verifyProofSignature(proof)
     if (said.certificate !== null) return proof
     const { user, roles } = attenuated(this.#vouchedFor(said, via), said)
     const vouched: Proof = {
@@ -139,15 +137,15 @@ export class Principals {
     return signProof(vouched, signer)
   }
 
-  /** Authenticates a call. Throws MESH0603 if the signature does not match, and the errors of `TrustBook.admit`. */
-  judge(asker: Caller, subject: Digest, purpose: Purpose): Principal {
+  /** Authenticates a call. Throws MESH0603 if the signature does not match, and the errors of `TrustStore.admit`. */
+  judge(asker: Caller, subject: Digest, purpose: ProofPurpose): Principal {
     if (asker.principal !== undefined) return asker.principal
     if (asker.proof === undefined) throw new MeshError('MESH0603', 'the call is not signed')
     const { said, principal } = this.identify(asker.proof, asker.via)
     const isForThis =
       said.subject === null ||
       said.subject === subject ||
-      (said.subject === ANY_QUESTION && purpose === 'question')
+      (said.subject === READ_ONLY_SUBJECT && purpose === 'question')
     if (!isForThis)
       throw new MeshError('MESH0603', `the signature of ${said.user} is for a different call`)
     if (purpose === 'order' && said.subject !== null) this.#takeOnce(asker.proof, said)
@@ -160,7 +158,7 @@ export class Principals {
     via: string | undefined,
   ): { readonly said: Proof; readonly principal: Principal } {
     const { clock, book } = this.#deps
-    const said = openProof(proof)
+    const said = verifyProofSignature(proof)
     const nowWallMs = clock.wallMs()
     if (nowWallMs > said.notAfterWallMs + SKEW_MS)
       throw new MeshError('MESH0603', `the signature of ${said.user} has expired`)
@@ -206,7 +204,7 @@ const attenuated = (principal: Principal, { roles }: Proof): Principal => ({
 
 function certified({ user }: Proof, { name, holder, roles, tags }: Certificate): Principal {
   // Only relays may name arbitrary sub-users, since each user name gets its own fair share.
-  const isKnown = may(roles, 'relay')
+  const isKnown = hasPermission(roles, 'relay')
     ? user === name || user.startsWith(`${name}/`)
     : [name, `${name}/local`, `${name}/shared`].includes(user)
   if (isKnown) return { user, holder, roles, tags }

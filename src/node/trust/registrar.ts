@@ -4,23 +4,23 @@ import { MeshError } from '../../base/errors.ts'
 import { sameLists } from '../../base/same-lists.ts'
 import type { Clock } from '../../base/clock.ts'
 import { derivedId, type Random } from '../../base/random.ts'
-import type { TrustBook } from '../../wire/trust/trust-book.ts'
+import type { TrustStore } from '../../wire/trust/trust-store.ts'
 import { sha256 } from '../../wire/core/digest.ts'
 import { NodeName } from '../../wire/core/names.ts'
 import {
   ephemeralMsOf,
-  openCertificate,
+  verifyCertificateSignature,
   signCertificate,
   type Certificate,
 } from '../../wire/trust/certificate.ts'
-import { SKEW_MS, type Joined, type JoinRequest } from '../../wire/trust/greeting.ts'
+import { SKEW_MS, type JoinResponse, type JoinRequest } from '../../wire/trust/handshake.ts'
 import {
   MEMBERS_MAX,
   TOKENS_MAX,
-  USES_TOLD_MAX,
+  TOKEN_USES_LISTED_MAX,
   type StoredMember,
   type StoredToken,
-  type TokenOrder,
+  type CreateTokenRequest,
 } from '../../wire/api/members.ts'
 import { ROLES, type Role } from '../../wire/trust/roles.ts'
 import {
@@ -31,12 +31,12 @@ import {
   type Revocation,
   type TrustFact,
 } from '../../wire/trust/trust-fact.ts'
-import { isLost } from '../../wire/trust/roots.ts'
+import { isInRestoreGap } from '../../wire/trust/roots.ts'
 import type { Restoration } from '../state/restoration.ts'
-import { isOf } from './denied.ts'
-import { outdatedKey, type AuthorityKey } from './authority-key.ts'
-import type { Register } from './register.ts'
-import { stateOf, unusable } from './token-state.ts'
+import { belongsToPrincipal } from './denied.ts'
+import { outdatedCaKeyError, type AuthorityKey } from './authority-key.ts'
+import type { MemberRegistry } from './member-registry.ts'
+import { stateOf, unusableTokenError } from './token-state.ts'
 
 const SECRET_BYTES = 16
 /** How far certificates are backdated, for members whose clocks are behind. */
@@ -48,8 +48,8 @@ export interface RegistrarDeps {
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
-  readonly register: Register
-  readonly book: TrustBook
+  readonly register: MemberRegistry
+  readonly book: TrustStore
   readonly restoration?: Pick<Restoration, 'lost' | 'suspends'>
   /** Returns the current CA key, which may be rotated while the node runs. */
   readonly authority: () => AuthorityKey
@@ -71,7 +71,6 @@ interface RevocationOrder {
 }
 
 export class Registrar {
-  /** The validity of new certificates. */
   certificateMs: number
   readonly #deps: RegistrarDeps
   readonly #selfName: () => string
@@ -97,7 +96,6 @@ export class Registrar {
   get members(): readonly StoredMember[] {
     return [...this.#deps.register.members.values()].toSorted((a, b) => (a.name < b.name ? -1 : 1))
   }
-  /** The tags of all members with these names. */
   tagsOf(names: readonly string[]): string[] {
     const named = this.#deps.register.members.values().filter(({ name }) => names.includes(name))
     return named.flatMap(({ tags }) => tags).toArray()
@@ -140,7 +138,7 @@ export class Registrar {
 
   /** Creates a join token. The secret is returned only here; the registry stores its hash. */
   async createToken(
-    order: Pick<TokenOrder, 'tags' | 'ttlMs' | 'uses'> & {
+    order: Pick<CreateTokenRequest, 'tags' | 'ttlMs' | 'uses'> & {
       readonly roles: readonly Role[]
       /** The name to assign to the node that joins with this token. */
       readonly machine?: string
@@ -208,7 +206,11 @@ export class Registrar {
   async join(
     { secret, name }: JoinRequest,
     holder: string,
-  ): Promise<{ readonly joined: Joined; readonly isNew: boolean; readonly token: StoredToken }> {
+  ): Promise<{
+    readonly joined: JoinResponse
+    readonly isNew: boolean
+    readonly token: StoredToken
+  }> {
     const { clock, register, book } = this.#deps
     const nowWallMs = clock.wallMs()
     const revocation = book.revocationOf(holder)
@@ -223,7 +225,8 @@ export class Registrar {
     const isByThis = before?.token === token.id
     const hadIt = isByThis || token.uses.some((use) => use.holder === holder)
     const state = stateOf(token, nowWallMs)
-    if (state !== 'usable' && !(state === 'used' && hadIt)) throw unusable(token, nowWallMs)
+    if (state !== 'usable' && !(state === 'used' && hadIt))
+      throw unusableTokenError(token, nowWallMs)
     if (!hadIt && this.#deps.restoration?.suspends(token) === true)
       throw new MeshError(
         'MESH0111',
@@ -249,7 +252,7 @@ export class Registrar {
     }
     const uses = [{ holder, name: unique, atWallMs: nowWallMs }, ...token.uses].slice(
       0,
-      USES_TOLD_MAX,
+      TOKEN_USES_LISTED_MAX,
     )
     // `put` updates memory synchronously, so a concurrent join sees the token as used.
     await register.put({
@@ -261,13 +264,13 @@ export class Registrar {
     return { joined: this.#joined(member), isNew: !hadIt, token }
   }
 
-  #joined({ certificate }: StoredMember): Joined {
+  #joined({ certificate }: StoredMember): JoinResponse {
     const { book } = this.#deps
     return { certificate, successions: [...book.successions], root: this.#selfName() }
   }
 
   #isFresh({ certificate, notAfterWallMs }: StoredMember, nowWallMs: number): boolean {
-    const { issuer, notBeforeWallMs } = openCertificate(certificate)
+    const { issuer, notBeforeWallMs } = verifyCertificateSignature(certificate)
     return (
       issuer === this.#deps.book.authority &&
       notBeforeWallMs <= nowWallMs &&
@@ -275,7 +278,7 @@ export class Registrar {
     )
   }
 
-  /** Renews a valid member's certificate. Throws the errors of `TrustBook.admit`. */
+  /** Renews a valid member's certificate. Throws the errors of `TrustStore.admit`. */
   async renew(certificate: Uint8Array, holder: string): Promise<Uint8Array<ArrayBuffer>> {
     const { clock, register, book } = this.#deps
     const nowWallMs = clock.wallMs()
@@ -337,7 +340,7 @@ export class Registrar {
         : member.token === id)
     return among.filter(
       (token) =>
-        isOf(token.by, { user: name }) ||
+        belongsToPrincipal(token.by, { user: name }) ||
         isJoinedBy(token) ||
         token.uses.some((use) => use.holder === holder),
     )
@@ -345,7 +348,7 @@ export class Registrar {
 
   /** Revokes a member's key, and the tokens with which it could rejoin. Idempotent. Throws MESH0211, MESH0604. */
   async revoke(member: Named, order: RevocationOrder): Promise<Revocation> {
-    if (this.isOutdated) throw outdatedKey()
+    if (this.isOutdated) throw outdatedCaKeyError()
     const revocation = this.#revocationOf(member, order)
     const isNew = revocation !== this.#deps.book.revocationOf(member.holder)
     const proclaimed = isNew ? this.#deps.proclaim([this.#sign(revocation)]) : undefined
@@ -368,7 +371,9 @@ export class Registrar {
       // A member that joined and was revoked in the period lost by a restore may have used any older token.
       const known =
         member === undefined
-          ? usable.filter((token) => isNew && isLost(lost, atWallMs) && token.atWallMs <= atWallMs)
+          ? usable.filter(
+              (token) => isNew && isInRestoreGap(lost, atWallMs) && token.atWallMs <= atWallMs,
+            )
           : this.tokensOf(member, usable)
       return known.map((token) => ({ ...token, revokedBy: by }))
     })

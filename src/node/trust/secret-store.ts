@@ -8,11 +8,11 @@ import type { RequestWire } from '../../wire/work/journal-records.ts'
 import {
   SECRETS_MAX,
   StoredSecret,
-  type SecretOrder,
+  type PutSecretRequest,
   type SecretView,
 } from '../../wire/trust/secrets.ts'
 import type { Document } from '../state/documents.ts'
-import { isOf } from './denied.ts'
+import { belongsToPrincipal } from './denied.ts'
 
 const Stored = z.array(StoredSecret).max(SECRETS_MAX)
 
@@ -41,7 +41,7 @@ export class SecretStore {
     return [...new Set([...this.#secrets.values()].map(({ tag }) => tag))]
   }
 
-  async put(name: string, { value, ...rights }: SecretOrder, by: string): Promise<SecretView> {
+  async put(name: string, { value, ...rights }: PutSecretRequest, by: string): Promise<SecretView> {
     if (!this.#secrets.has(name) && this.#secrets.size >= SECRETS_MAX)
       throw new MeshError('MESH0211', `${SECRETS_MAX} secrets are kept, and that is the limit`)
     const bytes = new Uint8Array(Buffer.from(value, 'base64'))
@@ -60,7 +60,7 @@ export class SecretStore {
 
   /** Removes a member's access to all secrets, so that a later member with the same name does not inherit it. */
   async disown(member: string): Promise<void> {
-    const isOfIt = (user: string): boolean => isOf(user, { user: member })
+    const isOfIt = (user: string): boolean => belongsToPrincipal(user, { user: member })
     const concerned = [...this.#secrets.values()].filter(({ by, users }) =>
       [by, ...users].some(isOfIt),
     )
@@ -108,7 +108,7 @@ export class SecretStore {
 
   #usable(name: string, user: string): StoredSecret {
     const secret = this.#find(name)
-    const isFor = (one: string): boolean => one === '*' || isOf(user, { user: one })
+    const isFor = (one: string): boolean => one === '*' || belongsToPrincipal(user, { user: one })
     if ([secret.by, ...secret.users].some(isFor)) return secret
     throw new MeshError('MESH0603', `${user} may not use the secret ${name}`, {
       hints: [`an operator allows it: mesh secret set ${name} --tag ${secret.tag} --user ${user}`],

@@ -3,7 +3,7 @@ import { MeshError } from '../../base/errors.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 
 /** Throws MESH0603 if `user` is another member. */
-export function checkSpeaksFor(record: PeerRecord, user: string): void {
+export function checkSenderIsNode(record: PeerRecord, user: string): void {
   if (user === record.name) return
   // The name of a node without a certificate is below that of the node that admitted it.
   if (record.certificate === undefined && user.endsWith(`/${record.name}`)) return

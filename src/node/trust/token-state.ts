@@ -13,7 +13,7 @@ export function stateOf(
 }
 
 /** Returns a MESH0111 error that says why the token cannot be used. */
-export function unusable(token: StoredToken, nowWallMs: number): MeshError {
+export function unusableTokenError(token: StoredToken, nowWallMs: number): MeshError {
   const { uses, usesMax, revokedBy, atWallMs, notAfterWallMs } = token
   const [latest] = uses
   const why = {

@@ -7,21 +7,30 @@ import * as z from 'zod'
 import type { Clock } from '../../base/clock.ts'
 import { hasCode, isDiskFull, MeshError, messageOf } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
-import { TrustBook } from '../../wire/trust/trust-book.ts'
+import { TrustStore } from '../../wire/trust/trust-store.ts'
 import { encodeObject } from '../../wire/codec/cbor.ts'
 import type { Signer } from '../../wire/core/signature.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
-import { isRenewalDue, openCertificate, type Certificate } from '../../wire/trust/certificate.ts'
+import {
+  isRenewalDue,
+  verifyCertificateSignature,
+  type Certificate,
+} from '../../wire/trust/certificate.ts'
 import { TRUST_FACTS_MAX, TrustFactBytes, type TrustFact } from '../../wire/trust/trust-fact.ts'
 import { readPrivateObject } from '../../io/fs/private-file.ts'
-import { isForOthers } from '../links/own-hosts.ts'
+import { isExternalHost } from '../links/own-hosts.ts'
 import { identityDirectory } from '../process/identity.ts'
 import { documentsIn, type Document } from '../state/documents.ts'
 import type { DurableState } from '../state/durable-state.ts'
 import { Restoration } from '../state/restoration.ts'
-import { makeAuthority, outdatedKey, readAuthority, type AuthorityKey } from './authority-key.ts'
+import {
+  makeAuthority,
+  outdatedCaKeyError,
+  readAuthority,
+  type AuthorityKey,
+} from './authority-key.ts'
 import { readMembership, writeMembership, type Membership } from './membership-file.ts'
-import { registerIn } from './register.ts'
+import { loadMemberRegistry } from './member-registry.ts'
 import { Registrar } from './registrar.ts'
 
 /** Maximum number of addresses kept per parent; the most recently reported come first. */
@@ -29,7 +38,7 @@ const PARENT_ADDRESSES_MAX = 4
 const StoredFacts = z.array(TrustFactBytes).max(TRUST_FACTS_MAX)
 type Bytes = Uint8Array<ArrayBuffer>
 /** A CA-signed statement, in encoded and decoded form. */
-export interface Said {
+export interface SignedTrustStatement {
   readonly bytes: Bytes
   readonly fact: TrustFact
 }
@@ -71,16 +80,16 @@ export async function openTrust(deps: TrustDeps, options: TrustOptions): Promise
 }
 
 /** Throws MESH0604 if the stored statements show that this root's CA key has been superseded. */
-export async function checkNewest(data: string): Promise<void> {
+export async function checkCaKeyIsCurrent(data: string): Promise<void> {
   const key = await readAuthority(identityDirectory(data))
   if (key === undefined) return
-  const book = new TrustBook(key.mesh)
+  const book = new TrustStore(key.mesh)
   takeKept(book, documentsIn(data)('trust-facts'), true)
   book.take(key.successions)
-  if (book.authority !== key.signer.peerId) throw outdatedKey()
+  if (book.authority !== key.signer.peerId) throw outdatedCaKeyError()
 }
 
-function takeKept(book: TrustBook, document: Document, isRoot: boolean): void {
+function takeKept(book: TrustStore, document: Document, isRoot: boolean): void {
   const facts = readPrivateObject(StoredFacts, document, {
     holds: 'revocations',
     without: isRoot
@@ -99,8 +108,8 @@ const peerIdIn = (multiaddr: string): string => /\/p2p\/([^/]+)$/.exec(multiaddr
 export class Trust implements AsyncDisposable {
   readonly #deps: TrustDeps
   readonly #options: TrustOptions
-  readonly #book: TrustBook | undefined
-  readonly #listeners = new Set<(facts: readonly Said[]) => void>()
+  readonly #book: TrustStore | undefined
+  readonly #listeners = new Set<(facts: readonly SignedTrustStatement[]) => void>()
   readonly #stack = new AsyncDisposableStack()
   #membership: Membership | undefined
   #authority: AuthorityKey | undefined
@@ -130,7 +139,7 @@ export class Trust implements AsyncDisposable {
     this.#book =
       mesh === undefined
         ? undefined
-        : new TrustBook(
+        : new TrustStore(
             mesh,
             (certificate) => this.#registrar?.has(certificate) ?? true,
             (certificate, bytes) => this.#meet(certificate, bytes),
@@ -155,10 +164,10 @@ export class Trust implements AsyncDisposable {
     if (this.#authority !== undefined) await this.#openDesk(book)
   }
 
-  async #openDesk(book: TrustBook): Promise<void> {
+  async #openDesk(book: TrustStore): Promise<void> {
     const { clock, random, log, signer, state } = this.#deps
     const { certificateMs, name } = this.#options
-    const register = registerIn(this.#stack.use(await state.openMembers()))
+    const register = loadMemberRegistry(this.#stack.use(await state.openMembers()))
     this.#restoration = new Restoration(state.documents('restored'))
     this.#registrar = new Registrar(
       {
@@ -184,7 +193,7 @@ export class Trust implements AsyncDisposable {
   }
 
   /** The mesh's CA keys, revocations and policies; undefined if the node belongs to no mesh. */
-  get book(): TrustBook | undefined {
+  get book(): TrustStore | undefined {
     return this.#book
   }
   /** Defined only on the root. */
@@ -212,7 +221,7 @@ export class Trust implements AsyncDisposable {
   problems(): string[] {
     const problems: string[] = []
     if (this.#registrar?.isOutdated === true) {
-      const { message, hints } = outdatedKey()
+      const { message, hints } = outdatedCaKeyError()
       problems.push([message, ...hints].join('; '))
     }
     if (this.#unsaved !== undefined)
@@ -222,8 +231,7 @@ export class Trust implements AsyncDisposable {
     return problems
   }
 
-  /** Registers a listener for new CA-signed statements. */
-  onFacts(listener: (facts: readonly Said[]) => void): Disposable {
+  onFacts(listener: (facts: readonly SignedTrustStatement[]) => void): Disposable {
     this.#listeners.add(listener)
     return { [Symbol.dispose]: () => void this.#listeners.delete(listener) }
   }
@@ -295,7 +303,7 @@ export class Trust implements AsyncDisposable {
     if (membership === undefined) return
     const isOfIt = (parent: string): boolean => peerIdIn(parent) === peerId
     const before = membership.parents.filter(isOfIt)
-    const said = addresses.filter((address) => isForOthers(address.split('/')[2] ?? ''))
+    const said = addresses.filter((address) => isExternalHost(address.split('/')[2] ?? ''))
     if (before.length === 0 || said.length === 0) return
     const names = before.filter((parent) => parent.startsWith('/dns'))
     const known = new Set([
@@ -345,7 +353,7 @@ export class Trust implements AsyncDisposable {
   }
 
   #use(bytes: Bytes): void {
-    this.#certificate = { bytes, says: openCertificate(bytes) }
+    this.#certificate = { bytes, says: verifyCertificateSignature(bytes) }
   }
 
   /** Rereads the CA key from disk, and publishes the rotation if the key has changed. */

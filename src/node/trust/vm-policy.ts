@@ -13,7 +13,7 @@ const CONFINED = 'vm:'
 export const confinedUser = (user: string): string => `${CONFINED}${user}`
 
 /** Splits a user such as `relay/ann/local` into the members that vouch for it. A member cannot omit its own name. */
-export const namesIn = (user: string): string[] => user.split('/')
+export const memberNamesInUser = (user: string): string[] => user.split('/')
 
 /** Returns whether the user's jobs must run in VMs. Unknown tags count as matching; `tagsOf` is called only if needed. */
 export function requiresVm(
@@ -24,7 +24,7 @@ export function requiresVm(
   const { members = [], tags = [] } = policy ?? {}
   const isNamed = (name: string): boolean =>
     name.startsWith(CONFINED) || members.some((pattern) => matchesGlob(pattern, name))
-  if (namesIn(user).some(isNamed)) return true
+  if (memberNamesInUser(user).some(isNamed)) return true
   return tags.length > 0 && (tagsOf() ?? tags).some((tag) => tags.includes(tag))
 }
 
@@ -39,7 +39,7 @@ export function certifiedTags(
 }
 
 /** Confines each derivation of the request, except downloads, which run no program. */
-export function inVirtualMachines(request: RequestWire): RequestWire {
+export function confineToVms(request: RequestWire): RequestWire {
   const derivations = request.graph.derivations.map((derivation) =>
     derivation.builder === BUILTIN_FETCH
       ? derivation
@@ -49,7 +49,7 @@ export function inVirtualMachines(request: RequestWire): RequestWire {
 }
 
 /** Throws MESH0210 if the request needs a VM but an older node stripped the VM settings in transit. */
-export function checkVmKept({ graph, entry }: RequestWire): void {
+export function checkVmSettingsPresent({ graph, entry }: RequestWire): void {
   const lost = graph.derivations.find(({ vm, env }) => vm === undefined && VM_GUARD.variable in env)
   if (lost !== undefined)
     throw new MeshError(

@@ -6,16 +6,16 @@ import type { Logger } from 'pino'
 import { sleep, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { readerOf } from '../../store/read-blob.ts'
-import { describeImage, type Described } from '../../files/image/describe.ts'
-import { LeftOut } from '../../files/image/left-out.ts'
+import { describeImage, type ImageDescription } from '../../files/image/describe.ts'
+import { SkippedFiles } from '../../files/image/skipped-files.ts'
 import { readDirectory } from '../../files/image/read-directory.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { NodeRef } from '../../wire/work/journal-records.ts'
 import { Problem } from '../../wire/api/api.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { imageNameOf } from '../../wire/images/image-reference.ts'
-import type { ImageOrder } from '../../wire/images/images.ts'
-import type { ApiAnswer } from '../../wire/work/work-messages.ts'
+import type { PutImageRequest } from '../../wire/images/images.ts'
+import type { ApiResponse } from '../../wire/work/work-messages.ts'
 import type { DeclaredImage } from '../config/image-settings.ts'
 
 /** Retry delay for an image directory that cannot be read, e.g. while it is being created. */
@@ -28,8 +28,7 @@ export interface DeclaredImagesDeps {
   readonly store: Pick<FsBlobStore, 'putFile' | 'put' | 'open' | 'leases'>
   readonly self: NodeRef
   /** Sends an API request to the coordinator as this node's user. Never throws. */
-  readonly ask: (path: string, body: string) => Promise<ApiAnswer>
-  /** Called when the list of ready images changes. */
+  readonly ask: (path: string, body: string) => Promise<ApiResponse>
   readonly onChange: () => void
 }
 
@@ -87,10 +86,10 @@ export class DeclaredImages implements AsyncDisposable {
   }
 
   /** Imports one image. On failure, logs the error and returns undefined. */
-  async #take({ name, path, system }: DeclaredImage): Promise<Described | undefined> {
+  async #take({ name, path, system }: DeclaredImage): Promise<ImageDescription | undefined> {
     const { log, store, clock } = this.#deps
     const { signal } = this.#lifetime
-    const leftOut = new LeftOut()
+    const leftOut = new SkippedFiles()
     const beganAtMs = clock.nowMs()
     let fileCount = 0
     const sink = {
@@ -131,11 +130,11 @@ export class DeclaredImages implements AsyncDisposable {
   }
 
   /** Registers the image's name, retrying until the coordinator responds. Never reassigns an existing name. */
-  async #publish(name: string, image: Described): Promise<void> {
+  async #publish(name: string, image: ImageDescription): Promise<void> {
     const { log, clock, ask, self } = this.#deps
     const { signal } = this.#lifetime
     const { peerId, name: node } = self
-    const order: ImageOrder = { ...image, from: { peerId, name: node }, isNew: true }
+    const order: PutImageRequest = { ...image, from: { peerId, name: node }, isNew: true }
     for (;;) {
       const { status, body } = await ask(
         `/api/images/${encodeURIComponent(name)}`,

@@ -6,7 +6,11 @@
 import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
-import type { FileWatcher, Scan, WatcherListener } from '../../build/running/file-watcher.ts'
+import type {
+  FileWatcher,
+  HostFilesScan,
+  WatcherListener,
+} from '../../build/running/file-watcher.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { HostFilesWire } from '../../wire/jobs/host-files.ts'
 
@@ -34,7 +38,7 @@ export class HostFiles implements Disposable {
   readonly #deps: HostFilesDeps
   #watcher: FileWatcher | undefined
   /** The last scan during which no file changed, and the time since which the files have had that state. */
-  #last: (Scan & { readonly sinceWallMs: number }) | undefined
+  #last: (HostFilesScan & { readonly sinceWallMs: number }) | undefined
   /** When the state became unknown; undefined while `#last` is current. */
   #unknownSinceMs: number | undefined
   /** A path that has changed since the last scan started, if any. */
@@ -110,7 +114,7 @@ export class HostFiles implements Disposable {
     if (!this.#isScanning) this.#later(this.#pauseMs, () => this.scan())
   }
 
-  async #onScanned(scan: Scan): Promise<void> {
+  async #onScanned(scan: HostFilesScan): Promise<void> {
     const { clock, log, readPrograms, onChange } = this.#deps
     const last = this.#last
     const isOther = last !== undefined && last.digest !== scan.digest

@@ -1,10 +1,10 @@
 /** Describes the differences between two probes of a machine, for the log. */
 import { formatSize } from '../../base/units.ts'
-import type { Offered } from '../../build/probe/offered.ts'
+import type { OfferedResources } from '../../build/probe/offered.ts'
 import type { Environment } from '../../wire/jobs/environment.ts'
 
 /** Returns one line per change. */
-export function findChanges(before: Offered, after: Offered): string[] {
+export function findChanges(before: OfferedResources, after: OfferedResources): string[] {
   const changes: string[] = []
   const number = (name: string, from: string, to: string): void => {
     if (from !== to) changes.push(`${name}: ${from} before, ${to} now`)

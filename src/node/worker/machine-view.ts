@@ -2,39 +2,43 @@
 import { formatSize } from '../../base/units.ts'
 import type { CustomFacts } from '../../build/probe/custom-facts.ts'
 import type { OfferFacts } from '../../build/probe/machine-facts.ts'
-import type { Offered } from '../../build/probe/offered.ts'
-import type { Known } from '../../build/probe/known.ts'
+import type { OfferedResources } from '../../build/probe/offered.ts'
+import type { MachineProperty } from '../../build/probe/machine-property.ts'
 import { vmText, type VmOffer } from '../../build/probe/vm-offer.ts'
 import { MACS_FACT } from '../power/machine-state.ts'
-import { FACTS_MAX, VM_FACT, vmFactOf, type Fact } from '../../wire/machines/machine-fact.ts'
+import { FACTS_MAX, VM_FACT, vmFactOf, type MachineFact } from '../../wire/machines/machine-fact.ts'
 
 const VALUE_CHARS_MAX = 256
 const HOW_CHARS_MAX = 512
 
-export function shownFacts(options: {
+export function describeMachine(options: {
   readonly facts: OfferFacts
-  readonly offered: Offered
+  readonly offered: OfferedResources
   readonly custom: CustomFacts
   /** MAC addresses of the machine's network cards. */
   readonly macs: readonly string[]
   /** Undefined where the operator has not asked for virtual machines. */
   readonly vms?: readonly VmOffer[] | undefined
-}): Fact[] {
+}): MachineFact[] {
   const { facts, offered, custom, macs, vms } = options
   const { kernel, userland, kvm } = facts
-  const probed = (name: string, value: string, how: string): Fact => ({
+  const probed = (name: string, value: string, how: string): MachineFact => ({
     name,
     value,
     source: 'probed',
     how,
   })
-  const known = <T>(name: string, { value, source, how }: Known<T>, shown: string): Fact => ({
+  const known = <T>(
+    name: string,
+    { value, source, how }: MachineProperty<T>,
+    shown: string,
+  ): MachineFact => ({
     name,
     value: shown === '' ? String(value) : shown,
     source,
     how,
   })
-  const all: Fact[] = [
+  const all: MachineFact[] = [
     known('cpus', offered.cpus, ''),
     known('memory', offered.memoryBytes, formatSize(offered.memoryBytes.value)),
     probed('kernel', `${kernel.system} ${kernel.release}`, 'uname'),
@@ -48,7 +52,7 @@ export function shownFacts(options: {
     ...offered.systems.map(({ system, how, why }) => probed(system, how, why)),
     ...(macs.length === 0 ? [] : [probed(MACS_FACT, macs.join(' '), 'network cards')]),
     ...(offered.obstacle === undefined ? [] : [probed('builds', 'none', offered.obstacle)]),
-    ...offered.notices.map((notice, at): Fact => ({
+    ...offered.notices.map((notice, at): MachineFact => ({
       name: `notice-${at + 1}`,
       value: notice,
       source: 'declared',

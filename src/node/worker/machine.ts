@@ -9,23 +9,30 @@ import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
 import type { Executor } from '../../build/executor/executor.ts'
-import { openHostEnvironment, type OwnUserland } from '../../build/host/host-environment.ts'
+import {
+  openHostEnvironment,
+  type RefreshableHostEnvironment,
+} from '../../build/host/host-environment.ts'
 import { imageEnvironments } from '../../build/inputs/image-root.ts'
-import { askFacts, type CustomFacts } from '../../build/probe/custom-facts.ts'
+import { collectCustomFacts, type CustomFacts } from '../../build/probe/custom-facts.ts'
 import { probeOffer, type OfferFacts } from '../../build/probe/machine-facts.ts'
 import { otherNodes } from '../../build/probe/other-nodes.ts'
-import { noWallsNotice } from '../../build/probe/no-walls.ts'
-import { offeredOf, type Declared, type Offered } from '../../build/probe/offered.ts'
-import type { Runnable } from '../../build/probe/systems.ts'
-import type { Ability } from '../../build/probe/known.ts'
+import { noSandboxNotice } from '../../build/probe/no-sandbox.ts'
+import {
+  offeredResourcesOf,
+  type DeclaredResources,
+  type OfferedResources,
+} from '../../build/probe/offered.ts'
+import type { RunnableSystem } from '../../build/probe/systems.ts'
+import type { Ability } from '../../build/probe/machine-property.ts'
 import type { VmOffer } from '../../build/probe/vm-offer.ts'
-import { diskSpaceNow } from '../../io/fs/disk-space.ts'
+import { diskSpaceSync } from '../../io/fs/disk-space.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { Environment } from '../../wire/jobs/environment.ts'
-import type { Fact } from '../../wire/machines/machine-fact.ts'
+import type { MachineFact } from '../../wire/machines/machine-fact.ts'
 import type { Resources } from '../../wire/work/work-messages.ts'
 import type { Config } from '../config/config.ts'
-import { shownFacts } from './machine-view.ts'
+import { describeMachine } from './machine-view.ts'
 import { findChanges } from './machine-changes.ts'
 
 const LOOK_MS = 10 * 60_000
@@ -41,13 +48,16 @@ export interface MachineDeps {
 }
 
 /** The results of the initial machine probe, which starts before the worker opens. */
-export interface FirstLook {
+export interface InitialProbe {
   readonly facts: Promise<OfferFacts>
-  readonly userland: Promise<OwnUserland>
+  readonly userland: Promise<RefreshableHostEnvironment>
 }
 
 /** Starts the initial probe, to overlap with the rest of startup. Its errors surface in `Machine.open`. */
-export function beginLook({ data, systems }: Config, executor: Promise<Executor>): FirstLook {
+export function startInitialProbe(
+  { data, systems }: Config,
+  executor: Promise<Executor>,
+): InitialProbe {
   const facts = probeOffer({ data, directory: data, systems })
   const sandbox = executor.then((opened) => opened.sandbox)
   const userland = openHostEnvironment({ directory: data, sandbox })
@@ -56,11 +66,10 @@ export function beginLook({ data, systems }: Config, executor: Promise<Executor>
 }
 
 export interface MachineOptions {
-  /** The data directory. */
   readonly data: string
   /** A probe already in progress. If absent, `Machine.open` starts one. */
-  readonly firstLook?: FirstLook | undefined
-  readonly declared: Declared
+  readonly firstLook?: InitialProbe | undefined
+  readonly declared: DeclaredResources
   /** Programs of the operator that print facts about the machine. */
   readonly factPaths: readonly string[]
   /** The operator has asked for virtual machines. */
@@ -84,15 +93,15 @@ export type ProbeOffer = (options: {
 export class Machine implements Disposable {
   readonly #deps: MachineDeps
   readonly #probe: ProbeOffer
-  readonly #userland: OwnUserland
+  readonly #userland: RefreshableHostEnvironment
   readonly #end = new AbortController()
   #options: MachineOptions
   #facts: OfferFacts
   #custom: CustomFacts
-  #offered: Offered
+  #offered: OfferedResources
   #vms: readonly VmOffer[] = []
   /** Cached facts, which are read for each message to the parent. */
-  #shown: readonly Fact[]
+  #shown: readonly MachineFact[]
   #diskBytes: number
   #nodesAtMs = -Infinity
   #programsAtMs: number
@@ -105,7 +114,12 @@ export class Machine implements Disposable {
   private constructor(
     deps: MachineDeps,
     options: MachineOptions,
-    found: { probe: ProbeOffer; userland: OwnUserland; facts: OfferFacts; custom: CustomFacts },
+    found: {
+      probe: ProbeOffer
+      userland: RefreshableHostEnvironment
+      facts: OfferFacts
+      custom: CustomFacts
+    },
   ) {
     this.#deps = deps
     this.#programsAtMs = deps.clock.nowMs()
@@ -129,7 +143,7 @@ export class Machine implements Disposable {
     const [userland, facts, custom] = await Promise.all([
       firstLook?.userland ?? openUserland({ directory: data, sandbox: deps.executor.sandbox }),
       firstLook?.facts ?? probe({ data, directory: data, systems: declared.systems }),
-      askFacts(deps.executor, {
+      collectCustomFacts(deps.executor, {
         paths: options.factPaths,
         directory: join(data, 'facts'),
         signal: new AbortController().signal,
@@ -147,7 +161,7 @@ export class Machine implements Disposable {
     this.#onChange = listener
   }
 
-  get offered(): Offered {
+  get offered(): OfferedResources {
     return this.#offered
   }
   /** The whole machine's resources, before the worker policy is applied. */
@@ -155,7 +169,7 @@ export class Machine implements Disposable {
     const { cpus, memoryBytes } = this.#offered
     return { cpus: cpus.value, memoryBytes: memoryBytes.value, diskBytes: this.#diskBytes }
   }
-  get systems(): readonly Runnable[] {
+  get systems(): readonly RunnableSystem[] {
     return this.#offered.systems
   }
   get environments(): readonly Environment[] {
@@ -166,7 +180,7 @@ export class Machine implements Disposable {
     return this.#facts.kvm.sandbox
   }
   /** Machine properties for `mesh nodes show`. */
-  get facts(): readonly Fact[] {
+  get facts(): readonly MachineFact[] {
     return this.#shown
   }
 
@@ -211,7 +225,7 @@ export class Machine implements Disposable {
   lookAtDisk(): void {
     const { data } = this.#options
     try {
-      this.#diskBytes = diskSpaceNow(data).freeBytes
+      this.#diskBytes = diskSpaceSync(data).freeBytes
     } catch (error) {
       const reason = messageOf(error)
       this.#deps.log.warn({ path: data, reason }, 'free disk space could not be read')
@@ -266,7 +280,7 @@ export class Machine implements Disposable {
     try {
       const [facts, custom] = await Promise.all([
         this.#probe({ data, directory: data, systems: declared.systems }),
-        askFacts(executor, { paths: factPaths, directory: join(data, 'facts'), signal }),
+        collectCustomFacts(executor, { paths: factPaths, directory: join(data, 'facts'), signal }),
         this.#userland.look(),
       ])
       this.#facts = facts
@@ -300,25 +314,25 @@ export class Machine implements Disposable {
     if (reason !== undefined) this.#deps.log.warn({ reason }, 'this machine runs no builds')
   }
 
-  #offer(): Offered {
+  #offer(): OfferedResources {
     const { sandbox, controls } = this.#deps.executor
     const facts = this.#facts
     const images = sandbox.imageProblem === undefined ? imageEnvironments(facts.systems) : []
-    return offeredOf({
+    return offeredResourcesOf({
       facts,
       declared: this.#options.declared,
       custom: this.#custom,
       environments: [...this.#userland.environments, ...images],
       isSecure: controls.isSecure,
-      noWalls: noWallsNotice(sandbox),
+      noWalls: noSandboxNotice(sandbox),
       vms: this.#vms,
     })
   }
 
-  #show(): Fact[] {
+  #show(): MachineFact[] {
     const [facts, offered, custom] = [this.#facts, this.#offered, this.#custom]
     const vms = this.#options.wantsVms === true ? this.#vms : undefined
-    return shownFacts({ facts, offered, custom, macs: networkCards(), vms })
+    return describeMachine({ facts, offered, custom, macs: networkCards(), vms })
   }
 
   #arm(): void {

@@ -5,9 +5,9 @@
 import { join } from 'node:path'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
-import { withLastResult } from '../../base/last-result.ts'
+import { memoizeLast } from '../../base/memoize-last.ts'
 import { formatSize, plural } from '../../base/units.ts'
-import type { GiveCredentials } from '../../build/attempt/credentials.ts'
+import type { CredentialProvider } from '../../build/attempt/credentials.ts'
 import {
   AttemptRecords,
   defaultKeepBytes,
@@ -15,36 +15,36 @@ import {
 } from '../../build/attempt/attempt-records.ts'
 import { acceptanceChecks } from '../../build/host/acceptance-checks.ts'
 import type { Executor } from '../../build/executor/executor.ts'
-import { CONTROLS } from '../../build/cgroups/group-places.ts'
+import { CGROUP_CONTROLS } from '../../build/cgroups/parent-cgroups.ts'
 import { hostCopier } from '../../build/inputs/host-copies.ts'
-import { openMaterialized, type MaterializedTrees } from '../../build/inputs/materialized.ts'
+import { openMaterializedTrees, type MaterializedTrees } from '../../build/inputs/materialized.ts'
 import { measureSpeed } from '../../build/host/measure-speed.ts'
 import { Shells, type ShellDeps } from '../../build/shells.ts'
 import type { SendReport } from '../../build/slots/slot-reporter.ts'
 import { Worker } from '../../build/worker.ts'
 import type { FileWorkers } from '../../files/threads/file-workers.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
-import { answered } from '../../wire/work/api-answer.ts'
+import { parseApiResponse } from '../../wire/work/api-response.ts'
 import { encodeObject, parseWith } from '../../wire/codec/cbor.ts'
 import { toolOf, type Environment, type Userland } from '../../wire/jobs/environment.ts'
-import { SlotJobs, SlotsReported, type SlotJob } from '../../wire/work/slot-leases.ts'
-import type { Fact } from '../../wire/machines/machine-fact.ts'
+import { SlotJobs, SlotReportResponse, type SlotJob } from '../../wire/work/slot-leases.ts'
+import type { MachineFact } from '../../wire/machines/machine-fact.ts'
 import type { Signer } from '../../wire/core/signature.ts'
-import type { ApiAnswer, DesiredMessage, SyncMessage } from '../../wire/work/work-messages.ts'
+import type { ApiResponse, DesiredMessage, SyncMessage } from '../../wire/work/work-messages.ts'
 import type { Blobs } from '../blobs/blobs.ts'
-import { untilRoom } from '../blobs/until-room.ts'
+import { waitForStoreSpace } from '../blobs/wait-for-space.ts'
 import type { Config } from '../config/config.ts'
 import { DeclaredImages } from './declared-images.ts'
 import { HashedTools } from './hashed-tools.ts'
-import { TakerPool, type LocalTakers } from './local-takers.ts'
-import { Machine, machineOptions, type FirstLook } from './machine.ts'
-import { PolicyKeeper } from './policy-keeper.ts'
+import { LocalBuildCpuPool, type LocalBuildCpus } from './local-build-cpus.ts'
+import { Machine, machineOptions, type InitialProbe } from './machine.ts'
+import { PolicyController } from './policy-controller.ts'
 import { openSensors } from './sensors/sensors.ts'
 import { Slots } from './slots.ts'
 import { VirtualMachines } from './virtual-machines.ts'
 import { HostFiles } from './host-files.ts'
 import { startFileWatcher } from '../../build/running/file-watcher.ts'
-import { outerIds } from '../../build/sandbox/sandbox-layout.ts'
+import { buildUserIds } from '../../build/sandbox/sandbox-layout.ts'
 
 export interface NodeWorkerDeps {
   readonly clock: Clock
@@ -53,11 +53,11 @@ export interface NodeWorkerDeps {
   readonly blobs: Blobs
   readonly workers: FileWorkers
   readonly executor: Executor
-  readonly firstLook: FirstLook
+  readonly firstLook: InitialProbe
   readonly signer: Signer
-  readonly credentials: GiveCredentials
+  readonly credentials: CredentialProvider
   /** Sends an API request to the coordinator as this node. Never throws. */
-  readonly order: (path: string, body: string) => Promise<ApiAnswer>
+  readonly order: (path: string, body: string) => Promise<ApiResponse>
   /** Called when an attempt has ended and its log is kept. */
   readonly onRecord: (record: AttemptRecord) => void
 }
@@ -83,11 +83,11 @@ export async function openNodeWorker(
     ),
   )
   const trees = stack.use(
-    await openMaterialized(
+    await openMaterializedTrees(
       { clock, store, log, workers },
       {
         directory: join(config.data, 'trees'),
-        writableBy: executor.sandbox.imageProblem === undefined ? outerIds() : undefined,
+        writableBy: executor.sandbox.imageProblem === undefined ? buildUserIds() : undefined,
       },
     ),
   )
@@ -121,10 +121,10 @@ export class NodeWorker implements AsyncDisposable {
   readonly #vms: VirtualMachines
   readonly #tools: HashedTools
   readonly #hostFiles: HostFiles
-  readonly #takers: TakerPool
-  readonly #policy: PolicyKeeper
+  readonly #takers: LocalBuildCpuPool
+  readonly #policy: PolicyController
   readonly #slots: Slots
-  readonly #environmentsOf = withLastResult(withToolsAndImages)
+  readonly #environmentsOf = memoizeLast(withToolsAndImages)
   /** Single-CPU speed relative to the reference machine; undefined until measured. */
   #speed: number | undefined
   #isDraining = false
@@ -188,7 +188,7 @@ export class NodeWorker implements AsyncDisposable {
         signer,
         credentials,
         space: () => store.space(),
-        untilRoom: (sizeBytes, signal) => untilRoom({ clock, store }, sizeBytes, signal),
+        untilRoom: (sizeBytes, signal) => waitForStoreSpace({ clock, store }, sizeBytes, signal),
         speed: () => this.#speed ?? 1,
         hostFilesSince: (wallMs) => this.#hostFiles.digestSince(wallMs),
         hasUserland: (userland) => this.environments.some((own) => includes(own, userland)),
@@ -209,9 +209,9 @@ export class NodeWorker implements AsyncDisposable {
       { trees, executor, machine, vms, workers, obtain, hold },
       { data: config.data, directory },
     )
-    const takers = new TakerPool(machine.capacity.cpus)
+    const takers = new LocalBuildCpuPool(machine.capacity.cpus)
     this.#takers = takers
-    this.#policy = new PolicyKeeper(
+    this.#policy = new PolicyController(
       {
         clock,
         log: log.child({ component: 'policy' }),
@@ -269,14 +269,13 @@ export class NodeWorker implements AsyncDisposable {
   get environments(): Environment[] {
     return this.#environmentsOf(this.#machine.environments, this.#tools.digests, this.images.ready)
   }
-  get facts(): readonly Fact[] {
+  get facts(): readonly MachineFact[] {
     return this.#machine.facts
   }
   /** The reason why this machine cannot run builds, if any. */
   get obstacle(): string | undefined {
     return this.#machine.offered.obstacle
   }
-  /** Problems with the machine or its settings. */
   get problems(): readonly string[] {
     const notices = [...this.#machine.offered.notices, ...this.#hostFiles.problems]
     return this.obstacle === undefined ? notices : [this.obstacle, ...notices]
@@ -288,7 +287,7 @@ export class NodeWorker implements AsyncDisposable {
   get isDraining(): boolean {
     return this.#isDraining
   }
-  get takers(): LocalTakers {
+  get takers(): LocalBuildCpus {
     return this.#takers
   }
 
@@ -395,7 +394,7 @@ export class NodeWorker implements AsyncDisposable {
       sandbox.method === 'none'
         ? 'no sandbox: only non-hermetic builds'
         : `hermetic builds with ${sandbox.method}`
-    const missing = CONTROLS.filter((control) => controls.of[control] === undefined)
+    const missing = CGROUP_CONTROLS.filter((control) => controls.of[control] === undefined)
     const uncontrolled =
       missing.length === 0 ? '' : `; no control of ${missing.join(', ')} by cgroups`
     return `${plural(cpus, 'cpu')}, ${formatSize(memoryBytes)} memory, ${formatSize(diskBytes)} disk; ${kinds.join(', ')}; ${walls}${uncontrolled}`
@@ -421,7 +420,7 @@ async function reportJobs(
     jobs: Buffer.from(encodeObject(SlotJobs, jobs)).toString('base64'),
   }
   const answer = await order('/api/slot-reports', JSON.stringify(report))
-  return parseWith(SlotsReported, answered(answer), 'answer to a report')
+  return parseWith(SlotReportResponse, parseApiResponse(answer), 'answer to a report')
 }
 
 /** Adds the requested tool digests and the ready images to the environments. */

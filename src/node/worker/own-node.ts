@@ -6,9 +6,9 @@ import type { Logger } from 'pino'
 import { deadline, sleep, type Clock } from '../../base/clock.ts'
 import { OncePerTurn } from '../../io/async/once-per-turn.ts'
 import type { DesiredMessage, Lease, SyncMessage } from '../../wire/work/work-messages.ts'
-import { FactsTeller } from './facts-teller.ts'
+import { MachineFactsSender } from './machine-facts-sender.ts'
 import type { NodeWorker } from './node-worker.ts'
-import type { StoreRoom } from './store-room.ts'
+import type { StoreSpaceMonitor } from './store-space-monitor.ts'
 
 /** How long a graceful stop waits for the scheduler to acknowledge outcomes. */
 const HAND_IN_MS = 3_000
@@ -25,12 +25,12 @@ export interface OwnNodeDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly worker: NodeWorker | undefined
-  readonly room: StoreRoom
+  readonly room: StoreSpaceMonitor
 }
 
 export class OwnNode {
   readonly #deps: OwnNodeDeps
-  readonly #facts = new FactsTeller()
+  readonly #facts = new MachineFactsSender()
   /** Sends at most one sync per event loop turn; undefined until `connect` is called. */
   #telling: OncePerTurn | undefined
   #seq = 0

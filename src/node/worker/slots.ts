@@ -7,12 +7,12 @@
 import type { Worker } from '../../build/worker.ts'
 import type { PolicyWire } from '../../wire/machines/policy.ts'
 import type { Resources } from '../../wire/work/work-messages.ts'
-import type { TakerPool } from './local-takers.ts'
-import type { PolicyKeeper } from './policy-keeper.ts'
+import type { LocalBuildCpuPool } from './local-build-cpus.ts'
+import type { PolicyController } from './policy-controller.ts'
 
 export interface SlotsDeps {
-  readonly keeper: Pick<PolicyKeeper, 'decision' | 'note'>
-  readonly takers: TakerPool
+  readonly keeper: Pick<PolicyController, 'decision' | 'note'>
+  readonly takers: LocalBuildCpuPool
   /** Returns the whole machine's resources. */
   readonly capacity: () => Resources
   readonly worker: Pick<Worker, 'setSlots' | 'buildCount'>

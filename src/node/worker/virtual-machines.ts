@@ -8,7 +8,7 @@ import { MeshError, messageOf } from '../../base/errors.ts'
 import type { Build, BuildSpec, Executor, Isolator } from '../../build/executor/executor.ts'
 import { RefusedBuild } from '../../build/executor/refused-build.ts'
 import { vmText, type VmOffer } from '../../build/probe/vm-offer.ts'
-import { findVmParts } from '../../build/probe/vm-parts.ts'
+import { findVmPrerequisites } from '../../build/probe/vm-prerequisites.ts'
 import type { Launcher } from '../../build/vm/guest-build.ts'
 import { VmExecutor } from '../../build/vm/vm-executor.ts'
 import type { Config } from '../config/config.ts'
@@ -95,7 +95,7 @@ export class VirtualMachines implements Isolator, AsyncDisposable {
     const { clock, log, executor, machine } = this.#deps
     const { data, vm } = this.#config
     this.#executor ??= await VmExecutor.open({ executor, capacity: () => machine.capacity }, data)
-    for (const parts of await findVmParts(vm.kernelRoots)) {
+    for (const parts of await findVmPrerequisites(vm.kernelRoots)) {
       const { system } = parts.guest
       const before = this.#tried.get(system)
       const stamp = `${parts.stamp} ${machine.kvm.ok}`

@@ -4,15 +4,15 @@
  */
 import { listSome } from '../../base/units.ts'
 import type { Ledger } from '../state/ledger.ts'
-import type { Profiles } from '../nodes/profiles.ts'
-import { describeMisfit, mayEverStart } from '../match/match.ts'
+import type { NodeProfiles } from '../nodes/profiles.ts'
+import { describeNodeMismatch, mayEverStart } from '../match/match.ts'
 import type { WaitReason } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { Requirement } from '../state/requirement.ts'
 import type { WaitClass } from '../../wire/api/api.ts'
 
 /** What the closest node lacks, for a class that no node can ever run. */
-type Misfit = ReturnType<typeof describeMisfit>
+type Misfit = ReturnType<typeof describeNodeMismatch>
 
 export interface ClassView {
   /** Nodes that match now, or may match once they are online, free or probed. */
@@ -39,7 +39,7 @@ const CLASSES_MAX = 4_096
 
 export class ClassViews {
   readonly #ledger: Ledger
-  readonly #profiles: Profiles
+  readonly #profiles: NodeProfiles
   /** The nodes that could ever satisfy each requirement, by requirement key. */
   readonly #possible = new Map<string, Pick<ClassView, 'possible' | 'misfit'>>()
   #version = -1
@@ -48,7 +48,7 @@ export class ClassViews {
   /** Number of classes evaluated so far. Tests use it to measure cost. */
   judgedCount = 0
 
-  constructor(ledger: Ledger, profiles: Profiles) {
+  constructor(ledger: Ledger, profiles: NodeProfiles) {
     this.#ledger = ledger
     this.#profiles = profiles
   }
@@ -68,10 +68,10 @@ export class ClassViews {
     for (const node of this.#ledger.nodes.values()) {
       if (!isWorker(node)) continue
       workerCount += 1
-      if (isPresent(node)) cpuCount += node.capacity.cpus
+      if (isNodeReady(node)) cpuCount += node.capacity.cpus
       else awayCount += 1
     }
-    const present = possible.filter(isPresent)
+    const present = possible.filter(isNodeReady)
     const counted = { possible, present, awayCount, workerCount }
     const view: ClassView = {
       ...counted,
@@ -105,7 +105,7 @@ export class ClassViews {
       if (mayEverStart(requirement, node)) possible.push(node)
     }
     const misfit =
-      possible.length === 0 ? describeMisfit(requirement, [...nodes.values()]) : undefined
+      possible.length === 0 ? describeNodeMismatch(requirement, [...nodes.values()]) : undefined
     const judged = { possible, misfit }
     this.#possible.set(requirement.key, judged)
     return judged
@@ -116,7 +116,7 @@ export class ClassViews {
 export const isWorker = (node: NodeEntry): boolean =>
   node.environments.length > 0 || node.record.roles.includes('worker')
 
-export const isPresent = (node: NodeEntry): boolean => node.connected && node.state === 'ready'
+export const isNodeReady = (node: NodeEntry): boolean => node.connected && node.state === 'ready'
 
 /** Formats a summary such as `1/35 building, 3/4 offline could build this`. */
 function briefOf({

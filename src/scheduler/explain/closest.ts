@@ -1,9 +1,9 @@
 /** Selects the requirements that `mesh why` shows, and finds the node closest to matching. */
-import type { Verdict, WhyGroup, WhyNode } from '../../wire/api/api.ts'
-import { lackOf } from './groups.ts'
+import type { RequirementVerdict, WhyGroup, WhyNode } from '../../wire/api/api.ts'
+import { mismatchScoreOf } from './groups.ts'
 
 /** Whether the verdict is for an implicit requirement that the node meets. Such rows are hidden. */
-function isUsual({ requirement, want, ok, permanent }: Verdict): boolean {
+function isUsual({ requirement, want, ok, permanent }: RequirementVerdict): boolean {
   if (requirement.startsWith('tool ')) return ok
   switch (requirement) {
     case 'isolation':
@@ -22,7 +22,7 @@ function isUsual({ requirement, want, ok, permanent }: Verdict): boolean {
 
 /** Returns the names of the requirements to show as rows, with `state` last. */
 export function shownRequirements(
-  groups: readonly { readonly verdicts: readonly Verdict[] }[],
+  groups: readonly { readonly verdicts: readonly RequirementVerdict[] }[],
 ): string[] {
   const shown = new Set<string>()
   for (const { verdicts } of groups)
@@ -35,11 +35,14 @@ export function shownRequirements(
  * Describes the closest node, e.g. `arm-1 fails 1 of 4 (memory 32 GiB asked, 16 GiB total)…`. Returns undefined if some
  * node has no permanent mismatch.
  */
-export function closestText(
+export function describeClosestNode(
   nodes: readonly WhyNode[],
   groups: readonly WhyGroup[],
 ): string | undefined {
-  const rows: readonly { readonly title: string; readonly verdicts: readonly Verdict[] }[] =
+  const rows: readonly {
+    readonly title: string
+    readonly verdicts: readonly RequirementVerdict[]
+  }[] =
     nodes.length > 0 && nodes.length >= countOf(groups)
       ? nodes.map((node) => ({ title: node.node, verdicts: node.verdicts }))
       : groups.map((group) => ({
@@ -48,7 +51,8 @@ export function closestText(
         }))
   let closest: (typeof rows)[number] | undefined
   for (const row of rows)
-    if (closest === undefined || lackOf(row.verdicts) < lackOf(closest.verdicts)) closest = row
+    if (closest === undefined || mismatchScoreOf(row.verdicts) < mismatchScoreOf(closest.verdicts))
+      closest = row
   if (closest === undefined) return undefined
   const failing = closest.verdicts.filter(({ ok, permanent }) => !ok && permanent)
   if (failing.length === 0) return undefined
@@ -61,7 +65,7 @@ const countOf = (groups: readonly WhyGroup[]): number =>
   groups.reduce((sum, { count }) => sum + count, 0)
 
 /** Formats a permanent mismatch, e.g. `memory 32 GiB asked, 16 GiB total`. */
-function lackText(verdict: Verdict): string {
+function lackText(verdict: RequirementVerdict): string {
   const { requirement, want, have } = verdict
   const asked = want.replace(/^>= /, '')
   switch (requirement) {

@@ -26,7 +26,7 @@ export interface EtaJob {
   readonly share: number
 }
 
-export interface EtaQuestion {
+export interface EtaQuery {
   readonly need: Room
   readonly nodes: readonly EtaNode[]
   readonly ahead: readonly EtaJob[]
@@ -38,7 +38,7 @@ const PLACED_MAX = 10_000
 const KNOWN_RATIO_MIN = 0.5
 
 /** Returns the expected wait in milliseconds, or undefined if unknown. O((slots + jobs ahead) log slots). */
-export function expectedStart({ need, nodes, ahead }: EtaQuestion): number | undefined {
+export function expectedStart({ need, nodes, ahead }: EtaQuery): number | undefined {
   const durations = [
     ...ahead.map(({ durationMs }) => durationMs),
     ...nodes.flatMap(({ running }) => running.map(({ endsInMs }) => endsInMs)),

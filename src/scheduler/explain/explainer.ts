@@ -8,19 +8,19 @@ import { plural } from '../../base/units.ts'
 import {
   WHY_NODES_MAX,
   type JobState,
-  type Why,
+  type WhyResponse,
   type WhyNode,
   type WhyPart,
 } from '../../wire/api/api.ts'
 import type { Ledger } from '../state/ledger.ts'
-import type { Reasons } from './reason.ts'
-import { isPresent, isWorker, type ClassViews, type ClassView } from './class-view.ts'
+import type { WaitReasons } from './reason.ts'
+import { isNodeReady, isWorker, type ClassViews, type ClassView } from './class-view.ts'
 import type { Queues } from '../queue/queue.ts'
-import type { Order } from './order.ts'
-import type { Ends } from '../nodes/ends.ts'
-import type { Waiting } from '../plan/waiting.ts'
-import type { Copies } from '../plan/copies.ts'
-import { slotsOfSteps } from '../state/cpu-range.ts'
+import type { QueueOrder } from './order.ts'
+import type { EndTimeEstimator } from '../nodes/end-time-estimator.ts'
+import type { WaitingJobs } from '../plan/waiting.ts'
+import type { OutputReplication } from '../plan/copies.ts'
+import { cpuOverrideOfSteps } from '../state/cpu-range.ts'
 import type { Moment } from '../state/events.ts'
 import {
   isLive,
@@ -32,25 +32,25 @@ import {
   type WaitReason,
 } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
-import { groupsOf, lackOf } from './groups.ts'
-import { completeWhy, mergeWhy, type Completion } from './merge.ts'
+import { groupsOf, mismatchScoreOf } from './groups.ts'
+import { completeWhy, mergeWhy, type WhyContext } from './merge.ts'
 import { rowOf } from './rows.ts'
 import { pauseReasonOf } from './pause.ts'
-import { pressuresOf, type Pressure } from './pressures.ts'
-import { startOf, type Start } from './start.ts'
-import { about } from './words.ts'
+import { pressuresOf, type QueuePressure } from './pressures.ts'
+import { estimateStart, type StartEstimate } from './start.ts'
+import { formatRoughDuration } from './duration-text.ts'
 import type { Requirement } from '../state/requirement.ts'
 import type { Sessions } from '../work/sessions.ts'
 
 interface Parts {
   readonly sessions: Sessions
-  readonly reasons: Reasons
+  readonly reasons: WaitReasons
   readonly views: ClassViews
   readonly queues: Queues
-  readonly order: Order
-  readonly ends: Ends
-  readonly waiting: Waiting
-  readonly copies: Copies
+  readonly order: QueueOrder
+  readonly ends: EndTimeEstimator
+  readonly waiting: WaitingJobs
+  readonly copies: OutputReplication
 }
 
 export class Explainer {
@@ -114,7 +114,7 @@ export class Explainer {
   }
 
   /** Returns the backlog of each job class that waits for capacity. */
-  pressures(nowMs: number): Pressure[] {
+  pressures(nowMs: number): QueuePressure[] {
     return pressuresOf(this.#ledger, this.#parts, nowMs)
   }
 
@@ -124,7 +124,7 @@ export class Explainer {
   }
 
   /** Explains the step's state from local data only. `onlyNode` is a node name or a peer id prefix. */
-  why(step: Step, state: JobState, moment: Moment, onlyNode?: string): Why {
+  why(step: Step, state: JobState, moment: Moment, onlyNode?: string): WhyResponse {
     const { nowMs, wallMs } = moment
     const reason = this.reasonOf(step, nowMs)
     const requirement = this.requirementOf(step)
@@ -138,7 +138,7 @@ export class Explainer {
     const waitedMs = waitedOf(step, moment)
     const start =
       isQueued && mayStartByItself(reason)
-        ? startOf(
+        ? estimateStart(
             { ledger: this.#ledger, ends: this.#parts.ends, order: this.#parts.order },
             {
               job,
@@ -180,14 +180,14 @@ export class Explainer {
 
   /** Merges the relays' responses into a result of `why`. `unknown` lists the relays that did not respond. */
   merge(
-    why: Why,
+    why: WhyResponse,
     step: Step,
     answers: {
       readonly parts: readonly WhyPart[]
       readonly unknown: readonly string[]
       readonly onlyNode?: string | undefined
     },
-  ): Why {
+  ): WhyResponse {
     const unknown = new Set(answers.unknown)
     // An offline relay cannot be queried.
     for (const { connected, record } of this.speakers()) if (!connected) unknown.add(record.name)
@@ -199,12 +199,12 @@ export class Explainer {
     return this.#parts.views.of(requirement)
   }
 
-  #completion(step: Step, onlyNode: string | undefined): Completion {
+  #completion(step: Step, onlyNode: string | undefined): WhyContext {
     const { possible } = this.#parts.views.of(this.requirementOf(step))
     return {
       step,
       away: possible
-        .filter((node) => !isPresent(node))
+        .filter((node) => !isNodeReady(node))
         .map(({ record, state, note }) => ({ name: record.name, state, note })),
       onlyNode,
     }
@@ -214,14 +214,14 @@ export class Explainer {
     return [...this.#ledger.nodes.values()].filter(isWorker)
   }
 
-  #summaryOf(step: Step, reason: WaitReason | undefined, start: Start | undefined): string {
+  #summaryOf(step: Step, reason: WaitReason | undefined, start: StartEstimate | undefined): string {
     const { name } = step.derivation
     if (reason === undefined) return this.#calmSummary(step)
     if (start === undefined)
       return `${name} waits: ${reason.text}${this.#isHopelessLater(step, reason) ? '; after that no node matches its requirements' : ''}`
     return start.inMs === undefined
       ? `${name} waits: ${reason.text}, expected start unknown (too few durations were measured)`
-      : `${name} waits: ${reason.text}, expected start in about ${about(start.inMs)} (from ${start.sampleCount} durations${start.isByOthers ? ', also of other jobs' : ''})`
+      : `${name} waits: ${reason.text}, expected start in about ${formatRoughDuration(start.inMs)} (from ${start.sampleCount} durations${start.isByOthers ? ', also of other jobs' : ''})`
   }
 
   /** Whether a blocked or held step will have no matching node once it is released. */
@@ -287,7 +287,7 @@ function failedBelow(skipped: Step): string {
 
 /** Describes the attempt's CPU count if a user has overridden it. */
 function slotsText({ job }: Step, { allotted }: Attempt): string {
-  const slots = job === undefined ? undefined : slotsOfSteps(job.waiters)
+  const slots = job === undefined ? undefined : cpuOverrideOfSteps(job.waiters)
   if (slots === undefined) return ''
   return `, with ${allotted} of the ${plural(slots.cpus, 'CPU')} that ${slots.by} wants it to have`
 }
@@ -308,4 +308,4 @@ const isNamed = ({ node, peerId = '' }: WhyNode, text: string): boolean =>
   node === text || (text.length >= 12 && peerId.startsWith(text))
 
 const closestFirst = (rows: readonly WhyNode[]): WhyNode[] =>
-  rows.toSorted((a, b) => lackOf(a.verdicts) - lackOf(b.verdicts))
+  rows.toSorted((a, b) => mismatchScoreOf(a.verdicts) - mismatchScoreOf(b.verdicts))

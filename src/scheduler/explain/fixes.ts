@@ -1,6 +1,6 @@
 /** Suggests fixes for a waiting job, each with a graph file location or a command. */
 import { formatSize, listSome } from '../../base/units.ts'
-import type { Verdict, WaitClass, WhyGroup } from '../../wire/api/api.ts'
+import type { RequirementVerdict, WaitClass, WhyGroup } from '../../wire/api/api.ts'
 import { ONLY_IMAGES, ONLY_VM } from '../match/match.ts'
 import type { Step } from '../state/model.ts'
 
@@ -17,7 +17,6 @@ export interface FixContext {
   readonly groups: readonly WhyGroup[]
   /** Matching nodes that are unavailable, with the reason. */
   readonly away: readonly { readonly name: string; readonly state: string; readonly note: string }[]
-  /** Whether other jobs are ahead in the queue. */
   readonly hasOthersAhead: boolean
 }
 
@@ -127,7 +126,7 @@ function unsatisfiableFixes({ step, groups }: FixContext): Fix[] {
 }
 
 /** Suggests a fix for one failed requirement. `most` is the largest amount that a candidate node has. */
-function relaxed(step: Step, verdict: Verdict, most: number): Fix | undefined {
+function relaxed(step: Step, verdict: RequirementVerdict, most: number): Fix | undefined {
   const { requirement } = verdict
   switch (requirement) {
     case 'memory':
@@ -236,6 +235,5 @@ function inputFixes(step: Step): Fix[] {
     : [{ text: `see what ${open.derivation.name} waits for`, how: `mesh why ${open.id}` }]
 }
 
-/** Formats the fix as one line. */
 export const fixText = ({ text, how }: Fix): string =>
   how === '' ? text : `${text.replace(/:$/, '')}: ${how}`

@@ -3,7 +3,12 @@
  * permanent failure) for every requirement.
  */
 import { formatSize } from '../../base/units.ts'
-import { WHY_GROUPS_MAX, type Verdict, type WhyGroup, type WhyNode } from '../../wire/api/api.ts'
+import {
+  WHY_GROUPS_MAX,
+  type RequirementVerdict,
+  type WhyGroup,
+  type WhyNode,
+} from '../../wire/api/api.ts'
 
 /** Maximum number of node names listed per group. */
 const NAMES_MAX = 5
@@ -18,7 +23,9 @@ export function groupsOf(nodes: readonly WhyNode[]): WhyGroup[] {
     else kind.push(node)
   }
   const sorted = [...kinds.values()].toSorted(
-    (a, b) => lackOf(a[0]?.verdicts ?? []) - lackOf(b[0]?.verdicts ?? []) || b.length - a.length,
+    (a, b) =>
+      mismatchScoreOf(a[0]?.verdicts ?? []) - mismatchScoreOf(b[0]?.verdicts ?? []) ||
+      b.length - a.length,
   )
   const shown = sorted.slice(0, WHY_GROUPS_MAX - 1)
   const rest = sorted.slice(WHY_GROUPS_MAX - 1).flat()
@@ -33,7 +40,7 @@ export function groupsOf(nodes: readonly WhyNode[]): WhyGroup[] {
 }
 
 /** Scores how far a node is from matching. A permanent failure outweighs all temporary ones. */
-export function lackOf(verdicts: readonly Verdict[]): number {
+export function mismatchScoreOf(verdicts: readonly RequirementVerdict[]): number {
   let lack = 0
   for (const { ok, permanent } of verdicts) if (!ok) lack += permanent ? 1_000 : 1
   return lack
@@ -58,13 +65,15 @@ export function mergeGroups(groups: readonly WhyGroup[]): WhyGroup[] {
     )
   }
   return [...kinds.values()]
-    .toSorted((a, b) => lackOf(a.verdicts) - lackOf(b.verdicts) || b.count - a.count)
+    .toSorted(
+      (a, b) => mismatchScoreOf(a.verdicts) - mismatchScoreOf(b.verdicts) || b.count - a.count,
+    )
     .slice(0, WHY_GROUPS_MAX)
 }
 
 interface Judged {
   readonly cpus?: WhyNode['cpus']
-  readonly verdicts: readonly Verdict[]
+  readonly verdicts: readonly RequirementVerdict[]
 }
 
 const kindOf = ({ verdicts }: Judged): string =>
@@ -102,7 +111,11 @@ function mergeAll(kind: readonly Judged[]): Required<Pick<WhyGroup, 'cpus' | 've
   return { cpus, verdicts }
 }
 
-function mergedBrief(verdict: Verdict, briefs: readonly string[], total: number): string {
+function mergedBrief(
+  verdict: RequirementVerdict,
+  briefs: readonly string[],
+  total: number,
+): string {
   switch (verdict.requirement) {
     case 'state':
       return briefs[0]?.split(' ')[0] ?? ''

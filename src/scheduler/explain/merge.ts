@@ -2,28 +2,28 @@
 import { listSome } from '../../base/units.ts'
 import {
   WHY_NODES_MAX,
-  type Verdict,
-  type Why,
+  type RequirementVerdict,
+  type WhyResponse,
   type WhyGroup,
   type WhyNode,
   type WhyPart,
 } from '../../wire/api/api.ts'
-import { closestText, shownRequirements } from './closest.ts'
+import { describeClosestNode, shownRequirements } from './closest.ts'
 import { fixesOf, fixText, type FixContext } from './fixes.ts'
-import { groupsOf, lackOf, mergeGroups } from './groups.ts'
+import { groupsOf, mismatchScoreOf, mergeGroups } from './groups.ts'
 
 /** The context that `completeWhy` needs in addition to the node rows. */
-export interface Completion extends Pick<FixContext, 'step' | 'away'> {
+export interface WhyContext extends Pick<FixContext, 'step' | 'away'> {
   readonly onlyNode: string | undefined
 }
 
 /** Adds the relays' `parts` to `why`. A relay's own row comes from its part and must not be in `why`. */
 export function mergeWhy(
-  why: Why,
+  why: WhyResponse,
   parts: readonly WhyPart[],
   unknown: readonly string[],
-  completion: Completion,
-): Why {
+  completion: WhyContext,
+): WhyResponse {
   const { onlyNode } = completion
   const below = parts.flatMap((part) =>
     part.nodes
@@ -48,10 +48,10 @@ export function mergeWhy(
 
 /** Revises the wait reason using the relays' responses, since a matching node may exist in a subtree. */
 function judgedAnew(
-  why: Why,
+  why: WhyResponse,
   parts: readonly WhyPart[],
   unknown: readonly string[],
-): Partial<Pick<Why, 'class' | 'summary'>> {
+): Partial<Pick<WhyResponse, 'class' | 'summary'>> {
   const canAny = [...(why.groups ?? []), ...parts.flatMap(({ groups }) => groups)].some(
     ({ verdicts }) => mayMatch(verdicts),
   )
@@ -77,14 +77,14 @@ function judgedAnew(
   }
 }
 
-const mayMatch = (verdicts: readonly Verdict[]): boolean =>
+const mayMatch = (verdicts: readonly RequirementVerdict[]): boolean =>
   verdicts.every(({ ok, permanent }) => ok || !permanent)
 
 const isThere = ({ verdicts }: WhyGroup): boolean =>
   mayMatch(verdicts) && verdicts.some(({ requirement, ok }) => requirement === 'state' && ok)
 
 /** Merges a relay's own response with those of its child relays. */
-export function mergeParts(
+export function mergeWhyParts(
   own: WhyPart,
   below: readonly WhyPart[],
   unknown: readonly string[],
@@ -97,7 +97,7 @@ export function mergeParts(
         part.nodes.map((node): WhyNode => ({ ...node, by: node.by ?? part.by })),
       ),
     ]
-      .toSorted((a, b) => lackOf(a.verdicts) - lackOf(b.verdicts))
+      .toSorted((a, b) => mismatchScoreOf(a.verdicts) - mismatchScoreOf(b.verdicts))
       .slice(0, WHY_NODES_MAX),
     groups: mergeGroups([...own.groups, ...below.flatMap((part) => part.groups)]),
     count: own.count + sumOf(below),
@@ -109,14 +109,14 @@ const sumOf = (parts: readonly WhyPart[]): number =>
   parts.reduce((sum, { count }) => sum + count, 0)
 
 /** Fills in the fields derived from the node rows: requirements to show, closest node and suggested fixes. */
-export function completeWhy(why: Why, { step, away }: Completion): Why {
+export function completeWhy(why: WhyResponse, { step, away }: WhyContext): WhyResponse {
   const groups = why.groups ?? groupsOf(why.nodes)
   const canCross = step.derivation.hosts.length === 0
   const context = { step, groups, away, hasOthersAhead: (why.position?.n ?? 1) > 1 }
   const advice = fixesOf({ ...context, class: why.class })
   if (why.class === 'inputs' && isHopeless(why, groups))
     advice.push(...fixesOf({ ...context, class: 'unsatisfiable' }))
-  const closest = isHopeless(why, groups) ? closestText(why.nodes, groups) : undefined
+  const closest = isHopeless(why, groups) ? describeClosestNode(why.nodes, groups) : undefined
   const systems = new Set(
     canCross && closest !== undefined
       ? groups.flatMap(({ verdicts }) => verdicts.flatMap(({ cross }) => cross ?? []))
@@ -125,7 +125,7 @@ export function completeWhy(why: Why, { step, away }: Completion): Why {
   return {
     ...why,
     nodes: why.nodes
-      .toSorted((a, b) => lackOf(a.verdicts) - lackOf(b.verdicts))
+      .toSorted((a, b) => mismatchScoreOf(a.verdicts) - mismatchScoreOf(b.verdicts))
       .slice(0, WHY_NODES_MAX),
     groups,
     rows: shownRequirements(groups),
@@ -139,7 +139,7 @@ export function completeWhy(why: Why, { step, away }: Completion): Why {
 }
 
 /** Whether no node could run the step, even once it is unblocked. */
-function isHopeless({ class: reason, unknown }: Why, groups: readonly WhyGroup[]): boolean {
+function isHopeless({ class: reason, unknown }: WhyResponse, groups: readonly WhyGroup[]): boolean {
   if (reason === 'unsatisfiable' || reason === 'rebind') return true
   if (reason !== 'inputs' && reason !== 'held') return false
   const isKnown = unknown.length === 0 && groups.length > 0

@@ -1,24 +1,24 @@
 /** Computes queue positions, and explains why placement deliberately delays a job. */
 import { plural } from '../../base/units.ts'
-import { compareItems, type Aside, type Item, type JobClass } from '../queue/classes.ts'
+import { compareItems, type Deferral, type QueueItem, type JobClass } from '../queue/classes.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Queues } from '../queue/queue.ts'
 import type { Reservations } from '../plan/reservations.ts'
-import type { Allotments } from '../plan/allotments.ts'
-import type { Scores } from '../queue/scores.ts'
+import type { CpuAllotments } from '../plan/allotments.ts'
+import type { FairShareScoreCache } from '../queue/scores.ts'
 import type { ClassViews } from './class-view.ts'
-import type { Shares } from '../queue/shares.ts'
+import type { FairShares } from '../queue/shares.ts'
 import { canStart } from '../match/match.ts'
 import type { Job, Step, WaitReason } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import { compareRank } from '../queue/rank.ts'
-import { about } from './words.ts'
+import { formatRoughDuration } from './duration-text.ts'
 
 /**
  * A job's position among jobs with the same requirement. These span several classes if some jobs avoid a node on which
  * they failed.
  */
-export interface Place {
+export interface QueuePosition {
   readonly n: number
   readonly of: number
   readonly isFirstOfClass: boolean
@@ -33,7 +33,7 @@ interface Alike {
 }
 
 interface Sorted {
-  readonly places: ReadonlyMap<Item, Place>
+  readonly places: ReadonlyMap<QueueItem, QueuePosition>
   readonly turn: number
   readonly atMs: number
 }
@@ -45,13 +45,13 @@ const PLACES_OLD_MS = 1_000
 interface Parts {
   readonly queues: Queues
   readonly reservations: Reservations
-  readonly allotments: Allotments
-  readonly scores: Scores
+  readonly allotments: CpuAllotments
+  readonly scores: FairShareScoreCache
   readonly views: ClassViews
-  readonly shares: Shares
+  readonly shares: FairShares
 }
 
-export class Order {
+export class QueueOrder {
   readonly #ledger: Ledger
   readonly #parts: Parts
   /** Cached queue positions for each class. */
@@ -67,7 +67,7 @@ export class Order {
    * Returns the job's queue position, or undefined if it is not queued. The first call per class after an event is O(n
    * log n), later calls O(1).
    */
-  placeOf(job: Job): Place | undefined {
+  placeOf(job: Job): QueuePosition | undefined {
     const item = this.#parts.queues.itemOf(job)
     return item === undefined ? undefined : this.#placesOf(item).get(item)
   }
@@ -98,7 +98,7 @@ export class Order {
       const inMs = reservation.atMs - nowMs
       return {
         class: 'reserved',
-        text: `${reservation.node.record.name} is reserved for it${inMs > 0 ? `, and expected to have free capacity in about ${about(inMs)}` : ''}`,
+        text: `${reservation.node.record.name} is reserved for it${inMs > 0 ? `, and expected to have free capacity in about ${formatRoughDuration(inMs)}` : ''}`,
       }
     }
     if (place?.outranking !== undefined) return this.#shareReason(item, place)
@@ -106,7 +106,7 @@ export class Order {
   }
 
   /** Returns a wait reason if a matching node's free CPUs are reserved for a running job. */
-  #claimReason({ home: { requirement, cut, avoid } }: Item): WaitReason | undefined {
+  #claimReason({ home: { requirement, cut, avoid } }: QueueItem): WaitReason | undefined {
     for (const { node, cpus, attempt, claim } of this.#parts.allotments.keptFor()) {
       if (cut.has(node.peerId) || avoid.has(node.peerId) || !canStart(requirement, node)) continue
       const [step] = [...attempt.job.waiters, ...attempt.job.shownBy]
@@ -141,7 +141,7 @@ export class Order {
     const item = this.#parts.queues.itemOf(job)
     if (item === undefined) return []
     const { score } = this.#parts.scores
-    const ahead: { item: Item; share: number }[] = []
+    const ahead: { item: QueueItem; share: number }[] = []
     for (const home of this.#parts.queues.all) {
       const share = home === item.home ? 1 : this.#shareOf(home, nodes)
       if (share === 0) continue
@@ -161,7 +161,7 @@ export class Order {
     return present.filter((node) => nodes.has(node)).length / present.length
   }
 
-  #placesOf(item: Item): ReadonlyMap<Item, Place> {
+  #placesOf(item: QueueItem): ReadonlyMap<QueueItem, QueuePosition> {
     const { home } = item
     const { turn, moment } = this.#ledger
     const known = this.#sorted.get(home)
@@ -189,16 +189,16 @@ export class Order {
     return this.#alike.byRequirement.get(home.requirement.key) ?? [home]
   }
 
-  #sort(homes: readonly JobClass[]): ReadonlyMap<Item, Place> {
+  #sort(homes: readonly JobClass[]): ReadonlyMap<QueueItem, QueuePosition> {
     const { score } = this.#parts.scores
     const items = homes
       .flatMap((home) => [...home.all()])
       .toSorted((a, b) => compareItems(a, b, score))
     const begun = new Set<JobClass>()
-    const places = new Map<Item, Place>()
+    const places = new Map<QueueItem, QueuePosition>()
     // The lowest-ranked item among users with less recent usage.
-    let last: Item | undefined
-    let lastOfGroup: Item | undefined
+    let last: QueueItem | undefined
+    let lastOfGroup: QueueItem | undefined
     let groupScore = Number.NEGATIVE_INFINITY
     for (const [at, item] of items.entries()) {
       const own = score(item.user)
@@ -218,7 +218,7 @@ export class Order {
     return places
   }
 
-  #shareReason({ user, home }: Item, { n, of, outranking = '' }: Place): WaitReason {
+  #shareReason({ user, home }: QueueItem, { n, of, outranking = '' }: QueuePosition): WaitReason {
     const { shares } = this.#parts
     const total = this.#parts.views.of(home.requirement).cpuCount
     const own = Math.round(shares.runningCpus(user))
@@ -232,18 +232,18 @@ export class Order {
 }
 
 /** Returns the lower-ranked item. */
-function later(a: Item | undefined, b: Item | undefined): Item | undefined {
+function later(a: QueueItem | undefined, b: QueueItem | undefined): QueueItem | undefined {
   if (a === undefined || b === undefined) return a ?? b
   return compareRank(a.rank, b.rank) > 0 ? a : b
 }
 
-function asideReason({ kind, node, untilMs, atMs }: Aside, nowMs: number): WaitReason {
+function asideReason({ kind, node, untilMs, atMs }: Deferral, nowMs: number): WaitReason {
   const { name } = node.record
   switch (kind) {
     case 'held-for':
       return {
         class: 'faster',
-        text: `held for ${name}, which is busy, has free capacity in about ${about(Math.max(0, atMs - nowMs))}, and is expected to finish it sooner than a node that is free`,
+        text: `held for ${name}, which is busy, has free capacity in about ${formatRoughDuration(Math.max(0, atMs - nowMs))}, and is expected to finish it sooner than a node that is free`,
       }
     case 'near-inputs':
       return {
@@ -253,7 +253,7 @@ function asideReason({ kind, node, untilMs, atMs }: Aside, nowMs: number): WaitR
     case 'reserved':
       return {
         class: 'reserved',
-        text: `the free capacity of ${name} is reserved for a big job that has waited longer${Number.isFinite(atMs) && atMs > nowMs ? `, for about ${about(atMs - nowMs)}` : ''}`,
+        text: `the free capacity of ${name} is reserved for a big job that has waited longer${Number.isFinite(atMs) && atMs > nowMs ? `, for about ${formatRoughDuration(atMs - nowMs)}` : ''}`,
       }
   }
 }

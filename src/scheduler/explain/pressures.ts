@@ -1,13 +1,13 @@
 /** Estimates how long each job class will wait, and how much additional machines would help. */
-import type { Ends } from '../nodes/ends.ts'
+import type { EndTimeEstimator } from '../nodes/end-time-estimator.ts'
 import type { Queues } from '../queue/queue.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { WaitClass } from '../../wire/api/api.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { ClassViews } from './class-view.ts'
-import type { Order } from './order.ts'
-import type { Reasons } from './reason.ts'
-import { startOf } from './start.ts'
+import type { QueueOrder } from './order.ts'
+import type { WaitReasons } from './reason.ts'
+import { estimateStart } from './start.ts'
 
 /** Wait reasons that additional machines could resolve. */
 const FOR_ROOM: ReadonlySet<WaitClass | undefined> = new Set<WaitClass>([
@@ -21,12 +21,12 @@ const FOR_ROOM: ReadonlySet<WaitClass | undefined> = new Set<WaitClass>([
 ])
 
 /** A node that is expected to be ready in `inMs`. */
-export interface Coming {
+export interface UpcomingNode {
   readonly node: NodeEntry
   readonly inMs: number
 }
 
-export interface Pressure {
+export interface QueuePressure {
   /** Derivation name of the last job in the class. */
   readonly name: string
   readonly count: number
@@ -38,21 +38,21 @@ export interface Pressure {
   readonly possible: readonly NodeEntry[]
   readonly hasPresent: boolean
   /** Estimates the last job's wait if the `coming` nodes are added; undefined with too few measurements. */
-  startMs(coming: readonly Coming[]): number | undefined
+  startMs(coming: readonly UpcomingNode[]): number | undefined
 }
 
 interface Parts {
   readonly queues: Queues
-  readonly order: Order
-  readonly reasons: Reasons
+  readonly order: QueueOrder
+  readonly reasons: WaitReasons
   readonly views: ClassViews
-  readonly ends: Ends
+  readonly ends: EndTimeEstimator
 }
 
 /** Returns the backlog of each class that waits for capacity. O(n log n) in waiting jobs, as is each `startMs` call. */
-export function pressuresOf(ledger: Ledger, parts: Parts, nowMs: number): Pressure[] {
+export function pressuresOf(ledger: Ledger, parts: Parts, nowMs: number): QueuePressure[] {
   const { queues, order, reasons, views, ends } = parts
-  const found: Pressure[] = []
+  const found: QueuePressure[] = []
   for (const home of queues.all) {
     const last = order.lastOf(home)
     const [step] = last?.job.waiters ?? []
@@ -69,7 +69,7 @@ export function pressuresOf(ledger: Ledger, parts: Parts, nowMs: number): Pressu
       hasPresent: present.length > 0,
       startMs: (coming) => {
         const question = { job: last.job, requirement, present, coming, nowMs }
-        return startOf({ ledger, ends, order }, question).inMs
+        return estimateStart({ ledger, ends, order }, question).inMs
       },
     })
   }

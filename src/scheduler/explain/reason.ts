@@ -6,12 +6,12 @@ import { formatDuration, listSome, plural } from '../../base/units.ts'
 import { inputsOf } from '../../wire/jobs/derivation-inputs.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { ClassViews, ClassView } from './class-view.ts'
-import type { Builders } from '../queue/builders.ts'
-import type { Order } from './order.ts'
-import type { Reach, Obstacle } from '../queue/reach.ts'
+import type { BuilderAvailability } from '../queue/builders.ts'
+import type { QueueOrder } from './order.ts'
+import type { InputReachability, InputObstacle } from '../queue/input-reachability.ts'
 import type { Queues } from '../queue/queue.ts'
-import type { Unbinding } from '../plan/unbinding.ts'
-import type { Profiles } from '../nodes/profiles.ts'
+import type { UserlandUnbinder } from '../plan/unbinding.ts'
+import type { NodeProfiles } from '../nodes/profiles.ts'
 import { environmentFor } from '../match/match.ts'
 import {
   holdOf,
@@ -25,10 +25,10 @@ import {
   type Refusal,
 } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
-import { progressText } from './words.ts'
+import { progressText } from './duration-text.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { requirementOf, withoutBindings } from '../match/requirements.ts'
-import type { Sessions, Demand } from '../work/sessions.ts'
+import type { Sessions, SlotDemand } from '../work/sessions.ts'
 
 /** Maximum number of nodes to check for unreachable inputs. */
 const OBSTACLES_LOOKED_FOR_MAX = 64
@@ -41,15 +41,15 @@ const UNBOUND: WaitReason = {
 interface Parts {
   readonly sessions: Sessions
   readonly views: ClassViews
-  readonly builders: Builders
-  readonly order: Order
-  readonly reach: Reach
+  readonly builders: BuilderAvailability
+  readonly order: QueueOrder
+  readonly reach: InputReachability
   readonly queues: Queues
-  readonly unbinding: Unbinding
-  readonly profiles: Profiles
+  readonly unbinding: UserlandUnbinder
+  readonly profiles: NodeProfiles
 }
 
-export class Reasons {
+export class WaitReasons {
   readonly #ledger: Ledger
   readonly #parts: Parts
 
@@ -94,7 +94,11 @@ export class Reasons {
   }
 
   /** Explains a direct job's wait. If its build has no slot yet, uses the first queued slot's reason. */
-  #direct(job: Job, { fenced, serving, waiting }: Demand, nowMs: number): WaitReason | undefined {
+  #direct(
+    job: Job,
+    { fenced, serving, waiting }: SlotDemand,
+    nowMs: number,
+  ): WaitReason | undefined {
     if (fenced.has(job))
       return {
         class: 'retry',
@@ -143,7 +147,7 @@ export class Reasons {
   ): WaitReason | undefined {
     // A sample suffices: only an input that is missing or known to be unreachable blocks every node.
     const looked = present.slice(0, OBSTACLES_LOOKED_FOR_MAX)
-    let first: Obstacle | undefined
+    let first: InputObstacle | undefined
     for (const node of looked) {
       const obstacle = this.obstacleOf(job, requirement, node)
       if (obstacle === undefined) return undefined
@@ -155,14 +159,14 @@ export class Reasons {
   }
 
   /** Returns why the node cannot fetch the job's inputs, or undefined if it can. */
-  obstacleOf(job: Job, requirement: Requirement, node: NodeEntry): Obstacle | undefined {
+  obstacleOf(job: Job, requirement: Requirement, node: NodeEntry): InputObstacle | undefined {
     const environment = environmentFor(requirement, node)
     return environment === undefined
       ? undefined
       : this.#parts.reach.obstacle(job, node, environment)
   }
 
-  holdersText({ holders }: Obstacle, nowMs: number): string {
+  holdersText({ holders }: InputObstacle, nowMs: number): string {
     return listSome(
       holders.map((peerId) => {
         const node = this.#ledger.nodes.get(peerId)
@@ -179,7 +183,7 @@ export class Reasons {
     )
   }
 
-  #obstacleText(obstacle: Obstacle, nodes: readonly NodeEntry[], nowMs: number): string {
+  #obstacleText(obstacle: InputObstacle, nodes: readonly NodeEntry[], nowMs: number): string {
     const { kind, input, producer } = obstacle
     const where = this.holdersText(obstacle, nowMs)
     const origin =

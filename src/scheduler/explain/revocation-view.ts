@@ -2,10 +2,14 @@
 import {
   DISTRUSTED_JOBS_MAX,
   DISTRUSTED_REQUESTS_MAX,
-  type Distrusted,
-  type Revoked,
+  type DistrustedRequest,
+  type RevokeResponse,
 } from '../../wire/api/members.ts'
-import { addGiven, distrustedSteps, isMade } from '../state/distrusted-steps.ts'
+import {
+  addTaintedSourceUsers,
+  distrustedSteps,
+  isBuiltOrRunning,
+} from '../state/distrusted-steps.ts'
 import { runnerOf, type Request, type Step } from '../state/model.ts'
 import type { State } from '../state/state.ts'
 import { requestState } from './views.ts'
@@ -14,16 +18,16 @@ import { requestState } from './views.ts'
  * Returns the requests with results that the node built since `sinceWall`, or that depend on such results. Includes
  * current results, even if the node is not revoked, and results already invalidated by its revocation.
  */
-export function distrustedBy(
+export function requestsTaintedBy(
   { requests }: Pick<State, 'requests'>,
   peerId: string,
   sinceWall: number,
-): Pick<Revoked, 'distrusted' | 'more'> {
+): Pick<RevokeResponse, 'distrusted' | 'more'> {
   const now = distrustedSteps(
     requests.values(),
     ({ by, atWall }) => by !== peerId || atWall < sinceWall,
   )
-  addGiven(now, requests.values())
+  addTaintedSourceUsers(now, requests.values())
   const isDirect = (step: Step): boolean =>
     now.get(step)?.how === 'made' || (step.distrust?.node === peerId && step.distrust.isDirect)
   const found: { request: Request; steps: Step[] }[] = []
@@ -32,14 +36,14 @@ export function distrustedBy(
       (step) =>
         step.distrust?.node === peerId ||
         now.get(step)?.how === 'given' ||
-        (now.has(step) && isMade(step)),
+        (now.has(step) && isBuiltOrRunning(step)),
     )
     if (steps.length > 0) found.push({ request, steps })
   }
   const distrusted = found
     .toReversed()
     .slice(0, DISTRUSTED_REQUESTS_MAX)
-    .map(({ request, steps }): Distrusted => ({
+    .map(({ request, steps }): DistrustedRequest => ({
       request: request.wire.id,
       name: request.wire.graph.name,
       user: request.wire.user,
@@ -55,10 +59,10 @@ export function distrustedBy(
 }
 
 /** Returns the jobs whose attempts on the node were aborted by its revocation. */
-export function restartedFrom(
+export function jobsRestartedByRevocation(
   { attempts }: Pick<State, 'attempts'>,
   peerId: string,
-): Revoked['restarted'] {
+): RevokeResponse['restarted'] {
   const restarted = new Map<string, string>()
   for (const attempt of attempts.values()) {
     if (attempt.cause !== 'revoked' || runnerOf(attempt).peerId !== peerId) continue

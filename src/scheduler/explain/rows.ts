@@ -3,7 +3,7 @@
  * use the API schema because relays send them for their subtrees.
  */
 import { formatDuration, formatSize } from '../../base/units.ts'
-import type { Verdict as VerdictWire, WhyNode } from '../../wire/api/api.ts'
+import type { RequirementVerdict as VerdictWire, WhyNode } from '../../wire/api/api.ts'
 import { verdictsOf, type Verdict } from '../match/match.ts'
 import { busyCpusOf } from '../nodes/occupancy.ts'
 import type { Job } from '../state/model.ts'

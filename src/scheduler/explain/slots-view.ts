@@ -1,11 +1,11 @@
 /** API view of the CPU count overrides that users have set on nodes and jobs. */
 import type { SlotsView } from '../../wire/machines/slots.ts'
 import type { Moment } from '../state/events.ts'
-import { isAhead, isLive } from '../state/model.ts'
+import { isStepUnfinished, isLive } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
-import type { Readable } from './readable.ts'
-import { nodeSlotsMark, slotsMark } from './slots-mark.ts'
-import { nodesSelected } from './standing-view.ts'
+import type { ReadonlyScheduler } from './readonly-scheduler.ts'
+import { nodeCpuOverrideView, cpuOverrideView } from './cpu-override-view.ts'
+import { nodesSelected } from './node-status-view.ts'
 import { cpusOf } from '../tree/subtree-offer.ts'
 import { jobState } from './views.ts'
 
@@ -13,14 +13,18 @@ import { jobState } from './views.ts'
 const JOBS_NAMED_MAX = 1_000
 
 /** Lists all overrides, or only those for `selector`. O(nodes * overrides + steps). */
-export function slotsView(scheduler: Readable, moment: Moment, selector?: string): SlotsView {
+export function slotsView(
+  scheduler: ReadonlyScheduler,
+  moment: Moment,
+  selector?: string,
+): SlotsView {
   const orders = scheduler.slots
     .active()
     .filter((order) => selector === undefined || order.selector === selector)
   return {
     nodes: orders.map((order) => ({
       selector: order.selector,
-      ...nodeSlotsMark(order, moment),
+      ...nodeCpuOverrideView(order, moment),
       nodes: nodesSelected(scheduler, order.selector).map(slotsOf),
     })),
     jobs: selector === undefined ? jobsOf(scheduler) : [],
@@ -33,19 +37,19 @@ function slotsOf(node: NodeEntry): SlotsView['nodes'][number]['nodes'][number] {
   return { name: record.name, peerId, state, cpus: total, busy }
 }
 
-function jobsOf({ state }: Readable): SlotsView['jobs'] {
+function jobsOf({ state }: ReadonlyScheduler): SlotsView['jobs'] {
   const jobs: SlotsView['jobs'] = []
   for (const request of [...state.requests.values()].toReversed()) {
     if (request.state !== 'active') continue
     for (const step of request.steps.loaded()) {
-      if (step.slots === undefined || !isAhead(step)) continue
+      if (step.slots === undefined || !isStepUnfinished(step)) continue
       jobs.push({
         job: step.id,
         name: step.derivation.name,
         request: request.wire.id,
         state: jobState(step),
         has: step.job?.attempts.find(isLive)?.allotted ?? null,
-        ...slotsMark(step.slots),
+        ...cpuOverrideView(step.slots),
       })
       if (jobs.length >= JOBS_NAMED_MAX) return jobs
     }

@@ -1,12 +1,12 @@
 /** Collects the scheduler data from which `expectedStart` estimates a job's start time. */
-import type { Ends } from '../nodes/ends.ts'
+import type { EndTimeEstimator } from '../nodes/end-time-estimator.ts'
 import type { Ledger } from '../state/ledger.ts'
-import { freeOf } from '../match/match.ts'
+import { freeCapacityOf } from '../match/match.ts'
 import type { Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
-import { offerFor, unconfirmedOf } from '../nodes/offers.ts'
+import { offerFor, unconfirmedGrantCount } from '../nodes/offers.ts'
 import { expectedStart, type EtaJob, type EtaNode } from './eta.ts'
-import type { Order } from './order.ts'
+import type { QueueOrder } from './order.ts'
 import type { Requirement } from '../state/requirement.ts'
 
 /** Minimum number of measured durations before a never-built job is assumed to take the typical time. */
@@ -14,7 +14,7 @@ const OTHERS_MIN = 8
 /** Maximum number of nodes considered. Ignoring the rest can only make the estimate later. */
 const NODES_MAX = 10_000
 
-export interface Start {
+export interface StartEstimate {
   /** Time until the expected start; undefined if unknown. */
   readonly inMs: number | undefined
   /** Number of measured durations that the estimate is based on. */
@@ -23,7 +23,7 @@ export interface Start {
   readonly isByOthers: boolean
 }
 
-export interface StartQuestion {
+export interface StartEstimateQuery {
   readonly job: Job
   readonly requirement: Requirement
   /** Matching nodes that are ready. */
@@ -35,15 +35,15 @@ export interface StartQuestion {
 
 interface StartParts {
   readonly ledger: Ledger
-  readonly ends: Ends
-  readonly order: Order
+  readonly ends: EndTimeEstimator
+  readonly order: QueueOrder
 }
 
 /** Estimates when the job will start on one of the given nodes. */
-export function startOf(
+export function estimateStart(
   { ledger, ends, order }: StartParts,
-  { job, requirement, present, coming = [], nowMs }: StartQuestion,
-): Start {
+  { job, requirement, present, coming = [], nowMs }: StartEstimateQuery,
+): StartEstimate {
   const samples = new Samples(ledger)
   const promisedAtMs = order.promisedAtMs(job)
   if (promisedAtMs !== undefined && Number.isFinite(promisedAtMs)) {
@@ -86,9 +86,10 @@ export function startOf(
 
 /** Returns the node's free and total resources. For a relay, infers them from its offers and our attempts on it. */
 function roomIn(node: NodeEntry, requirement: Requirement): Pick<EtaNode, 'free' | 'capacity'> {
-  if (node.bundle === undefined) return { free: freeOf(node), capacity: node.capacity }
+  if (node.bundle === undefined) return { free: freeCapacityOf(node), capacity: node.capacity }
   const count =
-    offerFor(requirement, { node, unconfirmedCount: unconfirmedOf(node) }, 'now')?.count ?? 0
+    offerFor(requirement, { node, unconfirmedCount: unconfirmedGrantCount(node) }, 'now')?.count ??
+    0
   const most = Number.MAX_SAFE_INTEGER
   const free = { cpus: count * requirement.cpusMin, memoryBytes: most, diskBytes: most }
   let cpus = free.cpus
@@ -111,7 +112,7 @@ class Samples {
     return this.#ledger.state.estimates.durationCount >= OTHERS_MIN
   }
 
-  get told(): Pick<Start, 'sampleCount' | 'isByOthers'> {
+  get told(): Pick<StartEstimate, 'sampleCount' | 'isByOthers'> {
     let own = 0
     for (const count of this.#counts.values()) own += count
     const sampleCount = this.#isByOthers

@@ -1,6 +1,6 @@
 /** Data for `mesh top`: nodes, longest-running attempts, wait reasons and the users' fair-share order. */
 import { formatSize } from '../../base/units.ts'
-import type { Top } from '../../wire/api/api.ts'
+import type { TopSnapshot } from '../../wire/api/api.ts'
 import type { Moment } from '../state/events.ts'
 import { cpusOf } from '../tree/subtree-offer.ts'
 import {
@@ -11,9 +11,9 @@ import {
   type Job,
   type WaitReason,
 } from '../state/model.ts'
-import type { Readable } from './readable.ts'
-import { runningCountOf } from './standing-view.ts'
-import { policyView, totals, reasonOf } from './views.ts'
+import type { ReadonlyScheduler } from './readonly-scheduler.ts'
+import { runningCountOf } from './node-status-view.ts'
+import { policyView, schedulerTotals, reasonOf } from './views.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { requirementOf } from '../match/requirements.ts'
 
@@ -22,15 +22,18 @@ const RUNNING_MAX = 50
 const WAITING_MAX = 20
 const USERS_MAX = 20
 
-type Waiting = Top['waiting'][number]
+type Waiting = TopSnapshot['waiting'][number]
 
 /** Takes O(open jobs + nodes), so the caller caches the result briefly. */
 export function topView(
-  scheduler: Readable,
+  scheduler: ReadonlyScheduler,
   moment: Moment,
-  by: { readonly name: string; readonly perSecond: NonNullable<Top['totals']['perSecond']> },
-): Top {
-  const { activeRequests, nodes, cpus, jobs } = totals(scheduler)
+  by: {
+    readonly name: string
+    readonly perSecond: NonNullable<TopSnapshot['totals']['perSecond']>
+  },
+): TopSnapshot {
+  const { activeRequests, nodes, cpus, jobs } = schedulerTotals(scheduler)
   const running: Attempt[] = []
   const waiting = new Waitings(scheduler, moment)
   for (const open of scheduler.state.openJobs.values())
@@ -56,7 +59,7 @@ export function topView(
 }
 
 /** Lists the nodes: those that are not ready first, then the busiest. */
-function nodesView(scheduler: Readable): Top['nodes'] {
+function nodesView(scheduler: ReadonlyScheduler): TopSnapshot['nodes'] {
   return [...scheduler.nodes.values()]
     .map((node) => ({
       name: node.record.name,
@@ -78,10 +81,10 @@ function nodesView(scheduler: Readable): Top['nodes'] {
 }
 
 function runningView(
-  scheduler: Readable,
+  scheduler: ReadonlyScheduler,
   attempt: Attempt,
   moment: Moment,
-): Top['running'][number] {
+): TopSnapshot['running'][number] {
   const { job } = attempt
   const [step] = [...job.waiters, ...job.shownBy]
   const runner = runnerOf(attempt)
@@ -107,13 +110,13 @@ function runningView(
 
 /** Counts waiting jobs by reason. The reason is computed once per queue. */
 class Waitings {
-  readonly #scheduler: Readable
+  readonly #scheduler: ReadonlyScheduler
   readonly #moment: Moment
   readonly #rows = new Map<string, Waiting>()
   readonly #reasons = new Map<string, WaitReason>()
   #openCount = 0
 
-  constructor(scheduler: Readable, moment: Moment) {
+  constructor(scheduler: ReadonlyScheduler, moment: Moment) {
     this.#scheduler = scheduler
     this.#moment = moment
   }

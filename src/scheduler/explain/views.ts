@@ -10,7 +10,7 @@ import type {
   NodeView,
   RequestState,
   RequestView,
-  Why,
+  WhyResponse,
 } from '../../wire/api/api.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import type { PolicyView, PolicyWire } from '../../wire/machines/policy.ts'
@@ -23,7 +23,7 @@ import {
   runsOf,
   type Attempt,
   type Hold,
-  type InParts,
+  type OpenRequestState,
   type Request,
   type Step,
   type WaitReason,
@@ -34,9 +34,9 @@ import { dissenterOf, votesWantedBy } from '../state/votes.ts'
 import type { Moment } from '../state/events.ts'
 import { cpusOf } from '../tree/subtree-offer.ts'
 import { pauseReasonOf } from './pause.ts'
-import type { Readable } from './readable.ts'
-import { iso, slotsMark } from './slots-mark.ts'
-import type { StandingView } from './standing-view.ts'
+import type { ReadonlyScheduler } from './readonly-scheduler.ts'
+import { iso, cpuOverrideView } from './cpu-override-view.ts'
+import type { NodeStatusView } from './node-status-view.ts'
 import { readSteps } from '../state/archive.ts'
 
 /** Maximum number of failures listed for an open request. */
@@ -132,7 +132,7 @@ function verifyView(step: Step): Pick<JobView, 'verify'> {
 const failureView = ({ failure }: Step): Pick<JobView, 'failure'> =>
   failure === undefined ? {} : { failure: { code: failure.code, message: failure.message } }
 
-function pauseView({ nodes }: Readable, { phase, job }: Step): Pick<JobView, 'paused'> {
+function pauseView({ nodes }: ReadonlyScheduler, { phase, job }: Step): Pick<JobView, 'paused'> {
   const attempt = phase === 'open' ? job?.attempts.find(isLive) : undefined
   const node = attempt === undefined ? undefined : nodes.get(attempt.node.peerId)
   if (attempt === undefined || node?.connected !== true) return {}
@@ -147,7 +147,7 @@ export function logOf(step: Step, attempt: Attempt | undefined): BlobRef | undef
   return attempt.log ?? vote?.log ?? (attempt.state === 'done' ? step.log : undefined)
 }
 
-export function jobView(scheduler: Readable, step: Step, moment: Moment): JobView {
+export function jobView(scheduler: ReadonlyScheduler, step: Step, moment: Moment): JobView {
   const why = reasonOf(scheduler, step, moment.nowMs)
   const attempts = attemptsOf(step)
   const log = logOf(step, decisiveAttempt(attempts))
@@ -168,7 +168,7 @@ export function jobView(scheduler: Readable, step: Step, moment: Moment): JobVie
     ...failureView(step),
     ...heldView(holdOfStep(step)),
     ...pauseView(scheduler, step),
-    ...(step.slots === undefined ? {} : { slots: slotsMark(step.slots) }),
+    ...(step.slots === undefined ? {} : { slots: cpuOverrideView(step.slots) }),
   }
 }
 
@@ -193,9 +193,9 @@ type Progress = Pick<
 
 /** Returns the progress of an open request. Omits outputs to stay O(unfinished steps). */
 function progressInParts(
-  scheduler: Readable,
+  scheduler: ReadonlyScheduler,
   request: Request,
-  inParts: InParts,
+  inParts: OpenRequestState,
   nowMs: number,
 ): Progress {
   const { unfinished, failed, sums, isOpen } = inParts
@@ -220,7 +220,7 @@ function progressInParts(
   }
 }
 
-function progressOfWhole(scheduler: Readable, request: Request): Progress {
+function progressOfWhole(scheduler: ReadonlyScheduler, request: Request): Progress {
   const counts = {
     total: request.steps.size,
     built: 0,
@@ -272,7 +272,7 @@ function progressOfWhole(scheduler: Readable, request: Request): Progress {
  * use its clock.
  */
 export function requestView(
-  scheduler: Readable,
+  scheduler: ReadonlyScheduler,
   request: Request,
   ownerName: string,
   moment: Moment,
@@ -338,7 +338,7 @@ export function policyView({ untilWall, ...policy }: PolicyWire): PolicyView {
 export function nodeView(
   node: NodeEntry,
   parentName: string,
-  standing: StandingView = {},
+  standing: NodeStatusView = {},
 ): NodeView {
   return {
     name: node.record.name,
@@ -365,16 +365,16 @@ export function nodeView(
 
 /** Explains the step's state from local data only. `onlyNode` is a node name or a peer id prefix. */
 export function whyView(
-  scheduler: Readable,
+  scheduler: ReadonlyScheduler,
   step: Step,
   moment: Moment,
   onlyNode: string | undefined,
-): Why {
+): WhyResponse {
   return scheduler.explainer.why(step, jobState(step), moment, onlyNode)
 }
 
 /** Counts nodes, CPUs, jobs and active requests. */
-export function totals(scheduler: Readable): {
+export function schedulerTotals(scheduler: ReadonlyScheduler): {
   nodes: Record<NodeState, number>
   cpus: { total: number; busy: number }
   jobs: { waiting: number; running: number }
@@ -407,6 +407,10 @@ export function totals(scheduler: Readable): {
 }
 
 /** Returns why the step is waiting, or undefined if it is running or finished. */
-export function reasonOf(scheduler: Readable, step: Step, nowMs: number): WaitReason | undefined {
+export function reasonOf(
+  scheduler: ReadonlyScheduler,
+  step: Step,
+  nowMs: number,
+): WaitReason | undefined {
   return scheduler.explainer.reasonOf(step, nowMs)
 }

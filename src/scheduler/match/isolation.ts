@@ -13,7 +13,6 @@ export function isEmulated({
   return (machine !== undefined && machine !== system) || vm?.isAccelerated === false
 }
 
-/** Returns the system of the physical machine. */
 export function machineOf({ machine, system }: Pick<Environment, 'machine' | 'system'>): string {
   return machine ?? system
 }
@@ -26,14 +25,15 @@ export function hasFeature(environment: Environment, feature: string): boolean {
 const strengthOf = ({ isolation, vm }: Environment): number =>
   vm === undefined ? Isolation.options.indexOf(isolation) : Isolation.options.length
 
-export function isStronger(a: Environment, b: Environment): boolean {
+export function hasStrongerIsolation(a: Environment, b: Environment): boolean {
   return strengthOf(a) > strengthOf(b)
 }
 
 /** Returns the name of the strongest isolation among the environments, or `none` for an empty list. */
-export function strongestOf(environments: readonly Environment[]): string {
+export function strongestIsolationOf(environments: readonly Environment[]): string {
   let strongest: Environment | undefined
   for (const environment of environments)
-    if (strongest === undefined || isStronger(environment, strongest)) strongest = environment
+    if (strongest === undefined || hasStrongerIsolation(environment, strongest))
+      strongest = environment
   return strongest?.vm === undefined ? (strongest?.isolation ?? 'none') : 'vm'
 }

@@ -8,7 +8,7 @@ import { machineOf } from './isolation.ts'
 import type { JobPlace } from '../state/requirement.ts'
 
 /** The part of a requirement that says where the job may run. */
-export interface Placed {
+export interface PlacementConstraints {
   /** Systems that the job can run on; `any` matches all. */
   readonly hosts: readonly string[]
   readonly sealed: boolean
@@ -22,7 +22,7 @@ export interface Placed {
 const ANY_MACHINE = ''
 
 /** Returns the derivation's systems with their image use, sorted; empty if it never uses an image. */
-export function placesOf(
+export function jobPlacesOf(
   derivation: Pick<Derivation, 'hosts' | 'system' | 'variants' | 'image'>,
 ): JobPlace[] {
   const isImageAt = (system: string, machine: string): boolean =>
@@ -44,7 +44,7 @@ function byName(a: JobPlace, b: JobPlace): number {
 }
 
 /** Whether the job uses an image in this environment. For an unsupported system: whether it uses one anywhere. */
-function needsImage({ places }: Placed, environment: Environment): boolean {
+function needsImage({ places }: PlacementConstraints, environment: Environment): boolean {
   if (places.length === 0) return false
   const fitting = places.filter(({ system }) => system === environment.system)
   const place =
@@ -53,16 +53,15 @@ function needsImage({ places }: Placed, environment: Environment): boolean {
   return place?.image ?? places.some(({ image }) => image)
 }
 
-export function systemServes(
-  { hosts, machine }: Placed,
+export function matchesSystem(
+  { hosts, machine }: PlacementConstraints,
   environment: Pick<Environment, 'system' | 'machine'>,
 ): boolean {
   if (machine !== undefined && machine !== machineOf(environment)) return false
   return hosts.includes('any') || hosts.includes(environment.system)
 }
 
-/** Whether the environment has the kernel that the job needs, if it needs one. */
-export function hasKernel({ vm: need }: Placed, { vm }: Environment): boolean {
+export function hasKernel({ vm: need }: PlacementConstraints, { vm }: Environment): boolean {
   if (need === undefined || need === 'brought') return true
   return need === 'own' ? vm?.kernel !== undefined : vm?.kernel === need
 }
@@ -71,7 +70,7 @@ export function hasKernel({ vm: need }: Placed, { vm }: Environment): boolean {
  * Whether the environment has the isolation that the job requires. Image jobs and image environments match only each
  * other. So do VM jobs and VM environments, except that a fetch, which runs no program, may use either.
  */
-export function hasWalls(placed: Placed, environment: Environment): boolean {
+export function matchesIsolation(placed: PlacementConstraints, environment: Environment): boolean {
   if ((placed.vm === undefined) !== (environment.vm === undefined) && placed.isFetch !== true)
     return false
   if (needsImage(placed, environment)) return environment.isolation === 'image'
@@ -79,17 +78,20 @@ export function hasWalls(placed: Placed, environment: Environment): boolean {
   return !placed.sealed || environment.isolation !== 'host'
 }
 
-export function doesServe(placed: Placed, environment: Environment): boolean {
+export function matchesEnvironment(
+  placed: PlacementConstraints,
+  environment: Environment,
+): boolean {
   return (
-    systemServes(placed, environment) &&
-    hasWalls(placed, environment) &&
+    matchesSystem(placed, environment) &&
+    matchesIsolation(placed, environment) &&
     hasKernel(placed, environment)
   )
 }
 
 /** Describes the isolation that the job requires in these environments; undefined if any will do. */
-export function wallsWanted(
-  placed: Placed,
+export function requiredIsolationText(
+  placed: PlacementConstraints,
   environments: readonly Environment[],
 ): string | undefined {
   if (placed.vm !== undefined) return 'vm'

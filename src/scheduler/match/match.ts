@@ -4,9 +4,15 @@
  */
 import { formatSize } from '../../base/units.ts'
 import { programOf, toolOf, type Environment, type Userland } from '../../wire/jobs/environment.ts'
-import { VM_FACT, vmFactOf, type Fact } from '../../wire/machines/machine-fact.ts'
-import { hasFeature, isEmulated, isStronger, strongestOf } from './isolation.ts'
-import { doesServe, hasKernel, hasWalls, systemServes, wallsWanted } from './job-places.ts'
+import { VM_FACT, vmFactOf, type MachineFact } from '../../wire/machines/machine-fact.ts'
+import { hasFeature, isEmulated, hasStrongerIsolation, strongestIsolationOf } from './isolation.ts'
+import {
+  matchesEnvironment,
+  hasKernel,
+  matchesIsolation,
+  matchesSystem,
+  requiredIsolationText,
+} from './job-places.ts'
 import type { Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { Requirement } from '../state/requirement.ts'
@@ -40,7 +46,7 @@ export function environmentFor(
   let best: Environment | undefined
   for (const environment of node.environments)
     if (
-      doesServe(requirement, environment) &&
+      matchesEnvironment(requirement, environment) &&
       (best === undefined || isPreferred(requirement, environment, best))
     )
       best = environment
@@ -52,7 +58,7 @@ function isPreferred(requirement: Requirement, a: Environment, b: Environment): 
   const byUserland = Number(mayBind(requirement, a)) - Number(mayBind(requirement, b))
   const byMachine = Number(isEmulated(b)) - Number(isEmulated(a))
   const order = byFeatures || byUserland || byMachine
-  return order === 0 ? isStronger(a, b) : order > 0
+  return order === 0 ? hasStrongerIsolation(a, b) : order > 0
 }
 
 const hasAll = ({ features, programs }: Requirement, environment: Environment): boolean =>
@@ -122,7 +128,7 @@ function checkAll(
 }
 
 function checkRoom(requirement: Requirement, node: NodeEntry, check: Check): void {
-  const free = freeOf(node)
+  const free = freeCapacityOf(node)
   const whole = wholeOf(node)
   checkAmount(
     check,
@@ -206,9 +212,9 @@ function checkEnvironments(
   requirement: Requirement,
   environments: readonly Environment[],
   check: Check,
-  facts: readonly Fact[] = [],
+  facts: readonly MachineFact[] = [],
 ): void {
-  const serving = environments.filter((environment) => systemServes(requirement, environment))
+  const serving = environments.filter((environment) => matchesSystem(requirement, environment))
   check(
     'system',
     serving.length > 0,
@@ -218,8 +224,8 @@ function checkEnvironments(
   )
   const environment = environmentFor(requirement, { environments })
   const near = serving.length > 0 ? serving : environments
-  const walls = wallsWanted(requirement, near)
-  const fitting = near.filter((one) => hasWalls(requirement, one))
+  const walls = requiredIsolationText(requirement, near)
+  const fitting = near.filter((one) => matchesIsolation(requirement, one))
   const isWalled = fitting.length > 0
   // Emulated systems run only in images, so even a job with no isolation requirement can fail this check.
   if (walls !== undefined || (!isWalled && near.length > 0))
@@ -228,7 +234,7 @@ function checkEnvironments(
       isWalled,
       true,
       () => walls ?? 'host',
-      () => (isWalled ? strongestOf(fitting) : wallsOf(requirement, near, facts)),
+      () => (isWalled ? strongestIsolationOf(fitting) : wallsOf(requirement, near, facts)),
     )
   if (isWalled && !fitting.some((one) => hasKernel(requirement, one)))
     check(
@@ -249,12 +255,14 @@ function checkEnvironments(
 function wallsOf(
   requirement: Requirement,
   environments: readonly Environment[],
-  facts: readonly Fact[],
+  facts: readonly MachineFact[],
 ): string {
   const isVm = requirement.vm !== undefined
   const alike = environments.filter(({ vm }) => (vm !== undefined) === isVm)
   if (alike.length > 0)
-    return alike.every(({ isolation }) => isolation === 'image') ? ONLY_IMAGES : strongestOf(alike)
+    return alike.every(({ isolation }) => isolation === 'image')
+      ? ONLY_IMAGES
+      : strongestIsolationOf(alike)
   if (!isVm) return ONLY_VM
   const names = [...requirement.hosts.map(vmFactOf), VM_FACT]
   const why = names.flatMap((name) => facts.find((fact) => fact.name === name) ?? []).at(0)?.how
@@ -337,7 +345,11 @@ function wholeOf({ capacity, policy }: NodeEntry): { cpus: number; memoryBytes: 
   }
 }
 
-export function freeOf(node: NodeEntry): { cpus: number; memoryBytes: number; diskBytes: number } {
+export function freeCapacityOf(node: NodeEntry): {
+  cpus: number
+  memoryBytes: number
+  diskBytes: number
+} {
   return {
     cpus: node.capacity.cpus - node.allocated.cpus,
     memoryBytes: node.capacity.memoryBytes - node.allocated.memoryBytes,
@@ -346,19 +358,19 @@ export function freeOf(node: NodeEntry): { cpus: number; memoryBytes: number; di
 }
 
 /** Returns the node's free capacity, excluding CPUs reserved for running jobs. */
-export function freeForWaiting(node: NodeEntry): ReturnType<typeof freeOf> {
-  const free = freeOf(node)
+export function capacityForWaitingJobs(node: NodeEntry): ReturnType<typeof freeCapacityOf> {
+  const free = freeCapacityOf(node)
   free.cpus -= node.keptCpus
   return free
 }
 
 /** Whether the job can start on the node now, ignoring its earlier failures there. */
 export function canStart(requirement: Requirement, node: NodeEntry): boolean {
-  return hasRoomNow(requirement, node) && suitsNow(requirement, node.environments)
+  return hasCapacityNow(requirement, node) && environmentsMatchNow(requirement, node.environments)
 }
 
 /** Checks free capacity and node state: the part of `canStart` that changes with each grant. */
-export function hasRoomNow(requirement: Requirement, node: NodeEntry): boolean {
+export function hasCapacityNow(requirement: Requirement, node: NodeEntry): boolean {
   if (node.state !== 'ready' || node.capacity.cpus - node.allocated.cpus < requirement.cpusMin)
     return false
   let isPassed = true
@@ -371,7 +383,10 @@ export function hasRoomNow(requirement: Requirement, node: NodeEntry): boolean {
 }
 
 /** Checks the environments: the part of `canStart` that can be cached until they change. */
-export function suitsNow(requirement: Requirement, environments: readonly Environment[]): boolean {
+export function environmentsMatchNow(
+  requirement: Requirement,
+  environments: readonly Environment[],
+): boolean {
   let isPassed = true
   checkEnvironments(requirement, environments, (_name, ok) => {
     isPassed &&= ok
@@ -387,7 +402,7 @@ export function mayEverStart(requirement: Requirement, node: NodeEntry): boolean
 }
 
 /** How well a node's environments match a requirement, regardless of free capacity and state. */
-export interface Fit {
+export interface EnvironmentFit {
   /** Whether no environment check fails permanently. */
   readonly isPossible: boolean
   /** Whether all environment checks pass now. */
@@ -396,8 +411,8 @@ export interface Fit {
   readonly isEmulated: boolean
 }
 
-export function fitOf(requirement: Requirement, node: NodeEntry): Fit {
-  const fits = choicesOf(node).map((environments): Fit => {
+export function fitOf(requirement: Requirement, node: NodeEntry): EnvironmentFit {
+  const fits = choicesOf(node).map((environments): EnvironmentFit => {
     let isPossible = true
     let isNow = true
     checkEnvironments(requirement, environments, (_name, ok, permanent) => {
@@ -421,7 +436,7 @@ function choicesOf({ bundle, environments }: NodeEntry): readonly (readonly Envi
 }
 
 /** Describes the permanent mismatches of the closest node. Call only if no node matches. */
-export function describeMisfit(
+export function describeNodeMismatch(
   requirement: Requirement,
   nodes: readonly NodeEntry[],
 ): { readonly text: string; readonly lacks: readonly string[] } {
@@ -462,7 +477,7 @@ function nobodyBuilds(nodes: readonly NodeEntry[]): string {
 }
 
 /** Whether the node passes every check except the one named `what`. */
-export function lacksNothingBut(
+export function passesAllChecksExcept(
   what: string | undefined,
   requirement: Requirement,
   node: NodeEntry,

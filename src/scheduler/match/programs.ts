@@ -7,15 +7,15 @@
  */
 import { hostsOf, imageFor, type Derivation } from '../../wire/jobs/derivation.ts'
 import { PROGRAMS_MAX } from '../../wire/work/work-messages.ts'
-import { placesOf } from './job-places.ts'
+import { jobPlacesOf } from './job-places.ts'
 import type { Request, Step } from '../state/model.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { withPrograms } from './requirements.ts'
-import { builderOf, declaredOf, searchesOf, toolsOf } from './tools.ts'
+import { builderOf, declaredToolsOf, toolSearchesOf, toolsOf } from './tools.ts'
 import type { ToolSearch } from '../../wire/jobs/tool-search.ts'
 
 /** Maximum number of programs that nodes probe for before a queued job needs them. */
-export const ASKED_MAX = 64
+export const PROBED_PROGRAMS_MAX = 64
 
 /** Declared programs by system, counting only derivations that support a single system. */
 type Declared = ReadonlyMap<string, readonly string[]>
@@ -44,7 +44,7 @@ function declaredIn({ steps }: Request): Declared {
     if (imageFor(derivation, { system, machine: system }).length > 0) continue
     const programs = declared.get(system) ?? new Set()
     declared.set(system, programs)
-    for (const tool of declaredOf(derivation))
+    for (const tool of declaredToolsOf(derivation))
       if (programs.size < PROGRAMS_MAX / 2) programs.add(tool)
   }
   return new Map([...declared].map(([system, programs]) => [system, [...programs].toSorted()]))
@@ -52,28 +52,28 @@ function declaredIn({ steps }: Request): Declared {
 
 /** Whether the derivation always runs in an image, and so uses no host programs. */
 const isBoxed = (derivation: Derivation): boolean =>
-  placesOf(derivation).length > 0 && placesOf(derivation).every(({ image }) => image)
+  jobPlacesOf(derivation).length > 0 && jobPlacesOf(derivation).every(({ image }) => image)
 
-/** Returns up to `ASKED_MAX` host programs that the steps use. */
-export function soughtBy(steps: Iterable<Step>): readonly string[] {
+/** Returns up to `PROBED_PROGRAMS_MAX` host programs that the steps use. */
+export function hostProgramsUsedBy(steps: Iterable<Step>): readonly string[] {
   const programs = new Set<string>()
   for (const { derivation } of steps)
     if (derivation.fetch === undefined && !isBoxed(derivation))
       for (const tool of [...derivation.tools, ...toolsOf(derivation)]) programs.add(tool)
-  return [...programs].slice(0, ASKED_MAX)
+  return [...programs].slice(0, PROBED_PROGRAMS_MAX)
 }
 
 /** Returns the steps' tool lookups that use a custom PATH, without duplicates. */
-export function searchesIn(steps: Iterable<Step>): ToolSearch[] {
+export function toolSearchesOfSteps(steps: Iterable<Step>): ToolSearch[] {
   const searches = new Map<string, ToolSearch>()
   for (const { derivation } of steps)
-    for (const search of searchesOf(derivation))
+    for (const search of toolSearchesOf(derivation))
       searches.set(`${search.name} ${search.path}`, search)
   return [...searches.values()]
 }
 
 /** Adds the preferred programs to the requirement, provided `isPossible` says that some node has them. */
-export function withWished(
+export function withPreferredPrograms(
   requirement: Requirement,
   waiters: Iterable<Step>,
   isPossible: (requirement: Requirement) => boolean,

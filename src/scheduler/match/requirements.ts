@@ -2,14 +2,14 @@
 import { BoundedMap } from '../../base/bounded-map.ts'
 import type { KernelNeed, Userland } from '../../wire/jobs/environment.ts'
 import { hostsOf, BUILTIN_FETCH, VM_GUARD } from '../../wire/jobs/derivation.ts'
-import { placesOf } from './job-places.ts'
-import { comparedFor, comparedMachine } from '../state/votes.ts'
+import { jobPlacesOf } from './job-places.ts'
+import { verificationSystemOf, verificationMachineOf } from '../state/votes.ts'
 import { mergeUserlands } from './userlands.ts'
 import { RecentRequirements } from './recent-requirements.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { cpuRangeOfSteps } from '../state/cpu-range.ts'
 import { bindingsOfStep, isLive, type Step } from '../state/model.ts'
-import { declaredOf, toolsOf } from './tools.ts'
+import { declaredToolsOf, toolsOf } from './tools.ts'
 
 const recent = new RecentRequirements((step) => requirementOfAll([step]))
 
@@ -41,7 +41,7 @@ function requirementOfAll(steps: readonly Step[]): Requirement {
   if (first === undefined) throw new Error('a job that is matched has a waiter')
   const { derivation } = first
   const isFetch = derivation.builder === BUILTIN_FETCH
-  const machine = first.job === undefined ? undefined : comparedMachine(first.job)
+  const machine = first.job === undefined ? undefined : verificationMachineOf(first.job)
   if (derivation.vm !== undefined) features.delete(VM_GUARD.feature)
   const vm = isFetch ? undefined : kernelFor(first)
   const parts = {
@@ -50,12 +50,12 @@ function requirementOfAll(steps: readonly Step[]): Requirement {
     sealed: derivation.sealed && !isFetch,
     features: [...features].toSorted(),
     tools: isFetch ? [] : toolsOf(derivation),
-    programs: isFetch ? [] : declaredOf(derivation),
+    programs: isFetch ? [] : declaredToolsOf(derivation),
     cpusMin,
     cpusMax,
     memoryBytes,
     diskBytes,
-    places: isFetch ? [] : placesOf(derivation),
+    places: isFetch ? [] : jobPlacesOf(derivation),
     ...(machine === undefined ? {} : { machine }),
     ...(vm === undefined ? {} : { vm }),
   }
@@ -67,7 +67,6 @@ const AMOUNTS_MAX = 32
 /** Cache for `withMemory`. Memory estimates are rounded, so there are few distinct amounts. */
 const byMemory = new WeakMap<Requirement, BoundedMap<number, Requirement>>()
 
-/** Returns the requirement with `memoryBytes` replaced. */
 export function withMemory(requirement: Requirement, memoryBytes: number): Requirement {
   if (memoryBytes === requirement.memoryBytes) return requirement
   const known = byMemory.get(requirement)?.get(memoryBytes)
@@ -80,7 +79,6 @@ export function withMemory(requirement: Requirement, memoryBytes: number): Requi
   return made
 }
 
-/** Returns the requirement with `programs` added. */
 export function withPrograms(requirement: Requirement, programs: readonly string[]): Requirement {
   if (requirement.isFetch || programs.every((program) => requirement.programs.includes(program)))
     return requirement
@@ -89,7 +87,6 @@ export function withPrograms(requirement: Requirement, programs: readonly string
   return makeRequirement({ ...parts, programs: [...all].toSorted() }, bindings)
 }
 
-/** Returns the requirement without its userland bindings. */
 export function withoutBindings({
   bindings: _bindings,
   key: _key,
@@ -125,6 +122,6 @@ function kernelFor({ derivation: { vm }, job }: Step): KernelNeed | undefined {
 
 /** Returns the systems that the step may run on. Verification builds all use the system of the first attempt. */
 function hostsFor({ derivation, job }: Step): readonly string[] {
-  const system = job === undefined ? undefined : comparedFor(job)
+  const system = job === undefined ? undefined : verificationSystemOf(job)
   return system === undefined ? hostsOf(derivation) : [system]
 }

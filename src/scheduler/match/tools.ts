@@ -18,42 +18,45 @@ const DEFAULT_DIRECTORIES = BUILD_PATH.split(':')
 const IN_SANDBOX = /^\/(?:usr|bin|sbin|lib\w*|nix\/store|gnu\/store)(?:\/|$)/
 const IN_BUILD = /^\/build(?:\/|$)/
 
-export type ToolUser = Pick<Derivation, 'builder' | 'tools' | 'env' | 'variants' | 'sealed'>
+export type DerivationToolFields = Pick<
+  Derivation,
+  'builder' | 'tools' | 'env' | 'variants' | 'sealed'
+>
 
 /** Returns the programs, besides BASE_TOOLS, whose contents are part of the job's fingerprint; sorted. */
-export function toolsOf(derivation: ToolUser): string[] {
+export function toolsOf(derivation: DerivationToolFields): string[] {
   const builder = builderOf(derivation)
-  const named = [...declaredOf(derivation), ...(builder === undefined ? [] : [builder])]
+  const named = [...declaredToolsOf(derivation), ...(builder === undefined ? [] : [builder])]
   const tools = new Set([...named.map(programNameOf), ...named])
   for (const tool of BASE_TOOLS) tools.delete(tool)
   return [...tools].slice(0, TOOLS_MAX).toSorted()
 }
 
 /** Returns the names or aliases of the programs that the node must have, sorted. */
-export function declaredOf(derivation: ToolUser): string[] {
+export function declaredToolsOf(derivation: DerivationToolFields): string[] {
   const searches = declaredSearches(derivation)
   return [...new Set(searches.map(toolNameOf))].toSorted()
 }
 
 /** Returns the builder's name or alias, or undefined if it is not a host program. */
-export function builderOf(derivation: ToolUser): string | undefined {
+export function builderOf(derivation: DerivationToolFields): string | undefined {
   const search = builderSearch(derivation)
   return search && toolNameOf(search)
 }
 
 /** Returns the derivation's tool lookups that use a custom PATH and therefore have an alias. */
-export function searchesOf(derivation: ToolUser): ToolSearch[] {
+export function toolSearchesOf(derivation: DerivationToolFields): ToolSearch[] {
   const builder = builderSearch(derivation)
   return [...declaredSearches(derivation), ...(builder ? [builder] : [])].filter(hasAlias)
 }
 
-function declaredSearches(derivation: ToolUser): ToolSearch[] {
+function declaredSearches(derivation: DerivationToolFields): ToolSearch[] {
   if (derivation.tools.length === 0) return []
   const path = pathOf(derivation)
   return derivation.tools.map((name) => ({ name, path }))
 }
 
-function builderSearch(derivation: ToolUser): ToolSearch | undefined {
+function builderSearch(derivation: DerivationToolFields): ToolSearch | undefined {
   const { builder } = derivation
   const at = builder.lastIndexOf('/')
   const name = builder.slice(at + 1)
@@ -66,7 +69,7 @@ function builderSearch(derivation: ToolUser): ToolSearch | undefined {
 }
 
 /** Returns the host directories in the PATH of the derivation and its variants. */
-function pathOf(derivation: ToolUser): string {
+function pathOf(derivation: DerivationToolFields): string {
   const paths = [...derivation.variants, derivation].flatMap(({ env }) => env['PATH'] ?? [])
   const own = paths.flatMap((path) => path.split(':')).filter((one) => isOfHost(one, derivation))
   if (own.every((directory) => DEFAULT_DIRECTORIES.includes(directory))) return BUILD_PATH
@@ -74,7 +77,7 @@ function pathOf(derivation: ToolUser): string {
   return [...new Set([...own, ...others])].join(':')
 }
 
-const isOfHost = (directory: string, { sealed }: ToolUser): boolean =>
+const isOfHost = (directory: string, { sealed }: DerivationToolFields): boolean =>
   sealed ? IN_SANDBOX.test(directory) : directory.startsWith('/') && !IN_BUILD.test(directory)
 
 const hasAlias = ({ name, path }: ToolSearch): boolean =>

@@ -55,7 +55,7 @@ export function mayHavePrograms(
  * Whether the node is worth waiting for. False if it is offline and was never probed for the programs, or if its disk
  * stays full until an operator frees space.
  */
-export function mayServe(node: NodeEntry, { programs }: Requirement): boolean {
+export function isWorthWaitingFor(node: NodeEntry, { programs }: Requirement): boolean {
   if (node.isStuck) return false
   return node.environments.some((environment) => hasOrTells(node, programs, environment))
 }

@@ -6,30 +6,30 @@
  * not count as failed.
  */
 import { derivedId } from '../../base/random.ts'
-import type { DrainOrder } from '../../wire/api/api.ts'
+import type { DrainRequest } from '../../wire/api/api.ts'
 import type { DrainWire } from '../../wire/work/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import { isSelected } from '../match/selector.ts'
 import {
-  leftMsOf,
-  StandingOrders,
-  type ActiveOrder,
-  type StandingOrder,
-  type UnknownAbove,
-} from './standing-orders.ts'
-import type { NodeOrder } from '../state/node-facts.ts'
+  remainingMsOf,
+  NodeOverrides,
+  type ActiveOverride,
+  type StoredOverride,
+  type UnreportedOverrides,
+} from './node-overrides.ts'
+import type { NodeOverride } from '../state/durable-node-state.ts'
 
 /** A drain in effect. Jobs still running at its deadline are preempted. */
-export type ActiveDrain = ActiveOrder
+export type ActiveDrain = ActiveOverride
 
 export class Drains {
   readonly #ledger: Ledger
-  readonly #orders = new StandingOrders<NodeOrder>()
+  readonly #orders = new NodeOverrides<NodeOverride>()
   /** Cached drain for each node; valid until the drains or the node's record or environments change. */
   #found = new WeakMap<
     NodeEntry,
-    { readonly of: readonly unknown[]; readonly drain?: StandingOrder }
+    { readonly of: readonly unknown[]; readonly drain?: StoredOverride }
   >()
   /** The next drain deadline, or infinity if there is none. */
   nextDeadlineMs = Number.POSITIVE_INFINITY
@@ -49,7 +49,7 @@ export class Drains {
   }
 
   /** The caller has validated the selector. */
-  drain({ selector, reason, deadlineMs }: DrainOrder, by: string): void {
+  drain({ selector, reason, deadlineMs }: DrainRequest, by: string): void {
     const { wallMs } = this.#ledger.moment
     const before = this.#orders.own.find((drain) => drain.selector === selector)
     const isSame = before?.reason === reason && before.by === by
@@ -79,7 +79,7 @@ export class Drains {
     this.#renew()
   }
 
-  unknownAbove(): UnknownAbove {
+  unknownAbove(): UnreportedOverrides {
     return this.#orders.unknownAbove()
   }
 
@@ -94,7 +94,6 @@ export class Drains {
     this.#apply()
   }
 
-  /** Replaces the drains inherited from the parent. */
   setInherited(drains: readonly DrainWire[]): void {
     const told = drains.map(({ leftMs, ...order }) => ({ order, leftMs }))
     if (!this.#orders.setInherited(told, this.#ledger.moment.nowMs)) return
@@ -113,7 +112,7 @@ export class Drains {
     if (found !== undefined && found.of.every((part, at) => part === of[at])) return found.drain
     const drain = [...own, ...inherited]
       .filter(({ terms }) => terms !== undefined && isSelected(terms, node))
-      .reduce<StandingOrder | undefined>(
+      .reduce<StoredOverride | undefined>(
         (first, other) => (first !== undefined && first.endMs <= other.endMs ? first : other),
         undefined,
       )
@@ -138,7 +137,7 @@ export class Drains {
       )
       .map((drain) => {
         const { id, selector, reason, by, atWall } = drain
-        return { id, selector, reason, by, atWall, leftMs: leftMsOf(drain, nowMs) }
+        return { id, selector, reason, by, atWall, leftMs: remainingMsOf(drain, nowMs) }
       })
   }
 
@@ -178,7 +177,6 @@ export class Drains {
   }
 }
 
-/** Returns the status note for a drained node. */
 export function drainNote({ by, reason }: Pick<ActiveDrain, 'by' | 'reason'>): string {
   return reason === '' ? `drained by ${by}` : `${reason} (drained by ${by})`
 }

@@ -1,39 +1,39 @@
 /** Groups nodes into kinds. For placement, nodes of one kind differ only in free capacity. */
 import type { HeapMember, IndexedHeap } from '../../base/indexed-heap.ts'
 import type { Environment } from '../../wire/jobs/environment.ts'
-import type { Fit } from '../match/match.ts'
+import type { EnvironmentFit } from '../match/match.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
-import type { Room, RoomIndex } from './room-index.ts'
+import type { ResourceAmounts, CapacityIndex } from './capacity-index.ts'
 import type { Requirement } from '../state/requirement.ts'
 
 /** Ratio between adjacent speed bands. Speeds within a band are treated as equal. */
 const SPEED_BAND = 1.1
 const GIB = 2 ** 30
 
-export interface Kind {
+export interface NodeKind {
   /** Sequence number, in order of creation. */
   readonly id: number
   readonly key: string
-  readonly profile: Profile
+  readonly profile: NodeProfile
   /** The midpoint of the kind's speed band. */
   readonly speed: number
   /** A score that grows with CPUs, memory and features. Placement prefers the weakest sufficient kind. */
   readonly strength: number
-  readonly rooms: RoomIndex<Seat>
+  readonly rooms: CapacityIndex<IndexedNode>
   /** Nodes ordered by when their next attempt should end, where that is known. */
-  readonly ends: IndexedHeap<Seat>
+  readonly ends: IndexedHeap<IndexedNode>
 }
 
-export interface Profile {
+export interface NodeProfile {
   readonly id: number
   readonly key: string
-  readonly kinds: Map<string, Kind>
-  readonly fits: Map<string, Fit>
+  readonly kinds: Map<string, NodeKind>
+  readonly fits: Map<string, EnvironmentFit>
   /** The latest grant to a node of this profile, used to detect that a larger waiting job was passed over. */
   lastGrant: LastGrant | undefined
 }
 
-export interface LastGrant extends Room {
+export interface LastGrant extends ResourceAmounts {
   readonly atMs: number
   readonly user: string
   readonly priority: number
@@ -48,15 +48,15 @@ interface Checked {
 }
 
 /** A node's entry in the placement index. */
-export interface Seat extends HeapMember {
+export interface IndexedNode extends HeapMember {
   readonly node: NodeEntry
-  kind: Kind
+  kind: NodeKind
   place: number
   /** Free capacity as last indexed; undefined while the node accepts no jobs. */
-  free: Room | undefined
-  capacity: Room
+  free: ResourceAmounts | undefined
+  capacity: ResourceAmounts
   /** Free capacity including CPUs for leases queued on the node; undefined if it accepts no queued leases. */
-  later: Room | undefined
+  later: ResourceAmounts | undefined
   environments: readonly Environment[]
   /** The speed of the node when its kind was chosen. */
   speed: number
@@ -69,21 +69,24 @@ export interface Seat extends HeapMember {
   unconfirmedCount: number
 }
 
-const ANY_ROOM: Room = { cpus: 0, memoryBytes: 0, diskBytes: 0 }
+const ANY_ROOM: ResourceAmounts = { cpus: 0, memoryBytes: 0, diskBytes: 0 }
 
 /** Returns an arbitrary node of the profile; they all have the same environments. */
-export function anySeatOf(profile: Profile): Seat | undefined {
+export function anyNodeOfProfile(profile: NodeProfile): IndexedNode | undefined {
   for (const { rooms } of profile.kinds.values())
     for (const seat of rooms.some(ANY_ROOM, 1)) return seat
   return undefined
 }
 
-export function roomOf({ cpusMin, memoryBytes, diskBytes }: Requirement): Room {
+export function requiredResourcesOf({
+  cpusMin,
+  memoryBytes,
+  diskBytes,
+}: Requirement): ResourceAmounts {
   return { cpus: cpusMin, memoryBytes, diskBytes }
 }
 
-/** Whether the node can be granted leases. */
-export function isOpen(node: NodeEntry): boolean {
+export function acceptsLeases(node: NodeEntry): boolean {
   return node.connected && node.state === 'ready' && node.ackSeq > 0
 }
 
@@ -101,7 +104,10 @@ function clean(speed: number): number {
   return Number.isFinite(speed) && speed > 0 ? Math.min(100, Math.max(0.01, speed)) : 1
 }
 
-export function sameRoom(a: Room | undefined, b: Room | undefined): boolean {
+export function sameResources(
+  a: ResourceAmounts | undefined,
+  b: ResourceAmounts | undefined,
+): boolean {
   if (a === undefined || b === undefined) return a === b
   return a.cpus === b.cpus && a.memoryBytes === b.memoryBytes && a.diskBytes === b.diskBytes
 }

@@ -3,7 +3,7 @@
  * nodes report their speed on every connection.
  */
 import type { Estimate } from '../state/estimates.ts'
-import { clampSpeed } from '../state/learnt.ts'
+import { clampSpeed } from '../state/run-statistics.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
 /** The weight of one observation of a job that always takes the same time. */

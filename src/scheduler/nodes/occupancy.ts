@@ -1,7 +1,7 @@
 /** Tracks the node resources that attempts reserve, and when their leases expire. */
 import type { Ledger } from '../state/ledger.ts'
 import { cpuRangeOf } from '../state/cpu-range.ts'
-import { freeOf } from '../match/match.ts'
+import { freeCapacityOf } from '../match/match.ts'
 import { isLive, type Attempt } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
@@ -71,7 +71,6 @@ export class Occupancy {
     this.leaseEndsAt(untilMs)
   }
 
-  /** Sets the number of CPUs allotted to the attempt. */
   allot(node: NodeEntry, attempt: Attempt, cpus: number): void {
     if (cpus === attempt.allotted) return
     const { moment, marks } = this.#ledger
@@ -95,7 +94,7 @@ export class Occupancy {
       return
     }
     const heldCpus = Math.min(max, Math.max(attempt.allotted, cpus))
-    if (attempt.confirmed || heldCpus - attempt.allotted > freeOf(node).cpus) return
+    if (attempt.confirmed || heldCpus - attempt.allotted > freeCapacityOf(node).cpus) return
     this.allot(node, attempt, heldCpus)
   }
 }

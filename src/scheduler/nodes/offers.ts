@@ -2,8 +2,8 @@
 import type { Environment } from '../../wire/jobs/environment.ts'
 import { isEmulated } from '../match/isolation.ts'
 import { environmentFor } from '../match/match.ts'
-import type { BundleOfferItem, NodeEntry } from '../state/node-entry.ts'
-import type { Seat } from './kinds.ts'
+import type { SubtreeOfferItem, NodeEntry } from '../state/node-entry.ts'
+import type { IndexedNode } from './kinds.ts'
 import { classOf } from '../match/requirement-wire.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { EMULATION_SPEED } from '../state/estimates.ts'
@@ -12,13 +12,13 @@ import { lacksProgram } from '../match/userlands.ts'
 /** Returns the subtree's fastest matching offer that has free capacity (`now`) or has none (`busy`). */
 export function offerFor(
   requirement: Requirement,
-  { node, unconfirmedCount }: Pick<Seat, 'node' | 'unconfirmedCount'>,
+  { node, unconfirmedCount }: Pick<IndexedNode, 'node' | 'unconfirmedCount'>,
   when: 'now' | 'busy',
-): BundleOfferItem | undefined {
+): SubtreeOfferItem | undefined {
   const { bundle } = node
   if (bundle === undefined) return undefined
   const slots = bundle.slots - unconfirmedCount
-  let best: BundleOfferItem | undefined
+  let best: SubtreeOfferItem | undefined
   for (const offer of bundle.offers.get(classOf(requirement)) ?? []) {
     const count = Math.max(0, Math.min(slots, offer.count - unconfirmedCount))
     if (count > 0 !== (when === 'now')) continue
@@ -31,7 +31,7 @@ export function offerFor(
 
 /** Returns the offer's speed, scaled by `emulationSpeed` if its environment is emulated. */
 export function speedOfOffer(
-  { speed, environment }: Pick<BundleOfferItem, 'speed' | 'environment'>,
+  { speed, environment }: Pick<SubtreeOfferItem, 'speed' | 'environment'>,
   emulationSpeed = EMULATION_SPEED,
 ): number {
   return isEmulated(environment) ? speed * emulationSpeed : speed
@@ -44,7 +44,7 @@ function isServedBy(requirement: Requirement, environment: Environment): boolean
 }
 
 /** Counts the grants that the relay has not confirmed, which its offers do not reflect yet. */
-export function unconfirmedOf(node: NodeEntry): number {
+export function unconfirmedGrantCount(node: NodeEntry): number {
   let count = 0
   for (const { confirmed } of node.attempts) if (!confirmed) count += 1
   for (const { confirmed, finished } of node.relayed.values())

@@ -7,38 +7,38 @@
  */
 import { IndexedHeap } from '../../base/indexed-heap.ts'
 import type { Ledger } from '../state/ledger.ts'
-import type { Ends } from './ends.ts'
+import type { EndTimeEstimator } from './end-time-estimator.ts'
 import {
-  anySeatOf,
-  isOpen,
-  roomOf,
-  sameRoom,
+  anyNodeOfProfile,
+  acceptsLeases,
+  requiredResourcesOf,
+  sameResources,
   speedBandOf,
   speedOfBand,
   strengthOf,
-  type Kind,
-  type Profile,
-  type Seat,
+  type NodeKind,
+  type NodeProfile,
+  type IndexedNode,
 } from './kinds.ts'
-import { fitOf, freeForWaiting, type Fit } from '../match/match.ts'
+import { fitOf, capacityForWaitingJobs, type EnvironmentFit } from '../match/match.ts'
 import type { Requirement } from '../state/requirement.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
-import { offerFor, unconfirmedOf } from './offers.ts'
-import { RoomIndex, type Room } from './room-index.ts'
-import { mayServe } from '../match/userlands.ts'
+import { offerFor, unconfirmedGrantCount } from './offers.ts'
+import { CapacityIndex, type ResourceAmounts } from './capacity-index.ts'
+import { isWorthWaitingFor } from '../match/userlands.ts'
 
 /** Maximum number of cached match results per profile; the cache is cleared when full. */
 const FITS_MAX = 4_096
 
-export class Profiles {
+export class NodeProfiles {
   readonly #ledger: Ledger
-  readonly #ends: Ends
-  readonly #profiles = new Map<string, Profile>()
-  readonly #seats = new Map<NodeEntry, Seat>()
+  readonly #ends: EndTimeEstimator
+  readonly #profiles = new Map<string, NodeProfile>()
+  readonly #seats = new Map<NodeEntry, IndexedNode>()
   /** Index entries of relays. */
-  readonly #bundles = new Set<Seat>()
+  readonly #bundles = new Set<IndexedNode>()
   /** Index entries of nodes that can queue more leases. */
-  readonly #later = new Set<Seat>()
+  readonly #later = new Set<IndexedNode>()
   readonly #possible = new Map<string, boolean>()
   /** Nodes whose disks stay full until an operator frees space. */
   readonly #stuck = new Set<NodeEntry>()
@@ -50,7 +50,7 @@ export class Profiles {
   /** Incremented whenever the set of nodes that match a requirement may have changed. */
   version = 0
 
-  constructor(ledger: Ledger, ends: Ends) {
+  constructor(ledger: Ledger, ends: EndTimeEstimator) {
     this.#ledger = ledger
     this.#ends = ends
   }
@@ -62,29 +62,24 @@ export class Profiles {
       for (const { rooms } of kinds.values()) count += rooms.visitCount
     return count
   }
-  get bundles(): ReadonlySet<Seat> {
+  get bundles(): ReadonlySet<IndexedNode> {
     return this.#bundles
   }
-  get later(): ReadonlySet<Seat> {
+  get later(): ReadonlySet<IndexedNode> {
     return this.#later
   }
-  get seats(): IterableIterator<Seat> {
+  get seats(): IterableIterator<IndexedNode> {
     return this.#seats.values()
   }
-  get all(): IterableIterator<Profile> {
+  get all(): IterableIterator<NodeProfile> {
     return this.#profiles.values()
   }
-  get kindCount(): number {
-    let count = 0
-    for (const { kinds } of this.#profiles.values()) count += kinds.size
-    return count
-  }
 
-  seatOf(node: NodeEntry): Seat | undefined {
+  seatOf(node: NodeEntry): IndexedNode | undefined {
     return this.#seats.get(node)
   }
 
-  seatOfPeer(peerId: string): Seat | undefined {
+  seatOfPeer(peerId: string): IndexedNode | undefined {
     const node = this.#ledger.nodes.get(peerId)
     return node === undefined ? undefined : this.#seats.get(node)
   }
@@ -123,10 +118,10 @@ export class Profiles {
       this.#changed()
     }
     const { capacity } = node
-    if (isNew || !sameRoom(seat.capacity, capacity)) this.#changed()
+    if (isNew || !sameResources(seat.capacity, capacity)) this.#changed()
     const before = seat.free
     const free = this.#freeOf(seat)
-    const isSame = !isNew && sameRoom(before, free) && sameRoom(seat.capacity, capacity)
+    const isSame = !isNew && sameResources(before, free) && sameResources(seat.capacity, capacity)
     seat.free = free
     seat.capacity = capacity
     seat.speed = node.speed
@@ -137,7 +132,7 @@ export class Profiles {
   }
 
   /** Updates the node's capacity for queued leases. Returns true if it grew. */
-  #setLater(seat: Seat): boolean {
+  #setLater(seat: IndexedNode): boolean {
     const { node, free, later: before } = seat
     const cpus = (free?.cpus ?? 0) + (node.ahead?.cpus ?? 0)
     const isOffered = node.ahead !== undefined && node.keptRoom === undefined && cpus > 0
@@ -147,13 +142,13 @@ export class Profiles {
     return (seat.later?.cpus ?? 0) > (before?.cpus ?? 0)
   }
 
-  #hasGrown(seat: Seat, before: Room | undefined, isNew: boolean): boolean {
+  #hasGrown(seat: IndexedNode, before: ResourceAmounts | undefined, isNew: boolean): boolean {
     const { node, free } = seat
     if (node.bundle !== undefined || seat.bundle !== undefined) {
       const { unconfirmedCount } = seat
       const isOther = seat.bundle !== node.bundle
       seat.bundle = node.bundle
-      seat.unconfirmedCount = unconfirmedOf(node)
+      seat.unconfirmedCount = unconfirmedGrantCount(node)
       if (node.bundle === undefined) this.#bundles.delete(seat)
       else this.#bundles.add(seat)
       return isOther || seat.unconfirmedCount < unconfirmedCount
@@ -168,9 +163,9 @@ export class Profiles {
   }
 
   /** Returns the node's grantable capacity; undefined if it accepts no jobs or is fully reserved for a big job. */
-  #freeOf({ node }: Seat): Room | undefined {
-    if (node.bundle !== undefined || !isOpen(node)) return undefined
-    const free = freeForWaiting(node)
+  #freeOf({ node }: IndexedNode): ResourceAmounts | undefined {
+    if (node.bundle !== undefined || !acceptsLeases(node)) return undefined
+    const free = capacityForWaitingJobs(node)
     const need = node.keptRoom
     if (need === undefined) return free
     // Capacity beyond what the big job needs stays available to other jobs.
@@ -182,9 +177,11 @@ export class Profiles {
     }
   }
 
-  #foretell(seat: Seat): void {
+  #foretell(seat: IndexedNode): void {
     const { ends } = seat.kind
-    const soonestMs = isOpen(seat.node) ? this.#ends.soonestMs(seat.node) : Number.POSITIVE_INFINITY
+    const soonestMs = acceptsLeases(seat.node)
+      ? this.#ends.soonestMs(seat.node)
+      : Number.POSITIVE_INFINITY
     if (seat.soonestMs === soonestMs && seat.heapAt >= 0 === Number.isFinite(soonestMs)) return
     seat.soonestMs = soonestMs
     if (!Number.isFinite(soonestMs)) ends.remove(seat)
@@ -192,8 +189,8 @@ export class Profiles {
     else ends.moved(seat)
   }
 
-  #seat(node: NodeEntry, kind: Kind): Seat {
-    const seat: Seat = {
+  #seat(node: NodeEntry, kind: NodeKind): IndexedNode {
+    const seat: IndexedNode = {
       node,
       kind,
       place: -1,
@@ -224,7 +221,7 @@ export class Profiles {
     this.#changed()
   }
 
-  #leave(seat: Seat): void {
+  #leave(seat: IndexedNode): void {
     const { kind } = seat
     kind.ends.remove(seat)
     kind.rooms.remove(seat.place)
@@ -247,7 +244,7 @@ export class Profiles {
     this.#possible.clear()
   }
 
-  #kindOf(node: NodeEntry, known: Seat | undefined): Kind {
+  #kindOf(node: NodeEntry, known: IndexedNode | undefined): NodeKind {
     const speedBand = speedBandOf(node)
     const strength = strengthOf(node)
     const key = `${speedBand} ${strength}`
@@ -280,8 +277,10 @@ export class Profiles {
         profile,
         speed: speedOfBand(speedBand),
         strength,
-        rooms: new RoomIndex(),
-        ends: new IndexedHeap<Seat>((a, b) => a.soonestMs - b.soonestMs || a.place - b.place),
+        rooms: new CapacityIndex(),
+        ends: new IndexedHeap<IndexedNode>(
+          (a, b) => a.soonestMs - b.soonestMs || a.place - b.place,
+        ),
       }
       profile.kinds.set(key, kind)
     }
@@ -291,7 +290,10 @@ export class Profiles {
   // ---- matching requirements against profiles
 
   /** Returns how the node's environments match the requirement. Cached per profile. */
-  fitOf(requirement: Requirement, { kind, node }: Pick<Seat, 'kind' | 'node'>): Fit {
+  fitOf(
+    requirement: Requirement,
+    { kind, node }: Pick<IndexedNode, 'kind' | 'node'>,
+  ): EnvironmentFit {
     const { fits } = kind.profile
     const known = fits.get(requirement.key)
     if (known !== undefined) return known
@@ -302,22 +304,22 @@ export class Profiles {
   }
 
   /** Like `fitOf`, using an arbitrary node of the profile. */
-  fitOfProfile(requirement: Requirement, profile: Profile): Fit | undefined {
+  fitOfProfile(requirement: Requirement, profile: NodeProfile): EnvironmentFit | undefined {
     const known = profile.fits.get(requirement.key)
     if (known !== undefined) return known
-    const seat = anySeatOf(profile)
+    const seat = anyNodeOfProfile(profile)
     return seat === undefined ? undefined : this.fitOf(requirement, seat)
   }
 
   /** Returns the kind's speed for the requirement, scaled by `emulationSpeed` if it would be emulated. */
-  speedOf(requirement: Requirement, kind: Kind, emulationSpeed: number): number {
+  speedOf(requirement: Requirement, kind: NodeKind, emulationSpeed: number): number {
     const isEmulated = this.fitOfProfile(requirement, kind.profile)?.isEmulated === true
     return isEmulated ? kind.speed * emulationSpeed : kind.speed
   }
 
   /** Returns the node kinds whose environments match, regardless of free capacity. */
-  kindsFor(requirement: Requirement): Kind[] {
-    const kinds: Kind[] = []
+  kindsFor(requirement: Requirement): NodeKind[] {
+    const kinds: NodeKind[] = []
     for (const profile of this.#profiles.values())
       if (this.fitOfProfile(requirement, profile)?.isNow === true)
         for (const kind of profile.kinds.values()) kinds.push(kind)
@@ -335,17 +337,24 @@ export class Profiles {
     return isPossible
   }
 
-  /** Whether some matching node is worth waiting for; see `mayServe`. */
+  /** Whether some matching node is worth waiting for; see `isWorthWaitingFor`. */
   isLikely(requirement: Requirement): boolean {
     if (!this.isPossible(requirement)) return false
     if (requirement.programs.length === 0 && this.#stuck.size === 0) return true
-    return this.somePossible(requirement, 1, ({ node }) => mayServe(node, requirement)).length > 0
+    return (
+      this.somePossible(requirement, 1, ({ node }) => isWorthWaitingFor(node, requirement)).length >
+      0
+    )
   }
 
   /** Returns up to `count` nodes that could satisfy the requirement and pass the `accepts` filter. */
-  somePossible(requirement: Requirement, count: number, accepts?: (seat: Seat) => boolean): Seat[] {
-    const need = roomOf(requirement)
-    const found: Seat[] = []
+  somePossible(
+    requirement: Requirement,
+    count: number,
+    accepts?: (seat: IndexedNode) => boolean,
+  ): IndexedNode[] {
+    const need = requiredResourcesOf(requirement)
+    const found: IndexedNode[] = []
     for (const profile of this.#profiles.values()) {
       if (this.fitOfProfile(requirement, profile)?.isPossible !== true) continue
       for (const { rooms } of profile.kinds.values())
@@ -362,7 +371,7 @@ export class Profiles {
     for (const profile of this.#profiles.values()) {
       if (this.fitOfProfile(requirement, profile)?.isPossible !== true) continue
       for (const { rooms } of profile.kinds.values())
-        most = Math.max(most, rooms.largestMemory(roomOf(requirement)))
+        most = Math.max(most, rooms.largestMemory(requiredResourcesOf(requirement)))
     }
     return most
   }
@@ -376,24 +385,24 @@ export class Profiles {
     readonly excluded: Iterable<string>
   }): boolean {
     const others = new Set(excluded)
-    const isOther = (seat: Seat): boolean =>
-      !others.has(seat.node.peerId) && isOpen(seat.node) && isOffering(requirement, seat)
+    const isOther = (seat: IndexedNode): boolean =>
+      !others.has(seat.node.peerId) && acceptsLeases(seat.node) && isOffering(requirement, seat)
     return this.somePossible(requirement, 1, isOther).length > 0
   }
 }
 
 /** Whether the properties that determine the node's kind are unchanged since it was indexed. */
-function isAsSeated({ node, environments, capacity, speed, bundle }: Seat): boolean {
+function isAsSeated({ node, environments, capacity, speed, bundle }: IndexedNode): boolean {
   return (
     environments === node.environments &&
-    sameRoom(capacity, node.capacity) &&
+    sameResources(capacity, node.capacity) &&
     speed === node.speed &&
     bundle === node.bundle
   )
 }
 
 /** A relay matches only if it offers the class, since its combined capabilities may not exist on one machine. */
-function isOffering(requirement: Requirement, seat: Seat): boolean {
+function isOffering(requirement: Requirement, seat: IndexedNode): boolean {
   return (
     seat.node.bundle === undefined ||
     offerFor(requirement, seat, 'now') !== undefined ||

@@ -11,7 +11,7 @@ import type { LostCause, NodeRef } from '../../wire/work/journal-records.ts'
 import type { AttemptOutcome } from '../../wire/work/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
 import { isLive, runnerOf, type Attempt } from '../state/model.ts'
-import type { NodeEntry, Relayed } from '../state/node-entry.ts'
+import type { NodeEntry, RelayedLease } from '../state/node-entry.ts'
 
 /** Number of consecutive failures on different jobs that triggers a quarantine. */
 const FAILURES_MAX = 3
@@ -81,7 +81,7 @@ export class Quarantine {
   }
 
   /** Records the outcome of a lease forwarded to a child. The local worker's outcomes are tracked by the parent. */
-  passedOn(node: NodeEntry, outcome: AttemptOutcome, { lease, sinceMs }: Relayed): void {
+  passedOn(node: NodeEntry, outcome: AttemptOutcome, { lease, sinceMs }: RelayedLease): void {
     if (node.bundle !== undefined || node.peerId === this.#ledger.selfId) return
     const { nowMs, wallMs } = this.#ledger.moment
     const ref = { peerId: node.peerId, name: node.record.name }

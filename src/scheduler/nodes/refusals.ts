@@ -6,7 +6,7 @@
  */
 import { REFUSAL_MS_MAX, type AttemptOutcome } from '../../wire/work/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
-import { NOBODY, type Refusal, type Attempt, type Job } from '../state/model.ts'
+import { NO_REFUSALS, type Refusal, type Attempt, type Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
 /** Maximum number of stored refusals; the oldest is evicted. */
@@ -42,7 +42,6 @@ export class Refusals {
     this.#ledger = ledger
   }
 
-  /** Records that a node refused the attempt. */
   add(attempt: Attempt, node: NodeEntry, { scope, reason, forMs }: Outcome): void {
     const { job, runner } = attempt
     const untilMs =
@@ -97,7 +96,7 @@ export class Refusals {
     if (this.#kept.size > 0)
       for (const scope of this.#scopesOf(job))
         for (const [peerId, refusal] of this.#byScope.get(scope) ?? []) found.set(peerId, refusal)
-    job.refusedBy = found.size === 0 ? NOBODY : found
+    job.refusedBy = found.size === 0 ? NO_REFUSALS : found
     if (found.size === 0) this.#barred.delete(job)
     else this.#barred.add(job)
   }
@@ -152,7 +151,6 @@ export class Refusals {
     if (kept.scope === ALL && node !== undefined) this.#ledger.marks.standing.add(node)
   }
 
-  /** Requeues the jobs for which a refusal has expired. */
   #requeue(): void {
     for (const job of [...this.#barred]) {
       if (job.phase !== 'waiting' || job.waiters.size === 0) {

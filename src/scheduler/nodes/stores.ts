@@ -8,9 +8,9 @@ import type { Request, Step } from '../state/model.ts'
 /** Target number of replicas for each requested output. */
 export const COPIES_WANTED = 2
 /** How long an offline store's replicas still count. */
-export const STORE_GONE_MS = 3600_000
+export const STORE_OFFLINE_GRACE_MS = 3600_000
 
-export class Stores {
+export class StoreNodes {
   readonly #ledger: Ledger
   /** Peer ids of offline stores that are still in their grace period. */
   readonly #away = new Deadlines<string>()
@@ -33,7 +33,7 @@ export class Stores {
     for (const step of state.steps.values())
       for (const peerId of step.stores.keys())
         if (!state.nodeFacts.revoked.has(peerId))
-          this.#away.set(peerId, moment.nowMs + STORE_GONE_MS)
+          this.#away.set(peerId, moment.nowMs + STORE_OFFLINE_GRACE_MS)
   }
 
   tick(): void {
@@ -50,13 +50,14 @@ export class Stores {
 
   /** Handles a node disconnecting. */
   wentDown(record: PeerRecord): void {
-    if (isStore(record)) this.#away.set(record.peerId, this.#ledger.moment.nowMs + STORE_GONE_MS)
+    if (isStore(record))
+      this.#away.set(record.peerId, this.#ledger.moment.nowMs + STORE_OFFLINE_GRACE_MS)
   }
 
   /** Suspends a store's grace period while it is asleep, and restarts it afterwards. */
   slept(record: PeerRecord, isAsleep: boolean): void {
     if (!this.#away.has(record.peerId)) return
-    const forMs = isAsleep ? Number.POSITIVE_INFINITY : STORE_GONE_MS
+    const forMs = isAsleep ? Number.POSITIVE_INFINITY : STORE_OFFLINE_GRACE_MS
     this.#away.set(record.peerId, this.#ledger.moment.nowMs + forMs)
   }
 
@@ -76,7 +77,7 @@ export class Stores {
   /** Counts the replicas of the step's outputs, including the client's copy. */
   copiesOf(step: Step): number {
     // Outputs without blobs cannot be lost.
-    if (entriesOf(step).length === 0) return COPIES_WANTED
+    if (outputEntriesOf(step).length === 0) return COPIES_WANTED
     let count = step.request.takesCopy ? 1 : 0
     for (const peerId of step.stores.keys())
       if (this.#away.has(peerId) || this.nameOf(peerId) !== undefined) count += 1
@@ -98,6 +99,6 @@ export class Stores {
 export const isStore = ({ roles }: PeerRecord): boolean => roles.includes('store')
 
 /** Returns the step's output entries that refer to a blob. */
-export function entriesOf(step: Pick<Step, 'outputs'>): Entry[] {
+export function outputEntriesOf(step: Pick<Step, 'outputs'>): Entry[] {
   return Object.values(step.outputs ?? {}).filter((entry) => blobOf(entry) !== undefined)
 }

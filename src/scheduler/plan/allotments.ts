@@ -9,19 +9,19 @@
  * machine decides, so only a relay resizes its parent's leases. Jobs queued at ancestors count as waiting.
  */
 import type { Ledger } from '../state/ledger.ts'
-import { byClaim, type Holders, type Holder } from './holders.ts'
+import { byClaim, type CpuHolders, type CpuHolder } from './holders.ts'
 import type { Matcher } from './matcher.ts'
-import type { RelayOrders } from '../tree/relay-orders.ts'
+import type { RelayDesiredState } from '../tree/relay-desired-state.ts'
 import type { RelayTable } from '../tree/relay-table.ts'
-import type { Contenders, Waits } from './contenders.ts'
-import type { Claims } from './claims.ts'
+import type { CpuContenders, ContendingClass } from './contenders.ts'
+import type { CpuClaims } from './claims.ts'
 import type { Queues } from '../queue/queue.ts'
 import type { Occupancy } from '../nodes/occupancy.ts'
 import { cpuRangeOf } from '../state/cpu-range.ts'
-import { freeOf } from '../match/match.ts'
+import { freeCapacityOf } from '../match/match.ts'
 import { isLive, type Attempt } from '../state/model.ts'
-import type { Claim, NodeEntry, Relayed } from '../state/node-entry.ts'
-import type { RoomAbove } from './room-above.ts'
+import type { CpuClaim, NodeEntry, RelayedLease } from '../state/node-entry.ts'
+import type { ParentCpuOffers } from './parent-cpu-offers.ts'
 
 /** Minimum interval between resizes of an attempt whose lease has been sent. */
 const CHANGE_MS = 1_000
@@ -34,18 +34,18 @@ const NODES_PER_ROUND = 32
 /** Maximum number of rounds per event. Each round frees CPUs for one more job per node. */
 const ROUNDS_MAX = 16
 interface Parts {
-  readonly holders: Holders
+  readonly holders: CpuHolders
   readonly matcher: Matcher
   readonly relayTable: RelayTable
-  readonly relayOrders: RelayOrders
-  readonly contenders: Contenders
-  readonly roomAbove: RoomAbove
-  readonly claims: Claims
+  readonly relayOrders: RelayDesiredState
+  readonly contenders: CpuContenders
+  readonly roomAbove: ParentCpuOffers
+  readonly claims: CpuClaims
   readonly queues: Queues
   readonly occupancy: Occupancy
 }
 
-export class Allotments {
+export class CpuAllotments {
   readonly #ledger: Ledger
   readonly #parts: Parts
   /** Nodes with nonzero `keptCpus`. */
@@ -68,7 +68,7 @@ export class Allotments {
     readonly node: NodeEntry
     readonly cpus: number
     readonly attempt: Attempt
-    readonly claim: Claim['why'] | undefined
+    readonly claim: CpuClaim['why'] | undefined
   }> {
     for (const node of this.#keeping) {
       const holder = this.#parts.holders
@@ -121,14 +121,14 @@ export class Allotments {
         const keptBefore = node.keptCpus
         this.#serveClaims(node)
         isFreed ||= node.keptCpus < keptBefore
-        if (this.#makeRoom(node)) made.set(node, freeOf(node).cpus)
+        if (this.#makeRoom(node)) made.set(node, freeCapacityOf(node).cpus)
       }
       if (made.size === 0 && !isFreed) break
       this.#parts.matcher.plan()
       for (const [node, freeCpus] of made) {
         // No job took the freed CPUs (it is held for another node, they are reserved, or an ancestor placed it
         // elsewhere). Back off, since shrinking again would only slow the running attempts.
-        if (freeOf(node).cpus >= freeCpus && freeCpus > 0)
+        if (freeCapacityOf(node).cpus >= freeCpus && freeCpus > 0)
           this.#vainUntilMs.set(node, this.#ledger.moment.nowMs + VAIN_MS)
         this.#setDue(node, this.#ledger.moment.nowMs)
       }
@@ -153,7 +153,7 @@ export class Allotments {
   }
 
   /** Returns the CPU claims to send to a relay for the attempts in its subtree. */
-  claimsBelow(node: NodeEntry): { attempt: string; cpus: number; why: Claim['why'] }[] {
+  claimsBelow(node: NodeEntry): { attempt: string; cpus: number; why: CpuClaim['why'] }[] {
     if (node.bundle === undefined) return []
     const claims = this.#parts.relayOrders.claimsFor(node)
     for (const attempt of node.attempts) {
@@ -210,12 +210,12 @@ export class Allotments {
   }
 
   /** Returns the earliest time at which the attempt may be resized; 0 if its lease has not been sent. */
-  #readyAtMs({ of: holder }: Holder): number {
+  #readyAtMs({ of: holder }: CpuHolder): number {
     if ('allotted' in holder && !wasTold(holder)) return 0
     return holder.allottedAtMs + CHANGE_MS
   }
 
-  #ready(node: NodeEntry): Holder[] {
+  #ready(node: NodeEntry): CpuHolder[] {
     return this.#parts.holders
       .on(node)
       .filter((holder) => this.#readyAtMs(holder) <= this.#ledger.moment.nowMs)
@@ -238,7 +238,9 @@ export class Allotments {
       if (holder === undefined || holder.cpus >= holder.floor) continue
       if (this.#readyAtMs(holder) > nowMs) continue
       const wanted = holder.floor - holder.cpus
-      const free = this.#parts.contenders.dispute(node, holder) ? 0 : Math.max(0, freeOf(node).cpus)
+      const free = this.#parts.contenders.dispute(node, holder)
+        ? 0
+        : Math.max(0, freeCapacityOf(node).cpus)
       const givers = holders.filter(
         (giver) =>
           giver !== holder && this.#givesTo(giver, holder) && this.#readyAtMs(giver) <= nowMs,
@@ -270,7 +272,7 @@ export class Allotments {
   }
 
   /** Whether `giver` must yield its surplus CPUs to the attempt with the claim. */
-  #givesTo(giver: Holder, { claim, big }: Holder): boolean {
+  #givesTo(giver: CpuHolder, { claim, big }: CpuHolder): boolean {
     if (giver.claim === 'person') return false
     if (claim === 'person') return true
     if (giver.claim !== undefined) return false
@@ -280,7 +282,7 @@ export class Allotments {
   }
 
   /** Returns how many CPUs the attempt can give up for the waiting class. */
-  #surplus(holder: Holder, waits: Waits): number {
+  #surplus(holder: CpuHolder, waits: ContendingClass): number {
     const least = this.#parts.contenders.standsBack(waits, holder) ? holder.floor : holder.min
     return Math.max(0, holder.cpus - least)
   }
@@ -290,14 +292,14 @@ export class Allotments {
     if (!node.connected || node.ackSeq === 0) return false
     const givers = this.#ready(node).filter(({ cpus, min }) => cpus > min)
     if (givers.length === 0) return false
-    const { cpus } = freeOf(node)
+    const { cpus } = freeCapacityOf(node)
     if (cpus < 0) {
       const most = givers.reduce((sum, giver) => sum + giver.cpus - giver.min, 0)
       this.#shrink(node, givers, Math.min(-cpus, most), ({ min }) => min)
       return false
     }
     if ((this.#vainUntilMs.get(node) ?? 0) > this.#ledger.moment.nowMs) return false
-    let least: Waits | undefined
+    let least: ContendingClass | undefined
     for (const waits of this.#parts.contenders.lackingCpus(node)) {
       if (waits.requirement.cpusMin >= (least?.requirement.cpusMin ?? Number.POSITIVE_INFINITY))
         continue
@@ -316,12 +318,12 @@ export class Allotments {
   /** Takes `cpus` from the givers, each down to `leastOf`: those without a claim first, then by largest surplus. */
   #shrink(
     node: NodeEntry,
-    givers: readonly Holder[],
+    givers: readonly CpuHolder[],
     cpus: number,
-    leastOf: (giver: Holder) => number,
+    leastOf: (giver: CpuHolder) => number,
   ): void {
     let left = cpus
-    const surplusOf = (giver: Holder): number => Math.max(0, giver.cpus - leastOf(giver))
+    const surplusOf = (giver: CpuHolder): number => Math.max(0, giver.cpus - leastOf(giver))
     for (const giver of givers.toSorted((a, b) => byClaim(b, a) || surplusOf(b) - surplusOf(a))) {
       if (left <= 0) return
       const given = Math.min(left, surplusOf(giver))
@@ -332,7 +334,7 @@ export class Allotments {
 
   /** Distributes spare CPUs evenly, starting with the attempts that have the fewest. */
   #grow(node: NodeEntry): void {
-    if (!node.connected || node.ackSeq === 0 || freeOf(node).cpus <= 0) return
+    if (!node.connected || node.ackSeq === 0 || freeCapacityOf(node).cpus <= 0) return
     const takers = this.#ready(node)
       .filter(({ cpus, max }) => cpus < max)
       .toSorted((a, b) => a.cpus - b.cpus)
@@ -340,7 +342,8 @@ export class Allotments {
     for (const waits of this.#parts.contenders.lackingCpus(node))
       if (!takers.every((taker) => this.#parts.contenders.standsBack(waits, taker))) return
     const levels = takers.map(({ cpus }) => cpus)
-    const spare = freeOf(node).cpus - Math.max(this.#parts.roomAbove.keptOn(node), node.keptCpus)
+    const spare =
+      freeCapacityOf(node).cpus - Math.max(this.#parts.roomAbove.keptOn(node), node.keptCpus)
     for (let left = spare; left > 0; left -= 1) {
       const lowest = lowestOf(takers, levels)
       if (lowest === undefined) break
@@ -349,7 +352,7 @@ export class Allotments {
     for (const [at, { of: holder }] of takers.entries()) this.#set(node, holder, levels[at] ?? 0)
   }
 
-  #set(node: NodeEntry, holder: Attempt | Relayed, cpus: number): void {
+  #set(node: NodeEntry, holder: Attempt | RelayedLease, cpus: number): void {
     if ('allotted' in holder) {
       this.#parts.occupancy.allot(node, holder, cpus)
       return
@@ -362,7 +365,7 @@ export class Allotments {
 const wasTold = ({ confirmed, sentSeq }: Attempt): boolean => confirmed || sentSeq > 0
 
 /** Returns the index of the attempt with the fewest CPUs among those below their maximum. */
-function lowestOf(takers: readonly Holder[], levels: readonly number[]): number | undefined {
+function lowestOf(takers: readonly CpuHolder[], levels: readonly number[]): number | undefined {
   let lowest: number | undefined
   for (const [at, { max }] of takers.entries()) {
     const level = levels[at] ?? 0

@@ -10,14 +10,14 @@ import type { Derivation } from '../../wire/jobs/derivation.ts'
 import type { RequestWire, VoteWire } from '../../wire/work/journal-records.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import type { Ledger } from '../state/ledger.ts'
-import type { AuditCandidates, Candidate } from '../work/audit-candidates.ts'
-import type { EndedAudits } from '../work/ended-audits.ts'
-import type { Profiles } from '../nodes/profiles.ts'
+import type { AuditCandidates, AuditCandidate } from '../work/audit-candidates.ts'
+import type { AuditFinisher } from '../work/audit-finisher.ts'
+import type { NodeProfiles } from '../nodes/profiles.ts'
 import type { Queues } from '../queue/queue.ts'
 import type { CriticalPaths } from '../queue/critical-path.ts'
 import type { Grants } from '../work/grants.ts'
-import type { Builders } from '../queue/builders.ts'
-import type { Reach } from '../queue/reach.ts'
+import type { BuilderAvailability } from '../queue/builders.ts'
+import type { InputReachability } from '../queue/input-reachability.ts'
 import { makeRequest } from '../state/make-request.ts'
 import { canStart, environmentFor } from '../match/match.ts'
 import { isLive, type Job, type Request } from '../state/model.ts'
@@ -36,32 +36,32 @@ const AUDITS_MAX = 64
 /** Maximum number of times that a job's audit is started, since any other work preempts it. */
 const TRIES_MAX = 5
 
-export interface Running {
+export interface RunningAudit {
   readonly request: Request
   /** Id of the audited job. */
   readonly of: string
   readonly name: string
   readonly vote: VoteWire
   readonly job: Job
-  readonly candidate: Candidate
+  readonly candidate: AuditCandidate
 }
 
 interface Parts {
   readonly auditCandidates: AuditCandidates
-  readonly endedAudits: EndedAudits
-  readonly profiles: Profiles
+  readonly endedAudits: AuditFinisher
+  readonly profiles: NodeProfiles
   readonly queues: Queues
   readonly criticalPaths: CriticalPaths
   readonly grants: Grants
-  readonly builders: Builders
-  readonly reach: Reach
+  readonly builders: BuilderAvailability
+  readonly reach: InputReachability
 }
 
 export class Audits {
   readonly #ledger: Ledger
   readonly #parts: Parts
   /** Running audits by request id. */
-  readonly #running = new Map<string, Running>()
+  readonly #running = new Map<string, RunningAudit>()
   #lookAtMs = 0
 
   constructor(ledger: Ledger, parts: Parts) {
@@ -69,7 +69,7 @@ export class Audits {
     this.#parts = parts
   }
 
-  get running(): IterableIterator<Running> {
+  get running(): IterableIterator<RunningAudit> {
     return this.#running.values()
   }
   /** Fraction of finished jobs, from 0 to 1, that may be audited. */
@@ -152,7 +152,7 @@ export class Audits {
   }
 
   /** Starts an audit of the candidate. Returns false if no idle node is suitable. */
-  #begin(candidate: Candidate, idle: NodeEntry[]): boolean {
+  #begin(candidate: AuditCandidate, idle: NodeEntry[]): boolean {
     const { job: audited, vote } = candidate
     const { moment } = this.#ledger
     const [user] = audited.shownBy

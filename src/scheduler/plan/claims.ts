@@ -6,22 +6,22 @@
  * usage, and its critical path is shorter. Claims thus respect priorities and fair shares. Big jobs claim only part of
  * a machine, and a job that far exceeds its usual duration is no longer big.
  */
-import type { Item } from '../queue/classes.ts'
+import type { QueueItem } from '../queue/classes.ts'
 import type { Ledger } from '../state/ledger.ts'
-import type { Ends } from '../nodes/ends.ts'
+import type { EndTimeEstimator } from '../nodes/end-time-estimator.ts'
 import type { Queues } from '../queue/queue.ts'
-import type { Scores } from '../queue/scores.ts'
+import type { FairShareScoreCache } from '../queue/scores.ts'
 import { cpuRangeOf } from '../state/cpu-range.ts'
-import { isOpen } from '../nodes/kinds.ts'
+import { acceptsLeases } from '../nodes/kinds.ts'
 import type { Attempt } from '../state/model.ts'
-import type { Claim, NodeEntry } from '../state/node-entry.ts'
+import type { CpuClaim, NodeEntry } from '../state/node-entry.ts'
 import { rankOf } from '../queue/rank.ts'
 import { cpusOf } from '../tree/subtree-offer.ts'
 
 /** Minimum remaining critical path that justifies taking CPUs from other jobs. */
 const BIG_MS_MIN = 60_000
 /** Fraction of a machine's CPUs that its big jobs can claim together. */
-export const BIG_PART = 0.75
+export const BIG_JOB_CPU_FRACTION = 0.75
 /** An attempt's estimate is discarded once it has run for this multiple of its p90 duration. */
 const OVERDUE_FACTOR = 2
 /** Fair-share differences up to this many CPUs are ignored, so that a CPU does not bounce between two users. */
@@ -36,12 +36,12 @@ export interface BigJob {
 }
 
 interface Parts {
-  readonly ends: Ends
+  readonly ends: EndTimeEstimator
   readonly queues: Queues
-  readonly scores: Scores
+  readonly scores: FairShareScoreCache
 }
 
-export class Claims {
+export class CpuClaims {
   readonly #ledger: Ledger
   readonly #parts: Parts
   #counted = { turn: -1, cpus: 0 }
@@ -93,14 +93,14 @@ export class Claims {
     const { turn, nodes } = this.#ledger
     if (this.#counted.turn !== turn) {
       let cpus = 0
-      for (const node of nodes.values()) if (isOpen(node)) cpus += cpusOf(node).total
+      for (const node of nodes.values()) if (acceptsLeases(node)) cpus += cpusOf(node).total
       this.#counted = { turn, cpus }
     }
     return Math.max(1, this.#counted.cpus)
   }
 
   /** Whether the waiting job must yield CPUs to the big job. */
-  standsBack(item: Pick<Item, 'rank' | 'user'>, big: BigJob): boolean {
+  standsBack(item: Pick<QueueItem, 'rank' | 'user'>, big: BigJob): boolean {
     const { rank, user } = item
     if (rank.urgency > big.urgency || rank.criticalMs >= big.pathMs) return false
     return this.mayPass(big.user, user)
@@ -113,7 +113,7 @@ export class Claims {
   }
 
   /** Returns the claim to send to a relay, which applies it on the attempt's machine. */
-  claimBelow(attempt: Attempt, node: NodeEntry): Claim | undefined {
+  claimBelow(attempt: Attempt, node: NodeEntry): CpuClaim | undefined {
     const { asked, max } = cpuRangeOf(attempt.job)
     if (asked !== undefined) return { cpus: asked, why: 'person' }
     const big = this.bigOf(attempt, node)

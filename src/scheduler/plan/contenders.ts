@@ -1,13 +1,13 @@
 /** Finds the waiting job classes, local or at an ancestor, that compete with running attempts for CPUs. */
-import { freeOf, lacksNothingBut } from '../match/match.ts'
-import type { Item } from '../queue/classes.ts'
+import { freeCapacityOf, passesAllChecksExcept } from '../match/match.ts'
+import type { QueueItem } from '../queue/classes.ts'
 import type { Queues } from '../queue/queue.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { Requirement } from '../state/requirement.ts'
 import type { Parent } from '../tree/parent.ts'
-import type { Claims } from './claims.ts'
-import type { Holder } from './holders.ts'
-import type { RoomAbove } from './room-above.ts'
+import type { CpuClaims } from './claims.ts'
+import type { CpuHolder } from './holders.ts'
+import type { ParentCpuOffers } from './parent-cpu-offers.ts'
 
 /** Maximum number of classes that `dispute` checks; beyond that it assumes that the claim is contested. */
 const DISPUTES_MAX = 256
@@ -15,24 +15,24 @@ const DISPUTES_MAX = 256
 const CLASSES_PER_NODE = 64
 
 /** A class of waiting jobs, with the nodes that it must not run on. */
-export interface Waits {
+export interface ContendingClass {
   readonly requirement: Requirement
   readonly avoid?: ReadonlySet<string>
   readonly cut?: ReadonlySet<string>
   /** Whether the class is queued at an ancestor, or was within the last minute. */
   readonly isAbove: boolean
   /** The first job of the class; undefined if the class is queued at an ancestor. */
-  readonly first: Item | undefined
+  readonly first: QueueItem | undefined
 }
 
 interface Parts {
   readonly queues: Queues
   readonly parent: Parent
-  readonly claims: Claims
-  readonly roomAbove: RoomAbove
+  readonly claims: CpuClaims
+  readonly roomAbove: ParentCpuOffers
 }
 
-export class Contenders {
+export class CpuContenders {
   readonly #parts: Parts
 
   constructor(parts: Parts) {
@@ -46,7 +46,7 @@ export class Contenders {
   }
 
   /** Yields the locally queued classes, then those queued at ancestors. */
-  *#waiting(): Generator<Waits> {
+  *#waiting(): Generator<ContendingClass> {
     for (const home of this.#parts.queues.all) {
       const { requirement, avoid, cut } = home
       yield { requirement, avoid, cut, isAbove: false, first: this.#parts.queues.first(home) }
@@ -56,7 +56,7 @@ export class Contenders {
   }
 
   /** Whether a waiting job could use the node's free CPUs and need not yield to the holder's claim. */
-  dispute(node: NodeEntry, holder: Holder): boolean {
+  dispute(node: NodeEntry, holder: CpuHolder): boolean {
     // An attempt below its minimum CPUs regains them before another job starts.
     if (holder.claim === 'person' || holder.cpus < holder.min) return false
     let left = DISPUTES_MAX
@@ -65,13 +65,13 @@ export class Contenders {
       const { requirement, avoid, cut } = waits
       if (requirement.cpusMin > node.capacity.cpus || this.standsBack(waits, holder)) continue
       if (avoid?.has(node.peerId) === true || cut?.has(node.peerId) === true) continue
-      if (lacksNothingBut('cpus', requirement, node)) return true
+      if (passesAllChecksExcept('cpus', requirement, node)) return true
     }
     return false
   }
 
   /** Whether the waiting class must yield CPUs to the holder's claim. */
-  standsBack({ first, isAbove }: Waits, { claim, big }: Holder): boolean {
+  standsBack({ first, isAbove }: ContendingClass, { claim, big }: CpuHolder): boolean {
     if (claim === undefined) return false
     // For a relayed claim, the granting node has already compared it with its own queue.
     if (claim === 'person' || big === undefined) return true
@@ -80,15 +80,15 @@ export class Contenders {
   }
 
   /** Yields the classes that fit the node's total capacity and lack only free CPUs to start there. */
-  *lackingCpus(node: NodeEntry): Generator<Waits> {
-    const { cpus } = freeOf(node)
+  *lackingCpus(node: NodeEntry): Generator<ContendingClass> {
+    const { cpus } = freeCapacityOf(node)
     let left = CLASSES_PER_NODE
     for (const waits of this.#waiting()) {
       const { requirement, avoid, cut, isAbove } = waits
       if (requirement.cpusMin <= cpus || requirement.cpusMin > node.capacity.cpus) continue
       if (avoid?.has(node.peerId) === true || cut?.has(node.peerId) === true) continue
       if ((left -= 1) < 0) return
-      if (!lacksNothingBut('cpus', requirement, node)) continue
+      if (!passesAllChecksExcept('cpus', requirement, node)) continue
       // The parent chooses among all nodes of this subtree, and another may already have free capacity.
       if (!isAbove || this.#parts.roomAbove.isWanted(requirement)) yield waits
     }

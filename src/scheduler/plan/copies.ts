@@ -9,19 +9,18 @@ import { BoundedMap } from '../../base/bounded-map.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import { blobOf, type Entry } from '../../wire/core/tree.ts'
 import type { Ledger } from '../state/ledger.ts'
-import { COPIES_WANTED, entriesOf, isStore, type Stores } from '../nodes/stores.ts'
+import { COPIES_WANTED, outputEntriesOf, isStore, type StoreNodes } from '../nodes/stores.ts'
 import type { Requests } from '../work/requests.ts'
 import type { Steps } from '../work/steps.ts'
-import type { Copy, Event } from '../state/events.ts'
+import type { OutputCopy, Event } from '../state/events.ts'
 import { runnerOf, type Request, type Step } from '../state/model.ts'
 
 /** Stores inside subtrees are added as copy targets only until there are this many candidates. */
 const TAKERS_MAX = 256
 /** How long a fully built request waits for replication before it completes anyway. */
-export const STORING_MS_MAX = 60_000
+export const REPLICATION_WAIT_MS_MAX = 60_000
 /** Maximum number of finished requests queued for background repair; the oldest is dropped. */
 export const REPAIRS_MAX = 1_000
-/** Maximum number of concurrent copies. */
 const COPIES_MAX = 32
 const REPAIR_COPIES_MAX = 4
 const COPIES_PER_REQUEST_MAX = 2
@@ -50,7 +49,7 @@ interface Care {
   problem: string
 }
 
-interface Running extends Copy {
+interface Running extends OutputCopy {
   readonly request: Request
   /** The steps being copied, each with its outputs at the start of the copy. */
   readonly steps: ReadonlyMap<Step, Step['outputs']>
@@ -59,12 +58,12 @@ interface Running extends Copy {
 }
 
 interface Parts {
-  readonly stores: Stores
+  readonly stores: StoreNodes
   readonly requests: Requests
   readonly steps: Steps
 }
 
-export class Copies {
+export class OutputReplication {
   readonly #ledger: Ledger
   readonly #parts: Parts
   /** When `tick` is due; infinity for never. */
@@ -79,7 +78,7 @@ export class Copies {
   readonly #fresh = new Set<Request>()
   /** Whether `plan` must reconsider all requests. */
   #isDirty = false
-  /** The last seen values of `Marks.fleetVersion`, `Stores.arrivals` and `Stores.losses`. */
+  /** The last seen values of `Marks.fleetVersion`, `StoreNodes.arrivals` and `StoreNodes.losses`. */
   #fleetVersion = 0
   #arrivals = 0
   #losses = 0
@@ -128,7 +127,7 @@ export class Copies {
   }
 
   #wait(request: Request): void {
-    const untilMs = this.#ledger.moment.nowMs + STORING_MS_MAX
+    const untilMs = this.#ledger.moment.nowMs + REPLICATION_WAIT_MS_MAX
     this.#storing.set(request, { untilMs, failed: new Map(), problem: '' })
     this.#fresh.add(request)
   }
@@ -316,7 +315,7 @@ export class Copies {
     if (lacking.length > 0 && isLate)
       this.#ledger.notice(
         request,
-        `its outputs have too few copies after ${STORING_MS_MAX / 1000} s (${care.problem || 'still copying'}); it goes on in the background`,
+        `its outputs have too few copies after ${REPLICATION_WAIT_MS_MAX / 1000} s (${care.problem || 'still copying'}); it goes on in the background`,
       )
     this.#close(request, lacking)
   }
@@ -365,7 +364,7 @@ export class Copies {
       )
       if (step.stores.has(to) || this.#parts.stores.copiesOf(step) + coming >= COPIES_WANTED)
         continue
-      const more = entriesOf(step)
+      const more = outputEntriesOf(step)
       if (entries.length > 0 && entries.length + more.length > COPY_ENTRIES_MAX) break
       steps.set(step, step.outputs)
       entries.push(...more)
@@ -402,4 +401,5 @@ function patienceMs(entries: readonly Entry[]): number {
   return leastMs + Math.ceil(bytes / SLOW_BYTES_PER_MS)
 }
 
-const blobsOf = (step: Step): BlobRef[] => entriesOf(step).flatMap((entry) => blobOf(entry) ?? [])
+const blobsOf = (step: Step): BlobRef[] =>
+  outputEntriesOf(step).flatMap((entry) => blobOf(entry) ?? [])

@@ -1,32 +1,32 @@
 /**
  * Lists a node's resizable attempts and computes how many CPUs each is guaranteed. User-set counts come first, then big
- * jobs, which together get at most `BIG_PART` of the machine.
+ * jobs, which together get at most `BIG_JOB_CPU_FRACTION` of the machine.
  */
-import { BIG_PART, type BigJob, type Claims } from './claims.ts'
+import { BIG_JOB_CPU_FRACTION, type BigJob, type CpuClaims } from './claims.ts'
 import type { Ledger } from '../state/ledger.ts'
 import { cpuRangeOf } from '../state/cpu-range.ts'
 import { isLive, type Attempt } from '../state/model.ts'
-import type { Claim, NodeEntry, Relayed } from '../state/node-entry.ts'
-import { isAlone } from '../tree/subtree-offer.ts'
+import type { CpuClaim, NodeEntry, RelayedLease } from '../state/node-entry.ts'
+import { hasNoChildWorkers } from '../tree/subtree-offer.ts'
 
 /** A resizable attempt or relayed lease, with its CPU count on a node. */
-export interface Holder {
-  readonly of: Attempt | Relayed
+export interface CpuHolder {
+  readonly of: Attempt | RelayedLease
   readonly min: number
   readonly max: number
   readonly cpus: number
   /** The CPU count that the claim protects; equal to `min` without a claim. */
   readonly floor: number
-  readonly claim: Claim['why'] | undefined
+  readonly claim: CpuClaim['why'] | undefined
   /** Set if this is a big job of the local coordinator. */
   readonly big: BigJob | undefined
 }
 
-export class Holders {
+export class CpuHolders {
   readonly #ledger: Ledger
-  readonly #claims: Claims
+  readonly #claims: CpuClaims
 
-  constructor(ledger: Ledger, claims: Claims) {
+  constructor(ledger: Ledger, claims: CpuClaims) {
     this.#ledger = ledger
     this.#claims = claims
   }
@@ -37,15 +37,15 @@ export class Holders {
   }
 
   /** Returns the node's resizable attempts, with the floor of each. */
-  on(node: NodeEntry): Holder[] {
+  on(node: NodeEntry): CpuHolder[] {
     const holders = [...this.#malleable(node)]
     if (holders.length === 0) return holders
     // Attempts without a claim keep their CPUs until they end.
     let room = node.capacity.cpus
     for (const { claim, min } of holders) if (claim !== undefined) room -= min
-    let roomForBig = Math.floor(node.capacity.cpus * BIG_PART)
+    let roomForBig = Math.floor(node.capacity.cpus * BIG_JOB_CPU_FRACTION)
     for (const { claim, min } of holders) if (claim === 'big') roomForBig -= min
-    const floors = new Map<Holder, number>()
+    const floors = new Map<CpuHolder, number>()
     for (const holder of holders.toSorted(byClaim)) {
       const { min, max, claim } = holder
       if (claim === undefined || room <= 0) break
@@ -58,7 +58,7 @@ export class Holders {
     return holders.map((holder) => ({ ...holder, floor: floors.get(holder) ?? holder.floor }))
   }
 
-  *#malleable(node: NodeEntry): Generator<Holder> {
+  *#malleable(node: NodeEntry): Generator<CpuHolder> {
     if (node.bundle !== undefined) return
     for (const attempt of node.attempts) {
       if (!isLive(attempt)) continue
@@ -69,7 +69,7 @@ export class Holders {
       const claim = asked !== undefined ? 'person' : big === undefined ? undefined : 'big'
       yield { of: attempt, min, max, cpus, floor: min, claim, big }
     }
-    if (node.relayed.size === 0 || isAlone(this.#ledger)) return
+    if (node.relayed.size === 0 || hasNoChildWorkers(this.#ledger)) return
     for (const relayed of node.relayed.values()) {
       const { terms } = relayed.lease ?? {}
       const { claim, reserved } = relayed
@@ -85,8 +85,8 @@ export class Holders {
 }
 
 /** Comparator: user-set CPU counts first, then big jobs by critical path, then attempts without a claim. */
-export function byClaim(a: Holder, b: Holder): number {
-  const rankOfClaim = ({ claim }: Holder): number =>
+export function byClaim(a: CpuHolder, b: CpuHolder): number {
+  const rankOfClaim = ({ claim }: CpuHolder): number =>
     claim === 'person' ? 2 : claim === 'big' ? 1 : 0
   return rankOfClaim(b) - rankOfClaim(a) || (b.big?.pathMs ?? 0) - (a.big?.pathMs ?? 0)
 }

@@ -5,37 +5,37 @@
  * **Invariant:** after `plan`, no class's first job could start on a free node, unless it was deliberately deferred. A
  * periodic sweep rechecks everything in case a change was not marked.
  */
-import { compareItems, type Item, type JobClass } from '../queue/classes.ts'
+import { compareItems, type QueueItem, type JobClass } from '../queue/classes.ts'
 import type { Ledger } from '../state/ledger.ts'
-import type { Settling } from './settling.ts'
+import type { ChangeReconciler } from './change-reconciler.ts'
 import type { Reservations } from './reservations.ts'
-import type { Profiles } from '../nodes/profiles.ts'
+import type { NodeProfiles } from '../nodes/profiles.ts'
 import type { Queues } from '../queue/queue.ts'
-import type { Scores } from '../queue/scores.ts'
+import type { FairShareScoreCache } from '../queue/scores.ts'
 import type { Grants } from '../work/grants.ts'
-import { fits, type Forecast } from '../queue/forecast.ts'
-import type { Placement, Choice } from './placement.ts'
-import { LOOKUP_GRACE_MS, type Lookups } from '../queue/lookups.ts'
-import type { Reach } from '../queue/reach.ts'
+import { fits, type CapacityForecast } from '../queue/forecast.ts'
+import type { Placement, PlacementChoice } from './placement.ts'
+import { LOOKUP_GRACE_MS, type PendingCacheLookups } from '../queue/lookups.ts'
+import type { InputReachability } from '../queue/input-reachability.ts'
 import type { Refusals } from '../nodes/refusals.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import { offerFor } from '../nodes/offers.ts'
-import { isOpen, roomOf, type Seat } from '../nodes/kinds.ts'
+import { acceptsLeases, requiredResourcesOf, type IndexedNode } from '../nodes/kinds.ts'
 
 /** Maximum number of changed nodes checked individually; beyond that, classes are checked against all nodes. */
 const WOKEN_MAX = 16
 
 interface Parts {
-  readonly settling: Settling
+  readonly settling: ChangeReconciler
   readonly reservations: Reservations
-  readonly profiles: Profiles
+  readonly profiles: NodeProfiles
   readonly queues: Queues
-  readonly scores: Scores
+  readonly scores: FairShareScoreCache
   readonly grants: Grants
-  readonly forecast: Forecast
+  readonly forecast: CapacityForecast
   readonly placement: Placement
-  readonly lookups: Lookups
-  readonly reach: Reach
+  readonly lookups: PendingCacheLookups
+  readonly reach: InputReachability
   readonly refusals: Refusals
 }
 
@@ -43,7 +43,7 @@ export class Matcher {
   readonly #ledger: Ledger
   readonly #parts: Parts
   /** Nodes that may now accept jobs that they could not before. */
-  #woken: Seat[] = []
+  #woken: IndexedNode[] = []
   /** Nodes that just gained capacity, with the end of their grace period for pending cache lookups. */
   readonly #news = new Map<NodeEntry, number>()
   /** Classes postponed because a higher-ranked job is about to be queued. */
@@ -67,7 +67,7 @@ export class Matcher {
       const seat = this.#parts.profiles.seatOf(node)
       const reservation = this.#parts.reservations.at(node)
       if (reservation !== undefined) this.#parts.queues.activate(reservation.home, 'fresh')
-      if (seat === undefined || !isOpen(node)) this.#gone(node)
+      if (seat === undefined || !acceptsLeases(node)) this.#gone(node)
       else if (hasGrown) this.#wake(seat)
     }
   }
@@ -82,7 +82,7 @@ export class Matcher {
     for (const home of queues.all) if (home.avoid.size > 0) queues.activate(home, 'fresh')
   }
 
-  #wake(seat: Seat): void {
+  #wake(seat: IndexedNode): void {
     const { queues, placement } = this.#parts
     this.#woken.push(seat)
     this.#news.delete(seat.node)
@@ -102,11 +102,11 @@ export class Matcher {
   }
 
   /** Cheap prefilter for whether the node could run the class. May give false positives, never false negatives. */
-  #mayTake(seat: Seat, home: JobClass): boolean {
+  #mayTake(seat: IndexedNode, home: JobClass): boolean {
     const { requirement } = home
     if (!this.#parts.profiles.fitOf(requirement, seat).isNow) return false
     if (seat.node.bundle !== undefined) return offerFor(requirement, seat, 'now') !== undefined
-    const need = roomOf(requirement)
+    const need = requiredResourcesOf(requirement)
     if (seat.free !== undefined && fits(seat.free, need)) return true
     if (seat.later !== undefined && fits(seat.later, need)) return true
     return this.#parts.reservations.has(seat.node)
@@ -162,7 +162,7 @@ export class Matcher {
    * Postpones the class if a higher-ranked job is still in its cache lookup, and returns whether it did. The grace
    * period applies once per job, and again when the node has just gained capacity.
    */
-  #postpones(item: Item, node: NodeEntry): boolean {
+  #postpones(item: QueueItem, node: NodeEntry): boolean {
     const { moment } = this.#ledger
     const { lookups, queues } = this.#parts
     const lookedUpMs = lookups.waitedForBy(item)
@@ -177,9 +177,9 @@ export class Matcher {
   }
 
   /** Returns the highest-ranked job among the classes that may be able to start. */
-  #next(): Item | undefined {
+  #next(): QueueItem | undefined {
     const { queues } = this.#parts
-    let best: Item | undefined
+    let best: QueueItem | undefined
     for (const home of queues.active) {
       this.visitCount += 1
       const isWorthIt =
@@ -192,7 +192,10 @@ export class Matcher {
     return best
   }
 
-  #start(item: Item, { node, environment }: Extract<Choice, { kind: 'start' }>): void {
+  #start(
+    item: QueueItem,
+    { node, environment }: Extract<PlacementChoice, { kind: 'start' }>,
+  ): void {
     const { job, home } = item
     const { queues, reach, refusals, reservations } = this.#parts
     if (refusals.hasNew(job, node.peerId)) {
@@ -208,7 +211,8 @@ export class Matcher {
     queues.starts(item)
     queues.remove(job)
     const seat = this.#parts.profiles.seatOf(node)
-    if (seat !== undefined) reservations.granted(seat, roomOf(home.requirement), job, item.user)
+    if (seat !== undefined)
+      reservations.granted(seat, requiredResourcesOf(home.requirement), job, item.user)
     this.#parts.grants.grant(job, node, home.requirement, environment)
     reservations.classGone(home)
     this.#parts.scores.forget()

@@ -3,7 +3,7 @@
  *
  * The expected time is the job's estimate at the node's speed and CPU count, plus the time to fetch large missing
  * inputs. Ties go to the weakest node, which keeps strong nodes free, and then to the least loaded; for an unmeasured
- * job, load comes first. A job may decline a free node for a bounded time (holding.ts), and the next job of its class
+ * job, load comes first. A job may decline a free node for a bounded time (delay-scheduling.ts), and the next job of its class
  * then gets the node.
  *
  * The cost depends on the number of node kinds (profiles.ts), not on the number of nodes or jobs.
@@ -11,24 +11,29 @@
 import type { Environment } from '../../wire/jobs/environment.ts'
 import {
   compareItems,
-  hasRoomAside,
-  type Aside,
-  type Item,
+  canDeferMore,
+  type Deferral,
+  type QueueItem,
   type JobClass,
 } from '../queue/classes.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Reservations } from './reservations.ts'
 import type { Queues } from '../queue/queue.ts'
-import type { Reach } from '../queue/reach.ts'
-import type { Holding } from './holding.ts'
-import type { Profiles } from '../nodes/profiles.ts'
-import type { Scores } from '../queue/scores.ts'
-import { environmentFor, hasRoomNow, suitsNow } from '../match/match.ts'
+import type { InputReachability } from '../queue/input-reachability.ts'
+import type { DelayScheduling } from './delay-scheduling.ts'
+import type { NodeProfiles } from '../nodes/profiles.ts'
+import type { FairShareScoreCache } from '../queue/scores.ts'
+import { environmentFor, hasCapacityNow, environmentsMatchNow } from '../match/match.ts'
 import type { Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import { offerFor, speedOfOffer } from '../nodes/offers.ts'
-import { isOpen, roomOf, type Kind, type Seat } from '../nodes/kinds.ts'
-import { shareOf } from '../nodes/room-index.ts'
+import {
+  acceptsLeases,
+  requiredResourcesOf,
+  type NodeKind,
+  type IndexedNode,
+} from '../nodes/kinds.ts'
+import { freeCpuFractionOf } from '../nodes/capacity-index.ts'
 import { fits } from '../queue/forecast.ts'
 import { bigInputsOf, NO_INPUTS, transferMs } from '../queue/transfer.ts'
 import { runMs } from '../queue/run-time.ts'
@@ -59,9 +64,9 @@ interface Candidate {
   readonly place: number
 }
 
-export type Choice =
+export type PlacementChoice =
   | { readonly kind: 'start'; readonly node: NodeEntry; readonly environment: Environment }
-  | { readonly kind: 'aside'; readonly why: Aside }
+  | { readonly kind: 'aside'; readonly why: Deferral }
   | { readonly kind: 'none' }
 
 /**
@@ -70,7 +75,7 @@ export type Choice =
  * capacity is reserved for an older big job. `share`: user `ahead` goes first by fair share. `position`: the job is
  * number `n` in its class.
  */
-export type PlaceState =
+export type PlacementState =
   | {
       readonly kind: 'held-for' | 'near-inputs' | 'behind-reserved'
       readonly node: NodeEntry
@@ -90,10 +95,10 @@ export type PlaceState =
 interface Parts {
   readonly reservations: Reservations
   readonly queues: Queues
-  readonly reach: Reach
-  readonly holding: Holding
-  readonly profiles: Profiles
-  readonly scores: Scores
+  readonly reach: InputReachability
+  readonly holding: DelayScheduling
+  readonly profiles: NodeProfiles
+  readonly scores: FairShareScoreCache
 }
 
 export class Placement {
@@ -108,7 +113,7 @@ export class Placement {
   }
 
   /** Chooses a node for `item`, the first job of its class, or decides that it must wait. */
-  choose(item: Item): Choice {
+  choose(item: QueueItem): PlacementChoice {
     this.choiceCount += 1
     const { home, job } = item
     const reserved = this.#parts.reservations.of(home)
@@ -123,7 +128,7 @@ export class Placement {
     const best = this.#bestFree(item, barred) ?? this.#bestLater(item, barred)
     if (best === undefined) return this.#behindReserved(item, barred)
     const { candidate, environment } = best
-    if (hasRoomAside(home)) {
+    if (canDeferMore(home)) {
       const why = this.#parts.holding.decline(item, candidate, barred)
       if (why !== undefined) return { kind: 'aside', why }
     }
@@ -133,12 +138,12 @@ export class Placement {
   /** Returns the environment that the class would use on the node, or undefined if it cannot start there now. */
   #environmentAt({ requirement }: JobClass, node: NodeEntry): Environment | undefined {
     const seat = this.#parts.profiles.seatOf(node)
-    if (seat === undefined || !isOpen(node)) return undefined
+    if (seat === undefined || !acceptsLeases(node)) return undefined
     if (node.bundle !== undefined) return offerFor(requirement, seat, 'now')?.environment
-    if (!hasRoomNow(requirement, node)) return undefined
+    if (!hasCapacityNow(requirement, node)) return undefined
     const { environments } = node
     if (seat.checked?.requirement !== requirement || seat.checked.environments !== environments) {
-      const isSuited = suitsNow(requirement, environments)
+      const isSuited = environmentsMatchNow(requirement, environments)
       const environment = isSuited ? environmentFor(requirement, node) : undefined
       seat.checked = { requirement, environments, environment }
     }
@@ -154,7 +159,7 @@ export class Placement {
 
   /** Returns the best free node and the environment to use on it. */
   #bestFree(
-    item: Item,
+    item: QueueItem,
     barred: ReadonlySet<string>,
   ): { candidate: Candidate; environment: Environment } | undefined {
     let excluded = barred
@@ -176,7 +181,7 @@ export class Placement {
    * stay in the scheduler's queue for whichever node is free first.
    */
   #bestLater(
-    item: Item,
+    item: QueueItem,
     barred: ReadonlySet<string>,
   ): { candidate: Candidate; environment: Environment } | undefined {
     const { home, estimate } = item
@@ -184,7 +189,7 @@ export class Placement {
     if (item.job.slot !== undefined) return undefined
     const isLong = queues.jobCount > profiles.later.size
     if (profiles.later.size === 0 || estimate.durationMs > AHEAD_JOB_MS_MAX) return undefined
-    const need = roomOf(home.requirement)
+    const need = requiredResourcesOf(home.requirement)
     let best: { candidate: Candidate; environment: Environment } | undefined
     for (const seat of profiles.later) {
       const { node, later, capacity } = seat
@@ -194,7 +199,7 @@ export class Placement {
       // Skip nodes with slots: only a job in the scheduler's queue can trigger a slot recall.
       if (node.attempts.values().some(({ job }) => job.slot !== undefined)) continue
       const { forMs, ...rest } = this.#candidateOf(item, seat, {
-        share: shareOf(later, capacity),
+        share: freeCpuFractionOf(later, capacity),
         cpus: later.cpus,
       })
       const candidate = { ...rest, forMs: forMs + (node.ahead?.waitMs ?? 0) }
@@ -205,10 +210,11 @@ export class Placement {
     return best
   }
 
-  #candidates(item: Item, excluded: ReadonlySet<string>): Candidate[] {
+  #candidates(item: QueueItem, excluded: ReadonlySet<string>): Candidate[] {
     const { home, inputs } = item
-    const need = roomOf(home.requirement)
-    const accepts = excluded.size === 0 ? undefined : ({ node }: Seat) => !excluded.has(node.peerId)
+    const need = requiredResourcesOf(home.requirement)
+    const accepts =
+      excluded.size === 0 ? undefined : ({ node }: IndexedNode) => !excluded.has(node.peerId)
     const found: Candidate[] = []
     for (const kind of this.#parts.profiles.kindsFor(home.requirement)) {
       const best = kind.rooms.best(need, accepts, this.#orderOn(kind))
@@ -220,12 +226,12 @@ export class Placement {
       const seat = this.#parts.profiles.seatOfPeer(peerId)
       if (seat?.free === undefined || excluded.has(peerId) || !fits(seat.free, need)) continue
       if (!this.#parts.profiles.fitOf(home.requirement, seat).isNow) continue
-      const share = shareOf(seat.free, seat.capacity)
+      const share = freeCpuFractionOf(seat.free, seat.capacity)
       found.push(this.#candidateOf(item, seat, { share, cpus: seat.free.cpus }))
     }
     for (const seat of this.#parts.profiles.bundles) {
       const { node, kind, place } = seat
-      if (excluded.has(node.peerId) || !isOpen(node)) continue
+      if (excluded.has(node.peerId) || !acceptsLeases(node)) continue
       const offer = offerFor(home.requirement, seat, 'now')
       if (offer === undefined) continue
       const { environment, count } = offer
@@ -248,8 +254,8 @@ export class Placement {
   }
 
   #candidateOf(
-    item: Item,
-    { node, kind, place }: Seat,
+    item: QueueItem,
+    { node, kind, place }: IndexedNode,
     { share, cpus }: { readonly share: number; readonly cpus: number },
   ): Candidate {
     const away = transferMs(item.inputs ?? NO_INPUTS, node.peerId)
@@ -267,12 +273,12 @@ export class Placement {
     }
   }
 
-  #orderOn({ rooms }: Kind): 'roomiest' | 'tightest' {
+  #orderOn({ rooms }: NodeKind): 'roomiest' | 'tightest' {
     return this.#parts.queues.largest.orderOn(rooms.largestCpus)
   }
 
   /** Backfills: when only reserved nodes are free, starts the job on one if it will finish in time. */
-  #behindReserved(item: Item, barred: ReadonlySet<string>): Choice {
+  #behindReserved(item: QueueItem, barred: ReadonlySet<string>): PlacementChoice {
     const { home, estimate } = item
     const { moment } = this.#ledger
     const { reservations, profiles } = this.#parts
@@ -288,7 +294,7 @@ export class Placement {
       if (estimate.sampleCount > 0 && endMs <= atMs) return { kind: 'start', node, environment }
       kept ??= { node, atMs }
     }
-    if (kept === undefined || !hasRoomAside(home)) return { kind: 'none' }
+    if (kept === undefined || !canDeferMore(home)) return { kind: 'none' }
     const { node, atMs } = kept
     const untilMs = Math.max(atMs, moment.nowMs + STEP_MS)
     const why = { node, atMs, untilMs, finishAtMs: Number.POSITIVE_INFINITY } as const
@@ -296,7 +302,7 @@ export class Placement {
   }
 
   /** Whether a deferred job should be reconsidered because the given node has changed. */
-  isBetter(item: Item, why: Aside, { node, kind, free }: Seat): boolean {
+  isBetter(item: QueueItem, why: Deferral, { node, kind, free }: IndexedNode): boolean {
     const { inputs, home, emulationSpeed } = item
     if (why.node === node) return true
     switch (why.kind) {
@@ -314,7 +320,7 @@ export class Placement {
   }
 
   /** Returns why the job is still queued, or undefined if it is not. O(jobs in its class). */
-  stateOf(job: Job): PlaceState | undefined {
+  stateOf(job: Job): PlacementState | undefined {
     const item = this.#parts.queues.itemOf(job)
     if (item === undefined) return undefined
     const { home } = item
@@ -350,7 +356,7 @@ const isSooner = (a: Candidate, b: Candidate): boolean =>
  * Returns the candidate that finishes first. Ties go to the weakest node, then the least loaded; for an unmeasured job,
  * load comes first.
  */
-function bestOf(candidates: readonly Candidate[], { estimate }: Item): Candidate | undefined {
+function bestOf(candidates: readonly Candidate[], { estimate }: QueueItem): Candidate | undefined {
   let soonestMs = Number.POSITIVE_INFINITY
   for (const { forMs } of candidates) soonestMs = Math.min(soonestMs, forMs)
   let best: Candidate | undefined

@@ -2,19 +2,19 @@
  * Recalls slots for waiting jobs that would be granted first if the slot's CPUs were free. An ordinary job gives its CPUs
  * back when it ends; a busy slot would keep them for a whole build.
  */
-import { isOpen, roomOf } from '../nodes/kinds.ts'
-import type { Profiles } from '../nodes/profiles.ts'
+import { acceptsLeases, requiredResourcesOf } from '../nodes/kinds.ts'
+import type { NodeProfiles } from '../nodes/profiles.ts'
 import { fits } from '../queue/forecast.ts'
-import { compareItems, type Item } from '../queue/classes.ts'
+import { compareItems, type QueueItem } from '../queue/classes.ts'
 import type { Queues } from '../queue/queue.ts'
-import type { Scores } from '../queue/scores.ts'
-import type { Shares } from '../queue/shares.ts'
+import type { FairShareScoreCache } from '../queue/scores.ts'
+import type { FairShares } from '../queue/shares.ts'
 import type { Ledger } from '../state/ledger.ts'
-import { isLive, unfinishedOf, type Attempt, type Request } from '../state/model.ts'
-import type { Demand, Sessions } from '../work/sessions.ts'
+import { isLive, unfinishedStepsOf, type Attempt, type Request } from '../state/model.ts'
+import type { SlotDemand, Sessions } from '../work/sessions.ts'
 import type { SlotSupply } from '../work/slot-supply.ts'
 import type { Reservations } from './reservations.ts'
-import { freeOf } from '../match/match.ts'
+import { freeCapacityOf } from '../match/match.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
 /** Every slot is recalled at this age, so that its user is charged and new policies apply. */
@@ -31,10 +31,10 @@ const LARGER_MS = 10_000
 /** A recalled slot is expected to end within this time. After that another one is recalled. */
 const PROMISE_MS = 3_000
 
-/** The waiting jobs in one class that belong to the same `Demand` or request. */
+/** The waiting jobs in one class that belong to the same `SlotDemand` or request. */
 interface Contender {
-  readonly party: Demand | Request
-  first: Item
+  readonly party: SlotDemand | Request
+  first: QueueItem
   count: number
 }
 
@@ -49,13 +49,13 @@ interface Parts {
   readonly sessions: Sessions
   readonly slotSupply: SlotSupply
   readonly queues: Queues
-  readonly shares: Shares
-  readonly scores: Scores
-  readonly profiles: Profiles
+  readonly shares: FairShares
+  readonly scores: FairShareScoreCache
+  readonly profiles: NodeProfiles
   readonly reservations: Reservations
 }
 
-export class Recalls {
+export class SlotRecalls {
   readonly #ledger: Ledger
   readonly #parts: Parts
   #promised: Promised[] = []
@@ -93,11 +93,11 @@ export class Recalls {
   }
 
   /** Recalls slots to restore fair shares. Slots already recalled count as belonging to their next user. */
-  #share(holders: readonly Demand[]): void {
+  #share(holders: readonly SlotDemand[]): void {
     const { scores } = this.#parts
     for (const promised of this.#promised) this.#suppose(promised, 1)
     scores.forget()
-    const scoreOf = ({ request }: Demand): number => scores.score(request.wire.user)
+    const scoreOf = ({ request }: SlotDemand): number => scores.score(request.wire.user)
     const richestFirst = holders.toSorted((a, b) => scoreOf(b) - scoreOf(a))
     const pending = Map.groupBy(this.#promised, ({ to }) => to.party)
     for (const contender of this.#contenders()) {
@@ -138,7 +138,7 @@ export class Recalls {
   }
 
   /** Recalls one slot from each holder in turn, for as long as the contender outranks that holder. */
-  #serve(to: Contender, holders: Set<Demand>, pendingCount: number): void {
+  #serve(to: Contender, holders: Set<SlotDemand>, pendingCount: number): void {
     const { first, party } = to
     const ownCpus = cpusOf(party)
     for (let count = pendingCount; holders.size > 0;)
@@ -162,15 +162,16 @@ export class Recalls {
   }
 
   /** Returns the holder's oldest slot on a node that could run the job. */
-  #slotFor({ home }: Item, { serving }: Demand): Attempt | undefined {
+  #slotFor({ home }: QueueItem, { serving }: SlotDemand): Attempt | undefined {
     const { profiles } = this.#parts
     for (const [slot, grantedMs] of serving) {
       this.#comparisonCount += 1
       const heldMs = this.#ledger.moment.nowMs - grantedMs
       if (heldMs < FRESH_MS) return undefined
       const seat = profiles.seatOfPeer(slot.node.peerId)
-      if (seat === undefined || !isOpen(seat.node) || home.cut.has(slot.node.peerId)) continue
-      if (!fits(seat.capacity, roomOf(home.requirement))) continue
+      if (seat === undefined || !acceptsLeases(seat.node) || home.cut.has(slot.node.peerId))
+        continue
+      if (!fits(seat.capacity, requiredResourcesOf(home.requirement))) continue
       if (heldMs < LARGER_MS && !makesRoom(slot, seat.node, home)) continue
       if (profiles.fitOf(home.requirement, seat).isNow) return slot
     }
@@ -179,9 +180,9 @@ export class Recalls {
 
   /** Whether the waiting job outranks the slot's holder. A one-slot imbalance counts only if the waiter has no CPUs. */
   #goesFirst(
-    { user, standing, job }: Item,
+    { user, standing, job }: QueueItem,
     ownCpus: number,
-    holder: Demand,
+    holder: SlotDemand,
     slot: Attempt,
   ): boolean {
     const { shares } = this.#parts
@@ -203,9 +204,9 @@ export class Recalls {
   }
 }
 
-function makesRoom(slot: Attempt, node: NodeEntry, { requirement }: Item['home']): boolean {
+function makesRoom(slot: Attempt, node: NodeEntry, { requirement }: QueueItem['home']): boolean {
   if (node.bundle !== undefined) return slot.cpus >= requirement.cpusMin
-  const { cpus, memoryBytes } = freeOf(node)
+  const { cpus, memoryBytes } = freeCapacityOf(node)
   return (
     cpus + slot.cpus >= requirement.cpusMin &&
     memoryBytes + slot.memoryBytes >= requirement.memoryBytes
@@ -215,7 +216,7 @@ function makesRoom(slot: Attempt, node: NodeEntry, { requirement }: Item['home']
 function cpusOf(party: Contender['party']): number {
   if ('serving' in party) return party.serving.size * party.derivation.needs.cpus.min
   let cpus = 0
-  for (const { job, derivation } of unfinishedOf(party))
+  for (const { job, derivation } of unfinishedStepsOf(party))
     if (job?.phase === 'leased') cpus += derivation.needs.cpus.min
   return cpus
 }

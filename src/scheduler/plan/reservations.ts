@@ -2,16 +2,22 @@
  * Reserves nodes for large jobs that smaller ones would otherwise starve: one node per class, the one expected to have
  * enough capacity soonest. Other jobs may backfill it if they should finish in time (placement.ts).
  */
-import type { Item, JobClass } from '../queue/classes.ts'
+import type { QueueItem, JobClass } from '../queue/classes.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Queues } from '../queue/queue.ts'
-import type { Scores } from '../queue/scores.ts'
-import type { Profiles } from '../nodes/profiles.ts'
-import type { Forecast } from '../queue/forecast.ts'
+import type { FairShareScoreCache } from '../queue/scores.ts'
+import type { NodeProfiles } from '../nodes/profiles.ts'
+import type { CapacityForecast } from '../queue/forecast.ts'
 import { priorityOf, type Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
-import { isOpen, roomOf, type LastGrant, type Profile, type Seat } from '../nodes/kinds.ts'
-import type { Room } from '../nodes/room-index.ts'
+import {
+  acceptsLeases,
+  requiredResourcesOf,
+  type LastGrant,
+  type NodeProfile,
+  type IndexedNode,
+} from '../nodes/kinds.ts'
+import type { ResourceAmounts } from '../nodes/capacity-index.ts'
 
 /** How long a class's first job waits before a node is reserved for it. */
 export const RESERVE_AFTER_MS = 30_000
@@ -32,9 +38,9 @@ export interface Reservation {
 
 interface Parts {
   readonly queues: Queues
-  readonly scores: Scores
-  readonly profiles: Profiles
-  readonly forecast: Forecast
+  readonly scores: FairShareScoreCache
+  readonly profiles: NodeProfiles
+  readonly forecast: CapacityForecast
 }
 
 export class Reservations {
@@ -81,7 +87,7 @@ export class Reservations {
   }
 
   /** Records a grant, so that a larger waiting job can later detect that it was passed over. */
-  granted(seat: Seat, room: Room, job: Job, user: string): void {
+  granted(seat: IndexedNode, room: ResourceAmounts, job: Job, user: string): void {
     let priority = 0
     for (const step of job.waiters) priority = Math.max(priority, priorityOf(step))
     const { nowMs } = this.#ledger.moment
@@ -104,14 +110,14 @@ export class Reservations {
 
   get #countMax(): number {
     let nodeCount = 0
-    for (const { node } of this.#parts.profiles.seats) if (isOpen(node)) nodeCount += 1
+    for (const { node } of this.#parts.profiles.seats) if (acceptsLeases(node)) nodeCount += 1
     return Math.min(RESERVATIONS_MAX, Math.max(1, Math.floor(nodeCount * RESERVED_PART)))
   }
 
   #mayEverTake({ requirement, cut }: JobClass, node: NodeEntry): boolean {
     const seat = this.#parts.profiles.seatOf(node)
-    if (seat === undefined || !isOpen(node) || cut.has(node.peerId)) return false
-    const need = roomOf(requirement)
+    if (seat === undefined || !acceptsLeases(node) || cut.has(node.peerId)) return false
+    const need = requiredResourcesOf(requirement)
     return (
       this.#parts.profiles.fitOf(requirement, seat).isNow &&
       node.capacity.cpus >= need.cpus &&
@@ -121,14 +127,14 @@ export class Reservations {
   }
 
   /** Whether a smaller job with no better entitlement has started on a node that this job could use. */
-  #isPassedOver(item: Item): boolean {
+  #isPassedOver(item: QueueItem): boolean {
     const { job, home } = item
     if (this.#ledger.moment.nowMs - job.waitingSinceMs < RESERVE_AFTER_MS) return false
     const { profiles } = this.#parts
     for (const profile of profiles.all) {
       const { lastGrant } = profile
       if (lastGrant === undefined || lastGrant.atMs <= job.waitingSinceMs) continue
-      if (!isSmaller(lastGrant, roomOf(home.requirement))) continue
+      if (!isSmaller(lastGrant, requiredResourcesOf(home.requirement))) continue
       if (profiles.fitOfProfile(home.requirement, profile)?.isNow !== true) continue
       if (this.#isDue(item, lastGrant)) return true
     }
@@ -136,7 +142,7 @@ export class Reservations {
   }
 
   /** Whether the job is at least as entitled as the `other` grant, by both fair share and priority. */
-  #isDue({ job, user }: Item, other: LastGrant): boolean {
+  #isDue({ job, user }: QueueItem, other: LastGrant): boolean {
     const { score } = this.#parts.scores
     if (user !== other.user && score(user) > score(other.user)) return false
     for (const step of job.waiters) if (priorityOf(step) >= other.priority) return true
@@ -145,11 +151,11 @@ export class Reservations {
 
   /** Reserves the node expected to be free soonest or, without estimates, the least loaded. */
   #reserve(home: JobClass): void {
-    let best: { seat: Seat; atMs: number; share: number } | undefined
+    let best: { seat: IndexedNode; atMs: number; share: number } | undefined
     for (const profile of this.#parts.profiles.all) {
       for (const seat of this.#seatsOf(profile, home)) {
         if (this.#byNode.has(seat.node) || !this.#mayEverTake(home, seat.node)) continue
-        const need = roomOf(home.requirement)
+        const need = requiredResourcesOf(home.requirement)
         const atMs = this.#parts.forecast.guessReadyMs(seat.node, need)
         const share = (seat.free?.cpus ?? 0) / Math.max(1, seat.capacity.cpus)
         if (best === undefined || atMs < best.atMs || (atMs === best.atMs && share > best.share))
@@ -163,15 +169,15 @@ export class Reservations {
     const reservation = { home, node, atMs }
     this.#byClass.set(home, reservation)
     this.#byNode.set(node, reservation)
-    node.keptRoom = roomOf(home.requirement)
+    node.keptRoom = requiredResourcesOf(home.requirement)
     this.#parts.profiles.update(node)
     this.#parts.queues.activate(home, 'fresh')
   }
 
-  #seatsOf(profile: Profile, { requirement }: JobClass): Seat[] {
-    const seats = new Set<Seat>()
+  #seatsOf(profile: NodeProfile, { requirement }: JobClass): IndexedNode[] {
+    const seats = new Set<IndexedNode>()
     if (this.#parts.profiles.fitOfProfile(requirement, profile)?.isNow !== true) return []
-    const need = roomOf(requirement)
+    const need = requiredResourcesOf(requirement)
     for (const { rooms, ends } of profile.kinds.values()) {
       for (const seat of rooms.some(need, LOOKED_AT)) seats.add(seat)
       for (const seat of ends.some(LOOKED_AT)) seats.add(seat)
@@ -181,7 +187,7 @@ export class Reservations {
 }
 
 /** Whether `other` exceeds `room` in at least one resource. */
-function isSmaller(room: Room, other: Room): boolean {
+function isSmaller(room: ResourceAmounts, other: ResourceAmounts): boolean {
   return (
     other.cpus > room.cpus ||
     other.memoryBytes > room.memoryBytes ||

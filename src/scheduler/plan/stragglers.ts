@@ -4,38 +4,37 @@
  */
 import { actionDigest, makeAction } from '../../wire/jobs/action.ts'
 import type { Ledger } from '../state/ledger.ts'
-import type { Ends } from '../nodes/ends.ts'
+import type { EndTimeEstimator } from '../nodes/end-time-estimator.ts'
 import type { Queues } from '../queue/queue.ts'
-import type { Reach } from '../queue/reach.ts'
-import type { Profiles } from '../nodes/profiles.ts'
+import type { InputReachability } from '../queue/input-reachability.ts'
+import type { NodeProfiles } from '../nodes/profiles.ts'
 import type { Grants } from '../work/grants.ts'
 import type { Matcher } from './matcher.ts'
 import { cpusOf } from '../tree/subtree-offer.ts'
 import { environmentFor } from '../match/match.ts'
 import { isLive, type Attempt } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
-import { isOpen, roomOf, type Seat } from '../nodes/kinds.ts'
+import { acceptsLeases, requiredResourcesOf, type IndexedNode } from '../nodes/kinds.ts'
 import { bigInputsOf, transferMs } from '../queue/transfer.ts'
 import { fingerprintFor, userlandOfJob } from '../match/userlands.ts'
-import { barredFrom } from '../state/votes.ts'
+import { barredNodesOf } from '../state/votes.ts'
 
-/** An attempt is a straggler once it exceeds both this multiple of its p90 duration and LATE_MS_MIN. */
+/** An attempt is a straggler once it exceeds both this multiple of its p90 duration and STRAGGLER_MS_MIN. */
 const LATE_FACTOR = 1.5
-export const LATE_MS_MIN = 30_000
+export const STRAGGLER_MS_MIN = 30_000
 /** Minimum number of measured runs before a job can count as a straggler. */
 const SAMPLES_MIN = 3
 /** A node this much faster always qualifies for a duplicate; any other must be expected to finish sooner. */
 const FASTER_FACTOR = 1.2
 /** Maximum fraction of all CPUs used by duplicates. One duplicate is always allowed. */
 const DUPLICATES_PART = 0.05
-/** Maximum number of stragglers considered per sweep. */
 const LATE_MAX = 64
 
 interface Parts {
-  readonly ends: Ends
+  readonly ends: EndTimeEstimator
   readonly queues: Queues
-  readonly reach: Reach
-  readonly profiles: Profiles
+  readonly reach: InputReachability
+  readonly profiles: NodeProfiles
   readonly grants: Grants
   readonly matcher: Matcher
 }
@@ -52,10 +51,6 @@ export class Stragglers {
     this.#parts = parts
   }
 
-  isDuplicate(attempt: Attempt): boolean {
-    return this.#duplicates.has(attempt)
-  }
-
   /** Makes the next `plan` check all running attempts. */
   sweep(): void {
     this.#isDue = true
@@ -68,7 +63,7 @@ export class Stragglers {
     for (const attempt of this.#duplicates) if (!isLive(attempt)) this.#duplicates.delete(attempt)
     const { nodes } = this.#ledger
     let totalCpus = 0
-    for (const node of nodes.values()) if (isOpen(node)) totalCpus += cpusOf(node).total
+    for (const node of nodes.values()) if (acceptsLeases(node)) totalCpus += cpusOf(node).total
     let looked = 0
     for (const node of nodes.values())
       for (const attempt of node.attempts) {
@@ -97,7 +92,7 @@ export class Stragglers {
     // A build with secrets may change things outside the mesh: a second run would do so twice.
     if (job.isPrivate) return false
     const forMs = this.#ledger.moment.nowMs - this.#parts.ends.begunMs(attempt)
-    if (forMs <= LATE_MS_MIN) return false
+    if (forMs <= STRAGGLER_MS_MIN) return false
     if (job.attempts.some((other) => other !== attempt && isLive(other))) return false
     const [step] = job.waiters
     if (step === undefined) return false
@@ -111,8 +106,8 @@ export class Stragglers {
   #duplicate(attempt: Attempt, slow: NodeEntry): void {
     const { job } = attempt
     const requirement = this.#parts.queues.requirementOf(job)
-    const need = roomOf(requirement)
-    const barred = new Set([...barredFrom(job), ...job.avoid, slow.peerId])
+    const need = requiredResourcesOf(requirement)
+    const barred = new Set([...barredNodesOf(job), ...job.avoid, slow.peerId])
     const inputs = bigInputsOf(this.#ledger, this.#parts.reach, job, undefined)
     const [step] = job.waiters
     if (step === undefined) return
@@ -121,7 +116,7 @@ export class Stragglers {
     const emulationSpeed = estimates.emulationSpeedOf(step.derivation)
     const slowSpeed = slow.speed * (attempt.machine === undefined ? 1 : emulationSpeed)
     const leftMs = this.#parts.ends.endMs(attempt, slow) - this.#ledger.moment.nowMs
-    let best: { seat: Seat; forMs: number } | undefined
+    let best: { seat: IndexedNode; forMs: number } | undefined
     for (const kind of this.#parts.profiles.kindsFor(requirement)) {
       const found = kind.rooms.best(need, ({ node }) => !barred.has(node.peerId))
       if (found === undefined) continue

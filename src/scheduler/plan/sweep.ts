@@ -1,17 +1,17 @@
 /** Periodically rechecks all nodes and jobs, as a safety net for changes that were not marked. */
 import type { Ledger } from '../state/ledger.ts'
-import type { Reach } from '../queue/reach.ts'
-import type { Waiting } from './waiting.ts'
-import type { Unbinding } from './unbinding.ts'
+import type { InputReachability } from '../queue/input-reachability.ts'
+import type { WaitingJobs } from './waiting.ts'
+import type { UserlandUnbinder } from './unbinding.ts'
 import type { Matcher } from './matcher.ts'
 import type { Stragglers } from './stragglers.ts'
 
 export const SWEEP_MS = 5_000
 
 interface Parts {
-  readonly reach: Reach
-  readonly waiting: Waiting
-  readonly unbinding: Unbinding
+  readonly reach: InputReachability
+  readonly waiting: WaitingJobs
+  readonly unbinding: UserlandUnbinder
   readonly matcher: Matcher
   readonly stragglers: Stragglers
 }

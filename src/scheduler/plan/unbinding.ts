@@ -4,32 +4,32 @@
  */
 import { BUILTIN_FETCH, hostsOf } from '../../wire/jobs/derivation.ts'
 import type { Ledger } from '../state/ledger.ts'
-import type { Profiles } from '../nodes/profiles.ts'
-import type { StartOver } from '../work/start-over.ts'
+import type { NodeProfiles } from '../nodes/profiles.ts'
+import type { StepRestarter } from '../work/step-restarter.ts'
 import type { Steps } from '../work/steps.ts'
 import type { Queues } from '../queue/queue.ts'
-import type { Builders } from '../queue/builders.ts'
+import type { BuilderAvailability } from '../queue/builders.ts'
 import type { Requirement } from '../state/requirement.ts'
 import type { JobClass } from '../queue/classes.ts'
 import { bindingsOfStep, isLive, type Job, type Request, type Step } from '../state/model.ts'
-import { stepsToTryAgain } from '../state/try-again.ts'
+import { stepsToRetry } from '../state/steps-to-retry.ts'
 import type { UserlandChoice } from '../queue/userland-choice.ts'
 import { requirementOf, withoutBindings } from '../match/requirements.ts'
-import { barredFrom } from '../state/votes.ts'
+import { barredNodesOf } from '../state/votes.ts'
 
 /** Maximum number of automatic restarts per request. The count resets when the coordinator restarts. */
 const STARTS_OVER_MAX = 3
 
 interface Parts {
-  readonly profiles: Profiles
-  readonly startOver: StartOver
+  readonly profiles: NodeProfiles
+  readonly startOver: StepRestarter
   readonly steps: Steps
   readonly queues: Queues
-  readonly builders: Builders
+  readonly builders: BuilderAvailability
   readonly userlands: UserlandChoice
 }
 
-export class Unbinding {
+export class UserlandUnbinder {
   readonly #ledger: Ledger
   readonly #parts: Parts
   readonly #startedOver = new WeakMap<Request, number>()
@@ -101,7 +101,7 @@ export class Unbinding {
     const { wallMs } = this.#ledger.moment
     this.#parts.startOver.run({
       request,
-      steps: stepsToTryAgain(request, undefined, true),
+      steps: stepsToRetry(request, undefined, true),
       fact: { type: 'retried', request: request.wire.id, rebind: true, by: 'mesh', atWall: wallMs },
       why: 'its request is built with another userland',
     })
@@ -115,7 +115,7 @@ export class Unbinding {
     const home = queues.of(job) ?? {
       requirement: queues.requirementOf(job),
       avoid: builders.avoidedBy(job),
-      cut: barredFrom(job),
+      cut: barredNodesOf(job),
     }
     // A fetch has no userland bindings, so unbinding would not help it.
     return home.requirement.bindings.size > 0 && !this.#isOffered(home)

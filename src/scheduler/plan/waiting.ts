@@ -6,14 +6,14 @@ import type { Ledger } from '../state/ledger.ts'
 import type { Attempts } from '../work/attempts.ts'
 import type { Requests } from '../work/requests.ts'
 import { waitLimitOf, type Queues } from '../queue/queue.ts'
-import type { Builders } from '../queue/builders.ts'
-import type { Verify } from '../work/verify.ts'
+import type { BuilderAvailability } from '../queue/builders.ts'
+import type { BuildVerifier } from '../work/verify.ts'
 import type { Steps } from '../work/steps.ts'
-import type { Poison } from '../work/poison.ts'
+import type { PoisonJobs } from '../work/poison.ts'
 import type { Refusals } from '../nodes/refusals.ts'
-import type { Unbinding } from './unbinding.ts'
-import type { Profiles } from '../nodes/profiles.ts'
-import { describeMisfit } from '../match/match.ts'
+import type { UserlandUnbinder } from './unbinding.ts'
+import type { NodeProfiles } from '../nodes/profiles.ts'
+import { describeNodeMismatch } from '../match/match.ts'
 import { failureOf, holdOf, isLive, waitingSinceOf, type Job, type Step } from '../state/model.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { isAuditJob } from '../state/votes.ts'
@@ -21,32 +21,32 @@ import { mayShareRun } from '../match/userlands.ts'
 import { requirementOf } from '../match/requirements.ts'
 import type { SlotSupply } from '../work/slot-supply.ts'
 import type { SlotReports } from '../work/slot-reports.ts'
-import type { Clearing } from '../work/clearing.ts'
+import type { DirectJobClearance } from '../work/clearing.ts'
 
 /** Delay before cancelling a running job that no step needs any more. */
 const ABANDON_MS = 2_000
 /** Default time that a job may wait for a node before it fails. */
 export const WAIT_MS_MAX = WAIT_MS_DEFAULT
 /** Grace period for adding a node before an unsatisfiable job fails, unless its request sets a wait limit. */
-export const HOPELESS_MS = 5 * 60_000
+export const UNSATISFIABLE_TIMEOUT_MS = 5 * 60_000
 
 interface Parts {
-  readonly clearing: Clearing
+  readonly clearing: DirectJobClearance
   readonly slotReports: SlotReports
   readonly slotSupply: SlotSupply
   readonly attempts: Attempts
   readonly requests: Requests
   readonly queues: Queues
-  readonly builders: Builders
-  readonly verify: Verify
+  readonly builders: BuilderAvailability
+  readonly verify: BuildVerifier
   readonly steps: Steps
-  readonly poison: Poison
+  readonly poison: PoisonJobs
   readonly refusals: Refusals
-  readonly unbinding: Unbinding
-  readonly profiles: Profiles
+  readonly unbinding: UserlandUnbinder
+  readonly profiles: NodeProfiles
 }
 
-export class Waiting {
+export class WaitingJobs {
   readonly #ledger: Ledger
   readonly #parts: Parts
   /** Jobs in retry backoff. */
@@ -106,7 +106,7 @@ export class Waiting {
       for (const step of [...job.waiters]) {
         if (step.request.wire.waitLimitMs !== undefined || steps.isPossible([step])) continue
         const reason = this.#misfitOf(job, step)
-        const text = `${reason}; nobody who could was seen for ${formatDuration(HOPELESS_MS)}`
+        const text = `${reason}; nobody who could was seen for ${formatDuration(UNSATISFIABLE_TIMEOUT_MS)}`
         requests.fail(step, failureOf(step, 'MESH0301', text))
       }
     this.#ledger.marks.jobs.add(job)
@@ -120,13 +120,13 @@ export class Waiting {
     const hopelessMs = job === undefined ? undefined : this.#hopeless.timeOf(job)
     return hopelessMs === undefined || request.wire.waitLimitMs !== undefined
       ? { limitMs, untilMs }
-      : { limitMs: HOPELESS_MS, untilMs: Math.min(untilMs, hopelessMs) }
+      : { limitMs: UNSATISFIABLE_TIMEOUT_MS, untilMs: Math.min(untilMs, hopelessMs) }
   }
 
   #misfitOf(job: Job, step: Step): string {
     return (
       this.#parts.builders.reasonOf(job)?.text ??
-      describeMisfit(requirementOf([step]), [...this.#ledger.nodes.values()]).text
+      describeNodeMismatch(requirementOf([step]), [...this.#ledger.nodes.values()]).text
     )
   }
 
@@ -198,7 +198,8 @@ export class Waiting {
       this.#hopeless.delete(job)
       return asked
     }
-    if (!this.#hopeless.has(job)) this.#hopeless.set(job, this.#ledger.moment.nowMs + HOPELESS_MS)
+    if (!this.#hopeless.has(job))
+      this.#hopeless.set(job, this.#ledger.moment.nowMs + UNSATISFIABLE_TIMEOUT_MS)
     for (const step of [...job.waiters]) {
       if (!job.waiters.has(step)) continue
       if (this.#parts.steps.isPossible([step])) {

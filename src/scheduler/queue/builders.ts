@@ -6,23 +6,23 @@
  */
 import type { Userland } from '../../wire/jobs/environment.ts'
 import type { Ledger } from '../state/ledger.ts'
-import type { Profiles } from '../nodes/profiles.ts'
+import type { NodeProfiles } from '../nodes/profiles.ts'
 import { fitOf } from '../match/match.ts'
-import { NOWHERE, type Job, type Step, type WaitReason } from '../state/model.ts'
+import { NO_PEER_IDS, type Job, type Step, type WaitReason } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
-import type { Seat } from '../nodes/kinds.ts'
+import type { IndexedNode } from '../nodes/kinds.ts'
 import { votesWantedBy, buildersOf } from '../state/votes.ts'
 import type { Requirement } from '../state/requirement.ts'
-import { mayHaveUserland, mayServe } from '../match/userlands.ts'
+import { mayHaveUserland, isWorthWaitingFor } from '../match/userlands.ts'
 import { requirementOf } from '../match/requirements.ts'
 
 const NAMES_SHOWN_MAX = 5
 
-export class Builders {
+export class BuilderAvailability {
   readonly #ledger: Ledger
-  readonly #profiles: Profiles
+  readonly #profiles: NodeProfiles
 
-  constructor(ledger: Ledger, profiles: Profiles) {
+  constructor(ledger: Ledger, profiles: NodeProfiles) {
     this.#ledger = ledger
     this.#profiles = profiles
   }
@@ -52,7 +52,7 @@ export class Builders {
   isAwaited(requirement: Requirement): boolean {
     return this.#mayComeBack(
       requirement,
-      (lost) => lost.connected && mayServe({ ...lost, connected: false }, requirement),
+      (lost) => lost.connected && isWorthWaitingFor({ ...lost, connected: false }, requirement),
     )
   }
 
@@ -91,7 +91,11 @@ export class Builders {
     )
   }
 
-  #areThere(waiters: readonly Step[], count: number, accepts: (seat: Seat) => boolean): boolean {
+  #areThere(
+    waiters: readonly Step[],
+    count: number,
+    accepts: (seat: IndexedNode) => boolean,
+  ): boolean {
     if (count <= 0) return true
     const profiles = this.#profiles
     profiles.catchUp()
@@ -106,7 +110,7 @@ export class Builders {
 
   /** Returns the nodes to use only as a last resort: those where the job failed, or on the same machine as a builder. */
   avoidedBy(job: Job): ReadonlySet<string> {
-    if (job.votesWanted <= 1) return job.avoid.size === 0 ? NOWHERE : new Set(job.avoid)
+    if (job.votesWanted <= 1) return job.avoid.size === 0 ? NO_PEER_IDS : new Set(job.avoid)
     const avoided = new Set(job.avoid)
     const machines = this.#machinesOf(job)
     if (machines.size > 0)

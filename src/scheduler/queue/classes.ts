@@ -10,7 +10,12 @@ import type { Estimate } from '../state/estimates.ts'
 import type { Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import { compareRank, type Rank } from './rank.ts'
-import { compareStandings, type Standing, type Ticking, type Turn } from './turns.ts'
+import {
+  compareTurnPositions,
+  type TurnPosition,
+  type RequestClockListener,
+  type RequestClock,
+} from './turns.ts'
 import type { Requirement } from '../state/requirement.ts'
 
 /** Maximum number of deferred jobs per class; further jobs start on any free node. */
@@ -26,11 +31,11 @@ export interface BigInputs {
 }
 
 /** The queue entry of a waiting job. */
-export interface Item extends HeapMember {
+export interface QueueItem extends HeapMember {
   readonly job: Job
   readonly rank: Rank
   /** The position of the job among the jobs of its user. */
-  readonly standing: Standing
+  readonly standing: TurnPosition
   /** The job's estimate as of queueing or the latest placement attempt. */
   estimate: Estimate
   /** The job's emulated speed relative to native; updated together with `estimate`. */
@@ -54,7 +59,7 @@ export interface Item extends HeapMember {
  * Why a startable job is deferred. `held-for`: `node` is busy but should still finish the job sooner. `near-inputs`:
  * `node` has its inputs. `reserved`: the free capacity is reserved for a big job.
  */
-export interface Aside {
+export interface Deferral {
   readonly kind: 'held-for' | 'near-inputs' | 'reserved'
   readonly node: NodeEntry
   /** Deadline for re-evaluating the job. */
@@ -66,9 +71,9 @@ export interface Aside {
 }
 
 /** Jobs of one class, one request and one level of priority. */
-interface Line extends HeapMember, Ticking {
-  readonly standing: Standing
-  readonly heap: IndexedHeap<Item>
+interface Line extends HeapMember, RequestClockListener {
+  readonly standing: TurnPosition
+  readonly heap: IndexedHeap<QueueItem>
 }
 
 /** The waiting jobs of one user in one class. */
@@ -76,27 +81,27 @@ class Account {
   readonly user: string
   readonly #lines = new IndexedHeap<Line>(compareLines)
   /** For each request, one queue per priority level. */
-  readonly #byTurn = new Map<Turn, readonly Line[]>()
+  readonly #byTurn = new Map<RequestClock, readonly Line[]>()
   size = 0
   /** The user's next job to start. */
-  first: Item | undefined
+  first: QueueItem | undefined
 
   constructor(user: string) {
     this.user = user
   }
 
   /** The waiting jobs of the user, in no particular order. */
-  *items(): Generator<Item> {
+  *items(): Generator<QueueItem> {
     for (const lines of this.#byTurn.values()) for (const { heap } of lines) yield* heap.members
   }
 
-  add(item: Item): void {
+  add(item: QueueItem): void {
     const { standing } = item
     let line = this.#lineOf(standing)
     if (line === undefined) {
       const made: Line = {
         standing,
-        heap: new IndexedHeap<Item>(byRank),
+        heap: new IndexedHeap<QueueItem>(byRank),
         heapAt: -1,
         ticked: () => {
           if (this.#lines.size === 1) return
@@ -117,7 +122,7 @@ class Account {
     this.#find()
   }
 
-  remove(item: Item): void {
+  remove(item: QueueItem): void {
     const line = this.#lineOf(item.standing)
     if (line === undefined || item.heapAt < 0) return
     line.heap.remove(item)
@@ -134,7 +139,7 @@ class Account {
     this.#find()
   }
 
-  #lineOf({ turn, level }: Standing): Line | undefined {
+  #lineOf({ turn, level }: TurnPosition): Line | undefined {
     return this.#byTurn.get(turn)?.find(({ standing }) => standing.level === level)
   }
 
@@ -143,17 +148,17 @@ class Account {
   }
 }
 
-const byRank = (a: Item, b: Item): number => compareRank(a.rank, b.rank)
+const byRank = (a: QueueItem, b: QueueItem): number => compareRank(a.rank, b.rank)
 
 function compareLines(a: Line, b: Line): number {
-  const byTurn = compareStandings(a.standing, b.standing)
+  const byTurn = compareTurnPositions(a.standing, b.standing)
   if (byTurn !== 0) return byTurn
   const { first } = a.heap
   const other = b.heap.first
   return first === undefined || other === undefined ? 0 : compareRank(first.rank, other.rank)
 }
 
-export type Score = (user: string) => number
+export type UserScoreFn = (user: string) => number
 
 export class JobClass {
   readonly key: string
@@ -166,9 +171,9 @@ export class JobClass {
   state: 'fresh' | 'woken' | 'blocked' = 'fresh'
   /** Jobs to re-evaluate if the class becomes unsatisfiable: those with several waiters or a `noWait` waiter. */
   readonly fickle = new Set<Job>()
-  readonly aside = new Map<Item, Aside>()
+  readonly aside = new Map<QueueItem, Deferral>()
   readonly #accounts = new Map<string, Account>()
-  #first: Item | undefined
+  #first: QueueItem | undefined
   #firstStamp: number | undefined
 
   constructor(options: Pick<JobClass, 'key' | 'requirement' | 'avoid' | 'cut'>) {
@@ -187,18 +192,18 @@ export class JobClass {
     return this.#accounts.size === 0 && this.aside.size === 0
   }
   /** All jobs in reverse start order. O(n log n). */
-  get items(): Item[] {
+  get items(): QueueItem[] {
     return [...this.all()].toSorted(
-      (a, b) => compareStandings(b.standing, a.standing) || compareRank(b.rank, a.rank),
+      (a, b) => compareTurnPositions(b.standing, a.standing) || compareRank(b.rank, a.rank),
     )
   }
   /** Yields all jobs, including deferred ones, in no particular order. */
-  *all(): Generator<Item> {
+  *all(): Generator<QueueItem> {
     for (const account of this.#accounts.values()) yield* account.items()
     yield* this.aside.keys()
   }
 
-  add(item: Item): void {
+  add(item: QueueItem): void {
     this.#firstStamp = undefined
     let account = this.#accounts.get(item.user)
     if (account === undefined) {
@@ -217,22 +222,22 @@ export class JobClass {
     else this.fickle.delete(job)
   }
 
-  remove(item: Item): void {
+  remove(item: QueueItem): void {
     this.#take(item)
     this.aside.delete(item)
     this.fickle.delete(item.job)
   }
 
   /** Returns the next job that is not deferred. The result is cached while `stamp`, the scores' version, is unchanged. */
-  first(score: Score, stamp?: number): Item | undefined {
+  first(score: UserScoreFn, stamp?: number): QueueItem | undefined {
     if (stamp !== undefined && stamp === this.#firstStamp) return this.#first
     this.#first = this.#find(score)
     this.#firstStamp = stamp
     return this.#first
   }
 
-  #find(score: Score): Item | undefined {
-    let best: Item | undefined
+  #find(score: UserScoreFn): QueueItem | undefined {
+    let best: QueueItem | undefined
     let bestScore = 0
     for (const { user, first: item } of this.#accounts.values()) {
       if (item === undefined) continue
@@ -250,17 +255,16 @@ export class JobClass {
     return best
   }
 
-  setAside(item: Item, why: Aside): void {
+  setAside(item: QueueItem, why: Deferral): void {
     this.#take(item)
     this.aside.set(item, why)
   }
 
-  /** Returns a deferred job to the queue. */
-  putBack(item: Item): void {
+  putBack(item: QueueItem): void {
     if (this.aside.delete(item)) this.add(item)
   }
 
-  #take(item: Item): void {
+  #take(item: QueueItem): void {
     this.#firstStamp = undefined
     const account = this.#accounts.get(item.user)
     if (account === undefined) return
@@ -270,13 +274,13 @@ export class JobClass {
 }
 
 /** Negative if `a` starts before `b`. Compares users by fair share, a user's requests by turn, and then rank. */
-export function compareItems(a: Item, b: Item, score: Score): number {
+export function compareItems(a: QueueItem, b: QueueItem, score: UserScoreFn): number {
   const byTurn =
-    a.user === b.user ? compareStandings(a.standing, b.standing) : score(a.user) - score(b.user)
+    a.user === b.user ? compareTurnPositions(a.standing, b.standing) : score(a.user) - score(b.user)
   return byTurn || compareRank(a.rank, b.rank)
 }
 
 /** Whether the class can defer another job. */
-export function hasRoomAside(home: JobClass): boolean {
+export function canDeferMore(home: JobClass): boolean {
   return home.aside.size < ASIDE_MAX
 }

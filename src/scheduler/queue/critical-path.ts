@@ -7,7 +7,7 @@
 import type { Ledger } from '../state/ledger.ts'
 import type { Queues } from './queue.ts'
 import { topological } from '../state/make-request.ts'
-import { isAhead, type Request, type Step } from '../state/model.ts'
+import { isStepUnfinished, type Request, type Step } from '../state/model.ts'
 
 /** Minimum interval between recomputations for one request. */
 const REFRESH_MS = 3_000
@@ -86,13 +86,13 @@ export class CriticalPaths {
     for (const step of topological(steps).toReversed()) {
       let afterMs = 0
       for (const dependent of step.dependents) afterMs = Math.max(afterMs, dependent.criticalMs)
-      const own = isAhead(step) ? estimates.of(step.derivation) : undefined
+      const own = isStepUnfinished(step) ? estimates.of(step.derivation) : undefined
       const criticalMs = (own?.durationMs ?? 0) + afterMs
       if (own !== undefined) {
         cpuMs += own.durationMs * Math.max(own.cpuShare, step.derivation.needs.cpus.min)
         count += 1
       }
-      if (isAhead(step) && differs(step.criticalMs, criticalMs)) changed.push(step)
+      if (isStepUnfinished(step) && differs(step.criticalMs, criticalMs)) changed.push(step)
       step.criticalMs = criticalMs
     }
     request.ahead = { cpuMs, count }

@@ -1,30 +1,30 @@
 /** Predicts when a node will have capacity for a job, allowing for capacity promised to jobs held for that node. */
 import type { Ledger } from '../state/ledger.ts'
-import type { Scores } from './scores.ts'
-import type { Ends, Use } from '../nodes/ends.ts'
-import { compareItems, type Item } from './classes.ts'
-import { freeOf } from '../match/match.ts'
+import type { FairShareScoreCache } from './scores.ts'
+import type { EndTimeEstimator, ResourceUse } from '../nodes/end-time-estimator.ts'
+import { compareItems, type QueueItem } from './classes.ts'
+import { freeCapacityOf } from '../match/match.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
-import type { Room } from '../nodes/room-index.ts'
+import type { ResourceAmounts } from '../nodes/capacity-index.ts'
 
 /** Maximum number of upcoming attempt completions considered per node. */
 const ENDS_MAX = 64
 
-interface Promised extends Room {
+interface Promised extends ResourceAmounts {
   readonly untilMs: number
 }
 
 interface Parts {
-  readonly scores: Scores
-  readonly ends: Ends
+  readonly scores: FairShareScoreCache
+  readonly ends: EndTimeEstimator
 }
 
-export class Forecast {
+export class CapacityForecast {
   readonly #ledger: Ledger
   readonly #parts: Parts
-  readonly #promises = new Map<NodeEntry, Map<Item, Promised>>()
+  readonly #promises = new Map<NodeEntry, Map<QueueItem, Promised>>()
   /** Cached resource use per node; cleared by `forget`. */
-  readonly #uses = new Map<NodeEntry, readonly Use[]>()
+  readonly #uses = new Map<NodeEntry, readonly ResourceUse[]>()
 
   constructor(ledger: Ledger, parts: Parts) {
     this.#ledger = ledger
@@ -37,7 +37,7 @@ export class Forecast {
     if (this.#uses.size > 0) this.#uses.clear()
   }
 
-  #usesOf(node: NodeEntry): readonly Use[] {
+  #usesOf(node: NodeEntry): readonly ResourceUse[] {
     let uses = this.#uses.get(node)
     if (uses === undefined) {
       uses = this.#parts.ends.usesOf(node)
@@ -52,19 +52,19 @@ export class Forecast {
    */
   readyMs(
     node: NodeEntry,
-    need: Room,
+    need: ResourceAmounts,
     {
       item,
       latestMs = Number.POSITIVE_INFINITY,
-    }: { readonly item: Item; readonly latestMs?: number },
+    }: { readonly item: QueueItem; readonly latestMs?: number },
   ): number {
     const uses = this.#usesOf(node)
     // Promises only reduce capacity, so most nodes can be ruled out before considering them.
-    const soonestMs = this.#whenFits(need, freeOf(node), uses)
+    const soonestMs = this.#whenFits(need, freeCapacityOf(node), uses)
     if (soonestMs > latestMs) return Number.POSITIVE_INFINITY
     const { score } = this.#parts.scores
     // Compute the capacity free at `latestMs`, minus the promises still in effect then.
-    const room = { ...freeOf(node) }
+    const room = { ...freeCapacityOf(node) }
     for (const use of uses) {
       if (use.endMs > latestMs) break
       take(room, use, 1)
@@ -82,7 +82,7 @@ export class Forecast {
   }
 
   /** Like `readyMs`, but counts all promises and assumes a typical duration for unmeasured jobs. */
-  guessReadyMs(node: NodeEntry, need: Room): number {
+  guessReadyMs(node: NodeEntry, need: ResourceAmounts): number {
     const promises = [...(this.#promises.get(node)?.values() ?? [])]
     return this.#readyBeside(promises, node, need, this.#parts.ends.usesOf(node, true))
   }
@@ -90,19 +90,19 @@ export class Forecast {
   #readyBeside(
     promises: readonly Promised[],
     node: NodeEntry,
-    need: Room,
-    uses: readonly Use[],
+    need: ResourceAmounts,
+    uses: readonly ResourceUse[],
   ): number {
-    const room = { ...freeOf(node) }
+    const room = { ...freeCapacityOf(node) }
     for (const promise of promises) take(room, promise, -1)
-    const ends: Use[] = promises.map((promise) => ({ ...promise, endMs: promise.untilMs }))
+    const ends: ResourceUse[] = promises.map((promise) => ({ ...promise, endMs: promise.untilMs }))
     ends.push(...uses)
     ends.sort((a, b) => a.endMs - b.endMs)
     return this.#whenFits(need, room, ends)
   }
 
   /** Returns when `need` first fits, as the `uses` (sorted by end time) release their resources. */
-  #whenFits(need: Room, free: Room, uses: readonly Use[]): number {
+  #whenFits(need: ResourceAmounts, free: ResourceAmounts, uses: readonly ResourceUse[]): number {
     const { nowMs } = this.#ledger.moment
     if (fits(free, need)) return nowMs
     const room = { ...free }
@@ -116,13 +116,13 @@ export class Forecast {
   }
 
   /** Promises `need` on the node to the job until `untilMs`, so that other forecasts count it as used. */
-  promise(node: NodeEntry, item: Item, need: Room, untilMs: number): void {
-    const promises = this.#promises.get(node) ?? new Map<Item, Promised>()
+  promise(node: NodeEntry, item: QueueItem, need: ResourceAmounts, untilMs: number): void {
+    const promises = this.#promises.get(node) ?? new Map<QueueItem, Promised>()
     promises.set(item, { ...need, untilMs })
     this.#promises.set(node, promises)
   }
 
-  unpromise(node: NodeEntry, item: Item): void {
+  unpromise(node: NodeEntry, item: QueueItem): void {
     const promises = this.#promises.get(node)
     if (promises?.delete(item) !== true) return
     if (promises.size === 0) this.#promises.delete(node)
@@ -133,20 +133,20 @@ export class Forecast {
   }
 
   /** Returns the jobs that were promised capacity on the node. */
-  promisedTo(node: NodeEntry): Item[] {
+  promisedTo(node: NodeEntry): QueueItem[] {
     return [...(this.#promises.get(node)?.keys() ?? [])]
   }
 }
 
 type Amounts = { cpus: number; memoryBytes: number; diskBytes: number }
 
-function take(room: Amounts, amount: Room, sign: 1 | -1): void {
+function take(room: Amounts, amount: ResourceAmounts, sign: 1 | -1): void {
   room.cpus += sign * amount.cpus
   room.memoryBytes += sign * amount.memoryBytes
   room.diskBytes += sign * amount.diskBytes
 }
 
-export function fits(room: Room, need: Room): boolean {
+export function fits(room: ResourceAmounts, need: ResourceAmounts): boolean {
   return (
     room.cpus >= need.cpus &&
     room.memoryBytes >= need.memoryBytes &&

@@ -4,8 +4,8 @@
  */
 import { IndexedHeap, type HeapMember } from '../../base/indexed-heap.ts'
 import type { Ledger } from '../state/ledger.ts'
-import type { Scores } from './scores.ts'
-import type { Item } from './classes.ts'
+import type { FairShareScoreCache } from './scores.ts'
+import type { QueueItem } from './classes.ts'
 import type { Job } from '../state/model.ts'
 import { compareRank, rankOf, type Rank } from './rank.ts'
 
@@ -23,16 +23,16 @@ interface Pending extends HeapMember {
   readonly sinceMs: number
 }
 
-export class Lookups {
+export class PendingCacheLookups {
   readonly #ledger: Ledger
-  readonly #scores: Scores
+  readonly #scores: FairShareScoreCache
   readonly #heap = new IndexedHeap<Pending>((a, b) => compareRank(a.rank, b.rank))
   readonly #byJob = new Map<Job, Pending>()
 
   /** Number of lookups that have finished or exceeded the grace period. */
   endCount = 0
 
-  constructor(ledger: Ledger, scores: Scores) {
+  constructor(ledger: Ledger, scores: FairShareScoreCache) {
     this.#ledger = ledger
     this.#scores = scores
   }
@@ -61,7 +61,7 @@ export class Lookups {
   }
 
   /** Returns until when the job should wait for a higher-ranked job's lookup; undefined if there is none. */
-  waitedForBy({ rank, user, estimate }: Item): number | undefined {
+  waitedForBy({ rank, user, estimate }: QueueItem): number | undefined {
     if (estimate.durationMs < DURATION_MS_MIN) return undefined
     for (let first = this.#heap.first; first !== undefined; first = this.#heap.first) {
       const untilMs = first.sinceMs + LOOKUP_GRACE_MS

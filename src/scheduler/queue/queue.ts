@@ -1,54 +1,54 @@
 /** The queues of waiting jobs, one per job class. Insertion and removal are O(log class size). */
 import { Deadlines } from '../../base/indexed-heap.ts'
 import { WAIT_MS_DEFAULT } from '../../wire/api/api.ts'
-import { JobClass, type Aside, type Item } from './classes.ts'
+import { JobClass, type Deferral, type QueueItem } from './classes.ts'
 import type { Ledger } from '../state/ledger.ts'
-import type { Builders } from './builders.ts'
-import type { Profiles } from '../nodes/profiles.ts'
-import type { Scores } from './scores.ts'
-import type { Forecast } from './forecast.ts'
-import type { Shares } from './shares.ts'
-import { LargestNeed } from './largest-need.ts'
+import type { BuilderAvailability } from './builders.ts'
+import type { NodeProfiles } from '../nodes/profiles.ts'
+import type { FairShareScoreCache } from './scores.ts'
+import type { CapacityForecast } from './forecast.ts'
+import type { FairShares } from './shares.ts'
+import { PackingPolicy } from './packing-policy.ts'
 import { waitingSinceOf, type Job, type Step } from '../state/model.ts'
-import { withWished } from '../match/programs.ts'
+import { withPreferredPrograms } from '../match/programs.ts'
 import { compareRank, rankOf } from './rank.ts'
-import { Turns } from './turns.ts'
+import { RequestClocks } from './turns.ts'
 import type { Requirement } from '../state/requirement.ts'
-import { roomOf, type Seat } from '../nodes/kinds.ts'
+import { requiredResourcesOf, type IndexedNode } from '../nodes/kinds.ts'
 import { EMULATION_SPEED } from '../state/estimates.ts'
 import type { UserlandChoice } from './userland-choice.ts'
 import { requirementOf, withMemory } from '../match/requirements.ts'
-import { barredFrom } from '../state/votes.ts'
+import { barredNodesOf } from '../state/votes.ts'
 
 /** Maximum number of jobs re-evaluated per sweep; later sweeps continue with the rest. */
 const SWEPT_MAX = 4_096
 
 interface Parts {
-  readonly builders: Builders
-  readonly profiles: Profiles
-  readonly scores: Scores
-  readonly forecast: Forecast
-  readonly shares: Shares
+  readonly builders: BuilderAvailability
+  readonly profiles: NodeProfiles
+  readonly scores: FairShareScoreCache
+  readonly forecast: CapacityForecast
+  readonly shares: FairShares
   readonly userlands: UserlandChoice
 }
 
 export class Queues {
   readonly #ledger: Ledger
   readonly #parts: Parts
-  readonly largest = new LargestNeed()
+  readonly largest = new PackingPolicy()
   readonly #classes = new Map<string, JobClass>()
   /** The entry of each queued job. Stale entries are removed lazily, when they reach the front. */
-  readonly #items = new Map<Job, Item>()
+  readonly #items = new Map<Job, QueueItem>()
   /** Classes whose first job may be able to start. */
   readonly #active = new Set<JobClass>()
   /** Deadlines for re-evaluating deferred jobs. */
-  readonly #asides = new Deadlines<Item>()
+  readonly #asides = new Deadlines<QueueItem>()
   /** Lower bound on the wait deadlines of all queued jobs. */
   #soonestEndMs = Number.POSITIVE_INFINITY
-  readonly #turns = new Turns()
+  readonly #turns = new RequestClocks()
   /** Number of classes created so far. */
   classesMade = 0
-  #swept: Iterator<Item> | undefined
+  #swept: Iterator<QueueItem> | undefined
 
   constructor(ledger: Ledger, parts: Parts) {
     this.#ledger = ledger
@@ -72,7 +72,7 @@ export class Queues {
   put(job: Job, asked = requirementOf(job.waiters)): void {
     const estimate = this.estimateOf(job)
     const requirement = this.#requirementOf(job, asked, estimate.memoryBytes)
-    const barred = barredFrom(job)
+    const barred = barredNodesOf(job)
     const avoid = this.#parts.builders.avoidedBy(job)
     const key = requirement.key + namesOf('avoid', avoid) + namesOf('cut', barred)
     const rank = rankOf(job, estimate)
@@ -102,7 +102,7 @@ export class Queues {
       this.largest.see(requirement.cpusMin, this.#ledger.moment.nowMs)
       this.classesMade += 1
     }
-    const item: Item = {
+    const item: QueueItem = {
       job,
       rank,
       standing,
@@ -142,10 +142,10 @@ export class Queues {
   wishesOf(waiters: Iterable<Step>, asked = requirementOf(waiters)): Requirement {
     const { profiles, userlands } = this.#parts
     const requirement = userlands.narrow(asked, waiters)
-    return withWished(requirement, waiters, (wished) => profiles.isLikely(wished))
+    return withPreferredPrograms(requirement, waiters, (wished) => profiles.isLikely(wished))
   }
 
-  estimateOf(job: Job): Item['estimate'] {
+  estimateOf(job: Job): QueueItem['estimate'] {
     const { estimates } = this.#ledger.state
     for (const { derivation } of job.waiters) {
       const estimate = estimates.of(derivation)
@@ -174,13 +174,12 @@ export class Queues {
     return user ?? ''
   }
 
-  /** Returns the class in which the job is queued. */
   of(job: Job): JobClass | undefined {
     return this.#items.get(job)?.home
   }
 
   /** Returns the class's next job, falling back to a deferred one. */
-  head(home: JobClass): Item | undefined {
+  head(home: JobClass): QueueItem | undefined {
     const first = this.first(home)
     if (first !== undefined) return first
     for (const item of home.aside.keys()) return item
@@ -188,7 +187,7 @@ export class Queues {
   }
 
   /** Returns the class's next job that is not deferred, dropping stale entries on the way. */
-  first(home: JobClass): Item | undefined {
+  first(home: JobClass): QueueItem | undefined {
     for (;;) {
       const item = home.first(this.#parts.scores.score, this.#parts.scores.stamp)
       if (item === undefined || isWaiting(item.job)) return item
@@ -197,11 +196,11 @@ export class Queues {
   }
 
   /** Charges a starting job to its request, so that the user's other requests get a turn. */
-  starts({ standing, home, estimate }: Item): void {
+  starts({ standing, home, estimate }: QueueItem): void {
     this.#turns.started(standing, estimate.durationMs * home.requirement.cpusMin)
   }
 
-  itemOf(job: Job): Item | undefined {
+  itemOf(job: Job): QueueItem | undefined {
     return this.#items.get(job)
   }
 
@@ -220,10 +219,10 @@ export class Queues {
   }
 
   /** Whether the node could run any waiting job, given enough free capacity. */
-  wants(seat: Seat): boolean {
+  wants(seat: IndexedNode): boolean {
     for (const home of this.#classes.values()) {
       if (home.isEmpty || home.cut.has(seat.node.peerId)) continue
-      const need = roomOf(home.requirement)
+      const need = requiredResourcesOf(home.requirement)
       if (seat.capacity.cpus < need.cpus || seat.capacity.memoryBytes < need.memoryBytes) continue
       if (this.#parts.profiles.fitOf(home.requirement, seat).isNow) return true
     }
@@ -244,19 +243,19 @@ export class Queues {
 
   // ---- deferred jobs
 
-  setAside(item: Item, why: Aside): void {
+  setAside(item: QueueItem, why: Deferral): void {
     item.home.setAside(item, why)
     this.#asides.set(item, why.untilMs)
   }
 
   /** Returns a deferred job to its class's queue. */
-  putBack(item: Item): void {
+  putBack(item: QueueItem): void {
     if (!item.home.aside.has(item)) return
     this.#forgetAside(item)
     item.home.putBack(item)
   }
 
-  #forgetAside(item: Item): void {
+  #forgetAside(item: QueueItem): void {
     this.#asides.delete(item)
     const why = item.home.aside.get(item)
     if (why !== undefined) this.#parts.forecast.unpromise(why.node, item)
@@ -290,7 +289,7 @@ export class Queues {
   takeOverdue(nowMs: number): Job[] {
     if (nowMs < this.#soonestEndMs) return []
     this.#soonestEndMs = Number.POSITIVE_INFINITY
-    const overdue: Item[] = []
+    const overdue: QueueItem[] = []
     for (const item of this.#items.values())
       if (item.waitEndMs <= nowMs) overdue.push(item)
       else this.#soonestEndMs = Math.min(this.#soonestEndMs, item.waitEndMs)
@@ -303,7 +302,7 @@ export class Queues {
     if (item !== undefined) this.#limit(item)
   }
 
-  #limit(item: Item): void {
+  #limit(item: QueueItem): void {
     item.waitEndMs = waitEndMs(item.job)
     this.#soonestEndMs = Math.min(this.#soonestEndMs, item.waitEndMs)
   }

@@ -1,11 +1,11 @@
 /** Estimates how long a job would run on a given node. */
-import type { Item } from './classes.ts'
+import type { QueueItem } from './classes.ts'
 
 /**
  * Estimates a job's run time for a node speed and free CPU count. Assumes linear scaling within the job's CPU range,
  * relative to the CPUs that it used when measured.
  */
-export function runMs({ estimate, home }: Item, speed: number, freeCpus: number): number {
+export function runMs({ estimate, home }: QueueItem, speed: number, freeCpus: number): number {
   const { cpusMin, cpusMax } = home.requirement
   const within = (cpus: number): number => Math.max(cpusMin, Math.min(cpusMax, cpus))
   return ((estimate.durationMs / speed) * within(estimate.cpuShare)) / within(freeCpus)

@@ -1,19 +1,19 @@
 /** Caches users' fair-share scores, so that all comparisons between two grants are consistent. */
-import type { Score } from './classes.ts'
-import type { Shares } from './shares.ts'
+import type { UserScoreFn } from './classes.ts'
+import type { FairShares } from './shares.ts'
 
-export class Scores {
-  readonly #shares: Shares
+export class FairShareScoreCache {
+  readonly #shares: FairShares
   readonly #scores = new Map<string, number>()
   /** Cache version, incremented by `forget`. */
   stamp = 0
 
-  constructor(shares: Shares) {
+  constructor(shares: FairShares) {
     this.#shares = shares
   }
 
   /** Returns the user's fair-share score; lower goes first. */
-  readonly score: Score = (user) => {
+  readonly score: UserScoreFn = (user) => {
     const known = this.#scores.get(user)
     if (known !== undefined) return known
     const score = this.#shares.score(user)

@@ -48,7 +48,7 @@ interface Group {
   running: number
 }
 
-export class Shares {
+export class FairShares {
   readonly #ledger: Ledger
   readonly #groups: readonly Group[]
   readonly #fallback: Group

@@ -1,6 +1,6 @@
 /** Estimates how long a node would spend fetching a job's missing inputs. */
 import type { Ledger } from '../state/ledger.ts'
-import type { Input, Reach } from './reach.ts'
+import type { Input, InputReachability } from './input-reachability.ts'
 import type { Job } from '../state/model.ts'
 import type { BigInputs } from './classes.ts'
 
@@ -8,7 +8,6 @@ import type { BigInputs } from './classes.ts'
 const BYTES_PER_MS = 100_000
 /** Maximum number of inputs considered per job, largest first. */
 const INPUTS_MAX = 16
-/** Maximum number of holders considered per input. */
 const HOLDERS_MAX = 64
 /** Input locality is ignored for jobs whose inputs total less than this. */
 const BYTES_MIN = 8 * 2 ** 20
@@ -20,7 +19,7 @@ export const NO_INPUTS: BigInputs = { totalBytes: 0, inputs: [], holders: new Se
 /** Returns the job's largest inputs and their holders; empty if its inputs are small. `known` is a cached result. */
 export function bigInputsOf(
   { moment: { nowMs } }: Ledger,
-  reach: Reach,
+  reach: InputReachability,
   job: Job,
   known: BigInputs | undefined,
 ): BigInputs {

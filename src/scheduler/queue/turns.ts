@@ -15,7 +15,7 @@ const MINUTE_MS = 60_000
 const COST_MS_MIN = 100
 
 /** An entry in a heap that is ordered by the clocks of requests. */
-export interface Ticking {
+export interface RequestClockListener {
   /** Called when the clock of the request has advanced. */
   ticked(): void
 }
@@ -29,31 +29,30 @@ interface Period {
   readonly counts: Map<number, number>
 }
 
-/** The virtual clock of one request. */
-export interface Turn {
+export interface RequestClock {
   readonly request: Request
   period: Period | undefined
   usedMs: number
   /** Count of the waiting jobs of the request. */
   count: number
-  readonly places: Set<Ticking>
+  readonly places: Set<RequestClockListener>
 }
 
 /** The position of a job among the jobs of its user. */
-export interface Standing {
-  readonly turn: Turn
+export interface TurnPosition {
+  readonly turn: RequestClock
   readonly priority: number
   /** The priority, raised by age. */
   readonly level: number
 }
 
-export class Turns {
-  readonly #turns = new WeakMap<Request, Turn>()
+export class RequestClocks {
+  readonly #turns = new WeakMap<Request, RequestClock>()
   readonly #periods = new Map<string, Period>()
 
   /** Returns the job's best position among those of `user`'s requests that wait for it. */
-  of(job: Job, user: string, wallMs: number): Standing {
-    let best: Standing | undefined
+  of(job: Job, user: string, wallMs: number): TurnPosition {
+    let best: TurnPosition | undefined
     for (const step of job.waiters) {
       if (step.request.wire.user !== user) continue
       const priority = priorityOf(step)
@@ -62,16 +61,22 @@ export class Turns {
         priority,
         level: this.#levelOf(step, priority, wallMs),
       }
-      if (best === undefined || compareStandings(standing, best) < 0) best = standing
+      if (best === undefined || compareTurnPositions(standing, best) < 0) best = standing
     }
     if (best === undefined) throw new Error(`nobody of ${user} waits for ${job.id}`)
     return best
   }
 
-  #turnOf(request: Request): Turn {
+  #turnOf(request: Request): RequestClock {
     const known = this.#turns.get(request)
     if (known !== undefined) return known
-    const turn = { request, period: undefined, usedMs: 0, count: 0, places: new Set<Ticking>() }
+    const turn = {
+      request,
+      period: undefined,
+      usedMs: 0,
+      count: 0,
+      places: new Set<RequestClockListener>(),
+    }
     this.#turns.set(request, turn)
     return turn
   }
@@ -86,7 +91,7 @@ export class Turns {
   }
 
   /** To be called when a job begins to wait. */
-  joined({ turn, priority }: Standing): void {
+  joined({ turn, priority }: TurnPosition): void {
     const { user } = turn.request.wire
     let period = this.#periods.get(user)
     if (period === undefined) {
@@ -102,7 +107,7 @@ export class Turns {
   }
 
   /** To be called when the job no longer waits. */
-  left({ turn, priority }: Standing): void {
+  left({ turn, priority }: TurnPosition): void {
     turn.count -= 1
     const { period } = turn
     if (turn.count === 0 && period !== undefined) period.requestCount -= 1
@@ -114,7 +119,7 @@ export class Turns {
   }
 
   /** Advances the request's clock when one of its jobs starts. `cpuMs` is the job's expected CPU time. */
-  started({ turn }: Standing, cpuMs: number): void {
+  started({ turn }: TurnPosition, cpuMs: number): void {
     const { period, usedMs } = turn
     const costMs = Math.max(COST_MS_MIN, cpuMs)
     // Dividing by count + 1 puts a new request ahead of one that just started a job. The `max` keeps blocked requests
@@ -129,6 +134,6 @@ export class Turns {
 /**
  * Negative when `a` goes before `b`; 0 for jobs of one request with one priority, and for requests with equal clocks.
  */
-export function compareStandings(a: Standing, b: Standing): number {
+export function compareTurnPositions(a: TurnPosition, b: TurnPosition): number {
   return b.level - a.level || (a.turn === b.turn ? 0 : a.turn.usedMs - b.turn.usedMs)
 }

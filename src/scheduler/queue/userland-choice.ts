@@ -5,13 +5,18 @@
  */
 import { BUILTIN_FETCH, hostsOf, imageFor } from '../../wire/jobs/derivation.ts'
 import { toolOf, type Environment, type Userland } from '../../wire/jobs/environment.ts'
-import type { Profiles } from '../nodes/profiles.ts'
+import type { NodeProfiles } from '../nodes/profiles.ts'
 import { fitOf } from '../match/match.ts'
 import type { Request, Step } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
-import { anySeatOf, roomOf, type Profile, type Seat } from '../nodes/kinds.ts'
+import {
+  anyNodeOfProfile,
+  requiredResourcesOf,
+  type NodeProfile,
+  type IndexedNode,
+} from '../nodes/kinds.ts'
 import type { Requirement } from '../state/requirement.ts'
-import { fitsBinding, mayServe } from '../match/userlands.ts'
+import { fitsBinding, isWorthWaitingFor } from '../match/userlands.ts'
 import { makeRequirement, requirementOf, withoutBindings } from '../match/requirements.ts'
 import { toolsOf } from '../match/tools.ts'
 
@@ -48,7 +53,7 @@ interface Choice {
 }
 
 export class UserlandChoice {
-  readonly #profiles: Profiles
+  readonly #profiles: NodeProfiles
   readonly #needs = new WeakMap<Request, Gathered>()
   /** Cached choices per request and system; valid until the node profiles or the step count change. */
   readonly #found = new WeakMap<
@@ -56,7 +61,7 @@ export class UserlandChoice {
     { readonly version: number; readonly size: number; readonly choices: Map<string, Choice> }
   >()
 
-  constructor(profiles: Profiles) {
+  constructor(profiles: NodeProfiles) {
     this.#profiles = profiles
   }
 
@@ -109,9 +114,9 @@ export class UserlandChoice {
     if (needs === undefined) return { able: [], isNarrow: false }
     const tools = [...needs.tools].toSorted()
     const offers = new Map<string, Offer>()
-    const byProfile: { profile: Profile; environment: Environment; offer: Offer }[] = []
+    const byProfile: { profile: NodeProfile; environment: Environment; offer: Offer }[] = []
     for (const profile of this.#profiles.all) {
-      for (const environment of anySeatOf(profile)?.node.environments ?? []) {
+      for (const environment of anyNodeOfProfile(profile)?.node.environments ?? []) {
         if (environment.system !== system || environment.isolation === 'image') continue
         const userland = userlandWith(environment, tools)
         const key = JSON.stringify(userland)
@@ -136,8 +141,8 @@ export class UserlandChoice {
     return { able: able.toSorted((a, b) => b.cpus - a.cpus), isNarrow }
   }
 
-  #isMet(requirement: Requirement, profile: Profile, environment: Environment): boolean {
-    const node = anySeatOf(profile)?.node
+  #isMet(requirement: Requirement, profile: NodeProfile, environment: Environment): boolean {
+    const node = anyNodeOfProfile(profile)?.node
     if (node === undefined) return false
     // A relay's environments belong to different machines, so check each separately.
     const alone = (one: NodeEntry): NodeEntry => ({ ...one, environments: [environment] })
@@ -146,9 +151,9 @@ export class UserlandChoice {
         ? this.#profiles.fitOfProfile(requirement, profile)
         : fitOf(requirement, alone(node))
     if (fit?.isPossible !== true) return false
-    const serves = (seat: Seat): boolean => mayServe(alone(seat.node), requirement)
+    const serves = (seat: IndexedNode): boolean => isWorthWaitingFor(alone(seat.node), requirement)
     for (const { rooms } of profile.kinds.values())
-      if (rooms.some(roomOf(requirement), 1, serves).length > 0) return true
+      if (rooms.some(requiredResourcesOf(requirement), 1, serves).length > 0) return true
     return false
   }
 
@@ -184,7 +189,7 @@ export class UserlandChoice {
   }
 }
 
-function cpusOf(profile: Profile): number {
+function cpusOf(profile: NodeProfile): number {
   let cpus = 0
   for (const { rooms } of profile.kinds.values())
     for (const { node } of rooms.some({ cpus: 1, memoryBytes: 0, diskBytes: 0 }, rooms.size))

@@ -69,7 +69,6 @@ function stepOf(row: Row, request: Request): Archivable {
 /** Steps of one request, with their jobs and attempts. */
 class StepPage extends Page {
   readonly request: Request
-  /** The ids of the steps and attempts. */
   readonly ids: readonly string[]
   readonly #archive: Archive
   readonly #rows: () => Row[]

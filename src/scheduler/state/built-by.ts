@@ -1,17 +1,18 @@
 /** Records which nodes built a step's outputs and when, for checking against later revocations. */
-import type { Built, Fact } from '../../wire/work/journal-records.ts'
+import type { BuildProvenance, JournalRecord } from '../../wire/work/journal-records.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
-import { SKEW_MS } from '../../wire/trust/greeting.ts'
+import { SKEW_MS } from '../../wire/trust/handshake.ts'
 import type { Job } from './model.ts'
 
-type Pinned = Extract<Fact, { type: 'pinned' }>
+type Pinned = Extract<JournalRecord, { type: 'pinned' }>
 
 /**
  * Returns the latest time at which a cached result can have been built. Results are stored only if their reported end
  * is within SKEW_MS of delivery, so a builder cannot backdate one to escape revocation.
  */
-export const madeUntilWall = ({ endedAtWallMs }: Pick<ActionResult, 'endedAtWallMs'>): number =>
-  endedAtWallMs + SKEW_MS
+export const latestBuildTimeWall = ({
+  endedAtWallMs,
+}: Pick<ActionResult, 'endedAtWallMs'>): number => endedAtWallMs + SKEW_MS
 
 /**
  * Returns the `agreed` builders of a result with their build times: the vote time if verified, the recorded time if
@@ -30,12 +31,12 @@ export function builtBy(
   const { endedAtWallMs } = result
   const madeWall =
     cached && endedAtWallMs !== undefined
-      ? Math.min(wallMs, madeUntilWall({ endedAtWallMs }))
+      ? Math.min(wallMs, latestBuildTimeWall({ endedAtWallMs }))
       : wallMs
   if (votes.length === 0) return { built: { by: peerId, atWall: madeWall } }
   const voters = votes
     .filter(({ action }) => action === result.action)
-    .map(({ node, atWall = madeWall }): Built => ({ by: node.peerId, atWall }))
+    .map(({ node, atWall = madeWall }): BuildProvenance => ({ by: node.peerId, atWall }))
   const built = voters.find(({ by }) => by === peerId) ?? { by: peerId, atWall: madeWall }
   const others = voters.filter(({ by }) => by !== peerId).slice(0, agreed - 1)
   return others.length === 0 ? { built } : { built, builtToo: others }

@@ -1,6 +1,6 @@
 /** Determines which request, steps and jobs a journal record has changed. */
-import type { Fact } from '../../wire/work/journal-records.ts'
-import { unfinishedOf, type Job, type Request, type Step } from './model.ts'
+import type { JournalRecord } from '../../wire/work/journal-records.ts'
+import { unfinishedStepsOf, type Job, type Request, type Step } from './model.ts'
 import type { State } from './state.ts'
 
 interface Change {
@@ -14,7 +14,7 @@ interface Change {
 const NOTHING: Change = { steps: [], jobs: [] }
 
 /** Call after the record is applied. O(1), except for records that affect a whole request. */
-export function changeBy(fact: Fact, state: State): Change {
+export function changeCausedBy(fact: JournalRecord, state: State): Change {
   switch (fact.type) {
     case 'accepted':
       return { ...NOTHING, request: state.requests.get(fact.request.id) }
@@ -91,7 +91,7 @@ function changeOfJob(job: Job | undefined): Change {
 /** Returns the request's queued jobs, whose class depends on its userland bindings. */
 function queuedJobsOf(request: Request | undefined): Job[] {
   const jobs: Job[] = []
-  for (const { phase, job } of request === undefined ? [] : unfinishedOf(request))
+  for (const { phase, job } of request === undefined ? [] : unfinishedStepsOf(request))
     if (phase === 'open' && job?.phase === 'waiting' && job.queue !== undefined) jobs.push(job)
   return jobs
 }

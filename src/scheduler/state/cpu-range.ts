@@ -1,5 +1,5 @@
 /** Computes a job's CPU range from its waiters' needs, or from a user's override. */
-import type { Job, Slots, Step } from './model.ts'
+import type { Job, JobCpuOverride, Step } from './model.ts'
 
 export interface CpuRange {
   readonly min: number
@@ -8,9 +8,8 @@ export interface CpuRange {
   readonly asked?: number
 }
 
-/** Returns the newest CPU count override among the steps. */
-export function slotsOfSteps(steps: Iterable<Step>): Slots | undefined {
-  let newest: Slots | undefined
+export function cpuOverrideOfSteps(steps: Iterable<Step>): JobCpuOverride | undefined {
+  let newest: JobCpuOverride | undefined
   for (const { slots } of steps)
     if (slots !== undefined && (newest === undefined || slots.atWall >= newest.atWall))
       newest = slots
@@ -25,7 +24,7 @@ export function cpuRangeOfSteps(steps: readonly Step[] | ReadonlySet<Step>): Cpu
     min = Math.max(min, derivation.needs.cpus.min)
     max = Math.max(max, derivation.needs.cpus.max)
   }
-  const slots = slotsOfSteps(steps)
+  const slots = cpuOverrideOfSteps(steps)
   // The job may start with its own minimum, and grows to the override once it runs.
   if (slots !== undefined)
     return { min: Math.min(min, slots.cpus), max: slots.cpus, asked: slots.cpus }

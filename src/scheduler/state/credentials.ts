@@ -16,8 +16,7 @@ export function isPrivate({ run }: Pick<Derivation, 'run'>): boolean {
   return !cache
 }
 
-/** Whether the rules for secrets allow the step to share the job. */
-export function mayUseRun({ derivation, request }: Step, job: Job): boolean {
+export function secretsAllowSharing({ derivation, request }: Step, job: Job): boolean {
   if (isPrivate(derivation) !== job.isPrivate) return false
   if (credentialsOf(derivation).join() !== job.credentials.join()) return false
   // Check `shownBy`, since the step that created the job may no longer be a waiter.
@@ -25,7 +24,7 @@ export function mayUseRun({ derivation, request }: Step, job: Job): boolean {
 }
 
 /** Whether the job may use an existing result instead of running. */
-export function takesStored(job: Job): boolean {
+export function acceptsCachedResult(job: Job): boolean {
   return !job.rebuild && !job.isPrivate
 }
 

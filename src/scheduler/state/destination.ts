@@ -15,7 +15,7 @@ import { isRemoteAction } from '../../wire/jobs/remote-action.ts'
 /** Maximum number of parts per request, including parts that add no derivation. */
 export const PARTS_MAX = DERIVATIONS_MAX
 
-export type Destination =
+export type PartDestination =
   | { readonly kind: 'new'; readonly id: string }
   /** `graph` has only the derivations that the request lacks. */
   | { readonly kind: 'open'; readonly request: Request; readonly graph: Graph }
@@ -23,9 +23,9 @@ export type Destination =
   | { readonly kind: 'cancelled'; readonly request: Request }
 
 /** Chooses the part's request. O(part size), plus O(active requests) for a node's first part of a Bazel invocation. */
-export function destinationOf(state: State, part: RequestWire, partOf: string): Destination {
+export function destinationOf(state: State, part: RequestWire, partOf: string): PartDestination {
   const named = state.requestOrPart(partOf)
-  const to: Destination =
+  const to: PartDestination =
     named === undefined ? { kind: 'new', id: partOf } : destinationAt(named, part)
   if (to.kind !== 'new' || !hasActions(part)) return to
   for (const request of state.active) {
@@ -44,7 +44,7 @@ const isSameInvocation = (request: RequestWire, part: RequestWire): boolean =>
   request.replacesCached === part.replacesCached &&
   hasActions(part)
 
-function destinationAt(request: Request, part: RequestWire): Destination {
+function destinationAt(request: Request, part: RequestWire): PartDestination {
   const { wire, inParts, steps } = request
   const isOwn =
     wire.user === part.user &&

@@ -1,14 +1,14 @@
 /** Finds the steps whose results depend on a revoked node, without changing any state. */
 import { inputsOf } from '../../wire/jobs/derivation-inputs.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import type { Built } from '../../wire/work/journal-records.ts'
-import { SKEW_MS } from '../../wire/trust/greeting.ts'
+import type { BuildProvenance } from '../../wire/work/journal-records.ts'
+import { SKEW_MS } from '../../wire/trust/handshake.ts'
 import { blobOf } from '../../wire/core/tree.ts'
 import { isLive, type Request, type Step } from './model.ts'
 import { isResolvedTo } from './resolved.ts'
 import { isAudit } from './votes.ts'
 
-export interface Finding {
+export interface Taint {
   /** Peer id of the revoked node. */
   readonly node: string
   /**
@@ -22,9 +22,9 @@ export interface Finding {
 /** Returns the steps with a builder that `counts` rejects, and their dependents in the same graph. */
 export function distrustedSteps(
   requests: Iterable<Request>,
-  counts: (built: Built) => boolean,
-): Map<Step, Finding> {
-  const found = new Map<Step, Finding>()
+  counts: (built: BuildProvenance) => boolean,
+): Map<Step, Taint> {
+  const found = new Map<Step, Taint>()
   for (const { steps } of requests)
     for (const step of steps.values()) {
       if (isAudit(step)) continue
@@ -42,13 +42,12 @@ export function distrustedSteps(
   return found
 }
 
-/** Whether the step has outputs or a running attempt. */
-export function isMade({ outputs, phase, job }: Step): boolean {
+export function isBuiltOrRunning({ outputs, phase, job }: Step): boolean {
   return outputs !== undefined || (phase === 'open' && job?.attempts.some(isLive) === true)
 }
 
 /** Adds to `found` the steps of any request that use a tainted output as a source, and their dependents. */
-export function addGiven(found: Map<Step, Finding>, requests: Iterable<Request>): void {
+export function addTaintedSourceUsers(found: Map<Step, Taint>, requests: Iterable<Request>): void {
   if (found.size === 0) return
   const takers = takersOf(requests)
   const open = [...found.keys()]
@@ -57,7 +56,7 @@ export function addGiven(found: Map<Step, Finding>, requests: Iterable<Request>)
     for (const entry of Object.values(step.outputs ?? {})) {
       const steps = takers.get(blobOf(entry)?.digest ?? '') ?? []
       if (!steps.some((taker) => isOlder(taker, step)))
-        spread({ found, open }, step, steps.filter(isNeeded), 'given')
+        spread({ found, open }, step, steps.filter(isStepNeeded), 'given')
     }
   }
 }
@@ -70,10 +69,10 @@ function isOlder({ request }: Step, step: Step): boolean {
 
 /** Propagates the step's taint to `takers`, which use its outputs, and adds new ones to the `open` worklist. */
 function spread(
-  { found, open }: { readonly found: Map<Step, Finding>; readonly open: Step[] },
+  { found, open }: { readonly found: Map<Step, Taint>; readonly open: Step[] },
   step: Step,
   takers: readonly Step[],
-  how: Finding['how'],
+  how: Taint['how'],
 ): void {
   const node = found.get(step)?.node
   if (node === undefined) return
@@ -100,7 +99,8 @@ function staleDependents(replaced: Step): Step[] {
 const hasBegun = ({ outputs, phase }: Step): boolean => outputs !== undefined || phase === 'open'
 
 /** Whether the request uses the outputs of the step, or will. */
-export const isNeeded = ({ phase }: Step): boolean => ['blocked', 'open', 'done'].includes(phase)
+export const isStepNeeded = ({ phase }: Step): boolean =>
+  ['blocked', 'open', 'done'].includes(phase)
 
 /** Indexes the steps by the digests of their sources. */
 function takersOf(requests: Iterable<Request>): ReadonlyMap<string, readonly Step[]> {

@@ -23,7 +23,7 @@ const KEYS_PER_RUN_MAX = 8
 /** Number of recent durations, across all jobs, used to estimate an unknown job. */
 const ALL_OUTCOMES_MAX = 256
 /** Assumed job duration when there are no measurements at all. */
-export const DEFAULT_MS = 10_000
+export const DEFAULT_JOB_DURATION_MS = 10_000
 /** Cap on recorded durations, equal to the longest timeout. */
 const DURATION_MS_MAX = 30 * 24 * 3600 * 1000
 /** Cap on recorded memory and disk use. */
@@ -179,7 +179,6 @@ export class Estimates {
     this.#fallback = undefined
   }
 
-  /** Loads one key from a snapshot. */
   restore(key: string, outcomes: readonly Outcome[]): void {
     const kept = outcomes.slice(-OUTCOMES_MAX).map(sanitised)
     if (key === ALL_KEY) {
@@ -217,7 +216,7 @@ export class Estimates {
   #ofAll(): Estimate {
     if (this.#fallback !== undefined) return this.#fallback
     const { sorted } = this.#all
-    const durationMs = sorted.length === 0 ? DEFAULT_MS : quantile(sorted, 0.5)
+    const durationMs = sorted.length === 0 ? DEFAULT_JOB_DURATION_MS : quantile(sorted, 0.5)
     this.#fallback = {
       durationMs,
       durationP90Ms: Math.max(durationMs, quantile(sorted, 0.9)),
@@ -251,8 +250,8 @@ export class Estimates {
 }
 
 const NOTHING_LEARNT: Estimate = {
-  durationMs: DEFAULT_MS,
-  durationP90Ms: DEFAULT_MS,
+  durationMs: DEFAULT_JOB_DURATION_MS,
+  durationP90Ms: DEFAULT_JOB_DURATION_MS,
   memoryBytes: 0,
   diskBytes: 0,
   cpuShare: 1,
@@ -317,7 +316,7 @@ function summarise(outcomes: readonly Outcome[]): Estimate {
     if (memoryBytes > 0) insert(peaks, memoryBytes)
     if (cpuShare > 0) insert(shares, cpuShare)
   }
-  const durationMs = durations.length === 0 ? DEFAULT_MS : quantile(durations, 0.5)
+  const durationMs = durations.length === 0 ? DEFAULT_JOB_DURATION_MS : quantile(durations, 0.5)
   return {
     durationMs,
     durationP90Ms: Math.max(durationMs, cutMs, quantile(durations, 0.9)),

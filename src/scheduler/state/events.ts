@@ -2,13 +2,13 @@
  * The input and output of the scheduler: events, effects, and the desired state of a node.
  */
 import type { EncodedAction } from '../../wire/jobs/action.ts'
-import type { ReportOrder } from '../../wire/jobs/build-report.ts'
+import type { BuildReportRequest } from '../../wire/jobs/build-report.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import type { Fact, NodeRef, RequestWire } from '../../wire/work/journal-records.ts'
+import type { JournalRecord, NodeRef, RequestWire } from '../../wire/work/journal-records.ts'
 import type { ActionResult, SignedResult } from '../../wire/jobs/result.ts'
 import type { Entry } from '../../wire/core/tree.ts'
-import type { DrainOrder } from '../../wire/api/api.ts'
-import type { SlotsOrder } from '../../wire/machines/slots.ts'
+import type { DrainRequest } from '../../wire/api/api.ts'
+import type { NodeSlotsRequest } from '../../wire/machines/slots.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type {
   DesiredMessage,
@@ -18,8 +18,8 @@ import type {
   RequirementWire,
   SyncMessage,
 } from '../../wire/work/work-messages.ts'
-import type { ImageFact } from './images.ts'
-import type { Below } from './members.ts'
+import type { ImageJournalRecord } from './images.ts'
+import type { SubtreeMembersReport } from './members.ts'
 import type { Attempt, Request, Step } from './model.ts'
 import type { NodeEntry } from './node-entry.ts'
 import type { ToolSearch } from '../../wire/jobs/tool-search.ts'
@@ -34,7 +34,7 @@ export interface Moment {
 }
 
 /** Nodes' responses to a query about which blobs they have. */
-export interface Answers {
+export interface BlobCheckResponses {
   /** For each digest, the peer ids of the nodes that have the complete blob. */
   readonly held: ReadonlyMap<Digest, readonly string[]>
   /** Peer ids of the nodes that answered. */
@@ -48,7 +48,7 @@ export type Event =
   | { type: 'submit'; request: RequestWire }
   | { type: 'cancel'; request: string }
   /** A heartbeat from an open request's client; `isLast` marks the end of the build. */
-  | ({ type: 'report'; request: string } & ReportOrder)
+  | ({ type: 'report'; request: string } & BuildReportRequest)
   | { type: 'slot-report'; peerId: string; jobs: readonly ReportedJob[] }
   /** A client hands these direct jobs over to the root for scheduling. */
   | ({ type: 'returned'; request: string } & ReturnedJobs)
@@ -71,12 +71,12 @@ export type Event =
   /** The response to a `copy` effect. `lost` lists blobs that none of the expected holders has. */
   | { type: 'copied'; copy: string; ok: boolean; message: string; lost: ReadonlySet<Digest> }
   /** The response to a `check` effect. */
-  | ({ type: 'checked'; attempt: string } & Answers)
+  | ({ type: 'checked'; attempt: string } & BlobCheckResponses)
   | { type: 'looked-up'; job: string; results: readonly ActionResult[] }
   /** Results from other coordinators, for use by steps that wait for the same jobs. */
   | { type: 'found'; results: readonly ActionResult[] }
   /** A child reports its descendants. */
-  | { type: 'below'; peerId: string; below: Below }
+  | { type: 'below'; peerId: string; below: SubtreeMembersReport }
   /** The connection to the parent was established. */
   | ({ type: 'uplink-up' } & ParentProcess)
   /** The connection to the parent ended. `isRing` means that it was closed because it formed a cycle. */
@@ -84,55 +84,53 @@ export type Event =
   /** The desired state from the parent; `sentAtMs` is when the sync that it answers was sent. */
   | { type: 'orders'; peerId: string; message: DesiredMessage; sentAtMs: number }
   /** An operator action, already validated by the caller. */
-  | { type: 'lever'; lever: Lever; by: string }
+  | { type: 'lever'; lever: OperatorAction; by: string }
   /** An operator declares that these nodes will not return. */
   | { type: 'forget'; peerIds: readonly string[] }
   /** A node was revoked. With `rebuild`, its results in finished requests are rebuilt too. */
   | { type: 'revoked'; node: NodeRef; by: string; sinceWall: number; rebuild: boolean }
   /** A user sets or removes an image name; already validated by the caller. */
-  | { type: 'image'; fact: ImageFact }
+  | { type: 'image'; fact: ImageJournalRecord }
   /** The power state of an offline node has changed. */
-  | { type: 'power'; peerId: string; state: AwayState; note: string }
+  | { type: 'power'; peerId: string; state: OfflineState; note: string }
   /** Nodes that were known before the restart. */
-  | { type: 'remembered'; nodes: readonly Seen[] }
+  | { type: 'remembered'; nodes: readonly LastSeenNode[] }
   /** Asks the nodes which of these programs they have. */
   | { type: 'programs'; names: readonly string[]; searches?: readonly ToolSearch[] }
   | { type: 'tick' }
 
-/** The state of an offline node. */
-export type AwayState = 'lost' | 'sleeping' | 'waking' | 'broken'
+export type OfflineState = 'lost' | 'sleeping' | 'waking' | 'broken'
 
-/** The target of an operator action: a whole request, or one of its derivations. */
-export interface Target {
+export interface OperatorActionTarget {
   readonly request: string
   readonly derivation: string | undefined
 }
 
-export type Lever =
-  | { readonly kind: 'boost'; readonly target: Target; readonly priority: number }
-  | { readonly kind: 'hold'; readonly target: Target; readonly reason: string }
-  | { readonly kind: 'release'; readonly target: Target }
+export type OperatorAction =
+  | { readonly kind: 'boost'; readonly target: OperatorActionTarget; readonly priority: number }
+  | { readonly kind: 'hold'; readonly target: OperatorActionTarget; readonly reason: string }
+  | { readonly kind: 'release'; readonly target: OperatorActionTarget }
   /** Cancels one derivation. Whole requests use the `cancel` event instead. */
-  | { readonly kind: 'cancel'; readonly target: Target }
-  | { readonly kind: 'retry'; readonly target: Target; readonly rebind: boolean }
+  | { readonly kind: 'cancel'; readonly target: OperatorActionTarget }
+  | { readonly kind: 'retry'; readonly target: OperatorActionTarget; readonly rebind: boolean }
   /** The caller has validated the selector. */
-  | { readonly kind: 'drain'; readonly order: DrainOrder }
+  | { readonly kind: 'drain'; readonly order: DrainRequest }
   | { readonly kind: 'undrain'; readonly selector: string }
   /** Overrides nodes' CPU counts. The caller has validated the selector. */
-  | { readonly kind: 'slots'; readonly order: SlotsOrder }
+  | { readonly kind: 'slots'; readonly order: NodeSlotsRequest }
   /** The parent has received the changes made here while it was unreachable, and now controls the selector. */
   | { readonly kind: 'yield'; readonly of: 'drains' | 'slots'; readonly selector: string }
   /** Overrides one derivation's CPU count; null removes the override. */
-  | { readonly kind: 'size'; readonly target: Target; readonly cpus: number | null }
+  | { readonly kind: 'size'; readonly target: OperatorActionTarget; readonly cpus: number | null }
 
 /** A node as it was when it was last connected. */
-export interface Seen extends Pick<NodeEntry, 'record' | 'environments' | 'capacity'> {
+export interface LastSeenNode extends Pick<NodeEntry, 'record' | 'environments' | 'capacity'> {
   readonly seenWallMs: number
   readonly ephemeralMs?: number | undefined
 }
 
 export type Effect =
-  | { type: 'fact'; fact: Fact }
+  | { type: 'fact'; fact: JournalRecord }
   /** Look the key up in the cache; answer with `looked-up`. */
   | { type: 'lookup'; job: string; key: Digest }
   /** Countersign and store the attempt's result, before this batch's journal records. */
@@ -147,12 +145,12 @@ export type Effect =
   | { type: 'step'; step: Step }
   | { type: 'request'; request: Request }
   /** Copy the entries to a store node; respond with `copied`. */
-  | { type: 'copy'; copy: Copy }
+  | { type: 'copy'; copy: OutputCopy }
   /** Query whether the peers have complete copies of the entries; respond with `checked`. */
-  | { type: 'check'; attempt: string; asks: readonly Ask[] }
+  | { type: 'check'; attempt: string; asks: readonly BlobCheckQuery[] }
 
 /** A transfer of outputs to a store node. */
-export interface Copy {
+export interface OutputCopy {
   readonly id: string
   readonly entries: readonly Entry[]
   /** Peers expected to have the entries. */
@@ -162,7 +160,7 @@ export interface Copy {
   readonly isAwaited: boolean
 }
 
-export interface Ask {
+export interface BlobCheckQuery {
   readonly entry: Entry
   readonly peers: readonly string[]
 }
@@ -175,19 +173,17 @@ export interface Grant extends EncodedAction {
   readonly urls: readonly string[]
   /** Scheduling terms; set only if the node is a relay. */
   readonly terms: Lease['terms']
-  /** Features that the job needs. */
   readonly features: readonly string[]
   /** Maximum CPUs that the job can use; undefined if it has no waiters any more. */
   readonly cpusMax?: number | undefined
 }
 
-/** A waiting job class, as announced to child nodes. */
-export interface NamedClass {
+export interface AnnouncedJobClass {
   readonly key: string
   readonly requirement: RequirementWire
 }
 
-export interface Desired {
+export interface DesiredNodeState {
   readonly ackSeq: number
   readonly epoch: number
   readonly grants: readonly Grant[]
@@ -201,7 +197,7 @@ export interface Desired {
   readonly tools: readonly string[]
   readonly searches: readonly ToolSearch[]
   /** The waiting job classes; undefined if the node already has the current list. */
-  readonly classes: readonly NamedClass[] | undefined
+  readonly classes: readonly AnnouncedJobClass[] | undefined
   /** This node's parent, and so on up to the root. */
   readonly ancestors: readonly NodeRef[]
   readonly leaseMs: number

@@ -2,15 +2,15 @@
  * The journaled image names. Scheduling does not use them: names are resolved to trees at submission, so they can
  * change while jobs run.
  */
-import type { Fact } from '../../wire/work/journal-records.ts'
+import type { JournalRecord } from '../../wire/work/journal-records.ts'
 import { IMAGES_MAX, type NamedImage } from '../../wire/images/images.ts'
 
-export type ImageFact = Extract<Fact, { type: 'image-set' | 'image-removed' }>
+export type ImageJournalRecord = Extract<JournalRecord, { type: 'image-set' | 'image-removed' }>
 
 export class Images {
   readonly #byName = new Map<string, NamedImage>()
 
-  evolve(fact: ImageFact): void {
+  evolve(fact: ImageJournalRecord): void {
     if (fact.type === 'image-removed') {
       this.#byName.delete(fact.name)
       return
@@ -20,7 +20,7 @@ export class Images {
   }
 
   /** Whether journal compaction must keep the record. */
-  needs(fact: ImageFact): boolean {
+  needs(fact: ImageJournalRecord): boolean {
     if (fact.type === 'image-removed') return false
     const now = this.#byName.get(fact.name)
     return now?.version === fact.version && now.digest === fact.digest

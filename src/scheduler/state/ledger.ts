@@ -1,14 +1,14 @@
 /** State shared by all scheduler components: durable state, nodes, time, and the current event's effects and marks. */
-import type { Fact } from '../../wire/work/journal-records.ts'
+import type { JournalRecord } from '../../wire/work/journal-records.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
-import { changeBy } from './changes.ts'
+import { changeCausedBy } from './changes.ts'
 import type { Effect, Moment } from './events.ts'
-import { Marks } from './marks.ts'
+import { DirtyMarks } from './marks.ts'
 import { Members } from './members.ts'
 import type { Job, Request, Step } from './model.ts'
 import type { NodeEntry } from './node-entry.ts'
 import { State } from './state.ts'
-import { Searches } from './searches.ts'
+import { ToolSearchRegistry } from './searches.ts'
 
 /** Effects that components request explicitly, rather than through journal records or marks. */
 type Errand = Extract<Effect, { type: 'lookup' | 'commit' | 'found' | 'copy' | 'check' }>
@@ -33,8 +33,8 @@ export class Ledger {
   readonly nodes = new Map<string, NodeEntry>()
   /** The nodes in the children's subtrees. */
   readonly members = new Members()
-  readonly marks = new Marks()
-  readonly searches = new Searches()
+  readonly marks = new DirtyMarks()
+  readonly searches = new ToolSearchRegistry()
   /** Peer id of the node that runs this scheduler. */
   readonly selfId: string
   readonly hasParents: boolean
@@ -106,7 +106,6 @@ export class Ledger {
     if (nowMs > this.moment.nowMs) this.moment = { ...this.moment, nowMs }
   }
 
-  /** Returns the peer record of a connected descendant. */
   recordOf(peerId: string): PeerRecord | undefined {
     const node = this.nodes.get(peerId)
     return node?.connected === true ? node.record : this.members.of(peerId)?.record
@@ -122,13 +121,13 @@ export class Ledger {
   // ---- journal records
 
   /** Applies a record to the state, queues it for the journal, and marks the objects that it changes. */
-  fact(fact: Fact): void {
+  fact(fact: JournalRecord): void {
     // Look the attempt up first: ending a job's last attempt may delete the job.
     const ended = fact.type === 'ended' ? this.state.attempts.get(fact.attempt) : undefined
     this.state.evolve(fact)
     this.#effects.push({ type: 'fact', fact })
     if (ended !== undefined) this.marks.job(ended.job)
-    const { request, steps, jobs } = changeBy(fact, this.state)
+    const { request, steps, jobs } = changeCausedBy(fact, this.state)
     if (request !== undefined) {
       this.marks.requests.add(request)
       this.#requests.add(request)
@@ -151,7 +150,6 @@ export class Ledger {
 
   // ---- effects
 
-  /** The effects of the current event. */
   get effects(): Effect[] {
     const effects = [...this.#effects]
     for (const step of this.#steps) effects.push({ type: 'step', step })
@@ -184,7 +182,6 @@ export class Ledger {
     for (const peerId of this.nodes.keys()) this.#told.add(peerId)
   }
 
-  /** Schedules a report to the parent. */
   tellParent(): void {
     this.#isParentTold = true
   }

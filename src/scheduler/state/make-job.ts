@@ -1,8 +1,16 @@
 /** Constructors for jobs and attempts. */
 import type { ResolvedDerivation } from '../../wire/jobs/derivation.ts'
-import type { BytesMoved, Fact, Phases } from '../../wire/work/journal-records.ts'
+import type { BytesMoved, JournalRecord, Phases } from '../../wire/work/journal-records.ts'
 import { credentialsOf, isPrivate } from './credentials.ts'
-import { NOBODY, NOWHERE, runnerOf, runsOf, type Attempt, type Job, type Step } from './model.ts'
+import {
+  NO_REFUSALS,
+  NO_PEER_IDS,
+  runnerOf,
+  runsOf,
+  type Attempt,
+  type Job,
+  type Step,
+} from './model.ts'
 
 /** Initial value shared by all attempts; a report replaces the object instead of mutating it. */
 const NO_PHASES: Phases = Object.freeze({})
@@ -11,7 +19,7 @@ export const NO_BYTES: BytesMoved = Object.freeze({ peer: 0, mirror: 0, local: 0
 /** Creates a job for its first waiting step. */
 export function makeJob(
   step: Step,
-  fact: Pick<Extract<Fact, { type: 'joined' }>, 'job' | 'key'>,
+  fact: Pick<Extract<JournalRecord, { type: 'joined' }>, 'job' | 'key'>,
   resolved: ResolvedDerivation,
 ): Job {
   return {
@@ -38,14 +46,14 @@ export function makeJob(
     waitingSinceMs: 0,
     queue: undefined,
     charge: undefined,
-    cut: NOWHERE,
-    refusedBy: NOBODY,
+    cut: NO_PEER_IDS,
+    refusedBy: NO_REFUSALS,
   }
 }
 
 export function makeAttempt(
   job: Job,
-  fact: Extract<Fact, { type: 'granted' }>,
+  fact: Extract<JournalRecord, { type: 'granted' }>,
   factSeq: number,
 ): Attempt {
   return {

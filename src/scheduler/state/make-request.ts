@@ -3,9 +3,9 @@ import assert from 'node:assert/strict'
 import { derivedId } from '../../base/random.ts'
 import { dependenciesOf, type Graph } from '../../wire/jobs/derivation.ts'
 import type { RequestWire } from '../../wire/work/journal-records.ts'
-import { weightOf } from './crowding.ts'
+import { weightOf } from './admission-limits.ts'
 import type { Request, Step, SessionRef } from './model.ts'
-import { makeInParts, tally } from './tally.ts'
+import { makeOpenRequestState, tally } from './tally.ts'
 import { votesWantedBy } from './votes.ts'
 import { readSteps } from './archive.ts'
 import { PagedMap } from './paged-map.ts'
@@ -50,7 +50,7 @@ export const sessionOf = ({ session, entry }: RequestWire): SessionRef | undefin
 /** Creates an open request with no parts yet. */
 export function makeOpenRequest(wire: RequestWire, seq: number): Request {
   const graph = { ...wire.graph, derivations: [], wanted: [] }
-  return withoutSteps({ ...wire, graph, keepGoing: true }, seq, makeInParts())
+  return withoutSteps({ ...wire, graph, keepGoing: true }, seq, makeOpenRequestState())
 }
 
 /** Returns the request's full graph, including the derivations of all parts. */

@@ -2,27 +2,27 @@
  * Dirty sets for the current event. A component marks the objects that it changes; other components process the marks
  * and update their indexes before any lease is granted.
  */
-import { Marked } from './marked.ts'
+import { DirtyQueue } from './dirty-queue.ts'
 import type { Job, Request } from './model.ts'
 import type { NodeEntry } from './node-entry.ts'
 
-export class Marks {
+export class DirtyMarks {
   /** Nodes whose state must be recomputed because their report, overrides or attempts changed. */
-  readonly standing = new Marked<NodeEntry>()
+  readonly standing = new DirtyQueue<NodeEntry>()
   /** Nodes whose free capacity, environments or speed may have changed. */
-  readonly room = new Marked<NodeEntry>()
+  readonly room = new DirtyQueue<NodeEntry>()
   /** Nodes whose CPUs must be redistributed among their attempts. */
-  readonly holders = new Marked<NodeEntry>()
+  readonly holders = new DirtyQueue<NodeEntry>()
   /** Drained nodes whose jobs must be preempted. */
   readonly drained = new Set<NodeEntry>()
   /** Jobs whose waiters, requirement, attempts or votes have changed. */
-  readonly jobs = new Marked<Job>()
+  readonly jobs = new DirtyQueue<Job>()
   /** Jobs whose fair-share CPU charge must be recomputed. */
-  readonly charges = new Marked<Job>()
+  readonly charges = new DirtyQueue<Job>()
   /** Changed jobs that need verification by several nodes. */
   readonly compared = new Set<Job>()
   /** Requests that may have finished. */
-  readonly requests = new Marked<Request>()
+  readonly requests = new DirtyQueue<Request>()
   /** Incremented when the set of jobs that some node can run changes. */
   fleetVersion = 0
   /** Incremented when a node reports changed host files or environments, which include its kernels. */

@@ -18,7 +18,7 @@ export interface Member {
 }
 
 /** A child's report of the nodes below it. */
-export interface Below {
+export interface SubtreeMembersReport {
   /** The report replaces all earlier ones of the child. */
   readonly isWhole: boolean
   readonly added: readonly { readonly record: PeerRecord; readonly parent: string }[]
@@ -44,12 +44,11 @@ export class Members {
     return this.#members.values()
   }
 
-  /** Members with the role `store`. */
   get stores(): ReadonlySet<Member> {
     return this.#stores
   }
 
-  take(child: string, { isWhole, added, gone }: Below): void {
+  take(child: string, { isWhole, added, gone }: SubtreeMembersReport): void {
     if (isWhole) this.forget(child)
     for (const peerId of gone) this.#takeBack(peerId, child)
     for (const { record, parent } of added) {

@@ -9,7 +9,7 @@ import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { Derivation, ResolvedDerivation } from '../../wire/jobs/derivation.ts'
 import type { Isolation, Userland } from '../../wire/jobs/environment.ts'
 import type {
-  Built,
+  BuildProvenance,
   BytesMoved,
   LostCause,
   NodeRef,
@@ -17,9 +17,9 @@ import type {
   RequestWire,
   VoteWire,
 } from '../../wire/work/journal-records.ts'
-import type { ActionResult, Measured, Usage } from '../../wire/jobs/result.ts'
+import type { ActionResult, AttemptMeasurements, Usage } from '../../wire/jobs/result.ts'
 import { sameEntry, type Entry } from '../../wire/core/tree.ts'
-import type { Fetched, FinishedAttempt } from '../../wire/work/work-messages.ts'
+import type { InputFetchProgress, FinishedAttempt } from '../../wire/work/work-messages.ts'
 import type { Estimate } from './estimates.ts'
 import type { Requirement } from './requirement.ts'
 import type { PagedMap } from './paged-map.ts'
@@ -35,7 +35,7 @@ export interface Hold {
 }
 
 /** A user's override of a job's CPU count. */
-export interface Slots {
+export interface JobCpuOverride {
   readonly cpus: number
   readonly by: string
   readonly atWall: number
@@ -76,7 +76,6 @@ export interface Step {
   readonly index: number
   /** Whether the user requested this step's outputs. */
   readonly isWanted: boolean
-  /** Steps that take an output of this one. */
   readonly dependents: Step[]
   readonly dependencies: Step[]
   /**
@@ -97,7 +96,7 @@ export interface Step {
    */
   phase: 'blocked' | 'open' | 'done' | 'failed' | 'skipped' | 'cancelled'
   /** How the step ended. Set only in open requests. */
-  ending: Ending | undefined
+  ending: StepEnding | undefined
   job: Job | undefined
   /** Volatile: when the step began waiting for `job`. */
   joinedMs: number
@@ -112,11 +111,11 @@ export interface Step {
   /** Number of nodes that produced identical outputs during verification; 0 if unverified. */
   agreed: number
   /** The nodes that built the outputs; empty in journals from older versions. */
-  builtBy: readonly Built[]
+  builtBy: readonly BuildProvenance[]
   /** The job key from which the outputs were built. */
   madeAs: Digest | undefined
   /** The builders of earlier, different outputs: other steps may have been built from them. */
-  replaced: readonly Built[]
+  replaced: readonly BuildProvenance[]
   /** Set if the step's current or earlier outputs were invalidated by a revocation. */
   distrust: Distrust | undefined
   action: Digest | undefined
@@ -130,18 +129,18 @@ export interface Step {
   /** A user's override of the step's priority. */
   boost: number | undefined
   hold: Hold | undefined
-  slots: Slots | undefined
+  slots: JobCpuOverride | undefined
 }
 
 /** How a step ended, as tallied in its request's counts. A new object is created each time the step ends. */
-export interface Ending {
+export interface StepEnding {
   readonly kind: 'built' | 'cached' | 'failed' | 'cancelled'
   /** The attempt that built the step. */
   readonly attempt: Attempt | undefined
 }
 
 /** Extra state of an open request. Counts are kept incrementally (tally.ts), since every part's response has them. */
-export interface InParts {
+export interface OpenRequestState {
   /** Whether the request accepts more parts. It never reopens, not even for a retry. */
   isOpen: boolean
   readonly partIds: string[]
@@ -150,14 +149,14 @@ export interface InParts {
   /** Steps that are blocked or open. */
   readonly unfinished: Set<Step>
   readonly failed: Set<Step>
-  readonly sums: Record<Ending['kind'] | 'serialMs' | 'ranLocally', number>
+  readonly sums: Record<StepEnding['kind'] | 'serialMs' | 'ranLocally', number>
 }
 
 export interface Request {
   /** The request as submitted. For an open request its graph is empty; use `graphOf`. */
   readonly wire: RequestWire
   /** Undefined for a request that was submitted whole. */
-  readonly inParts: InParts | undefined
+  readonly inParts: OpenRequestState | undefined
   /** Order of acceptance. */
   readonly seq: number
   readonly steps: PagedMap<Step>
@@ -248,14 +247,13 @@ interface Charge {
 
 /** A node's refusal to start a job. */
 export interface Refusal {
-  /** The name of the node. */
   readonly node: string
   readonly reason: string
   readonly untilMs: number
 }
 
 /** The start time and duration estimate used to predict an attempt's end. */
-export interface Expected {
+export interface AttemptTiming {
   /** Start time on the monotonic clock. */
   readonly begunMs: number
   readonly estimate: Estimate | undefined
@@ -292,9 +290,9 @@ export interface Attempt {
   /** Why the attempt is stalled, as reported by its node. */
   waitsFor: string | undefined
   /** Input download progress; reported only for slow downloads. */
-  fetched: Fetched | undefined
+  fetched: InputFetchProgress | undefined
   usage: Usage | null
-  measured: Measured | undefined
+  measured: AttemptMeasurements | undefined
   bytes: BytesMoved
   error: string | null
   /** Why the attempt was lost; undefined if it was not, and in older journals. */
@@ -319,7 +317,7 @@ export interface Attempt {
   /** Volatile: the encoded action, cached until the lease is first sent. */
   unsent: EncodedAction | undefined
   /** Volatile: the expected run time, computed lazily. */
-  expected: Expected | undefined
+  expected: AttemptTiming | undefined
   /** Volatile: for a fetch, the URLs that its waiters listed at the time of the grant. */
   urls: readonly string[] | undefined
   /** Volatile: the relay has lost contact with the machine, so another node may report the attempt. */
@@ -332,13 +330,13 @@ export interface Attempt {
  * Whether the attempt was granted before this node restarted and is still unconfirmed. It may have run under another
  * parent since.
  */
-export const isOfEarlierLife = ({ waitedIn, confirmed }: Attempt): boolean =>
+export const isGrantedBeforeRestart = ({ waitedIn, confirmed }: Attempt): boolean =>
   waitedIn === undefined && !confirmed
 
 /** A shared empty set of peer ids; the default for `Job.cut`. */
-export const NOWHERE: ReadonlySet<string> = new Set()
+export const NO_PEER_IDS: ReadonlySet<string> = new Set()
 /** A shared empty map; the default for `Job.refusedBy`. */
-export const NOBODY: ReadonlyMap<string, Refusal> = new Map()
+export const NO_REFUSALS: ReadonlyMap<string, Refusal> = new Map()
 
 /** Returns the machine that runs the attempt, or the lease holder if that is unknown. */
 export function runnerOf(attempt: Attempt): NodeRef {
@@ -362,7 +360,6 @@ export function waitingSinceOf({ joinedMs }: Step, { waitingSinceMs }: Job): num
   return Math.max(joinedMs, waitingSinceMs)
 }
 
-/** Returns the hold on the step, or else on its request. */
 export function holdOfStep({ hold, request }: Step): Hold | undefined {
   return hold ?? request.hold
 }
@@ -379,7 +376,7 @@ export function holdOf(job: Job): Hold | undefined {
 }
 
 /** Whether the cause counts against neither the job nor the node. */
-export function isNobodysFailure(cause: LostCause | undefined): boolean {
+export function isBlamelessLoss(cause: LostCause | undefined): boolean {
   return cause === 'refused' || cause === 'drained' || cause === 'revoked'
 }
 
@@ -400,14 +397,13 @@ export function isLive(attempt: Attempt): boolean {
   }
 }
 
-/** Whether the step has not ended. */
-export function isAhead({ phase }: Pick<Step, 'phase'>): boolean {
+export function isStepUnfinished({ phase }: Pick<Step, 'phase'>): boolean {
   return phase === 'blocked' || phase === 'open'
 }
 
 /** Iterates over the unfinished steps. For an open request, finished steps add no cost. */
-export function unfinishedOf({ inParts, steps }: Request): IteratorObject<Step> {
-  return inParts?.unfinished.values() ?? steps.values().filter(isAhead)
+export function unfinishedStepsOf({ inParts, steps }: Request): IteratorObject<Step> {
+  return inParts?.unfinished.values() ?? steps.values().filter(isStepUnfinished)
 }
 
 const UNBOUND: ReadonlyMap<string, Userland> = new Map()

@@ -2,11 +2,11 @@
 import type { NodeState } from '../../wire/api/api.ts'
 import type { Environment } from '../../wire/jobs/environment.ts'
 import type { NodeRef, Phases } from '../../wire/work/journal-records.ts'
-import type { Fact } from '../../wire/machines/machine-fact.ts'
+import type { MachineFact } from '../../wire/machines/machine-fact.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { PolicyWire } from '../../wire/machines/policy.ts'
 import type {
-  Ahead,
+  LeasePrefetchOffer,
   FinishedAttempt,
   Lease,
   Limits,
@@ -54,8 +54,7 @@ export interface NodeEntry {
   capacity: Resources
   /** The policy that determines the node's capacity, if reported. */
   policy?: PolicyWire | undefined
-  /** Machine properties that the node has probed. */
-  facts?: readonly Fact[] | undefined
+  facts?: readonly MachineFact[] | undefined
   /** The reported state of the host files that builds can read, if any. */
   hostFiles?: HostFilesWire | undefined
   /** Reserved by live attempts. */
@@ -69,30 +68,30 @@ export interface NodeEntry {
   /** Relative to the reference machine. */
   speed: number
   /** Set for a relay: the jobs that its subtree can accept. A relay has no free capacity of its own. */
-  bundle: BundleOffer | undefined
+  bundle: SubtreeOffer | undefined
   /** Whether some worker in the node's subtree lacks slot support. */
   lacksSlots?: boolean | undefined
   /** The node's offer to queue leases beyond its free CPUs, if any. */
-  ahead: Ahead | undefined
+  ahead: LeasePrefetchOffer | undefined
   /** Until this time, the restarted node's reports of its subtree may be incomplete. */
   recoveringUntilMs: number
   /** Ids of the attempts that the node last reported as running. */
   running: ReadonlySet<string>
   readonly finished: Map<string, FinishedAttempt>
   /** Leases from this scheduler's parent that were forwarded to the node. */
-  readonly relayed: Map<string, Relayed>
+  readonly relayed: Map<string, RelayedLease>
   /** The version of the waiting class list last sent to the node, and the `seq` of that message. */
   toldClasses: { readonly version: number; readonly seq: number } | undefined
 }
 
 /** The capacity of a relay's subtree, as last reported. */
-export interface BundleOffer {
+export interface SubtreeOffer {
   readonly slots: number
   readonly cpus: { readonly total: number; readonly busy: number }
   /** For each job class key, the environments that could run it. */
-  readonly offers: ReadonlyMap<string, readonly BundleOfferItem[]>
+  readonly offers: ReadonlyMap<string, readonly SubtreeOfferItem[]>
 }
-export interface BundleOfferItem {
+export interface SubtreeOfferItem {
   readonly environment: Environment
   readonly count: number
   readonly speed: number
@@ -100,7 +99,7 @@ export interface BundleOfferItem {
 }
 
 /** A lease from the parent that this node forwards to a child. Volatile: its coordinator journals it. */
-export interface Relayed {
+export interface RelayedLease {
   readonly id: string
   /** Undefined if the attempt is known only from a child's report: granted by another parent or before a restart. */
   lease: Lease | undefined
@@ -114,7 +113,6 @@ export interface Relayed {
   phases: Phases
   waitsFor: RunningAttempt['waitsFor']
   fetched: RunningAttempt['fetched']
-  /** The resources that the lease reserves on its node. */
   reserved: Resources
   /** When this scheduler last changed the attempt's CPU count. */
   allottedAtMs: number
@@ -131,11 +129,11 @@ export interface Relayed {
   /** The node has lost the connection to the machine, and another node may report the attempt. */
   isAway: boolean
   /** The CPU claim that an ancestor sent for this attempt. */
-  claim: Claim | undefined
+  claim: CpuClaim | undefined
 }
 
 /** An attempt's first call on CPUs, because a user set its count or because it delays its request. */
-export interface Claim {
+export interface CpuClaim {
   readonly cpus: number
   readonly why: 'person' | 'big'
 }

@@ -4,7 +4,7 @@ import { aliasOf, type ToolSearch } from '../../wire/jobs/tool-search.ts'
 
 const SEARCHES_MAX = 4096
 
-export class Searches {
+export class ToolSearchRegistry {
   readonly #byAlias = new BoundedMap<string, ToolSearch>(SEARCHES_MAX)
 
   add(searches: Iterable<ToolSearch>): void {

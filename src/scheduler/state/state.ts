@@ -6,23 +6,23 @@
  */
 import assert from 'node:assert/strict'
 import type {
-  Built,
-  Fact,
+  BuildProvenance,
+  JournalRecord,
   NodeRef,
   RequestWire,
   VoteWire,
 } from '../../wire/work/journal-records.ts'
-import { weightOfReport } from './crowding.ts'
-import { isMade } from './distrusted-steps.ts'
+import { weightOfReport } from './admission-limits.ts'
+import { isBuiltOrRunning } from './distrusted-steps.ts'
 import { Estimates } from './estimates.ts'
 import { Images } from './images.ts'
-import { learnFrom, restore, type LearntState } from './learnt.ts'
+import { recordRunStatistics, restore, type RunStatistics } from './run-statistics.ts'
 import { makeAttempt, makeJob } from './make-job.ts'
 import { addSteps, makeOpenRequest, makeRequest, sessionOf } from './make-request.ts'
 import {
-  isAhead,
+  isStepUnfinished,
   isLive,
-  isNobodysFailure,
+  isBlamelessLoss,
   runnerOf,
   sameOutputs,
   type Attempt,
@@ -30,12 +30,12 @@ import {
   type Request,
   type Step,
 } from './model.ts'
-import { NodeFacts } from './node-facts.ts'
+import { DurableNodeState } from './durable-node-state.ts'
 import { resolveStep } from './resolved.ts'
-import { isHopeless, setPhase, Tables, type History } from './tables.ts'
-import { stepsToTryAgain } from './try-again.ts'
+import { hasFailedDependency, setPhase, Tables, type RequestHistory } from './tables.ts'
+import { stepsToRetry } from './steps-to-retry.ts'
 import { UsageTable } from './usage.ts'
-import { Comparisons, hasVoted, votesWantedBy } from './votes.ts'
+import { VerificationHistory, hasVoted, votesWantedBy } from './votes.ts'
 import { makeSlot } from './make-slot.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import type { ReadonlyPagedMap } from './paged-map.ts'
@@ -47,7 +47,7 @@ const STORES_MAX = 8
 /** Maximum number of tracked stopped slots; the oldest is evicted. */
 const STOPPED_SLOTS_MAX = 4_096
 
-export class State implements LearntState {
+export class State implements RunStatistics {
   epoch = 0
   readonly estimates = new Estimates()
   readonly usage: UsageTable
@@ -64,8 +64,8 @@ export class State implements LearntState {
   /** Slots that the root has ended. A reconnecting worker may still run them, and their CPUs count until it stops. */
   readonly stoppedSlots = new BoundedMap<string, Attempt>(STOPPED_SLOTS_MAX)
   /** Outcomes of verification builds and audits. */
-  readonly comparisons = new Comparisons()
-  readonly nodeFacts = new NodeFacts()
+  readonly comparisons = new VerificationHistory()
+  readonly nodeFacts = new DurableNodeState()
   readonly images = new Images()
   /** Sequence number of the latest `epoch` record. */
   epochSeq = 0
@@ -85,11 +85,10 @@ export class State implements LearntState {
   }
 
   /** Returns the history whose retention limits apply to the request. */
-  historyOf(request: Request): Readonly<History> {
+  historyOf(request: Request): Readonly<RequestHistory> {
     return this.#tables.historyOf(request)
   }
 
-  /** Looks up a request by its own id or by the id of one of its parts. */
   requestOrPart(id: string): Request | undefined {
     return this.requests.get(id) ?? this.#tables.parts.get(id)
   }
@@ -104,14 +103,14 @@ export class State implements LearntState {
     this.#tables.close(job)
   }
 
-  evolve(fact: Fact): void {
+  evolve(fact: JournalRecord): void {
     this.factSeq += 1
     const { forgottenCount } = this.#tables
     this.#change(fact)
     if (this.#tables.forgottenCount !== forgottenCount) this.forgottenSeq = this.factSeq
   }
 
-  #change(fact: Fact): void {
+  #change(fact: JournalRecord): void {
     switch (fact.type) {
       case 'epoch':
         this.epoch = fact.epoch
@@ -218,7 +217,7 @@ export class State implements LearntState {
     part,
     graph,
     session,
-  }: Omit<Extract<Fact, { type: 'added' }>, 'type'>): void {
+  }: Omit<Extract<JournalRecord, { type: 'added' }>, 'type'>): void {
     const request = this.requests.get(id)
     if (request?.inParts === undefined) return
     request.inParts.partIds.push(part)
@@ -228,13 +227,13 @@ export class State implements LearntState {
       step.session = session
       this.#tables.steps.set(step.id, step)
       // The new step may depend on a step from an earlier part that has already failed.
-      if (step.phase === 'blocked' && isHopeless(step)) this.#tables.block(step)
+      if (step.phase === 'blocked' && hasFailedDependency(step)) this.#tables.block(step)
     }
   }
 
   #changeRequest(
     fact: Extract<
-      Fact,
+      JournalRecord,
       { type: 'detachable' | 'left' | 'bound' | 'unbound' | 'noticed' | 'closed' }
     >,
   ): void {
@@ -267,13 +266,13 @@ export class State implements LearntState {
           if (fact.report !== undefined) request.weight += weightOfReport(fact.report)
         }
         for (const step of request.steps.loaded())
-          if (isAhead(step)) this.#tables.settle(step, 'cancelled')
+          if (isStepUnfinished(step)) this.#tables.settle(step, 'cancelled')
         this.#tables.finish(request)
         return
     }
   }
 
-  #join(fact: Extract<Fact, { type: 'joined' }>): void {
+  #join(fact: Extract<JournalRecord, { type: 'joined' }>): void {
     const step = this.requests.get(fact.request)?.steps.get(fact.derivation)
     if (step === undefined) return
     let job = this.jobs.get(fact.job)
@@ -293,7 +292,7 @@ export class State implements LearntState {
     setPhase(step, 'open')
   }
 
-  #grant(fact: Extract<Fact, { type: 'granted' }>): void {
+  #grant(fact: Extract<JournalRecord, { type: 'granted' }>): void {
     const like = fact.slotFor === undefined ? undefined : this.steps.get(fact.slotFor)
     if (like !== undefined && !this.jobs.has(fact.job)) this.openSlot(makeSlot(fact.job, like))
     const job = this.jobs.get(fact.job)
@@ -305,7 +304,7 @@ export class State implements LearntState {
     this.#tables.lease(attempt)
   }
 
-  #changeAttempt(fact: Extract<Fact, { type: 'adopted' | 'ended' }>): void {
+  #changeAttempt(fact: Extract<JournalRecord, { type: 'adopted' | 'ended' }>): void {
     const attempt = this.attempts.get(fact.attempt)
     if (attempt === undefined) return
     attempt.factSeq = this.factSeq
@@ -338,7 +337,7 @@ export class State implements LearntState {
     attempt.runner = fact.runner ?? attempt.runner
     attempt.endedAtWall = fact.atWall - (fact.lagMs ?? 0)
     const job = attempt.job
-    learnFrom(this, attempt, fact)
+    recordRunStatistics(this, attempt, fact)
     if (job.slot !== undefined) {
       if (fact.state === 'lost' || job.slot.like.request.state === 'cancelled')
         this.stoppedSlots.setNewest(attempt.id, attempt)
@@ -350,7 +349,7 @@ export class State implements LearntState {
       request.bytes.local += fact.bytes.local
     }
     if (fact.state === 'done') this.nodeFacts.forgive(job.key)
-    if (fact.state === 'lost' && !isNobodysFailure(fact.cause)) {
+    if (fact.state === 'lost' && !isBlamelessLoss(fact.cause)) {
       job.infraFailures += 1
       job.avoid.add(runnerOf(attempt).peerId)
     }
@@ -360,7 +359,7 @@ export class State implements LearntState {
   }
 
   #changeStep(
-    fact: Extract<Fact, { type: 'pinned' | 'stored' | 'failed' | 'rewound' | 'reopened' }>,
+    fact: Extract<JournalRecord, { type: 'pinned' | 'stored' | 'failed' | 'rewound' | 'reopened' }>,
   ): void {
     const step = this.requests.get(fact.request)?.steps.get(fact.derivation)
     if (step === undefined) return
@@ -409,7 +408,7 @@ export class State implements LearntState {
   /** Applies an operator action to a request or to one of its derivations. */
   #pull(
     fact: Extract<
-      Fact,
+      JournalRecord,
       { type: 'boosted' | 'held' | 'released' | 'cancelled' | 'retried' | 'sized' }
     >,
   ): void {
@@ -431,7 +430,7 @@ export class State implements LearntState {
         if (step === undefined) for (const each of request.steps.loaded()) each.hold = undefined
         return
       case 'cancelled':
-        if (step === undefined || !isAhead(step)) return
+        if (step === undefined || !isStepUnfinished(step)) return
         this.#tables.settle(step, 'cancelled')
         this.#tables.skipDependents(step)
         return
@@ -447,15 +446,22 @@ export class State implements LearntState {
   }
 
   /** Resets unsuccessful steps for a retry. Finished steps keep their outputs unless `rebind` is set. */
-  #tryAgain(request: Request, { derivation, rebind }: Extract<Fact, { type: 'retried' }>): void {
-    const steps = stepsToTryAgain(request, derivation, rebind)
+  #tryAgain(
+    request: Request,
+    { derivation, rebind }: Extract<JournalRecord, { type: 'retried' }>,
+  ): void {
+    const steps = stepsToRetry(request, derivation, rebind)
     if (rebind) request.bindings.clear()
     for (const { key } of steps) if (key !== undefined) this.nodeFacts.forgive(key)
     this.#tables.beginAnew(request, steps, { isPartial: derivation !== undefined && !rebind })
   }
 
   /** Marks steps that depend on a revoked node and, with `isRebuilt`, resets them. */
-  #distrust({ request: id, derivations, isRebuilt }: Extract<Fact, { type: 'distrusted' }>): void {
+  #distrust({
+    request: id,
+    derivations,
+    isRebuilt,
+  }: Extract<JournalRecord, { type: 'distrusted' }>): void {
     const request = this.requests.get(id)
     if (request === undefined) return
     const steps: Step[] = []
@@ -463,7 +469,7 @@ export class State implements LearntState {
       const step = request.steps.get(name)
       if (step === undefined) continue
       // A step that was only waiting has nothing to invalidate.
-      if (!isRebuilt || isMade(step)) step.distrust = { node, isDirect, isRebuilt }
+      if (!isRebuilt || isBuiltOrRunning(step)) step.distrust = { node, isDirect, isRebuilt }
       steps.push(step)
     }
     if (!isRebuilt) return
@@ -471,7 +477,7 @@ export class State implements LearntState {
   }
 
   /** Removes a revoked node's votes from open jobs and from recorded agreements. */
-  #disown({ node, sinceWall }: Extract<Fact, { type: 'revoked' }>): void {
+  #disown({ node, sinceWall }: Extract<JournalRecord, { type: 'revoked' }>): void {
     const counts = (vote: VoteWire): boolean =>
       vote.node.peerId !== node.peerId || (vote.atWall ?? Infinity) < sinceWall
     for (const jobs of this.openJobs.values())
@@ -481,7 +487,10 @@ export class State implements LearntState {
   }
 }
 
-function buildersIn({ built, builtToo }: Extract<Fact, { type: 'pinned' }>): readonly Built[] {
+function buildersIn({
+  built,
+  builtToo,
+}: Extract<JournalRecord, { type: 'pinned' }>): readonly BuildProvenance[] {
   if (built === undefined) return []
   return builtToo === undefined ? [built] : [built, ...builtToo]
 }

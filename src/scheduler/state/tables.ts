@@ -3,7 +3,7 @@
  * records: changing step phases, closing jobs and pruning unreferenced jobs.
  */
 import {
-  isAhead,
+  isStepUnfinished,
   isLive,
   runsOf,
   type Attempt,
@@ -17,7 +17,7 @@ import { PagedMap } from './paged-map.ts'
 import { Archive } from './archive.ts'
 
 /** Finished requests of one kind, in order of completion, and their total weight. */
-export interface History {
+export interface RequestHistory {
   readonly requests: Set<Request>
   weight: number
 }
@@ -38,7 +38,7 @@ export class Tables {
   /** Finished requests, in order of completion. */
   readonly finished = new Set<Request>()
   /** Finished requests by kind; each kind has its own retention limits. */
-  readonly histories: Readonly<Record<'whole' | 'inParts', History>> = {
+  readonly histories: Readonly<Record<'whole' | 'inParts', RequestHistory>> = {
     whole: { requests: new Set(), weight: 0 },
     inParts: { requests: new Set(), weight: 0 },
   }
@@ -82,7 +82,7 @@ export class Tables {
     history.weight += request.weight
   }
 
-  historyOf({ inParts }: Request): History {
+  historyOf({ inParts }: Request): RequestHistory {
     return this.histories[inParts === undefined ? 'whole' : 'inParts']
   }
 
@@ -122,7 +122,8 @@ export class Tables {
       this.settle(step, 'blocked')
     }
     // Skip steps with an input that was lost in the meantime and failed to rebuild.
-    for (const step of steps) if (step.phase === 'blocked' && isHopeless(step)) this.block(step)
+    for (const step of steps)
+      if (step.phase === 'blocked' && hasFailedDependency(step)) this.block(step)
   }
 
   /** Sets the step's phase and detaches it from its job, which closes if it has no waiters or live attempts left. */
@@ -140,7 +141,7 @@ export class Tables {
 
   /** Makes the step wait for its inputs again, or skips it if one of them has failed. */
   block(step: Step): void {
-    const isSkipped = isHopeless(step)
+    const isSkipped = hasFailedDependency(step)
     this.settle(step, isSkipped ? 'skipped' : 'blocked')
     if (isSkipped) this.skipDependents(step)
   }
@@ -205,7 +206,7 @@ export class Tables {
 /** Sets a step's phase and updates its request's counts. All phase changes must use this function. */
 export function setPhase(step: Step, phase: Step['phase']): void {
   const { request } = step
-  request.unsettledCount += Number(isAhead({ phase })) - Number(isAhead(step))
+  request.unsettledCount += Number(isStepUnfinished({ phase })) - Number(isStepUnfinished(step))
   request.failedCount += Number(phase === 'failed') - Number(step.phase === 'failed')
   request.cancelledCount += Number(phase === 'cancelled') - Number(step.phase === 'cancelled')
   step.phase = phase
@@ -213,7 +214,7 @@ export function setPhase(step: Step, phase: Step['phase']): void {
 }
 
 /** Whether a dependency has failed, been skipped or been cancelled. */
-export function isHopeless({ dependencies }: Step): boolean {
+export function hasFailedDependency({ dependencies }: Step): boolean {
   return dependencies.some(
     ({ phase }) => phase === 'failed' || phase === 'skipped' || phase === 'cancelled',
   )

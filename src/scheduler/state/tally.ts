@@ -1,7 +1,13 @@
 /** Maintains the step counts of an open request, in O(1) per step change. */
-import { isAhead, runnerOf, type Ending, type InParts, type Step } from './model.ts'
+import {
+  isStepUnfinished,
+  runnerOf,
+  type StepEnding,
+  type OpenRequestState,
+  type Step,
+} from './model.ts'
 
-export function makeInParts(): InParts {
+export function makeOpenRequestState(): OpenRequestState {
   return {
     isOpen: true,
     partIds: [],
@@ -13,14 +19,14 @@ export function makeInParts(): InParts {
 }
 
 /** To be called for a new step, and after each change of a step's phase. */
-export function tally(inParts: InParts, step: Step): void {
+export function tally(inParts: OpenRequestState, step: Step): void {
   const before = step.ending
   if (before !== undefined) {
     count(inParts, step, before, -1)
     step.ending = undefined
     inParts.failed.delete(step)
   }
-  if (isAhead(step)) {
+  if (isStepUnfinished(step)) {
     inParts.unfinished.add(step)
     return
   }
@@ -31,14 +37,19 @@ export function tally(inParts: InParts, step: Step): void {
   if (ending.kind === 'failed') inParts.failed.add(step)
 }
 
-export function endingOf({ phase, cached, job }: Step): Ending {
+export function endingOf({ phase, cached, job }: Step): StepEnding {
   if (phase !== 'done')
     return { kind: phase === 'failed' ? 'failed' : 'cancelled', attempt: undefined }
   if (cached) return { kind: 'cached', attempt: undefined }
   return { kind: 'built', attempt: job?.attempts.findLast(({ state }) => state === 'done') }
 }
 
-function count({ sums }: InParts, step: Step, { kind, attempt }: Ending, sign: 1 | -1): void {
+function count(
+  { sums }: OpenRequestState,
+  step: Step,
+  { kind, attempt }: StepEnding,
+  sign: 1 | -1,
+): void {
   sums[kind] += sign
   if (attempt === undefined) return
   sums.serialMs += sign * (attempt.usage?.wallMs ?? 0)

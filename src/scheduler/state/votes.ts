@@ -5,14 +5,14 @@
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { BUILTIN_FETCH } from '../../wire/jobs/derivation.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import type { Fact, NodeRef, VoteWire } from '../../wire/work/journal-records.ts'
+import type { JournalRecord, NodeRef, VoteWire } from '../../wire/work/journal-records.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
 import type { Entry } from '../../wire/core/tree.ts'
-import { madeUntilWall } from './built-by.ts'
+import { latestBuildTimeWall } from './built-by.ts'
 import {
   runnerOf,
   sameOutputs,
-  NOWHERE,
+  NO_PEER_IDS,
   isLive,
   type Attempt,
   type Job,
@@ -26,9 +26,9 @@ const AGREEMENTS_MAX = 10_000
 /** Maximum number of stored audits. An evicted action may be audited again. */
 const AUDITED_MAX = 10_000
 
-type FactOf<T extends Fact['type']> = Extract<Fact, { type: T }>
+type FactOf<T extends JournalRecord['type']> = Extract<JournalRecord, { type: T }>
 export type Divergence = FactOf<'diverged'>
-export type Audited = FactOf<'audited'>
+export type AuditedRecord = FactOf<'audited'>
 
 /** Returns how many distinct nodes must build the step. Always 1 for a fetch, whose digest is declared. */
 export function votesWantedBy({ derivation }: Step): number {
@@ -70,7 +70,6 @@ export function differingOutputs(
   return [...names].filter((name) => !sameOutputs(only(a, name), only(b, name))).toSorted()
 }
 
-/** Converts a result to a vote by the node that built it. */
 export function voteOf({ peerId, name }: NodeRef, result: ActionResult): VoteWire {
   const { attempt, action, builder, userland, outputs, log } = result
   return {
@@ -82,7 +81,7 @@ export function voteOf({ peerId, name }: NodeRef, result: ActionResult): VoteWir
     outputs,
     error: null,
     log,
-    atWall: madeUntilWall(result),
+    atWall: latestBuildTimeWall(result),
   }
 }
 
@@ -98,18 +97,17 @@ export function voteOfAttempt(
   return endedAtWall === undefined ? vote : { ...vote, atWall: endedAtWall }
 }
 
-/** Whether the job already has a vote from this node or this attempt. */
 export function hasVoted(job: Job, { attempt, node }: Pick<VoteWire, 'attempt' | 'node'>): boolean {
   return job.votes.some((vote) => vote.attempt === attempt || vote.node.peerId === node.peerId)
 }
 
-export class Comparisons {
+export class VerificationHistory {
   /** Divergences by user-visible job id, oldest first. */
   readonly divergences = new BoundedMap<string, Divergence>(DIVERGENCES_MAX)
   /** Matching votes by action digest, least recently confirmed first. */
   readonly agreements = new BoundedMap<Digest, readonly VoteWire[]>(AGREEMENTS_MAX)
   /** Audit records by action digest, oldest first. */
-  readonly audited = new BoundedMap<Digest, Audited>(AUDITED_MAX)
+  readonly audited = new BoundedMap<Digest, AuditedRecord>(AUDITED_MAX)
 
   /** Removes the votes that `counts` rejects, and drops agreements left with fewer than two. */
   disown(counts: (vote: VoteWire) => boolean): void {
@@ -120,7 +118,7 @@ export class Comparisons {
     }
   }
 
-  evolve(fact: Divergence | Audited | FactOf<'verified'>): void {
+  evolve(fact: Divergence | AuditedRecord | FactOf<'verified'>): void {
     switch (fact.type) {
       case 'diverged':
         this.divergences.setNewest(fact.job, fact)
@@ -138,7 +136,7 @@ export class Comparisons {
 }
 
 /** Returns the nodes that the job must not be granted to, regardless of free capacity. */
-export function barredFrom(job: Job): ReadonlySet<string> {
+export function barredNodesOf(job: Job): ReadonlySet<string> {
   const { cut, refusedBy } = job
   if (job.votesWanted > 1) return new Set([...cut, ...refusedBy.keys(), ...buildersOf(job)])
   return refusedBy.size === 0 ? cut : new Set([...cut, ...refusedBy.keys()])
@@ -146,14 +144,14 @@ export function barredFrom(job: Job): ReadonlySet<string> {
 
 /** Returns the nodes that have built or are building a job under verification; empty for other jobs. */
 export function buildersOf(job: Job): ReadonlySet<string> {
-  if (job.votesWanted <= 1) return NOWHERE
+  if (job.votesWanted <= 1) return NO_PEER_IDS
   const builders = new Set(job.votes.map(({ node }) => node.peerId))
   for (const attempt of job.attempts) if (isLive(attempt)) builders.add(runnerOf(attempt).peerId)
   return builders
 }
 
 /** Returns the system of the first build of a job under verification. */
-export function comparedFor({ votesWanted, votes, attempts }: Job): string | undefined {
+export function verificationSystemOf({ votesWanted, votes, attempts }: Job): string | undefined {
   return votesWanted <= 1 ? undefined : (votes[0]?.system ?? attempts.find(isLive)?.system)
 }
 
@@ -161,7 +159,7 @@ export function comparedFor({ votesWanted, votes, attempts }: Job): string | und
  * Returns the machine type of a verified job's first build, if its recipe varies by machine. Later builds must match
  * it, since only identical actions can be compared.
  */
-export function comparedMachine({
+export function verificationMachineOf({
   votesWanted,
   votes,
   attempts,

@@ -12,7 +12,7 @@ import type { ParentProcess } from '../state/events.ts'
 const PARENTS_MAX = 64
 const PROCESSES_MAX = 256
 
-export interface MetProcess {
+export interface KnownParentProcess {
   readonly peerId: string
   /** When this node first connected to the process. */
   readonly metAtMs: number
@@ -22,13 +22,13 @@ export interface MetProcess {
 
 export class Fence {
   /** Known parent processes, by peer id and boot id. */
-  readonly #met = new BoundedMap<string, MetProcess>(PROCESSES_MAX)
+  readonly #met = new BoundedMap<string, KnownParentProcess>(PROCESSES_MAX)
   /** For each parent's peer id, the process whose message was last accepted. */
   readonly #current = new BoundedMap<string, { readonly epoch: number; readonly metAtMs: number }>(
     PARENTS_MAX,
   )
 
-  meet({ peerId, boot, upMs = 0 }: ParentProcess, nowMs: number): MetProcess {
+  meet({ peerId, boot, upMs = 0 }: ParentProcess, nowMs: number): KnownParentProcess {
     const key = `${peerId} ${boot}`
     const met = this.#met.get(key) ?? { peerId, metAtMs: nowMs, runningSinceMs: nowMs - upMs }
     this.#met.setNewest(key, met)
@@ -36,7 +36,7 @@ export class Fence {
   }
 
   /** Whether to accept a message with this epoch. If so, records its sender as the current process. */
-  admits({ peerId, metAtMs, runningSinceMs }: MetProcess, epoch: number): boolean {
+  admits({ peerId, metAtMs, runningSinceMs }: KnownParentProcess, epoch: number): boolean {
     const current = this.#current.get(peerId)
     if (current?.epoch === epoch && current.metAtMs === metAtMs) return true
     if (current !== undefined && epoch < current.epoch && runningSinceMs <= current.metAtMs)

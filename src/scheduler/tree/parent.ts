@@ -8,13 +8,13 @@ import type { Requirement } from '../state/requirement.ts'
 import type { ParentProcess } from '../state/events.ts'
 import type { Ledger } from '../state/ledger.ts'
 import { requirementFromWire } from '../match/requirement-wire.ts'
-import { Fence, type MetProcess } from './fence.ts'
+import { Fence, type KnownParentProcess } from './fence.ts'
 
 /** Margin by which a forwarded lease expires before this node's own lease. */
 const NESTING_MS = 1_000
 
 interface Connection {
-  readonly process: MetProcess
+  readonly process: KnownParentProcess
   ackSeq: number
   leaseUntilMs: number
   isRefused: boolean

@@ -1,10 +1,10 @@
 /** Chooses the child to which a relay forwards a lease. The lease has already fixed the environment. */
 import { LEASE_MS, type Lease } from '../../wire/work/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
-import { canStart, environmentFor, freeForWaiting } from '../match/match.ts'
+import { canStart, environmentFor, capacityForWaitingJobs } from '../match/match.ts'
 import type { Requirement } from '../state/requirement.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
-import { offeredBy } from './subtree-offer.ts'
+import { remainingOffersOf } from './subtree-offer.ts'
 
 /** Returns the fastest node that can start the job now; ties go to the least loaded. */
 export function chooseNode(
@@ -14,7 +14,7 @@ export function chooseNode(
 ): NodeEntry | undefined {
   let best: { readonly node: NodeEntry; readonly score: number } | undefined
   for (const node of nodes.values()) {
-    const freeCpus = freeForWaiting(node).cpus
+    const freeCpus = capacityForWaitingJobs(node).cpus
     if (node.bundle === undefined && freeCpus < requirement.cpusMin) continue
     // Skip unresponsive nodes: they may still be running attempts whose leases have expired.
     if (moment.nowMs - node.lastSyncMs > LEASE_MS || !mayTake(node, lease, requirement)) continue
@@ -32,7 +32,7 @@ export function chooseNode(
 function mayTake(node: NodeEntry, lease: Lease, requirement: Requirement): boolean {
   if (!node.connected || node.ackSeq === 0) return false
   if (node.bundle === undefined) return !isBarred(node, lease) && canStart(requirement, node)
-  return offeredBy(node, lease.terms?.class ?? '').some(
+  return remainingOffersOf(node, lease.terms?.class ?? '').some(
     ({ environment, count }) =>
       count > 0 &&
       environmentFor(requirement, { ...node, environments: [environment] }) !== undefined,

@@ -1,50 +1,50 @@
 /** The parent's leases that this node holds or has forwarded, and the resources that each reserves. */
 import type { Resources } from '../../wire/work/work-messages.ts'
-import { freeOf } from '../match/match.ts'
+import { freeCapacityOf } from '../match/match.ts'
 import type { Ledger } from '../state/ledger.ts'
-import type { NodeEntry, Relayed } from '../state/node-entry.ts'
+import type { NodeEntry, RelayedLease } from '../state/node-entry.ts'
 import type { Parent } from './parent.ts'
-import { NOTHING } from './relayed.ts'
+import { NO_RESERVED_RESOURCES } from './relayed.ts'
 
 export class RelayTable {
   readonly #ledger: Ledger
   readonly #parent: Parent
   /** Leases by attempt id. */
-  readonly #relayed = new Map<string, Relayed>()
+  readonly #relayed = new Map<string, RelayedLease>()
 
   constructor(ledger: Ledger, parent: Parent) {
     this.#ledger = ledger
     this.#parent = parent
   }
 
-  get all(): IterableIterator<Relayed> {
+  get all(): IterableIterator<RelayedLease> {
     return this.#relayed.values()
   }
   get size(): number {
     return this.#relayed.size
   }
   /** Leases that have not been forwarded yet. */
-  get held(): Relayed[] {
+  get held(): RelayedLease[] {
     return [...this.#relayed.values()].filter(
       ({ node, finished }) => node === undefined && finished === undefined,
     )
   }
-  find(id: string): Relayed | undefined {
+  find(id: string): RelayedLease | undefined {
     return this.#relayed.get(id)
   }
 
-  add(relayed: Relayed): void {
+  add(relayed: RelayedLease): void {
     this.#relayed.set(relayed.id, relayed)
   }
 
   /** Releases the lease and removes it from the table. */
-  forget(relayed: Relayed): void {
+  forget(relayed: RelayedLease): void {
     this.release(relayed)
     this.#relayed.delete(relayed.id)
   }
 
   /** Detaches the lease from its node and frees its resources. */
-  release(relayed: Relayed): void {
+  release(relayed: RelayedLease): void {
     const { node } = relayed
     if (node === undefined) return
     this.free(relayed)
@@ -54,22 +54,22 @@ export class RelayTable {
   }
 
   /** Frees the lease's resources, but leaves it attached to its node. */
-  free(relayed: Relayed): void {
+  free(relayed: RelayedLease): void {
     const { node, reserved } = relayed
-    if (node === undefined || reserved === NOTHING) return
+    if (node === undefined || reserved === NO_RESERVED_RESOURCES) return
     node.allocated.cpus -= reserved.cpus
     node.allocated.memoryBytes -= reserved.memoryBytes
     node.allocated.diskBytes -= reserved.diskBytes
-    relayed.reserved = NOTHING
+    relayed.reserved = NO_RESERVED_RESOURCES
     this.#ledger.marks.room.add(node)
   }
 
   /** Assigns the lease to the node, releasing it from any previous one. */
-  assign(relayed: Relayed, node: NodeEntry, reserved: Resources): void {
+  assign(relayed: RelayedLease, node: NodeEntry, reserved: Resources): void {
     this.release(relayed)
     relayed.node = node
     relayed.boot = node.boot
-    relayed.reserved = node.bundle === undefined ? reserved : NOTHING
+    relayed.reserved = node.bundle === undefined ? reserved : NO_RESERVED_RESOURCES
     node.relayed.set(relayed.id, relayed)
     node.allocated.cpus += relayed.reserved.cpus
     node.allocated.memoryBytes += relayed.reserved.memoryBytes
@@ -78,11 +78,11 @@ export class RelayTable {
   }
 
   /** Changes the lease's CPU count. */
-  allot(relayed: Relayed, wanted: number): void {
+  allot(relayed: RelayedLease, wanted: number): void {
     const { node, reserved } = relayed
-    if (node === undefined || reserved === NOTHING) return
+    if (node === undefined || reserved === NO_RESERVED_RESOURCES) return
     // Cap at the free CPUs: the parent's view may be stale, and it resends the count in every message.
-    const cpus = Math.min(wanted, reserved.cpus + Math.max(0, freeOf(node).cpus))
+    const cpus = Math.min(wanted, reserved.cpus + Math.max(0, freeCapacityOf(node).cpus))
     if (reserved.cpus === cpus) return
     node.allocated.cpus += cpus - reserved.cpus
     relayed.reserved = { ...reserved, cpus }
@@ -92,7 +92,7 @@ export class RelayTable {
   }
 
   /** Schedules an update to the node that holds the lease. */
-  tell({ node }: Relayed): void {
+  tell({ node }: RelayedLease): void {
     if (node !== undefined) this.#ledger.tell(node)
   }
 }

@@ -5,30 +5,29 @@ import type {
   Resources,
   RunningAttempt,
 } from '../../wire/work/work-messages.ts'
-import type { NodeEntry, Relayed } from '../state/node-entry.ts'
+import type { NodeEntry, RelayedLease } from '../state/node-entry.ts'
 
-/** Sentinel for a lease that reserves no resources. */
-export const NOTHING: Resources = { cpus: 0, memoryBytes: 0, diskBytes: 0 }
+export const NO_RESERVED_RESOURCES: Resources = { cpus: 0, memoryBytes: 0, diskBytes: 0 }
 
 /** Whether the node is connected and reports the attempt as running on it or in its subtree. */
-export function isHeldBy(node: NodeEntry | undefined, { id, isAway }: Relayed): boolean {
+export function isHeldBy(node: NodeEntry | undefined, { id, isAway }: RelayedLease): boolean {
   return node?.connected === true && !isAway && node.running.has(id)
 }
 
 /** Whether the node runs the attempt, or was sent the lease and has not reported yet what became of it. */
-export function mayRun({ node, id, confirmed, sentSeq }: Relayed): boolean {
+export function mayBeRunning({ node, id, confirmed, sentSeq }: RelayedLease): boolean {
   if (node?.connected !== true) return false
   return node.running.has(id) || (!confirmed && sentSeq > node.heardSeq)
 }
 
 /** Returns the outcome of a cancelled lease: `returned` if it was preempted, so that the job is rescheduled. */
-export function givenUp({ takenBack }: Relayed): AttemptOutcome {
+export function cancelledOutcomeOf({ takenBack }: RelayedLease): AttemptOutcome {
   return takenBack === undefined ? { kind: 'cancelled' } : { kind: 'returned', message: takenBack }
 }
 
 /** Whether `node` has taken over the attempt. When a machine switches parents, both report it for a while. */
 export function hasMoved(
-  relayed: Relayed,
+  relayed: RelayedLease,
   node: NodeEntry,
   { awayMs, runner }: RunningAttempt,
 ): boolean {
@@ -40,13 +39,13 @@ export function hasMoved(
 }
 
 export function leaseResources(lease: Lease | undefined): Resources {
-  if (lease === undefined) return NOTHING
+  if (lease === undefined) return NO_RESERVED_RESOURCES
   const { cpus, memoryBytes, diskBytes } = lease
   return { cpus, memoryBytes, diskBytes }
 }
 
 /** Creates the entry for a newly received lease, or for an attempt that a child reported without one. */
-export function newRelayed(id: string, nowMs: number, lease?: Lease): Relayed {
+export function newRelayedLease(id: string, nowMs: number, lease?: Lease): RelayedLease {
   return {
     id,
     lease,
@@ -58,7 +57,7 @@ export function newRelayed(id: string, nowMs: number, lease?: Lease): Relayed {
     phases: {},
     waitsFor: undefined,
     fetched: undefined,
-    reserved: NOTHING,
+    reserved: NO_RESERVED_RESOURCES,
     allottedAtMs: Number.NEGATIVE_INFINITY,
     finished: undefined,
     fate: 'open',

@@ -19,23 +19,23 @@ import {
 import type { ParentProcess } from '../state/events.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Drains } from '../nodes/drains.ts'
-import type { NodeSlots } from '../nodes/node-slots.ts'
+import type { NodeCpuOverrides } from '../nodes/cpu-overrides.ts'
 import type { Quarantine } from '../nodes/quarantine.ts'
-import { freeForWaiting } from '../match/match.ts'
-import type { NodeEntry, Relayed } from '../state/node-entry.ts'
+import { capacityForWaitingJobs } from '../match/match.ts'
+import type { NodeEntry, RelayedLease } from '../state/node-entry.ts'
 import { DISCONNECT_GRACE_MS } from '../nodes/occupancy.ts'
 import { chooseNode } from './relay-choice.ts'
 import {
-  givenUp,
+  cancelledOutcomeOf,
   hasMoved,
   isHeldBy,
   leaseResources,
-  mayRun,
-  newRelayed,
-  NOTHING,
+  mayBeRunning,
+  newRelayedLease,
+  NO_RESERVED_RESOURCES,
 } from './relayed.ts'
 import { requirementOfLease } from '../match/requirement-wire.ts'
-import type { LeasesAhead } from './leases-ahead.ts'
+import type { LeasePrefetch } from './lease-prefetch.ts'
 import type { Parent } from './parent.ts'
 import type { RelayTable } from './relay-table.ts'
 
@@ -47,10 +47,10 @@ const NO_BYTES = { peer: 0, mirror: 0, local: 0 } as const
 interface Parts {
   readonly relayTable: RelayTable
   readonly drains: Drains
-  readonly slots: NodeSlots
+  readonly slots: NodeCpuOverrides
   readonly quarantine: Quarantine
   readonly parent: Parent
-  readonly leasesAhead: LeasesAhead
+  readonly leasesAhead: LeasePrefetch
 }
 
 export class Relays {
@@ -114,7 +114,7 @@ export class Relays {
     if (this.#table.size >= RUNNING_MAX) return
     this.#parts.parent.tell()
     const { nowMs } = this.#ledger.moment
-    const relayed = newRelayed(lease.attempt, nowMs, lease)
+    const relayed = newRelayedLease(lease.attempt, nowMs, lease)
     this.#table.add(relayed)
     // The connection stalled until the lease expired, so the parent has reused its capacity.
     if (leaseUntilMs <= nowMs)
@@ -204,7 +204,7 @@ export class Relays {
         requirement.cpusMin,
         Math.min(
           requirement.cpusMax,
-          node.bundle === undefined ? freeForWaiting(node).cpus : lease.cpus,
+          node.bundle === undefined ? capacityForWaitingJobs(node).cpus : lease.cpus,
         ),
       )
       relayed.lease = { ...lease, cpus }
@@ -238,7 +238,7 @@ export class Relays {
     }
     const isOther = relayed.node !== node
     if (isOther && !hasMoved(relayed, node, running)) return true
-    const isUncounted = relayed.reserved === NOTHING && running.runner === undefined
+    const isUncounted = relayed.reserved === NO_RESERVED_RESOURCES && running.runner === undefined
     if (isOther || (isUncounted && node.bundle === undefined))
       this.#table.assign(relayed, node, running.held ?? leaseResources(relayed.lease))
     relayed.isAway = running.awayMs !== undefined
@@ -265,7 +265,7 @@ export class Relays {
     if (relayed === undefined) return false
     if (relayed.node !== node && !this.#mayTell(relayed, node, finished)) return true
     relayed.confirmed = true
-    if (relayed.node !== node) this.#table.assign(relayed, node, NOTHING)
+    if (relayed.node !== node) this.#table.assign(relayed, node, NO_RESERVED_RESOURCES)
     // Free the resources, but keep the lease attached until the node stops reporting it.
     this.#table.free(relayed)
     if (relayed.finished === undefined)
@@ -278,13 +278,13 @@ export class Relays {
     relayed.finished =
       relayed.takenBack === undefined || isResult
         ? finished
-        : { ...finished, outcome: givenUp(relayed) }
+        : { ...finished, outcome: cancelledOutcomeOf(relayed) }
     this.#parts.parent.tell()
     return true
   }
 
   /** Whether to accept an outcome from a node that does not hold the lease: only on behalf of the machine that ran it. */
-  #mayTell(relayed: Relayed, node: NodeEntry, { outcome, runner }: FinishedAttempt): boolean {
+  #mayTell(relayed: RelayedLease, node: NodeEntry, { outcome, runner }: FinishedAttempt): boolean {
     // Ignore a loss reported over an old route while the current holder still runs the attempt.
     const isResult = outcome.kind === 'built' || outcome.kind === 'failed'
     if (!isResult && isHeldBy(relayed.node, relayed)) return false
@@ -299,9 +299,9 @@ export class Relays {
    * Adopts a reported attempt that was granted through another parent or before a restart. Its coordinator decides
    * whether it continues.
    */
-  #foreign(id: string, node: NodeEntry): Relayed | undefined {
+  #foreign(id: string, node: NodeEntry): RelayedLease | undefined {
     if (!this.#ledger.hasParents || this.#table.size >= RUNNING_MAX) return undefined
-    const relayed = newRelayed(id, this.#ledger.moment.nowMs)
+    const relayed = newRelayedLease(id, this.#ledger.moment.nowMs)
     relayed.boot = node.boot
     relayed.confirmed = true
     this.#table.add(relayed)
@@ -336,7 +336,7 @@ export class Relays {
         this.#table.free(relayed)
         continue
       }
-      if (relayed.fate === 'cancelled') this.#end(relayed, givenUp(relayed))
+      if (relayed.fate === 'cancelled') this.#end(relayed, cancelledOutcomeOf(relayed))
       else this.#lose(relayed, `${node.record.name} was restarted and no longer runs it`)
     }
     this.#isToPlace = true
@@ -381,7 +381,7 @@ export class Relays {
     return next
   }
 
-  #lose(relayed: Relayed, message: string): void {
+  #lose(relayed: RelayedLease, message: string): void {
     const { node, confirmed, phase } = relayed
     const died = confirmed && phase !== 'leased' && node?.leftOrderly !== true
     const outcome = {
@@ -408,16 +408,16 @@ export class Relays {
       if ((relayed.runner ?? relayed.node)?.peerId === peerId) this.#return(relayed, message)
   }
 
-  #return(relayed: Relayed, message: string): void {
+  #return(relayed: RelayedLease, message: string): void {
     if (relayed.finished !== undefined || relayed.fate !== 'open') return
     relayed.fate = 'cancelled'
     relayed.takenBack = message
     this.#table.tell(relayed)
     // If the node may be running the attempt, keep its resources reserved until the node reports its end.
-    if (!mayRun(relayed)) this.#end(relayed, givenUp(relayed))
+    if (!mayBeRunning(relayed)) this.#end(relayed, cancelledOutcomeOf(relayed))
   }
 
-  #end(relayed: Relayed, outcome: FinishedAttempt['outcome']): void {
+  #end(relayed: RelayedLease, outcome: FinishedAttempt['outcome']): void {
     this.#table.release(relayed)
     relayed.finished = {
       attempt: relayed.id,

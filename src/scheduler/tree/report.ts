@@ -8,11 +8,11 @@ import {
 import type { NodeRef } from '../../wire/work/journal-records.ts'
 import type { RelayTable } from './relay-table.ts'
 import type { Parent } from './parent.ts'
-import type { LeasesAhead } from './leases-ahead.ts'
+import type { LeasePrefetch } from './lease-prefetch.ts'
 import { offerOfSubtree } from './subtree-offer.ts'
 import type { Ledger } from '../state/ledger.ts'
-import type { Relayed } from '../state/node-entry.ts'
-import { NOTHING } from './relayed.ts'
+import type { RelayedLease } from '../state/node-entry.ts'
+import { NO_RESERVED_RESOURCES } from './relayed.ts'
 import type { Drains } from '../nodes/drains.ts'
 import { nodesWithoutSlots } from '../nodes/slot-support.ts'
 
@@ -25,10 +25,10 @@ interface Parts {
   readonly parent: Parent
   readonly relayTable: RelayTable
   readonly drains: Drains
-  readonly leasesAhead: LeasesAhead
+  readonly leasesAhead: LeasePrefetch
 }
 
-export class Report {
+export class ParentReporter {
   readonly #ledger: Ledger
   readonly #parts: Parts
   #recoveringUntilMs = 0
@@ -86,11 +86,11 @@ export class Report {
   }
 
   /** Returns the report's `runner` field, which is omitted if this node runs the attempt itself. */
-  #runnerOf({ runner }: Relayed): { runner?: NodeRef } {
+  #runnerOf({ runner }: RelayedLease): { runner?: NodeRef } {
     return runner === undefined || runner.peerId === this.#ledger.selfId ? {} : { runner }
   }
 
-  #running(relayed: Relayed): RunningAttempt {
+  #running(relayed: RelayedLease): RunningAttempt {
     const { id, phase, phases, waitsFor, fetched, node, reserved } = relayed
     return {
       attempt: id,
@@ -99,7 +99,7 @@ export class Report {
       ...(waitsFor === undefined ? {} : { waitsFor }),
       ...(fetched === undefined ? {} : { fetched }),
       ...this.#runnerOf(relayed),
-      ...(reserved === NOTHING ? {} : { held: reserved }),
+      ...(reserved === NO_RESERVED_RESOURCES ? {} : { held: reserved }),
       ...(node?.connected === false
         ? { awayMs: Math.max(1, Math.round(this.#ledger.moment.nowMs - node.disconnectedAtMs)) }
         : {}),

@@ -6,19 +6,19 @@ import type { Environment } from '../../wire/jobs/environment.ts'
 import {
   CLASSES_MAX,
   OFFER_COUNT_MAX,
-  type Bundle,
+  type SubtreeCapacity,
   type Resources,
   type SyncMessage,
 } from '../../wire/work/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Drains } from '../nodes/drains.ts'
-import { isOpen } from '../nodes/kinds.ts'
-import { canStart, environmentFor, mayEverStart, freeForWaiting } from '../match/match.ts'
-import type { BundleOffer, BundleOfferItem, NodeEntry } from '../state/node-entry.ts'
+import { acceptsLeases } from '../nodes/kinds.ts'
+import { canStart, environmentFor, mayEverStart, capacityForWaitingJobs } from '../match/match.ts'
+import type { SubtreeOffer, SubtreeOfferItem, NodeEntry } from '../state/node-entry.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { busyCpusOf } from '../nodes/occupancy.ts'
-import { unconfirmedOf } from '../nodes/offers.ts'
-import type { LeasesAhead } from './leases-ahead.ts'
+import { unconfirmedGrantCount } from '../nodes/offers.ts'
+import type { LeasePrefetch } from './lease-prefetch.ts'
 import { HOST_STATES_MAX, type HostFilesWire } from '../../wire/jobs/host-files.ts'
 
 /** Maximum number of environments that a subtree reports; the rest get no jobs from ancestors. */
@@ -48,19 +48,21 @@ type Offered = Pick<
 interface Above {
   readonly classes: ReadonlyMap<string, Requirement>
   readonly heldCount: number
-  readonly leasesAhead: LeasesAhead
+  readonly leasesAhead: LeasePrefetch
 }
 
 /** Returns the capacity fields of the sync message. `above.heldCount` is the number of leases not yet placed. */
 export function offerOfSubtree(ledger: Ledger, drains: Drains, above: Above): Offered {
-  const offer = isAlone(ledger) ? ownOffer(ledger, drains, above) : jointOffer(ledger, above)
+  const offer = hasNoChildWorkers(ledger)
+    ? ownOffer(ledger, drains, above)
+    : jointOffer(ledger, above)
   const away = awayOf(ledger)
   if (away === undefined) return offer
   return { ...offer, away: { ...away, environments: [...away.environments] } }
 }
 
 /** Whether no child can build, so that the parent sees this node as a single machine. */
-export function isAlone(ledger: Ledger): boolean {
+export function hasNoChildWorkers(ledger: Ledger): boolean {
   for (const { peerId, connected, environments } of ledger.nodes.values())
     if (connected && environments.length > 0 && peerId !== ledger.selfId) return false
   return true
@@ -162,7 +164,7 @@ function jointOffer(ledger: Ledger, { classes, heldCount }: Above): Offered {
     cpus.busy += busy
     slots += slotsOf(node)
   }
-  const offers: Bundle['offers'] = []
+  const offers: SubtreeCapacity['offers'] = []
   for (const [key, requirement] of classes)
     offers.push(...offersOfClass(ledger, { key, requirement }, workers, places))
   return {
@@ -186,14 +188,14 @@ function hostFilesOf(workers: readonly NodeEntry[]): HostFilesWire {
 }
 
 /** Returns the total and busy CPUs of a machine, or of a relay's whole subtree. */
-export function cpusOf(node: NodeEntry): BundleOffer['cpus'] {
+export function cpusOf(node: NodeEntry): SubtreeOffer['cpus'] {
   return node.bundle?.cpus ?? { total: node.capacity.cpus, busy: busyCpusOf(node) }
 }
 
 function slotsOf(node: NodeEntry): number {
-  if (node.bundle !== undefined) return Math.max(0, node.bundle.slots - unconfirmedOf(node))
+  if (node.bundle !== undefined) return Math.max(0, node.bundle.slots - unconfirmedGrantCount(node))
   if (node.state !== 'ready') return 0
-  return Math.max(0, freeForWaiting(node).cpus)
+  return Math.max(0, capacityForWaitingJobs(node).cpus)
 }
 
 /** Returns one offer per environment for the class, because the granting node chooses the environment. */
@@ -202,9 +204,9 @@ function offersOfClass(
   { key, requirement }: { readonly key: string; readonly requirement: Requirement },
   workers: readonly NodeEntry[],
   places: Places,
-): Bundle['offers'] {
+): SubtreeCapacity['offers'] {
   const byPlace = new Map<number, { count: number; speed: number; freeInMs: number }>()
-  const add = ({ environment, count, speed, freeInMs }: BundleOfferItem): void => {
+  const add = ({ environment, count, speed, freeInMs }: SubtreeOfferItem): void => {
     const place = places.of(environment)
     if (place === undefined) return
     const offer = byPlace.get(place) ?? { count: 0, speed: 0, freeInMs: UNKNOWN_MS }
@@ -216,9 +218,9 @@ function offersOfClass(
   }
   for (const node of workers) {
     // A node that is drained or in quarantine counts as absent, not as busy.
-    if (!isOpen(node)) continue
+    if (!acceptsLeases(node)) continue
     if (node.bundle !== undefined) {
-      for (const offer of offeredBy(node, key)) add(offer)
+      for (const offer of remainingOffersOf(node, key)) add(offer)
       continue
     }
     const environment = environmentFor(requirement, node)
@@ -250,7 +252,7 @@ function freeInMsOf({ moment }: Ledger, node: NodeEntry): number {
 
 /** Returns how many jobs of the class fit into the node's unreserved free capacity. */
 function startableOn(requirement: Requirement, node: NodeEntry): number {
-  const free = freeForWaiting(node)
+  const free = capacityForWaitingJobs(node)
   if (free.cpus < requirement.cpusMin) return 0
   const fits = (amount: number, each: number): number =>
     each === 0 ? OFFER_COUNT_MAX : Math.floor(amount / each)
@@ -266,9 +268,9 @@ function startableOn(requirement: Requirement, node: NodeEntry): number {
 }
 
 /** Returns a relay's offers for the class, minus unconfirmed grants; empty for a single machine. */
-export function offeredBy(node: NodeEntry, key: string): BundleOfferItem[] {
+export function remainingOffersOf(node: NodeEntry, key: string): SubtreeOfferItem[] {
   if (node.bundle === undefined) return []
-  const unconfirmed = unconfirmedOf(node)
+  const unconfirmed = unconfirmedGrantCount(node)
   const slots = node.bundle.slots - unconfirmed
   return (node.bundle.offers.get(key) ?? []).map((offer) => ({
     ...offer,

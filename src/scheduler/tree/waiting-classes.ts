@@ -7,7 +7,7 @@
 import { CLASSES_MAX } from '../../wire/work/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Queues } from '../queue/queue.ts'
-import type { NamedClass } from '../state/events.ts'
+import type { AnnouncedJobClass } from '../state/events.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { classOf, requirementToWire } from '../match/requirement-wire.ts'
 import type { Parent } from './parent.ts'
@@ -31,7 +31,7 @@ export class WaitingClasses {
   /** The value of `#newestVersion` when the list was last computed. */
   #seenVersion = -1
   #keys = ''
-  #list: readonly NamedClass[] = []
+  #list: readonly AnnouncedJobClass[] = []
   version = 0
 
   constructor(ledger: Ledger, parts: Parts) {
@@ -48,7 +48,7 @@ export class WaitingClasses {
   }
 
   /** Returns the classes to announce, those of ancestors first. */
-  list(): readonly NamedClass[] {
+  list(): readonly AnnouncedJobClass[] {
     const { nowMs } = this.#ledger.moment
     if (!this.#hasNew && nowMs - this.#lookedAtMs < LOOK_MS) return this.#list
     this.#lookedAtMs = nowMs

@@ -1,19 +1,19 @@
 /** Ends attempts and schedules retries of their jobs. */
 import type { BlobRef } from '../../wire/core/digest.ts'
-import type { Fact, LostCause } from '../../wire/work/journal-records.ts'
+import type { JournalRecord, LostCause } from '../../wire/work/journal-records.ts'
 import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
 import { NO_BYTES } from '../state/make-job.ts'
-import type { Learning } from './learning.ts'
-import type { Poison } from './poison.ts'
+import type { RunMeasurements } from './run-measurements.ts'
+import type { PoisonJobs } from './poison.ts'
 import type { Quarantine } from '../nodes/quarantine.ts'
 import type { Occupancy } from '../nodes/occupancy.ts'
 import type { Requests } from './requests.ts'
-import type { Revoked } from '../state/node-facts.ts'
+import type { NodeRevokedRecord } from '../state/durable-node-state.ts'
 import {
   failureOf,
   isLive,
-  isNobodysFailure,
+  isBlamelessLoss,
   runnerOf,
   type Attempt,
   type Job,
@@ -33,8 +33,8 @@ const TOLD_AS_IS = ['MESH0501', 'MESH0503', 'MESH0504'] as const
 const LAG_MS_MAX = 5_000
 
 interface Parts {
-  readonly learning: Learning
-  readonly poison: Poison
+  readonly learning: RunMeasurements
+  readonly poison: PoisonJobs
   readonly quarantine: Quarantine
   readonly occupancy: Occupancy
   readonly requests: Requests
@@ -57,7 +57,7 @@ export class Attempts {
     cause?: LostCause,
   ): void {
     const { job } = attempt
-    const fact: Extract<Fact, { type: 'ended' }> = {
+    const fact: Extract<JournalRecord, { type: 'ended' }> = {
       type: 'ended',
       attempt: attempt.id,
       state,
@@ -94,7 +94,8 @@ export class Attempts {
   endIfRevoked(attempt: Attempt): boolean {
     const revoked = this.#ledger.state.nodeFacts.revoked.get(runnerOf(attempt).peerId)
     if (revoked === undefined) return false
-    if (isLive(attempt)) this.end(attempt, 'lost', takenBackFrom(revoked), undefined, 'revoked')
+    if (isLive(attempt))
+      this.end(attempt, 'lost', revocationMessageOf(revoked), undefined, 'revoked')
     return true
   }
 
@@ -113,7 +114,7 @@ export class Attempts {
     }
     if (job.waiters.size === 0) return
     // Nothing failed, so retry without delay. Time spent on a node that refused the job counts as waiting.
-    if (isNobodysFailure(cause)) {
+    if (isBlamelessLoss(cause)) {
       if (cause !== 'refused') job.waitingSinceMs = this.#ledger.moment.nowMs
       return
     }
@@ -127,13 +128,12 @@ export class Attempts {
 
 function lagOf(
   { startedAtWall }: Attempt,
-  { phases, atWall }: Extract<Fact, { type: 'ended' }>,
+  { phases, atWall }: Extract<JournalRecord, { type: 'ended' }>,
 ): number {
   const { fetch = 0, build = 0, upload = 0 } = phases
   return Math.min(LAG_MS_MAX, Math.max(0, atWall - startedAtWall - fetch - build - upload))
 }
 
-/** Returns the log of an unsuccessful attempt, if it has one. */
 function logOf(outcome: FinishedAttempt['outcome'] | undefined): BlobRef | null {
   const hasLog =
     outcome?.kind === 'failed' ||
@@ -147,6 +147,5 @@ function exitCodeOf(outcome: FinishedAttempt['outcome'] | undefined): number | n
   return outcome?.kind === 'failed' ? outcome.exitCode : null
 }
 
-/** Returns the error message for an attempt aborted by its node's revocation. */
-export const takenBackFrom = ({ node, by }: Pick<Revoked, 'node' | 'by'>): string =>
+export const revocationMessageOf = ({ node, by }: Pick<NodeRevokedRecord, 'node' | 'by'>): string =>
   `taken back from ${node.name}: it was revoked by ${by}`

@@ -9,7 +9,7 @@ import { isAudit, voteOfAttempt } from '../state/votes.ts'
 /** Maximum number of audit candidates; the oldest is evicted. */
 const CANDIDATES_MAX = 1_000
 
-export interface Candidate {
+export interface AuditCandidate {
   readonly job: Job
   readonly vote: VoteWire
   /** Number of aborted audits of this job. */
@@ -21,7 +21,7 @@ export class AuditCandidates {
   /** Fraction of finished jobs to sample, from 0 (no audits) to 1. */
   readonly share: number
   /** Candidates by action digest, oldest first. */
-  readonly #candidates = new BoundedMap<string, Candidate>(CANDIDATES_MAX)
+  readonly #candidates = new BoundedMap<string, AuditCandidate>(CANDIDATES_MAX)
 
   constructor(ledger: Ledger, share: number) {
     this.#ledger = ledger
@@ -33,11 +33,10 @@ export class AuditCandidates {
   }
 
   /** Returns up to `count` candidates, newest first. */
-  newest(count: number): Candidate[] {
+  newest(count: number): AuditCandidate[] {
     return [...this.#candidates.values()].slice(-count).toReversed()
   }
 
-  /** Considers a successfully finished job for an audit. */
   finished(job: Job): void {
     if (this.share === 0) return
     const { resolved, credentials, isPrivate } = job
@@ -55,12 +54,12 @@ export class AuditCandidates {
     this.remember({ job, vote, tries: 0 })
   }
 
-  remember(candidate: Candidate): void {
+  remember(candidate: AuditCandidate): void {
     const { action } = candidate.vote
     this.#candidates.setNewest(action, candidate)
   }
 
-  forget({ vote }: Candidate): void {
+  forget({ vote }: AuditCandidate): void {
     this.#candidates.delete(vote.action)
   }
 }

@@ -6,7 +6,7 @@ import type { Step } from '../state/model.ts'
 import { fitsBinding, mergeUserlands, sameUserland } from '../match/userlands.ts'
 
 /** Binds the steps' requests to `userland` for `system`. */
-export function bind(
+export function bindUserland(
   ledger: Ledger,
   steps: Iterable<Step>,
   system: string,

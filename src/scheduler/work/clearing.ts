@@ -12,10 +12,17 @@ import type { Queues } from '../queue/queue.ts'
 import type { Event } from '../state/events.ts'
 import type { Ledger } from '../state/ledger.ts'
 import { shapeOfStep } from '../state/make-slot.ts'
-import { holdOf, holdOfStep, isLive, unfinishedOf, type Job, type Step } from '../state/model.ts'
-import { slotsOf, type Demand, type Sessions } from './sessions.ts'
+import {
+  holdOf,
+  holdOfStep,
+  isLive,
+  unfinishedStepsOf,
+  type Job,
+  type Step,
+} from '../state/model.ts'
+import { slotsOf, type SlotDemand, type Sessions } from './sessions.ts'
 import type { SlotSupply } from './slot-supply.ts'
-import type { Poison } from './poison.ts'
+import type { PoisonJobs } from './poison.ts'
 
 /** Other requests wait this long for the client to start a job that they share. */
 const SHARED_MS = 10_000
@@ -26,7 +33,7 @@ const LEARNT_BYTES_MAX = 2 ** 30
 const IN_FLIGHT_MS = 5_000
 
 interface Parts {
-  readonly poison: Poison
+  readonly poison: PoisonJobs
   readonly sessions: Sessions
   readonly slotSupply: SlotSupply
   readonly queues: Queues
@@ -35,7 +42,7 @@ interface Parts {
 /** Whether the job may have side effects, as remote actions and uncached jobs can. Compiles are safe to repeat. */
 export const mustRunOnce = (job: Job): boolean => job.isPrivate || isRemoteAction(job.resolved)
 
-export class Clearing {
+export class DirectJobClearance {
   readonly #ledger: Ledger
   readonly #parts: Parts
   readonly #shared = new Deadlines<Job>()
@@ -59,7 +66,7 @@ export class Clearing {
     const { state, marks } = this.#ledger
     const { sessions } = this.#parts
     for (const request of state.active)
-      for (const { session, job } of unfinishedOf(request)) {
+      for (const { session, job } of unfinishedStepsOf(request)) {
         if (session !== undefined) sessions.open(request, session)
         const demand = job && this.#demandFor(job)
         if (job === undefined || demand === undefined) continue
@@ -85,7 +92,7 @@ export class Clearing {
     this.#ledger.fact({ type: 'joined', ...names, job: job.id, key: job.key, isDurable: true })
   }
 
-  #demandFor(job: Job): Demand | undefined {
+  #demandFor(job: Job): SlotDemand | undefined {
     const step = this.#ledger.state.steps.get(job.id)
     const shape = step?.session && shapeOfStep(step)
     return step && shape && this.#parts.sessions.demandFor(step, shape)
@@ -136,7 +143,7 @@ export class Clearing {
     return this.look(job)
   }
 
-  #staysDirect(job: Job, demand: Demand): boolean {
+  #staysDirect(job: Job, demand: SlotDemand): boolean {
     const { nowMs } = this.#ledger.moment
     const [step, ...others] = job.waiters
     if (step?.id !== job.id || step.isDurable) return false
@@ -164,13 +171,13 @@ export class Clearing {
     return true
   }
 
-  #withhold(job: Job, { cleared }: Demand): void {
+  #withhold(job: Job, { cleared }: SlotDemand): void {
     this.#shared.delete(job)
     if (cleared.delete(job)) for (const step of job.waiters) this.#ledger.show(step)
   }
 
   /** Recalls the slots that may have the job. True until each has ended or is known to run another job. */
-  #isFenced(job: Job, demand: Demand): boolean {
+  #isFenced(job: Job, demand: SlotDemand): boolean {
     if (!mustRunOnce(job)) return false
     this.#withhold(job, demand)
     let slots = demand.fenced.get(job)

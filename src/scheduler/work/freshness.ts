@@ -16,7 +16,7 @@ import type { Ledger } from '../state/ledger.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
 /** `scanning` and `returning`: the answer depends on a worker that is scanning its files, or has not reconnected yet. */
-export type Verdict = 'fresh' | 'stale' | 'scanning' | 'returning'
+export type FreshnessVerdict = 'fresh' | 'stale' | 'scanning' | 'returning'
 
 interface Workers {
   readonly digests: ReadonlySet<Digest>
@@ -85,7 +85,7 @@ export class Freshness {
     return verdict === 'fresh' || (verdict === 'returning' && this.#workers().isUnknown)
   }
 
-  judge({ userland, hostFiles, builder, endedAtWallMs, usage }: ActionResult): Verdict {
+  judge({ userland, hostFiles, builder, endedAtWallMs, usage }: ActionResult): FreshnessVerdict {
     if (userland === null) return 'fresh'
     const workers = this.#workers()
     if (hostFiles !== undefined && workers.digests.has(hostFiles)) return 'fresh'

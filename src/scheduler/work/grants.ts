@@ -1,18 +1,18 @@
 /** Grants leases: creates and journals an attempt of a job on a chosen node. */
 import { derivedId } from '../../base/random.ts'
-import { encoded, makeAction } from '../../wire/jobs/action.ts'
+import { toEncodedAction, makeAction } from '../../wire/jobs/action.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
 import type { Environment, Userland } from '../../wire/jobs/environment.ts'
-import type { Fact } from '../../wire/work/journal-records.ts'
+import type { JournalRecord } from '../../wire/work/journal-records.ts'
 import { LEASE_MS, LEASE_SLACK_MS } from '../../wire/work/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Occupancy } from '../nodes/occupancy.ts'
 import { isEmulated, machineOf } from '../match/isolation.ts'
-import { environmentFor, freeForWaiting } from '../match/match.ts'
+import { environmentFor, capacityForWaitingJobs } from '../match/match.ts'
 import type { Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { Requirement } from '../state/requirement.ts'
-import { bind } from './bind.ts'
+import { bindUserland } from './bind.ts'
 import { fingerprintFor, userlandOfJob } from '../match/userlands.ts'
 
 /** The userland and the fingerprint that all jobs of a class have in one environment. */
@@ -43,12 +43,13 @@ export class Grants {
   ): void {
     if (environment === undefined) return
     const { userland, fingerprint } = this.#settingOf(requirement, environment)
-    const action = encoded(makeAction(job.resolved, environment, fingerprint))
+    const action = toEncodedAction(makeAction(job.resolved, environment, fingerprint))
     // A subtree's free CPUs are unknown here, so the relay chooses the actual count.
-    const freeCpus = node.bundle === undefined ? freeForWaiting(node).cpus : requirement.cpusMax
+    const freeCpus =
+      node.bundle === undefined ? capacityForWaitingJobs(node).cpus : requirement.cpusMax
     const cpus = Math.max(requirement.cpusMin, Math.min(requirement.cpusMax, freeCpus))
     const n = job.attempts.length + 1
-    const fact: Extract<Fact, { type: 'granted' }> = {
+    const fact: Extract<JournalRecord, { type: 'granted' }> = {
       type: 'granted',
       job: job.id,
       attempt: derivedId(
@@ -82,7 +83,7 @@ export class Grants {
     if (requirement.isFetch)
       attempt.urls = [...job.waiters].flatMap(({ derivation }) => derivation.fetch?.urls ?? [])
     this.#occupancy.reserve(node, attempt)
-    bind(this.#ledger, job.waiters, environment.system, userland)
+    bindUserland(this.#ledger, job.waiters, environment.system, userland)
     // Steps waiting for other jobs with the same key may be able to share this attempt.
     for (const other of this.#ledger.state.openJobs.get(job.key) ?? [])
       this.#ledger.marks.jobs.add(other)

@@ -8,12 +8,12 @@ import type { Digest } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
-import type { Reach } from '../queue/reach.ts'
+import type { InputReachability } from '../queue/input-reachability.ts'
 import type { Attempts } from './attempts.ts'
 import type { Steps } from './steps.ts'
 import type { Requests } from './requests.ts'
 import type { Quarantine } from '../nodes/quarantine.ts'
-import type { Answers } from '../state/events.ts'
+import type { BlobCheckResponses } from '../state/events.ts'
 import {
   failureOf,
   isLive,
@@ -27,12 +27,12 @@ import { isResolvedTo } from '../state/resolved.ts'
 
 /** Maximum number of missing inputs queried per attempt; the next attempt finds the rest. */
 const ASKS_MAX = 64
-const NOBODY_ASKED: Answers = { held: new Map(), answered: new Set() }
+const NOBODY_ASKED: BlobCheckResponses = { held: new Map(), answered: new Set() }
 
 type Missing = Extract<FinishedAttempt['outcome'], { kind: 'missing' }>
 
 interface Parts {
-  readonly reach: Reach
+  readonly reach: InputReachability
   readonly attempts: Attempts
   readonly steps: Steps
   readonly requests: Requests
@@ -65,7 +65,7 @@ export class MissingInputs {
     this.#ledger.ask({ type: 'check', attempt: attempt.id, asks })
   }
 
-  checked(id: string, answers: Answers): void {
+  checked(id: string, answers: BlobCheckResponses): void {
     const attempt = this.#ledger.state.attempts.get(id)
     const finished = attempt?.missing
     if (attempt === undefined || finished?.outcome.kind !== 'missing') return
@@ -81,7 +81,7 @@ export class MissingInputs {
     attempt: Attempt,
     finished: FinishedAttempt,
     outcome: Missing,
-    { held, answered }: Answers,
+    { held, answered }: BlobCheckResponses,
   ): void {
     const { job } = attempt
     for (const holders of held.values())
@@ -145,7 +145,10 @@ export class MissingInputs {
   /** Counts lost inputs towards their builders' quarantine. A builder that did not respond may be busy and is exempt. */
   #blame(
     job: Job,
-    { owed, answered }: { readonly owed: ReadonlySet<Digest> } & Pick<Answers, 'answered'>,
+    {
+      owed,
+      answered,
+    }: { readonly owed: ReadonlySet<Digest> } & Pick<BlobCheckResponses, 'answered'>,
     message: string,
   ): void {
     const producers = new Set([...job.waiters].flatMap((step) => producersOf(step, owed) ?? []))
@@ -157,7 +160,6 @@ export class MissingInputs {
   }
 }
 
-/** Looks up one of the job's inputs by digest. */
 function entryOf({ resolved }: Job, digest: Digest): Entry | undefined {
   return entriesOf(resolved).find((entry) => entry.kind !== 'symlink' && entry.digest === digest)
 }

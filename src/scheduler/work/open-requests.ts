@@ -1,7 +1,11 @@
 /** Closes an open request when its client sends the final report or times out. */
 import { Deadlines } from '../../base/indexed-heap.ts'
 import { formatDuration } from '../../base/units.ts'
-import { OPEN_IDLE_MS, OPEN_SILENT_MS, type ReportOrder } from '../../wire/jobs/build-report.ts'
+import {
+  OPEN_REQUEST_IDLE_MS,
+  OPEN_REQUEST_ABANDONED_MS,
+  type BuildReportRequest,
+} from '../../wire/jobs/build-report.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Request } from '../state/model.ts'
 import type { Requests } from './requests.ts'
@@ -46,7 +50,7 @@ export class OpenRequests {
     this.#ledger.marks.requests.add(request)
   }
 
-  report(id: string, { report, isLast, share, isInterrupted }: ReportOrder): void {
+  report(id: string, { report, isLast, share, isInterrupted }: BuildReportRequest): void {
     const request = this.#ledger.state.requests.get(id)
     if (request?.inParts?.isOpen !== true) return
     const shares = this.#sharesOf(request)
@@ -81,11 +85,11 @@ export class OpenRequests {
     }
     if (request.unsettledCount > 0) {
       activity.idleSinceMs = undefined
-      this.#deadlines.set(request, activity.heardMs + OPEN_SILENT_MS)
+      this.#deadlines.set(request, activity.heardMs + OPEN_REQUEST_ABANDONED_MS)
       return
     }
     activity.idleSinceMs ??= this.#ledger.moment.nowMs
-    this.#deadlines.set(request, activity.idleSinceMs + OPEN_IDLE_MS)
+    this.#deadlines.set(request, activity.idleSinceMs + OPEN_REQUEST_IDLE_MS)
   }
 
   tick(): void {
@@ -95,7 +99,7 @@ export class OpenRequests {
         this.#close(request)
         continue
       }
-      const silence = formatDuration(OPEN_SILENT_MS)
+      const silence = formatDuration(OPEN_REQUEST_ABANDONED_MS)
       this.#ledger.notice(request, `its client sent nothing for ${silence}; its jobs were stopped`)
       // Not `cancelled`: a client that was only suspended may go on in a new request.
       this.#requests.close(request, 'failed')

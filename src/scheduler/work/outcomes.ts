@@ -9,11 +9,11 @@ import type { ProgramSearch } from './program-search.ts'
 import type { Attempts } from './attempts.ts'
 import type { MissingInputs } from './missing-inputs.ts'
 import type { Refusals } from '../nodes/refusals.ts'
-import type { Verify } from './verify.ts'
-import type { Pins } from './pins.ts'
+import type { BuildVerifier } from './verify.ts'
+import type { ResultPinner } from './pins.ts'
 import type { AuditCandidates } from './audit-candidates.ts'
 import type { Divergences } from './divergences.ts'
-import type { MoreMemory } from './more-memory.ts'
+import type { OutOfMemoryRetry } from './out-of-memory-retry.ts'
 import type { Requests } from './requests.ts'
 import { isLive, runnerOf, sameOutputs, type Attempt, type Job, type Step } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
@@ -30,11 +30,11 @@ interface Parts {
   readonly attempts: Attempts
   readonly missingInputs: MissingInputs
   readonly refusals: Refusals
-  readonly verify: Verify
-  readonly pins: Pins
+  readonly verify: BuildVerifier
+  readonly pins: ResultPinner
   readonly auditCandidates: AuditCandidates
   readonly divergences: Divergences
-  readonly moreMemory: MoreMemory
+  readonly moreMemory: OutOfMemoryRetry
   readonly requests: Requests
 }
 
@@ -97,7 +97,7 @@ export class Outcomes {
       (attempt.state !== 'lost' ||
         attempt.job.phase === 'closed' ||
         isContradicted ||
-        !fitsWaiters(attempt))
+        !userlandFitsWaiters(attempt))
     ) {
       if (result !== undefined && outcome.kind === 'built') this.#compare(attempt, result)
       return
@@ -307,7 +307,7 @@ function isDeclared({ resolved }: Job, output: Entry | undefined): boolean {
 }
 
 /** Whether the attempt's userland suits all current waiters, who may differ from those that it was started for. */
-export function fitsWaiters(attempt: Attempt): boolean {
+export function userlandFitsWaiters(attempt: Attempt): boolean {
   return [...attempt.job.waiters].every((step) => fitsStep(attempt.userland, attempt.system, step))
 }
 

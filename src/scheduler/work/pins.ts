@@ -2,27 +2,27 @@
 import type { ActionResult } from '../../wire/jobs/result.ts'
 import { builtBy } from '../state/built-by.ts'
 import type { Ledger } from '../state/ledger.ts'
-import type { Stores } from '../nodes/stores.ts'
+import type { StoreNodes } from '../nodes/stores.ts'
 import type { Divergences } from './divergences.ts'
 import type { Steps } from './steps.ts'
 import { sameOutputs, type Job, type Step } from '../state/model.ts'
 import { voteOfAttempt } from '../state/votes.ts'
-import { bind } from './bind.ts'
+import { bindUserland } from './bind.ts'
 
 /** The fields of a result that are kept with a step. */
-export type Pinnable = Pick<ActionResult, 'action' | 'outputs' | 'exitCode' | 'userland'> & {
+export type PinnableResult = Pick<ActionResult, 'action' | 'outputs' | 'exitCode' | 'userland'> & {
   readonly log: ActionResult['log'] | null
   readonly builder: Pick<ActionResult['builder'], 'peerId' | 'system'>
   readonly endedAtWallMs?: number
 }
 
 interface Parts {
-  readonly stores: Stores
+  readonly stores: StoreNodes
   readonly divergences: Divergences
   readonly steps: Steps
 }
 
-export class Pins {
+export class ResultPinner {
   readonly #ledger: Ledger
   readonly #parts: Parts
 
@@ -35,13 +35,13 @@ export class Pins {
   pinAll(
     job: Job,
     takers: readonly Step[],
-    result: Pinnable,
+    result: PinnableResult,
     cached: boolean,
     agreed: number = 1,
   ): void {
     if (takers.length === 0) return
     const { peerId, system } = result.builder
-    bind(this.#ledger, takers, system, result.userland)
+    bindUserland(this.#ledger, takers, system, result.userland)
     const storeName = this.#parts.stores.nameOf(peerId)
     const { wallMs } = this.#ledger.moment
     for (const step of takers) {

@@ -7,14 +7,14 @@ import type { LostCause } from '../../wire/work/journal-records.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { Requests } from './requests.ts'
 import { failureOf, type Attempt, type Job } from '../state/model.ts'
-import type { Death } from '../state/node-facts.ts'
+import type { NodeCrash } from '../state/durable-node-state.ts'
 
 /** Number of node crashes after which a job is blocked. */
 const DEATHS_OF_ONE_JOB_MAX = 3
 /** How long a node crash counts against a job. */
 const DEATH_MS = 24 * 3600 * 1000
 
-export class Poison {
+export class PoisonJobs {
   readonly #ledger: Ledger
   readonly #requests: Requests
 
@@ -37,7 +37,7 @@ export class Poison {
   }
 
   /** Returns the recent node crashes that count against the job. */
-  deathsOf(key: Digest): readonly Death[] {
+  deathsOf(key: Digest): readonly NodeCrash[] {
     const { wallMs } = this.#ledger.moment
     const deaths = this.#ledger.state.nodeFacts.deaths.get(key) ?? []
     return deaths.filter(({ atWall }) => wallMs - atWall < DEATH_MS)

@@ -11,7 +11,7 @@ import type { AttemptOutcome, FinishedAttempt } from '../../wire/work/work-messa
 import type { Ledger } from '../state/ledger.ts'
 import { isLive, runnerOf, type Attempt, type Step } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
-import { ASKED_MAX, searchesIn, soughtBy } from '../match/programs.ts'
+import { PROBED_PROGRAMS_MAX, toolSearchesOfSteps, hostProgramsUsedBy } from '../match/programs.ts'
 
 type Failed = Extract<AttemptOutcome, { kind: 'failed' }>
 
@@ -33,7 +33,7 @@ const LINES_READ_MAX = 20
 export class ProgramSearch {
   readonly #ledger: Ledger
   /** Expiry time of each active query, by program name. */
-  readonly #asked = new BoundedMap<string, number>(ASKED_MAX)
+  readonly #asked = new BoundedMap<string, number>(PROBED_PROGRAMS_MAX)
   /** Failed attempts that wait for the nodes' responses. */
   readonly #held = new Map<
     Attempt,
@@ -49,7 +49,8 @@ export class ProgramSearch {
 
   recover(): void {
     for (const request of this.#ledger.state.requests.values())
-      if (request.state === 'active') this.#ledger.searches.add(searchesIn(request.steps.values()))
+      if (request.state === 'active')
+        this.#ledger.searches.add(toolSearchesOfSteps(request.steps.values()))
   }
 
   /** Programs that nodes should look for now. */
@@ -77,8 +78,8 @@ export class ProgramSearch {
 
   /** Queries the nodes for the programs that new steps declare. `takeReady` returns the steps afterwards. */
   prepare(steps: readonly Step[]): void {
-    this.#ledger.searches.add(searchesIn(steps))
-    const programs = soughtBy(steps)
+    this.#ledger.searches.add(toolSearchesOfSteps(steps))
+    const programs = hostProgramsUsedBy(steps)
     this.#preparing.set(steps, this.#ledger.moment.nowMs + ANSWER_MS)
     if (programs.length > 0 && !this.isKnown(programs)) this.ask(programs)
   }
@@ -87,7 +88,7 @@ export class ProgramSearch {
   takeReady(): (readonly Step[])[] {
     const ready: (readonly Step[])[] = []
     for (const [steps, untilMs] of this.#preparing) {
-      if (this.#ledger.moment.nowMs < untilMs && !this.isKnown(soughtBy(steps))) continue
+      if (this.#ledger.moment.nowMs < untilMs && !this.isKnown(hostProgramsUsedBy(steps))) continue
       this.#preparing.delete(steps)
       ready.push(steps)
     }

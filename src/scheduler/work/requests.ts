@@ -1,21 +1,21 @@
 /** Fails steps, closes requests, and limits the history of finished requests. */
 import type { Failure } from '../../wire/api/api.ts'
 import type { Ledger } from '../state/ledger.ts'
-import type { Stores } from '../nodes/stores.ts'
+import type { StoreNodes } from '../nodes/stores.ts'
 import type { Request, Step } from '../state/model.ts'
 
 /** Maximum number of finished requests kept for `mesh jobs`; the oldest is evicted. */
 const FINISHED_REQUESTS_MAX = 10_000
 export const FINISHED_STEPS_MAX = 10_000
 /** Maximum number of finished open requests kept. A separate limit, so that they do not evict other requests. */
-export const FINISHED_IN_PARTS_MAX = 1_000
+export const FINISHED_OPEN_REQUESTS_MAX = 1_000
 const FINISHED_STEPS_IN_PARTS_MAX = 40_000
 
 export class Requests {
   readonly #ledger: Ledger
-  readonly #stores: Stores
+  readonly #stores: StoreNodes
 
-  constructor(ledger: Ledger, stores: Stores) {
+  constructor(ledger: Ledger, stores: StoreNodes) {
     this.#ledger = ledger
     this.#stores = stores
   }
@@ -43,7 +43,7 @@ export class Requests {
     const [countMax, weightMax] =
       last.inParts === undefined
         ? [FINISHED_REQUESTS_MAX, FINISHED_STEPS_MAX]
-        : [FINISHED_IN_PARTS_MAX, FINISHED_STEPS_IN_PARTS_MAX]
+        : [FINISHED_OPEN_REQUESTS_MAX, FINISHED_STEPS_IN_PARTS_MAX]
     for (const request of history.requests) {
       const { size } = history.requests
       if (size <= 1 || (size <= countMax && history.weight <= weightMax)) return

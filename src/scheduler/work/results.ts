@@ -1,13 +1,13 @@
 /** Completes waiting steps with results from the action cache or from other coordinators. */
 import type { ActionResult } from '../../wire/jobs/result.ts'
-import { madeUntilWall } from '../state/built-by.ts'
+import { latestBuildTimeWall } from '../state/built-by.ts'
 import type { Ledger } from '../state/ledger.ts'
-import type { Lookups } from '../queue/lookups.ts'
+import type { PendingCacheLookups } from '../queue/lookups.ts'
 import type { Steps } from './steps.ts'
-import type { Pins } from './pins.ts'
-import type { Verify } from './verify.ts'
+import type { ResultPinner } from './pins.ts'
+import type { BuildVerifier } from './verify.ts'
 import type { Attempts } from './attempts.ts'
-import { takesStored } from '../state/credentials.ts'
+import { acceptsCachedResult } from '../state/credentials.ts'
 import { isLive, type Job } from '../state/model.ts'
 import { votesWantedBy } from '../state/votes.ts'
 import { fitsStep } from '../match/userlands.ts'
@@ -28,14 +28,14 @@ interface Held {
 interface Parts {
   readonly slotReports: SlotReports
   readonly freshness: Freshness
-  readonly lookups: Lookups
+  readonly lookups: PendingCacheLookups
   readonly steps: Steps
-  readonly pins: Pins
-  readonly verify: Verify
+  readonly pins: ResultPinner
+  readonly verify: BuildVerifier
   readonly attempts: Attempts
 }
 
-export class Results {
+export class CachedResults {
   readonly #ledger: Ledger
   readonly #parts: Parts
   readonly #held = new Map<string, Held>()
@@ -54,7 +54,7 @@ export class Results {
     if (revoked.size === 0) return results
     return results.filter((result) => {
       const since = revoked.get(result.builder.peerId)?.sinceWall
-      return since === undefined || madeUntilWall(result) < since
+      return since === undefined || latestBuildTimeWall(result) < since
     })
   }
 
@@ -125,7 +125,7 @@ export class Results {
   #found(result: ActionResult): void {
     const { userland, builder, jobKey: key } = result
     for (const job of [...(this.#ledger.state.openJobs.get(key) ?? [])]) {
-      if (job.phase === 'lookup' || !takesStored(job)) continue
+      if (job.phase === 'lookup' || !acceptsCachedResult(job)) continue
       if (!this.#parts.freshness.hasKernelOf(job.resolved, result)) continue
       const takers = [...job.waiters].filter(
         (step) =>

@@ -5,7 +5,7 @@ import type { Derivation } from '../../wire/jobs/derivation.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { ReportedJob } from '../state/events.ts'
 import { slotDerivation } from '../state/make-slot.ts'
-import { Marked } from '../state/marked.ts'
+import { DirtyQueue } from '../state/dirty-queue.ts'
 import type { Attempt, Job, Request, SessionRef, Step } from '../state/model.ts'
 
 /** Maximum number of jobs of a session that workers report before the client submits them. */
@@ -16,7 +16,7 @@ export interface Session extends SessionRef {
   readonly firstPart: string | undefined
   /** The session's requests; more than one if a request filled up and the client continued in another. */
   readonly requests: Set<Request>
-  readonly demands: Map<string, Demand>
+  readonly demands: Map<string, SlotDemand>
   /** Reports that arrived before their job's part or during its cache lookup, by derivation name. */
   readonly early: BoundedMap<string, { readonly slot: Attempt; readonly reported: ReportedJob }>
   /** Number of jobs that the client was waiting for at its last part. The root's count lags behind it. */
@@ -26,7 +26,7 @@ export interface Session extends SessionRef {
 }
 
 /** The direct jobs of one session and request that need the same kind of slot (`shape`), and their slots. */
-export interface Demand {
+export interface SlotDemand {
   readonly session: Session
   readonly request: Request
   readonly shape: Digest
@@ -54,17 +54,20 @@ export interface Demand {
 const keyOf = ({ wire }: Request, { id, holder }: SessionRef): string =>
   `${id} ${holder} ${wire.user}`
 
-export const slotsOf = ({ serving, leaving }: Demand): Attempt[] => [...serving.keys(), ...leaving]
+export const slotsOf = ({ serving, leaving }: SlotDemand): Attempt[] => [
+  ...serving.keys(),
+  ...leaving,
+]
 
 export class Sessions {
   /** Demands whose jobs or slots have changed. */
-  readonly marked = new Marked<Demand>()
+  readonly marked = new DirtyQueue<SlotDemand>()
   /** The demand of each slot, and of each job that its client may start. */
-  readonly demandOf = new Map<Job, Demand>()
+  readonly demandOf = new Map<Job, SlotDemand>()
   readonly #all = new Map<string, Session>()
   readonly #byRequest = new Map<Request, Set<Session>>()
 
-  demands(): IteratorObject<Demand> {
+  demands(): IteratorObject<SlotDemand> {
     return this.#all.values().flatMap(({ demands }) => demands.values())
   }
 
@@ -93,12 +96,12 @@ export class Sessions {
     return session
   }
 
-  demandFor(step: Step, shape: Digest): Demand {
+  demandFor(step: Step, shape: Digest): SlotDemand {
     const { request, derivation } = step
     assert(step.session !== undefined, 'a direct job has a session')
     const session = this.open(request, step.session)
     const key = `${request.seq} ${shape} ${derivation.needs.features.length}`
-    const demand: Demand = session.demands.get(key) ?? {
+    const demand: SlotDemand = session.demands.get(key) ?? {
       session,
       request,
       shape,
@@ -118,9 +121,8 @@ export class Sessions {
     return demand
   }
 
-  /** Forgets a request that has closed, and returns its demands. */
-  close(request: Request): Demand[] {
-    const closed: Demand[] = []
+  close(request: Request): SlotDemand[] {
+    const closed: SlotDemand[] = []
     for (const session of this.of(request)) {
       session.requests.delete(request)
       if (session.requests.size === 0) this.#all.delete(keyOf(request, session))

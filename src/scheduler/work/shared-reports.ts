@@ -1,6 +1,10 @@
 /** Tracks the entry nodes that submit to one open request, and sums their build reports. */
 import { BoundedMap } from '../../base/bounded-map.ts'
-import { OPEN_IDLE_MS, REPORT_SLOWEST_MAX, type BuildReport } from '../../wire/jobs/build-report.ts'
+import {
+  OPEN_REQUEST_IDLE_MS,
+  REPORT_SLOWEST_MAX,
+  type BuildReport,
+} from '../../wire/jobs/build-report.ts'
 
 /** Maximum number of nodes, and of reports, per request; the least recently updated is evicted. */
 const SHARES_MAX = 256
@@ -19,7 +23,9 @@ export class SharedReports {
 
   /** Returns the nodes that have neither left nor timed out. */
   active(nowMs: number): string[] {
-    return [...this.#heardMs].flatMap(([node, atMs]) => (nowMs - atMs < OPEN_IDLE_MS ? [node] : []))
+    return [...this.#heardMs].flatMap(([node, atMs]) =>
+      nowMs - atMs < OPEN_REQUEST_IDLE_MS ? [node] : [],
+    )
   }
 
   /** Replaces one sender's report, and returns the sum of all reports. */

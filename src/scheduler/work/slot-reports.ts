@@ -7,10 +7,10 @@ import type { ReportedJob } from '../state/events.ts'
 import type { Ledger } from '../state/ledger.ts'
 import { shapeOfStep } from '../state/make-slot.ts'
 import { isLive, runnerOf, type Attempt, type Job, type Step } from '../state/model.ts'
-import { bind } from './bind.ts'
+import { bindUserland } from './bind.ts'
 import { mustRunOnce } from './clearing.ts'
 import { isResultOf, type Outcomes } from './outcomes.ts'
-import type { Demand, Sessions } from './sessions.ts'
+import type { SlotDemand, Sessions } from './sessions.ts'
 import type { SlotSupply } from './slot-supply.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { isCacheable } from '../state/credentials.ts'
@@ -171,7 +171,7 @@ export class SlotReports {
       diskBytes: slot.diskBytes,
       atWall: Math.min(wallMs, Math.max(slot.startedAtWall, reported.startedAtWall)),
     })
-    bind(this.#ledger, job.waiters, system, userland)
+    bindUserland(this.#ledger, job.waiters, system, userland)
     for (const other of this.#ledger.state.openJobs.get(job.key) ?? [])
       this.#ledger.marks.jobs.add(other)
   }
@@ -181,7 +181,7 @@ const actionIn = ({ system, machine, userland }: Attempt, { resolved }: Job): Di
   actionDigest(makeAction(resolved, { system, machine }, fingerprintOfUserland(system, userland)))
 
 /** Finds the named step in any of the session's requests, preferring an unfinished one. */
-function stepOf({ request, session }: Demand, name: string): Step | undefined {
+function stepOf({ request, session }: SlotDemand, name: string): Step | undefined {
   let step = request.steps.get(name)
   for (const { steps } of session.requests)
     if (step?.phase !== 'open') step = steps.get(name) ?? step

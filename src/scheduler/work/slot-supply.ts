@@ -6,14 +6,14 @@ import { fitOf } from '../match/match.ts'
 import { requirementOf } from '../match/requirements.ts'
 import type { Refusals } from '../nodes/refusals.ts'
 import { nodesWithoutSlots } from '../nodes/slot-support.ts'
-import type { Builders } from '../queue/builders.ts'
+import type { BuilderAvailability } from '../queue/builders.ts'
 import type { Queues } from '../queue/queue.ts'
 import type { Ledger } from '../state/ledger.ts'
 import { makeSlot, shapeOfStep } from '../state/make-slot.ts'
 import { isLive, type Attempt, type Job, type Request } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { Attempts } from './attempts.ts'
-import { slotsOf, type Demand, type Sessions } from './sessions.ts'
+import { slotsOf, type SlotDemand, type Sessions } from './sessions.ts'
 
 /** A client that leaves a slot unused this long, despite having a job, is presumed gone or unable to reach it. */
 const UNUSED_MS = 3_000
@@ -25,7 +25,7 @@ const RETURNED_MS = 100
 interface Parts {
   readonly sessions: Sessions
   readonly queues: Queues
-  readonly builders: Builders
+  readonly builders: BuilderAvailability
   readonly refusals: Refusals
   readonly attempts: Attempts
 }
@@ -33,7 +33,7 @@ interface Parts {
 export class SlotSupply {
   readonly #ledger: Ledger
   readonly #parts: Parts
-  readonly #delayed = new Deadlines<Demand>()
+  readonly #delayed = new Deadlines<SlotDemand>()
   #madeCount = 0
   #settledVersion = 0
   #unable: { readonly version: number; readonly nodes: readonly NodeEntry[] } | undefined
@@ -75,7 +75,7 @@ export class SlotSupply {
   }
 
   /** Whether slots can currently be granted for the demand's jobs. */
-  isServed({ like, durableUntilMs, serving, request }: Demand): boolean {
+  isServed({ like, durableUntilMs, serving, request }: SlotDemand): boolean {
     if (request.inParts?.isOpen !== true || this.#ledger.moment.nowMs < durableUntilMs) return false
     const version = this.#fleetVersion
     if (this.#unable?.version !== version)
@@ -156,7 +156,7 @@ export class SlotSupply {
     return node === undefined || node.connected || node.boot === ''
   }
 
-  #ended(demand: Demand, slot: Attempt): void {
+  #ended(demand: SlotDemand, slot: Attempt): void {
     demand.leaving.delete(slot)
     this.#parts.sessions.demandOf.delete(slot.job)
     for (const attempt of slot.job.slot?.running ?? [])
@@ -165,7 +165,7 @@ export class SlotSupply {
   }
 
   /** Records that the slot will start no more jobs, which releases the jobs fenced on it. */
-  startsNothing({ session, fenced }: Demand, slot: Attempt): void {
+  startsNothing({ session, fenced }: SlotDemand, slot: Attempt): void {
     for (const jobs of [fenced, ...session.demands.values().map((other) => other.fenced)])
       for (const [job, slots] of jobs)
         if (slots.delete(slot) && slots.size === 0) this.#ledger.marks.jobs.add(job)
@@ -178,7 +178,6 @@ export class SlotSupply {
         for (const job of waiting) this.#ledger.marks.jobs.add(job)
   }
 
-  /** Recalls the slots of all sessions of the request. */
   recallAll(request: Request): void {
     for (const { demands } of this.#parts.sessions.of(request))
       for (const { serving } of demands.values())
@@ -216,7 +215,7 @@ export class SlotSupply {
       this.#supply(demand)
   }
 
-  #supply(demand: Demand): void {
+  #supply(demand: SlotDemand): void {
     const { state, marks, moment } = this.#ledger
     const { sessions, queues } = this.#parts
     const { waiting, serving, cleared } = demand
@@ -242,7 +241,7 @@ export class SlotSupply {
   }
 }
 
-function missingSlotsOf({ cleared, running, serving, leaving, session }: Demand): number {
+function missingSlotsOf({ cleared, running, serving, leaving, session }: SlotDemand): number {
   let count = Math.min(cleared.size + running.size, Math.max(1, session.jobCount)) - serving.size
   for (const { job } of leaving)
     if (job.slot?.isRecalled === true && job.slot.running.size > 0) count -= 1

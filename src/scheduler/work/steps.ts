@@ -5,15 +5,15 @@ import type { Digest } from '../../wire/core/digest.ts'
 import type { Userland } from '../../wire/jobs/environment.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
 import type { Ledger } from '../state/ledger.ts'
-import type { Lookups } from '../queue/lookups.ts'
-import type { Builders } from '../queue/builders.ts'
+import type { PendingCacheLookups } from '../queue/lookups.ts'
+import type { BuilderAvailability } from '../queue/builders.ts'
 import type { Queues } from '../queue/queue.ts'
-import { mayUseRun, takesStored } from '../state/credentials.ts'
+import { secretsAllowSharing, acceptsCachedResult } from '../state/credentials.ts'
 import { bindingsOfStep, isLive, REWINDS_MAX, runsOf, type Job, type Step } from '../state/model.ts'
 import { programsOf } from '../match/programs.ts'
 import { resolveStep } from '../state/resolved.ts'
 import { isAudit, isAuditJob } from '../state/votes.ts'
-import { bind } from './bind.ts'
+import { bindUserland } from './bind.ts'
 import type { UserlandChoice } from '../queue/userland-choice.ts'
 import {
   fitsStep,
@@ -25,8 +25,8 @@ import {
 import { shapeOfStep } from '../state/make-slot.ts'
 
 interface Parts {
-  readonly lookups: Lookups
-  readonly builders: Builders
+  readonly lookups: PendingCacheLookups
+  readonly builders: BuilderAvailability
   readonly queues: Queues
   readonly userlands: UserlandChoice
 }
@@ -69,7 +69,7 @@ export class Steps {
     step.joinedMs = this.#ledger.moment.nowMs
     if (existing === undefined) {
       job.waitingSinceMs = step.joinedMs
-      if (!takesStored(job)) this.#ledger.enqueue(job)
+      if (!acceptsCachedResult(job)) this.#ledger.enqueue(job)
       else {
         this.#parts.lookups.begun(job)
         this.#ledger.ask({ type: 'lookup', job: id, key })
@@ -79,10 +79,10 @@ export class Steps {
     const demands = this.#demands.get(job) ?? new Map<string, Step>()
     this.#demands.set(job, demands.set(demandOf(step), step))
     const [vote] = job.votes
-    if (vote !== undefined) bind(this.#ledger, [step], vote.system, vote.userland)
+    if (vote !== undefined) bindUserland(this.#ledger, [step], vote.system, vote.userland)
     const live = job.attempts.find(isLive)
     if (live !== undefined) {
-      bind(this.#ledger, [step], live.system, live.userland)
+      bindUserland(this.#ledger, [step], live.system, live.userland)
       this.#ledger.tell(live.node)
     }
   }
@@ -96,7 +96,6 @@ export class Steps {
     return undefined
   }
 
-  /** Returns a running job with this key that the step can share. */
   runningJobFor(step: Step, key: Digest): Job | undefined {
     for (const job of this.#ledger.state.openJobs.get(key) ?? [])
       if (job.phase === 'leased' && this.#canJoin(step, job)) return job
@@ -105,7 +104,7 @@ export class Steps {
 
   /** Whether the step can share the job: secrets, cache use, userlands and requirements must be compatible. */
   #canJoin(step: Step, job: Job): boolean {
-    if (job.phase === 'closed' || !mayUseRun(step, job)) return false
+    if (job.phase === 'closed' || !secretsAllowSharing(step, job)) return false
     // The job may already be running in a slot, so the step must need the same kind of slot.
     if (job.shape !== undefined && job.shape !== shapeOfStep(step)) return false
     // A cached result or an earlier vote may refer to the very outputs that were lost.

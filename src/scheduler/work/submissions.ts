@@ -5,10 +5,10 @@ import type { ProgramSearch } from './program-search.ts'
 import type { Steps } from './steps.ts'
 import type { CriticalPaths } from '../queue/critical-path.ts'
 import type { Requests } from './requests.ts'
-import type { Reach } from '../queue/reach.ts'
-import { whyFull } from '../state/crowding.ts'
+import type { InputReachability } from '../queue/input-reachability.ts'
+import { admissionRefusalOf } from '../state/admission-limits.ts'
 import { makeRequest, sessionOf } from '../state/make-request.ts'
-import { soughtBy } from '../match/programs.ts'
+import { hostProgramsUsedBy } from '../match/programs.ts'
 import { destinationOf, PARTS_MAX } from '../state/destination.ts'
 import type { Request } from '../state/model.ts'
 import type { OpenRequests } from './open-requests.ts'
@@ -21,7 +21,7 @@ interface Parts {
   readonly criticalPaths: CriticalPaths
   readonly requests: Requests
   readonly openRequests: OpenRequests
-  readonly reach: Reach
+  readonly reach: InputReachability
 }
 
 export class Submissions {
@@ -35,14 +35,14 @@ export class Submissions {
 
   /** Returns why the request cannot be admitted, or undefined if it can. */
   whyFull(wire: Pick<RequestWire, 'user' | 'graph'>): string | undefined {
-    return whyFull(this.#ledger.state.active, wire)
+    return admissionRefusalOf(this.#ledger.state.active, wire)
   }
 
   /** Whether every derivation matches some known node, including its programs and ignoring current load. */
   couldBuild(wire: RequestWire): boolean {
     const request = makeRequest(wire, 0)
     const steps = [...request.steps.values()]
-    if (!this.#parts.programSearch.isKnown(soughtBy(steps))) return false
+    if (!this.#parts.programSearch.isKnown(hostProgramsUsedBy(steps))) return false
     return steps.every((step) => this.#parts.steps.isPossible([step]))
   }
 

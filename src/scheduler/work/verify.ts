@@ -9,10 +9,10 @@ import type { VoteWire } from '../../wire/work/journal-records.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
 import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
 import type { Ledger } from '../state/ledger.ts'
-import type { Builders } from '../queue/builders.ts'
-import type { Pins } from './pins.ts'
+import type { BuilderAvailability } from '../queue/builders.ts'
+import type { ResultPinner } from './pins.ts'
 import type { Attempts } from './attempts.ts'
-import type { EndedAudits } from './ended-audits.ts'
+import type { AuditFinisher } from './audit-finisher.ts'
 import type { Divergences } from './divergences.ts'
 import type { Requests } from './requests.ts'
 import {
@@ -33,7 +33,7 @@ import {
   voteOf,
   votesWantedBy,
 } from '../state/votes.ts'
-import { bind } from './bind.ts'
+import { bindUserland } from './bind.ts'
 import { isCacheable } from '../state/credentials.ts'
 
 type Failed = Extract<FinishedAttempt['outcome'], { kind: 'failed' }>
@@ -45,15 +45,15 @@ type Failed = Extract<FinishedAttempt['outcome'], { kind: 'failed' }>
 const OWN_FAILURES: readonly Failed['code'][] = ['MESH0401', 'MESH0403', 'MESH0408']
 
 interface Parts {
-  readonly builders: Builders
-  readonly pins: Pins
+  readonly builders: BuilderAvailability
+  readonly pins: ResultPinner
   readonly attempts: Attempts
-  readonly endedAudits: EndedAudits
+  readonly endedAudits: AuditFinisher
   readonly divergences: Divergences
   readonly requests: Requests
 }
 
-export class Verify {
+export class BuildVerifier {
   readonly #ledger: Ledger
   readonly #parts: Parts
 
@@ -75,7 +75,7 @@ export class Verify {
       this.#ledger.fact({ type: 'voted', job: job.id, vote })
     const enough = [...job.waiters].filter((step) => votesWantedBy(step) <= job.votes.length)
     this.#parts.pins.pinAll(job, enough, result, true, job.votes.length)
-    bind(this.#ledger, job.waiters, result.builder.system, result.userland)
+    bindUserland(this.#ledger, job.waiters, result.builder.system, result.userland)
   }
 
   /** Returns the votes of all nodes known to have produced the cached result. */

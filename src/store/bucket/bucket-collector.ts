@@ -9,7 +9,7 @@ import type { Logger } from 'pino'
 import { MeshError } from '../../base/errors.ts'
 import { formatSize } from '../../base/units.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
-import { doomKey, packKey } from '../../wire/caches/bucket-format.ts'
+import { deletionMarkKey, packKey } from '../../wire/caches/bucket-format.ts'
 import type { BucketQuota } from './bucket-quota.ts'
 import type { BucketView } from './bucket-view.ts'
 import { heldBytesOf, isHeld, packsToCollect, usedBytesOf } from './collect-plan.ts'
@@ -30,7 +30,7 @@ export interface CollectorDeps {
  * Deletes the oldest packs until `neededBytes` fit. Throws MESH0512 if pins and images take too much space, or the
  * quota is unconfirmed.
  */
-export async function makeRoom(
+export async function freeBucketSpace(
   deps: CollectorDeps,
   options: { readonly neededBytes: number; readonly spared: ReadonlySet<string> },
   signal: AbortSignal,
@@ -48,13 +48,15 @@ export async function makeRoom(
         'MESH0512',
         `${objects.url} has ${formatSize(usedBytes)} with a quota of ${formatSize(quotaBytes)}: ${objection}`,
       )
-    if (chosen === undefined) throw fullError(deps, options.neededBytes)
+    if (chosen === undefined) throw bucketFullError(deps, options.neededBytes)
     log.info(
       { packs: chosen.length, usedBytes, quotaBytes },
       'deletion of the oldest packs started',
     )
     const unmarked = chosen.filter((pack) => !view.doomed.has(pack))
-    await mapLimited(unmarked, REQUESTS_AT_ONCE, (pack) => objects.put(doomKey(pack), [], signal))
+    await mapLimited(unmarked, REQUESTS_AT_ONCE, (pack) =>
+      objects.put(deletionMarkKey(pack), [], signal),
+    )
     await sweep(deps, unmarked, signal)
   }
 }
@@ -72,7 +74,7 @@ export async function sweep(
   await mapLimited(free, REQUESTS_AT_ONCE, async (pack) => {
     if (!(await view.delete(packKey(pack), signal))) return
     view.packs.delete(pack)
-    await view.delete(doomKey(pack), signal)
+    await view.delete(deletionMarkKey(pack), signal)
   })
   if (free.length > 0) await view.refresh(signal)
 }
@@ -80,9 +82,12 @@ export async function sweep(
 export const isSweepable = (view: BucketView, pack: string): boolean =>
   view.packs.has(pack)
     ? !isHeld(view, pack) && !view.undeletable.isDeferred(packKey(pack))
-    : !view.undeletable.isDeferred(doomKey(pack))
+    : !view.undeletable.isDeferred(deletionMarkKey(pack))
 
-export function fullError({ objects, view, quota }: CollectorDeps, neededBytes: number): MeshError {
+export function bucketFullError(
+  { objects, view, quota }: CollectorDeps,
+  neededBytes: number,
+): MeshError {
   return new MeshError(
     'MESH0512',
     `${objects.url} has no room for ${formatSize(neededBytes)}: its quota is ${formatSize(quota.bytes)}, and pins and images hold ${formatSize(heldBytesOf(view))}; raise --bucket-quota, or remove some`,

@@ -13,7 +13,7 @@ import { SMALL_BLOB_BYTES_MAX } from '../blob-source.ts'
 import type { BlobRange } from '../blob-store.ts'
 import type { BucketView } from './bucket-view.ts'
 import type { ObjectRange, ObjectStore } from './object-store.ts'
-import type { Copy, PackIndex } from './pack-index.ts'
+import type { PieceLocation, PackIndex } from './pack-index.ts'
 
 /** Small blobs are read by blocks, since their neighbours in a pack are usually wanted next. */
 const BLOCK_BYTES = 2 * 1024 * 1024
@@ -44,7 +44,7 @@ export class BucketReader {
     this.#deps = deps
   }
 
-  #copiesOf(digest: Digest, number: number): Copy[] {
+  #copiesOf(digest: Digest, number: number): PieceLocation[] {
     const { index, view } = this.#deps
     return index.copiesOf(digest, number).filter(({ pack }) => !view.unreadable.has(packKey(pack)))
   }
@@ -130,7 +130,7 @@ export class BucketReader {
   }
 
   /** Undefined if the pack is gone or unreadable. */
-  async #bytesOf({ pack, offsetBytes, blobBytes }: Copy): Promise<Uint8Array | undefined> {
+  async #bytesOf({ pack, offsetBytes, blobBytes }: PieceLocation): Promise<Uint8Array | undefined> {
     const number = Math.floor(offsetBytes / BLOCK_BYTES)
     const at = offsetBytes % BLOCK_BYTES
     const block = await this.#block(pack, number)

@@ -13,7 +13,7 @@ export function bucketSource(reader: BucketReader, name: string): BlobSource {
     lacksAll: (refs) => refs.every(({ digest }) => reader.sizeOf(digest) === undefined),
     async fetch(ref, { signal, ...range }) {
       if (reader.failure !== undefined) throw new SourceError('failed', reader.failure.message)
-      const bytes = await bytesInBucket(reader, ref, range, signal)
+      const bytes = await readFromBucket(reader, ref, range, signal)
       return bytes && asSource(bytes)
     },
     fetchMany: (refs, { signal }) => asSource(readMany(reader, refs, signal)),
@@ -21,7 +21,7 @@ export function bucketSource(reader: BucketReader, name: string): BlobSource {
 }
 
 /** Streams a range of a blob; returns undefined if the bucket lacks the blob. Throws MESH0501. */
-export async function bytesInBucket(
+export async function readFromBucket(
   reader: BucketReader,
   ref: BlobRef,
   range: BlobRange,

@@ -24,9 +24,9 @@ import {
 import type { CacheEntry } from '../../wire/caches/cache-messages.ts'
 import { cidOf, Hasher, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import type { BlobStore } from '../blob-store.ts'
-import { fullError, makeRoom, type CollectorDeps } from './bucket-collector.ts'
+import { bucketFullError, freeBucketSpace, type CollectorDeps } from './bucket-collector.ts'
 import type { ListedHold } from './bucket-view.ts'
-import { heldBytesOf, lastingPacks } from './collect-plan.ts'
+import { heldBytesOf, packsSafeFromCollection } from './collect-plan.ts'
 import type { PackIndex } from './pack-index.ts'
 
 /** Target size of a pack, which is assembled in memory. With a small quota, PACK_SHARE limits it instead. */
@@ -64,7 +64,7 @@ export class BucketWriter {
   /** Returns a predicate for packs that are readable and will not be collected soon. */
   lasting(): Counts {
     const { view, quota } = this.#deps
-    const packs = lastingPacks(view, quota.bytes)
+    const packs = packsSafeFromCollection(view, quota.bytes)
     return (pack) => packs.has(pack) && !view.unreadable.has(packKey(pack))
   }
 
@@ -102,7 +102,7 @@ export class BucketWriter {
       const before = await this.#look(refs, counts)
       const neededBytes = before.lacking.reduce((sum, { size }) => sum + size, 0)
       if (neededBytes > 0 && heldBytesOf(view) + neededBytes > quota.bytes)
-        throw fullError(this.#deps, neededBytes)
+        throw bucketFullError(this.#deps, neededBytes)
       const how = { packClass: 'held', entries: [], spared: before.packs } as const
       const [failed] = await this.#write(before.lacking, how, signal)
       if (failed !== undefined)
@@ -216,7 +216,7 @@ export class BucketWriter {
     const { objects, view, index } = this.#deps
     const record = encodeRecord(PackHead, head)
     const neededBytes = parts.reduce((sum, { byteLength }) => sum + byteLength, record.byteLength)
-    await makeRoom(this.#deps, { neededBytes, spared }, signal)
+    await freeBucketSpace(this.#deps, { neededBytes, spared }, signal)
     const name = packName(this.#newId(), packClass, record.byteLength)
     await objects.put(packKey(name), [record, ...parts], signal)
     this.packCount += 1

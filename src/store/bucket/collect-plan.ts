@@ -8,7 +8,7 @@ const COLLECTED_SHARE = 0.9
 /** Fraction of the quota that counts as recent. A reused blob in an older pack is written again. */
 const YOUNG_SHARE = 0.75
 
-export interface Contents {
+export interface BucketContents {
   /** Pack sizes by name, oldest first. */
   readonly packs: ReadonlyMap<string, number>
   readonly doomed: ReadonlySet<string>
@@ -18,20 +18,20 @@ export interface Contents {
   readonly hasUnreadHold: boolean
 }
 
-export const isHeld = ({ held, hasUnreadHold }: Contents, pack: string): boolean =>
+export const isHeld = ({ held, hasUnreadHold }: BucketContents, pack: string): boolean =>
   held.has(pack) || (hasUnreadHold && isHeldClass(pack))
 
-export const usedBytesOf = ({ packs }: Contents): number =>
+export const usedBytesOf = ({ packs }: BucketContents): number =>
   packs.values().reduce((sum, sizeBytes) => sum + sizeBytes, 0)
 
-export const heldBytesOf = (contents: Contents): number =>
+export const heldBytesOf = (contents: BucketContents): number =>
   contents.packs
     .entries()
     .reduce((sum, [pack, size]) => sum + (isHeld(contents, pack) ? size : 0), 0)
 
 /** Returns the packs to delete, other than `spared`, so that `neededBytes` fit; undefined if that is impossible. */
 export function packsToCollect(
-  contents: Contents,
+  contents: BucketContents,
   options: {
     readonly quotaBytes: number
     readonly neededBytes: number
@@ -55,7 +55,7 @@ export function packsToCollect(
 }
 
 /** Returns the packs that will not be collected soon. */
-export function lastingPacks(contents: Contents, quotaBytes: number): Set<string> {
+export function packsSafeFromCollection(contents: BucketContents, quotaBytes: number): Set<string> {
   const lasting = new Set<string>()
   let leftBytes = (quotaBytes - heldBytesOf(contents)) * YOUNG_SHARE
   for (const [pack, sizeBytes] of [...contents.packs].toReversed()) {
@@ -71,8 +71,8 @@ export function lastingPacks(contents: Contents, quotaBytes: number): Set<string
  * Returns true if garbage collection cannot explain the vanished packs. A collector deletes only the oldest packs of a
  * full bucket, though its marks may come and go between two listings.
  */
-export function wereLost(
-  contents: Contents,
+export function werePacksLost(
+  contents: BucketContents,
   vanished: ReadonlySet<string>,
   quotaBytes: number,
 ): boolean {

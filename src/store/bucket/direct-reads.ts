@@ -4,19 +4,19 @@ import type { Dispatcher } from 'undici'
 import type { Clock } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
 import { orAborted } from '../../base/or-aborted.ts'
-import { joined } from '../../io/async/collect-bytes.ts'
-import type { Places } from '../../wire/blobs/bucket.ts'
+import { concatBytes } from '../../io/async/collect-bytes.ts'
+import type { PresignedRanges } from '../../wire/blobs/bucket.ts'
 import { sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import { CONNECT_MS, SourceError, STALL_MS } from '../blob-source.ts'
-import { exactly } from '../http-body.ts'
-import { openAgent } from '../outward.ts'
-import { within, withStallLimit } from '../stall-limit.ts'
+import { withExactLength } from '../http-body.ts'
+import { openAgent } from '../external-http.ts'
+import { awaitWithTimeout, withStallLimit } from '../stall-limit.ts'
 import { rangeHeader } from './object-store.ts'
 
 const AVOID_MS = 5 * 60_000
 const CONNECTIONS_MAX = 8
 
-type Range = Places['ranges'][number]
+type Range = PresignedRanges['ranges'][number]
 
 export class DirectReads implements AsyncDisposable {
   readonly #clock: Clock
@@ -37,7 +37,7 @@ export class DirectReads implements AsyncDisposable {
 
   /** Streams all ranges. Returns undefined if the first is unreadable; later failures throw SourceError. */
   async open(
-    { ranges }: Places,
+    { ranges }: PresignedRanges,
     signal: AbortSignal,
   ): Promise<AsyncIterable<Uint8Array> | undefined> {
     const [first, ...others] = ranges
@@ -67,7 +67,7 @@ export class DirectReads implements AsyncDisposable {
 
   /** Yields the verified blobs of a batch and removes them from `wanted`. Stops at the first failure. */
   async *batch(
-    { ranges }: Places,
+    { ranges }: PresignedRanges,
     wanted: Map<Digest, BlobRef>,
     signal: AbortSignal,
   ): AsyncGenerator<{ readonly ref: BlobRef; readonly bytes: Uint8Array }> {
@@ -93,14 +93,19 @@ export class DirectReads implements AsyncDisposable {
       return new Error(`no data for ${STALL_MS / 1000} s`)
     }
     // Keep the request going even if the caller aborts: only a timeout reveals a firewall.
-    const opening = within(this.#clock, this.#request(range, dropped.signal), STALL_MS, silent)
+    const opening = awaitWithTimeout(
+      this.#clock,
+      this.#request(range, dropped.signal),
+      STALL_MS,
+      silent,
+    )
     void opening.then(
       (body) => addAbortSignal(signal, body),
       () => this.avoid(),
     )
     const body = await orAborted(opening, signal)
     const bytes = withStallLimit<Uint8Array>(this.#clock, body, STALL_MS, silent)
-    return exactly(bytes, { skipBytes: 0, lengthBytes: range.lengthBytes })
+    return withExactLength(bytes, { skipBytes: 0, lengthBytes: range.lengthBytes })
   }
 
   async #request(range: Range, signal: AbortSignal): Promise<Readable> {
@@ -138,7 +143,7 @@ async function* cut(
       parts.push(part)
       partBytes += part.byteLength
       if (partBytes < ref.size) continue
-      yield { ref, bytes: joined(parts, partBytes) }
+      yield { ref, bytes: concatBytes(parts, partBytes) }
       at += 1
       parts = []
       partBytes = 0

@@ -28,10 +28,10 @@ import { openCache } from '../open-level.ts'
 const COPIES_MAX = 8
 const ROWS_PER_TURN = 1_000
 
-const Copy = z.object({ pack: z.string(), offsetBytes: z.int(), blobBytes: z.int() })
+const PieceLocation = z.object({ pack: z.string(), offsetBytes: z.int(), blobBytes: z.int() })
 /** The location of a piece, and the size of its whole blob. */
-export type Copy = z.infer<typeof Copy>
-const Copies = z.array(Copy)
+export type PieceLocation = z.infer<typeof PieceLocation>
+const Copies = z.array(PieceLocation)
 const SavedEntry = z.object({ pack: z.string(), writtenAtWallMs: z.int(), usedAtWallMs: z.int() })
 type SavedEntry = z.infer<typeof SavedEntry>
 const Indexed = z.object({ pack: z.string(), head: PackHead })
@@ -74,7 +74,7 @@ class PackIndex implements AsyncDisposable {
   }
 
   /** Returns the copies of a piece, newest first. */
-  copiesOf(digest: Digest, number: number): Copy[] {
+  copiesOf(digest: Digest, number: number): PieceLocation[] {
     const copies = parsed(Copies, this.#rows.get(pieceRow(digest, number))) ?? []
     return copies.filter(({ pack }) => this.#packs.has(pack))
   }
@@ -157,7 +157,7 @@ class PackIndex implements AsyncDisposable {
 export type { PackIndex }
 
 /** Replaces a piece's copies in `pack`. Over the limit, drops the oldest copy that no hold can need. */
-function setCopies(rows: Rows, row: string, pack: string, inPack: readonly Copy[]): void {
+function setCopies(rows: Rows, row: string, pack: string, inPack: readonly PieceLocation[]): void {
   const others = (parsed(Copies, rows.get(row)) ?? []).filter((copy) => copy.pack !== pack)
   const copies = [...others, ...inPack].toSorted((a, b) => (a.pack < b.pack ? 1 : -1))
   if (copies.length > COPIES_MAX)

@@ -1,6 +1,6 @@
 /** Redirects readers to presigned URLs for blobs that are in the bucket but not on this node's disk. */
 import { mapLimited } from '../../io/async/map-limited.ts'
-import { PLACES_MAX, type Places } from '../../wire/blobs/bucket.ts'
+import { PRESIGNED_RANGES_MAX, type PresignedRanges } from '../../wire/blobs/bucket.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { SMALL_BLOB_BYTES_MAX } from '../blob-source.ts'
 import type { BlobRange } from '../blob-store.ts'
@@ -28,16 +28,16 @@ export class Presigner {
   }
 
   /** Presigns a range of a large blob. Proxying a small blob is cheaper than a second connection. */
-  async ofBlob(digest: Digest, range: BlobRange): Promise<Places | undefined> {
+  async ofBlob(digest: Digest, range: BlobRange): Promise<PresignedRanges | undefined> {
     const { reader, isHere } = this.#deps
     const size = isHere(digest) ? undefined : reader.sizeOf(digest)
     if (size === undefined || size <= SMALL_BLOB_BYTES_MAX) return undefined
     const extents = reader.extentsOf({ digest, size }, range)
-    if (extents === undefined || extents.length > PLACES_MAX) return undefined
+    if (extents === undefined || extents.length > PRESIGNED_RANGES_MAX) return undefined
     return this.#sign(extents.map((extent) => ({ ...extent, blobs: [] })))
   }
 
-  async ofBatch(digests: readonly Digest[]): Promise<Places | undefined> {
+  async ofBatch(digests: readonly Digest[]): Promise<PresignedRanges | undefined> {
     const { reader, isHere } = this.#deps
     if (digests.every(isHere)) return undefined
     const refs = digests.map((digest) => ({ digest, size: reader.sizeOf(digest) ?? Infinity }))
@@ -53,7 +53,7 @@ export class Presigner {
     return ranges.length > BATCH_RANGES_MAX ? undefined : this.#sign(ranges)
   }
 
-  async #sign(ranges: readonly Range[]): Promise<Places> {
+  async #sign(ranges: readonly Range[]): Promise<PresignedRanges> {
     return {
       ranges: await mapLimited(ranges, BATCH_RANGES_MAX, async (range) => {
         const { offsetBytes, lengthBytes, blobs } = range

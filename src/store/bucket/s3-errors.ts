@@ -25,7 +25,7 @@ const ENTITIES: Readonly<Record<string, string>> = {
 }
 
 /** Returns the text of the first XML element named `name`. */
-export function tagIn(xml: string, name: string): string | undefined {
+export function xmlElementText(xml: string, name: string): string | undefined {
   const text = new RegExp(`<${name}>([^<]*)</${name}>`).exec(xml)?.[1]
   return text?.replaceAll(/&(#?\w+);/g, (all, entity: string) =>
     Object.hasOwn(ENTITIES, entity) ? (ENTITIES[entity] ?? all) : all,
@@ -37,8 +37,8 @@ export function s3Error(
   response: { readonly method: string; readonly statusCode: number; readonly answer: string },
 ): MeshError {
   const { method, statusCode, answer } = response
-  const code = tagIn(answer, 'Code') ?? ''
-  const words = [statusCode, code, tagIn(answer, 'Message')].filter(Boolean).join(' ')
+  const code = xmlElementText(answer, 'Code') ?? ''
+  const words = [statusCode, code, xmlElementText(answer, 'Message')].filter(Boolean).join(' ')
   const said = `${method} got ${shortened(words.replace(/\.$/, ''), MESSAGE_CHARS_MAX)}`
   const place = `${url} at ${new URL(base).origin}`
   if (statusCode === 507 || /Quota|StorageFull/.test(code))

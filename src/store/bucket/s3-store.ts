@@ -3,13 +3,13 @@ import { createHash } from 'node:crypto'
 import { Readable } from 'node:stream'
 import { AwsV4Signer } from 'aws4fetch'
 import type { Dispatcher } from 'undici'
-import { silenceLimit, sleep, type Clock } from '../../base/clock.ts'
+import { idleDeadline, sleep, type Clock } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { nextTurn } from '../../io/async/map-limited.ts'
 import { FORMAT_FOLDER } from '../../wire/caches/bucket-format.ts'
 import { STALL_MS } from '../blob-source.ts'
-import { openAgent } from '../outward.ts'
+import { openAgent } from '../external-http.ts'
 import { withStallLimit } from '../stall-limit.ts'
 import {
   rangeHeader,
@@ -17,7 +17,7 @@ import {
   type ObjectRange,
   type ObjectStore,
 } from './object-store.ts'
-import { s3Error, tagIn } from './s3-errors.ts'
+import { s3Error, xmlElementText } from './s3-errors.ts'
 
 const CONNECTIONS_MAX = 32
 const CONNECT_MS = 5_000
@@ -36,7 +36,7 @@ export interface S3Credentials {
   readonly sessionToken?: string
 }
 
-export interface S3Place {
+export interface S3Location {
   readonly url: string
   /** The URL of the bucket itself, with a slash at its end. */
   readonly base: string
@@ -63,11 +63,11 @@ export class S3Store implements ObjectStore, AsyncDisposable {
   readonly url: string
   requestCount = 0
   readonly #deps: S3Deps
-  readonly #place: S3Place
+  readonly #place: S3Location
   readonly #folder: string
   readonly #agent: Dispatcher
 
-  constructor(deps: S3Deps, place: S3Place) {
+  constructor(deps: S3Deps, place: S3Location) {
     this.url = place.url
     this.#deps = deps
     this.#place = place
@@ -83,14 +83,14 @@ export class S3Store implements ObjectStore, AsyncDisposable {
       url.searchParams.set('max-keys', String(pageKeys))
       if (token !== undefined) url.searchParams.set('continuation-token', token)
       const page = await this.#call({ method: 'GET', url, silentMs: BACKGROUND_MS }, signal)
-      const isCut = tagIn(page, 'IsTruncated') === 'true'
-      const next = tagIn(page, 'NextContinuationToken')
+      const isCut = xmlElementText(page, 'IsTruncated') === 'true'
+      const next = xmlElementText(page, 'NextContinuationToken')
       // A truncated listing mistaken for a complete one would hide holds from the collector.
       if (!page.includes('</ListBucketResult>') || (isCut && (!next || next === token)))
         throw this.#unavailable('its answer is no complete S3 listing; check --bucket-endpoint')
       for (const [contents] of page.matchAll(/<Contents>[^]*?<\/Contents>/g)) {
-        const key = tagIn(contents, 'Key') ?? ''
-        const sizeBytes = Number(tagIn(contents, 'Size'))
+        const key = xmlElementText(contents, 'Key') ?? ''
+        const sizeBytes = Number(xmlElementText(contents, 'Size'))
         if (key.startsWith(this.#folder) && Number.isSafeInteger(sizeBytes) && sizeBytes >= 0)
           yield { key: key.slice(this.#folder.length), sizeBytes }
       }
@@ -194,7 +194,7 @@ export class S3Store implements ObjectStore, AsyncDisposable {
     const answer = await this.#textOf(body)
     if (statusCode === 416) return Readable.from([])
     // An absent bucket is a 404 too.
-    if (statusCode === 404 && tagIn(answer, 'Code') === 'NoSuchKey') return undefined
+    if (statusCode === 404 && xmlElementText(answer, 'Code') === 'NoSuchKey') return undefined
     throw s3Error(this.#place, { method: 'GET', statusCode, answer })
   }
 
@@ -232,7 +232,7 @@ export class S3Store implements ObjectStore, AsyncDisposable {
     const options = { ...(await this.#signing()), method, url: url.href, headers }
     const signed = await new AwsV4Signer(options).sign()
     const silent = (): Error => new Error(`no answer for ${silentMs / 1000} s`)
-    using limit = silenceLimit(this.#deps.clock, silentMs, silent, signal)
+    using limit = idleDeadline(this.#deps.clock, silentMs, silent, signal)
     function* body(): Generator<Uint8Array> {
       for (const slice of slicesOf(parts ?? [])) {
         limit.heard()

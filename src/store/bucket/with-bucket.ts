@@ -4,8 +4,8 @@ import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { cidOf, type Digest } from '../../wire/core/digest.ts'
 import type { ReadOptions, BlobReader, BlobStore } from '../blob-store.ts'
 import type { BucketReader } from './bucket-reader.ts'
-import { bytesInBucket } from './bucket-source.ts'
-import { rangeOfWhole } from '../verified-blob.ts'
+import { readFromBucket } from './bucket-source.ts'
+import { sliceVerifiedStream } from '../verified-blob.ts'
 
 export function withBucket(store: BlobStore, reader: BucketReader, signal: AbortSignal): BlobStore {
   const sizeOf = async (digest: Digest): Promise<number | undefined> =>
@@ -15,9 +15,9 @@ export function withBucket(store: BlobStore, reader: BucketReader, signal: Abort
     if (size === undefined) return undefined
     // The bucket's reader verifies only whole blobs.
     const isCut = range.isVerified === true
-    const bytes = await bytesInBucket(reader, { digest, size }, isCut ? {} : range, signal)
+    const bytes = await readFromBucket(reader, { digest, size }, isCut ? {} : range, signal)
     if (bytes === undefined) return undefined
-    const iterator = (isCut ? rangeOfWhole(bytes, range) : bytes)[Symbol.asyncIterator]()
+    const iterator = (isCut ? sliceVerifiedStream(bytes, range) : bytes)[Symbol.asyncIterator]()
     return {
       sizeBytes: size,
       [Symbol.asyncIterator]: () => iterator,

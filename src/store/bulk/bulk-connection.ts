@@ -1,8 +1,8 @@
 /** One bulk connection, seen from the main thread: it fetches chunks into files, and carries frames of `/mesh/cas/1`. */
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
-import type { BulkThread, Post } from './bulk-thread.ts'
+import type { BulkThread, PostCommand } from './bulk-thread.ts'
 import type { Range } from './frames.ts'
-import type { ChunkRequest, Event, Opening, Progress, RequestEnd } from './messages.ts'
+import type { ChunkRequest, Event, ConnectionSetup, Progress, RequestEnd } from './messages.ts'
 
 /** Decides which ranges a peer gets. */
 export interface RangeServer {
@@ -19,7 +19,7 @@ interface Download {
 export class BulkConnection implements FrameChannel {
   readonly remotePeer: string
   readonly #server: RangeServer
-  readonly #post: Post
+  readonly #post: PostCommand
   readonly #ready = Promise.withResolvers<boolean>()
   readonly #closed = Promise.withResolvers<void>()
   readonly #downloads = new Map<number, Download>()
@@ -34,7 +34,7 @@ export class BulkConnection implements FrameChannel {
   constructor(
     deps: { readonly thread: BulkThread; readonly server: RangeServer },
     peerId: string,
-    opening: Opening,
+    opening: ConnectionSetup,
   ) {
     this.remotePeer = peerId
     this.#server = deps.server

@@ -13,7 +13,7 @@ import type { Digest } from '../../wire/core/digest.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { BulkConnection, type RangeServer } from './bulk-connection.ts'
 import type { BulkThread } from './bulk-thread.ts'
-import type { Opening } from './messages.ts'
+import type { ConnectionSetup } from './messages.ts'
 
 /** ALPN prefix of a bulk connection; the accepting node's ticket is appended. */
 const PROTOCOL = 'mesh-bulk/1/'
@@ -149,7 +149,7 @@ export class BulkPeer {
     await opened
   }
 
-  async #open(opening: Opening): Promise<void> {
+  async #open(opening: ConnectionSetup): Promise<void> {
     const { peerId, onConnection } = this.#link
     const connection = new BulkConnection(this.#deps, peerId, opening)
     this.#all.add(connection)

@@ -8,7 +8,7 @@ import { certificateFault, connectPinned } from '../../io/net/pinned-tls.ts'
 import { ChunkReceiver } from './chunk-receiver.ts'
 import { RateMeter } from './compression.ts'
 import { DATA_BYTES_MAX, decodeGet, encodeGet, FRAME, frameOf, FrameReader } from './frames.ts'
-import type { ConnectionCommand, ConnectionEvent, Opening } from './messages.ts'
+import type { ConnectionCommand, ConnectionEvent, ConnectionSetup } from './messages.ts'
 import { RangeSender } from './range-sender.ts'
 
 const HANDSHAKE_MS = 10_000
@@ -49,7 +49,7 @@ export class BulkSocket {
   #reportedAtMs = 0
   #timer: Timer
 
-  constructor(deps: Deps, opening: Opening) {
+  constructor(deps: Deps, opening: ConnectionSetup) {
     this.#deps = deps
     this.#sender = new RangeSender(deps.emit)
     this.#receiver = new ChunkReceiver(deps.emit)
@@ -70,7 +70,7 @@ export class BulkSocket {
     return this.#receiver.isBusy ? this.#rate.bytesPerS : 0
   }
 
-  #open(opening: Opening): TLSSocket {
+  #open(opening: ConnectionSetup): TLSSocket {
     const { secureContext } = this.#deps
     const ALPNProtocols = [opening.protocol]
     if ('host' in opening) {

@@ -14,9 +14,9 @@ const IDLE_MS = 15_000
 const LIMITS = { maxYoungGenerationSizeMb: 3 }
 
 type WithoutId<T> = T extends unknown ? Omit<T, 'id'> : never
-export type Post = (command: WithoutId<Command>, transfer?: readonly Transferable[]) => void
+export type PostCommand = (command: WithoutId<Command>, transfer?: readonly Transferable[]) => void
 
-export interface GrowingHash {
+export interface IncrementalFileHash {
   /** Signals that the file is complete up to `endBytes`. */
   advance(endBytes: number): void
   /** Resolves to the digest once the thread stops reading the file; undefined if not wanted or the thread failed. */
@@ -47,7 +47,7 @@ export class BulkThread implements AsyncDisposable {
   }
 
   /** Registers a connection or a hash. Its last event is `closed` or `hashed`. */
-  use(onEvent: (event: Event) => void): Post {
+  use(onEvent: (event: Event) => void): PostCommand {
     const { worker, users } = this.#running ?? this.#start()
     const id = (this.#lastId += 1)
     this.#idle?.cancel()
@@ -63,7 +63,7 @@ export class BulkThread implements AsyncDisposable {
     }
   }
 
-  hash(file: number): GrowingHash {
+  hash(file: number): IncrementalFileHash {
     const { promise, resolve } = Promise.withResolvers<Digest | undefined>()
     const post = this.use((event) =>
       resolve(event.type === 'hashed' && isDigest(event.digest) ? event.digest : undefined),

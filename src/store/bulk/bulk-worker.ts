@@ -6,7 +6,7 @@ import { parentPort, workerData } from 'node:worker_threads'
 import { systemClock } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
 import { BulkSocket } from './bulk-socket.ts'
-import type { Command, Event, Opening } from './messages.ts'
+import type { Command, Event, ConnectionSetup } from './messages.ts'
 
 /** Hashing yields to the sockets after each buffer. */
 const hashBuffer = Buffer.allocUnsafeSlow(1024 * 1024)
@@ -74,7 +74,7 @@ class FileHash {
   }
 }
 
-function open(id: number, opening: Opening): void {
+function open(id: number, opening: ConnectionSetup): void {
   const othersBytesPerS = (): number =>
     sockets
       .entries()

@@ -31,13 +31,13 @@ export interface Range {
   readonly length: number
 }
 
-export interface Get extends Range {
+export interface RangeRequest extends Range {
   /** The rate at which the requester receives, from all peers together; 0 if it does not know yet. */
   readonly bytesPerS: number
 }
 
 /** Writes the header into the first HEAD_BYTES of `frame`. */
-export function withHead(frame: Buffer, type: number, request: number): Buffer {
+export function writeFrameHeader(frame: Buffer, type: number, request: number): Buffer {
   frame.writeUInt8(type, 0)
   frame.writeUInt32BE(request, 1)
   frame.writeUInt32BE(frame.byteLength - HEAD_BYTES, 5)
@@ -45,9 +45,9 @@ export function withHead(frame: Buffer, type: number, request: number): Buffer {
 }
 
 export const frameOf = (type: number, request: number, ...body: readonly Uint8Array[]): Buffer =>
-  withHead(Buffer.concat([Buffer.alloc(HEAD_BYTES), ...body]), type, request)
+  writeFrameHeader(Buffer.concat([Buffer.alloc(HEAD_BYTES), ...body]), type, request)
 
-export function encodeGet({ digest, offset, length, bytesPerS }: Get): Buffer {
+export function encodeGet({ digest, offset, length, bytesPerS }: RangeRequest): Buffer {
   const body = Buffer.alloc(GET_BYTES)
   body.write(digest, 'hex')
   for (const [at, value] of [offset, length, Math.round(bytesPerS)].entries())
@@ -56,7 +56,7 @@ export function encodeGet({ digest, offset, length, bytesPerS }: Get): Buffer {
 }
 
 /** Throws MESH0210. */
-export function decodeGet(body: Buffer): Get {
+export function decodeGet(body: Buffer): RangeRequest {
   if (body.byteLength !== GET_BYTES)
     throw new MeshError('MESH0210', `a request has ${body.byteLength} bytes, not ${GET_BYTES}`)
   const number = (at: number): number => body.readUIntBE(32 + 6 * at, 6)

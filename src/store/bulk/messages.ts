@@ -12,7 +12,7 @@ export interface ChunkRequest {
 }
 
 /** How a connection begins: by dialling, or with an accepted TCP handle and the bytes that were read from it. */
-export type Opening = { readonly certificate: Digest; readonly protocol: string } & (
+export type ConnectionSetup = { readonly certificate: Digest; readonly protocol: string } & (
   | { readonly host: string; readonly port: number }
   | { readonly handle: Transferable; readonly hello: Uint8Array }
 )
@@ -29,7 +29,7 @@ export type ConnectionCommand =
 
 export type Command = { readonly id: number } & (
   | ConnectionCommand
-  | { readonly type: 'open'; readonly opening: Opening }
+  | { readonly type: 'open'; readonly opening: ConnectionSetup }
   /** The file is final up to `endBytes`. */
   | { readonly type: 'hash'; readonly file: number; readonly endBytes: number }
   /** Ends a hash. If `isWanted`, the remaining bytes are hashed first. */

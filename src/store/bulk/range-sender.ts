@@ -2,14 +2,21 @@
 import { closeSync, constants, openSync, readSync } from 'node:fs'
 import { MeshError } from '../../base/errors.ts'
 import { Compressor } from './compression.ts'
-import { DATA_BYTES_MAX, FRAME, frameOf, HEAD_BYTES, withHead, type Get } from './frames.ts'
+import {
+  DATA_BYTES_MAX,
+  FRAME,
+  frameOf,
+  HEAD_BYTES,
+  writeFrameHeader,
+  type RangeRequest,
+} from './frames.ts'
 import type { ConnectionEvent } from './messages.ts'
 
 /** Maximum number of open requests per peer; a peer that exceeds it is disconnected. */
 const REQUESTS_MAX = 128
 
 interface Answer {
-  readonly get: Get
+  readonly get: RangeRequest
   /** Whether the main thread has granted or refused the request. */
   isDecided: boolean
   file: number | undefined
@@ -34,7 +41,7 @@ export class RangeSender {
   }
 
   /** Throws MESH0210. */
-  add(request: number, get: Get): void {
+  add(request: number, get: RangeRequest): void {
     if (this.#answers.size >= REQUESTS_MAX || this.#answers.has(request))
       throw new MeshError(
         'MESH0210',
@@ -84,9 +91,9 @@ export class RangeSender {
     if (count === 0) return frameOf(FRAME.refusal, request)
     const frame = buffer.subarray(0, HEAD_BYTES + count)
     const compressed = this.#compressor.compress(frame.subarray(HEAD_BYTES), this.#linkBytesPerS)
-    if (compressed === undefined) return withHead(frame, FRAME.data, request)
+    if (compressed === undefined) return writeFrameHeader(frame, FRAME.data, request)
     frame.set(compressed, HEAD_BYTES)
-    return withHead(
+    return writeFrameHeader(
       frame.subarray(0, HEAD_BYTES + compressed.byteLength),
       FRAME.compressed,
       request,

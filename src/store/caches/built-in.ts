@@ -8,10 +8,10 @@ import type { CatalogCache } from '../../wire/caches/cache-catalog.ts'
 import type { CacheEntry } from '../../wire/caches/cache-messages.ts'
 import { decodeObject } from '../../wire/codec/cbor.ts'
 import { sha256, type BlobRef } from '../../wire/core/digest.ts'
-import { claimOf, decodeSignedResult } from '../../wire/jobs/result.ts'
-import { signBytes, signBytesAside, verifyBytes, type Signer } from '../../wire/core/signature.ts'
+import { decodeUnverifiedResult, decodeSignedResult } from '../../wire/jobs/result.ts'
+import { signBytes, signBytesAsync, verifyBytes, type Signer } from '../../wire/core/signature.ts'
 import { IndexedPath } from '../../wire/jobs/store-objects.ts'
-import { chargeOf } from './entry-rules.ts'
+import { quotaCostOf } from './entry-rules.ts'
 
 export type BuiltInKind = 'results' | 'paths'
 
@@ -32,7 +32,7 @@ export function builtInCachesOf(signer: string): BuiltInCaches {
   const cacheOf = (kind: BuiltInKind, countMax: number): BuiltInCache => ({
     id: kind.charAt(0) + sha256(signer).slice(0, 11),
     name: `mesh.${kind}`,
-    quotaBytes: countMax * chargeOf(0),
+    quotaBytes: countMax * quotaCostOf(0),
     ageMs: Number.MAX_SAFE_INTEGER,
     cleared: [],
     signer,
@@ -58,18 +58,18 @@ export function signEntries(entries: readonly CacheEntry[], signer: Signer): Pro
       const bytes = signedBytesOf(entry)
       const { signature } =
         entries.length > SIGNED_HERE_MAX
-          ? await signBytesAside(signer, bytes)
+          ? await signBytesAsync(signer, bytes)
           : signBytes(signer, bytes)
       return { ...entry, signature }
     }),
   )
 }
 
-export type WantedBlob = BlobRef & { readonly kind: 'file' | 'dir' }
+export type ReferencedBlob = BlobRef & { readonly kind: 'file' | 'dir' }
 
 /** Returns the blobs that a cache hit on this entry needs, and their builder's peer id. Does not verify the entry. */
-export function wantedBy({ cache, blob, group, inline }: CacheEntry): {
-  readonly blobs: readonly WantedBlob[]
+export function blobsReferencedBy({ cache, blob, group, inline }: CacheEntry): {
+  readonly blobs: readonly ReferencedBlob[]
   readonly builder?: string
 } {
   if (inline === undefined) return { blobs: [{ kind: 'file', ...blob }] }
@@ -80,8 +80,8 @@ export function wantedBy({ cache, blob, group, inline }: CacheEntry): {
     }
     // An entry without a group is the list of withdrawn results, which references no blobs.
     if (group === undefined) return { blobs: [] }
-    const { outputs, log, builder } = claimOf(decodeSignedResult(inline))
-    const blobs = Object.values(outputs).flatMap((output): WantedBlob[] =>
+    const { outputs, log, builder } = decodeUnverifiedResult(decodeSignedResult(inline))
+    const blobs = Object.values(outputs).flatMap((output): ReferencedBlob[] =>
       output.kind === 'symlink'
         ? []
         : [{ kind: output.kind, digest: output.digest, size: output.size }],

@@ -1,5 +1,5 @@
 /** Derives from the catalog which caches a node holds entries of. */
-import { withLastResult } from '../../base/last-result.ts'
+import { memoizeLast } from '../../base/memoize-last.ts'
 import type { CatalogCache, CatalogNode } from '../../wire/caches/cache-catalog.ts'
 import { builtInCachesOf, type BuiltInCaches } from './built-in.ts'
 
@@ -17,12 +17,12 @@ export class CacheScope {
   readonly isRoot: boolean
   readonly #selfId: string
   readonly #catalog: () => ScopeCatalog | undefined
-  readonly #ofRoot = withLastResult(builtInCachesOf)
-  readonly #shared = withLastResult(
+  readonly #ofRoot = memoizeLast(builtInCachesOf)
+  readonly #shared = memoizeLast(
     (catalog: ScopeCatalog | undefined): ById =>
       new Map([...(this.root ? byId(this.root) : []), ...(catalog?.byId ?? [])]),
   )
-  readonly #held = withLastResult(
+  readonly #held = memoizeLast(
     (catalog: ScopeCatalog | undefined): ById =>
       new Map([
         ...byId(this.own),

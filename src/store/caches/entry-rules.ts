@@ -1,5 +1,5 @@
 /**
- * The pure rules for entries of named caches. `merged` is commutative, associative and idempotent, so replicas that see
+ * The pure rules for entries of named caches. `mergeCacheEntries` is commutative, associative and idempotent, so replicas that see
  * the same entries in any order end with the same ones.
  */
 import type { CatalogCache } from '../../wire/caches/cache-catalog.ts'
@@ -9,21 +9,21 @@ import type { CacheEntry } from '../../wire/caches/cache-messages.ts'
 const BLOCK_BYTES = 4096
 
 /** Returns the number of bytes that a value counts against the quota. */
-export const chargeOf = (sizeBytes: number): number =>
+export const quotaCostOf = (sizeBytes: number): number =>
   Math.max(1, Math.ceil(sizeBytes / BLOCK_BYTES)) * BLOCK_BYTES
 
 /** Returns whether `name` matches the writer; `ann` also matches `ann/local`. */
-export const isWriter = (name: string, writer: string): boolean =>
+export const matchesWriter = (name: string, writer: string): boolean =>
   writer === name || writer.startsWith(`${name}/`)
 
 export const isCleared = ({ writer, version }: CacheEntry, { cleared }: CatalogCache): boolean =>
-  cleared.some((mark) => version < mark.version && isWriter(mark.writer, writer))
+  cleared.some((mark) => version < mark.version && matchesWriter(mark.writer, writer))
 
 export const isLive = (entry: CacheEntry, cache: CatalogCache, nowWallMs: number): boolean =>
   nowWallMs - entry.usedAtWallMs < cache.ageMs && !isCleared(entry, cache)
 
 /** Merges two entries for a key: the last write wins, then the last use. Returns `known` on a tie. */
-export function merged(known: CacheEntry, told: CacheEntry): CacheEntry {
+export function mergeCacheEntries(known: CacheEntry, told: CacheEntry): CacheEntry {
   const order =
     told.writtenAtWallMs - known.writtenAtWallMs ||
     compare(told.blob.digest, known.blob.digest) ||

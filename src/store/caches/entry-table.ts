@@ -17,12 +17,12 @@ import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import type { CatalogCache, Usage } from '../../wire/caches/cache-catalog.ts'
 import { CacheEntry, INLINE_BATCH_BYTES_MAX } from '../../wire/caches/cache-messages.ts'
-import { decodeObject, encodeBriefly } from '../../wire/codec/cbor.ts'
+import { decodeObject, encodePooled } from '../../wire/codec/cbor.ts'
 import { digestFromBytes, type Digest } from '../../wire/core/digest.ts'
 import { openCache } from '../open-level.ts'
 import { isBuiltIn, isSignedBy } from './built-in.ts'
-import { chargeOf, isLive, merged } from './entry-rules.ts'
-import { digestsIn, packed, RowStore, type Rows } from './row-store.ts'
+import { quotaCostOf, isLive, mergeCacheEntries } from './entry-rules.ts'
+import { unpackDigests, digestToRowKey, RowStore, type Rows } from './row-store.ts'
 
 const NUMBER_BYTES = 8
 /** Large, because keys are random and each flush makes Level compact its first levels. */
@@ -60,10 +60,10 @@ const usageIn = (bytes: Uint8Array | undefined): Usage => ({
   bytes: numberIn(bytes, 1),
 })
 
-const entryRow = (cache: string, key: Digest): string => `e${cache}${packed(key)}`
-const groupRow = (cache: string, group: Digest): string => `j${cache}${packed(group)}`
+const entryRow = (cache: string, key: Digest): string => `e${cache}${digestToRowKey(key)}`
+const groupRow = (cache: string, group: Digest): string => `j${cache}${digestToRowKey(group)}`
 const useRow = ({ cache, usedAtWallMs, key }: CacheEntry): string =>
-  `u${cache}${sortable(usedAtWallMs)}${packed(key)}`
+  `u${cache}${sortable(usedAtWallMs)}${digestToRowKey(key)}`
 const entryIn = (bytes: Uint8Array): CacheEntry =>
   decodeObject(CacheEntry, bytes.subarray(NUMBER_BYTES), 'entry of a cache')
 
@@ -127,7 +127,7 @@ class EntryTable implements AsyncDisposable {
   }
 
   keysOf(cache: string, group: Digest): Digest[] {
-    return digestsIn(this.#rows.get(groupRow(cache, group)))
+    return unpackDigests(this.#rows.get(groupRow(cache, group)))
   }
 
   #unlessVoid(bytes: Uint8Array | undefined): CacheEntry | undefined {
@@ -188,7 +188,7 @@ class EntryTable implements AsyncDisposable {
   #list(rows: Rows, row: string, entry: CacheEntry): void {
     const seq = ++this.#seq
     this.#ids.add(entry.cache)
-    rows.set(row, Buffer.concat([numbers(seq), encodeBriefly(CacheEntry, entry)]))
+    rows.set(row, Buffer.concat([numbers(seq), encodePooled(CacheEntry, entry)]))
     rows.set(`l${sortable(seq)}`, Buffer.from(row, 'latin1'))
     rows.set(useRow(entry), NOTHING)
     rows.set(HEAD, numbers(seq))
@@ -228,7 +228,7 @@ class EntryTable implements AsyncDisposable {
 
   /** Whether the blob is the value of an entry. */
   isValue(digest: Digest): boolean {
-    return this.#rows.get(`v${packed(digest)}`) !== undefined
+    return this.#rows.get(`v${digestToRowKey(digest)}`) !== undefined
   }
 
   /** Returns an upper bound on the changes after a position. It is inexact because positions jump at each start. */
@@ -249,7 +249,6 @@ class EntryTable implements AsyncDisposable {
     }))
   }
 
-  /** Returns the ids of the caches with entries in this table. */
   async caches(): Promise<string[]> {
     const ids = (await this.#rows.range({ prefix: 't', countMax: BATCH })).map(([row]) =>
       row.slice(1),
@@ -317,14 +316,14 @@ class EntryTable implements AsyncDisposable {
 
   /** Returns the values that no entry references, in digest order. */
   async unusedValues(after: Digest | undefined, countMax: number): Promise<Digest[]> {
-    const range = { prefix: 'g', after: after && `g${packed(after)}`, countMax }
+    const range = { prefix: 'g', after: after && `g${digestToRowKey(after)}`, countMax }
     return (await this.#rows.range(range)).map(([row]) => digestAtEnd(row))
   }
 
   /** Stops tracking unused values; call once they are deleted from the store. */
   forgetValues(digests: readonly Digest[]): Promise<void> {
     return this.#rows.transact((rows) => {
-      for (const digest of digests) rows.set(`g${packed(digest)}`, undefined)
+      for (const digest of digests) rows.set(`g${digestToRowKey(digest)}`, undefined)
     })
   }
 
@@ -356,7 +355,7 @@ export type { EntryTable }
 
 /** Signatures are verified only in a conflict, which is rare: a forged entry neither displaces nor blocks a real one. */
 function replaces(told: CacheEntry, known: CacheEntry, cache: CatalogCache): boolean {
-  const isLater = merged(known, told) === told
+  const isLater = mergeCacheEntries(known, told) === told
   if (!isBuiltIn(cache) || isSameWrite(told, known)) return isLater
   return isLater ? isSignedBy(told, cache.signer) : !isSignedBy(known, cache.signer)
 }
@@ -383,7 +382,7 @@ function unlist(rows: Rows, entry: CacheEntry, seq: number): void {
 function regroup(rows: Rows, { cache, key, group }: CacheEntry, first: readonly Digest[]): void {
   if (group === undefined) return
   const row = groupRow(cache, group)
-  const others = digestsIn(rows.get(row)).filter((other) => other !== key)
+  const others = unpackDigests(rows.get(row)).filter((other) => other !== key)
   const keys = [...first, ...others].slice(0, ACTIONS_PER_JOB_MAX)
   rows.set(row, keys.length === 0 ? undefined : Buffer.from(keys.join(''), 'hex'))
 }
@@ -395,11 +394,11 @@ function count(rows: Rows, entry: CacheEntry, sign: 1 | -1): void {
   const ofWriter = inline ? [] : [`w${cache}${Buffer.from(writer).toString('latin1')}`]
   for (const row of [`t${cache}`, ...ofWriter]) {
     const { entries, bytes } = usageIn(rows.get(row))
-    const sums = numbers(entries + sign, bytes + sign * chargeOf(blob.size))
+    const sums = numbers(entries + sign, bytes + sign * quotaCostOf(blob.size))
     rows.set(row, entries + sign === 0 ? undefined : sums)
   }
   if (inline !== undefined) return
-  const value = packed(blob.digest)
+  const value = digestToRowKey(blob.digest)
   const useCount = numberIn(rows.get(`v${value}`)) + sign
   rows.set(`v${value}`, useCount === 0 ? undefined : numbers(useCount))
   rows.set(`g${value}`, useCount === 0 ? NOTHING : undefined)

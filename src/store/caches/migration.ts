@@ -7,7 +7,7 @@ import { rm } from 'node:fs/promises'
 import type { Logger } from 'pino'
 import { MeshError } from '../../base/errors.ts'
 import type { EntryQuery } from '../../wire/caches/cache-messages.ts'
-import { isDamage, openCache } from '../open-level.ts'
+import { isCorruptionError, openCache } from '../open-level.ts'
 import { RowStore } from './row-store.ts'
 import type { DatedValue, SignedEntries } from './signed-entries.ts'
 
@@ -62,7 +62,7 @@ function unlessDamaged<T>(read: () => T[]): T[] {
   try {
     return read()
   } catch (error) {
-    if (error instanceof MeshError || isDamage(error)) return []
+    if (error instanceof MeshError || isCorruptionError(error)) return []
     throw error
   }
 }

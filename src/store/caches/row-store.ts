@@ -1,7 +1,7 @@
 /** Serialized transactions on a Level database, with group commit. */
 import { digestFromBytes, type Digest } from '../../wire/core/digest.ts'
-import { LevelHealer } from '../level-healer.ts'
-import { condemnCache, isDamage, syncLogs, type Database } from '../open-level.ts'
+import { LevelReopener } from '../level-reopener.ts'
+import { markCacheCorrupt, isCorruptionError, syncLogs, type Database } from '../open-level.ts'
 
 /** Keys are Latin-1 text, one character for each byte. */
 export interface Rows {
@@ -17,9 +17,9 @@ export interface RowRange {
   readonly countMax: number
 }
 
-/** Encodes a digest for use in a row key. */
-export const packed = (digest: Digest): string => Buffer.from(digest, 'hex').toString('latin1')
-export const digestsIn = (bytes: Uint8Array = new Uint8Array()): Digest[] =>
+export const digestToRowKey = (digest: Digest): string =>
+  Buffer.from(digest, 'hex').toString('latin1')
+export const unpackDigests = (bytes: Uint8Array = new Uint8Array()): Digest[] =>
   Array.from({ length: bytes.byteLength / 32 }, (_, at) =>
     digestFromBytes(bytes.subarray(at * 32, at * 32 + 32)),
   )
@@ -30,7 +30,7 @@ const LAST = '\xff'.repeat(64)
 
 export class RowStore implements AsyncDisposable {
   readonly #db: Database
-  readonly #healer: LevelHealer
+  readonly #healer: LevelReopener
   #waiting: ((rows: Rows) => void)[] = []
   /** The write that the waiting transactions will be part of. */
   #next: Promise<void> | undefined
@@ -38,7 +38,7 @@ export class RowStore implements AsyncDisposable {
 
   constructor(db: Database) {
     this.#db = db
-    this.#healer = new LevelHealer(db)
+    this.#healer = new LevelReopener(db)
   }
 
   /** Reads a committed row. */
@@ -102,7 +102,7 @@ export class RowStore implements AsyncDisposable {
   }
 
   #noted(error: unknown): unknown {
-    if (isDamage(error)) condemnCache(this.#db)
+    if (isCorruptionError(error)) markCacheCorrupt(this.#db)
     return error
   }
 

@@ -8,7 +8,7 @@ import { BoundedMap } from '../../base/bounded-map.ts'
 import type { CacheEntry, EntryQuery } from '../../wire/caches/cache-messages.ts'
 import { EMPTY_DIGEST, sha256, type Digest } from '../../wire/core/digest.ts'
 import type { Signer } from '../../wire/core/signature.ts'
-import { isDamage } from '../open-level.ts'
+import { isCorruptionError } from '../open-level.ts'
 import {
   isSignedBy,
   signedBytesOf,
@@ -31,7 +31,7 @@ export type InlineEntry = CacheEntry & InlineValue
 export type DatedValue = InlineValue & { readonly writtenAtWallMs: number }
 
 /** The other replicas of the root's caches. Neither method rejects. */
-export interface Keepers {
+export interface RemoteReplicas {
   /** Queries other replicas; the entries are unverified. With `mayWait`, a newly started node waits for a replica. */
   find(cache: string, query: EntryQuery, how: { readonly mayWait: boolean }): Promise<CacheEntry[]>
   /** Returns false if other replicas exist and none has confirmed the writes so far. */
@@ -45,7 +45,7 @@ export interface SignedEntriesDeps {
   readonly table: EntryTable
   readonly replica: Replica
   readonly scope: CacheScope
-  readonly keepers: Keepers
+  readonly keepers: RemoteReplicas
   readonly beforeWrite: () => Promise<void>
 }
 
@@ -178,7 +178,6 @@ export class SignedEntries {
     return entries
   }
 
-  /** Syncs all writes to disk. */
   sync(): Promise<void> {
     return this.#deps.table.sync()
   }
@@ -193,7 +192,7 @@ export class SignedEntries {
 
   /** Logs index corruption instead of failing the build: lookups miss, and the next start recreates the index. */
   #survive(error: unknown): void {
-    if (!isDamage(error)) throw error
+    if (!isCorruptionError(error)) throw error
     this.#deps.log.error({ err: error }, 'the index of the caches is damaged')
   }
 }

@@ -35,7 +35,7 @@ interface GetHooks {
 }
 
 /** Validates incoming pieces against the request, and buffers them until they are read. */
-export class Get {
+export class PendingGet {
   readonly #items: { readonly range: Range; receivedBytes: number; isDone: boolean }[]
   readonly #events = new BoundedQueue<ItemEvent>({ lengthMax: PIECES_MAX })
   readonly #hooks: GetHooks

@@ -5,7 +5,7 @@ import type { Digest } from '../../wire/core/digest.ts'
 import { SourceError } from '../blob-source.ts'
 
 /** Throws SourceError unless the bytes are a valid chunk list for `digest`. */
-export function receivedChunkList(digest: Digest, bytes: Uint8Array): ChunkList {
+export function parseReceivedChunkList(digest: Digest, bytes: Uint8Array): ChunkList {
   let list: ChunkList
   try {
     list = decodeChunkList(bytes)

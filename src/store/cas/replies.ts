@@ -1,7 +1,7 @@
 /** Matches responses to pending requests by id. */
 import { orAborted } from '../../base/or-aborted.ts'
 
-export class Replies<T> {
+export class PendingReplies<T> {
   readonly #waiting = new Map<
     number,
     { resolve: (reply: T) => void; reject: (error: unknown) => void }

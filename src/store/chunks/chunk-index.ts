@@ -20,7 +20,7 @@ import {
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { BlobStore } from '../blob-store.ts'
 import { ByteWindow } from '../byte-window.ts'
-import { openChunkTable, type ChunkPlace, type ChunkTable } from './chunk-table.ts'
+import { openChunkTable, type ChunkLocation, type ChunkTable } from './chunk-table.ts'
 
 /** About 0.5 TiB of blobs, and 250 MB on disk. */
 const CHUNKS_INDEXED_MAX = 2_000_000
@@ -36,10 +36,9 @@ export interface ChunkIndex extends AsyncDisposable {
    * chunked size, or under overload.
    */
   listOf(blob: Digest): Promise<ChunkList | undefined>
-  /** Like `listOf`, but returns the encoded list. */
   encodedListOf(blob: Digest): Promise<Uint8Array | undefined>
   /** Finds a chunk within a stored blob. The caller must verify the bytes. */
-  locate(chunk: Digest): Promise<ChunkPlace | undefined>
+  locate(chunk: Digest): Promise<ChunkLocation | undefined>
   /** Stores a received list whose chunks and blob were verified. Nonstandard boundaries only reduce chunk reuse. */
   keep(list: ChunkList): Promise<void>
   /** Queues a new blob for background indexing. */
@@ -158,7 +157,7 @@ class StoreChunkIndex implements ChunkIndex {
     }
   }
 
-  async locate(chunk: Digest): Promise<ChunkPlace | undefined> {
+  async locate(chunk: Digest): Promise<ChunkLocation | undefined> {
     const place = this.#table.findPlace(chunk)
     if (place === undefined || (await this.#store.sizeOf(place.blob)) !== undefined) return place
     await this.#note(this.#table.dropPlace(chunk, place))

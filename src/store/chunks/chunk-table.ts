@@ -9,14 +9,14 @@ import type { Logger } from 'pino'
 import { MeshError } from '../../base/errors.ts'
 import { decodeChunkList, type Chunk, type ChunkList } from '../../wire/blobs/chunk-list.ts'
 import { digestBytes, digestFromBytes, type Digest } from '../../wire/core/digest.ts'
-import { LevelHealer } from '../level-healer.ts'
+import { LevelReopener } from '../level-reopener.ts'
 import { openCache, type Database } from '../open-level.ts'
 
 /** Number of chunk locations per write batch, which takes a few milliseconds. */
 const BATCH_CHUNKS = 1_000
 
 /** The location of a chunk within a stored blob. */
-export interface ChunkPlace {
+export interface ChunkLocation {
   readonly blob: Digest
   readonly offset: number
   readonly length: number
@@ -36,7 +36,7 @@ export async function openChunkTable(
 
 export class ChunkTable {
   readonly #db: Database
-  readonly #healer: LevelHealer
+  readonly #healer: LevelReopener
   readonly #chunksMax: number
   #chunkCount = 0
   /** Lists are numbered in insertion order, in [firstSequence, nextSequence). */
@@ -46,7 +46,7 @@ export class ChunkTable {
 
   private constructor(db: Database, chunksMax: number) {
     this.#db = db
-    this.#healer = new LevelHealer(db)
+    this.#healer = new LevelReopener(db)
     this.#chunksMax = chunksMax
   }
 
@@ -69,7 +69,6 @@ export class ChunkTable {
     return this.#chunkCount
   }
 
-  /** Returns a blob's encoded chunk list. */
   findList(blob: Digest): Uint8Array | undefined {
     return this.#find(keyOf('l', blob))
   }
@@ -79,7 +78,7 @@ export class ChunkTable {
     return this.#db.status === 'open' ? this.#db.getSync(key) : undefined
   }
 
-  findPlace(chunk: Digest): ChunkPlace | undefined {
+  findPlace(chunk: Digest): ChunkLocation | undefined {
     const value = this.#find(keyOf('c', chunk))
     return value === undefined ? undefined : decodePlace(value)
   }
@@ -95,7 +94,7 @@ export class ChunkTable {
   }
 
   /** Removes a chunk's location, unless it now points to another blob. */
-  dropPlace(chunk: Digest, place: ChunkPlace): Promise<void> {
+  dropPlace(chunk: Digest, place: ChunkLocation): Promise<void> {
     return this.#inTurn(async () => {
       if (this.findPlace(chunk)?.blob === place.blob)
         await this.#write([{ type: 'del', key: keyOf('c', chunk) }])
@@ -204,14 +203,14 @@ const decodeOrder = (value: Uint8Array): Order => ({
   chunkCount: Buffer.from(value).readUInt32BE(32),
 })
 
-function encodePlace({ blob, offset, length }: ChunkPlace): Buffer {
+function encodePlace({ blob, offset, length }: ChunkLocation): Buffer {
   const bytes = Buffer.alloc(42)
   bytes.set(digestBytes(blob))
   bytes.writeUIntBE(offset, 32, 6)
   bytes.writeUInt32BE(length, 38)
   return bytes
 }
-function decodePlace(value: Uint8Array): ChunkPlace {
+function decodePlace(value: Uint8Array): ChunkLocation {
   const bytes = Buffer.from(value)
   return {
     blob: digestFromBytes(bytes.subarray(0, 32)),

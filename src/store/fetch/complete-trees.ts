@@ -7,7 +7,7 @@ import type { Digest } from '../../wire/core/digest.ts'
 
 /** Minimum size of a cached tree. Smaller trees are checked in 0.1 ms. */
 const BLOBS_MIN = 32
-export const LARGE_BLOBS_MIN = 1_000
+export const LARGE_TREE_BLOBS_MIN = 1_000
 const DIRECTORIES_MAX = 50_000
 /** Lifetime of the cache. Real lookups must recur, since they update the last-use times for garbage collection. */
 const KNOWN_COMPLETE_MS = 5 * 60_000
@@ -54,7 +54,7 @@ export class CompleteTrees {
       if (parent !== undefined) parent.bytes += bytes
     for (const { digest, bytes } of directories.slice(0, DIRECTORIES_MAX)) {
       this.#bytes.set(digest, bytes)
-      if (blobCount >= LARGE_BLOBS_MIN) this.#ofLargeTrees.add(digest)
+      if (blobCount >= LARGE_TREE_BLOBS_MIN) this.#ofLargeTrees.add(digest)
     }
   }
 

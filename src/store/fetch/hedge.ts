@@ -4,7 +4,7 @@
  */
 import { deadline, type Clock, type Timer } from '../../base/clock.ts'
 import { SourceError, type BlobSource } from '../blob-source.ts'
-import { asSourceError, LACKS_IT, type Trail } from './trail.ts'
+import { asSourceError, SOURCE_LACKS_BLOB, type SourceQueue } from './source-queue.ts'
 import type { SourceHealth } from './source-health.ts'
 import { orAborted } from '../../base/or-aborted.ts'
 
@@ -14,14 +14,14 @@ interface Deps {
 }
 
 /** A response that has started to arrive. The caller must finish or abandon `items`, then call `close`. */
-export interface Begun<T> {
+export interface StartedResponse<T> {
   readonly source: BlobSource
   readonly items: AsyncIterable<T>
   close(): void
 }
 
 type Outcome<T> =
-  | { readonly kind: 'begun'; readonly begun: Begun<T> }
+  | { readonly kind: 'begun'; readonly begun: StartedResponse<T> }
   | {
       readonly kind: 'refused'
       readonly source: BlobSource
@@ -40,12 +40,12 @@ interface Running<T> {
  * Returns the first source to deliver, or undefined if none does. `open` returns undefined for a miss. Losers are
  * aborted, and deprioritized if long silent; outcomes are recorded in `health`. Throws only the reason of `signal`.
  */
-export async function firstToBegin<T>(
+export async function hedgedFetch<T>(
   deps: Deps,
-  trail: Pick<Trail, 'next' | 'note' | 'outrun'>,
+  trail: Pick<SourceQueue, 'next' | 'note' | 'outrun'>,
   open: (source: BlobSource, signal: AbortSignal) => Promise<AsyncIterable<T> | undefined>,
   { signal, isBlob = true }: { readonly signal: AbortSignal; readonly isBlob?: boolean },
-): Promise<Begun<T> | undefined> {
+): Promise<StartedResponse<T> | undefined> {
   const { clock, health } = deps
   const running = new Map<BlobSource, Running<T>>()
   let candidate: Promise<Outcome<T>> | undefined
@@ -96,7 +96,7 @@ export async function firstToBegin<T>(
           wantsNext = true
           isAtEnd = false
           signal.throwIfAborted()
-          trail.note(source, error?.message ?? LACKS_IT)
+          trail.note(source, error?.message ?? SOURCE_LACKS_BLOB)
           if (error === undefined) break
           if (isBlob) health.noteBroken(source, error, clock.nowMs())
           else health.note(source, error.reason, clock.nowMs(), error.message)
@@ -122,13 +122,13 @@ export async function firstToBegin<T>(
  * Returns the first response to a hedged query, and its source; undefined if no source has one. Calling again with the
  * same `trail` queries the remaining sources.
  */
-export async function firstAnswer<T>(
+export async function hedgedQuery<T>(
   deps: Deps,
-  trail: Trail,
+  trail: SourceQueue,
   ask: (source: BlobSource, signal: AbortSignal) => Promise<T | undefined> | undefined,
   options: { readonly signal: AbortSignal; readonly limitMs: (source: BlobSource) => number },
 ): Promise<readonly [answer: T, source: BlobSource] | undefined> {
-  const begun = await firstToBegin(
+  const begun = await hedgedFetch(
     deps,
     trail,
     async (source, signal) => {

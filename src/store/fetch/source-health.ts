@@ -57,7 +57,6 @@ export interface SourceReport {
   readonly state: 'ok' | 'suspended' | 'untried'
   /** The error of the last request, if it failed. */
   readonly reason: string | undefined
-  /** Remaining suspension time. */
   readonly suspendedMs: number
   /** Average time to first byte. */
   readonly firstByteMs: number | undefined

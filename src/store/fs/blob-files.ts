@@ -10,7 +10,7 @@ import { hasCode } from '../../base/errors.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { nextTurn } from '../../io/async/map-limited.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
-import type { Doubt } from '../../wire/jobs/invalidation.ts'
+import type { Invalidation } from '../../wire/jobs/invalidation.ts'
 import type { BlobIndex } from '../blob-index.ts'
 import type { BlobRecord } from '../blob-record.ts'
 import { Listeners } from '../retention/listeners.ts'
@@ -26,13 +26,12 @@ import type { Trash } from './trash.ts'
 const USED_RESOLUTION_MS = 60_000
 const DISCARDS_PER_TURN = 64
 
-/** Event that reports removed blobs. */
-export interface Gone {
+export interface BlobRemoval {
   readonly digests: readonly Digest[]
   /** `moved`: another node has the blobs now. */
   readonly reason: 'evicted' | 'moved' | 'deleted' | 'damaged'
   /** The period in which corrupt bytes may have been used: from the last successful check to the last use. */
-  readonly doubt?: Doubt
+  readonly doubt?: Invalidation
 }
 
 export interface BlobFilesDeps {
@@ -46,7 +45,7 @@ export interface BlobFilesDeps {
 }
 
 export class BlobFiles {
-  readonly gone = new Listeners<Gone>()
+  readonly gone = new Listeners<BlobRemoval>()
   readonly #deps: BlobFilesDeps
 
   constructor(deps: BlobFilesDeps) {
@@ -127,8 +126,8 @@ export class BlobFiles {
    */
   async remove(
     digests: readonly Digest[],
-    reason: Gone['reason'],
-    doubt?: Gone['doubt'],
+    reason: BlobRemoval['reason'],
+    doubt?: BlobRemoval['doubt'],
   ): Promise<void> {
     const { index, log } = this.#deps
     const removed = new Map<Digest, BlobRecord>()
@@ -183,7 +182,7 @@ export class BlobFiles {
 }
 
 /** Use times approximate the wall clock, and are accurate only to USED_RESOLUTION_MS. */
-const doubtOf = ({ checkedAtMs, usedAtMs }: BlobRecord): Doubt => ({
+const doubtOf = ({ checkedAtMs, usedAtMs }: BlobRecord): Invalidation => ({
   sinceWallMs: checkedAtMs,
   untilWallMs: usedAtMs + USED_RESOLUTION_MS,
 })

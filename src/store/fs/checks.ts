@@ -15,7 +15,7 @@ import type { BlobFiles } from './blob-files.ts'
 import type { Executables } from './executables.ts'
 import { FILE_TIME_SECONDS } from './file-writer.ts'
 import type { FsLayout } from './layout.ts'
-import { verifyFile, type Pace } from './verify.ts'
+import { verifyFile, type ReadThrottle } from './verify.ts'
 
 /** How long a blob counts as undamaged after it was hashed. */
 const BELIEVED_MS = 24 * 60 * 60_000
@@ -26,7 +26,7 @@ const BYTES_PER_JOB = 16 * 1024 * 1024
 /** How many jobs one call may run at once: more would keep other callers from the threads. */
 const JOBS_AT_ONCE = 4
 
-export interface ChecksDeps {
+export interface BlobVerifierDeps {
   readonly layout: FsLayout
   readonly index: BlobIndex
   readonly files: BlobFiles
@@ -35,12 +35,12 @@ export interface ChecksDeps {
   readonly useTimeMs: () => number
 }
 
-export class Checks {
-  readonly #deps: ChecksDeps
+export class BlobVerifier {
+  readonly #deps: BlobVerifierDeps
   readonly #openedAtMs: number
   readonly #running = new Map<Digest, Promise<void>>()
 
-  constructor(deps: ChecksDeps) {
+  constructor(deps: BlobVerifierDeps) {
     this.#deps = deps
     this.#openedAtMs = deps.useTimeMs()
   }
@@ -71,7 +71,7 @@ export class Checks {
   }
 
   /** Hashes the blob on this thread, at the speed that `pace` permits. */
-  async scrub(digest: Digest, pace: Pace): Promise<void> {
+  async scrub(digest: Digest, pace: ReadThrottle): Promise<void> {
     const { layout, index, useTimeMs } = this.#deps
     const checkedAtMs = useTimeMs()
     const blob = await verifyFile(layout.blob(digest), digest, pace)

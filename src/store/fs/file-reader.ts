@@ -5,8 +5,8 @@ import { sleep, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { PIECE_BYTES, readAt } from '../../io/fs/file-io.ts'
 import type { BlobRange, BlobReader } from '../blob-store.ts'
-import { DamagedPiece } from '../check-digest.ts'
-import { fill } from './file-reads.ts'
+import { CorruptPieceError } from '../check-digest.ts'
+import { readFully } from './file-reads.ts'
 
 /** While verification is pending, one byte is emitted at this interval so that the consumer does not time out. */
 const SIGN_OF_LIFE_MS = 1_000
@@ -20,7 +20,7 @@ export interface FileReaderOptions {
   readonly range: BlobRange
   /** Holds back the last bytes until `proof` confirms that the file is intact; otherwise the reader throws MESH0502. */
   readonly held?: { readonly clock: Clock; readonly proof: Promise<boolean> }
-  /** Expected CRC-32 of each piece. On a mismatch the reader awaits `onDamage` and throws `DamagedPiece`. */
+  /** Expected CRC-32 of each piece. On a mismatch the reader awaits `onDamage` and throws `CorruptPieceError`. */
   readonly pieces?: { readonly checksums: Uint32Array; readonly onDamage: () => Promise<void> }
 }
 
@@ -101,9 +101,9 @@ export class FileReader implements BlobReader {
     for (let at = this.#startBytes; at < this.#endBytes;) {
       const from = at - (at % PIECE_BYTES)
       const piece = await nextBuffer(Math.min(PIECE_BYTES, this.sizeBytes - from))
-      if (!(await fill(file, piece, from)) || crc32(piece) !== checksums[from / PIECE_BYTES]) {
+      if (!(await readFully(file, piece, from)) || crc32(piece) !== checksums[from / PIECE_BYTES]) {
         await onDamage()
-        throw new DamagedPiece(this.#path, from)
+        throw new CorruptPieceError(this.#path, from)
       }
       yield piece.subarray(at - from, this.#endBytes - from)
       at = from + piece.byteLength

@@ -38,7 +38,11 @@ export function readSmall(path: string, sizeBytes: number): Uint8Array<ArrayBuff
 }
 
 /** Fills the buffer from a position of the file. False if the file ends early or has a bad sector. */
-export async function fill(file: number, buffer: Buffer, positionBytes: number): Promise<boolean> {
+export async function readFully(
+  file: number,
+  buffer: Buffer,
+  positionBytes: number,
+): Promise<boolean> {
   try {
     for (let at = 0; at < buffer.byteLength;) {
       const count = await readAt(file, buffer.subarray(at), positionBytes + at)

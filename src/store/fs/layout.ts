@@ -10,7 +10,7 @@ import { dirname, join } from 'node:path'
 import * as z from 'zod'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import { replaceFile, replaceFileLater } from '../../io/fs/replace-file.ts'
+import { replaceFile, replaceFileAsync } from '../../io/fs/replace-file.ts'
 
 const STORE_FORMAT = 1
 
@@ -113,11 +113,11 @@ export function readCheckpoint(directory: string): Checkpoint {
 }
 
 export function writeCheckpoint(directory: string, checkpoint: Checkpoint): Promise<void> {
-  return replaceFileLater(join(directory, 'checkpoint.json'), `${JSON.stringify(checkpoint)}\n`)
+  return replaceFileAsync(join(directory, 'checkpoint.json'), `${JSON.stringify(checkpoint)}\n`)
 }
 
 /** Lists a directory; returns an empty list if it does not exist. */
-export async function namesIn(directory: string): Promise<string[]> {
+export async function readdirOrEmpty(directory: string): Promise<string[]> {
   try {
     return await readdir(directory)
   } catch (error) {

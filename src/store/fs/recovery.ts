@@ -13,8 +13,8 @@ import { isDigest, type Digest } from '../../wire/core/digest.ts'
 import type { BlobIndex } from '../blob-index.ts'
 import type { BlobFiles } from './blob-files.ts'
 import type { Checkpoints } from './checkpoints.ts'
-import type { Checks } from './checks.ts'
-import { namesIn, type Checkpoint, type FsLayout } from './layout.ts'
+import type { BlobVerifier } from './checks.ts'
+import { readdirOrEmpty, type Checkpoint, type FsLayout } from './layout.ts'
 import type { Trash } from './trash.ts'
 import { verifyFile } from './verify.ts'
 
@@ -50,7 +50,7 @@ export async function rebuildIndex(
 
 async function* blobsOnDisk(layout: FsLayout, log: Logger): AsyncGenerator<Digest> {
   // A new store has none of the 256 directories.
-  const prefixes = new Set(await namesIn(layout.blobs))
+  const prefixes = new Set(await readdirOrEmpty(layout.blobs))
   for (let firstByte = 0; firstByte < 256; firstByte++) {
     const directory = layout.prefix(firstByte)
     if (prefixes.has(basename(directory))) yield* await digestsIn(directory, log)
@@ -58,7 +58,7 @@ async function* blobsOnDisk(layout: FsLayout, log: Logger): AsyncGenerator<Diges
 }
 
 async function digestsIn(directory: string, log: Logger): Promise<Digest[]> {
-  const names = await namesIn(directory)
+  const names = await readdirOrEmpty(directory)
   for (const name of names)
     if (!isDigest(name))
       log.warn({ path: join(directory, name) }, 'foreign file in the store ignored')
@@ -66,12 +66,12 @@ async function digestsIn(directory: string, log: Logger): Promise<Digest[]> {
 }
 
 /** Tracks blobs that a crash may have truncated, until they are rehashed. */
-export class Unverified {
-  readonly #deps: UnverifiedDeps
+export class UnverifiedBlobs {
+  readonly #deps: UnverifiedBlobsDeps
   readonly #digests: Set<Digest>
   readonly #checking = new Map<Digest, Promise<void>>()
 
-  constructor(deps: UnverifiedDeps, digests: readonly Digest[]) {
+  constructor(deps: UnverifiedBlobsDeps, digests: readonly Digest[]) {
     this.#deps = deps
     this.#digests = new Set(digests)
   }
@@ -115,9 +115,9 @@ export class Unverified {
   }
 }
 
-export interface UnverifiedDeps {
+export interface UnverifiedBlobsDeps {
   readonly index: BlobIndex
-  readonly checks: Checks
+  readonly checks: BlobVerifier
   readonly checkpoints: Checkpoints
 }
 

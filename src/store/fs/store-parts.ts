@@ -11,7 +11,7 @@ import { openBlobIndex, type BlobIndex } from '../blob-index.ts'
 import { diskSpace, type DiskSpace } from '../../io/fs/disk-space.ts'
 import { Collector } from '../retention/collector.ts'
 import { RECENT_MS } from '../retention/gc-plan.ts'
-import { Keeper } from '../retention/keeper.ts'
+import { SpaceManager } from '../retention/space-manager.ts'
 import { Leases } from '../retention/leases.ts'
 import { PartialFiles } from '../retention/partial-files.ts'
 import { Pins } from '../retention/pins.ts'
@@ -19,7 +19,7 @@ import { Scrubber } from '../retention/scrubber.ts'
 import { SpaceMeter, type SpaceLimits } from '../retention/space.ts'
 import { BlobFiles } from './blob-files.ts'
 import { Checkpoints } from './checkpoints.ts'
-import { Checks } from './checks.ts'
+import { BlobVerifier } from './checks.ts'
 import { Executables } from './executables.ts'
 import {
   checkFormat,
@@ -29,7 +29,7 @@ import {
   writeFormat,
   type Checkpoint,
 } from './layout.ts'
-import { rebuildIndex, reconcile, Unverified } from './recovery.ts'
+import { rebuildIndex, reconcile, UnverifiedBlobs } from './recovery.ts'
 import { Trash } from './trash.ts'
 
 export interface StoreDeps {
@@ -58,12 +58,12 @@ export interface StoreParts extends AsyncDisposable {
   readonly executables: Executables
   readonly partials: PartialFiles
   readonly trash: Trash
-  readonly checks: Checks
-  readonly unverified: Unverified
+  readonly checks: BlobVerifier
+  readonly unverified: UnverifiedBlobs
   readonly pins: Pins
   readonly leases: Leases
   readonly meter: SpaceMeter
-  readonly keeper: Keeper
+  readonly keeper: SpaceManager
   readonly scrubber: Scrubber
   readonly recovered: Promise<void>
 }
@@ -122,8 +122,8 @@ async function assemble(
   const checkpoints = new Checkpoints({ clock, log, layout, index }, checkpoint)
   const files = new BlobFiles({ log, layout, index, checkpoints, executables, trash, useTimeMs })
   const workers = deps.workers ?? inlineFileWorkers()
-  const checks = new Checks({ layout, index, files, executables, workers, useTimeMs })
-  const unverified = new Unverified({ index, checks, checkpoints }, await index.unsynced())
+  const checks = new BlobVerifier({ layout, index, files, executables, workers, useTimeMs })
+  const unverified = new UnverifiedBlobs({ index, checks, checkpoints }, await index.unsynced())
   const core = {
     layout,
     index,
@@ -217,7 +217,7 @@ async function openRetention(
     { measure, stored },
     { quotaBytes, floorBytes, floorShare, disk: await measure() },
   )
-  const keeper = new Keeper(
+  const keeper = new SpaceManager(
     {
       clock,
       log,

@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import type { Logger } from 'pino'
 import { hasCode } from '../../base/errors.ts'
 import type { StoreStats } from '../blob-store.ts'
-import { namesIn } from './layout.ts'
+import { readdirOrEmpty } from './layout.ts'
 
 export class Trash implements AsyncDisposable {
   readonly #directory: string
@@ -47,7 +47,7 @@ export class Trash implements AsyncDisposable {
   /** Returns the count and size of trashed entries, without descending into directories. */
   async stats(): Promise<StoreStats> {
     let [count, bytes] = [0, 0]
-    for (const name of await namesIn(this.#directory)) {
+    for (const name of await readdirOrEmpty(this.#directory)) {
       try {
         bytes += (await lstat(join(this.#directory, name))).size
         count++
@@ -70,7 +70,7 @@ export class Trash implements AsyncDisposable {
     try {
       for (let last = -1; !this.#isClosed && last !== this.#sequence;) {
         last = this.#sequence
-        for (const name of await namesIn(this.#directory)) {
+        for (const name of await readdirOrEmpty(this.#directory)) {
           if (this.#isClosed) return
           await rm(join(this.#directory, name), { recursive: true, force: true })
         }

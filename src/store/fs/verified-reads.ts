@@ -14,7 +14,7 @@ import { PIECE_BYTES } from '../../io/fs/file-io.ts'
 import { sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import type { BlobRange, BlobReader } from '../blob-store.ts'
 import { FileReader } from './file-reader.ts'
-import { fill, openToRead, readSmall } from './file-reads.ts'
+import { readFully, openToRead, readSmall } from './file-reads.ts'
 import { FILE_TIME_SECONDS } from './file-writer.ts'
 import type { StoreParts } from './store-parts.ts'
 
@@ -118,7 +118,7 @@ async function readLarge(
   if (file === undefined) return undefined
   try {
     const bytes = Buffer.allocUnsafeSlow(sizeBytes)
-    return (await fill(file, bytes, 0)) ? new Uint8Array(bytes.buffer) : undefined
+    return (await readFully(file, bytes, 0)) ? new Uint8Array(bytes.buffer) : undefined
   } finally {
     closeSync(file)
   }

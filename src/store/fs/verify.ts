@@ -11,13 +11,13 @@ const BYTES_PER_TURN = 64 * 1024
 export type Verdict = 'whole' | 'damaged' | 'absent'
 
 /** Called after each read; may wait to limit the read rate. */
-export type Pace = (bytes: number) => Promise<void> | void
+export type ReadThrottle = (bytes: number) => Promise<void> | void
 
 /** Hashes a file. Retries once on a mismatch, since the file may have been replaced during the read. */
 export async function verifyFile(
   path: string,
   digest: Digest,
-  pace: Pace = () => undefined,
+  pace: ReadThrottle = () => undefined,
 ): Promise<{ readonly verdict: Verdict; readonly size: number }> {
   for (let isSecond = false; ; isSecond = true) {
     try {
@@ -35,7 +35,7 @@ export async function verifyFile(
 }
 
 /** Reopens the file for each piece, so a slow read does not keep a deleted file's disk space in use. */
-async function hashOf(path: string, pace: Pace): Promise<BlobRef | undefined> {
+async function hashOf(path: string, pace: ReadThrottle): Promise<BlobRef | undefined> {
   const hasher = new Hasher()
   const buffer = Buffer.allocUnsafe(BYTES_PER_TURN)
   for (let size = 0; ;) {

@@ -12,15 +12,15 @@ import { MeshError } from '../../base/errors.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { Hasher, type BlobRef, type Digest } from '../../wire/core/digest.ts'
-import { SIZE_MS, SMALL_BLOB_BYTES_MAX, type BlobSource } from '../blob-source.ts'
+import { SIZE_QUERY_TIMEOUT_MS, SMALL_BLOB_BYTES_MAX, type BlobSource } from '../blob-source.ts'
 import type { ReadOptions, BlobReader, BlobStore } from '../blob-store.ts'
 import { ByteWindow } from '../byte-window.ts'
 import { diskError } from '../disk.ts'
-import { firstAnswer } from '../fetch/hedge.ts'
-import { bytesFromAny } from '../fetch/side-by-side.ts'
+import { hedgedQuery } from '../fetch/hedge.ts'
+import { streamFromSources } from '../fetch/source-race.ts'
 import { HEDGE_MS_MAX, type SourceHealth } from '../fetch/source-health.ts'
-import { Trail } from '../fetch/trail.ts'
-import { Absences } from './absences.ts'
+import { SourceQueue } from '../fetch/source-queue.ts'
+import { NegativeCache } from './negative-cache.ts'
 import { Spool } from './spool.ts'
 
 /** Maximum number of concurrent downloads; the rest are queued. */
@@ -94,7 +94,7 @@ class StorePullThrough implements PullThrough {
   readonly #pulls = new Map<Digest, Pull>()
   readonly #questions = new Map<Digest, Promise<KnownSize | undefined>>()
   readonly #sizes = new BoundedMap<Digest, KnownSize>(SIZES_MAX)
-  readonly #absences = new Absences()
+  readonly #absences = new NegativeCache()
   readonly #stats = { hits: 0, misses: 0, absent: 0, bytesIn: 0, bytesOut: 0 }
   #spoolCount = 0
 
@@ -193,14 +193,14 @@ class StorePullThrough implements PullThrough {
     const stages = this.#deps.stages(digest, signal)
     // Include banned sources: one corrupt file must not hide the rest of an origin.
     const trail = this.#trail(stages, (source) => source.sizeOf !== undefined)
-    const told = await firstAnswer(
+    const told = await hedgedQuery(
       { clock, health },
       trail,
       (source, sourceSignal) => source.sizeOf?.(digest, { signal: sourceSignal }),
       {
         signal,
         // Use a short timeout for failing sources, or every miss would wait for the dead ones.
-        limitMs: (source) => (health.isDoubtful(source) ? HEDGE_MS_MAX : SIZE_MS),
+        limitMs: (source) => (health.isDoubtful(source) ? HEDGE_MS_MAX : SIZE_QUERY_TIMEOUT_MS),
       },
     )
     if (told === undefined) {
@@ -214,8 +214,8 @@ class StorePullThrough implements PullThrough {
     return known
   }
 
-  #trail(stages: Stages, isFit: (source: BlobSource) => boolean): Trail {
-    return new Trail(
+  #trail(stages: Stages, isFit: (source: BlobSource) => boolean): SourceQueue {
+    return new SourceQueue(
       { health: this.#deps.health },
       stages.map((stage) => async () => (await stage()).filter(isFit)),
     )
@@ -323,7 +323,7 @@ class StorePullThrough implements PullThrough {
     const { clock, log, health } = this.#deps
     const others = this.#deps.stages(ref.digest, this.#lifetime.signal)
     const trail = this.#trail([async () => [from], ...others], (source) => this.#isTrusted(source))
-    return bytesFromAny({ clock, log, health }, trail, ref, {
+    return streamFromSources({ clock, log, health }, trail, ref, {
       mayMix: true,
       signal: this.#lifetime.signal,
       onPiece: (source, byteCount, usedBytes) => {

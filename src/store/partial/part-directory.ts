@@ -10,7 +10,7 @@ import { join } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import { cidOf, isDigest, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import type { ChunkList } from '../../wire/blobs/chunk-list.ts'
-import { openPart, type Part, type PartDeps, type PartPaths } from './part.ts'
+import { openPart, type PartialBlobFile, type PartDeps, type PartPaths } from './part.ts'
 import type { PartialBlob, PartialBlobs } from './partial-blobs.ts'
 import { readPartMap } from './part-map.ts'
 
@@ -46,8 +46,8 @@ interface Left {
 
 /** An open partial blob and its reference count. */
 interface Shared {
-  readonly opening: Promise<Part>
-  part: Part | undefined
+  readonly opening: Promise<PartialBlobFile>
+  part: PartialBlobFile | undefined
   users: number
   closing: Promise<void> | undefined
 }
@@ -114,13 +114,13 @@ class PartDirectory implements PartialBlobs {
     return shared
   }
 
-  #release(shared: Shared, part: Part): Promise<void> {
+  #release(shared: Shared, part: PartialBlobFile): Promise<void> {
     shared.users--
     if (shared.users > 0) return Promise.resolve()
     return (shared.closing ??= this.#close(shared, part))
   }
 
-  async #close(shared: Shared, part: Part): Promise<void> {
+  async #close(shared: Shared, part: PartialBlobFile): Promise<void> {
     await part.close()
     const { digest } = part.ref
     if (this.#shared.get(digest) === shared) this.#shared.delete(digest)

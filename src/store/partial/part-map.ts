@@ -20,7 +20,6 @@ const PartMap = z.object({
   v: z.literal(1),
   /** sha256 of the encoded chunk list. */
   list: DigestBytes,
-  /** Total size of the written chunks. */
   heldBytes: z.int().min(0).max(CHUNKED_BYTES_MAX),
   usedAtWallMs: z.int(),
   /** Bit n, lowest first in each byte: chunk n was written. */
@@ -38,7 +37,6 @@ export async function readPartMap(path: string): Promise<PartMap | undefined> {
   }
 }
 
-/** Batches writes of a map file. */
 export class PartMapWriter {
   readonly #clock: Clock
   readonly #log: Logger
@@ -72,7 +70,6 @@ export class PartMapWriter {
     )
   }
 
-  /** Writes the current map now. */
   write(): Promise<void> {
     this.#timer?.cancel()
     this.#timer = undefined

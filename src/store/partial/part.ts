@@ -14,7 +14,7 @@ import { encodeChunkList, type Chunk, type ChunkList } from '../../wire/blobs/ch
 import { cidOf, sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import type { BlobStore } from '../blob-store.ts'
 import type { BulkConnection } from '../bulk/bulk-connection.ts'
-import type { BulkThread, GrowingHash } from '../bulk/bulk-thread.ts'
+import type { BulkThread, IncrementalFileHash } from '../bulk/bulk-thread.ts'
 import type { Progress, RequestEnd } from '../bulk/messages.ts'
 import type { ChunkIndex } from '../chunks/chunk-index.ts'
 import { diskError } from '../disk.ts'
@@ -49,7 +49,7 @@ export interface PartPaths {
 export async function openPart(
   deps: PartDeps,
   options: { readonly list: ChunkList; readonly paths: PartPaths },
-): Promise<Part> {
+): Promise<PartialBlobFile> {
   const { list, paths } = options
   const listDigest = sha256(encodeChunkList(list))
   const map = await readPartMap(paths.map)
@@ -66,7 +66,7 @@ export async function openPart(
         setBit(bits, chunk)
     } else await promisify(ftruncate)(file, 0) // a different list has different offsets
     await promisify(ftruncate)(file, list.size)
-    return new Part(deps, { list, listDigest, paths, file, bits })
+    return new PartialBlobFile(deps, { list, listDigest, paths, file, bits })
   } catch (error) {
     closeSync(file)
     throw diskError(error, paths.directory)
@@ -93,14 +93,14 @@ async function rightOf(
   return right
 }
 
-export class Part implements PartialBlob {
+export class PartialBlobFile implements PartialBlob {
   readonly list: ChunkList
   readonly #deps: PartDeps
   readonly #paths: PartPaths
   readonly #file: number
   readonly #bits: Uint8Array<ArrayBuffer>
   readonly #map: PartMapWriter
-  readonly #whole: GrowingHash | undefined
+  readonly #whole: IncrementalFileHash | undefined
   /** Chunk indexes by digest, to find duplicates within the blob. */
   readonly #equals: ReadonlyMap<Digest, readonly number[]>
   readonly #listeners = new Set<(chunk: number) => void>()

@@ -7,7 +7,7 @@
 import * as z from 'zod'
 import { backoffMs } from '../../base/backoff.ts'
 import { sleep, type Clock } from '../../base/clock.ts'
-import { connectReason } from '../../base/connect-reason.ts'
+import { connectErrorText } from '../../base/connect-reason.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
 import { formatDuration } from '../../base/units.ts'
@@ -76,7 +76,7 @@ export interface RepositoryDeps {
   readonly http: Pick<GuardedHttp, 'request'>
 }
 
-export interface RepositoryPlace {
+export interface RepositoryLocation {
   /** For example `https://ghcr.io`. */
   readonly origin: string
   /** For example `library/debian`. */
@@ -90,12 +90,12 @@ type Asked = Pick<HttpRequest, 'method' | 'headers'>
 /** The methods throw MESH0508, MESH0608, MESH0609 and MESH0610. */
 export class Repository {
   readonly #deps: RepositoryDeps
-  readonly #place: RepositoryPlace
+  readonly #place: RepositoryLocation
   readonly #signal: AbortSignal
   #authorization: string | undefined
 
   /** The signal ends all requests, and the bodies that were not read to their end. */
-  constructor(deps: RepositoryDeps, place: RepositoryPlace, signal: AbortSignal) {
+  constructor(deps: RepositoryDeps, place: RepositoryLocation, signal: AbortSignal) {
     this.#deps = deps
     this.#place = place
     this.#signal = signal
@@ -246,7 +246,7 @@ export class Repository {
         ],
       })
     // Omit `cause`: HTTP parser errors contain the raw response bytes.
-    return new MeshError('MESH0508', `${what}: ${connectReason(error, origin)}`, {
+    return new MeshError('MESH0508', `${what}: ${connectErrorText(error, origin)}`, {
       hints: [
         "the root pulls images: check the registry's address, and the root's network and https_proxy",
       ],

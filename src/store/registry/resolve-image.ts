@@ -3,7 +3,7 @@ import { MeshError } from '../../base/errors.ts'
 import { shortened } from '../../base/shortened.ts'
 import { formatSize, listSome } from '../../base/units.ts'
 import {
-  imagesBelow,
+  findImagesInManifest,
   platformText,
   systemOf,
   type ContainerImage,
@@ -24,7 +24,7 @@ export interface ResolvedImage extends ContainerImage {
   readonly packedBytes: number
 }
 
-/** Throws MESH0608 if there is no image for the system, and the errors of `Repository` and `imagesBelow`. */
+/** Throws MESH0608 if there is no image for the system, and the errors of `Repository` and `findImagesInManifest`. */
 export async function resolveImage(
   repository: Pick<Repository, 'manifest' | 'blob'>,
   wanted: { readonly tag: string; readonly digest: string | undefined; readonly system: string },
@@ -55,7 +55,7 @@ export async function resolveImage(
     digest: wanted.digest,
     open: () => top,
   }
-  const found = await imagesBelow(source, content, system)
+  const found = await findImagesInManifest(source, content, system)
   const image =
     found.find(({ platform }) => systemOf(platform) === system) ??
     found.find(({ platform }) => ['linux', ''].includes(platform.os))

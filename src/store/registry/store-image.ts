@@ -2,9 +2,9 @@
  * Downloads the layers of an image and stores its tree. Contents wait in a nameless file until every digest has been
  * checked, so a pull that fails or is killed before that leaves nothing in the store.
  */
-import { describeImage, type Described } from '../../files/image/describe.ts'
-import { FilesReader } from '../../files/image/files-reader.ts'
-import { LeftOut } from '../../files/image/left-out.ts'
+import { describeImage, type ImageDescription } from '../../files/image/describe.ts'
+import { ImageTarReader } from '../../files/image/image-tar-reader.ts'
+import { SkippedFiles } from '../../files/image/skipped-files.ts'
 import { Spool } from '../../files/image/spool.ts'
 import type { IngestedBlob } from '../../files/ingest.ts'
 import type { Content } from '../../files/oci/content.ts'
@@ -13,7 +13,7 @@ import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { PullProgress } from '../../wire/images/image-pull.ts'
-import type { ImageOrder } from '../../wire/images/images.ts'
+import type { PutImageRequest } from '../../wire/images/images.ts'
 import { blobOf } from '../../wire/core/tree.ts'
 import type { FsBlobStore } from '../fs-blob-store.ts'
 import { readerOf } from '../read-blob.ts'
@@ -34,11 +34,11 @@ export interface StoreImageDeps {
 
 /** The store keeps the tree until this is disposed of. */
 export interface StoredImage extends Disposable {
-  readonly described: Described & Pick<ImageOrder, 'env'>
+  readonly described: ImageDescription & Pick<PutImageRequest, 'env'>
   readonly warnings: readonly string[]
 }
 
-/** Updates `progress` as it goes. Throws MESH0503 if the image does not fit, and the errors of `FilesReader.unpack`. */
+/** Updates `progress` as it goes. Throws MESH0503 if the image does not fit, and the errors of `ImageTarReader.unpack`. */
 export async function storeImage(
   { store, temporary }: StoreImageDeps,
   image: ContainerImage,
@@ -54,13 +54,13 @@ export async function storeImage(
   })
   const files = new Map<Digest, IngestedBlob>()
   const listings = new Map<Digest, Uint8Array>()
-  const reader = new FilesReader(
+  const reader = new ImageTarReader(
     {
       upload: {
         add: (blob) => void files.set(blob.ref.digest, blob),
         addBytes: (digest, bytes) => void listings.set(digest, bytes),
       },
-      leftOut: new LeftOut(),
+      leftOut: new SkippedFiles(),
       progress: { add: () => void progress.fileCount++ },
       spool,
     },

@@ -4,21 +4,21 @@
  */
 import { isDeepStrictEqual } from 'node:util'
 import { MeshError } from '../../base/errors.ts'
-import { madeUntilWall } from '../../scheduler/state/built-by.ts'
+import { latestBuildTimeWall } from '../../scheduler/state/built-by.ts'
 import type { CacheEntry, EntryQuery } from '../../wire/caches/cache-messages.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
-import type { Doubt } from '../../wire/jobs/invalidation.ts'
+import type { Invalidation } from '../../wire/jobs/invalidation.ts'
 import {
-  claimOf,
+  decodeUnverifiedResult,
   countersignResult,
   decodeSignedResult,
   encodeSignedResult,
-  openResult,
+  verifySignedResult,
   type ActionResult,
   type SignedResult,
 } from '../../wire/jobs/result.ts'
-import type { TrustBook } from '../../wire/trust/trust-book.ts'
+import type { TrustStore } from '../../wire/trust/trust-store.ts'
 import {
   SignedEntries,
   type InlineEntry,
@@ -28,7 +28,7 @@ import {
   isWithdrawn,
   Withdrawals,
   WITHDRAWALS_KEY,
-  withMarks,
+  mergeWithdrawals,
   type Withdrawal,
 } from './withdrawals.ts'
 
@@ -38,12 +38,12 @@ export interface CachedResult {
 }
 
 /** Undefined on a node without a certificate. */
-export type Revocations = Pick<TrustBook, 'revocations' | 'revocationOf'> | undefined
+export type Revocations = Pick<TrustStore, 'revocations' | 'revocationOf'> | undefined
 
 /** Returns false if the result was built after its builder's revocation took effect. */
 export function isTrusted(book: Revocations, result: ActionResult): boolean {
   const revocation = book?.revocationOf(result.builder.peerId)
-  return revocation === undefined || madeUntilWall(result) < revocation.sinceWallMs
+  return revocation === undefined || latestBuildTimeWall(result) < revocation.sinceWallMs
 }
 
 interface ActionCacheDeps extends SignedEntriesDeps {
@@ -121,7 +121,7 @@ export class ActionCache {
       if (seen.has(key) || writtenAtWallMs <= (state.replaced.get(key) ?? -1)) return []
       seen.add(key)
       const signed = decodeSignedResult(inline)
-      const result = claimOf(signed)
+      const result = decodeUnverifiedResult(signed)
       const isValid = isTrusted(book, result) && !isWithdrawn(marks, result, writtenAtWallMs)
       return isValid && !this.isLost(result) ? [{ signed, result }] : []
     })
@@ -142,7 +142,7 @@ export class ActionCache {
     if (replaced.length === 0) return
     const contents = new Map(all.map(({ result }) => [result.action, [result.outputs, result.log]]))
     const marks = replaced.flatMap(({ key, inline, writtenAtWallMs }): Withdrawal[] => {
-      const old = claimOf(decodeSignedResult(inline))
+      const old = decodeUnverifiedResult(decodeSignedResult(inline))
       if (isDeepStrictEqual([old.outputs, old.log], contents.get(key))) return []
       const during = { sinceWallMs: old.endedAtWallMs, untilWallMs: old.endedAtWallMs }
       return [{ builder: old.builder.name, ...during, atWallMs: writtenAtWallMs + 1 }]
@@ -155,7 +155,7 @@ export class ActionCache {
   }
 
   /** Invalidates a builder's results from the period `during`, and counts them with a full scan. */
-  async withdraw(builder: string, during: Doubt): Promise<number> {
+  async withdraw(builder: string, during: Invalidation): Promise<number> {
     const marks = [{ builder, ...during, atWallMs: this.entries.nextWallMs() }]
     await this.publishWithdrawals(marks)
     await this.#deps.keepers.confirmWrites()
@@ -163,7 +163,7 @@ export class ActionCache {
       holds(
         () =>
           group !== undefined &&
-          isWithdrawn(marks, claimOf(decodeSignedResult(inline)), writtenAtWallMs),
+          isWithdrawn(marks, decodeUnverifiedResult(decodeSignedResult(inline)), writtenAtWallMs),
       ),
     )
   }
@@ -173,7 +173,7 @@ export class ActionCache {
     const { state } = this.#deps
     const found = await this.entries.find({ keys: [WITHDRAWALS_KEY] }, { mayWait: false })
     const published = found.filter((entry) => this.entries.isOwn(entry)).flatMap(marksIn)
-    const marks = withMarks(state.withdrawals, [...published, ...added])
+    const marks = mergeWithdrawals(state.withdrawals, [...published, ...added])
     if (marks !== state.withdrawals || added.length > 0) await state.setWithdrawals(marks)
     if (marks.length > 0)
       await this.entries.put([
@@ -186,7 +186,9 @@ const marksIn = ({ key, inline }: InlineEntry): Withdrawal[] =>
   key === WITHDRAWALS_KEY ? decodeObject(Withdrawals, inline, 'withdrawals of results') : []
 
 const isSound = ({ key, inline }: InlineEntry): boolean =>
-  holds(() => openResult(decodeSignedResult(inline), { countersigned: false }).action === key)
+  holds(
+    () => verifySignedResult(decodeSignedResult(inline), { countersigned: false }).action === key,
+  )
 
 /** Runs `check`, treating a parse or verification error as false. */
 function holds(check: () => boolean): boolean {

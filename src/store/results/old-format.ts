@@ -1,22 +1,22 @@
 /** The action cache of version 0.1: row `a` + action has a countersigned result, and `j` + job key lists its actions. */
 import { MeshError } from '../../base/errors.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import { claimOf, decodeSignedResult } from '../../wire/jobs/result.ts'
-import { SKEW_MS } from '../../wire/trust/greeting.ts'
+import { decodeUnverifiedResult, decodeSignedResult } from '../../wire/jobs/result.ts'
+import { SKEW_MS } from '../../wire/trust/handshake.ts'
 import type { OldFormat } from '../caches/migration.ts'
-import { digestsIn, packed } from '../caches/row-store.ts'
+import { unpackDigests, digestToRowKey } from '../caches/row-store.ts'
 
 export const OLD_RESULTS: OldFormat = {
   prefix: 'a',
   rowsFor({ keys = [], groups = [] }, rows) {
-    const actionsOf = (job: Digest): Digest[] => digestsIn(rows.get(`j${packed(job)}`))
-    return [...keys, ...groups.flatMap(actionsOf)].map((action) => `a${packed(action)}`)
+    const actionsOf = (job: Digest): Digest[] => unpackDigests(rows.get(`j${digestToRowKey(job)}`))
+    return [...keys, ...groups.flatMap(actionsOf)].map((action) => `a${digestToRowKey(action)}`)
   },
   valueIn(bytes) {
     const signed = decodeSignedResult(bytes)
     if (signed.owner === undefined)
       throw new MeshError('MESH0210', 'the result has no countersignature')
-    const { action, jobKey, endedAtWallMs } = claimOf(signed)
+    const { action, jobKey, endedAtWallMs } = decodeUnverifiedResult(signed)
     // The builder's clock may be ahead, and later results of another root have to win.
     const writtenAtWallMs = Math.max(0, endedAtWallMs - SKEW_MS)
     return { key: action, group: jobKey, inline: new Uint8Array(bytes), writtenAtWallMs }

@@ -4,7 +4,7 @@
  */
 import * as z from 'zod'
 import { sha256 } from '../../wire/core/digest.ts'
-import { Doubt } from '../../wire/jobs/invalidation.ts'
+import { Invalidation } from '../../wire/jobs/invalidation.ts'
 import { text } from '../../wire/core/names.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
 import { WallMs } from '../../wire/trust/certificate.ts'
@@ -13,7 +13,7 @@ const WITHDRAWALS_MAX = 128
 /** The key of the entry that carries the marks to the other replicas. */
 export const WITHDRAWALS_KEY = sha256('withdrawals')
 
-const Withdrawal = Doubt.extend({
+const Withdrawal = Invalidation.extend({
   /** Null stands for all builders. */
   builder: text(256).nullable(),
   /** Entries that were written at this time or later are not affected. */
@@ -43,7 +43,7 @@ const covers = (wide: Withdrawal, mark: Withdrawal): boolean =>
   wide.untilWallMs >= mark.untilWallMs
 
 /** Adds marks; returns `known` itself if it covers them. At the limit two marks are merged, which only costs cache hits. */
-export function withMarks(known: Withdrawal[], more: readonly Withdrawal[]): Withdrawal[] {
+export function mergeWithdrawals(known: Withdrawal[], more: readonly Withdrawal[]): Withdrawal[] {
   return more.reduce(
     (marks, mark) => (marks.some((wide) => covers(wide, mark)) ? marks : bounded([...marks, mark])),
     known,

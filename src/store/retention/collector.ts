@@ -10,17 +10,17 @@ import type { BlobIndex } from '../blob-index.ts'
 import type { BlobRecord } from '../blob-record.ts'
 import {
   bucketOf,
-  BUSY_MS,
+  EVICTION_GRACE_MS,
   classOf,
-  mayGo,
+  isEvictable,
   planGc,
-  Tally,
-  type Amount,
+  GcHistogram,
+  type BlobTotals,
   type BlobClass,
   type GcPlan,
   type GcRules,
 } from './gc-plan.ts'
-import type { KeptEntry } from './kept.ts'
+import type { RetainedEntry } from './retained-entry.ts'
 import type { Leases } from './leases.ts'
 import { Marker, type ReadBlob } from './marks.ts'
 import type { Pins } from './pins.ts'
@@ -35,10 +35,10 @@ export interface GcRequest {
 }
 
 export interface GcReport extends GcPlan {
-  readonly evicted: Amount
+  readonly evicted: BlobTotals
 }
 
-export type Kept = Pick<KeptEntry, 'digest' | 'kind'>
+export type RetainedRef = Pick<RetainedEntry, 'digest' | 'kind'>
 export type DropReason = 'evicted' | 'moved' | 'displaced'
 
 interface Marking {
@@ -62,7 +62,7 @@ export class Collector {
   readonly #recentMs: number
   #marking: Marking | undefined
   /** Pins and leases added during the collection that are not yet marked. */
-  #added: { readonly entry: KeptEntry; readonly as: 'pinned' | 'leased' }[] = []
+  #added: { readonly entry: RetainedEntry; readonly as: 'pinned' | 'leased' }[] = []
 
   constructor(deps: CollectorDeps, options: { readonly recentMs: number }) {
     this.#deps = deps
@@ -70,7 +70,7 @@ export class Collector {
   }
 
   /** Must be called for every new pin and lease. */
-  added(as: 'pinned' | 'leased', entry: KeptEntry): void {
+  added(as: 'pinned' | 'leased', entry: RetainedEntry): void {
     if (this.#marking !== undefined) this.#added.push({ entry, as })
   }
 
@@ -80,7 +80,7 @@ export class Collector {
     const rules = { nowMs: useTimeMs(), recentMs: this.#recentMs, takesRecent: request.takesRecent }
     const marking = await this.#mark()
     try {
-      const tally = new Tally(rules)
+      const tally = new GcHistogram(rules)
       for await (const batch of index.scan()) {
         signal.throwIfAborted()
         for (const [digest, record] of batch)
@@ -112,14 +112,18 @@ export class Collector {
    * `evicted` also spares blobs that were used a moment ago, and `displaced` does not.
    * Like `collect`, one call at a time.
    */
-  async drop(entries: readonly Kept[], reason: DropReason, signal: AbortSignal): Promise<Amount> {
+  async drop(
+    entries: readonly RetainedRef[],
+    reason: DropReason,
+    signal: AbortSignal,
+  ): Promise<BlobTotals> {
     const { index, read, remove, useTimeMs } = this.#deps
     const marking = await this.#mark()
     try {
       const candidates: Digest[] = []
       const marker = new Marker({ read, onMark: (digest) => void candidates.push(digest) })
       for (const entry of entries) await marker.mark(entry)
-      let dropped: Amount = { count: 0, bytes: 0 }
+      let dropped: BlobTotals = { count: 0, bytes: 0 }
       for (let at = 0; at < candidates.length; at += EVICT_BATCH) {
         signal.throwIfAborted()
         await this.#markAdded()
@@ -128,7 +132,7 @@ export class Collector {
           const record = index.find(digest)
           if (record === undefined) continue
           if (marking.pinned.marks.has(digest) || marking.leased.marks.has(digest)) continue
-          if (reason === 'evicted' && useTimeMs() - record.usedAtMs < BUSY_MS) continue
+          if (reason === 'evicted' && useTimeMs() - record.usedAtMs < EVICTION_GRACE_MS) continue
           removed.push(digest)
           dropped = { count: dropped.count + 1, bytes: dropped.bytes + record.sizeBytes }
         }
@@ -151,8 +155,11 @@ export class Collector {
     return marking
   }
 
-  async #evict({ rules, allBeforeMs, partBytes }: GcPlan, signal: AbortSignal): Promise<Amount> {
-    let evicted: Amount = { count: 0, bytes: 0 }
+  async #evict(
+    { rules, allBeforeMs, partBytes }: GcPlan,
+    signal: AbortSignal,
+  ): Promise<BlobTotals> {
+    let evicted: BlobTotals = { count: 0, bytes: 0 }
     let partLeftBytes = partBytes
     const removeBatch = async (candidates: readonly Digest[]): Promise<void> => {
       await this.#markAdded()
@@ -162,7 +169,7 @@ export class Collector {
         const record = this.#deps.index.find(digest)
         if (record === undefined) continue
         const now = { ...rules, nowMs: this.#deps.useTimeMs() }
-        if (!mayGo(this.#classOf(digest, record, now), record.usedAtMs, now)) continue
+        if (!isEvictable(this.#classOf(digest, record, now), record.usedAtMs, now)) continue
         removed.push(digest)
         count++
         bytes += record.sizeBytes
@@ -176,7 +183,7 @@ export class Collector {
       for (const [digest, record] of batch) {
         const bucketMs = bucketOf(record.usedAtMs, rules.nowMs)
         if (bucketMs > allBeforeMs || (bucketMs === allBeforeMs && partLeftBytes <= 0)) continue
-        if (!mayGo(this.#classOf(digest, record, rules), record.usedAtMs, rules)) continue
+        if (!isEvictable(this.#classOf(digest, record, rules), record.usedAtMs, rules)) continue
         if (bucketMs === allBeforeMs) partLeftBytes -= record.sizeBytes
         candidates.push(digest)
         if (candidates.length < EVICT_BATCH) continue

@@ -9,7 +9,7 @@
 export type BlobClass = 'pinned' | 'leased' | 'recent' | 'idle'
 
 /** Blobs used within this time may still be in use and are never evicted. Exceeds the last-use granularity. */
-export const BUSY_MS = 2 * 60_000
+export const EVICTION_GRACE_MS = 2 * 60_000
 /** Blobs used within this time are evicted only when the disk is low on space. */
 export const RECENT_MS = 60 * 60_000
 
@@ -17,7 +17,7 @@ const MINUTE_MS = 60_000
 const HOUR_MS = 60 * MINUTE_MS
 const DAY_MS = 24 * HOUR_MS
 
-export interface Amount {
+export interface BlobTotals {
   readonly count: number
   readonly bytes: number
 }
@@ -30,21 +30,24 @@ export interface GcRules {
   readonly takesRecent: boolean
 }
 
-export interface BlobFacts {
+export interface BlobRetention {
   readonly isPinned: boolean
   readonly isLeased: boolean
   readonly usedAtMs: number
 }
 
-export function classOf({ isPinned, isLeased, usedAtMs }: BlobFacts, rules: GcRules): BlobClass {
+export function classOf(
+  { isPinned, isLeased, usedAtMs }: BlobRetention,
+  rules: GcRules,
+): BlobClass {
   if (isPinned) return 'pinned'
   if (isLeased) return 'leased'
-  return rules.nowMs - usedAtMs < Math.max(rules.recentMs, BUSY_MS) ? 'recent' : 'idle'
+  return rules.nowMs - usedAtMs < Math.max(rules.recentMs, EVICTION_GRACE_MS) ? 'recent' : 'idle'
 }
 
-export function mayGo(blobClass: BlobClass, usedAtMs: number, rules: GcRules): boolean {
+export function isEvictable(blobClass: BlobClass, usedAtMs: number, rules: GcRules): boolean {
   if (blobClass === 'idle') return true
-  return blobClass === 'recent' && rules.takesRecent && rules.nowMs - usedAtMs >= BUSY_MS
+  return blobClass === 'recent' && rules.takesRecent && rules.nowMs - usedAtMs >= EVICTION_GRACE_MS
 }
 
 /** Rounds a last-use time down to the minute, or to the hour after a day. Order within a bucket is arbitrary. */
@@ -54,15 +57,15 @@ export function bucketOf(usedAtMs: number, nowMs: number): number {
 }
 
 /** Blob totals by class and by time of last use. */
-export class Tally {
-  readonly amounts: Record<BlobClass, Amount> = {
+export class GcHistogram {
+  readonly amounts: Record<BlobClass, BlobTotals> = {
     pinned: NONE,
     leased: NONE,
     recent: NONE,
     idle: NONE,
   }
   /** Evictable blobs by last-use bucket. */
-  readonly ages = new Map<number, Amount>()
+  readonly ages = new Map<number, BlobTotals>()
   readonly rules: GcRules
 
   constructor(rules: GcRules) {
@@ -72,7 +75,7 @@ export class Tally {
   add(blobClass: BlobClass, sizeBytes: number, usedAtMs: number): void {
     const blob = { count: 1, bytes: sizeBytes }
     this.amounts[blobClass] = plus(this.amounts[blobClass], blob)
-    if (!mayGo(blobClass, usedAtMs, this.rules)) return
+    if (!isEvictable(blobClass, usedAtMs, this.rules)) return
     const bucket = bucketOf(usedAtMs, this.rules.nowMs)
     this.ages.set(bucket, plus(this.ages.get(bucket) ?? NONE, blob))
   }
@@ -81,19 +84,18 @@ export class Tally {
 export interface GcPlan {
   readonly rules: GcRules
   /** Planned eviction. The count is an estimate if only part of a bucket is evicted. */
-  readonly evict: Amount
+  readonly evict: BlobTotals
   /** Cutoff time: all evictable blobs in earlier buckets are evicted. */
   readonly allBeforeMs: number
   /** Bytes to evict from the bucket at the cutoff. */
   readonly partBytes: number
-  /** Store totals by class. */
-  readonly classes: Readonly<Record<BlobClass, Amount>>
+  readonly classes: Readonly<Record<BlobClass, BlobTotals>>
   /** Requested bytes that cannot be freed. */
   readonly shortBytes: number
 }
 
 /** Plans the smallest LRU eviction that frees `freeBytes`, which may be Infinity. */
-export function planGc({ ages, amounts, rules }: Tally, freeBytes: number): GcPlan {
+export function planGc({ ages, amounts, rules }: GcHistogram, freeBytes: number): GcPlan {
   let evict = NONE
   for (const [bucketMs, amount] of [...ages].toSorted(([a], [b]) => a - b)) {
     const partBytes = freeBytes - evict.bytes
@@ -108,13 +110,13 @@ export function planGc({ ages, amounts, rules }: Tally, freeBytes: number): GcPl
   return { rules, evict, allBeforeMs: Infinity, partBytes: 0, classes: amounts, shortBytes }
 }
 
-const NONE: Amount = { count: 0, bytes: 0 }
-const plus = (a: Amount, b: Amount): Amount => ({
+const NONE: BlobTotals = { count: 0, bytes: 0 }
+const plus = (a: BlobTotals, b: BlobTotals): BlobTotals => ({
   count: a.count + b.count,
   bytes: a.bytes + b.bytes,
 })
 
-function partOf({ count, bytes }: Amount, partBytes: number): Amount {
+function partOf({ count, bytes }: BlobTotals, partBytes: number): BlobTotals {
   if (partBytes <= 0) return NONE
   return { count: Math.ceil((count * partBytes) / bytes), bytes: partBytes }
 }

@@ -7,19 +7,19 @@
 import type { Clock } from '../../base/clock.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { SetDigest } from '../../wire/core/set-digest.ts'
-import type { KeptEntry } from './kept.ts'
+import type { RetainedEntry } from './retained-entry.ts'
 
 const HOLDERS_MAX = 4_096
 /** Maximum number of entries across all holders, at about 100 bytes each. */
 const ENTRIES_MAX = 1_000_000
 
 export interface LeaseChange {
-  readonly add: readonly KeptEntry[]
+  readonly add: readonly RetainedEntry[]
   readonly remove: readonly Digest[]
 }
 
 interface Held {
-  readonly entries: Map<Digest, KeptEntry['kind']>
+  readonly entries: Map<Digest, RetainedEntry['kind']>
   readonly set: SetDigest
   /** Expiry on the monotonic clock; Infinity for this process's own leases. */
   endsAtMs: number
@@ -27,7 +27,7 @@ interface Held {
 
 export class Leases {
   readonly #clock: Clock
-  readonly #onAdded: (entry: KeptEntry) => void
+  readonly #onAdded: (entry: RetainedEntry) => void
   readonly #entriesMax: number
   readonly #held = new Map<string | symbol, Held>()
   /** Leased digests that have been handed over to other nodes. */
@@ -35,7 +35,7 @@ export class Leases {
   #entryCount = 0
 
   constructor(
-    deps: { readonly clock: Clock; readonly onAdded: (entry: KeptEntry) => void },
+    deps: { readonly clock: Clock; readonly onAdded: (entry: RetainedEntry) => void },
     options: { readonly entriesMax?: number } = {},
   ) {
     this.#clock = deps.clock
@@ -44,7 +44,7 @@ export class Leases {
   }
 
   /** Replaces the holder's set. Returns false, changing nothing, if a limit would be exceeded. */
-  hold(holder: string, entries: readonly KeptEntry[], ttlMs: number): boolean {
+  hold(holder: string, entries: readonly RetainedEntry[], ttlMs: number): boolean {
     this.#expire()
     const held: Held = { entries: new Map(), set: new SetDigest(), endsAtMs: Infinity }
     const freedCount = this.#held.get(holder)?.entries.size ?? 0
@@ -87,7 +87,7 @@ export class Leases {
   }
 
   /** Protects the entries of a local fetch or build until disposed. Exempt from expiry and limits. */
-  use(entries: readonly KeptEntry[]): Disposable {
+  use(entries: readonly RetainedEntry[]): Disposable {
     const holder = Symbol('use')
     const held: Held = { entries: new Map(), set: new SetDigest(), endsAtMs: Infinity }
     this.#held.set(holder, held)
@@ -96,7 +96,7 @@ export class Leases {
   }
 
   /** Yields all leased entries, once per holder. */
-  *entries(): Generator<Pick<KeptEntry, 'digest' | 'kind'>> {
+  *entries(): Generator<Pick<RetainedEntry, 'digest' | 'kind'>> {
     this.#expire()
     for (const [holder, { entries }] of this.#held)
       for (const [digest, kind] of entries)
@@ -105,7 +105,7 @@ export class Leases {
   }
 
   /** Yields the entries that are leased by other nodes but not used by this process. */
-  *forOthers(): Generator<Pick<KeptEntry, 'digest' | 'kind'>> {
+  *forOthers(): Generator<Pick<RetainedEntry, 'digest' | 'kind'>> {
     this.#expire()
     const seen = new Set<Digest>()
     for (const [holder, { entries }] of this.#held)
@@ -137,7 +137,7 @@ export class Leases {
     return { holderCount: this.#held.size, entryCount: this.#entryCount }
   }
 
-  #add({ entries, set }: Held, added: readonly KeptEntry[]): void {
+  #add({ entries, set }: Held, added: readonly RetainedEntry[]): void {
     for (const entry of added) {
       if (!entries.has(entry.digest)) {
         set.include(entry.digest)

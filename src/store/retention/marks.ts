@@ -3,7 +3,7 @@ import { nextTurn } from '../../io/async/map-limited.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { decodeTree, type Tree } from '../../wire/core/tree.ts'
-import type { KeptEntry } from './kept.ts'
+import type { RetainedEntry } from './retained-entry.ts'
 
 const SLOTS_MIN = 1 << 12
 /** Limits the table to 512 MiB. */
@@ -70,11 +70,7 @@ export class Marker {
   readonly #read: ReadBlob
   readonly #onMark: (digest: Digest) => void
 
-  constructor(deps: {
-    readonly read: ReadBlob
-    /** Called once for each digest. */
-    readonly onMark?: (digest: Digest) => void
-  }) {
+  constructor(deps: { readonly read: ReadBlob; readonly onMark?: (digest: Digest) => void }) {
     this.#read = deps.read
     this.#onMark = deps.onMark ?? (() => undefined)
   }
@@ -84,7 +80,7 @@ export class Marker {
   }
 
   /** Marks an entry recursively. A missing or invalid directory is marked but not entered. */
-  async mark({ digest, kind }: Pick<KeptEntry, 'digest' | 'kind'>): Promise<void> {
+  async mark({ digest, kind }: Pick<RetainedEntry, 'digest' | 'kind'>): Promise<void> {
     this.#add(digest)
     if (kind === 'file') return
     const waiting = [digest]

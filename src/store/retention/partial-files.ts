@@ -3,7 +3,7 @@ import { lstatSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { StoreStats } from '../blob-store.ts'
-import { namesIn } from '../fs/layout.ts'
+import { readdirOrEmpty } from '../fs/layout.ts'
 
 const BLOCK_BYTES = 512
 const DATA = '.data'
@@ -42,7 +42,7 @@ export class PartialFiles {
   }
 
   async measure(): Promise<StoreStats> {
-    const names = await namesIn(this.#directory)
+    const names = await readdirOrEmpty(this.#directory)
     this.#bytes = new Map()
     for (const name of names) this.#measureOne(name)
     const count = [...this.#bytes.keys()].filter((name) => name.endsWith(DATA)).length

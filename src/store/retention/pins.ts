@@ -6,14 +6,14 @@ import * as z from 'zod'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import { isDigest, type Digest } from '../../wire/core/digest.ts'
 import { replaceFile, syncDirectory } from '../../io/fs/replace-file.ts'
-import { KeptEntry } from './kept.ts'
+import { RetainedEntry } from './retained-entry.ts'
 import { Listeners } from './listeners.ts'
 
 const PINS_MAX = 10_000
 const LABEL_LENGTH_MAX = 200
 const SUFFIX = '.json'
 
-export const Pin = KeptEntry.extend({
+export const Pin = RetainedEntry.extend({
   label: z.string().max(LABEL_LENGTH_MAX),
   /** Creation time in ISO format. Also distinguishes successive pins of one digest. */
   atWall: z.string().max(40),
@@ -28,11 +28,11 @@ export class Pins {
   readonly #directory: string
   readonly #pins = new Map<Digest, Pin>()
   readonly #added = new Listeners<Pin>()
-  readonly #onAdded: (entry: KeptEntry) => void
+  readonly #onAdded: (entry: RetainedEntry) => void
 
   /** Loads the existing pins, in a few milliseconds per thousand. */
   constructor(
-    deps: { readonly log: Logger; readonly onAdded: (entry: KeptEntry) => void },
+    deps: { readonly log: Logger; readonly onAdded: (entry: RetainedEntry) => void },
     options: { readonly directory: string },
   ) {
     this.#directory = options.directory

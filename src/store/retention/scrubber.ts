@@ -9,8 +9,8 @@ import { sleep, type Clock } from '../../base/clock.ts'
 import { hasCode } from '../../base/errors.ts'
 import { DigestHex, type Digest } from '../../wire/core/digest.ts'
 import type { BlobIndex } from '../blob-index.ts'
-import { replaceFileLater } from '../../io/fs/replace-file.ts'
-import type { Pace } from '../fs/verify.ts'
+import { replaceFileAsync } from '../../io/fs/replace-file.ts'
+import type { ReadThrottle } from '../fs/verify.ts'
 
 const ROUND_MS = 30 * 24 * 60 * 60_000
 /** Minimum scrub rate. A small store finishes early, then idles until the next round. */
@@ -32,13 +32,12 @@ export interface ScrubberDeps {
   readonly log: Logger
   readonly index: BlobIndex
   /** Hashes the blob's files, and drops the blob when they are damaged. */
-  readonly check: (digest: Digest, pace: Pace) => Promise<void>
+  readonly check: (digest: Digest, pace: ReadThrottle) => Promise<void>
   /** Hashes the blob without a speed limit. */
   readonly checkNow: (digest: Digest) => Promise<void>
 }
 
 export interface ScrubberOptions {
-  /** Path of the progress file. */
   readonly file: string
   readonly roundMs?: number | undefined
   readonly bytesPerSecondMin?: number | undefined
@@ -149,7 +148,7 @@ export class Scrubber implements AsyncDisposable {
     this.#savedAtMs = this.#deps.clock.nowMs()
     const { roundBeganAtWallMs } = this.#progress
     if (roundBeganAtWallMs === -Infinity) return
-    await replaceFileLater(this.#options.file, `${JSON.stringify(this.#progress)}\n`)
+    await replaceFileAsync(this.#options.file, `${JSON.stringify(this.#progress)}\n`)
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

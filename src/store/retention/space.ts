@@ -70,7 +70,6 @@ export class SpaceMeter {
   constructor(
     deps: {
       readonly measure: () => Promise<DiskSpace>
-      /** Returns the number of bytes stored. */
       readonly stored: () => number
     },
     limits: SpaceLimits & { readonly disk: DiskSpace },

@@ -7,7 +7,6 @@
 import { randomFraction, type Random } from '../../base/random.ts'
 import type { ChunkSet } from './chunk-set.ts'
 
-/** Number of pipelined requests per neighbour. */
 const ASKS_PER_NEIGHBOUR_MAX = 2
 /** Bounds on a rarest-first request. Small blobs and large swarms use smaller requests, so that chunks spread quickly. */
 const UNIT_BYTES_MAX = 2 * 1024 * 1024
@@ -33,7 +32,7 @@ const FAILURES_MAX = 3
 /** A `member` announces its chunks. A `source` is assumed to have all, and is used for those that members lack. */
 type NeighbourKind = 'member' | 'source'
 
-export type AskEffect =
+export type ChunkRequestEffect =
   | {
       readonly type: 'ask'
       readonly to: string
@@ -45,7 +44,7 @@ export type AskEffect =
   /** The caller must remove this unusable neighbour. */
   | { readonly type: 'drop'; readonly neighbour: string; readonly why: string }
 
-export type AskOutcome = 'done' | 'refused' | 'failed'
+export type ChunkRequestOutcome = 'done' | 'refused' | 'failed'
 
 interface Ask {
   readonly first: number
@@ -66,7 +65,7 @@ interface Supplier {
   failures: number
 }
 
-export function unitBytesOf(sizeBytes: number, neighbourCount: number): number {
+export function requestBytesFor(sizeBytes: number, neighbourCount: number): number {
   return Math.min(
     UNIT_BYTES_MAX,
     Math.max(UNIT_BYTES_MIN, sizeBytes / (UNITS_PER_NEIGHBOUR * neighbourCount)),
@@ -85,7 +84,7 @@ export class Picker {
   readonly #holders: Uint16Array
   /** Missing chunks with no request at the start of the step; narrows the search for each neighbour. */
   #unasked: number[] = []
-  readonly #effects: AskEffect[] = []
+  readonly #effects: ChunkRequestEffect[] = []
   #lastAsk = 0
 
   constructor(
@@ -169,7 +168,7 @@ export class Picker {
   }
 
   /** Records the end of a request. `refused` means that the supplier will not send the remaining chunks now. */
-  ended(id: string, number: number, outcome: AskOutcome, nowMs: number): void {
+  ended(id: string, number: number, outcome: ChunkRequestOutcome, nowMs: number): void {
     const supplier = this.#suppliers.get(id)
     const ask = supplier?.asks.get(number)
     if (supplier === undefined || ask === undefined) return
@@ -183,7 +182,7 @@ export class Picker {
     for (const chunk of this.#missingOf(ask)) this.#unlearn(supplier, chunk)
   }
 
-  step(nowMs: number): AskEffect[] {
+  step(nowMs: number): ChunkRequestEffect[] {
     for (const [id, supplier] of this.#suppliers) this.#watch(id, supplier, nowMs)
     const usable = [...this.#suppliers].filter(([, { quietUntilMs }]) => quietUntilMs <= nowMs)
     const isEverywhere = usable.every(([, { has }]) => has.isFull)
@@ -240,7 +239,7 @@ export class Picker {
     this.#effects.push({ type: 'drop', neighbour, why })
   }
 
-  #ask(to: string, supplier: Supplier, { first, count }: Run, nowMs: number): void {
+  #ask(to: string, supplier: Supplier, { first, count }: ChunkRun, nowMs: number): void {
     const ask = ++this.#lastAsk
     if (supplier.asks.size === 0) supplier.progressAtMs = nowMs
     supplier.asks.set(ask, { first, count, startedAtMs: nowMs, reportCount: supplier.reportCount })
@@ -260,7 +259,7 @@ export class Picker {
     for (let chunk = first; chunk < first + count; chunk++) bump(this.#asked, chunk, -1)
   }
 
-  #missingOf({ first, count }: Run): number[] {
+  #missingOf({ first, count }: ChunkRun): number[] {
     const missing: number[] = []
     for (let chunk = first; chunk < first + count; chunk++)
       if (!this.#have.has(chunk)) missing.push(chunk)
@@ -278,14 +277,14 @@ export class Picker {
     return wanted
   }
 
-  #front(supplier: Supplier): Run | undefined {
+  #front(supplier: Supplier): ChunkRun | undefined {
     for (const first of this.#unasked)
       if (this.#isWanted(first)) return this.#extend(supplier, first, supplier.runBytes)
     return undefined
   }
 
   /** Picks a run that starts at the supplier's rarest wanted chunk. */
-  #rarest(supplier: Supplier, onlyOrphans: boolean): Run | undefined {
+  #rarest(supplier: Supplier, onlyOrphans: boolean): ChunkRun | undefined {
     const salt = Math.floor(randomFraction(this.#random) * 2 ** 24)
     let best: number | undefined
     let bestHolders = onlyOrphans ? 1 : Infinity
@@ -302,11 +301,11 @@ export class Picker {
     }
     return best === undefined
       ? undefined
-      : this.#extend(supplier, best, unitBytesOf(this.#sizeBytes, this.#suppliers.size))
+      : this.#extend(supplier, best, requestBytesFor(this.#sizeBytes, this.#suppliers.size))
   }
 
   /** Extends a run over adjacent wanted chunks that are no more common than the first. */
-  #extend(supplier: Supplier, first: number, bytesMax: number): Run {
+  #extend(supplier: Supplier, first: number, bytesMax: number): ChunkRun {
     let bytes = this.#lengths[first] ?? 0
     let end = first + 1
     while (
@@ -323,7 +322,7 @@ export class Picker {
   }
 
   /** Picks a chunk to request redundantly: the last missing one of another supplier's slow request. */
-  #again(supplier: Supplier, nowMs: number): Run | undefined {
+  #again(supplier: Supplier, nowMs: number): ChunkRun | undefined {
     const isEndgame = this.#lengths.length - this.#have.count <= ENDGAME_CHUNKS
     if (!isEndgame && supplier.asks.size > 0) return undefined
     let found: { readonly chunk: number; readonly startedAtMs: number } | undefined
@@ -342,8 +341,7 @@ export class Picker {
   }
 }
 
-/** Adjacent chunks. */
-export interface Run {
+export interface ChunkRun {
   readonly first: number
   readonly count: number
 }

@@ -8,7 +8,7 @@
 import { randomFraction, type Random } from '../../base/random.ts'
 import { PeerCandidates } from './peer-candidates.ts'
 import { ChunkSet } from './chunk-set.ts'
-import { Picker, type AskEffect, type AskOutcome } from './picker.ts'
+import { Picker, type ChunkRequestEffect, type ChunkRequestOutcome } from './picker.ts'
 import { SuperSeeding } from './super-seeding.ts'
 
 /** Maximum number of members that a node exchanges chunks with; rejected peers retry later. */
@@ -18,15 +18,15 @@ const TELL_MS_PER_MEMBER = 30
 const TELL_MS = 250
 
 /** A chunk announcement: either the newly available chunks, or the full set. */
-export type Bits =
+export type ChunkAnnouncement =
   | { readonly added: readonly number[] }
   | { readonly bitmap: Uint8Array<ArrayBuffer> }
 
 export type SwarmEffect =
-  | AskEffect
+  | ChunkRequestEffect
   /** Request to join a peer. The caller reports the outcome with `addMember`, `refused` or `ban`. */
   | { readonly type: 'join'; readonly to: string }
-  | { readonly type: 'bits'; readonly to: string; readonly bits: Bits }
+  | { readonly type: 'bits'; readonly to: string; readonly bits: ChunkAnnouncement }
   /** Notify a peer that it has been removed as a member. */
   | { readonly type: 'leave'; readonly to: string }
 
@@ -145,7 +145,7 @@ export class SwarmCore {
   }
 
   /** Applies a member's announcement. Throws MESH0210 if the bitmap does not fit the blob. */
-  heard(id: string, bits: Bits, nowMs: number): void {
+  heard(id: string, bits: ChunkAnnouncement, nowMs: number): void {
     const member = this.#members.get(id)
     if (member === undefined) return
     if ('bitmap' in bits) {
@@ -179,7 +179,7 @@ export class SwarmCore {
     return isNew
   }
 
-  ended(id: string, ask: number, outcome: AskOutcome, nowMs: number): void {
+  ended(id: string, ask: number, outcome: ChunkRequestOutcome, nowMs: number): void {
     this.#picker.ended(id, ask, outcome, nowMs)
   }
 
@@ -202,7 +202,6 @@ export class SwarmCore {
     for (const member of this.#members.values()) member.toldCount = undefined
   }
 
-  /** Returns the effects to execute now. */
   step(nowMs: number): SwarmEffect[] {
     const effects = this.#left.splice(0)
     if (!this.have.isFull) effects.push(...this.#seek(nowMs))
@@ -257,7 +256,7 @@ export class SwarmCore {
     return due.length === 0 ? undefined : Math.min(...due)
   }
 
-  #newsFor(id: string, { toldCount }: Member, nowMs: number): Bits | undefined {
+  #newsFor(id: string, { toldCount }: Member, nowMs: number): ChunkAnnouncement | undefined {
     if (this.#reveals !== undefined) {
       const shown = this.#reveals.next(id, nowMs)
       if (shown !== undefined && 'set' in shown) return { bitmap: shown.set.toBytes() }

@@ -8,17 +8,17 @@ import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { FEATURE_SWARM } from '../../wire/blobs/cas-messages.ts'
-import { OnlyWhole, SourceError, STALL_MS, type BlobSource } from '../blob-source.ts'
-import { bytesFromAny } from '../fetch/side-by-side.ts'
+import { RangeUnsupportedError, SourceError, STALL_MS, type BlobSource } from '../blob-source.ts'
+import { streamFromSources } from '../fetch/source-race.ts'
 import type { SourceHealth } from '../fetch/source-health.ts'
-import { asSourceError, Trail } from '../fetch/trail.ts'
+import { asSourceError, SourceQueue } from '../fetch/source-queue.ts'
 import type { PartialBlob } from '../partial/partial-blobs.ts'
 import type { BulkConnection } from '../bulk/bulk-connection.ts'
 import { ByteWindow } from '../byte-window.ts'
-import { within } from '../stall-limit.ts'
+import { awaitWithTimeout } from '../stall-limit.ts'
 import { ChunkCutter } from './chunk-cutter.ts'
-import type { AskOutcome, Run } from './picker.ts'
-import type { Seeker, Swarm } from './swarm.ts'
+import type { ChunkRequestOutcome, ChunkRun } from './picker.ts'
+import type { SwarmDownloader, Swarm } from './swarm.ts'
 import type { SwarmEffect } from './swarm-core.ts'
 import type { SwarmPeer, SwarmPeers } from './swarm-peer.ts'
 
@@ -52,24 +52,23 @@ export interface SwarmFetchOptions {
   readonly onBytes: (source: BlobSource, byteCount: number) => void
 }
 
-/** The outcome of a swarm fetch. */
-export type SwarmEnd = 'done' | 'no sources' | 'list is wrong'
+export type SwarmOutcome = 'done' | 'no sources' | 'list is wrong'
 
 /** Neighbours that sent a bad chunk, with their sources. They are excluded from all rounds of the fetch. */
-export type Liars = Map<string, readonly BlobSource[]>
+export type CorruptPeers = Map<string, readonly BlobSource[]>
 
-export class SwarmFetch implements Seeker {
+export class SwarmFetch implements SwarmDownloader {
   readonly #deps: SwarmFetchDeps
   readonly #swarm: Swarm
   readonly #partial: PartialBlob
   readonly #options: SwarmFetchOptions
   readonly #leaving = new AbortController()
   readonly #signal: AbortSignal
-  readonly #ended = Promise.withResolvers<SwarmEnd>()
+  readonly #ended = Promise.withResolvers<SwarmOutcome>()
   readonly #peers = new Map<string, SwarmPeer>()
   /** Active non-swarm sources by name. */
   readonly #sources = new Map<string, BlobSource>()
-  readonly #liars: Liars
+  readonly #liars: CorruptPeers
   readonly #asks = new Map<number, AbortController>()
   readonly #writeRoom = new ByteWindow({ bytesMax: WRITES_MAX })
   readonly #cutter: ChunkCutter
@@ -84,8 +83,7 @@ export class SwarmFetch implements Seeker {
   readonly #onlyWhole = new Set<BlobSource>()
   /** Whether the sequential fallback is running. It may first resend known bytes, which do not count as progress. */
   #isInOrder = false
-  /** Outcome of each source's last request. */
-  readonly #outcomes = new Map<BlobSource, AskOutcome>()
+  readonly #outcomes = new Map<BlobSource, ChunkRequestOutcome>()
   /** Number of pending joins, peer lookups and stages that may still yield a supplier. */
   #pendingCount = 0
   #isOpening = false
@@ -98,7 +96,7 @@ export class SwarmFetch implements Seeker {
 
   constructor(
     deps: SwarmFetchDeps,
-    parts: { readonly swarm: Swarm; readonly partial: PartialBlob; readonly liars: Liars },
+    parts: { readonly swarm: Swarm; readonly partial: PartialBlob; readonly liars: CorruptPeers },
     options: SwarmFetchOptions,
   ) {
     this.#deps = deps
@@ -113,7 +111,7 @@ export class SwarmFetch implements Seeker {
   }
 
   /** Runs the fetch. Throws the signal's reason, or MESH0503 on a full disk. */
-  async run(): Promise<SwarmEnd> {
+  async run(): Promise<SwarmOutcome> {
     const { signal } = this.#options
     const onAbort = (): void => this.#ended.reject(signal.reason)
     signal.addEventListener('abort', onAbort, { once: true })
@@ -151,7 +149,7 @@ export class SwarmFetch implements Seeker {
     }
   }
 
-  carry(effect: Parameters<Seeker['carry']>[0]): void {
+  carry(effect: Parameters<SwarmDownloader['carry']>[0]): void {
     switch (effect.type) {
       case 'ask':
         void this.#ask(effect)
@@ -296,7 +294,8 @@ export class SwarmFetch implements Seeker {
       const link = await peer?.link(this.#signal)
       const late = (): Error => new SourceError('stalled', `said nothing for ${STALL_MS / 1000} s`)
       const takesPart =
-        link !== undefined && (await within(clock, link.supports(FEATURE_SWARM), STALL_MS, late))
+        link !== undefined &&
+        (await awaitWithTimeout(clock, link.supports(FEATURE_SWARM), STALL_MS, late))
       if (this.#signal.aborted) return
       if (takesPart) {
         void link.bulk()
@@ -334,9 +333,9 @@ export class SwarmFetch implements Seeker {
   }
 
   /** Fetches a run over the first working route to the neighbour. Throws only errors that are fatal to the fetch. */
-  async #fetchRun(to: string, run: Run, signal: AbortSignal): Promise<AskOutcome> {
+  async #fetchRun(to: string, run: ChunkRun, signal: AbortSignal): Promise<ChunkRequestOutcome> {
     const { health } = this.#deps
-    let outcome: AskOutcome = 'refused'
+    let outcome: ChunkRequestOutcome = 'refused'
     const link = this.#swarm.linkOf(to)
     const bulk = await link?.bulk()
     for (const source of link !== undefined && bulk !== undefined
@@ -351,7 +350,7 @@ export class SwarmFetch implements Seeker {
         return outcome
       } catch (error) {
         if (signal.aborted) return 'failed'
-        if (error instanceof OnlyWhole) {
+        if (error instanceof RangeUnsupportedError) {
           this.#onlyWhole.add(source)
           outcome = 'refused'
           continue
@@ -369,9 +368,9 @@ export class SwarmFetch implements Seeker {
       source,
       to,
     }: { readonly bulk: BulkConnection; readonly source: BlobSource; readonly to: string },
-    { first, count }: Run,
+    { first, count }: ChunkRun,
     signal: AbortSignal,
-  ): Promise<AskOutcome> {
+  ): Promise<ChunkRequestOutcome> {
     let next = first
     const end = await this.#partial.receive(bulk, {
       first,
@@ -402,15 +401,20 @@ export class SwarmFetch implements Seeker {
     this.#onlyWhole.clear()
     const first = list.chunks.findIndex((_, chunk) => !this.#partial.has(chunk))
     let giver: BlobSource | undefined
-    const bytes = bytesFromAny(this.#deps, new Trail({ health }, [async () => sources]), ref, {
-      offsetBytes: list.chunks[first]?.offset ?? 0,
-      mayMix: true,
-      signal: this.#signal,
-      onPiece: (source, byteCount) => {
-        giver = source
-        this.#noteBytes(source, source.name, byteCount)
+    const bytes = streamFromSources(
+      this.#deps,
+      new SourceQueue({ health }, [async () => sources]),
+      ref,
+      {
+        offsetBytes: list.chunks[first]?.offset ?? 0,
+        mayMix: true,
+        signal: this.#signal,
+        onPiece: (source, byteCount) => {
+          giver = source
+          this.#noteBytes(source, source.name, byteCount)
+        },
       },
-    })
+    )
     try {
       await this.#writeAll(
         this.#cutter.cut(bytes, first, () => undefined),
@@ -449,7 +453,7 @@ export class SwarmFetch implements Seeker {
   }
 
   /** Records an outcome and returns whether it changed. Chunk requests count as one blob request until a failure. */
-  #noteOutcome(source: BlobSource, outcome: AskOutcome): boolean {
+  #noteOutcome(source: BlobSource, outcome: ChunkRequestOutcome): boolean {
     const before = this.#outcomes.get(source)
     this.#outcomes.set(source, outcome)
     if (before === undefined || (before === 'failed' && outcome !== 'failed'))
@@ -472,9 +476,9 @@ export class SwarmFetch implements Seeker {
   async #fetchFrom(
     source: BlobSource,
     to: string,
-    run: Run,
+    run: ChunkRun,
     signal: AbortSignal,
-  ): Promise<AskOutcome> {
+  ): Promise<ChunkRequestOutcome> {
     const { chunks } = this.#partial.list
     const last = chunks[run.first + run.count - 1]
     let chunk = run.first

@@ -14,7 +14,6 @@ export interface SwarmPeer {
 }
 
 export interface SwarmPeers {
-  /** Returns the peer that a source belongs to. */
   readonly peerOf: (source: BlobSource) => SwarmPeer | undefined
   /** Finds the peers that have the blob or are downloading it. */
   readonly findPeers: (

@@ -6,9 +6,9 @@ import type { Clock, Timer } from '../../base/clock.ts'
 import type { Random } from '../../base/random.ts'
 import type { Chunk, ChunkList } from '../../wire/blobs/chunk-list.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import type { SwarmLink, SwarmMessage } from '../cas/swarm-door.ts'
+import type { SwarmLink, SwarmMessage } from '../cas/swarm-handler.ts'
 import { ChunkSet } from './chunk-set.ts'
-import { SwarmCore, type Bits, type SwarmEffect } from './swarm-core.ts'
+import { SwarmCore, type ChunkAnnouncement, type SwarmEffect } from './swarm-core.ts'
 
 /** A join counts as refused after this long without a response. */
 const JOIN_MS = 5_000
@@ -16,7 +16,7 @@ const JOIN_MS = 5_000
 type Seeking = Extract<SwarmEffect, { type: 'ask' | 'cancel' | 'drop' | 'join' }>
 
 /** The download side of a swarm, implemented in swarm-fetch.ts. */
-export interface Seeker {
+export interface SwarmDownloader {
   carry(effect: Seeking): void
   /** Called after each step to check for completion or failure. */
   look(): void
@@ -40,7 +40,7 @@ export class Swarm {
   readonly #joining = new Map<string, Joining>()
   /** The members that are seeds, each with the list of neighbours that it was sent last. */
   readonly #seeds = new Map<string, string | undefined>()
-  #seeker: Seeker | undefined
+  #seeker: SwarmDownloader | undefined
   #timer: Timer | undefined
   #isStepping = false
   #isEnded = false
@@ -73,7 +73,7 @@ export class Swarm {
   }
 
   /** Attaches a download, which keeps the swarm alive. On disposal the swarm ends if the blob is incomplete. */
-  seek(seeker: Seeker): Disposable {
+  seek(seeker: SwarmDownloader): Disposable {
     this.#seeker = seeker
     return {
       [Symbol.dispose]: () => {
@@ -131,7 +131,7 @@ export class Swarm {
     else from.tell({ type: 'leave', digest })
   }
 
-  #onBits(bits: Bits, from: SwarmLink): void {
+  #onBits(bits: ChunkAnnouncement, from: SwarmLink): void {
     const { peerId } = from
     const nowMs = this.#clock.nowMs()
     const joining = this.#joined(peerId)
@@ -281,11 +281,12 @@ export class Swarm {
   }
 }
 
-function wireBits(bits: Bits): { added: number[] } | { bitmap: Uint8Array<ArrayBuffer> } {
+function wireBits(
+  bits: ChunkAnnouncement,
+): { added: number[] } | { bitmap: Uint8Array<ArrayBuffer> } {
   return 'added' in bits ? { added: [...bits.added] } : { bitmap: bits.bitmap }
 }
 
-/** Returns the index of the chunk that contains `offset`. */
 function chunkAt(chunks: readonly Chunk[], offset: number): number {
   let [low, high] = [0, chunks.length - 1]
   while (low < high) {

@@ -8,14 +8,14 @@ import { isDigest, sha256, type BlobRef, type Digest } from '../../wire/core/dig
 import type { BlobStore } from '../blob-store.ts'
 import type { RangeServer } from '../bulk/bulk-connection.ts'
 import type { Range } from '../bulk/frames.ts'
-import type { SwarmDoor, SwarmLink, SwarmMessage } from '../cas/swarm-door.ts'
+import type { SwarmHandler, SwarmLink, SwarmMessage } from '../cas/swarm-handler.ts'
 import type { PartialBlob, PartialBlobs } from '../partial/partial-blobs.ts'
 import { ChunkSet } from './chunk-set.ts'
 import { Swarm } from './swarm.ts'
 import {
   SwarmFetch,
-  type Liars,
-  type SwarmEnd,
+  type CorruptPeers,
+  type SwarmOutcome,
   type SwarmFetchDeps,
   type SwarmFetchOptions,
 } from './swarm-fetch.ts'
@@ -35,13 +35,13 @@ export interface SwarmsDeps extends SwarmFetchDeps {
   readonly onServed: (byteCount: number) => void
 }
 
-export interface SwarmFetched {
-  readonly end: SwarmEnd
+export interface SwarmFetchResult {
+  readonly end: SwarmOutcome
   /** Bytes reused from other blobs or from an earlier try. */
   readonly localBytes: number
 }
 
-export class Swarms implements SwarmDoor, RangeServer, Disposable {
+export class Swarms implements SwarmHandler, RangeServer, Disposable {
   readonly #deps: SwarmsDeps
   readonly #swarms = new Map<Digest, Swarm>()
   /** Seed swarms being set up in response to a join. */
@@ -57,8 +57,12 @@ export class Swarms implements SwarmDoor, RangeServer, Disposable {
   }
 
   /** Downloads a blob into the store in chunks. On failure, received chunks are kept. Throws MESH0503 on a full disk. */
-  async fetch(ref: BlobRef, list: ChunkList, options: SwarmFetchOptions): Promise<SwarmFetched> {
-    const liars: Liars = new Map()
+  async fetch(
+    ref: BlobRef,
+    list: ChunkList,
+    options: SwarmFetchOptions,
+  ): Promise<SwarmFetchResult> {
+    const liars: CorruptPeers = new Map()
     let localBytes: number | undefined
     // A lost source may return, e.g. a laptop that changed networks, so retry as long as each round adds verified chunks.
     for (let bytesBefore = -1; ;) {
@@ -88,9 +92,9 @@ export class Swarms implements SwarmDoor, RangeServer, Disposable {
 
   /** One round: fetches the missing chunks until all are here or no source is left. */
   async #complete(
-    round: { readonly partial: PartialBlob; readonly have: ChunkSet; readonly liars: Liars },
+    round: { readonly partial: PartialBlob; readonly have: ChunkSet; readonly liars: CorruptPeers },
     options: SwarmFetchOptions,
-  ): Promise<SwarmEnd> {
+  ): Promise<SwarmOutcome> {
     const { partial, have, liars } = round
     const { ref } = partial
     let fetch: SwarmFetch | undefined

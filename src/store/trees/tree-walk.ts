@@ -3,7 +3,7 @@ import { MeshError } from '../../base/errors.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import { TREE_DEPTH_MAX, type Entry, type Tree } from '../../wire/core/tree.ts'
 import {
-  LARGE_BLOBS_MIN,
+  LARGE_TREE_BLOBS_MIN,
   type CompleteTrees,
   type WalkedDirectory,
 } from '../fetch/complete-trees.ts'
@@ -23,7 +23,7 @@ export interface Directory extends Place, WalkedDirectory {
 }
 
 /** A file with its path from the root of its tree, such as `/usr/bin/as`. */
-export interface PlacedFile {
+export interface FileWithPath {
   readonly ref: BlobRef
   readonly path: string
 }
@@ -55,14 +55,14 @@ export class TreeWalk {
 
   /** Whether the trees are large, or share a directory with a large one. */
   get isLarge(): boolean {
-    return this.#hasLargePart || this.#blobCount >= LARGE_BLOBS_MIN
+    return this.#hasLargePart || this.#blobCount >= LARGE_TREE_BLOBS_MIN
   }
 
   get #blobCount(): number {
     return this.#directories.size + this.#files.size
   }
 
-  placed(files: readonly BlobRef[]): PlacedFile[] {
+  placed(files: readonly BlobRef[]): FileWithPath[] {
     return files
       .flatMap(({ digest }) => this.#files.get(digest) ?? [])
       .map((place) => ({ ref: place.ref, path: pathOf(place) }))

@@ -8,7 +8,7 @@ const SURE =
 const ERRORS = [SURE, /\b(?:error|fatal|failed|exception|cannot|not found|no such file|killed)\b/gi]
 
 /** Yields the offsets of case-insensitive matches of `sought` in `text`. */
-export function* plainly(text: string, sought: string): Generator<number> {
+export function* findIgnoringCase(text: string, sought: string): Generator<number> {
   const [all, part] = [text.toLowerCase(), sought.toLowerCase()]
   for (let at = all.indexOf(part); at !== -1; at = all.indexOf(part, at + part.length)) yield at
 }

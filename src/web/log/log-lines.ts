@@ -41,7 +41,6 @@ class Numbers<A extends Float64Array | Uint32Array | Uint8Array> {
 }
 
 export class LogLines {
-  /** Total size of all lines. */
   sizeBytes = 0
   /** Offset in the stored log at which to resume after a lost connection. */
   position = 0

@@ -3,13 +3,13 @@ import type { ComponentChildren } from 'preact'
 import { useEffect, useMemo, useRef, useState } from 'preact/hooks'
 import { formatDuration, formatSize } from '../../base/units.ts'
 import type { Problem } from '../../wire/api/api.ts'
-import { isLost, problemIn, problemOf, Refused } from '../api.ts'
+import { isConnectionError, problemIn, problemOf, ApiError } from '../api.ts'
 import { setQuery } from '../route.ts'
 import { later } from '../time.ts'
 import { Button } from '../parts/actions.tsx'
 import { ProblemNote } from '../parts/basics.tsx'
 import { runsOf } from './ansi.ts'
-import { errorsIn, plainly } from './find.ts'
+import { errorsIn, findIgnoringCase } from './find.ts'
 import { LogLines, type LogLine } from './log-lines.ts'
 
 /** The style sheet gives lines this height. */
@@ -193,7 +193,7 @@ function useLog(job: string, attempt: string) {
       const query = new URLSearchParams({ attempt, offset: String(lines.position), follow: '1' })
       const answer = await fetch(`/api/jobs/${job}/log?${query}`, { signal })
       if (!answer.ok || answer.body === null)
-        throw new Refused(problemIn(await answer.text(), answer.status))
+        throw new ApiError(problemIn(await answer.text(), answer.status))
       const reader = answer.body.getReader()
       for (;;) {
         const { done, value } = await reader.read()
@@ -220,10 +220,10 @@ function useLog(job: string, attempt: string) {
         } catch (error) {
           if (ending.signal.aborted) return
           if (shown.aborted) continue
-          const isBroken = isLost(error)
+          const isBroken = isConnectionError(error)
           const problem = isBroken
             ? undefined
-            : error instanceof Refused
+            : error instanceof ApiError
               ? problemOf(error)
               : {
                   ...problemOf(undefined),
@@ -277,7 +277,7 @@ function useSearch(
     const search = searched.current
     if (sought === '') return undefined
     return inTurns(
-      lines.search((text) => plainly(text, sought), search.upTo),
+      lines.search((text) => findIgnoringCase(text, sought), search.upTo),
       (piece, isOver) => {
         for (const line of piece) if (line >= search.upTo) search.hits.push(line)
         // The last line may be incomplete, so search it again next time.

@@ -1,16 +1,16 @@
 /** The audit page: the audit log, and builds whose outputs differed between machines. */
-import { deedNote } from '../../views/deed-note.ts'
+import { auditNoteText } from '../../views/audit-note.ts'
 import type { Audits } from '../../wire/jobs/comparisons.ts'
-import type { Deed } from '../../wire/trust/audit-entries.ts'
+import type { AuditEntry } from '../../wire/trust/audit-entries.ts'
 import { useLive } from '../live.ts'
 import { Ago, Card, Empty, Link, Loading, ProblemNote } from '../parts/basics.tsx'
 import { Table } from '../parts/table.tsx'
-import { useMay } from '../who.ts'
+import { usePermissionCheck } from '../current-user.ts'
 
 const DEEDS_SHOWN = 500
 
 export function Audit() {
-  const may = useMay()
+  const may = usePermissionCheck()
   return (
     <>
       <h1>Audit</h1>
@@ -21,7 +21,7 @@ export function Audit() {
 }
 
 function Deeds() {
-  const { answers, problem } = useLive<{ readonly deeds: readonly Deed[] }>({
+  const { answers, problem } = useLive<{ readonly deeds: readonly AuditEntry[] }>({
     deeds: `/api/deeds?limit=${DEEDS_SHOWN}`,
   })
   const { deeds } = answers
@@ -53,7 +53,7 @@ function Deeds() {
                   ) : (
                     to
                   )}{' '}
-                  {deedNote(note)}
+                  {auditNoteText(note)}
                   {denied !== undefined && <small class="note bad">refused: {denied}</small>}
                 </>
               ),

@@ -2,7 +2,7 @@
 import { useRef } from 'preact/hooks'
 import { formatLimit, formatSize, plural } from '../../base/units.ts'
 import {
-  dutiesText,
+  cacheRoleText,
   entriesText,
   hitPercent,
   hitPercents,
@@ -20,7 +20,7 @@ import {
   Name,
   ProblemNote,
   StateBadge,
-  Unanswered,
+  PagePlaceholder,
 } from '../parts/basics.tsx'
 import { FirstSteps, HitRate } from '../parts/cache-parts.tsx'
 import { Chart } from '../parts/chart.tsx'
@@ -43,7 +43,7 @@ export function Cache({ name, query }: { readonly name: string; readonly query: 
   const last = useRef<CacheDetail | undefined>(undefined)
   const cache = (last.current = answers.cache ?? last.current)
   if (cache === undefined || problem?.status === 404)
-    return <Unanswered title={name} problem={problem} />
+    return <PagePlaceholder title={name} problem={problem} />
   const { history } = cache
   return (
     <>
@@ -280,7 +280,7 @@ function Nodes({ nodes }: Pick<CacheDetail, 'nodes'>) {
                 </>
               ),
             },
-            { title: 'Role', cell: dutiesText },
+            { title: 'Role', cell: cacheRoleText },
             {
               title: 'Index',
               class: 'number wide',

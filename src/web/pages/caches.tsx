@@ -2,7 +2,7 @@
 import { formatLimit, formatSize } from '../../base/units.ts'
 import type { CacheView } from '../../wire/caches/caches.ts'
 import { useLive } from '../live.ts'
-import { Card, Empty, Link, Meter, Name, ProblemNote, Unanswered } from '../parts/basics.tsx'
+import { Card, Empty, Link, Meter, Name, ProblemNote, PagePlaceholder } from '../parts/basics.tsx'
 import { FirstSteps, HitRate } from '../parts/cache-parts.tsx'
 import { Table } from '../parts/table.tsx'
 
@@ -11,7 +11,7 @@ export function Caches() {
   const { caches } = answers
   if (caches === undefined)
     return (
-      <Unanswered
+      <PagePlaceholder
         title="Caches"
         problem={problem?.status === 404 ? { ...problem, ...TOO_OLD } : problem}
       />

@@ -4,10 +4,10 @@ import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
 import { jobNote } from '../../views/job-note.ts'
 import { PHASES } from '../../views/spans.ts'
 import { whyTable } from '../../views/why-table.ts'
-import type { AttemptView, JobView, Why } from '../../wire/api/api.ts'
+import type { AttemptView, JobView, WhyResponse } from '../../wire/api/api.ts'
 import { useLive } from '../live.ts'
 import { Log } from '../log/log-view.tsx'
-import { Button, useOrders } from '../parts/actions.tsx'
+import { Button, useActionSender } from '../parts/actions.tsx'
 import {
   Ago,
   Card,
@@ -15,19 +15,19 @@ import {
   Loading,
   ProblemNote,
   StateBadge,
-  Took,
-  Unanswered,
+  ElapsedTime,
+  PagePlaceholder,
 } from '../parts/basics.tsx'
 import { stateOfJob } from '../parts/job-table.tsx'
 import { setQuery, useTitle } from '../route.ts'
-import { useMay } from '../who.ts'
+import { usePermissionCheck } from '../current-user.ts'
 
 /** `run` is the number of the attempt whose log is shown; empty for the attempt that determined the job's state. */
 export function Job({ id, run }: { readonly id: string; readonly run: string }) {
   const { answers, problem } = useLive<{ readonly job: JobView }>({ job: `/api/jobs/${id}` })
   const { job } = answers
   useTitle(job?.name)
-  if (job === undefined) return <Unanswered title={id} problem={problem} />
+  if (job === undefined) return <PagePlaceholder title={id} problem={problem} />
   const attempt = job.attempts.find(({ n }) => String(n) === run) ?? decisiveAttempt(job.attempts)
   return (
     <>
@@ -99,8 +99,8 @@ function Note({ job }: { readonly job: JobView }) {
 }
 
 function Levers({ job: { id, state, held, request } }: { readonly job: JobView }) {
-  const may = useMay()
-  const { give, isBusy, outcome } = useOrders()
+  const may = usePermissionCheck()
+  const { give, isBusy, outcome } = useActionSender()
   const { answers } = useLive<{ readonly of: { readonly user: string } }>({
     of: `/api/requests/${request}#user`,
   })
@@ -177,7 +177,7 @@ function Attempt({
         <StateBadge state={state} />{' '}
         <span class="dim">
           began <Ago atMs={fromMs} />, {toMs === null ? 'takes' : 'took'}{' '}
-          <Took fromMs={fromMs} toMs={toMs} />
+          <ElapsedTime fromMs={fromMs} toMs={toMs} />
         </span>
         {onChoose !== undefined && !isChosen && <Button onClick={onChoose}>Show its log</Button>}
       </div>
@@ -223,7 +223,9 @@ function Verify({ job: { verify } }: { readonly job: JobView }) {
 
 /** Shows the table of requirements by machine, like `mesh why`. */
 function WhyCard({ id }: { readonly id: string }) {
-  const { answers, problem } = useLive<{ readonly why: Why }>({ why: `/api/jobs/${id}/why` })
+  const { answers, problem } = useLive<{ readonly why: WhyResponse }>({
+    why: `/api/jobs/${id}/why`,
+  })
   const { why } = answers
   if (why === undefined)
     return problem === undefined ? <Loading /> : <ProblemNote problem={problem} />

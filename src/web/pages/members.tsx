@@ -1,7 +1,7 @@
 /** The members page: the mesh's members and join tokens. */
 import type { MemberView, TokenView } from '../../wire/api/members.ts'
 import { useLive } from '../live.ts'
-import { Ago, Card, Empty, ProblemNote, StateBadge, Unanswered } from '../parts/basics.tsx'
+import { Ago, Card, Empty, ProblemNote, StateBadge, PagePlaceholder } from '../parts/basics.tsx'
 import { Table } from '../parts/table.tsx'
 
 interface Answers {
@@ -13,7 +13,7 @@ export function Members() {
   const { answers, problem } = useLive<Answers>({ members: '/api/members', tokens: '/api/tokens' })
   const { members, tokens } = answers
   if (members === undefined || tokens === undefined)
-    return <Unanswered title="Members" problem={problem} />
+    return <PagePlaceholder title="Members" problem={problem} />
   return (
     <>
       <h1>Members</h1>

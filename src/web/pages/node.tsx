@@ -1,10 +1,10 @@
 /** The page of one node: its capabilities, running jobs and CPU limit. */
 import { useMemo, useState } from 'preact/hooks'
 import { formatSize, plural } from '../../base/units.ts'
-import type { JobView, NodeView, RequestView, Top } from '../../wire/api/api.ts'
+import type { JobView, NodeView, RequestView, TopSnapshot } from '../../wire/api/api.ts'
 import type { Timeline } from '../../wire/work/timeline.ts'
 import { useLive } from '../live.ts'
-import { Button, useOrders } from '../parts/actions.tsx'
+import { Button, useActionSender } from '../parts/actions.tsx'
 import {
   Ago,
   Card,
@@ -13,17 +13,17 @@ import {
   Meter,
   ProblemNote,
   StateBadge,
-  Unanswered,
+  PagePlaceholder,
 } from '../parts/basics.tsx'
 import { useDraft } from '../parts/draft.ts'
 import { ACTIVE_REQUESTS, SharedJobTable } from '../parts/job-table.tsx'
 import { Stream } from '../parts/stream.tsx'
-import { useMay } from '../who.ts'
+import { usePermissionCheck } from '../current-user.ts'
 import { systemsOf } from './nodes.tsx'
 
 interface Answers {
   readonly nodes: readonly NodeView[]
-  readonly top: Pick<Top, 'nodes'>
+  readonly top: Pick<TopSnapshot, 'nodes'>
   readonly jobs: readonly JobView[]
   readonly requests: readonly RequestView[]
   readonly timeline: Pick<Timeline, 'bars'>
@@ -47,7 +47,7 @@ export function Node({ name }: { readonly name: string }) {
         .map((bar) => ({ ...bar, group: bar.node })),
     [timeline, name],
   )
-  if (nodes === undefined) return <Unanswered title={name} problem={problem} />
+  if (nodes === undefined) return <PagePlaceholder title={name} problem={problem} />
   const node = nodes.find((one) => one.name === name || one.peerId === name)
   if (node === undefined)
     return (
@@ -109,8 +109,8 @@ export function Node({ name }: { readonly name: string }) {
 }
 
 function DrainLever({ node: { name, drain, state } }: { readonly node: NodeView }) {
-  const may = useMay()
-  const { give, isBusy, outcome } = useOrders()
+  const may = usePermissionCheck()
+  const { give, isBusy, outcome } = useActionSender()
   const [reason, setReason] = useState('')
   if (!may('drain')) return null
   const isKeptBack = drain !== undefined || state === 'quarantined'
@@ -147,8 +147,8 @@ function DrainLever({ node: { name, drain, state } }: { readonly node: NodeView 
 }
 
 function Slots({ node, cpus }: { readonly node: NodeView; readonly cpus: number }) {
-  const may = useMay()
-  const { give, isBusy, outcome } = useOrders()
+  const may = usePermissionCheck()
+  const { give, isBusy, outcome } = useActionSender()
   const set = (count: number | null): Promise<boolean> =>
     give(
       '/api/nodes/slots',

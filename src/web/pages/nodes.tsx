@@ -1,15 +1,23 @@
 /** The list of nodes, with their state, capabilities and load. */
 import { formatSize, plural } from '../../base/units.ts'
-import type { NodeView, Top } from '../../wire/api/api.ts'
+import type { NodeView, TopSnapshot } from '../../wire/api/api.ts'
 import { useLive } from '../live.ts'
-import { Ago, Card, Link, Meter, ProblemNote, StateBadge, Unanswered } from '../parts/basics.tsx'
+import {
+  Ago,
+  Card,
+  Link,
+  Meter,
+  ProblemNote,
+  StateBadge,
+  PagePlaceholder,
+} from '../parts/basics.tsx'
 import { Table, type Column } from '../parts/table.tsx'
 import { TreeMap } from '../parts/tree-map.tsx'
 import { setQuery } from '../route.ts'
 
 interface Answers {
   readonly nodes: readonly NodeView[]
-  readonly top: Pick<Top, 'nodes'>
+  readonly top: Pick<TopSnapshot, 'nodes'>
 }
 
 interface Row {
@@ -83,7 +91,7 @@ export function Nodes({ query }: { readonly query: URLSearchParams }) {
   const { answers, problem } = useLive<Answers>({ nodes: '/api/nodes', top: '/api/top#nodes' })
   const sought = query.get('name') ?? ''
   const { nodes, top } = answers
-  if (nodes === undefined) return <Unanswered title="Nodes" problem={problem} />
+  if (nodes === undefined) return <PagePlaceholder title="Nodes" problem={problem} />
   const now = new Map((top?.nodes ?? []).map((node) => [node.peerId, node]))
   const rows = nodes
     .filter((node) =>

@@ -1,8 +1,8 @@
 /** The mesh at a glance: what is wrong, the last requests, what the machines do, and how busy they were. */
 import { useMemo, useState } from 'preact/hooks'
 import { formatDuration, plural } from '../../base/units.ts'
-import { SEE_LOST, SEE_SPACE, SEE_WAITING } from '../../views/problems.ts'
-import type { NodeView, RequestView, Status, Top } from '../../wire/api/api.ts'
+import { LOST_NODES_HINT, DISK_SPACE_HINT, WAITING_JOBS_HINT } from '../../views/problems.ts'
+import type { NodeView, RequestView, Status, TopSnapshot } from '../../wire/api/api.ts'
 import type { History, Sample, Timeline } from '../../wire/work/timeline.ts'
 import { useLive } from '../live.ts'
 import { now } from '../time.ts'
@@ -14,7 +14,7 @@ import {
   Meter,
   ProblemNote,
   useNow,
-  Unanswered,
+  PagePlaceholder,
 } from '../parts/basics.tsx'
 import { Chart } from '../parts/chart.tsx'
 import { RequestTable } from '../parts/request-table.tsx'
@@ -25,7 +25,7 @@ const SPANS_MIN = [1, 5, 15, 60] as const
 const REQUESTS_SHOWN = 12
 
 interface Answers {
-  readonly top: Pick<Top, 'totals' | 'nodes' | 'waiting' | 'users'>
+  readonly top: Pick<TopSnapshot, 'totals' | 'nodes' | 'waiting' | 'users'>
   readonly status: Status
   readonly requests: readonly RequestView[]
   readonly timeline: Pick<Timeline, 'bars'>
@@ -45,7 +45,7 @@ const PATHS = {
 export function Overview() {
   const { answers, problem } = useLive<Answers>(PATHS)
   const { top, status, requests, history, nodes, timeline } = answers
-  if (top === undefined) return <Unanswered title="Overview" problem={problem} />
+  if (top === undefined) return <PagePlaceholder title="Overview" problem={problem} />
   return (
     <>
       <h1 class="unseen">Overview</h1>
@@ -66,7 +66,7 @@ export function Overview() {
       <Activity timeline={timeline} nodes={top.nodes} />
       {history !== undefined && <Busy history={history} />}
       <div class="columns">
-        <Waiting waiting={top.waiting} />
+        <WaitReasonsCard waiting={top.waiting} />
         <Users users={top.users} />
       </div>
       <Card title="The mesh" aside={<Link to="/nodes">All nodes</Link>}>
@@ -82,7 +82,7 @@ export const newestFirst = (requests: readonly RequestView[]): RequestView[] =>
 function Tiles({
   totals: { cpus, jobs, nodes, perSecond },
   samples,
-}: Pick<Top, 'totals'> & { readonly samples: readonly Sample[] }) {
+}: Pick<TopSnapshot, 'totals'> & { readonly samples: readonly Sample[] }) {
   const all = Object.values(nodes).reduce((sum, count) => sum + (count ?? 0), 0)
   const ended = { built: 0, cached: 0, failed: 0 }
   for (const sample of samples)
@@ -145,7 +145,7 @@ const TROUBLES_SHOWN = 8
 
 /** Returns whether a problem needs its own line, because no job or node entry already covers it. */
 const isOwnLine = (problem: string): boolean =>
-  ![SEE_WAITING, SEE_LOST, SEE_SPACE].some((end) => problem.endsWith(end))
+  ![WAITING_JOBS_HINT, LOST_NODES_HINT, DISK_SPACE_HINT].some((end) => problem.endsWith(end))
 
 function Attention({
   status,
@@ -209,7 +209,7 @@ function Activity({
   nodes,
 }: {
   readonly timeline: Pick<Timeline, 'bars'> | undefined
-  readonly nodes: Top['nodes']
+  readonly nodes: TopSnapshot['nodes']
 }) {
   const [chosen, setMinutes] = useState<number>()
   const workers = nodes.filter(({ cpus }) => cpus > 0)
@@ -301,7 +301,7 @@ function Busy({ history }: { readonly history: History }) {
   )
 }
 
-export function Waiting({ waiting }: Pick<Top, 'waiting'>) {
+export function WaitReasonsCard({ waiting }: Pick<TopSnapshot, 'waiting'>) {
   return (
     <Card title="Why jobs wait">
       {waiting.length === 0 ? (
@@ -325,7 +325,7 @@ export function Waiting({ waiting }: Pick<Top, 'waiting'>) {
   )
 }
 
-export function Users({ users }: Pick<Top, 'users'>) {
+export function Users({ users }: Pick<TopSnapshot, 'users'>) {
   const most = Math.max(1, ...users.map(({ runningCpus }) => runningCpus))
   return (
     <Card title="Users">

@@ -1,14 +1,14 @@
 /** The queue page: waiting jobs, their wait reasons, and usage by user. */
-import type { JobView, RequestView, Top } from '../../wire/api/api.ts'
+import type { JobView, RequestView, TopSnapshot } from '../../wire/api/api.ts'
 import { useLive } from '../live.ts'
-import { Card, Empty, ProblemNote, Unanswered } from '../parts/basics.tsx'
+import { Card, Empty, ProblemNote, PagePlaceholder } from '../parts/basics.tsx'
 import { ACTIVE_REQUESTS, SharedJobTable } from '../parts/job-table.tsx'
-import { Users, Waiting } from './overview.tsx'
+import { Users, WaitReasonsCard } from './overview.tsx'
 
 const LIMIT = 500
 
 interface Answers {
-  readonly top: Pick<Top, 'totals' | 'waiting' | 'users'>
+  readonly top: Pick<TopSnapshot, 'totals' | 'waiting' | 'users'>
   readonly jobs: readonly JobView[]
   readonly requests: readonly RequestView[]
 }
@@ -20,13 +20,14 @@ export function Queue() {
     requests: ACTIVE_REQUESTS,
   })
   const { top, jobs, requests = [] } = answers
-  if (top === undefined || jobs === undefined) return <Unanswered title="Queue" problem={problem} />
+  if (top === undefined || jobs === undefined)
+    return <PagePlaceholder title="Queue" problem={problem} />
   return (
     <>
       <h1>Queue</h1>
       {problem !== undefined && <ProblemNote problem={problem} />}
       <div class="columns">
-        <Waiting waiting={top.waiting} />
+        <WaitReasonsCard waiting={top.waiting} />
         <Users users={top.users} />
       </div>
       <Card title={`Waiting jobs${jobs.length === LIMIT ? `, ${LIMIT} of them` : ''}`}>

@@ -2,7 +2,7 @@
 import { useMemo } from 'preact/hooks'
 import type { Report as Told } from '../../views/report.ts'
 import { Offline } from '../parts/basics.tsx'
-import { BuiltAnew } from '../parts/built-anew.tsx'
+import { CacheMissCard } from '../parts/cache-miss-card.tsx'
 import { RequestPage } from './request.tsx'
 
 export function Report({ report }: { readonly report: Told }) {
@@ -18,7 +18,7 @@ export function Report({ report }: { readonly report: Told }) {
           notices={request.notices}
           needs={needed}
         >
-          {built.size > 0 && <BuiltAnew request={request} reasons={built} />}
+          {built.size > 0 && <CacheMissCard request={request} reasons={built} />}
         </RequestPage>
       </main>
     </Offline.Provider>

@@ -3,16 +3,16 @@ import type { ComponentChildren } from 'preact'
 import { useContext, useEffect, useMemo, useState } from 'preact/hooks'
 import { formatDuration, formatSize, plural } from '../../base/units.ts'
 import { isBuild } from '../../views/build.ts'
-import { needsOf } from '../../views/needs.ts'
+import { dependencyMapOf } from '../../views/dependencies.ts'
 import { shortName } from '../../views/short-name.ts'
-import { attemptSpans, criticalPath, type Needs, type Span } from '../../views/spans.ts'
-import { EARLIER_PATH, earlierGraph, whyBuilt } from '../../views/why-built.ts'
+import { attemptSpans, criticalPath, type DependencyMap, type Span } from '../../views/spans.ts'
+import { RECENT_REQUESTS_PATH, earlierGraph, whyBuilt } from '../../views/why-built.ts'
 import type { JobView, RequestView } from '../../wire/api/api.ts'
 import type { BuildReport } from '../../wire/jobs/build-report.ts'
 import type { Graph } from '../../wire/jobs/derivation.ts'
-import { ask } from '../api.ts'
+import { getJson } from '../api.ts'
 import { useLive } from '../live.ts'
-import { Button, useOrders } from '../parts/actions.tsx'
+import { Button, useActionSender } from '../parts/actions.tsx'
 import {
   Ago,
   Card,
@@ -25,19 +25,19 @@ import {
   ProblemNote,
   Progress,
   StateBadge,
-  Took,
-  Unanswered,
+  ElapsedTime,
+  PagePlaceholder,
 } from '../parts/basics.tsx'
 import { useDraft } from '../parts/draft.ts'
 import { BuildCards, ReportCounts } from '../parts/build-cards.tsx'
-import { BuiltAnew, cachedText } from '../parts/built-anew.tsx'
+import { CacheMissCard, cachedText } from '../parts/cache-miss-card.tsx'
 import { Failures } from '../parts/failures.tsx'
 import { JobGraph } from '../parts/graph.tsx'
 import { JobTable, stateOfJob } from '../parts/job-table.tsx'
 import { RequestTimeline } from '../parts/request-timeline.tsx'
 import { setQuery, useTitle } from '../route.ts'
 import { now } from '../time.ts'
-import { useMay } from '../who.ts'
+import { usePermissionCheck } from '../current-user.ts'
 
 interface Answers {
   readonly told: {
@@ -53,7 +53,7 @@ export function Request({ id }: { readonly id: string }) {
   useTitle(told?.request?.name)
   // A user without read access sees only the request's progress.
   if (problem?.code === 'MESH0603') return <OfOthers id={id} />
-  if (told?.request === undefined) return <Unanswered title={id} problem={problem} />
+  if (told?.request === undefined) return <PagePlaceholder title={id} problem={problem} />
   return (
     <>
       {problem !== undefined && <ProblemNote problem={problem} />}
@@ -73,7 +73,7 @@ function OfBuild(told: Answers['told']) {
 
 function OfGraph(told: Answers['told']) {
   const graph = useGraph(told.request.id)
-  const needs = useMemo(() => (graph === undefined ? NOTHING : needsOf(graph)), [graph])
+  const needs = useMemo(() => (graph === undefined ? NOTHING : dependencyMapOf(graph)), [graph])
   return (
     <RequestPage {...told} needs={needs}>
       {graph !== undefined && <Compare request={told.request} jobs={told.jobs} graph={graph} />}
@@ -85,7 +85,7 @@ function OfOthers({ id }: { readonly id: string }) {
   const { answers, problem } = useLive<{ request: RequestView }>({ request: `/api/requests/${id}` })
   const { request } = answers
   useTitle(request?.name)
-  if (request === undefined) return <Unanswered title={id} problem={problem} />
+  if (request === undefined) return <PagePlaceholder title={id} problem={problem} />
   return (
     <>
       <Head request={request} />
@@ -118,13 +118,13 @@ function JobsOfOthers({ request }: { readonly request: RequestView }) {
   )
 }
 
-const NOTHING: Needs = new Map()
+const NOTHING: DependencyMap = new Map()
 
 function useGraph(id: string): Graph | undefined {
   const [graph, setGraph] = useState<Graph>()
   useEffect(() => {
     let isMeant = true
-    ask<Graph>(`/api/requests/${id}/graph`).then(
+    getJson<Graph>(`/api/requests/${id}/graph`).then(
       (answer) => isMeant && setGraph(answer),
       // The page's other queries display the error.
       () => undefined,
@@ -150,9 +150,9 @@ function Compare({
   const [earlier, setEarlier] = useState<{ readonly graph: Graph | undefined }>()
   const built = request.counts.total - request.counts.cached
   const compare = async (): Promise<void> => {
-    const listed = await ask<RequestView[]>(EARLIER_PATH)
+    const listed = await getJson<RequestView[]>(RECENT_REQUESTS_PATH)
     const read = (id: string): Promise<Graph | undefined> =>
-      ask<Graph>(`/api/requests/${id}/graph`).catch(() => undefined)
+      getJson<Graph>(`/api/requests/${id}/graph`).catch(() => undefined)
     setEarlier({ graph: await earlierGraph(request, listed, read) })
   }
   if (built === 0 || request.endedAt === null) return null
@@ -165,7 +165,7 @@ function Compare({
       </Card>
     )
   const reasons = whyBuilt({ jobs, graph, earlier: earlier.graph })
-  return <BuiltAnew request={request} reasons={reasons} />
+  return <CacheMissCard request={request} reasons={reasons} />
 }
 
 function Head({ request, report }: Pick<RequestParts, 'request' | 'report'>) {
@@ -181,7 +181,7 @@ function Head({ request, report }: Pick<RequestParts, 'request' | 'report'>) {
       <p class="dim">
         <code>{id}</code> by <Link to={`/requests?user=${encodeURIComponent(user)}`}>{user}</Link>,
         submitted <Ago atMs={fromMs} />, {endedAt === null ? 'takes ' : 'took '}
-        <Took fromMs={fromMs} toMs={endedAt === null ? null : Date.parse(endedAt)} />
+        <ElapsedTime fromMs={fromMs} toMs={endedAt === null ? null : Date.parse(endedAt)} />
         {held !== undefined &&
           `; held by ${held.by}${held.reason === '' ? '' : `: ${held.reason}`}`}
       </p>
@@ -202,8 +202,8 @@ function Head({ request, report }: Pick<RequestParts, 'request' | 'report'>) {
 
 function Levers({ request }: { readonly request: RequestView }) {
   const { id, user, state, counts, priority = 50, held } = request
-  const may = useMay()
-  const { give, isBusy, outcome } = useOrders()
+  const may = usePermissionCheck()
+  const { give, isBusy, outcome } = useActionSender()
   const path = `/api/requests/${id}`
   const draft = useDraft(String(priority), ({ valueAsNumber }) =>
     give(`${path}/boost`, { priority: valueAsNumber }, 'priority set'),
@@ -250,7 +250,7 @@ interface RequestParts {
   readonly request: RequestView
   readonly jobs: readonly JobView[]
   readonly notices: readonly string[]
-  readonly needs: Needs
+  readonly needs: DependencyMap
   readonly report?: BuildReport | undefined
   readonly children?: ComponentChildren
 }

@@ -12,7 +12,7 @@ import {
   Meter,
   ProblemNote,
   StateBadge,
-  Unanswered,
+  PagePlaceholder,
 } from '../parts/basics.tsx'
 import { Table } from '../parts/table.tsx'
 
@@ -43,7 +43,7 @@ export function Store() {
   })
   const { storage, pins = [], mirrors = [], nodes = [] } = answers
   const stores = nodes.filter(({ roles }) => roles.includes('store'))
-  if (storage === undefined) return <Unanswered title="Store" problem={problem} />
+  if (storage === undefined) return <PagePlaceholder title="Store" problem={problem} />
   const { space, classes, node, directory } = storage
   const most = Math.max(1, ...Object.values(classes).map(({ bytes }) => bytes))
   return (

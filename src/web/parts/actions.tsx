@@ -2,13 +2,13 @@
 import type { ComponentChildren } from 'preact'
 import { useEffect, useState } from 'preact/hooks'
 import type { Problem } from '../../wire/api/api.ts'
-import { order, problemOf } from '../api.ts'
+import { postJson, problemOf } from '../api.ts'
 import { later } from '../time.ts'
 
 /** How long a confirmation button waits for the second click. */
 const SURE_MS = 4_000
 
-export interface Orders {
+export interface ActionSender {
   /** Posts an action and displays its outcome. Resolves to whether it succeeded. */
   readonly give: (path: string, body?: object, done?: string) => Promise<boolean>
   readonly isBusy: boolean
@@ -16,7 +16,7 @@ export interface Orders {
   readonly outcome: ComponentChildren
 }
 
-export function useOrders(): Orders {
+export function useActionSender(): ActionSender {
   const [isBusy, setBusy] = useState(false)
   const [said, setSaid] = useState<{ readonly done?: string; readonly problem?: Problem }>({})
   useEffect(() => {
@@ -30,7 +30,7 @@ export function useOrders(): Orders {
       setBusy(true)
       setSaid({})
       try {
-        await order(path, body)
+        await postJson(path, body)
         setSaid({ done })
         return true
       } catch (error) {

@@ -65,7 +65,6 @@ export function Card({
   )
 }
 
-/** Placeholder for an empty list. */
 export const Empty = ({ children }: With) => <p class="empty">{children}</p>
 
 export const Loading = () => (
@@ -75,7 +74,7 @@ export const Loading = () => (
 )
 
 /** Placeholder page shown while data is loading or after an error. */
-export const Unanswered = ({
+export const PagePlaceholder = ({
   title,
   problem,
 }: {
@@ -137,7 +136,13 @@ export function Ago({ atMs }: { readonly atMs: number }) {
 }
 
 /** Shows a duration, which keeps counting while `toMs` is null. */
-export function Took({ fromMs, toMs }: { readonly fromMs: number; readonly toMs: number | null }) {
+export function ElapsedTime({
+  fromMs,
+  toMs,
+}: {
+  readonly fromMs: number
+  readonly toMs: number | null
+}) {
   return toMs === null ? <Running fromMs={fromMs} /> : <>{formatDuration(toMs - fromMs)}</>
 }
 const Running = ({ fromMs }: { readonly fromMs: number }) => (

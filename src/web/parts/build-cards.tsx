@@ -4,7 +4,7 @@ import { formatDuration, plural } from '../../base/units.ts'
 import { reportOutcomes, jobOutcomes, percentOf, sumOf, unitOf } from '../../views/build.ts'
 import { shortName } from '../../views/short-name.ts'
 import type { JobView, RequestView } from '../../wire/api/api.ts'
-import type { BuildReport, Reasons } from '../../wire/jobs/build-report.ts'
+import type { BuildReport, ReasonCounts } from '../../wire/jobs/build-report.ts'
 import { Card, Empty, Link, Name } from './basics.tsx'
 
 const REASONS_SHOWN = 6
@@ -99,7 +99,13 @@ function HitsAndMisses({ request, report }: BuildProps) {
   )
 }
 
-function ReasonsCard({ title, reasons }: { readonly title: string; readonly reasons: Reasons }) {
+function ReasonsCard({
+  title,
+  reasons,
+}: {
+  readonly title: string
+  readonly reasons: ReasonCounts
+}) {
   const [isWhole, setWhole] = useState(false)
   if (reasons.length === 0) return null
   return (

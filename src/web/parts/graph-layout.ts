@@ -1,5 +1,5 @@
 /** Lays out a request's graph in columns, with dependencies on the left. Large graphs group unremarkable jobs. */
-import type { Needs } from '../../views/spans.ts'
+import type { DependencyMap } from '../../views/spans.ts'
 import type { JobView } from '../../wire/api/api.ts'
 
 const COLUMN_PX = 214
@@ -17,7 +17,6 @@ export interface Box {
   readonly y: number
   readonly state: string
   readonly jobs: readonly JobView[]
-  /** Whether the box is on the critical path. */
   readonly isCritical: boolean
 }
 
@@ -32,7 +31,7 @@ const stateOf = ({ state, cached }: JobView): string => (cached ? 'cached' : sta
 
 export function layOutGraph(
   jobs: readonly JobView[],
-  needs: Needs,
+  needs: DependencyMap,
   critical: ReadonlySet<string>,
 ): GraphLayout {
   const byName = new Map(jobs.map((job) => [job.name, job]))
@@ -74,7 +73,7 @@ export function focusOf({ width, height, boxes }: GraphLayout): { x: number; y: 
 }
 
 /** Returns each job's depth, which is the length of its longest dependency chain. */
-function depthsOf(jobs: ReadonlyMap<string, JobView>, needs: Needs): Map<string, number> {
+function depthsOf(jobs: ReadonlyMap<string, JobView>, needs: DependencyMap): Map<string, number> {
   const depths = new Map<string, number>()
   const open = [...jobs.keys()]
   while (open.length > 0) {

@@ -1,7 +1,7 @@
 /** Renders a request's job graph as SVG. */
 import { useContext, useLayoutEffect, useMemo, useRef } from 'preact/hooks'
 import { plural } from '../../base/units.ts'
-import type { Needs } from '../../views/spans.ts'
+import type { DependencyMap } from '../../views/spans.ts'
 import type { JobView } from '../../wire/api/api.ts'
 import { Offline } from './basics.tsx'
 import { BOX, focusOf, layOutGraph, type Box } from './graph-layout.ts'
@@ -11,7 +11,7 @@ const NAME_CHARS = 20
 
 interface GraphProps {
   readonly jobs: readonly JobView[]
-  readonly needs: Needs
+  readonly needs: DependencyMap
   readonly critical: ReadonlySet<string>
 }
 

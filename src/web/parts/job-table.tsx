@@ -3,7 +3,7 @@ import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
 import { jobNote } from '../../views/job-note.ts'
 import { shortName } from '../../views/short-name.ts'
 import type { AttemptView, JobView, RequestView } from '../../wire/api/api.ts'
-import { Link, Name, StateBadge, Took } from './basics.tsx'
+import { Link, Name, StateBadge, ElapsedTime } from './basics.tsx'
 import { Table, type Column } from './table.tsx'
 
 export const stateOfJob = ({ cached, held, state }: JobView): string =>
@@ -44,7 +44,7 @@ const TOOK: Column<JobView> = {
     const run = runOf(job)
     if (run === undefined) return null
     const toMs = run.endedAt === null ? null : Date.parse(run.endedAt)
-    return <Took fromMs={Date.parse(run.startedAt)} toMs={toMs} />
+    return <ElapsedTime fromMs={Date.parse(run.startedAt)} toMs={toMs} />
   },
 }
 

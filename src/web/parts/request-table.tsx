@@ -1,7 +1,7 @@
 /** The table of requests and their outcomes. */
 import { failureNote } from '../../views/build.ts'
 import type { RequestView } from '../../wire/api/api.ts'
-import { Ago, countsText, Link, Name, Progress, StateBadge, Took } from './basics.tsx'
+import { Ago, countsText, Link, Name, Progress, StateBadge, ElapsedTime } from './basics.tsx'
 import { Table, type Column } from './table.tsx'
 
 function FailureNote({ request }: { readonly request: RequestView }) {
@@ -49,7 +49,10 @@ const COLUMNS: readonly Column<RequestView>[] = [
     title: 'Took',
     class: 'number wide',
     cell: ({ submittedAt, endedAt }) => (
-      <Took fromMs={Date.parse(submittedAt)} toMs={endedAt === null ? null : Date.parse(endedAt)} />
+      <ElapsedTime
+        fromMs={Date.parse(submittedAt)}
+        toMs={endedAt === null ? null : Date.parse(endedAt)}
+      />
     ),
   },
   {

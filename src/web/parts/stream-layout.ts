@@ -1,5 +1,5 @@
 /** Lays out the bars of a task timeline, with a group per machine and a row per concurrent job. */
-import { rowsInTime } from '../../views/spans.ts'
+import { assignSpanRows } from '../../views/spans.ts'
 import type { Phases } from '../../wire/work/journal-records.ts'
 
 export interface StreamBar {
@@ -7,7 +7,6 @@ export interface StreamBar {
   /** Name of the machine that ran the attempt. */
   readonly group: string
   readonly name: string
-  /** The attempt's state. */
   readonly state: string
   readonly fromMs: number
   /** End time; null while the attempt is running. */
@@ -19,7 +18,7 @@ export interface StreamBar {
 export const KINDS = ['fetch', 'build', 'upload', 'failed', 'lost', 'start'] as const
 export type Kind = (typeof KINDS)[number]
 /** Paint order of the bar kinds. Later kinds cover earlier ones, which matters for jobs shorter than a pixel. */
-export const DRAWN = [
+export const PAINT_ORDER = [
   'start',
   'upload',
   'fetch',
@@ -41,7 +40,6 @@ export interface StreamLayout {
   readonly rowCount: number
   /** Bar segments grouped by kind, so that each fill colour is set once. */
   readonly pieces: Readonly<Record<Kind, readonly Piece[]>>
-  /** The bars in each row. */
   readonly byRow: readonly (readonly StreamBar[])[]
 }
 
@@ -61,7 +59,7 @@ export function layOut(bars: readonly StreamBar[], names: readonly string[]): St
     // Free the row before the upload phase, when the next job takes the CPU, and allow for clock skew.
     toMs: bar.toMs === null ? Infinity : bar.toMs - (bar.phases.upload ?? 0) - SLACK_MS,
   }))
-  const inGroup = rowsInTime(spans)
+  const inGroup = assignSpanRows(spans)
   const rowsOf = new Map(names.map((name) => [name, 1]))
   for (const [{ group }, row] of inGroup)
     rowsOf.set(group, Math.max(rowsOf.get(group) ?? 0, row + 1))

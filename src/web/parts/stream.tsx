@@ -2,10 +2,10 @@
 import { useContext, useEffect, useMemo, useRef, useState } from 'preact/hooks'
 import { formatDuration } from '../../base/units.ts'
 import { shortName } from '../../views/short-name.ts'
-import { go } from '../route.ts'
+import { navigate } from '../route.ts'
 import { every, now } from '../time.ts'
 import {
-  DRAWN,
+  PAINT_ORDER,
   KINDS,
   layOut,
   type Kind,
@@ -127,7 +127,7 @@ export function Stream({ bars, groups = [], shown, label }: StreamProps) {
             onMouseLeave={() => setTip(undefined)}
             onClick={(event) => {
               const bar = barAt(event)
-              if (bar !== undefined && !isOffline) go(`/jobs/${bar.job}`)
+              if (bar !== undefined && !isOffline) navigate(`/jobs/${bar.job}`)
             }}
           />
         </div>
@@ -228,7 +228,7 @@ function draw(
     const top = row * rowPx - scrolledPx
     context.fillRect(LABELS_PX, top, width - LABELS_PX, rows * rowPx - Math.max(1, gap))
   }
-  for (const kind of DRAWN) {
+  for (const kind of PAINT_ORDER) {
     context.fillStyle = colour(`--kind-${kind}`)
     context.beginPath()
     for (const piece of layout.pieces[kind]) {

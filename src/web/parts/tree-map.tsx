@@ -1,6 +1,6 @@
 /** Shows the mesh topology as nested boxes, with each parent containing its children. */
 import { plural } from '../../base/units.ts'
-import type { NodeView, Top } from '../../wire/api/api.ts'
+import type { NodeView, TopSnapshot } from '../../wire/api/api.ts'
 import { Link } from './basics.tsx'
 
 /** A box with more nodes than this shows tiles without names. */
@@ -8,7 +8,7 @@ const NAMED_MAX = 48
 
 interface TreeProps {
   readonly nodes: readonly NodeView[]
-  readonly busy: Top['nodes']
+  readonly busy: TopSnapshot['nodes']
 }
 
 export function TreeMap({ nodes, busy }: TreeProps) {
@@ -28,7 +28,7 @@ export function TreeMap({ nodes, busy }: TreeProps) {
   )
 }
 
-type Now = ReadonlyMap<string, Top['nodes'][number]>
+type Now = ReadonlyMap<string, TopSnapshot['nodes'][number]>
 
 function Leaves({ nodes, now }: { readonly nodes: readonly NodeView[]; readonly now: Now }) {
   if (nodes.length === 0) return null
@@ -78,7 +78,7 @@ function Tile({
   isNamed,
 }: {
   readonly node: NodeView
-  readonly now: Top['nodes'][number] | undefined
+  readonly now: TopSnapshot['nodes'][number] | undefined
   readonly isNamed: boolean
 }) {
   const cpus = now?.cpus ?? node.capacity.cpus

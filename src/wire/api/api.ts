@@ -1,16 +1,16 @@
 /** The JSON bodies of the HTTP API between a daemon and its clients. docs/openapi.json says which route uses which. */
 import * as z from 'zod'
 import { BucketState } from '../blobs/bucket.ts'
-import { CopiesState } from '../blobs/copies.ts'
+import { ReplicationStatus } from '../blobs/copies.ts'
 import { BlobRefJson, DigestHex } from '../core/digest.ts'
 import { GraphJson, RunLimits } from '../jobs/derivation.ts'
 import { DirectUpdate, SessionId } from '../jobs/direct.ts'
 import { EnvironmentJson } from '../jobs/environment.ts'
 import { DerivationName, NodeName, PeerId, RequestId, text } from '../core/names.ts'
-import { Fact } from '../machines/machine-fact.ts'
+import { MachineFact } from '../machines/machine-fact.ts'
 import { PolicyView } from '../machines/policy.ts'
-import { Measured, Usage } from '../jobs/result.ts'
-import { SlotsMark } from '../machines/slots.ts'
+import { AttemptMeasurements, Usage } from '../jobs/result.ts'
+import { SlotsOverride } from '../machines/slots.ts'
 import { Traceparent } from '../core/traceparent.ts'
 import { EntryJson } from '../core/tree.ts'
 import { Role } from '../trust/roles.ts'
@@ -103,7 +103,7 @@ const WAIT_CLASSES = [
 export const WaitClass = z.enum(WAIT_CLASSES).catch('other')
 export type WaitClass = z.infer<typeof WaitClass>
 /** Wait reasons that do not resolve when a node becomes free. */
-export const BLOCKING: ReadonlySet<WaitClass> = new Set([
+export const BLOCKING_WAIT_CLASSES: ReadonlySet<WaitClass> = new Set([
   'unsatisfiable',
   'missing',
   'unreachable',
@@ -148,8 +148,7 @@ export const AttemptView = z.object({
   /** CPUs currently or last assigned to the attempt. Older nodes omit it. */
   cpus: count.optional(),
   usage: Usage.nullable(),
-  /** Measurements taken by the worker. */
-  measured: Measured.optional(),
+  measured: AttemptMeasurements.optional(),
   /** Why the attempt ended without a result. */
   error: z.string().nullable(),
   /** The command's exit code: 128 + N for signal N, and 1 for failures outside the command. */
@@ -162,7 +161,6 @@ const HeldView = z.object({ by: z.string(), reason: z.string(), at: iso })
 export const JobView = z.object({
   id: z.string(),
   request: z.string(),
-  /** Name of the derivation. */
   name: z.string(),
   key: DigestHex.nullable(),
   state: JobState,
@@ -188,7 +186,7 @@ export const JobView = z.object({
   /** Why the machine paused the job, e.g. because its user is active. */
   paused: z.string().optional(),
   /** Manual override of the job's CPU count. */
-  slots: SlotsMark.optional(),
+  slots: SlotsOverride.optional(),
 })
 export type JobView = z.infer<typeof JobView>
 
@@ -209,8 +207,8 @@ const REQUEST_STATES = ['waiting', 'running', 'done', 'failed', 'cancelled'] as 
 export const RequestState = z.enum(REQUEST_STATES)
 export type RequestState = z.infer<typeof RequestState>
 
-export const Bytes = z.object({ peer: count, mirror: count, local: count, root: count })
-export type Bytes = z.infer<typeof Bytes>
+export const BytesByOrigin = z.object({ peer: count, mirror: count, local: count, root: count })
+export type BytesByOrigin = z.infer<typeof BytesByOrigin>
 
 export const RequestView = z.object({
   /** Slot updates; present only in the response to a part with a session. */
@@ -237,7 +235,7 @@ export const RequestView = z.object({
   }),
   /** Outputs of the requested derivations, once known. */
   outputs: z.record(DerivationName, z.record(z.string(), EntryJson)),
-  bytes: Bytes,
+  bytes: BytesByOrigin,
   wallMs: count,
   /** Sum of the durations of all built jobs. */
   serialMs: count,
@@ -357,21 +355,20 @@ export const NodeView = z.object({
   speed: z.number().positive().optional(),
   policy: PolicyView.optional(),
   /** Machine properties reported by the node. */
-  facts: z.array(Fact).optional(),
+  facts: z.array(MachineFact).optional(),
   /** How long an ephemeral node stays listed after it was last seen. */
   forgottenAfterMs: count.optional(),
-  /** Number of running attempts. */
   running: count.optional(),
   /** Who drained the node, and why. */
   drain: DrainMark.optional(),
   quarantine: z.object({ reason: z.string(), until: iso }).optional(),
   /** Manual override of the number of CPUs that the node offers to builds. */
-  slots: SlotsMark.extend({ reason: z.string(), until: iso.nullable() }).optional(),
+  slots: SlotsOverride.extend({ reason: z.string(), until: iso.nullable() }).optional(),
 })
 export type NodeView = z.infer<typeof NodeView>
 
 /** Response header that names the part of the mesh covered by a response while the root is unreachable. */
-export const PART_HEADER = 'mesh-part'
+export const PARTIAL_VIEW_HEADER = 'mesh-part'
 
 export const Status = z.object({
   v: z.literal(1),
@@ -402,7 +399,7 @@ export const Status = z.object({
   /** State of the bucket, if the mesh has one. Its problems also appear in `problems`. */
   bucket: BucketState.optional(),
   /** Replication at the root and the keepers; at this node alone while the root does not report it. */
-  copies: CopiesState.optional(),
+  copies: ReplicationStatus.optional(),
   draining: z.boolean(),
   /** Who drained this node, and why; absent if it is not drained. */
   drain: DrainMark.optional(),
@@ -411,7 +408,7 @@ export const Status = z.object({
 export type Status = z.infer<typeof Status>
 
 /** The result of checking one requirement against a node or a group of similar nodes. */
-const Verdict = z.object({
+const RequirementVerdict = z.object({
   requirement: z.string(),
   /** Row label with the required value, e.g. `memory >= 32 GiB`. */
   req: z.string().optional(),
@@ -427,7 +424,7 @@ const Verdict = z.object({
   /** A system for which a "when" block in the derivation would satisfy the requirement. */
   cross: z.string().optional(),
 })
-export type Verdict = z.infer<typeof Verdict>
+export type RequirementVerdict = z.infer<typeof RequirementVerdict>
 /** Maximum number of nodes listed individually; the rest appear only in groups. */
 export const WHY_NODES_MAX = 1_000
 /** Maximum number of groups in a response; the last one takes the overflow. */
@@ -439,7 +436,7 @@ export const WhyNode = z.object({
   by: z.string().optional(),
   state: NodeState,
   cpus: z.object({ total: count, busy: count }).optional(),
-  verdicts: z.array(Verdict),
+  verdicts: z.array(RequirementVerdict),
 })
 export type WhyNode = z.infer<typeof WhyNode>
 /** Nodes with the same verdicts. */
@@ -449,9 +446,8 @@ export const WhyGroup = z.object({
   count,
   /** Names of the first few nodes. */
   nodes: z.array(z.string()),
-  /** CPU totals of the group. */
   cpus: z.object({ total: count, busy: count }).optional(),
-  verdicts: z.array(Verdict),
+  verdicts: z.array(RequirementVerdict),
 })
 export type WhyGroup = z.infer<typeof WhyGroup>
 /** One node's `mesh why` response for its subtree. */
@@ -467,7 +463,7 @@ export const WhyPart = z.object({
   unknown: z.array(z.string()),
 })
 export type WhyPart = z.infer<typeof WhyPart>
-export const Why = z.object({
+export const WhyResponse = z.object({
   v: z.literal(1),
   job: z.string(),
   name: z.string(),
@@ -509,7 +505,7 @@ export const Why = z.object({
   /** Nodes that did not respond in time. */
   unknown: z.array(z.string()),
 })
-export type Why = z.infer<typeof Why>
+export type WhyResponse = z.infer<typeof WhyResponse>
 
 export const DryRun = z.object({
   derivations: z.array(
@@ -517,7 +513,6 @@ export const DryRun = z.object({
       name: z.string(),
       /** `unknown`: depends on outputs that are not built yet. */
       state: z.enum(['cached', 'build', 'unknown']),
-      /** Names of the nodes that match. */
       nodes: z.array(z.string()),
       /** Total number of matching nodes, if `nodes` is truncated. */
       nodeCount: count.optional(),
@@ -542,7 +537,7 @@ export type DryRun = z.infer<typeof DryRun>
 
 /** A node name, a glob (`ci-*`), or `key=value` for role, system, feature or label. Commas mean AND. */
 const Selector = text(256).min(1)
-export const DrainOrder = z.object({
+export const DrainRequest = z.object({
   selector: Selector,
   reason: text(512).default(''),
   /** Time after which running jobs are preempted and restarted elsewhere; null lets them finish. */
@@ -553,21 +548,21 @@ export const DrainOrder = z.object({
     .nullable()
     .default(null),
 })
-export type DrainOrder = z.infer<typeof DrainOrder>
-export const UndrainOrder = z.object({ selector: Selector })
-export type UndrainOrder = z.infer<typeof UndrainOrder>
-export const ForgetOrder = z.object({ name: text(128).min(1) })
-export type ForgetOrder = z.infer<typeof ForgetOrder>
-export const Forgotten = z.object({
+export type DrainRequest = z.infer<typeof DrainRequest>
+export const UndrainRequest = z.object({ selector: Selector })
+export type UndrainRequest = z.infer<typeof UndrainRequest>
+export const ForgetNodeRequest = z.object({ name: text(128).min(1) })
+export type ForgetNodeRequest = z.infer<typeof ForgetNodeRequest>
+export const ForgetNodeResponse = z.object({
   /** Names of the nodes that are no longer listed. */
   nodes: z.array(z.string()),
   /** The removed nodes that are still members, so may return under the same name. */
   members: z.array(z.string()).default([]),
 })
-export type Forgotten = z.infer<typeof Forgotten>
-export const BoostOrder = z.object({ priority: Priority })
-export const HoldOrder = z.object({ reason: text(512).default('') })
-export const RetryOrder = z.object({ rebind: z.boolean().default(false) })
+export type ForgetNodeResponse = z.infer<typeof ForgetNodeResponse>
+export const BoostRequest = z.object({ priority: Priority })
+export const HoldRequest = z.object({ reason: text(512).default('') })
+export const RetryRequest = z.object({ rebind: z.boolean().default(false) })
 
 export const DrainView = z.object({
   id: z.string(),
@@ -589,16 +584,15 @@ export const DrainView = z.object({
   ),
 })
 export type DrainView = z.infer<typeof DrainView>
-export const Undrained = z.object({
-  /** The drains that were ended. */
+export const UndrainResponse = z.object({
   drains: z.array(z.object({ id: z.string(), selector: z.string() })),
   /** Names of the nodes that accept jobs again, including those released from quarantine. */
   nodes: z.array(z.string()),
 })
-export type Undrained = z.infer<typeof Undrained>
+export type UndrainResponse = z.infer<typeof UndrainResponse>
 
 /** A snapshot of current activity, for `mesh top` and the dashboard. Every list is bounded. */
-export const Top = z.object({
+export const TopSnapshot = z.object({
   v: z.literal(1),
   at: iso,
   /** Name of the responding node. */
@@ -618,7 +612,6 @@ export const Top = z.object({
       state: NodeState,
       cpus: count,
       busy: count,
-      /** Number of running attempts. */
       running: count,
       /** Why the node is not ready. */
       note: z.string(),
@@ -653,7 +646,7 @@ export const Top = z.object({
     }),
   ),
 })
-export type Top = z.infer<typeof Top>
+export type TopSnapshot = z.infer<typeof TopSnapshot>
 
 /** The information needed to open a shell in a job's sandbox. */
 export const ShellTarget = z.object({
@@ -702,9 +695,9 @@ export type ShellReady = z.infer<typeof ShellReady>
 
 export const BlobRefs = z.array(BlobRefJson).max(20_000)
 export const Entries = z.array(EntryJson).max(20_000)
-export const FetchAnswer = z.object({ fetched: count })
+export const FetchBlobsResponse = z.object({ fetched: count })
 export const Digests = z.array(DigestHex).max(20_000)
-export const BatchAnswer = z.object({
+export const BatchUploadResponse = z.object({
   stored: count,
   /** Bytes received so far of an interrupted upload. */
   received: count.optional(),
@@ -713,7 +706,7 @@ export const BatchAnswer = z.object({
  * Blobs of at least this size are uploaded with a `content-range`, so that the upload can resume after a lost
  * connection.
  */
-export const RESUMED_BYTES_MIN = 8 * 1024 * 1024
+export const RESUMABLE_UPLOAD_BYTES_MIN = 8 * 1024 * 1024
 
 /** RFC 9457 problem document. */
 export const Problem = z.object({

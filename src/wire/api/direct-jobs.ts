@@ -3,14 +3,14 @@ import * as z from 'zod'
 import { JobResult } from './api.ts'
 import { DerivationJson } from '../jobs/derivation.ts'
 import { DigestHex } from '../core/digest.ts'
-import { Pool, SessionId } from '../jobs/direct.ts'
+import { SlotPool, SessionId } from '../jobs/direct.ts'
 
 /** Blobs embedded in the request or response, to save round trips. */
 const InlineBlobs = z.array(z.tuple([DigestHex, z.base64()])).max(1_000)
 
 export const DirectJob = z.object({
   session: SessionId,
-  worker: Pool.shape.record,
+  worker: SlotPool.shape.record,
   derivation: DerivationJson,
 })
 export type DirectJob = z.infer<typeof DirectJob>
@@ -32,4 +32,4 @@ export const DirectOutcome = z.discriminatedUnion('kind', [
 export type DirectOutcome = z.infer<typeof DirectOutcome>
 
 /** Releases the session's slots. The response waits briefly for the workers to report their jobs to the root. */
-export const Release = z.object({ session: SessionId })
+export const ReleaseSlotsRequest = z.object({ session: SessionId })

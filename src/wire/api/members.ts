@@ -22,8 +22,7 @@ export const MEMBERS_MAX = 100_000
 export const TOKEN_USES_MAX = 100_000
 export const TOKEN_TTL_MS_MAX = 366 * 24 * 3600_000
 export const TOKEN_TTL_MS_DEFAULT = 24 * 3600_000
-/** Maximum number of uses listed per token. */
-export const USES_TOLD_MAX = 16
+export const TOKEN_USES_LISTED_MAX = 16
 
 const rights = {
   roles: z.array(Role).min(1).max(ROLES.length),
@@ -45,7 +44,7 @@ export const StoredToken = z.object({
   usesMax: z.int().min(1).max(TOKEN_USES_MAX),
   useCount: z.int().min(0),
   /** The most recent uses. */
-  uses: z.array(Use).max(USES_TOLD_MAX),
+  uses: z.array(Use).max(TOKEN_USES_LISTED_MAX),
   revokedBy: text(256).optional(),
   /** The machine that the token is for, which stores no keys. */
   machine: NodeName.optional(),
@@ -69,7 +68,7 @@ export const StoredMember = z.object({
 })
 export type StoredMember = z.infer<typeof StoredMember>
 
-export const TokenOrder = z.object({
+export const CreateTokenRequest = z.object({
   ...rights,
   ttlMs: z.int().min(1000).max(TOKEN_TTL_MS_MAX),
   uses: z.int().min(1).max(TOKEN_USES_MAX),
@@ -79,7 +78,7 @@ export const TokenOrder = z.object({
    */
   addresses: z.array(text(262)).max(2).optional(),
 })
-export type TokenOrder = z.infer<typeof TokenOrder>
+export type CreateTokenRequest = z.infer<typeof CreateTokenRequest>
 
 const iso = z.string()
 
@@ -100,7 +99,7 @@ export type TokenView = z.infer<typeof TokenView>
 /** The caller's public key for encrypting the new token (../trust/sealed-box.ts), in base64url. */
 export const TokenQuery = z.object({ key: z.base64url().length(43) })
 
-export const TokenMade = TokenView.extend({
+export const CreateTokenResponse = TokenView.extend({
   /** The token, encrypted to the caller's key so that no intermediary can use it. */
   sealed: z.base64(),
   /** The mesh's id, for comparing with the one that the joining machine shows. */
@@ -110,7 +109,7 @@ export const TokenMade = TokenView.extend({
   /** URL for installing mesh on a new machine, and the server's public key pin (RFC 7469). */
   install: z.object({ url: z.string(), pin: z.string() }).optional(),
 })
-export type TokenMade = z.infer<typeof TokenMade>
+export type CreateTokenResponse = z.infer<typeof CreateTokenResponse>
 
 export const MemberView = z.object({
   name: z.string(),
@@ -122,21 +121,21 @@ export const MemberView = z.object({
 })
 export type MemberView = z.infer<typeof MemberView>
 
-export const RevokeOrder = z.object({
+export const RevokeRequest = z.object({
   reason: text(512).default(''),
   /** Results that the member built from this time on are invalidated; 0 means all. */
   sinceWallMs: WallMs.default(0),
   /** Also rebuild dependent results in finished requests. */
   rebuild: z.boolean().default(false),
 })
-export type RevokeOrder = z.infer<typeof RevokeOrder>
+export type RevokeRequest = z.infer<typeof RevokeRequest>
 
 /** Maximum number of requests, and of jobs per request, listed in a revocation response. */
 export const DISTRUSTED_REQUESTS_MAX = 200
 export const DISTRUSTED_JOBS_MAX = 100
 
 /** A request that depends on results of a revoked member. */
-const Distrusted = z.object({
+const DistrustedRequest = z.object({
   request: z.string(),
   name: z.string(),
   user: z.string(),
@@ -148,21 +147,21 @@ const Distrusted = z.object({
   /** Whether all affected jobs have been or are being rebuilt. */
   isRebuilt: z.boolean(),
 })
-export type Distrusted = z.infer<typeof Distrusted>
+export type DistrustedRequest = z.infer<typeof DistrustedRequest>
 
 /** The effects of a revocation. Repeating the call returns the same, as long as the requests are retained. */
-export const Revoked = z.object({
+export const RevokeResponse = z.object({
   member: MemberView,
   /** Ids of join tokens that were also revoked because the member knew them. */
   tokens: z.array(z.string()),
   /** Jobs that were running on the member and were restarted elsewhere. */
   restarted: z.array(z.object({ job: z.string(), name: z.string() })),
   /** Affected requests, newest first. */
-  distrusted: z.array(Distrusted),
+  distrusted: z.array(DistrustedRequest),
   /** Number of affected requests that are not listed. */
   more: z.int(),
 })
-export type Revoked = z.infer<typeof Revoked>
+export type RevokeResponse = z.infer<typeof RevokeResponse>
 
 export const WhoAmI = z.object({
   user: z.string(),
@@ -180,8 +179,10 @@ export type WhoAmI = z.infer<typeof WhoAmI>
 /** Maximum lifetime of a bearer token for scripts and browsers. */
 export const PASS_MS_MAX = 30 * 24 * 3600_000
 export const PASS_MS_DEFAULT = 12 * 3600_000
-export const PassOrder = z.object({ ttlMs: z.int().min(1000).max(PASS_MS_MAX) })
+export const CreatePassRequest = z.object({ ttlMs: z.int().min(1000).max(PASS_MS_MAX) })
 /** A member without a daemon sends its certificate, and gets a `Joined` with a new one. Both are in base64. */
-export const RenewalOrder = z.object({ certificate: z.base64().max(2 * CERTIFICATE_BYTES_MAX) })
-export const Renewed = z.object({ joined: z.base64() })
-export const PassMade = z.object({ pass: z.string() })
+export const RenewCertificateRequest = z.object({
+  certificate: z.base64().max(2 * CERTIFICATE_BYTES_MAX),
+})
+export const RenewCertificateResponse = z.object({ joined: z.base64() })
+export const CreatePassResponse = z.object({ pass: z.string() })

@@ -1,7 +1,6 @@
 /** Encoding of many small blobs in one body: each is preceded by its digest and 64-bit size. */
 import { digestBytes, digestFromBytes, type BlobRef } from '../core/digest.ts'
 
-/** Size of a blob's header: digest and size. */
 export const BATCH_HEAD_BYTES = 40
 
 export function batchHead({ digest, size }: BlobRef): Buffer {
@@ -38,7 +37,7 @@ export async function* batchPieces(
 }
 
 /** Incrementally parses a batch from pieces of any length. */
-export class BatchCutter {
+export class BatchParser {
   readonly #onHead: (ref: BlobRef) => void
   /** The blob whose header has arrived but whose bytes are incomplete. */
   #begun: BlobRef | undefined

@@ -3,9 +3,8 @@ import * as z from 'zod'
 import { DigestBytes, DigestHex, Size } from '../core/digest.ts'
 import { IMAGES_MAX } from '../images/images.ts'
 import { ImageName, NodeName, PeerId, text } from '../core/names.ts'
-import { LostTime } from '../trust/roots.ts'
+import { RestoreGap } from '../trust/roots.ts'
 
-/** Maximum number of outputs in one batch from the root. */
 export const BATCH_ENTRIES_MAX = 4_096
 export const QUOTA_BYTES_DEFAULT = 100 * 1024 ** 3
 export const PROBLEMS_MAX = 8
@@ -36,11 +35,11 @@ export const BucketState = z.object({
 export type BucketState = z.infer<typeof BucketState>
 
 /** A file, or a directory with its contents. */
-export const Saved = z.object({ digest: DigestHex, size: Size, kind: z.enum(['file', 'dir']) })
-export type Saved = z.infer<typeof Saved>
+export const ContentRef = z.object({ digest: DigestHex, size: Size, kind: z.enum(['file', 'dir']) })
+export type ContentRef = z.infer<typeof ContentRef>
 
 /** `POST /api/bucket-turn`: a store node reports its state and long-polls for work. */
-export const BucketTurn = z.object({
+export const BucketPollRequest = z.object({
   node: PeerId,
   state: BucketState,
   /** Whether the node has read the bucket and its last write did not fail. */
@@ -59,17 +58,17 @@ export const BucketTurn = z.object({
   /** Confirms that the last batch was uploaded, except for `failed`. Unconfirmed batches are reassigned. */
   done: z.object({ batch: text(64), failed: z.array(DigestHex).max(BATCH_ENTRIES_MAX) }).optional(),
 })
-export type BucketTurn = z.infer<typeof BucketTurn>
+export type BucketPollRequest = z.infer<typeof BucketPollRequest>
 
 export const BucketWork = z.object({
-  batch: z.object({ id: text(64), entries: z.array(Saved).max(BATCH_ENTRIES_MAX) }).optional(),
+  batch: z.object({ id: text(64), entries: z.array(ContentRef).max(BATCH_ENTRIES_MAX) }).optional(),
   /** All named images, for the one node that saves them. */
   images: z
     .array(z.object({ name: ImageName, digest: DigestHex, size: Size }))
     .max(IMAGES_MAX)
     .optional(),
   /** Period whose image names were lost in a restore. Holds written in that period are kept. */
-  lost: LostTime.optional(),
+  lost: RestoreGap.optional(),
   /** The root chooses a single node with an index of the named caches to save their entries. */
   savesCaches: z.boolean(),
   /** The largest quota of the nodes with this bucket; complete once all had time to report. Older roots leave it out. */
@@ -78,18 +77,21 @@ export const BucketWork = z.object({
 export type BucketWork = z.infer<typeof BucketWork>
 
 /** `POST /api/bucket-bring`: asks the root to have entries copied to the node. Repeated until `isDone`. */
-export const BringOrder = z.object({ node: PeerId, entries: z.array(Saved).max(BATCH_ENTRIES_MAX) })
-export type BringOrder = z.infer<typeof BringOrder>
-export const Brought = z.object({ isDone: z.boolean() })
-export type Brought = z.infer<typeof Brought>
+export const CopyToNodeRequest = z.object({
+  node: PeerId,
+  entries: z.array(ContentRef).max(BATCH_ENTRIES_MAX),
+})
+export type CopyToNodeRequest = z.infer<typeof CopyToNodeRequest>
+export const CopyToNodeResponse = z.object({ isDone: z.boolean() })
+export type CopyToNodeResponse = z.infer<typeof CopyToNodeResponse>
 
-/** Request header of clients that can follow presigned URLs. A response with such URLs has `PLACES_STATUS`. */
-export const DIRECT_HEADER = 'mesh-bucket'
-export const PLACES_STATUS = 300
-export const PLACES_MAX = 1_024
+/** Request header of clients that can follow presigned URLs. A response with such URLs has `PRESIGNED_RANGES_STATUS`. */
+export const ACCEPTS_PRESIGNED_HEADER = 'mesh-bucket'
+export const PRESIGNED_RANGES_STATUS = 300
+export const PRESIGNED_RANGES_MAX = 1_024
 
 /** Presigned URLs. Each is valid only with the `Range` header for its bytes, since a pack has blobs of other users. */
-export const Places = z.object({
+export const PresignedRanges = z.object({
   ranges: z
     .array(
       z.object({
@@ -97,9 +99,9 @@ export const Places = z.object({
         offsetBytes: Size,
         lengthBytes: Size.min(1),
         /** The blobs that make up the range, in order. Only in batch responses. */
-        blobs: z.array(DigestBytes).max(PLACES_MAX),
+        blobs: z.array(DigestBytes).max(PRESIGNED_RANGES_MAX),
       }),
     )
-    .max(PLACES_MAX),
+    .max(PRESIGNED_RANGES_MAX),
 })
-export type Places = z.infer<typeof Places>
+export type PresignedRanges = z.infer<typeof PresignedRanges>

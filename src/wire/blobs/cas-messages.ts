@@ -15,11 +15,9 @@ export const HAVE_ITEMS_MAX = 4096
 export const GET_ITEMS_MAX = 1024
 export const OFFER_ITEMS_MAX = 4096
 export const FORWARD_HOLDERS_MAX = 16
-/** Maximum payload of a DATA frame. */
 export const DATA_BYTES_MAX = 256 * 1024
 /** Maximum number of chunks listed in a `bits` message; more are sent as a bitmap. */
 const BITS_ADDED_MAX = 4096
-/** Maximum bytes of a chunk list per reply. */
 export const CHUNKS_REPLY_BYTES_MAX = 512 * 1024
 /** Maximum size of the listings appended to a batch of directories, with headers: about 100,000 entries. */
 export const LISTINGS_BYTES_MAX = 8 * 1024 * 1024
@@ -157,7 +155,6 @@ const MESSAGES = {
 } as const
 
 type Messages = { [Type in keyof typeof MESSAGES]: z.infer<(typeof MESSAGES)[Type]> }
-/** A control message. */
 export type CasMessage = {
   [Type in keyof Messages]: { type: Type } & Messages[Type]
 }[keyof Messages]

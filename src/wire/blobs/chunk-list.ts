@@ -35,7 +35,6 @@ export interface ChunkList extends BlobRef {
   readonly chunks: readonly Chunk[]
 }
 
-/** Whether blobs of this size have a chunk list. */
 export const isChunked = (sizeBytes: number): boolean =>
   sizeBytes > CHUNKED_BYTES_MIN && sizeBytes <= CHUNKED_BYTES_MAX
 

@@ -20,17 +20,16 @@ export type CopyReason = (typeof COPY_REASONS)[number]
 const COPY_PROBLEMS_MAX = 16
 export const COPY_PROBLEM_CHARS_MAX = 1_024
 
-export const CopiesState = z.object({
+export const ReplicationStatus = z.object({
   /** Number of pending copies of files and directories. */
   waiting: z.int().nonnegative(),
   /** Copies that cannot be made, because no connected node has the original. */
   unavailable: z.int().nonnegative(),
-  /** Why copies have failed. */
   problems: z.array(z.string().max(COPY_PROBLEM_CHARS_MAX)).max(COPY_PROBLEMS_MAX),
 })
-export type CopiesState = z.infer<typeof CopiesState>
+export type ReplicationStatus = z.infer<typeof ReplicationStatus>
 
-export const sumOfCopies = (states: readonly CopiesState[]): CopiesState => ({
+export const sumReplicationStatus = (states: readonly ReplicationStatus[]): ReplicationStatus => ({
   waiting: states.reduce((sum, { waiting }) => sum + waiting, 0),
   unavailable: states.reduce((sum, { unavailable }) => sum + unavailable, 0),
   problems: [...new Set(states.flatMap(({ problems }) => problems))].slice(0, COPY_PROBLEMS_MAX),

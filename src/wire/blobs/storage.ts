@@ -15,7 +15,6 @@ export const Space = z.object({
   reservedBytes: count,
   /** Maximum size of the store; null if only the disk limits it. */
   quotaBytes: count.nullable(),
-  /** Free space on the disk. */
   freeBytes: count,
   /** Disk space that is always kept free. */
   floorBytes: count,

@@ -79,11 +79,11 @@ export const isHeldClass = (pack: string): boolean => pack.includes('.held.')
 export const headBytesOf = (pack: string): number => Number(pack.slice(pack.lastIndexOf('.') + 1))
 
 export const packKey = (pack: string): string => `packs/${pack}`
-export const doomKey = (pack: string): string => `doomed/${pack}`
+export const deletionMarkKey = (pack: string): string => `doomed/${pack}`
 export const holdKey = (digest: Digest, id: string): string => `holds/${digest}.${id}`
 
 /** Identifies one `mesh pin` of a digest. */
-export const pinningOf = ({ digest, atWall }: Pick<Hold, 'digest' | 'atWall'>): string =>
+export const pinIdOf = ({ digest, atWall }: Pick<Hold, 'digest' | 'atWall'>): string =>
   sha256(`${digest} ${atWall}`)
 export const tombstoneKey = (id: string, pinning: string): string => `unpinned/${id}.${pinning}`
 

@@ -6,7 +6,7 @@
  * at `/api/oidc-grants`.
  */
 import * as z from 'zod'
-import { CopiesState } from '../blobs/copies.ts'
+import { ReplicationStatus } from '../blobs/copies.ts'
 import { AgeMs, CacheName, CACHES_MAX, CacheUser, QuotaBytes, Tool, Traffic } from './caches.ts'
 import { OBJECT_BYTES_MAX } from '../codec/cbor.ts'
 import { DigestBytes } from '../core/digest.ts'
@@ -18,7 +18,6 @@ import { CertificateBytes, WallMs } from '../trust/certificate.ts'
 export const CACHE_TOKENS_MAX = 5_000
 /** Maximum total number of cache endpoints and keepers. */
 export const CACHE_NODES_MAX = 64
-/** Maximum number of cleared writers recorded per cache. */
 export const CLEARED_WRITERS_MAX = 64
 export const WRITERS_REPORTED_MAX = 200
 export const COUNTS_REPORTED_MAX = 1_000
@@ -109,13 +108,13 @@ export const GRANT: StatementKind<Grant> = {
   bytesMax: 32 * 1024,
 }
 
-export const GrantOrder = z.object({ token: text(OIDC_TOKEN_CHARS_MAX) })
-export const GrantMade = z.object({ grant: z.base64() })
+export const OidcGrantRequest = z.object({ token: text(OIDC_TOKEN_CHARS_MAX) })
+export const OidcGrantResponse = z.object({ grant: z.base64() })
 
 export const EndpointUrls = z.object({ url: text(512).optional(), plainUrl: text(512).optional() })
 export type EndpointUrls = z.infer<typeof EndpointUrls>
 
-export const SyncOrder = z.object({
+export const CatalogSyncRequest = z.object({
   node: PeerId,
   /** The catalog that the node applies; 0 for none. */
   version: CatalogVersion,
@@ -126,9 +125,9 @@ export const SyncOrder = z.object({
   /** The signed catalog of the node, if the root has asked for it. */
   own: z.base64().optional(),
 })
-export type SyncOrder = z.infer<typeof SyncOrder>
+export type CatalogSyncRequest = z.infer<typeof CatalogSyncRequest>
 
-export const Synced = z.object({
+export const CatalogSyncResponse = z.object({
   /** The signed catalog; absent if the caller is up to date. */
   catalog: z.base64().optional(),
   /** Asks the caller to upload its catalog, which the root lost in a restore, before applying another. */
@@ -136,28 +135,28 @@ export const Synced = z.object({
   /** Delay before the next poll. */
   againMs: z.int().min(0).max(3600_000),
 })
-export type Synced = z.infer<typeof Synced>
+export type CatalogSyncResponse = z.infer<typeof CatalogSyncResponse>
 
 export const Usage = z.object({ entries: z.int().min(0), bytes: z.int().min(0) })
 export type Usage = z.infer<typeof Usage>
 
-const Holding = Usage.extend({
+const ReplicaCacheUsage = Usage.extend({
   cache: CacheId,
   writers: z.array(Usage.extend({ writer: CacheUser })).max(WRITERS_REPORTED_MAX),
 })
-export type Holding = z.infer<typeof Holding>
+export type ReplicaCacheUsage = z.infer<typeof ReplicaCacheUsage>
 
-const Counted = z.object({ cache: CacheName, tool: Tool, user: CacheUser, traffic: Traffic })
-export type Counted = z.infer<typeof Counted>
+const TrafficCount = z.object({ cache: CacheName, tool: Tool, user: CacheUser, traffic: Traffic })
+export type TrafficCount = z.infer<typeof TrafficCount>
 
 export const ReplicaState = z.object({
-  holdings: z.array(Holding).max(CACHES_MAX),
+  holdings: z.array(ReplicaCacheUsage).max(CACHES_MAX),
   /** Connected nodes whose entries this node has fully replicated. */
   copiedFrom: z.array(PeerId).max(CACHE_NODES_MAX),
   /** Replicas that this node is not connected to. */
   unreached: z.array(PeerId).max(CACHE_NODES_MAX),
   /** The values and outputs that this node lacks as a keeper. */
-  copies: CopiesState.optional(),
+  copies: ReplicationStatus.optional(),
   /** Why this node cannot store entries or values now. */
   problem: text(1024).optional(),
 })
@@ -166,7 +165,7 @@ export type ReplicaState = z.infer<typeof ReplicaState>
 export const CacheReport = z.object({
   node: PeerId,
   /** The traffic of this node's clients since its last report. */
-  counts: z.array(Counted).max(COUNTS_REPORTED_MAX),
+  counts: z.array(TrafficCount).max(COUNTS_REPORTED_MAX),
   replica: ReplicaState.optional(),
 })
 export type CacheReport = z.infer<typeof CacheReport>

@@ -104,7 +104,7 @@ export const CacheCall = z.discriminatedUnion('method', [
 ])
 export type CacheCall = z.infer<typeof CacheCall>
 
-export const Changes = z.object({
+export const ChangesResponse = z.object({
   entries: z.array(CacheEntry).max(CACHE_ITEMS_MAX),
   /** The value for `after` in the next call. */
   upTo: Seq,
@@ -116,12 +116,12 @@ export const Changes = z.object({
   /** The signed catalog, if it is newer than the caller's. */
   catalog: Bytes.optional(),
 })
-export type Changes = z.infer<typeof Changes>
+export type ChangesResponse = z.infer<typeof ChangesResponse>
 
-export const Entries = z.object({ entries: z.array(CacheEntry) })
-export const Held = z.object({ digests: z.array(DigestBytes).max(CACHE_ITEMS_MAX) })
-export const Found = z.object({ values: z.array(KeyedValue).max(CACHE_ITEMS_MAX) })
-export const Stored = z.object({})
+export const EntriesResponse = z.object({ entries: z.array(CacheEntry) })
+export const HasBlobsResponse = z.object({ digests: z.array(DigestBytes).max(CACHE_ITEMS_MAX) })
+export const FindValuesResponse = z.object({ values: z.array(KeyedValue).max(CACHE_ITEMS_MAX) })
+export const PutValuesResponse = z.object({})
 
 const id = z.int().min(0)
 

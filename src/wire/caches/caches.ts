@@ -50,15 +50,18 @@ export const QuotaBytes = z.int().min(QUOTA_BYTES_MIN).max(QUOTA_BYTES_MAX)
 export const AgeMs = z.int().min(1000).max(AGE_MS_MAX)
 
 /** Body for creating or updating a cache. Omitted fields get their default or keep their value. */
-export const CacheOrder = z.object({ quotaBytes: QuotaBytes.optional(), ageMs: AgeMs.optional() })
-export type CacheOrder = z.infer<typeof CacheOrder>
+export const CacheSettingsRequest = z.object({
+  quotaBytes: QuotaBytes.optional(),
+  ageMs: AgeMs.optional(),
+})
+export type CacheSettingsRequest = z.infer<typeof CacheSettingsRequest>
 
 /**
  * Body for clearing a cache. `by` limits it to one writer: a name from `CacheDetail`, a member (`NAME` or
  * `member:NAME`), or a token's id or name.
  */
-export const ClearOrder = z.object({ by: CacheUser.min(1).optional() })
-export type ClearOrder = z.infer<typeof ClearOrder>
+export const ClearCacheRequest = z.object({ by: CacheUser.min(1).optional() })
+export type ClearCacheRequest = z.infer<typeof ClearCacheRequest>
 
 const count = z.int().min(0)
 const iso = z.string()
@@ -68,7 +71,6 @@ export const Traffic = z.object({
   hits: count,
   misses: count,
   writes: count,
-  /** Writes that were refused. */
   refused: count,
   readBytes: count,
   writtenBytes: count,
@@ -127,7 +129,6 @@ const Series = z.object({
 })
 export type Series = z.infer<typeof Series>
 
-/** A node that serves or stores the caches. */
 export const CacheNodeView = z.object({
   name: z.string(),
   isOnline: z.boolean(),
@@ -166,7 +167,7 @@ export type CacheDetail = z.infer<typeof CacheDetail>
 /** Names of nodes that serve caches and did not confirm a change in time. They apply it when they reach the root or each other. */
 const unconfirmed = z.array(z.string())
 
-export const CacheChanged = z.object({
+export const CacheChangeResponse = z.object({
   /** The cache after the change; for `remove`, before it. */
   cache: CacheView,
   /** Entries deleted by `clear` or `remove`, and the writer that `by` resolved to. */
@@ -174,9 +175,9 @@ export const CacheChanged = z.object({
   unconfirmed,
   problems: z.array(z.string()),
 })
-export type CacheChanged = z.infer<typeof CacheChanged>
+export type CacheChangeResponse = z.infer<typeof CacheChangeResponse>
 
-export const CacheTokenOrder = z.object({
+export const CreateCacheTokenRequest = z.object({
   cache: CacheName,
   mayWrite: z.boolean(),
   /** The token's entries and traffic are shown as `token:NAME`. The default is its id. Several tokens may share a name. */
@@ -185,7 +186,7 @@ export const CacheTokenOrder = z.object({
   /** sha256 of the whole token. */
   digest: DigestHex,
 })
-export type CacheTokenOrder = z.infer<typeof CacheTokenOrder>
+export type CreateCacheTokenRequest = z.infer<typeof CreateCacheTokenRequest>
 
 export const CacheTokenView = z.object({
   id: z.string(),
@@ -201,5 +202,5 @@ export const CacheTokenView = z.object({
 })
 export type CacheTokenView = z.infer<typeof CacheTokenView>
 
-export const CacheTokenChanged = z.object({ token: CacheTokenView, unconfirmed })
-export type CacheTokenChanged = z.infer<typeof CacheTokenChanged>
+export const CacheTokenResponse = z.object({ token: CacheTokenView, unconfirmed })
+export type CacheTokenResponse = z.infer<typeof CacheTokenResponse>

@@ -39,5 +39,5 @@ export const EndpointCall = z.discriminatedUnion('kind', [
 ])
 export type EndpointCall = z.infer<typeof EndpointCall>
 
-export const EndpointAnswer = z.object({ value: z.int().min(0).nullable() })
-export type EndpointAnswer = z.infer<typeof EndpointAnswer>
+export const EndpointResponse = z.object({ value: z.int().min(0).nullable() })
+export type EndpointResponse = z.infer<typeof EndpointResponse>

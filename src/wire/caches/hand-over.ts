@@ -1,6 +1,6 @@
 /** Messages for finding the data that exists only on one node, and handing it over to other nodes. */
 import * as z from 'zod'
-import { BucketState, PROBLEM_CHARS_MAX, PROBLEMS_MAX, Saved } from '../blobs/bucket.ts'
+import { BucketState, PROBLEM_CHARS_MAX, PROBLEMS_MAX, ContentRef } from '../blobs/bucket.ts'
 import { CACHE_ITEMS_MAX, CacheEntry } from './cache-messages.ts'
 import { OBJECT_BYTES_MAX } from '../codec/cbor.ts'
 import { BlobRefWire, DigestBytes } from '../core/digest.ts'
@@ -13,7 +13,7 @@ export const SUCCESSORS_MAX = 16
 export const WANTED_ENTRIES_MAX = 15_000
 export const OFFERED_BLOBS_MAX = 2_048
 /** Maximum number each of images, pins and caches listed in a report. */
-export const NAMED_MAX = 100
+export const REPORT_ITEMS_MAX = 100
 
 const count = z.int().min(0)
 /** dag-cbor in base64. */
@@ -27,29 +27,29 @@ export const NodeCheck = z.object({
   /** Number of blobs that only this node has, including those of images, pins and cache values. */
   blobs: count,
   bytes: count,
-  images: z.array(ImageName).max(NAMED_MAX),
+  images: z.array(ImageName).max(REPORT_ITEMS_MAX),
   /** CIDs of the pins that would be lost. */
-  pins: z.array(text(128)).max(NAMED_MAX),
-  caches: z.array(z.object({ name: text(128), entries: count })).max(NAMED_MAX),
+  pins: z.array(text(128)).max(REPORT_ITEMS_MAX),
+  caches: z.array(z.object({ name: text(128), entries: count })).max(REPORT_ITEMS_MAX),
   /** Why data was not handed over, or why the answer is incomplete. */
   problems: z.array(text(PROBLEM_CHARS_MAX)).max(PROBLEMS_MAX),
 })
 export type NodeCheck = z.infer<typeof NodeCheck>
 
 /** `POST /api/nodes/check`. The client repeats the call until the answer has `check`. */
-export const CheckOrder = z.object({ name: text(128), handsOver: z.boolean().optional() })
-export type CheckOrder = z.infer<typeof CheckOrder>
+export const NodeCheckRequest = z.object({ name: text(128), handsOver: z.boolean().optional() })
+export type NodeCheckRequest = z.infer<typeof NodeCheckRequest>
 export const CheckProgress = z.object({ check: NodeCheck.optional() })
 export type CheckProgress = z.infer<typeof CheckProgress>
 
 /** `POST /api/hand-over-plan`. A leaving node is not chosen as a successor until it reconnects. */
-export const PlanOrder = z.object({
+export const HandOverPlanRequest = z.object({
   node: PeerId,
   isLeaving: z.boolean(),
   /** Asks for a sixteenth of the entries: those whose digests begin with this hex digit. */
   prefix: text(1).optional(),
 })
-export type PlanOrder = z.infer<typeof PlanOrder>
+export type HandOverPlanRequest = z.infer<typeof HandOverPlanRequest>
 
 export const Successor = z.object({ record: PeerRecord, isKeeper: z.boolean() })
 export type Successor = z.infer<typeof Successor>
@@ -58,10 +58,10 @@ export const HandOverPlan = z.object({
   /** Remaining store nodes, cache keepers first. */
   successors: z.array(Successor).max(SUCCESSORS_MAX),
   /** Outputs and logs that the node may have. */
-  outputs: z.array(Saved).max(WANTED_ENTRIES_MAX),
+  outputs: z.array(ContentRef).max(WANTED_ENTRIES_MAX),
   /** Other entries that active requests need. They are not uploaded to a bucket. */
-  sources: z.array(Saved).max(WANTED_ENTRIES_MAX),
-  images: z.array(Saved.extend({ name: ImageName })).max(WANTED_ENTRIES_MAX),
+  sources: z.array(ContentRef).max(WANTED_ENTRIES_MAX),
+  images: z.array(ContentRef.extend({ name: ImageName })).max(WANTED_ENTRIES_MAX),
   /** Whether a list was truncated, in which case all of the node's blobs are considered needed. */
   isCut: z.boolean(),
 })
@@ -78,7 +78,7 @@ export const Offer = z.object({
 })
 export type Offer = z.infer<typeof Offer>
 
-export const Lacking = z.object({
+export const HandOverOfferResponse = z.object({
   blobs: z.array(DigestBytes).max(OFFERED_BLOBS_MAX),
   /** Indexes into the offer's entries. */
   entries: z.array(count).max(CACHE_ITEMS_MAX),
@@ -91,14 +91,14 @@ export const Lacking = z.object({
   isBusy: z.boolean(),
   problem: text(PROBLEM_CHARS_MAX).optional(),
 })
-export type Lacking = z.infer<typeof Lacking>
+export type HandOverOfferResponse = z.infer<typeof HandOverOfferResponse>
 
 /** `POST /api/hand-over-offer`. The root passes the offer on, since the two nodes may have no link. */
-export const OfferOrder = z.object({ node: PeerId, to: PeerId, offer: Packed })
-export type OfferOrder = z.infer<typeof OfferOrder>
-/** Holds a `HandOverPlan` or a `Lacking`. */
-export const PackedAnswer = z.object({ packed: Packed })
-export type PackedAnswer = z.infer<typeof PackedAnswer>
+export const HandOverOfferRequest = z.object({ node: PeerId, to: PeerId, offer: Packed })
+export type HandOverOfferRequest = z.infer<typeof HandOverOfferRequest>
+/** Holds a `HandOverPlan` or a `HandOverOfferResponse`. */
+export const EncodedHandOverResponse = z.object({ packed: Packed })
+export type EncodedHandOverResponse = z.infer<typeof EncodedHandOverResponse>
 
 /** The root's calls to a node. */
 export const HandOverCall = z.discriminatedUnion('kind', [
@@ -108,8 +108,8 @@ export const HandOverCall = z.discriminatedUnion('kind', [
 ])
 export type HandOverCall = z.infer<typeof HandOverCall>
 
-export const HandOverAnswer = CheckProgress.extend({
-  lacking: Lacking.optional(),
+export const HandOverResponse = CheckProgress.extend({
+  lacking: HandOverOfferResponse.optional(),
   bucket: BucketState.optional(),
 })
-export type HandOverAnswer = z.infer<typeof HandOverAnswer>
+export type HandOverResponse = z.infer<typeof HandOverResponse>

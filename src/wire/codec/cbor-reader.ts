@@ -2,7 +2,7 @@
  * A one-pass reader for the common subset of dag-cbor: sorted keys, shortest heads, no links. Anything else falls back
  * to `@ipld/dag-cbor`.
  */
-import { ODD, type Words } from './cbor-writer.ts'
+import { USE_SLOW_PATH, type PackedBytes } from './cbor-writer.ts'
 
 /** Maximum nesting depth of a value without a schema. */
 const DEPTH_MAX = 32
@@ -77,7 +77,7 @@ export class CborReader {
   }
 
   #anyList(depth: number): unknown[] {
-    if (depth > DEPTH_MAX) throw ODD
+    if (depth > DEPTH_MAX) throw USE_SLOW_PATH
     const count = this.list()
     const values: unknown[] = []
     for (let at = 0; at < count; at++) values.push(this.value(depth + 1))
@@ -85,14 +85,14 @@ export class CborReader {
   }
 
   #anyMap(depth: number): Record<string, unknown> {
-    if (depth > DEPTH_MAX) throw ODD
+    if (depth > DEPTH_MAX) throw USE_SLOW_PATH
     const count = this.map()
     const values: Record<string, unknown> = {}
     let start = -1
     for (let at = 0; at < count; at++) {
       start = this.sortedAfter(start)
       const name = this.text()
-      if (name === '__proto__') throw ODD
+      if (name === '__proto__') throw USE_SLOW_PATH
       values[name] = this.value(depth + 1)
     }
     return values
@@ -107,17 +107,17 @@ export class CborReader {
 
   boolean(): boolean {
     const byte = this.#buffer[this.#at++]
-    if (byte !== TRUE && byte !== FALSE) throw ODD
+    if (byte !== TRUE && byte !== FALSE) throw USE_SLOW_PATH
     return byte === TRUE
   }
 
   number(): number {
     const first = this.#buffer[this.#at]
     if (first === DOUBLE) {
-      if (this.#at + 9 > this.#buffer.byteLength) throw ODD
+      if (this.#at + 9 > this.#buffer.byteLength) throw USE_SLOW_PATH
       const value = this.#buffer.readDoubleBE(this.#at + 1)
       this.#at += 9
-      if (!Number.isFinite(value) || Number.isInteger(value)) throw ODD
+      if (!Number.isFinite(value) || Number.isInteger(value)) throw USE_SLOW_PATH
       return value
     }
     return (first ?? 0) >> 5 === NEGATIVE ? -1 - this.#head(NEGATIVE) : this.#head(UNSIGNED)
@@ -133,7 +133,7 @@ export class CborReader {
   /** Reads a byte string of exactly `byteLength` bytes as hex. */
   hex(byteLength: number): string {
     const start = this.#take(BYTES)
-    if (this.#at - start !== byteLength) throw ODD
+    if (this.#at - start !== byteLength) throw USE_SLOW_PATH
     return this.#buffer.toString('hex', start, this.#at)
   }
 
@@ -166,26 +166,26 @@ export class CborReader {
   #anyText(start: number, end: number): string {
     const text = this.#buffer.toString('utf8', start, end)
     // U+FFFD may indicate invalid UTF-8, so let the slow path decide.
-    if (text.includes('\u{fffd}')) throw ODD
+    if (text.includes('\u{fffd}')) throw USE_SLOW_PATH
     return text
   }
 
   /** Reads a list header and returns the number of elements, each of which needs at least one byte. */
   list(): number {
     const count = this.#head(LIST)
-    if (count > this.#buffer.byteLength - this.#at) throw ODD
+    if (count > this.#buffer.byteLength - this.#at) throw USE_SLOW_PATH
     return count
   }
 
   /** Reads a map header and returns the number of entries. */
   map(): number {
     const count = this.#head(MAP)
-    if (2 * count > this.#buffer.byteLength - this.#at) throw ODD
+    if (2 * count > this.#buffer.byteLength - this.#at) throw USE_SLOW_PATH
     return count
   }
 
   /** Consumes the given bytes, such as an encoded key, if they come next. Returns whether they did. */
-  takeWords({ byteLength, words }: Words): boolean {
+  takeWords({ byteLength, words }: PackedBytes): boolean {
     const start = this.#at
     if (start + byteLength > this.#buffer.length) return false
     let at = 0
@@ -199,7 +199,7 @@ export class CborReader {
   }
 
   /** Copies what was read from `start` on. */
-  copyTo(copy: Words, start: number): void {
+  copyTo(copy: PackedBytes, start: number): void {
     copy.byteLength = this.#at - start
     let at = start
     let count = 0
@@ -221,12 +221,13 @@ export class CborReader {
     // Canonical order is by length and then by bytes, which equals the byte order of the encoded keys.
     let at = 0
     while (at < byteLength && buffer[start + at] === buffer[before + at]) at++
-    if (at === byteLength || (buffer[start + at] ?? 0) < (buffer[before + at] ?? 0)) throw ODD
+    if (at === byteLength || (buffer[start + at] ?? 0) < (buffer[before + at] ?? 0))
+      throw USE_SLOW_PATH
     return start
   }
 
   /** Peeks at the value of `key` in the next map. */
-  fieldAhead(key: Words): unknown {
+  fieldAhead(key: PackedBytes): unknown {
     const start = this.#at
     for (let left = this.map(); left > 0; left--) {
       if (this.takeWords(key)) {
@@ -237,14 +238,14 @@ export class CborReader {
       this.#take(TEXT)
       this.value()
     }
-    throw ODD
+    throw USE_SLOW_PATH
   }
 
   /** Consumes the next text or byte string, and returns the offset of its content. */
   #take(major: number): number {
     const byteLength = this.#head(major)
     const start = this.#at
-    if (start + byteLength > this.#buffer.length) throw ODD
+    if (start + byteLength > this.#buffer.length) throw USE_SLOW_PATH
     this.#at += byteLength
     return start
   }
@@ -252,15 +253,15 @@ export class CborReader {
   /** Reads a head, which must have this major type and the shortest encoding, and returns its argument. */
   #head(major: number): number {
     const first = this.#buffer[this.#at++] ?? 0xff
-    if (first >> 5 !== major) throw ODD
+    if (first >> 5 !== major) throw USE_SLOW_PATH
     const short = first & 31
     if (short < 24) return short
     const width = 1 << (short - 24)
-    if (short > 27 || this.#at + width > this.#buffer.byteLength) throw ODD
+    if (short > 27 || this.#at + width > this.#buffer.byteLength) throw USE_SLOW_PATH
     let value = 0
     for (let left = width; left > 0; left--) value = value * 256 + (this.#buffer[this.#at++] ?? 0)
     const isShortest = value >= (LEAST_BY_WIDTH[short - 24] ?? 0)
-    if (!isShortest || !Number.isSafeInteger(value)) throw ODD
+    if (!isShortest || !Number.isSafeInteger(value)) throw USE_SLOW_PATH
     return value
   }
 }

@@ -27,17 +27,17 @@ const LIST = 4
 const MAP = 5
 
 /** Thrown when the fast path cannot handle a value or encoding. The caller then falls back to dag-cbor and zod. */
-export const ODD = new Error('left to the plain way')
+export const USE_SLOW_PATH = new Error('left to the plain way')
 
 /** A short byte string as little-endian 32-bit words, for fast copying and comparing. The padding is arbitrary. */
-export interface Words {
+export interface PackedBytes {
   byteLength: number
   readonly words: number[]
 }
 
 /** Returns the encoded form of a field name. */
-export function keyOf(name: string): Words {
-  const key: Words = { byteLength: 0, words: [] }
+export function keyOf(name: string): PackedBytes {
+  const key: PackedBytes = { byteLength: 0, words: [] }
   keyWriter.made(() => {
     keyWriter.text(name)
     keyWriter.copyTo(key, 0)
@@ -69,7 +69,7 @@ export class CborWriter {
     return this.made(() => this.value(value))
   }
 
-  /** Runs `write` and returns a copy of its bytes, or undefined if it throws ODD. */
+  /** Runs `write` and returns a copy of its bytes, or undefined if it throws USE_SLOW_PATH. */
   made(write: () => void, copy = ownCopy): Uint8Array<ArrayBuffer> | undefined {
     // Start at the current offset, because calls may be nested.
     const start = this.#at
@@ -77,7 +77,7 @@ export class CborWriter {
       write()
       return copy(new Uint8Array(this.#view.buffer, start, this.#at - start))
     } catch (error) {
-      if (error !== ODD) throw error
+      if (error !== USE_SLOW_PATH) throw error
       return undefined
     } finally {
       this.#at = start
@@ -86,7 +86,7 @@ export class CborWriter {
     }
   }
 
-  /** The bytes of several values, which share one allocation; undefined where `write` throws ODD. */
+  /** The bytes of several values, which share one allocation; undefined where `write` throws USE_SLOW_PATH. */
   madeEach<T>(values: readonly T[], write: (value: T) => void): Uint8Array[] | undefined {
     const start = this.#at
     const ends: number[] = []
@@ -128,12 +128,12 @@ export class CborWriter {
         if (value instanceof Uint8Array) return this.#bytes(value)
         if (Array.isArray(value)) return this.#list(value)
         if (isRecord(value)) return this.#record(value)
-        throw ODD
+        throw USE_SLOW_PATH
       case 'bigint':
       case 'function':
       case 'symbol':
       case 'undefined':
-        throw ODD
+        throw USE_SLOW_PATH
     }
   }
 
@@ -181,7 +181,7 @@ export class CborWriter {
       return
     }
     // Leave non-finite numbers, unsafe integers and -0 to the slow path.
-    if (!Number.isFinite(value) || Number.isInteger(value)) throw ODD
+    if (!Number.isFinite(value) || Number.isInteger(value)) throw USE_SLOW_PATH
     this.#reserve(9)
     this.#buffer[this.#at++] = 0xfb
     this.#at = this.#buffer.writeDoubleBE(value, this.#at)
@@ -192,9 +192,9 @@ export class CborWriter {
     this.#raw(value)
   }
 
-  /** The bytes of a digest. Throws ODD for anything but 64 lower-case hex digits. */
+  /** The bytes of a digest. Throws USE_SLOW_PATH for anything but 64 lower-case hex digits. */
   digest(digits: unknown): void {
-    if (typeof digits !== 'string' || digits.length !== 2 * DIGEST_BYTES) throw ODD
+    if (typeof digits !== 'string' || digits.length !== 2 * DIGEST_BYTES) throw USE_SLOW_PATH
     this.#head(BYTES, DIGEST_BYTES)
     this.#reserve(DIGEST_BYTES)
     const buffer = this.#buffer
@@ -202,7 +202,7 @@ export class CborWriter {
     for (let at = 0; at < DIGEST_BYTES; at++) {
       const high = NIBBLES[digits.charCodeAt(2 * at)] ?? -1
       const low = NIBBLES[digits.charCodeAt(2 * at + 1)] ?? -1
-      if ((high | low) < 0) throw ODD
+      if ((high | low) < 0) throw USE_SLOW_PATH
       buffer[start + at] = (high << 4) | low
     }
     this.#at += DIGEST_BYTES
@@ -237,7 +237,6 @@ export class CborWriter {
     this.#at += this.#buffer.write(value, this.#at)
   }
 
-  /** Writes a list header. */
   list(count: number): void {
     this.#head(LIST, count)
   }
@@ -248,7 +247,7 @@ export class CborWriter {
   }
 
   /** Writes already encoded bytes, such as a key. */
-  words({ byteLength, words }: Words): void {
+  words({ byteLength, words }: PackedBytes): void {
     this.#reserve(byteLength + 3)
     const view = this.#view
     const start = this.#at
@@ -257,7 +256,7 @@ export class CborWriter {
   }
 
   /** Copies what was written from `start` on. */
-  copyTo(copy: Words, start: number): void {
+  copyTo(copy: PackedBytes, start: number): void {
     this.#reserve(3)
     copy.byteLength = this.#at - start
     for (let at = 0; at < copy.byteLength; at += 4)

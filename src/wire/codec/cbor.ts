@@ -67,7 +67,6 @@ function checkParts(bytes: Uint8Array, what: string): void {
   }
 }
 
-/** Validates a value against its schema and encodes it. */
 export function encodeObject<T>(schema: z.ZodType<T>, value: T): Uint8Array<ArrayBuffer> {
   const coder = coderOf(schema)
   return writer.made(() => coder.write(writer, value)) ?? encodeCbor(z.encode(schema, value))
@@ -77,7 +76,7 @@ export function encodeObject<T>(schema: z.ZodType<T>, value: T): Uint8Array<Arra
  * Like `encodeObject`, for short-lived bytes. Small results use Node's buffer pool, because a separate allocation costs
  * as much as the encoding.
  */
-export function encodeBriefly<T>(schema: z.ZodType<T>, value: T): Uint8Array<ArrayBuffer> {
+export function encodePooled<T>(schema: z.ZodType<T>, value: T): Uint8Array<ArrayBuffer> {
   const coder = coderOf(schema)
   return writer.made(() => coder.write(writer, value), pooledCopy) ?? encodeObject(schema, value)
 }

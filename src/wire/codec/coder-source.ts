@@ -2,10 +2,10 @@
  * Accumulates the generated JavaScript of one schema coder. Only this program's schemas go into the source, never data:
  * values that the code needs are passed by name.
  */
-import { ODD } from './cbor-writer.ts'
+import { USE_SLOW_PATH } from './cbor-writer.ts'
 
 export class CoderSource {
-  readonly #names = new Map<unknown, string>([[ODD, 'ODD']])
+  readonly #names = new Map<unknown, string>([[USE_SLOW_PATH, 'USE_SLOW_PATH']])
 
   /** Returns the identifier by which the generated code refers to `value`. */
   name(value: unknown): string {

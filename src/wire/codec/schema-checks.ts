@@ -4,7 +4,7 @@ import type { CoderSource } from './coder-source.ts'
 
 type Schema = core.$ZodType
 
-/** Returns statements that throw ODD unless the variable `v` is valid, or undefined if a check is unsupported. */
+/** Returns statements that throw USE_SLOW_PATH unless the variable `v` is valid, or undefined if a check is unsupported. */
 export function checksOf(source: CoderSource, schema: Schema): string | undefined {
   const { _zod: internals } = schema
   const { def, traits } = internals
@@ -13,7 +13,7 @@ export function checksOf(source: CoderSource, schema: Schema): string | undefine
   const all = traits.has('$ZodCheck') ? [schema, ...checks] : checks
   const conditions = all.map((check) => conditionOf(source, check))
   if (conditions.includes(undefined)) return undefined
-  return conditions.map((condition) => `if (!(${condition})) throw ODD`).join(';')
+  return conditions.map((condition) => `if (!(${condition})) throw USE_SLOW_PATH`).join(';')
 }
 
 /** Returns a check as an expression, or undefined if it is conditional or may change the value. */

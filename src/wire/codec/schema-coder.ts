@@ -4,17 +4,17 @@
  */
 import * as z from 'zod'
 import type { CborReader } from './cbor-reader.ts'
-import { compareKeys, isRecord, keyOf, ODD, type CborWriter } from './cbor-writer.ts'
+import { compareKeys, isRecord, keyOf, USE_SLOW_PATH, type CborWriter } from './cbor-writer.ts'
 import { CoderSource } from './coder-source.ts'
 import { DigestBytes } from '../core/digest.ts'
 import { KEYS_MAX, parseFirst } from './parse-first.ts'
-import { ReadText } from './read-text.ts'
+import { DecodedStringCache } from './decoded-string-cache.ts'
 import { checksOf } from './schema-checks.ts'
-import { WrittenTexts } from './written-texts.ts'
+import { EncodedStringCache } from './encoded-string-cache.ts'
 
 type Schema = z.core.$ZodType
 
-/** A compiled schema. Both functions validate fully, and throw ODD for invalid or unsupported values. */
+/** A compiled schema. Both functions validate fully, and throw USE_SLOW_PATH for invalid or unsupported values. */
 export interface Coder {
   write: (to: CborWriter, value: unknown) => void
   read: (from: CborReader) => unknown
@@ -71,8 +71,8 @@ const isText = (schema: Schema): boolean =>
 
 /** Wraps string code in a cache, so that it runs only for strings not recently seen at this position. */
 function remembering(source: CoderSource, { write, read }: Code): Code {
-  const written = source.name(new WrittenTexts())
-  const last = source.name(new ReadText())
+  const written = source.name(new EncodedStringCache())
+  const last = source.name(new DecodedStringCache())
   return {
     write: `if (!${written}.repeat(to, v)) {const start = to.at;${write};${written}.keep(to, v, start)}`,
     read: `if (${last}.isRepeated(from)) v = ${last}.text
@@ -86,7 +86,7 @@ const plainCoder = (schema: Schema): Coder => ({
   read(from) {
     from.isExact = false
     const parsed = parseFirst(schema, from.value())
-    if (!parsed.success) throw ODD
+    if (!parsed.success) throw USE_SLOW_PATH
     return parsed.data
   },
 })
@@ -119,14 +119,14 @@ const writing = (expression: string, { write }: Code): string =>
 const reading = ({ read }: Code, statement: string): string => `{let v;${read};${statement}}`
 
 const leaf = (type: string, method: keyof CborReader & keyof CborWriter): Code => ({
-  write: `if (typeof v !== '${type}') throw ODD;to.${method}(v)`,
+  write: `if (typeof v !== '${type}') throw USE_SLOW_PATH;to.${method}(v)`,
   read: `v = from.${method}()`,
 })
 
 const ANYTHING: Code = { write: 'to.value(v)', read: 'v = from.value()' }
 
 function choice(source: CoderSource, values: readonly unknown[]): Code {
-  const check = `if (!${source.name(new Set(values))}.has(v)) throw ODD`
+  const check = `if (!${source.name(new Set(values))}.has(v)) throw USE_SLOW_PATH`
   return { write: `${check};${ANYTHING.write}`, read: `${ANYTHING.read};${check}` }
 }
 
@@ -136,23 +136,23 @@ const nullable = ({ write, read }: Code): Code => ({
 })
 
 const list = (element: Code): Code => ({
-  write: `if (!Array.isArray(v)) throw ODD;to.list(v.length)
+  write: `if (!Array.isArray(v)) throw USE_SLOW_PATH;to.list(v.length)
     for (let at = 0; at < v.length; at++) ${writing('v[at]', element)}`,
   read: `{const all = v = []
     for (let left = from.list(); left > 0; left--) ${reading(element, 'all.push(v)')}}`,
 })
 
 const tuple = (items: readonly Code[]): Code => ({
-  write: `if (!Array.isArray(v) || v.length !== ${items.length}) throw ODD;to.list(v.length)
+  write: `if (!Array.isArray(v) || v.length !== ${items.length}) throw USE_SLOW_PATH;to.list(v.length)
     ${items.map((item, at) => writing(`v[${at}]`, item)).join('')}`,
-  read: `if (from.list() !== ${items.length}) throw ODD
+  read: `if (from.list() !== ${items.length}) throw USE_SLOW_PATH
     {const all = v = [];${items.map((item) => reading(item, 'all.push(v)')).join('')}}`,
 })
 
 const isFields = (value: unknown): boolean =>
   typeof value === 'object' && value !== null && isRecord(value)
 const mustHaveFields = (source: CoderSource): string =>
-  `if (!${source.name(isFields)}(v)) throw ODD`
+  `if (!${source.name(isFields)}(v)) throw USE_SLOW_PATH`
 
 function record(
   source: CoderSource,
@@ -166,10 +166,10 @@ function record(
     write: `${mustHaveFields(source)}
       {const names = to.sorted(Object.keys(v));to.map(names.length)
       for (const name of names) {${writing('name', key)}${writing('v[name]', value)}}}`,
-    read: `{const all = v = {};let left = from.map();if (left > ${KEYS_MAX}) throw ODD
+    read: `{const all = v = {};let left = from.map();if (left > ${KEYS_MAX}) throw USE_SLOW_PATH
       for (let before = -1, name; left > 0; left--) {
         before = from.sortedAfter(before);${reading(key, 'name = v')}
-        if (name === '__proto__') throw ODD;${reading(value, 'all[name] = v')}}}`,
+        if (name === '__proto__') throw USE_SLOW_PATH;${reading(value, 'all[name] = v')}}}`,
   }
 }
 
@@ -185,7 +185,7 @@ function object(source: CoderSource, shape: Readonly<Record<string, Schema>>): C
   }))
   const sorted = fields.toSorted((a, b) => compareKeys(a.name, b.name))
   const taken = sorted.map(({ variable, quoted, mayMiss }) => {
-    const otherwise = mayMiss ? '' : 'else throw ODD'
+    const otherwise = mayMiss ? '' : 'else throw USE_SLOW_PATH'
     return `const ${variable} = v[${quoted}];if (${variable} !== undefined) count++;${otherwise}`
   })
   const written = sorted.map(
@@ -206,7 +206,7 @@ function object(source: CoderSource, shape: Readonly<Record<string, Schema>>): C
     .map(({ quoted, variable }) => `if (${variable} !== undefined) v[${quoted}] = ${variable}`)
   return {
     write: [
-      "if (typeof v !== 'object' || v === null) throw ODD",
+      "if (typeof v !== 'object' || v === null) throw USE_SLOW_PATH",
       'let count = 0',
       ...taken,
       // Check the prototype after the field reads, when V8 already knows it.
@@ -218,7 +218,7 @@ function object(source: CoderSource, shape: Readonly<Record<string, Schema>>): C
     read: [
       'let left = from.map()',
       ...read,
-      'if (left > 0) throw ODD',
+      'if (left > 0) throw USE_SLOW_PATH',
       `v = {${literal.join()}}`,
       ...added,
     ].join(';'),
@@ -229,9 +229,9 @@ function object(source: CoderSource, shape: Readonly<Record<string, Schema>>): C
 function missingOf(source: CoderSource, schema: Schema, variable: string): string {
   if (schema instanceof z.ZodDefault)
     return `from.isExact = false;${variable} = ${source.name(schema.def)}.defaultValue`
-  if (!(schema instanceof z.ZodOptional)) return 'throw ODD'
+  if (!(schema instanceof z.ZodOptional)) return 'throw USE_SLOW_PATH'
   const { _zod: internals } = schema.def.innerType
-  return internals.optin === undefined ? '' : 'throw ODD'
+  return internals.optin === undefined ? '' : 'throw USE_SLOW_PATH'
 }
 
 /** Returns the code for a discriminated union, or undefined if an option has no fixed discriminator values. */
@@ -248,7 +248,7 @@ function union(
   }
   const optionOf = source.name((name: unknown): Coder => {
     const option = chosen.get(name)
-    if (option === undefined) throw ODD
+    if (option === undefined) throw USE_SLOW_PATH
     return option
   })
   return {

@@ -10,7 +10,7 @@ export const ANNOUNCEMENT_ITEMS_MAX = 4096
 /** Maximum number of announced digests per node; the oldest are withdrawn. */
 export const ANNOUNCED_MAX = 65_536
 /** Lifetime of an announcement unless it is renewed. */
-export const ANNOUNCED_MS = 2 * 3600_000
+export const ANNOUNCEMENT_TTL_MS = 2 * 3600_000
 
 const DIGEST_BYTES = 32
 
@@ -48,5 +48,5 @@ export const Announcement = z.object({
 export type Announcement = z.infer<typeof Announcement>
 
 /** The index node's fingerprint of the sender's set, or null. Any value but `to` means that the delta was rejected. */
-export const Announced = z.object({ held: Fingerprint.nullable() })
-export type Announced = z.infer<typeof Announced>
+export const AnnouncementAck = z.object({ held: Fingerprint.nullable() })
+export type AnnouncementAck = z.infer<typeof AnnouncementAck>

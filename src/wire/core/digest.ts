@@ -96,7 +96,6 @@ export function parseCid(text: string): { digest: Digest; kind: 'raw' | 'object'
   }
 }
 
-/** A digest as hex, for JSON and memory. */
 export const DigestHex = z.custom<Digest>(
   (value) => typeof value === 'string' && isDigest(value),
   'expected 64 lower-case hex digits',
@@ -109,7 +108,6 @@ export const DigestBytes = z.codec(
   { decode: (bytes) => digestFromBytes(bytes), encode: (digest) => digestBytes(digest) },
 )
 
-/** Bytes named by digest and size. */
 export interface BlobRef {
   readonly digest: Digest
   readonly size: number
@@ -125,7 +123,5 @@ export const BLOB_BYTES_MAX = 2 ** 43
 export const Size = z.int().min(0).max(BLOB_BYTES_MAX)
 
 const blobRefSchema = <D extends z.ZodType<Digest>>(digest: D) => z.object({ digest, size: Size })
-/** Blob reference on the wire. */
 export const BlobRefWire = blobRefSchema(DigestBytes)
-/** Blob reference in JSON. */
 export const BlobRefJson = blobRefSchema(DigestHex)

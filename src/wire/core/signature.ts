@@ -40,7 +40,7 @@ export function signBytes(signer: Signer, bytes: Uint8Array): Signature {
 }
 
 /** Like `signBytes`, on a thread of Node's pool. */
-export function signBytesAside(
+export function signBytesAsync(
   { peerId, privateKey }: Signer,
   bytes: Uint8Array,
 ): Promise<Signature> {

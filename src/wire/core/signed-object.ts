@@ -26,14 +26,17 @@ export function signObject<T>(
 }
 
 /** Decodes a statement and verifies its signature. The caller decides whether to trust the signer. Throws MESH0210. */
-export function openObject<T>(kind: StatementKind<T>, bytes: Uint8Array): T {
-  const value = readObject(kind, bytes)
+export function verifySignedObject<T>(kind: StatementKind<T>, bytes: Uint8Array): T {
+  const value = decodeUnverifiedObject(kind, bytes)
   if (isSigned(kind, value, bytes)) return value
   throw new MeshError('MESH0210', `${kind.what} is not signed by ${kind.signerOf(value)}`)
 }
 
 /** Decodes a statement without verifying it, which is ten times faster. Throws MESH0210. */
-export function readObject<T>({ what, schema, bytesMax }: StatementKind<T>, bytes: Uint8Array): T {
+export function decodeUnverifiedObject<T>(
+  { what, schema, bytesMax }: StatementKind<T>,
+  bytes: Uint8Array,
+): T {
   if (bytes.byteLength > bytesMax)
     throw new MeshError(
       'MESH0210',

@@ -41,7 +41,7 @@ export const isKnownSystem = (system: string): boolean =>
   system === 'any' || KNOWN_SYSTEMS.includes(system)
 
 /** Normalizes a name such as `amd64`, `linux/arm64` or `x86_64-pc-linux-gnu`; undefined if it is unknown. */
-export function systemNamed(text: string): string | undefined {
+export function normalizeSystemName(text: string): string | undefined {
   const word = text.trim().toLowerCase().replace('x86-64', 'x86_64')
   if (word === 'any') return word
   const parts = word.split(/[-/]/)
@@ -59,7 +59,7 @@ export const SYSTEM_FORM = `a system such as "x86_64-linux"; known are ${KNOWN_S
 
 const named = (isOther: (text: string) => boolean) =>
   z.string().transform((text, context) => {
-    const system = systemNamed(text) ?? (isOther(text) ? text : undefined)
+    const system = normalizeSystemName(text) ?? (isOther(text) ? text : undefined)
     if (system !== undefined) return system
     context.addIssue({ code: 'custom', message: `expected ${SYSTEM_FORM}`, input: text })
     return z.NEVER

@@ -20,7 +20,6 @@ export const traceIdOf = ({ id, traceparent }: Traced): string =>
 export const parentSpanOf = ({ traceparent }: Traced): string | undefined =>
   traceparent?.split('-')[2]
 
-/** Derives the span id of a request or attempt from its id. */
 export const spanIdOf = (id: string): string => sha256(`span ${id}`).slice(0, 16)
 
 /** Returns the `traceparent` passed to a build, so that its spans nest under the attempt. */

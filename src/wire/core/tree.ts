@@ -31,7 +31,6 @@ const entrySchema = <D extends z.ZodType<Digest>>(digest: D) =>
   ])
 /** Entry in messages and in hashed objects. */
 export const EntryWire: z.ZodType<Entry> = entrySchema(DigestBytes)
-/** Entry in JSON. */
 export const EntryJson: z.ZodType<Entry> = entrySchema(DigestHex)
 
 /** A segment of a path: one name, not empty, not `.` or `..`, without `/` or NUL, at most 255 bytes, well-formed. */

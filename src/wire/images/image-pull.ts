@@ -6,13 +6,13 @@
  */
 import * as z from 'zod'
 import { hasCode, MeshError } from '../../base/errors.ts'
-import { namesRegistry } from './image-reference.ts'
+import { hasRegistryHost } from './image-reference.ts'
 import { ImageView } from './images.ts'
 import { System, text } from '../core/names.ts'
 
 const count = z.int().min(0)
 
-export const PullOrder = z.object({
+export const ImagePullRequest = z.object({
   /** Chooses among the platforms of an index. An image without an index is taken whatever its system is. */
   system: System,
   /** Identifies one of the user's builds. Calls with the same value get the same image, even if the tag moves. */
@@ -20,7 +20,7 @@ export const PullOrder = z.object({
   /** Maximum age of the registry lookup; an older cached image is not accepted. */
   maxAgeMs: count.optional(),
 })
-export type PullOrder = z.infer<typeof PullOrder>
+export type ImagePullRequest = z.infer<typeof ImagePullRequest>
 
 export const PullProgress = z.object({
   /** `resolving`, `waiting` for other pulls, `downloading` or `storing`. */
@@ -47,7 +47,7 @@ export interface ObtainedImage {
 
 export interface ImageCalls {
   /** Sends a GET, or a POST if there is a body. Throws API errors. */
-  ask<T>(schema: z.ZodType<T>, path: string, body?: PullOrder): Promise<T>
+  ask<T>(schema: z.ZodType<T>, path: string, body?: ImagePullRequest): Promise<T>
   /** Awaited between polls. */
   onProgress?(progress: PullProgress): Promise<void>
 }
@@ -61,9 +61,9 @@ export const imagePath = (name: string): string => `/api/images/${encodeURICompo
 export async function obtainImage(
   calls: ImageCalls,
   name: string,
-  order: PullOrder,
+  order: ImagePullRequest,
 ): Promise<ObtainedImage> {
-  if (!namesRegistry(name)) {
+  if (!hasRegistryHost(name)) {
     const image = await calls.ask(ImageView, imagePath(name))
     // A pulled image's stored `name` is not a reference, so it is used without a new pull.
     if (image.pulled === undefined || image.name === name) return { image, warnings: [] }
@@ -75,7 +75,7 @@ export async function obtainImage(
 export async function pullImage(
   calls: ImageCalls,
   reference: string,
-  order: () => PullOrder,
+  order: () => ImagePullRequest,
 ): Promise<ObtainedImage> {
   for (;;) {
     const { image, progress, warnings } = await calls

@@ -89,6 +89,6 @@ export function registryReferenceOf(reference: string): RegistryReference | unde
 }
 
 /** Returns whether a reference starts with a host, like `docker.io/debian:12` but not `debian:12`. */
-export const namesRegistry = (reference: string): boolean =>
+export const hasRegistryHost = (reference: string): boolean =>
   registryReferenceOf(reference) !== undefined &&
   WITH_HOST.test(REFERENCE.exec(reference)?.groups?.['repository'] ?? '')

@@ -61,7 +61,6 @@ const Pulled = z.object({
   secret: CredentialName.optional(),
 })
 
-/** An image in the journal. */
 export const NamedImage = z.object({
   name: ImageName,
   /** The original reference, if `name` was derived from one. */
@@ -76,12 +75,12 @@ export const NamedImage = z.object({
 })
 export type NamedImage = z.infer<typeof NamedImage>
 
-export const ImageOrder = z.object({
+export const PutImageRequest = z.object({
   ...about(DigestHex),
   /** Fail with MESH0604 instead of replacing a different image of the same name. */
   isNew: z.boolean().optional(),
 })
-export type ImageOrder = z.infer<typeof ImageOrder>
+export type PutImageRequest = z.infer<typeof PutImageRequest>
 
 export const ImageView = z.object({
   name: ImageName,

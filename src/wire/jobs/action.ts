@@ -6,7 +6,7 @@
  * results are keyed as non-hermetic.
  */
 import * as z from 'zod'
-import { decodeCanonical, encodeBriefly, encodeCbor, encodeObject } from '../codec/cbor.ts'
+import { decodeCanonical, encodePooled, encodeCbor, encodeObject } from '../codec/cbor.ts'
 import { DigestBytes, digestBytes, sha256, type Digest } from '../core/digest.ts'
 import {
   ARGS_MAX,
@@ -17,14 +17,13 @@ import {
   LAYERS_MAX,
   variantFor,
   VM_GUARD,
-  type Place,
+  type ExecutionPlatform,
   type ResolvedDerivation,
 } from './derivation.ts'
 import { OutputName, System, text, VariableName } from '../core/names.ts'
 import { blobOf, compareNames, EntryWire, type Entry } from '../core/tree.ts'
 
 export const BUILD_ROOT = '/build'
-/** Default PATH of a build. */
 export const BUILD_PATH = '/usr/bin:/bin'
 const WORK_DIRECTORY = '/build/work'
 
@@ -95,7 +94,7 @@ export function decodeAction(bytes: Uint8Array): Action {
   return decodeCanonical(Action, bytes, 'action')
 }
 export function actionDigest(action: Action): Digest {
-  return sha256(encodeBriefly(Action, action))
+  return sha256(encodePooled(Action, action))
 }
 
 /** An action and its encoding, for a lease about to be sent. The bytes share a pooled buffer. */
@@ -103,9 +102,9 @@ export interface EncodedAction {
   readonly action: Action
   readonly actionBytes: Uint8Array<ArrayBuffer>
 }
-export const encoded = (action: Action): EncodedAction => ({
+export const toEncodedAction = (action: Action): EncodedAction => ({
   action,
-  actionBytes: encodeBriefly(Action, action),
+  actionBytes: encodePooled(Action, action),
 })
 
 /** Default environment of a hermetic build, before its own `env` is applied. */
@@ -120,7 +119,7 @@ const fixedEnv = (): Record<string, string> => ({
 /** Builds the action for a resolved derivation in an environment. An image overrides `fingerprint`. Pure. */
 export function makeAction(
   resolved: ResolvedDerivation,
-  place: Place,
+  place: ExecutionPlatform,
   fingerprint: Digest,
 ): Action {
   const variant = variantFor(resolved.variants, place)

@@ -14,14 +14,14 @@ export const REPORT_FILES_MAX = 2_000
 export const REPORT_SLOWEST_MAX = 20
 
 const Text = text(REPORT_TEXT_MAX)
-const Reasons = z
+const ReasonCounts = z
   .array(z.object({ reason: Text, count, files: z.array(Text).max(REPORT_FILES_MAX) }))
   .max(REPORT_REASONS_MAX)
   .refine(
     (reasons) => reasons.reduce((sum, { files }) => sum + files.length, 0) <= REPORT_FILES_MAX,
     `more than ${REPORT_FILES_MAX} files`,
   )
-export type Reasons = z.infer<typeof Reasons>
+export type ReasonCounts = z.infer<typeof ReasonCounts>
 
 export const BuildReport = z.object({
   /** The unit of the counts: `compile` by default, `action` for Remote Execution API clients. */
@@ -35,9 +35,9 @@ export const BuildReport = z.object({
     failed: count,
   }),
   /** Reasons for cache misses, most frequent first. */
-  misses: Reasons,
+  misses: ReasonCounts,
   /** Why compiles ran on the client's machine, the most frequent reason first. */
-  local: Reasons,
+  local: ReasonCounts,
   /** `node` is null for the client's machine. */
   slowest: z
     .array(z.object({ file: Text, ms: count, node: Text.nullable() }))
@@ -47,7 +47,7 @@ export const BuildReport = z.object({
 export type BuildReport = z.infer<typeof BuildReport>
 
 /** The body of `POST /api/requests/ID/report`. Any report keeps an open request open; the last one closes it. */
-export const ReportOrder = z.object({
+export const BuildReportRequest = z.object({
   report: BuildReport.optional(),
   isLast: z.boolean(),
   /** Identifies one of several endpoints. Reports with different ids are summed; the last node to finish closes the request. */
@@ -55,9 +55,9 @@ export const ReportOrder = z.object({
   /** The client has abandoned its jobs, so the request closes as cancelled. */
   isInterrupted: z.boolean().optional(),
 })
-export type ReportOrder = z.infer<typeof ReportOrder>
+export type BuildReportRequest = z.infer<typeof BuildReportRequest>
 
 /** An open request closes when it has no unfinished job and its client has sent nothing for this long. */
-export const OPEN_IDLE_MS = 60_000
+export const OPEN_REQUEST_IDLE_MS = 60_000
 /** An open request closes after this long without a part or report, even with unfinished jobs. */
-export const OPEN_SILENT_MS = 5 * 60_000
+export const OPEN_REQUEST_ABANDONED_MS = 5 * 60_000

@@ -6,7 +6,7 @@
  */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
-import { encodeBriefly, encodeObject } from '../codec/cbor.ts'
+import { encodePooled, encodeObject } from '../codec/cbor.ts'
 import { inputsOf, type WithInputs } from './derivation-inputs.ts'
 import { DigestBytes, DigestHex, sha256, type Digest } from '../core/digest.ts'
 import {
@@ -42,7 +42,6 @@ export const ARG_BYTES_MAX = 128 * 1024
 export const OUTPUTS_MAX = 64
 export const VARIANTS_MAX = 64
 const FEATURES_MAX = 64
-/** Maximum number of image layers. */
 export const LAYERS_MAX = 8
 /** Maximum number of nodes that build one derivation for comparison. */
 export const VERIFY_MAX = 9
@@ -56,11 +55,11 @@ export const CREDENTIAL_BYTES_MAX = 64 * 1024
 export const BUILTIN_FETCH = 'builtin:fetch'
 /**
  * The builder for Nix and Guix store objects. Inputs and outputs are closures (src/nix/closure.ts), except for one
- * input: `RECIPE`, the derivation to build, or `OBJECTS`, which lists existing objects and their URLs.
+ * input: `DRV_INPUT_NAME`, the derivation to build, or `NARINFO_INPUT_NAME`, which lists existing objects and their URLs.
  */
 export const BUILTIN_STORE = 'builtin:store'
-export const RECIPE = 'recipe.drv'
-export const OBJECTS = 'recipe.narinfo'
+export const DRV_INPUT_NAME = 'recipe.drv'
+export const NARINFO_INPUT_NAME = 'recipe.narinfo'
 /** Feature advertised by nodes that can run `builtin:store`. */
 export const STORE_FEATURE = 'store-builds'
 /**
@@ -201,9 +200,7 @@ const derivationSchema = <D extends z.ZodType<Digest>, E extends z.ZodType<Entry
   })
 }
 
-/** Derivation in messages. */
 export const DerivationWire = derivationSchema(DigestBytes, EntryWire)
-/** Derivation in JSON. */
 export const DerivationJson = derivationSchema(DigestHex, EntryJson)
 export type Derivation = z.infer<typeof DerivationWire>
 
@@ -213,7 +210,6 @@ const graphSchema = <D extends z.ZodType<Derivation>>(derivation: D) =>
     /** Display name, usually the graph file's name. */
     name: text(256),
     derivations: z.array(derivation).min(1).max(DERIVATIONS_MAX),
-    /** Names of the requested derivations. */
     wanted: z.array(DerivationName).min(1).max(DERIVATIONS_MAX),
   })
 export const GraphWire = graphSchema(DerivationWire)
@@ -330,7 +326,7 @@ const entryOf = (input: InputRef, lookup: OutputLookup): Entry | undefined =>
 
 /** Returns the key for deduplication and cache lookup, which is known before a node is chosen. */
 export function jobKey(resolved: ResolvedDerivation): Digest {
-  return sha256(encodeBriefly(Resolved, resolved))
+  return sha256(encodePooled(Resolved, resolved))
 }
 
 export const encodeJob = (resolved: ResolvedDerivation): Uint8Array<ArrayBuffer> =>
@@ -343,7 +339,6 @@ export function dependenciesOf(derivation: Derivation): string[] {
   return [...names]
 }
 
-/** Returns the inputs of all variants of a resolved derivation. */
 export const entriesOf = (resolved: WithInputs<Entry>): Entry[] => inputsOf(resolved)
 
 /** Adds `vm` and the VM_GUARD markers to a derivation. */
@@ -363,7 +358,7 @@ export function inVirtualMachine<D extends Pick<Derivation, 'needs' | 'env'>, V>
 }
 
 /** The properties of an environment that select a variant and kernel. */
-export interface Place {
+export interface ExecutionPlatform {
   readonly system: string
   /** The machine's native system, if it emulates `system`. */
   readonly machine?: string | undefined
@@ -374,7 +369,7 @@ export interface Place {
 /** Returns the variant for an environment, preferring one that names its machine. */
 export function variantFor<
   V extends { readonly host: string; readonly machine?: string | undefined },
->(variants: readonly V[], { system, machine = system }: Place): V | undefined {
+>(variants: readonly V[], { system, machine = system }: ExecutionPlatform): V | undefined {
   if (variants.length === 0) return undefined
   const fitting = variants.filter(({ host }) => host === system)
   return (
@@ -393,7 +388,7 @@ export function imageFor<I>(
       readonly image?: readonly I[] | undefined
     }[]
   },
-  place: Place,
+  place: ExecutionPlatform,
 ): readonly I[] {
   return variantFor(derivation.variants, place)?.image ?? derivation.image ?? []
 }

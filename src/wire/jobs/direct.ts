@@ -30,7 +30,7 @@ export function shapeOf(derivation: Derivation): Digest | undefined {
 }
 
 /** The slots of one shape on one worker. */
-export const Pool = z.object({
+export const SlotPool = z.object({
   shape: DigestHex,
   peerId: PeerId,
   name: NodeName,
@@ -39,7 +39,7 @@ export const Pool = z.object({
   /** The attempts that hold the slots. Recalled slots are left out. */
   slots: z.array(z.string()),
 })
-export type Pool = z.infer<typeof Pool>
+export type SlotPool = z.infer<typeof SlotPool>
 
 /** Session update from root to client. Updates may repeat, and each new event stream starts with the full state. */
 export const DirectUpdate = z.object({
@@ -49,7 +49,7 @@ export const DirectUpdate = z.object({
   /** Jobs that the client must not start: they are held, or the root runs them. A later update may clear them. */
   withheld: z.array(DerivationName),
   /** All pools of the session; left out if they have not changed. */
-  pools: z.array(Pool).optional(),
+  pools: z.array(SlotPool).optional(),
 })
 export type DirectUpdate = z.infer<typeof DirectUpdate>
 

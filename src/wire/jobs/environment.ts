@@ -14,7 +14,6 @@ const ISOLATIONS = ['host', 'namespace', 'image'] as const
 export const Isolation = z.enum(ISOLATIONS)
 export type Isolation = z.infer<typeof Isolation>
 
-/** Maximum number of images that a node advertises. */
 const IMAGES_OFFERED_MAX = 64
 
 /** Programs that belong to every fingerprint, where present. */

@@ -1,7 +1,7 @@
 /** Turns schema validation issues into messages for users. */
 import type { z } from 'zod'
 
-export function expectationOf(issue: z.core.$ZodIssue): string {
+export function describeSchemaIssue(issue: z.core.$ZodIssue): string {
   switch (issue.code) {
     case 'invalid_type':
       return `expected ${TYPE_NAMES[issue.expected] ?? issue.expected}`

@@ -5,11 +5,11 @@
 import * as z from 'zod'
 
 /** The period whose results are invalid, in Unix milliseconds by the worker's clock. */
-export const Doubt = z.object({
+export const Invalidation = z.object({
   sinceWallMs: z.number().min(0),
   untilWallMs: z.number().min(0),
 })
-export type Doubt = z.infer<typeof Doubt>
+export type Invalidation = z.infer<typeof Invalidation>
 
-export const Doubted = z.object({ forgotten: z.int().min(0) })
-export type Doubted = z.infer<typeof Doubted>
+export const InvalidationResponse = z.object({ forgotten: z.int().min(0) })
+export type InvalidationResponse = z.infer<typeof InvalidationResponse>

@@ -22,7 +22,7 @@ export const Usage = z.object(usage)
 export type Usage = z.infer<typeof Usage>
 
 /** A worker's measurements of an attempt, in addition to `Usage`. */
-export const Measured = z.object({
+export const AttemptMeasurements = z.object({
   /** Peak memory of all processes combined. */
   memoryBytes: z.int().min(0),
   /** Source of `memoryBytes`: the cgroup's observed peak, the largest sampled sum over processes, or the largest process. */
@@ -32,7 +32,7 @@ export const Measured = z.object({
   /** Relative speed of the machine. */
   speed: z.number().optional(),
 })
-export type Measured = z.infer<typeof Measured>
+export type AttemptMeasurements = z.infer<typeof AttemptMeasurements>
 
 const resultSchema = <
   D extends z.ZodType<Digest>,
@@ -69,7 +69,6 @@ export type ActionResult = z.infer<typeof ActionResultWire> & {
 /** Older nodes refuse a signed result with an unknown field, so `hostFiles` is encoded as a tool of this name. */
 const HOST_FILES = '+host-files'
 
-/** The canonical bytes of a result with its signatures. */
 export const SignedResult = z.object({
   body: z.instanceof(Uint8Array).refine((bytes) => bytes.byteLength <= 256 * 1024),
   builder: Signature,
@@ -99,7 +98,7 @@ export function countersignResult(signed: SignedResult, owner: Signer): SignedRe
 }
 
 /** Decodes a result without verifying its signatures. Throws MESH0210. */
-export function claimOf({ body }: Pick<SignedResult, 'body'>): ActionResult {
+export function decodeUnverifiedResult({ body }: Pick<SignedResult, 'body'>): ActionResult {
   const result = decodeCanonical(ActionResultWire, body, 'action result')
   if (result.userland === null) return result
   const { [HOST_FILES]: hostFiles, ...tools } = result.userland.tools
@@ -107,7 +106,7 @@ export function claimOf({ body }: Pick<SignedResult, 'body'>): ActionResult {
 }
 
 /** Decodes a result and verifies its signatures. `countersigned` makes the coordinator's mandatory. Throws MESH0210. */
-export function openResult(
+export function verifySignedResult(
   signed: SignedResult,
   options: {
     readonly countersigned: boolean
@@ -115,7 +114,7 @@ export function openResult(
     readonly from?: string
   },
 ): ActionResult {
-  const result = claimOf(signed)
+  const result = decodeUnverifiedResult(signed)
   if (signed.builder.peerId !== result.builder.peerId)
     throw new MeshError(
       'MESH0210',

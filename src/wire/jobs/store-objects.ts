@@ -3,17 +3,16 @@ import * as z from 'zod'
 import { BlobRefJson, BlobRefWire } from '../core/digest.ts'
 import { PeerId, text } from '../core/names.ts'
 
-/** Maximum number of objects per query. */
-export const OBJECTS_ASKED_MAX = 1_000
+export const OBJECTS_PER_QUERY_MAX = 1_000
 
 /** Looks up objects by the hash part of their store paths. */
 export const ObjectsQuery = z.object({
-  hashes: z.array(z.string().regex(/^[0-9a-z]{32}$/)).max(OBJECTS_ASKED_MAX),
+  hashes: z.array(z.string().regex(/^[0-9a-z]{32}$/)).max(OBJECTS_PER_QUERY_MAX),
 })
 export type ObjectsQuery = z.infer<typeof ObjectsQuery>
 
 /** A client's lookup of objects by full store path. */
-export const PathsQuery = z.object({ paths: z.array(text(512)).max(OBJECTS_ASKED_MAX) })
+export const PathsQuery = z.object({ paths: z.array(text(512)).max(OBJECTS_PER_QUERY_MAX) })
 export type PathsQuery = z.infer<typeof PathsQuery>
 
 export const UPLOAD_SIGNATURES_MAX = 16
@@ -43,7 +42,7 @@ export const IndexedPath = z.object({
   users: z.array(z.string()).readonly().optional(),
 })
 
-export const ObjectPlaces = z.object({
+export const ObjectLocations = z.object({
   objects: z
     .array(
       z.object({
@@ -53,17 +52,17 @@ export const ObjectPlaces = z.object({
         upload: UploadInfo.optional(),
       }),
     )
-    .max(OBJECTS_ASKED_MAX),
+    .max(OBJECTS_PER_QUERY_MAX),
   /** Derivations whose logs exist but belong to other users. */
-  withheld: z.array(text(512)).max(OBJECTS_ASKED_MAX).optional(),
+  withheld: z.array(text(512)).max(OBJECTS_PER_QUERY_MAX).optional(),
 })
-export type ObjectPlaces = z.infer<typeof ObjectPlaces>
+export type ObjectLocations = z.infer<typeof ObjectLocations>
 
 /** Reports the objects that a client has uploaded to a node. */
-export const NewObjects = ObjectPlaces.pick({ objects: true }).extend({
+export const NewObjects = ObjectLocations.pick({ objects: true }).extend({
   node: PeerId,
   /** Uploaded `.drv` files. Among `objects`, an older coordinator would take them for build logs. */
-  derivations: ObjectPlaces.shape.objects.optional(),
+  derivations: ObjectLocations.shape.objects.optional(),
   /** Uploads that the node has discarded, because the mesh has other contents for these paths. */
   discarded: PathsQuery.shape.paths.optional(),
 })
@@ -71,8 +70,8 @@ export type NewObjects = z.infer<typeof NewObjects>
 export type UploadReport = Omit<NewObjects, 'node'>
 
 /** Lists the uploads that were discarded in favour of existing objects. Older coordinators list none. */
-export const ObjectsTaken = z.object({ discarded: PathsQuery.shape.paths.default([]) })
-export type ObjectsTaken = z.infer<typeof ObjectsTaken>
+export const NewObjectsResponse = z.object({ discarded: PathsQuery.shape.paths.default([]) })
+export type NewObjectsResponse = z.infer<typeof NewObjectsResponse>
 
 /** Response to `PathsQuery`: each object's closure in the mesh, or its narinfo from a binary cache. */
 export const FoundObjects = z.object({
@@ -89,6 +88,6 @@ export const FoundObjects = z.object({
         z.object({ path: text(512), info: text(1024 * 1024) }),
       ]),
     )
-    .max(OBJECTS_ASKED_MAX),
+    .max(OBJECTS_PER_QUERY_MAX),
 })
 export type FoundObjects = z.infer<typeof FoundObjects>

@@ -3,7 +3,7 @@
  * node and the client. Pure.
  */
 import { encodeLogPosition, encodeLogRecord, LogDecoder, wholeRecordBytes } from './log-record.ts'
-import { showsAll, type LogView } from './log-view.ts'
+import { isUnfiltered, type LogView } from './log-view.ts'
 
 /** The part of the log that is still to be read. */
 interface Remaining {
@@ -22,7 +22,7 @@ export class LogProgress {
   #skip = 0
 
   constructor({ offsetBytes, view }: Remaining) {
-    this.#isWhole = showsAll(view)
+    this.#isWhole = isUnfiltered(view)
     this.#offsetBytes = offsetBytes
     this.#view = view
   }

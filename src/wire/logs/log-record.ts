@@ -22,7 +22,6 @@ const STREAMS: readonly LogStream[] = ['stdout', 'stderr', 'mesh']
 
 const POSITION = 4
 
-/** Encodes a position record. */
 export function encodeLogPosition(positionBytes: number): Uint8Array<ArrayBuffer> {
   const out = Buffer.alloc(LOG_RECORD_HEAD_BYTES + 8)
   out.writeUInt8(POSITION, 0)
@@ -118,7 +117,7 @@ export class LogDecoder {
 }
 
 /** Yields the build's stdout and stderr, without mesh's own messages. */
-export async function* printedIn(log: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
+export async function* buildOutputOf(log: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
   const decoder = new LogDecoder()
   for await (const bytes of log)
     for (const record of decoder.push(bytes)) if (record.stream !== 'mesh') yield record.bytes

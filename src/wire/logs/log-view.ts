@@ -25,7 +25,7 @@ export const LogView = z.object({
 export type LogView = z.infer<typeof LogView>
 
 /** Whether the view is the whole log, which is sent as it is, without positions. */
-export function showsAll(view: LogView): boolean {
+export function isUnfiltered(view: LogView): boolean {
   const { streams, sinceMs = 0, grep, tail } = view
   return streams === undefined && sinceMs === 0 && grep === undefined && tail === undefined
 }

@@ -10,7 +10,6 @@ export const LOCAL_CPUS_MAX = 4096
 export const LOCAL_BUILDS_PATH = '/api/local-builds'
 
 export const LocalBuild = z.object({
-  /** Maximum number of CPUs that the build can use. */
   cpus: z.int().min(1).max(LOCAL_CPUS_MAX),
   /** The client's process id, so that the node's policy does not count its descendants as foreign load. */
   pid: z.int().min(1).optional(),

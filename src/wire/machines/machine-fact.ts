@@ -7,14 +7,14 @@ import { text } from '../core/names.ts'
 
 /** Maximum number of properties per node. */
 export const FACTS_MAX = 64
-export const Fact = z.object({
+export const MachineFact = z.object({
   name: text(64),
   value: text(256),
   source: z.enum(['probed', 'declared', 'default']),
   /** How the value was determined. */
   how: text(512),
 })
-export type Fact = z.infer<typeof Fact>
+export type MachineFact = z.infer<typeof MachineFact>
 
 /** Name of the property that says whether a node can run VMs, and if not, why. */
 export const VM_FACT = 'vm'

@@ -10,7 +10,6 @@ import { WallMs } from '../trust/certificate.ts'
 import { BOX_KEY_BYTES } from '../trust/sealed-box.ts'
 
 export const MACHINES_MAX = 1_000
-/** Maximum number of waiting or running power commands. */
 export const POWER_COMMANDS_MAX = 4_000
 /** Maximum number of machines per API request. */
 const NAMES_MAX = 256
@@ -55,7 +54,7 @@ const reached = {
   outlet: word.optional(),
 }
 
-export const MachineOrder = z.object({
+export const PutMachineRequest = z.object({
   ...reached,
   /** Name of the mesh secret that holds the controller's password. */
   secret: CredentialName.optional(),
@@ -69,9 +68,9 @@ export const MachineOrder = z.object({
   /** Whether to power the machine off after it has been idle for long. */
   sleep: z.boolean().default(false),
 })
-export type MachineOrder = z.infer<typeof MachineOrder>
+export type PutMachineRequest = z.infer<typeof PutMachineRequest>
 
-export const StoredMachine = MachineOrder.extend({
+export const StoredMachine = PutMachineRequest.extend({
   name: NodeName,
   by: text(256),
   atWallMs: WallMs,
@@ -147,7 +146,7 @@ export const ScalePolicy = ScaleRule.extend({
     .default([]),
 })
 export type ScalePolicy = z.infer<typeof ScalePolicy>
-export const SCALE_POLICY: ScalePolicy = {
+export const SCALE_POLICY_DEFAULT: ScalePolicy = {
   idleMs: 15 * MINUTE_MS,
   waitMs: MINUTE_MS,
   awake: 0,
@@ -156,7 +155,7 @@ export const SCALE_POLICY: ScalePolicy = {
 
 export const StoredMachines = z.object({
   v: z.literal(1),
-  scale: ScalePolicy.default(SCALE_POLICY),
+  scale: ScalePolicy.default(SCALE_POLICY_DEFAULT),
   machines: z.array(StoredMachine),
   commands: z.array(StoredCommand),
 })
@@ -189,7 +188,7 @@ export const MachineView = z.object({
 })
 export type MachineView = z.infer<typeof MachineView>
 
-export const ScaleOrder = ScaleRule.partial().extend({
+export const AutoscaleRequest = ScaleRule.partial().extend({
   /** Restricts the rule to these hours. Null removes all scheduled overrides. */
   hours: Hours.nullable().optional(),
   /** The machines that `isOn` applies to; all by default. */
@@ -197,7 +196,7 @@ export const ScaleOrder = ScaleRule.partial().extend({
   /** Enables or disables autoscaling for the machines. */
   isOn: z.boolean().optional(),
 })
-export type ScaleOrder = z.infer<typeof ScaleOrder>
+export type AutoscaleRequest = z.infer<typeof AutoscaleRequest>
 
 export const ScaleView = ScalePolicy.extend({
   machines: z.array(
@@ -232,18 +231,18 @@ export const PowerView = z.object({
 export type PowerView = z.infer<typeof PowerView>
 
 /** Sets a machine's network boot image; null makes it boot from disk again. */
-export const ProvisionOrder = z.object({ image: ImageName.nullable() })
-export type ProvisionOrder = z.infer<typeof ProvisionOrder>
-export const BootOrder = z.object({ entry: text(256) })
-export type BootOrder = z.infer<typeof BootOrder>
+export const ProvisionRequest = z.object({ image: ImageName.nullable() })
+export type ProvisionRequest = z.infer<typeof ProvisionRequest>
+export const BootRequest = z.object({ entry: text(256) })
+export type BootRequest = z.infer<typeof BootRequest>
 
-export const PowerOrder = z.object({
+export const PowerRequest = z.object({
   machines: z.array(NodeName).min(1).max(NAMES_MAX),
   action: PowerAction.exclude(['provision', 'boot']),
   /** Skip waiting for running jobs and for a clean shutdown. */
   force: z.boolean().default(false),
 })
-export type PowerOrder = z.infer<typeof PowerOrder>
+export type PowerRequest = z.infer<typeof PowerRequest>
 
 const Consoles = z.array(z.object({ machine: NodeName, line: text(1024) })).max(MACHINES_MAX)
 
@@ -282,7 +281,7 @@ export const PowerTask = z.object({
   machine: z.object({ name: NodeName, macs: z.array(Mac).max(MACS_MAX).default([]), ...reached }),
   start: z.object(startOf(EntryJson)).optional(),
   entry: text(256).optional(),
-  /** Encrypted dag-cbor of `Released`, with the machine's password and join token if there are any. */
+  /** Encrypted dag-cbor of `SecretValues`, with the machine's password and join token if there are any. */
   sealed: z.base64().optional(),
 })
 export type PowerTask = z.infer<typeof PowerTask>

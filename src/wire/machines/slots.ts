@@ -13,7 +13,7 @@ const SLOTS_MS_MAX = 365 * 24 * 3600 * 1000
 const iso = z.string()
 const count = z.int().min(0)
 
-export const SlotsOrder = z.object({
+export const NodeSlotsRequest = z.object({
   selector: text(256).min(1),
   /** CPUs to offer to builds; null removes the override. */
   cpus: count.max(SLOTS_MAX).nullable(),
@@ -21,14 +21,14 @@ export const SlotsOrder = z.object({
   forMs: z.int().min(1).max(SLOTS_MS_MAX).nullable().default(null),
   reason: text(512).default(''),
 })
-export type SlotsOrder = z.infer<typeof SlotsOrder>
+export type NodeSlotsRequest = z.infer<typeof NodeSlotsRequest>
 
 /** Overrides a job's CPU count; null removes the override. */
-export const JobSlotsOrder = z.object({ cpus: z.int().min(1).max(SLOTS_MAX).nullable() })
+export const JobSlotsRequest = z.object({ cpus: z.int().min(1).max(SLOTS_MAX).nullable() })
 
 /** A CPU count override, with its author and time. */
-export const SlotsMark = z.object({ cpus: count, by: z.string(), at: iso })
-export type SlotsMark = z.infer<typeof SlotsMark>
+export const SlotsOverride = z.object({ cpus: count, by: z.string(), at: iso })
+export type SlotsOverride = z.infer<typeof SlotsOverride>
 
 const NodeSlotsView = z.object({
   selector: z.string(),
@@ -51,7 +51,7 @@ const JobSlotsView = z.object({
   state: z.string(),
   /** The job's current CPU count; null if it is not running. */
   has: count.nullable(),
-  ...SlotsMark.shape,
+  ...SlotsOverride.shape,
 })
 export type JobSlotsView = z.infer<typeof JobSlotsView>
 

@@ -8,7 +8,7 @@ import { MeshError } from '../../base/errors.ts'
 import { DigestBytes } from '../core/digest.ts'
 import { PeerId } from '../core/names.ts'
 import type { Signer } from '../core/signature.ts'
-import { openObject, signObject, type StatementKind } from '../core/signed-object.ts'
+import { verifySignedObject, signObject, type StatementKind } from '../core/signed-object.ts'
 import { ROLES, Role } from './roles.ts'
 
 export const TOKEN_MS = 15 * 60_000
@@ -59,8 +59,8 @@ export function mintToken(
 }
 
 /** Decodes a token and verifies its signature. The caller checks issuer and expiry. Throws MESH0210. */
-export function openToken(token: string): AccessToken {
+export function verifyAccessToken(token: string): AccessToken {
   if (token.length > TOKEN_TEXT_MAX || !/^[\w-]+$/.test(token))
     throw new MeshError('MESH0210', 'the token is malformed')
-  return openObject(KIND, Buffer.from(token, 'base64url'))
+  return verifySignedObject(KIND, Buffer.from(token, 'base64url'))
 }

@@ -1,9 +1,9 @@
 /** The audit log. `GET /api/deeds` returns its entries, newest first. */
 import * as z from 'zod'
 
-export const DEEDS_MAX = 10_000
+export const AUDIT_ENTRIES_MAX = 10_000
 
-export const Deed = z.object({
+export const AuditEntry = z.object({
   at: z.string(),
   /** The acting member, or a user of its node. */
   by: z.string(),
@@ -16,11 +16,11 @@ export const Deed = z.object({
   /** Why the operation was refused. */
   denied: z.string().optional(),
 })
-export type Deed = z.infer<typeof Deed>
+export type AuditEntry = z.infer<typeof AuditEntry>
 
-export const DeedQuery = z.object({
+export const AuditQuery = z.object({
   user: z.string().optional(),
   sinceWallMs: z.coerce.number().min(0).default(0),
-  limit: z.coerce.number().int().min(1).max(DEEDS_MAX).default(100),
+  limit: z.coerce.number().int().min(1).max(AUDIT_ENTRIES_MAX).default(100),
 })
-export type DeedQuery = z.infer<typeof DeedQuery>
+export type AuditQuery = z.infer<typeof AuditQuery>

@@ -8,7 +8,12 @@ import * as z from 'zod'
 import { NodeName, PeerId } from '../core/names.ts'
 import type { Signer } from '../core/signature.ts'
 import { formatLimit, parseDuration } from '../../base/units.ts'
-import { openObject, readObject, signObject, type StatementKind } from '../core/signed-object.ts'
+import {
+  verifySignedObject,
+  decodeUnverifiedObject,
+  signObject,
+  type StatementKind,
+} from '../core/signed-object.ts'
 import { ROLES, Role } from './roles.ts'
 
 export const TAGS_MAX = 16
@@ -53,7 +58,6 @@ export const Certificate = z.object({
 export type Certificate = z.infer<typeof Certificate>
 
 export const CERTIFICATE_BYTES_MAX = 2048
-/** An encoded, signed certificate. */
 export const CertificateBytes = z
   .instanceof(Uint8Array)
   .refine((bytes) => bytes.byteLength <= CERTIFICATE_BYTES_MAX)
@@ -73,10 +77,12 @@ export const signCertificate = (
 ): Uint8Array<ArrayBuffer> => signObject(KIND, certificate, authority)
 
 /** Decodes an already verified certificate without checking its signature. Throws MESH0210. */
-export const readCertificate = (bytes: Uint8Array): Certificate => readObject(KIND, bytes)
+export const readCertificate = (bytes: Uint8Array): Certificate =>
+  decodeUnverifiedObject(KIND, bytes)
 
 /** Decodes a certificate and verifies its signature. The caller checks issuer and validity period. Throws MESH0210. */
-export const openCertificate = (bytes: Uint8Array): Certificate => openObject(KIND, bytes)
+export const verifyCertificateSignature = (bytes: Uint8Array): Certificate =>
+  verifySignedObject(KIND, bytes)
 
 /**
  * A certificate is renewed after a third of its validity, after a change of the CA key, and if it would end within

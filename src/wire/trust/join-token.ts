@@ -16,7 +16,7 @@ import { ROLES, type Role } from './roles.ts'
 const PREFIX = 'meshjoin1_'
 const CHECKSUM_BYTES = 4
 const SECRET_BYTES = 16
-export const TOKEN_PLACES_MAX = 4
+export const TOKEN_ADDRESSES_MAX = 4
 /** Input limit, longer than any token. Base58 decoding takes quadratic time. */
 const CHARS_MAX = 2048
 /** Number of base58 digits in the length field. */
@@ -64,7 +64,7 @@ const Packed = z.tuple([
     .int()
     .min(0)
     .max(2 ** 40),
-  z.array(RootAddress).min(1).max(TOKEN_PLACES_MAX),
+  z.array(RootAddress).min(1).max(TOKEN_ADDRESSES_MAX),
 ])
 
 function bytesOf(length: number) {

@@ -8,7 +8,7 @@ import { DigestBytes } from '../core/digest.ts'
 import { NodeName, PeerId, text } from '../core/names.ts'
 import { SIGNATURE_BYTES, signBytes, verifyBytes, type Signer } from '../core/signature.ts'
 
-const PeerFacts = z.object({
+const UnsignedPeerRecord = z.object({
   peerId: PeerId,
   name: NodeName,
   roles: z.array(Role).max(8),
@@ -23,12 +23,11 @@ const PeerFacts = z.object({
   /** The node's mesh membership certificate. */
   certificate: CertificateBytes.optional(),
 })
-/** The unsigned contents of a peer record. */
-export type PeerFacts = z.infer<typeof PeerFacts>
+export type UnsignedPeerRecord = z.infer<typeof UnsignedPeerRecord>
 
 const Seq = z.int().min(0)
 
-export const PeerRecord = PeerFacts.extend({
+export const PeerRecord = UnsignedPeerRecord.extend({
   /** Absent in records that are only used locally. */
   proof: z
     .object({
@@ -44,13 +43,13 @@ export type PeerRecord = z.infer<typeof PeerRecord>
 
 const CONTEXT = Buffer.from('mesh peer record v1\0')
 
-export function signRecord(facts: PeerFacts, seq: number, signer: Signer): PeerRecord {
+export function signRecord(facts: UnsignedPeerRecord, seq: number, signer: Signer): PeerRecord {
   const { signature } = signBytes(signer, signedBytes(facts, seq))
   return { ...facts, proof: { seq, signature } }
 }
 
 /** Returns whether the record is signed by the node that it describes. */
-export function isSignedByItself(record: PeerRecord): boolean {
+export function isSelfSigned(record: PeerRecord): boolean {
   const { proof, ...facts } = record
   if (proof === undefined) return false
   const { seq, signature } = proof
@@ -63,8 +62,8 @@ export function isSignedByItself(record: PeerRecord): boolean {
   }
 }
 
-const Signed = PeerFacts.extend({ seq: Seq })
+const Signed = UnsignedPeerRecord.extend({ seq: Seq })
 
-function signedBytes(facts: PeerFacts, seq: number): Buffer {
+function signedBytes(facts: UnsignedPeerRecord, seq: number): Buffer {
   return Buffer.concat([CONTEXT, encodeObject(Signed, { ...facts, seq })])
 }

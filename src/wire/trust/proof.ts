@@ -9,7 +9,7 @@ import * as z from 'zod'
 import { DigestBytes, sha256, type Digest } from '../core/digest.ts'
 import { PeerId, text } from '../core/names.ts'
 import type { Signer } from '../core/signature.ts'
-import { openObject, signObject, type StatementKind } from '../core/signed-object.ts'
+import { verifySignedObject, signObject, type StatementKind } from '../core/signed-object.ts'
 import { CERTIFICATE_BYTES_MAX, CertificateBytes, WallMs } from './certificate.ts'
 import { ROLES, Role } from './roles.ts'
 
@@ -22,7 +22,7 @@ const Proof = z.object({
   certificate: CertificateBytes.nullable(),
   /** The caller: the member, or a user of its node. */
   user: text(USER_CHARS_MAX),
-  /** The authorized call: a digest from `subjectOfCall` or `subjectOfRequest`, `ANY_QUESTION`, or null for any call. */
+  /** The authorized call: a digest from `subjectOfCall` or `subjectOfRequest`, `READ_ONLY_SUBJECT`, or null for any call. */
   subject: DigestBytes.nullable(),
   /** Restricts the proof to these of the holder's roles. */
   roles: z.array(Role).max(ROLES.length).optional(),
@@ -33,9 +33,8 @@ const Proof = z.object({
 export type Proof = z.infer<typeof Proof>
 
 /** Validity period of a signed call. */
-export const CALL_MS = 5 * 60_000
+export const CALL_PROOF_TTL_MS = 5 * 60_000
 export const PROOF_BYTES_MAX = CERTIFICATE_BYTES_MAX + 1024
-/** An encoded, signed proof. */
 export const ProofBytes = z
   .instanceof(Uint8Array)
   .refine((bytes) => bytes.byteLength <= PROOF_BYTES_MAX)
@@ -52,15 +51,15 @@ export const signProof = (proof: Proof, holder: Signer): Uint8Array<ArrayBuffer>
   signObject(KIND, proof, holder)
 
 /** Decodes a proof and verifies its signature. Throws MESH0210. */
-export const openProof = (bytes: Uint8Array): Proof => openObject(KIND, bytes)
+export const verifyProofSignature = (bytes: Uint8Array): Proof => verifySignedObject(KIND, bytes)
 
 /** Subject of a proof that authorizes any read-only call. */
-export const ANY_QUESTION = sha256('GET')
+export const READ_ONLY_SUBJECT = sha256('GET')
 
 /** Scheme of the `authorization` header that carries a proof for one call. */
 export const PROOF_SCHEME = 'Mesh'
 /** Header sent with a command, holding a second proof for follow-up queries. */
-export const QUESTION_HEADER = 'mesh-question'
+export const READ_PROOF_HEADER = 'mesh-question'
 /** Prefix of bearer tokens (proofs without a subject), for secret scanners. */
 export const PASS_PREFIX = 'meshpass1_'
 

@@ -92,11 +92,10 @@ export type OperationName = keyof typeof TABLE
 /** The permission table, exported for documentation and tests. */
 export const OPERATIONS: Readonly<Record<OperationName, Operation>> = TABLE
 
-export function may(roles: readonly Role[], operation: OperationName): boolean {
+export function hasPermission(roles: readonly Role[], operation: OperationName): boolean {
   return TABLE[operation].roles.some((role) => roles.includes(role))
 }
 
-/** Returns the names of all operations that the roles allow. */
 export const operationsOf = (roles: readonly Role[]): string[] =>
   Object.entries(OPERATIONS).flatMap(([name, operation]) =>
     operation.roles.some((role) => roles.includes(role)) ? [name] : [],

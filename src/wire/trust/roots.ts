@@ -11,13 +11,13 @@ import { SEED_BYTES } from '../core/signature.ts'
 import { RootAddress } from './join-token.ts'
 
 export const ROOTS_MAX = 7
-export const ROOT_PLACES_MAX = 2
+export const ROOT_ADDRESSES_MAX = 2
 export const ETCD_URLS_MAX = 9
 export const BACKUP_PATH = '/api/backup'
 
 export const RootInfo = z.object({
   name: NodeName,
-  places: z.array(RootAddress).max(ROOT_PLACES_MAX),
+  places: z.array(RootAddress).max(ROOT_ADDRESSES_MAX),
 })
 
 /** The list of roots that the leader sends to its children. A later leader has a higher term. */
@@ -28,23 +28,23 @@ export const RootList = z.object({
 })
 export type RootList = z.infer<typeof RootList>
 
-export const EtcdPlace = z.object({
+export const EtcdLocation = z.object({
   urls: z.array(text(512)).max(ETCD_URLS_MAX),
   prefix: text(256),
 })
-export type EtcdPlace = z.infer<typeof EtcdPlace>
+export type EtcdLocation = z.infer<typeof EtcdLocation>
 
 /** The etcd location and the roots' private key, which a new standby needs to read the state. */
-export const StandbyGrant = EtcdPlace.extend({
+export const StandbyGrant = EtcdLocation.extend({
   key: z.instanceof(Uint8Array).refine((bytes) => bytes.byteLength === SEED_BYTES),
 })
 export type StandbyGrant = z.infer<typeof StandbyGrant>
 
 /** The period whose changes were lost by restoring a backup. */
-export const LostTime = z.object({ fromWallMs: z.int().min(0), toWallMs: z.int().min(0) })
-export type LostTime = z.infer<typeof LostTime>
+export const RestoreGap = z.object({ fromWallMs: z.int().min(0), toWallMs: z.int().min(0) })
+export type RestoreGap = z.infer<typeof RestoreGap>
 
-export const isLost = (lost: LostTime | undefined, wallMs: number): boolean =>
+export const isInRestoreGap = (lost: RestoreGap | undefined, wallMs: number): boolean =>
   lost !== undefined && wallMs > lost.fromWallMs && wallMs <= lost.toWallMs
 
 export const RootsView = z.object({

@@ -29,12 +29,12 @@ export const StoredSecret = z.object({
 })
 export type StoredSecret = z.infer<typeof StoredSecret>
 
-export const SecretOrder = z.object({
+export const PutSecretRequest = z.object({
   tag: Tag,
   users: rights.users.default([]),
   value: base64Of(CREDENTIAL_BYTES_MAX),
 })
-export type SecretOrder = z.infer<typeof SecretOrder>
+export type PutSecretRequest = z.infer<typeof PutSecretRequest>
 
 export const SecretView = z.object({
   name: z.string(),
@@ -45,27 +45,29 @@ export const SecretView = z.object({
 })
 export type SecretView = z.infer<typeof SecretView>
 
-export const ReleaseOrder = z.object({
+export const FetchSecretsRequest = z.object({
   attempt: AttemptId,
   /** Public key to which the response is encrypted. */
   key: base64Of(BOX_KEY_BYTES),
 })
-export type ReleaseOrder = z.infer<typeof ReleaseOrder>
-/** `sealed` is the encrypted dag-cbor of `Released`. */
-export const ReleaseAnswer = z.object({ sealed: z.base64() })
-export type ReleaseAnswer = z.infer<typeof ReleaseAnswer>
-export const Released = z
+export type FetchSecretsRequest = z.infer<typeof FetchSecretsRequest>
+/** `sealed` is the encrypted dag-cbor of `SecretValues`. */
+export const FetchSecretsResponse = z.object({ sealed: z.base64() })
+export type FetchSecretsResponse = z.infer<typeof FetchSecretsResponse>
+export const SecretValues = z
   .array(z.object({ name: CredentialName, value: z.instanceof(Uint8Array) }))
   .max(CREDENTIALS_MAX)
-export type Released = z.infer<typeof Released>
+export type SecretValues = z.infer<typeof SecretValues>
 
 /** Encrypts secrets to `key`. Both the key and the result are base64. */
-export const sealReleased = (
+export const encryptSecrets = (
   released: readonly { readonly name: string; readonly value: Uint8Array }[],
   key: string,
 ): string =>
-  Buffer.from(seal(encodeObject(Released, released), Buffer.from(key, 'base64'))).toString('base64')
+  Buffer.from(seal(encodeObject(SecretValues, released), Buffer.from(key, 'base64'))).toString(
+    'base64',
+  )
 
 /** Decrypts secrets. Throws MESH0210 if they were encrypted to another key. */
-export const openReleased = (sealed: string, keys: BoxKeys): Released =>
-  decodeObject(Released, unseal(Buffer.from(sealed, 'base64'), keys), 'secrets')
+export const decryptSecrets = (sealed: string, keys: BoxKeys): SecretValues =>
+  decodeObject(SecretValues, unseal(Buffer.from(sealed, 'base64'), keys), 'secrets')

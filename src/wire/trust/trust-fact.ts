@@ -7,8 +7,8 @@ import { NodeName, PeerId, text } from '../core/names.ts'
 import type { Signer } from '../core/signature.ts'
 import {
   isSigned,
-  openObject,
-  readObject,
+  verifySignedObject,
+  decodeUnverifiedObject,
   signObject,
   type StatementKind,
 } from '../core/signed-object.ts'
@@ -20,7 +20,7 @@ export const REVOCATIONS_MAX = 10_000
 /** Maximum number of statements: revocations, plus policies and key rotations. */
 export const TRUST_FACTS_MAX = REVOCATIONS_MAX + 100
 /** Maximum number of statements per message; verifying them takes about 0.1 s. */
-export const FACTS_TOLD_MAX = 256
+export const TRUST_FACTS_PER_MESSAGE_MAX = 256
 export const TRUST_FACT_BYTES_MAX = 4096
 
 const head = {
@@ -103,10 +103,10 @@ export const signTrustFact = (fact: TrustFact, authority: Signer): Uint8Array<Ar
   signObject(KIND, fact, authority)
 
 /** Decodes a statement and verifies its signature. The caller checks the issuer. Throws MESH0210. */
-export const openTrustFact = (bytes: Uint8Array): TrustFact => openObject(KIND, bytes)
+export const verifyTrustFact = (bytes: Uint8Array): TrustFact => verifySignedObject(KIND, bytes)
 
 /** Decodes a statement without verifying it. Throws MESH0210. */
-export const readTrustFact = (bytes: Uint8Array): TrustFact => readObject(KIND, bytes)
+export const readTrustFact = (bytes: Uint8Array): TrustFact => decodeUnverifiedObject(KIND, bytes)
 
 export const isTrustFactSigned = (fact: TrustFact, bytes: Uint8Array): boolean =>
   isSigned(KIND, fact, bytes)

@@ -17,15 +17,15 @@ export const JOB_TUNNEL_PROTOCOL = '/mesh/job-tunnel/1'
 
 export const JOB_FRAME_BYTES_MAX = 64 * 1024
 export const JOB_MESSAGE_BYTES_MAX = 4 * 1024 * 1024
-export const CARRIED_BLOBS_MAX = 1_024
+export const INLINE_JOB_BLOBS_MAX = 1_024
 /** Maximum number of pending calls per stream. */
 export const JOB_CALLS_MAX = 1_024
 
 const id = z.int().min(0)
-const Carried = z.array(z.instanceof(Uint8Array)).max(CARRIED_BLOBS_MAX)
+const Carried = z.array(z.instanceof(Uint8Array)).max(INLINE_JOB_BLOBS_MAX)
 const caller = { id, session: SessionId, user: text(256) }
 
-export const HolderMessage = z.discriminatedUnion('type', [
+export const SlotHolderMessage = z.discriminatedUnion('type', [
   z.object({
     type: z.literal('job'),
     ...caller,
@@ -37,9 +37,9 @@ export const HolderMessage = z.discriminatedUnion('type', [
   z.object({ type: z.literal('cancel'), id }),
   z.object({ type: z.literal('release'), ...caller }),
 ])
-export type HolderMessage = z.infer<typeof HolderMessage>
+export type SlotHolderMessage = z.infer<typeof SlotHolderMessage>
 
-export const WorkerAnswer = z.discriminatedUnion('type', [
+export const WorkerResponse = z.discriminatedUnion('type', [
   z.object({
     type: z.literal('built'),
     id,
@@ -48,13 +48,13 @@ export const WorkerAnswer = z.discriminatedUnion('type', [
     phases: Phases,
     blobs: Carried,
     /** Blobs of the outputs that stay on the worker. */
-    omitted: z.array(BlobRefWire).max(CARRIED_BLOBS_MAX),
+    omitted: z.array(BlobRefWire).max(INLINE_JOB_BLOBS_MAX),
   }),
   z.object({ type: z.literal('bounced'), id }),
   /** Response to a `release`, or to a job that produced no result. */
   z.object({ type: z.literal('reported'), id }),
 ])
-export type WorkerAnswer = z.infer<typeof WorkerAnswer>
+export type WorkerResponse = z.infer<typeof WorkerResponse>
 
 /** An X25519 key for one tunnel, signed by its node. */
 export const TunnelHello = z.object({

@@ -24,7 +24,7 @@ import {
   System,
   text,
 } from '../core/names.ts'
-import { Measured, Usage } from '../jobs/result.ts'
+import { AttemptMeasurements, Usage } from '../jobs/result.ts'
 import { SLOTS_MAX } from '../machines/slots.ts'
 import { SessionId } from '../jobs/direct.ts'
 import { Traceparent } from '../core/traceparent.ts'
@@ -38,8 +38,8 @@ export const NodeRef = z.object({ peerId: PeerId, name: NodeName })
 export type NodeRef = z.infer<typeof NodeRef>
 
 /** A result's builder and build time, by the coordinator's clock or from the action cache. */
-export const Built = z.object({ by: PeerId, atWall: wallMs })
-export type Built = z.infer<typeof Built>
+export const BuildProvenance = z.object({ by: PeerId, atWall: wallMs })
+export type BuildProvenance = z.infer<typeof BuildProvenance>
 
 /** One build of a job that is compared with others. */
 export const VoteWire = z.object({
@@ -57,7 +57,6 @@ export const VoteWire = z.object({
 })
 export type VoteWire = z.infer<typeof VoteWire>
 
-/** A request as it is sent to its coordinator. */
 export const RequestWire = z.object({
   id: RequestId,
   user: text(256),
@@ -165,9 +164,9 @@ export type OutcomeKind = (typeof OUTCOME_KINDS)[number]
 const OutcomeWire = z.tuple([z.enum(OUTCOME_KINDS), count, count, count, z.number().min(0)])
 export const OUTCOMES_MAX = 32
 /** Maximum list length in a `learnt` record, to keep records small. */
-export const LEARNT_ITEMS_MAX = 256
+export const STATISTICS_PER_RECORD_MAX = 256
 
-export const Fact = z.discriminatedUnion('type', [
+export const JournalRecord = z.discriminatedUnion('type', [
   /** The node started. `epoch` is the start time in ms, or the previous epoch plus one if that is greater. */
   z.object({ type: z.literal('epoch'), epoch: count }),
   /** A request was accepted. If `part` (its first part's id) is set, it is open and takes more parts until closed. */
@@ -257,7 +256,7 @@ export const Fact = z.discriminatedUnion('type', [
     runner: NodeRef.optional(),
     /** Why the attempt was lost. Older versions omit it. */
     cause: LostCause.optional(),
-    measured: Measured.optional(),
+    measured: AttemptMeasurements.optional(),
     /** The coordinator's estimate of the machine's speed. */
     speed: z.number().min(SPEED_MIN).max(SPEED_MAX).optional(),
     /** Delay between the end of an attempt in a slot and its report. */
@@ -274,9 +273,9 @@ export const Fact = z.discriminatedUnion('type', [
     /** Past outcomes by estimate key, oldest first. */
     estimates: z
       .array(z.tuple([text(200), z.array(OutcomeWire).max(OUTCOMES_MAX)]))
-      .max(LEARNT_ITEMS_MAX),
+      .max(STATISTICS_PER_RECORD_MAX),
     /** CPU ms by user, decayed to `atWall`. */
-    usage: z.array(z.tuple([text(256), z.number().min(0)])).max(LEARNT_ITEMS_MAX),
+    usage: z.array(z.tuple([text(256), z.number().min(0)])).max(STATISTICS_PER_RECORD_MAX),
     atWall: wallMs,
   }),
   /** The outputs of the step are pinned for this request. */
@@ -295,9 +294,9 @@ export const Fact = z.discriminatedUnion('type', [
     /** Number of nodes that produced these same outputs, if the job was verified. */
     agreed: z.int().min(1).max(VERIFY_MAX).optional(),
     /** Builder and build time. Older versions omit it. */
-    built: Built.optional(),
+    built: BuildProvenance.optional(),
     /** The other builders that agreed. */
-    builtToo: z.array(Built).max(VERIFY_MAX).optional(),
+    builtToo: z.array(BuildProvenance).max(VERIFY_MAX).optional(),
   }),
   /** The store node has a complete copy of the step's outputs. */
   z.object({
@@ -451,11 +450,11 @@ export const Fact = z.discriminatedUnion('type', [
     atWall: wallMs,
   }),
 ])
-export type Fact = z.infer<typeof Fact>
+export type JournalRecord = z.infer<typeof JournalRecord>
 
 /** Returns an encoded record's type if this version does not know it. */
-export function unknownFactType(bytes: Uint8Array): string | undefined {
-  const types: readonly string[] = Fact.options.map(({ shape }) => shape.type.value)
+export function unknownRecordType(bytes: Uint8Array): string | undefined {
+  const types: readonly string[] = JournalRecord.options.map(({ shape }) => shape.type.value)
   try {
     const { type } = decodeObject(z.object({ type: z.string().max(64) }), bytes, 'fact')
     return types.includes(type) ? undefined : type

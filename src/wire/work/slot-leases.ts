@@ -37,4 +37,4 @@ export const SlotJobs = z.array(SlotJob).max(1_024)
 /** `jobs` is the CBOR of `SlotJobs`. A worker repeats finished jobs until a report is answered. */
 export const SlotReport = z.object({ node: PeerId, jobs: z.base64() })
 /** The root's response: the minimum delay before the next report, and attempts to cancel. */
-export const SlotsReported = z.object({ againMs: z.int().min(0), cancel: z.array(AttemptId) })
+export const SlotReportResponse = z.object({ againMs: z.int().min(0), cancel: z.array(AttemptId) })

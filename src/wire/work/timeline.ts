@@ -9,11 +9,10 @@ import { Phases } from './journal-records.ts'
 const count = z.int().min(0)
 
 /** One attempt on the timeline. Times are Unix milliseconds by the coordinator's clock. */
-export const Bar = z.object({
+export const TimelineBar = z.object({
   id: z.string(),
   job: z.string(),
   request: z.string(),
-  /** The derivation's name. */
   name: z.string(),
   node: z.string(),
   state: AttemptState,
@@ -22,13 +21,13 @@ export const Bar = z.object({
   toMs: count.nullable(),
   phases: Phases,
 })
-export type Bar = z.infer<typeof Bar>
+export type TimelineBar = z.infer<typeof TimelineBar>
 
 export const Timeline = z.object({
   v: z.literal(1),
   /** Cursor to pass as `after` in the next request. */
   next: z.string(),
-  bars: z.array(Bar),
+  bars: z.array(TimelineBar),
 })
 export type Timeline = z.infer<typeof Timeline>
 

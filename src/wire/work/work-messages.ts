@@ -28,15 +28,19 @@ import { HandOverCall } from '../caches/hand-over.ts'
 import { IMAGES_MAX } from '../images/images.ts'
 import { PeerRecord } from '../trust/peer-record.ts'
 import { Traceparent } from '../core/traceparent.ts'
-import { Fact, FACTS_MAX } from '../machines/machine-fact.ts'
+import { MachineFact, FACTS_MAX } from '../machines/machine-fact.ts'
 import { PolicyWire } from '../machines/policy.ts'
-import { Measured, SignedResult, Usage } from '../jobs/result.ts'
+import { AttemptMeasurements, SignedResult, Usage } from '../jobs/result.ts'
 import { RootList } from '../trust/roots.ts'
 import { SLOTS_MAX } from '../machines/slots.ts'
 import { EntryWire } from '../core/tree.ts'
 import { CertificateBytes } from '../trust/certificate.ts'
 import { ProofBytes } from '../trust/proof.ts'
-import { FACTS_TOLD_MAX, TRUST_FACTS_MAX, TrustFactBytes } from '../trust/trust-fact.ts'
+import {
+  TRUST_FACTS_PER_MESSAGE_MAX,
+  TRUST_FACTS_MAX,
+  TrustFactBytes,
+} from '../trust/trust-fact.ts'
 import { HostFilesWire } from '../jobs/host-files.ts'
 import { ToolSearch } from '../jobs/tool-search.ts'
 
@@ -72,7 +76,6 @@ export const LEASE_SLACK_MS = 5_000
 export const HEARTBEAT_MS = 4_000
 export const RUNNING_MAX = 4096
 export const TOOLS_WANTED_MAX = 256
-/** Maximum size of a JSON body within a message. */
 export const API_BODY_BYTES_MAX = 12 * 1024 * 1024
 
 const count = z.int().min(0)
@@ -109,8 +112,7 @@ export const CLASSES_MAX = 256
 export const OFFER_COUNT_MAX = 1024
 /** Maximum depth of the node tree. */
 export const ANCESTORS_MAX = 64
-/** Maximum number of added or removed descendants per `below` call. */
-export const BELOW_ITEMS_MAX = 1024
+export const DESCENDANTS_PER_CALL_MAX = 1024
 
 /** Maximum number of system and machine combinations per job. */
 const PLACES_MAX = 160
@@ -180,7 +182,6 @@ export const Lease = z.object({
   vm: KernelNeed.optional(),
   /** System of the environment; the action's system by default. */
   host: System.optional(),
-  /** Features that the environment must have. */
   features: z.array(Feature).max(64).optional(),
   epoch: count,
   cpus: count,
@@ -208,7 +209,6 @@ export type Lease = z.infer<typeof Lease>
 
 /** Maximum duration of a refusal; the node may refuse again afterwards. */
 export const REFUSAL_MS_MAX = 24 * 3600 * 1000
-/** Maximum number of drains per coordinator. */
 export const DRAINS_MAX = 1_000
 
 /** A drain: matching nodes accept no new jobs. */
@@ -224,10 +224,10 @@ export const DrainWire = z.object({
 export type DrainWire = z.infer<typeof DrainWire>
 
 /** Maximum number of node CPU overrides per coordinator. */
-export const SLOT_ORDERS_MAX = 1_000
+export const SLOTS_OVERRIDES_MAX = 1_000
 
 /** A CPU count override for matching nodes. */
-export const SlotOrderWire = z.object({
+export const SlotsOverrideWire = z.object({
   id: text(64),
   selector: text(256),
   cpus: count.max(SLOTS_MAX),
@@ -237,9 +237,8 @@ export const SlotOrderWire = z.object({
   /** Remaining duration; null means indefinite. */
   leftMs: count.nullable(),
 })
-export type SlotOrderWire = z.infer<typeof SlotOrderWire>
+export type SlotsOverrideWire = z.infer<typeof SlotsOverrideWire>
 
-/** How an attempt ended at its worker. */
 export const AttemptOutcome = z.discriminatedUnion('kind', [
   z.object({ kind: z.literal('built'), result: SignedResult }),
   /** The build itself failed: never retried. */
@@ -294,7 +293,6 @@ export const AttemptOutcome = z.discriminatedUnion('kind', [
     /** Extent of the refusal: this job, all jobs with its derivation's name, or all jobs. */
     scope: z.enum(['job', 'name', 'all']),
     reason: text(1024),
-    /** Duration of the refusal. */
     forMs: z.int().min(0).max(REFUSAL_MS_MAX),
   }),
   /** A relay had no free capacity after all, and returns the job unstarted. Requires FEATURE_TREE. */
@@ -310,13 +308,13 @@ export const FinishedAttempt = z.object({
   bytes: BytesMoved,
   /** The node that ran the attempt, if not the sender. */
   runner: NodeRef.optional(),
-  measured: Measured.optional(),
+  measured: AttemptMeasurements.optional(),
 })
 export type FinishedAttempt = z.infer<typeof FinishedAttempt>
 
 /** Input download progress: bytes received, and total bytes known to be needed. */
-const Fetched = z.object({ bytes: Size, ofBytes: Size })
-export type Fetched = z.infer<typeof Fetched>
+const InputFetchProgress = z.object({ bytes: Size, ofBytes: Size })
+export type InputFetchProgress = z.infer<typeof InputFetchProgress>
 
 export const RunningAttempt = z.object({
   attempt: AttemptId,
@@ -325,7 +323,7 @@ export const RunningAttempt = z.object({
   /** Why the attempt is blocked, for display; e.g. no disk space for its outputs. */
   waitsFor: text(256).optional(),
   /** Download progress, sent only if fetching the inputs is slow. */
-  fetched: Fetched.optional(),
+  fetched: InputFetchProgress.optional(),
   /** The node that runs the attempt, if not the sender. */
   runner: NodeRef.optional(),
   /** How long the sender has been disconnected from the runner, which may now report through another node. */
@@ -352,7 +350,7 @@ const Hello = z.object({
 })
 
 /** A subtree's free capacity, by requirement class. */
-const Bundle = z.object({
+const SubtreeCapacity = z.object({
   /** Total number of jobs that could start now. */
   slots: count,
   /** CPU totals of the subtree, for display. */
@@ -374,10 +372,10 @@ const Bundle = z.object({
     )
     .max(2 * CLASSES_MAX),
 })
-export type Bundle = z.infer<typeof Bundle>
+export type SubtreeCapacity = z.infer<typeof SubtreeCapacity>
 
-const Ahead = z.object({ cpus: count, waitMs: count })
-export type Ahead = z.infer<typeof Ahead>
+const LeasePrefetchOffer = z.object({ cpus: count, waitMs: count })
+export type LeasePrefetchOffer = z.infer<typeof LeasePrefetchOffer>
 
 /** Child to parent: the whole state. Outcomes are repeated until they are acknowledged. */
 const Sync = z.object({
@@ -397,7 +395,7 @@ const Sync = z.object({
   running: z.array(RunningAttempt).max(RUNNING_MAX),
   finished: z.array(FinishedAttempt).max(RUNNING_MAX),
   /** Set if the sender represents a subtree, in which case `capacity` is only for display. Requires FEATURE_TREE. */
-  bundle: Bundle.optional(),
+  bundle: SubtreeCapacity.optional(),
   /** Whether some worker below the sender serves no slots. Requires FEATURE_SLOTS. */
   lacksSlots: z.boolean().optional(),
   /** Environments and largest capacity of offline descendants that may return. Requires FEATURE_TREE. */
@@ -409,11 +407,11 @@ const Sync = z.object({
   /** Self-measured CPU speed; 1 is the reference machine. */
   speed: z.number().optional(),
   /** Extra CPUs' worth of leases that a machine queues because its jobs are short, and how long a lease waits there. */
-  ahead: Ahead.optional(),
+  ahead: LeasePrefetchOffer.optional(),
   /** The policy that determines the worker's capacity. */
   policy: PolicyWire.optional(),
   /** Machine properties for display; omitted once the receiver has them. */
-  facts: z.array(Fact).max(FACTS_MAX).optional(),
+  facts: z.array(MachineFact).max(FACTS_MAX).optional(),
   /** Left out by older versions, and by a machine that cannot watch its files. */
   hostFiles: HostFilesWire.optional(),
 })
@@ -445,7 +443,7 @@ const Desired = z.object({
   /** Drains that the receiver, or a node below it, may match. */
   drains: z.array(DrainWire).max(DRAINS_MAX).optional(),
   /** CPU overrides that may match the receiver or its descendants. A worker gets its own in `slots`. */
-  slotOrders: z.array(SlotOrderWire).max(SLOT_ORDERS_MAX).optional(),
+  slotOrders: z.array(SlotsOverrideWire).max(SLOTS_OVERRIDES_MAX).optional(),
   /** Lease duration, counted from when the sync `ackSeq` was sent; LEASE_MS by default. */
   leaseMs: count.optional(),
   /** Manual override of the receiver's CPU count. A null `leftMs` means indefinite. */
@@ -482,7 +480,7 @@ export const OFFERED_RESULTS_MAX = 64
 const DOWN_BYTES_MAX = 8 * 1024 * 1024
 export const ABSENT_ITEMS_MAX = 1024
 
-export const Question = z.object({
+export const LocateBlobsRequest = z.object({
   /** Blobs to locate. Locating a chunked blob also registers the caller in its swarm. */
   refs: z.array(BlobRefWire).max(LOCATE_ITEMS_MAX),
   /** Trees that the `failed` peers could not supply; they are first copied to a store node. */
@@ -502,18 +500,18 @@ export const Question = z.object({
   /** Instead of a lookup, requests the records of these peers, if they are connected. */
   records: z.array(PeerId).max(256).optional(),
 })
-export type Question = z.infer<typeof Question>
+export type LocateBlobsRequest = z.infer<typeof LocateBlobsRequest>
 
 /** Calls that a node makes to its parent (up) or to a child (down). */
 export const Call = z.discriminatedUnion('method', [
-  /** Up: hands a request to the coordinator. Returns `Owner`. */
+  /** Up: hands a request to the coordinator. Returns `SubmitResponse`. */
   z.object({
     method: z.literal('submit'),
     request: RequestWire,
     /** Number of nodes that have forwarded the call. */
     hops: z.int().min(0).max(64).optional(),
   }),
-  /** Up: forwards a user's signed API call to the coordinator. Returns `ApiAnswer`. */
+  /** Up: forwards a user's signed API call to the coordinator. Returns `ApiResponse`. */
   z.object({
     method: z.literal('api'),
     verb: z.enum(['GET', 'POST']),
@@ -522,7 +520,7 @@ export const Call = z.discriminatedUnion('method', [
     proof: ProofBytes,
     hops: z.int().min(0).max(16),
   }),
-  /** Up: subscribes to a request's events. Returns a stream of `ApiAnswer`. */
+  /** Up: subscribes to a request's events. Returns a stream of `ApiResponse`. */
   z.object({
     method: z.literal('events'),
     request: text(64),
@@ -533,42 +531,42 @@ export const Call = z.discriminatedUnion('method', [
     hops: z.int().min(0).max(16),
   }),
   /** Up: locates blobs for the caller or a descendant. Returns `BlobLocations`. */
-  Question.extend({ method: z.literal('locate'), asker: PeerId.optional() }),
-  /** Up (FEATURE_ANNOUNCE): announces the blobs of the caller or a descendant. Returns `Announced`. */
+  LocateBlobsRequest.extend({ method: z.literal('locate'), asker: PeerId.optional() }),
+  /** Up (FEATURE_ANNOUNCE): announces the blobs of the caller or a descendant. Returns `AnnouncementAck`. */
   Announcement.extend({ method: z.literal('announce'), of: PeerId.optional() }),
-  /** Down: reports that watched blobs have become available. Returns `Done`. */
+  /** Down: reports that watched blobs have become available. Returns `CallStatus`. */
   z.object({
     method: z.literal('appeared'),
     digests: z.array(DigestBytes).max(LOCATE_ITEMS_MAX),
   }),
-  /** Up (FEATURE_TOKEN): requests an access token for the caller or a descendant that it vouches for. Returns `Token`. */
+  /** Up (FEATURE_TOKEN): requests an access token for the caller or a descendant that it vouches for. Returns `AccessTokenResponse`. */
   z.object({ method: z.literal('token'), holder: PeerId, certificate: DigestBytes }),
-  /** Up: renews a member's certificate. Returns `Certified`. */
+  /** Up: renews a member's certificate. Returns `CertifyResponse`. */
   z.object({ method: z.literal('certify'), holder: PeerId, certificate: CertificateBytes }),
-  /** Up and down: exchanges the CA's signed statements. Returns `Trusted`. */
+  /** Up and down: exchanges the CA's signed statements. Returns `TrustSyncResponse`. */
   z.object({
     method: z.literal('trust'),
     /** Fingerprint of the sender's statements. */
     known: Fingerprint,
-    facts: z.array(TrustFactBytes).max(FACTS_TOLD_MAX),
+    facts: z.array(TrustFactBytes).max(TRUST_FACTS_PER_MESSAGE_MAX),
     /** Paging offset into the receiver's statements. */
     from: z.int().min(0).max(TRUST_FACTS_MAX).default(0),
   }),
   /** Up (FEATURE_TREE): looks up jobs in the ancestors' action cache. Returns `Results`. */
   z.object({ method: z.literal('results'), keys: z.array(DigestBytes).max(RESULT_KEYS_MAX) }),
-  /** Up (FEATURE_TREE): offers results that the sender or a descendant coordinated. Returns `Done`. */
+  /** Up (FEATURE_TREE): offers results that the sender or a descendant coordinated. Returns `CallStatus`. */
   z.object({
     method: z.literal('offer'),
     results: z.array(SignedResult).max(OFFERED_RESULTS_MAX),
   }),
-  /** Up (FEATURE_TREE): updates the list of the sender's descendants; `isWhole` resets it. Returns `Done`. */
+  /** Up (FEATURE_TREE): updates the list of the sender's descendants; `isWhole` resets it. Returns `CallStatus`. */
   z.object({
     method: z.literal('below'),
     isWhole: z.boolean(),
-    added: z.array(z.object({ record: PeerRecord, parent: PeerId })).max(BELOW_ITEMS_MAX),
-    gone: z.array(PeerId).max(BELOW_ITEMS_MAX),
+    added: z.array(z.object({ record: PeerRecord, parent: PeerId })).max(DESCENDANTS_PER_CALL_MAX),
+    gone: z.array(PeerId).max(DESCENDANTS_PER_CALL_MAX),
     /** The nodes in `gone` that were removed for good: stopped ephemeral nodes. */
-    forgotten: z.array(PeerId).max(BELOW_ITEMS_MAX).optional(),
+    forgotten: z.array(PeerId).max(DESCENDANTS_PER_CALL_MAX).optional(),
   }),
   /** Down (FEATURE_TREE): forwards a dag-cbor call to a descendant, and returns its response. */
   z.object({
@@ -578,14 +576,14 @@ export const Call = z.discriminatedUnion('method', [
   }),
   /**
    * Only within `down`: signals pending power commands or, with `programs`, checks that those exist in `power/`.
-   * Returns `Done`, or an error that names the missing program.
+   * Returns `CallStatus`, or an error that names the missing program.
    */
   z.object({ method: z.literal('power'), programs: z.array(text(64)).max(2).optional() }),
-  /** Only within `down`: the leader sends its children the list of roots. Returns `Done`. */
+  /** Only within `down`: the leader sends its children the list of roots. Returns `CallStatus`. */
   z.object({ method: z.literal('roots'), list: RootList }),
-  /** Only within `down`: a hand-over call from the root. Returns `HandOverAnswer`. */
+  /** Only within `down`: a hand-over call from the root. Returns `HandOverResponse`. */
   z.object({ method: z.literal('handOver'), call: HandOverCall }),
-  /** Down (FEATURE_TREE): an API query about the receiver's subtree. Returns `ApiAnswer`. */
+  /** Down (FEATURE_TREE): an API query about the receiver's subtree. Returns `ApiResponse`. */
   z.object({
     method: z.literal('survey'),
     path: text(4096),
@@ -593,18 +591,18 @@ export const Call = z.discriminatedUnion('method', [
     /** Number of ancestor levels that are also waiting for the response. */
     depth: z.int().min(0).max(ANCESTORS_MAX),
   }),
-  /** Down: makes the node fetch entries from the given peers. Returns `Done`. */
+  /** Down: makes the node fetch entries from the given peers. Returns `CallStatus`. */
   z.object({
     method: z.literal('pull'),
     entries: z.array(EntryWire).max(10_000),
     from: z.array(PeerRecord).max(16),
   }),
-  /** Down: makes the node offer entries to the store node `to`, or just connect if there are none. Returns `Done`. */
+  /** Down: makes the node offer entries to the store node `to`, or just connect if there are none. Returns `CallStatus`. */
   z.object({ method: z.literal('push'), entries: z.array(EntryWire).max(10_000), to: PeerRecord }),
-  /** Down (FEATURE_KEEP): asks which entries the node has complete and intact. Returns `Checked`. */
+  /** Down (FEATURE_KEEP): asks which entries the node has complete and intact. Returns `CheckEntriesResponse`. */
   z.object({ method: z.literal('check'), entries: z.array(EntryWire).max(CHECK_ENTRIES_MAX) }),
   /**
-   * Down (FEATURE_KEEP): updates and renews the caller's set of blobs protected from eviction. Returns `Done`, with
+   * Down (FEATURE_KEEP): updates and renews the caller's set of blobs protected from eviction. Returns `CallStatus`, with
    * `ok` false if the set does not match `base`.
    */
   z.object({
@@ -614,7 +612,7 @@ export const Call = z.discriminatedUnion('method', [
     add: z.array(KeptEntryWire).max(KEEP_CHANGES_MAX),
     remove: z.array(DigestBytes).max(KEEP_CHANGES_MAX),
   }),
-  /** Down (FEATURE_IMAGES): replaces the set of images that the node keeps for the caller. Returns `Done`. */
+  /** Down (FEATURE_IMAGES): replaces the set of images that the node keeps for the caller. Returns `CallStatus`. */
   z.object({
     method: z.literal('images'),
     owner: PeerId,
@@ -635,21 +633,21 @@ export type Call = z.infer<typeof Call>
 
 /** Maximum length of the request view in a `submit` response. */
 export const REQUEST_TEXT_MAX = 1024 * 1024
-export const Owner = z.object({
+export const SubmitResponse = z.object({
   name: NodeName,
   peerId: PeerId,
   /** The request's API view. If it is omitted (too long, or an older version), the caller fetches it. */
   request: text(REQUEST_TEXT_MAX).optional(),
 })
-export type Owner = z.infer<typeof Owner>
-export const Token = z.object({ token: text(TOKEN_TEXT_MAX) })
-export const Certified = z.object({ certificate: CertificateBytes })
-/** Response to `trust`: a page of statements if the fingerprints differ. A page under `FACTS_TOLD_MAX` is the last. */
-export const Trusted = z.object({
+export type SubmitResponse = z.infer<typeof SubmitResponse>
+export const AccessTokenResponse = z.object({ token: text(TOKEN_TEXT_MAX) })
+export const CertifyResponse = z.object({ certificate: CertificateBytes })
+/** Response to `trust`: a page of statements if the fingerprints differ. A page under `TRUST_FACTS_PER_MESSAGE_MAX` is the last. */
+export const TrustSyncResponse = z.object({
   known: Fingerprint,
-  facts: z.array(TrustFactBytes).max(FACTS_TOLD_MAX),
+  facts: z.array(TrustFactBytes).max(TRUST_FACTS_PER_MESSAGE_MAX),
 })
-export type Trusted = z.infer<typeof Trusted>
+export type TrustSyncResponse = z.infer<typeof TrustSyncResponse>
 export const BlobLocations = z.object({
   peers: z.array(PeerRecord).max(256),
   /** Each digest's likely holders, as indexes into `peers`. */
@@ -672,7 +670,7 @@ export const BlobLocations = z.object({
   isContacted: z.boolean().optional(),
 })
 export type BlobLocations = z.infer<typeof BlobLocations>
-export const ApiAnswer = z.object({
+export const ApiResponse = z.object({
   status: z.int(),
   body: z.string().max(API_BODY_BYTES_MAX),
   /** The part of the mesh covered by the response, if the root is unreachable. Printable ASCII, for use in a header. */
@@ -684,14 +682,14 @@ export const ApiAnswer = z.object({
   /** Locations of the outputs in a `results` or `end` event, which the caller fetches next. Omitted if there are many. */
   places: BlobLocations.optional(),
 })
-export type ApiAnswer = z.infer<typeof ApiAnswer>
+export type ApiResponse = z.infer<typeof ApiResponse>
 /** Countersigned results, several for a key where it was built in several environments. */
 export const Results = z.object({ results: z.array(SignedResult).max(4 * RESULT_KEYS_MAX) })
 export type Results = z.infer<typeof Results>
-export const Done = z.object({ ok: z.boolean(), bytes: Size, message: text(4096) })
-export type Done = z.infer<typeof Done>
-export const Checked = z.object({ held: z.array(DigestBytes).max(CHECK_ENTRIES_MAX) })
-export type Checked = z.infer<typeof Checked>
+export const CallStatus = z.object({ ok: z.boolean(), bytes: Size, message: text(4096) })
+export type CallStatus = z.infer<typeof CallStatus>
+export const CheckEntriesResponse = z.object({ held: z.array(DigestBytes).max(CHECK_ENTRIES_MAX) })
+export type CheckEntriesResponse = z.infer<typeof CheckEntriesResponse>
 
 export const WorkMessage = z.discriminatedUnion('type', [
   Hello,
@@ -708,7 +706,6 @@ export const WorkMessage = z.discriminatedUnion('type', [
       .optional(),
     done: z.boolean(),
   }),
-  /** Cancels the call `id`. */
   z.object({ type: z.literal('abort'), id: count }),
 ])
 export type WorkMessage = z.infer<typeof WorkMessage>

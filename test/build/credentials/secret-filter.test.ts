@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { Censor, withoutSecrets } from '../../../src/build/credentials/censor.ts'
+import { OutputRedactor, withoutSecrets } from '../../../src/build/credentials/output-redactor.ts'
 import { SecretFilter } from '../../../src/build/credentials/secret-filter.ts'
 import { SecretPatterns } from '../../../src/build/credentials/secret-patterns.ts'
 import { ManualClock } from '../../node/manual-clock.ts'
@@ -153,7 +153,7 @@ test('secret-filter: a slowly printed secret is never shown whole, and other out
       const show = (bytes: Buffer): void => {
         shown += bytes.toString('latin1')
       }
-      const censor = new Censor({ clock, patterns: tracesOf(...values) }, show)
+      const censor = new OutputRedactor({ clock, patterns: tracesOf(...values) }, show)
       for (const [at, piece] of cut(text, cuts).entries()) {
         show(censor.push(bytesOf(piece)))
         clock.step(waits[at] ?? 0)

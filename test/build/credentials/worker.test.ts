@@ -5,9 +5,9 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { systemClock } from '../../../src/base/clock.ts'
 import { AttemptRecords } from '../../../src/build/attempt/attempt-records.ts'
-import type { GiveCredentials } from '../../../src/build/attempt/credentials.ts'
-import type { SandboxForbid } from '../../../src/build/executor/executor-protocol.ts'
-import { openMaterialized } from '../../../src/build/inputs/materialized.ts'
+import type { CredentialProvider } from '../../../src/build/attempt/credentials.ts'
+import type { ForbiddenSandboxMethods } from '../../../src/build/executor/executor-protocol.ts'
+import { openMaterializedTrees } from '../../../src/build/inputs/materialized.ts'
 import { Shells } from '../../../src/build/shells.ts'
 import { Worker } from '../../../src/build/worker.ts'
 import { openFileWorkers } from '../../../src/files/threads/file-workers.ts'
@@ -15,7 +15,7 @@ import { openFsBlobStore } from '../../../src/store/fs-blob-store.ts'
 import { encodeAction, makeAction, type Action } from '../../../src/wire/jobs/action.ts'
 import { jobKey, resolveDerivation } from '../../../src/wire/jobs/derivation.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
-import { openResult } from '../../../src/wire/jobs/result.ts'
+import { verifySignedResult } from '../../../src/wire/jobs/result.ts'
 import type { AttemptOutcome, Lease } from '../../../src/wire/work/work-messages.ts'
 import { derivation, LINUX } from '../../scheduler/samples.ts'
 import { log, never } from '../../store/support.ts'
@@ -32,7 +32,7 @@ import {
 } from '../builds.ts'
 
 const TOKEN = 'npm_0123456789abcdefghij'
-const give: GiveCredentials = async ({ credentials = [] }) =>
+const give: CredentialProvider = async ({ credentials = [] }) =>
   credentials.map((name) => ({ name, value: Buffer.from(`${TOKEN}\n`) }))
 
 interface Scene extends AsyncDisposable {
@@ -57,8 +57,8 @@ function actionOf(script: string): Action {
 }
 
 async function open(
-  credentials: GiveCredentials | undefined,
-  forbid: SandboxForbid = [],
+  credentials: CredentialProvider | undefined,
+  forbid: ForbiddenSandboxMethods = [],
 ): Promise<Scene> {
   await using stack = new AsyncDisposableStack()
   const builds = stack.use(await Builds.open(forbid))
@@ -70,7 +70,7 @@ async function open(
     await openFsBlobStore({ clock, log, workers }, { directory: join(data, 'store') }),
   )
   const trees = stack.use(
-    await openMaterialized({ clock, store, log, workers }, { directory: join(data, 'trees') }),
+    await openMaterializedTrees({ clock, store, log, workers }, { directory: join(data, 'trees') }),
   )
   const records = await AttemptRecords.open(
     { clock, log, leases: store.leases },
@@ -198,9 +198,10 @@ for (const method of [...SEALED_METHODS, 'none'] as const) {
 
     const built = await scene.ended(scene.begin(`${script}; wc -c < ~/.npmrc > $out`))
     assert(built.kind === 'built', JSON.stringify(built))
-    assert.deepEqual(Object.keys(openResult(built.result, { countersigned: false }).outputs), [
-      'out',
-    ])
+    assert.deepEqual(
+      Object.keys(verifySignedResult(built.result, { countersigned: false }).outputs),
+      ['out'],
+    )
     assert.deepEqual(filesWith(TOKEN, scene.directory), [])
   })
 
@@ -236,7 +237,7 @@ for (const method of [...SEALED_METHODS, 'none'] as const) {
 }
 
 test('worker: a build does not start if any of its credentials is unavailable', async () => {
-  const others: readonly [GiveCredentials | undefined, RegExp][] = [
+  const others: readonly [CredentialProvider | undefined, RegExp][] = [
     [undefined, /^upload uses credentials \(npm-token\), and n1 has no way to get any$/],
     [async () => [], /^n1 was not given the credential npm-token for upload$/],
     [() => Promise.reject(new Error('it may not have npm-token')), /^it may not have npm-token$/],

@@ -4,7 +4,7 @@ import { chmod, readdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
 import {
-  askFacts,
+  collectCustomFacts,
   CUSTOM_FACTS_MAX,
   parseFacts,
   type CustomFacts,
@@ -78,7 +78,7 @@ async function ask(scripts: readonly string[], limitMs = 20_000): Promise<Custom
     await chmod(path, 0o755)
     paths.push(path)
   }
-  return askFacts(builds.executor, {
+  return collectCustomFacts(builds.executor, {
     paths,
     directory: join(builds.directory, 'facts'),
     signal: new AbortController().signal,
@@ -130,7 +130,7 @@ test('custom-facts: CRLF scripts and non-UTF-8 output get specific errors', asyn
   assert.deepEqual(told.features, ['b-1'])
   const path = join(builds.directory, 'windows.sh')
   await writeFile(path, '#!/bin/sh\r\necho a=1\r\n', { mode: 0o755 })
-  const { problems } = await askFacts(builds.executor, {
+  const { problems } = await collectCustomFacts(builds.executor, {
     paths: [path],
     directory: join(builds.directory, 'facts'),
     signal: new AbortController().signal,
@@ -139,7 +139,7 @@ test('custom-facts: CRLF scripts and non-UTF-8 output get specific errors', asyn
 })
 
 test('custom-facts: a missing program is reported', async () => {
-  const told = await askFacts(builds.executor, {
+  const told = await collectCustomFacts(builds.executor, {
     paths: ['/no/such/program'],
     directory: join(builds.directory, 'facts'),
     signal: new AbortController().signal,

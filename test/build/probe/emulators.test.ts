@@ -4,8 +4,8 @@ import { readFile } from 'node:fs/promises'
 import { test } from 'node:test'
 import {
   QEMU_FORMATS,
-  readRegistered,
-  registeredFor,
+  readBinfmtEntries,
+  binfmtEntryFor,
   registrationOf,
 } from '../../../src/build/probe/emulators.ts'
 import { ELF_KINDS } from '../../../src/build/probe/trial-program.ts'
@@ -50,14 +50,14 @@ test("emulators: each format matches only its own system's binaries", () => {
     mask: Buffer.from(mask.replaceAll(String.raw`\x`, ''), 'hex'),
   }))
   for (const system of ELF_KINDS.keys()) {
-    assert.equal(registeredFor(registered, programOf(system))?.name, system)
+    assert.equal(binfmtEntryFor(registered, programOf(system))?.name, system)
     // Static binaries with ifunc resolvers have the Linux OS ABI, and PIE binaries another ELF type.
     const other = programOf(system)
     other[7] = 3
     other[other[5] === 2 ? 17 : 16] = 3
-    assert.equal(registeredFor(registered, other)?.name, system)
+    assert.equal(binfmtEntryFor(registered, other)?.name, system)
   }
-  assert.equal(registeredFor(registered, Buffer.from('#!/bin/sh\n')), undefined)
+  assert.equal(binfmtEntryFor(registered, Buffer.from('#!/bin/sh\n')), undefined)
 })
 
 test('emulators: disabled and unsupported registrations are ignored', async () => {
@@ -72,7 +72,7 @@ test('emulators: disabled and unsupported registrations are ignored', async () =
     'proc/sys/fs/binfmt_misc/e': '',
     'proc/sys/fs/binfmt_misc/f': 'enabled\ninterpreter /y\nflags: \noffset 0\nmagic cafebabe\n',
   })
-  const found = readRegistered(root.path) ?? []
+  const found = readBinfmtEntries(root.path) ?? []
   assert.deepEqual(
     found.map(({ name, interpreter, flags }) => [name, interpreter, flags]),
     [
@@ -85,7 +85,7 @@ test('emulators: disabled and unsupported registrations are ignored', async () =
     'proc/sys/fs/binfmt_misc/status': 'disabled\n',
     'proc/sys/fs/binfmt_misc/a': entry('enabled'),
   })
-  assert.deepEqual(readRegistered(off.path), [])
+  assert.deepEqual(readBinfmtEntries(off.path), [])
   await using none = await makeRoot()
-  assert.equal(readRegistered(none.path), undefined)
+  assert.equal(readBinfmtEntries(none.path), undefined)
 })

@@ -4,7 +4,11 @@ import { test } from 'node:test'
 import { imageEnvironments } from '../../../src/build/inputs/image-root.ts'
 import { NO_CUSTOM_FACTS, parseFacts } from '../../../src/build/probe/custom-facts.ts'
 import type { OfferFacts } from '../../../src/build/probe/machine-facts.ts'
-import { offeredOf, type Declared, type Offered } from '../../../src/build/probe/offered.ts'
+import {
+  offeredResourcesOf,
+  type DeclaredResources,
+  type OfferedResources,
+} from '../../../src/build/probe/offered.ts'
 import { EMPTY_DIGEST } from '../../../src/wire/core/digest.ts'
 import {
   EnvironmentJson,
@@ -23,11 +27,11 @@ const own = (system: string, isolation: Isolation): Environment => ({
 })
 
 function offer(
-  declared: Partial<Declared> = {},
+  declared: Partial<DeclaredResources> = {},
   { facts = FACTS, custom = NO_CUSTOM_FACTS, isSecure = true } = {},
-): Offered {
+): OfferedResources {
   const { system } = facts.userland
-  return offeredOf({
+  return offeredResourcesOf({
     facts,
     declared: { features: [], ...declared },
     custom,
@@ -40,7 +44,7 @@ function offer(
   })
 }
 
-const features = ({ environments }: Offered): Record<string, string> =>
+const features = ({ environments }: OfferedResources): Record<string, string> =>
   Object.fromEntries(
     environments.map((environment) => [
       `${environment.system} ${environment.isolation}`,

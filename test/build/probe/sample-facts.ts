@@ -1,5 +1,5 @@
 /** Probe results of an 8-CPU machine with emulators, whose KVM is unavailable in the sandbox. */
-import { probed } from '../../../src/build/probe/known.ts'
+import { probedProperty } from '../../../src/build/probe/machine-property.ts'
 import type { OfferFacts } from '../../../src/build/probe/machine-facts.ts'
 
 export const FACTS: OfferFacts = {
@@ -9,9 +9,9 @@ export const FACTS: OfferFacts = {
     platform: { id: 'debian', version: '12', label: 'debian-12' },
     how: 'header of /bin/sh',
   },
-  cpus: probed(8, '/sys/fs/cgroup/cpu.max'),
-  memoryBytes: probed(2 ** 34, 'memory of the machine'),
-  disk: probed({ totalBytes: 1000, freeBytes: 300 }, 'statfs /var/lib/mesh'),
+  cpus: probedProperty(8, '/sys/fs/cgroup/cpu.max'),
+  memoryBytes: probedProperty(2 ** 34, 'memory of the machine'),
+  disk: probedProperty({ totalBytes: 1000, freeBytes: 300 }, 'statfs /var/lib/mesh'),
   otherNodes: [],
   buildPlace: { ok: true, why: 'a program ran in /var/lib/mesh' },
   systems: [

@@ -1,22 +1,25 @@
 /** The size of guests. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { diskOf, shapeOf } from '../../../src/build/vm/guest-size.ts'
+import { diskOf, guestSizeOf } from '../../../src/build/vm/guest-size.ts'
 
 const MIB = 1024 * 1024
 const LARGE = { cpus: 8, memoryBytes: 65_536 * MIB }
 
 test('guest-size: a build that declares nothing gets its share of the worker, up to 2 GiB for each CPU', () => {
-  assert.deepEqual(shapeOf({ jobs: 4 }, LARGE), { cpus: 4, memoryBytes: 8192 * MIB })
-  assert.equal(shapeOf({ jobs: 2 }, { cpus: 8, memoryBytes: 4500 * MIB }).memoryBytes, 1024 * MIB)
-  assert.equal(shapeOf({}, { cpus: 64, memoryBytes: 4096 * MIB }).memoryBytes, 512 * MIB)
-  assert.equal(shapeOf({ jobs: 384 }, LARGE).cpus, 255)
+  assert.deepEqual(guestSizeOf({ jobs: 4 }, LARGE), { cpus: 4, memoryBytes: 8192 * MIB })
+  assert.equal(
+    guestSizeOf({ jobs: 2 }, { cpus: 8, memoryBytes: 4500 * MIB }).memoryBytes,
+    1024 * MIB,
+  )
+  assert.equal(guestSizeOf({}, { cpus: 64, memoryBytes: 4096 * MIB }).memoryBytes, 512 * MIB)
+  assert.equal(guestSizeOf({ jobs: 384 }, LARGE).cpus, 255)
 })
 
 test('guest-size: guest memory covers the build and the kernel, rounded to a few sizes', () => {
   const sizes = new Set<number>()
   for (let mib = 1; mib <= 16_384; mib++) {
-    const { memoryBytes } = shapeOf({ memoryLimitBytes: mib * MIB }, LARGE)
+    const { memoryBytes } = guestSizeOf({ memoryLimitBytes: mib * MIB }, LARGE)
     assert(
       memoryBytes >= (mib + 160) * MIB && memoryBytes <= Math.max(512, 1.3 * (mib + 170)) * MIB,
     )
@@ -25,7 +28,7 @@ test('guest-size: guest memory covers the build and the kernel, rounded to a few
   assert.equal(sizes.size, 22)
   const kernel = { kind: 'own', digest: undefined } as const
   const guest = { system: '', isRoot: false, kernel, reservedBytes: 4096 * MIB }
-  assert.equal(shapeOf({ guest }, LARGE).memoryBytes, 5120 * MIB)
+  assert.equal(guestSizeOf({ guest }, LARGE).memoryBytes, 5120 * MIB)
 })
 
 test('guest-size: a disk is larger than its limit, and no larger than a file can be', () => {

@@ -4,8 +4,8 @@ import { mkdirSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { gzipSync, zstdCompressSync } from 'node:zlib'
-import { findVmParts } from '../../../src/build/probe/vm-parts.ts'
-import { BadKernel, findKernel } from '../../../src/build/vm/kernel-files.ts'
+import { findVmPrerequisites } from '../../../src/build/probe/vm-prerequisites.ts'
+import { BadKernelError, findKernel } from '../../../src/build/vm/kernel-files.ts'
 import {
   loadOrder,
   moduleIndex,
@@ -58,7 +58,7 @@ test('kernels: Fedora, Alpine and module-less layouts are recognized', async () 
     undefined,
     'x86_64-linux',
   ])
-  await assert.rejects(found({ 'boot/vmlinuz': 'text' }), BadKernel)
+  await assert.rejects(found({ 'boot/vmlinuz': 'text' }), BadKernelError)
 })
 
 test("kernels: symlinks cannot reach the worker's files", async () => {
@@ -86,13 +86,13 @@ test("kernels: modules are found through depmod's lists and decompressed within 
     loadOrder(modules, ['built_in', 'a_b'], 2).map(({ path }) => path),
     ['kernel/c.ko.gz', 'kernel/a-b.ko.zst'],
   )
-  assert.throws(() => loadOrder(modules, ['a_b'], 1), BadKernel)
+  assert.throws(() => loadOrder(modules, ['a_b'], 1), BadKernelError)
   assert.equal(
     moduleIndex(modules),
     'module a_b kernel/a-b.ko.zst c\nalias fs_ab a_b\nmodule c kernel/c.ko.gz a_b\n',
   )
   assert.equal(String(await readUnpacked(directory, 'kernel/a-b.ko.zst')), 'module')
-  await assert.rejects(readUnpacked(directory, 'kernel/c.ko.gz', 1000), BadKernel)
+  await assert.rejects(readUnpacked(directory, 'kernel/c.ko.gz', 1000), BadKernelError)
 })
 
 test(
@@ -117,6 +117,6 @@ test('kernels: oversized module lists are rejected', async () => {
 })
 
 test('kernels: if no kernel is found, the error names the package to install', async () => {
-  const [own] = await findVmParts([directoryWith({ README: '' })])
+  const [own] = await findVmPrerequisites([directoryWith({ README: '' })])
   assert.match(own?.lack ?? '', /there is no kernel in \S+\/boot: apt install .*linux-image-cloud-/)
 })

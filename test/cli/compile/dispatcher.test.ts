@@ -2,23 +2,27 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { CompileTimes } from '../../../src/compile/build/compile-times.ts'
-import { Dispatcher, type MeshState, type Remote } from '../../../src/compile/build/dispatcher.ts'
+import {
+  Dispatcher,
+  type MeshState,
+  type RemoteOutcome,
+} from '../../../src/compile/build/dispatcher.ts'
 import { LocalCpus } from '../../../src/compile/build/local-cpus.ts'
 import { nextTurn } from '../../../src/io/async/map-limited.ts'
 import { SimClock } from '../../sim/sim-clock.ts'
 
 type Started<T> = PromiseWithResolvers<T> & { readonly signal: AbortSignal }
-const BUILT: Remote = { cached: false, buildMs: 500, bytes: Buffer.from('object') }
+const BUILT: RemoteOutcome = { cached: false, buildMs: 500, bytes: Buffer.from('object') }
 
 /** Builds that share `stored` run on one machine. */
 function openBuild(given: Partial<MeshState> = {}, stored = new Map<string, Buffer>()) {
   const state = { cpus: 8, idleCpusMax: 1, isStalled: false, isCold: false, ...given }
   const facts = { isCached: false, runnable: 0, abandonedCount: 0 }
   const clock = new SimClock()
-  const sent: Started<Remote>[] = []
+  const sent: Started<RemoteOutcome>[] = []
   const here: Started<{ code: number }>[] = []
   const ended: string[] = []
-  const dispatcher = new Dispatcher<Remote, { code: number }>({
+  const dispatcher = new Dispatcher<RemoteOutcome, { code: number }>({
     clock,
     cpus: new LocalCpus({ total: 4, runnable: () => facts.runnable }),
     times: new CompileTimes({

@@ -8,7 +8,7 @@ import { readCommand } from '../../../src/compile/cc/command/compile-command.ts'
 import { FileIndex } from '../../../src/compile/inputs/file-index.ts'
 import { findInputs } from '../../../src/compile/cc/inputs/find-inputs.ts'
 import { directoryWith } from '../../support/directory-with.ts'
-import { askToolchain } from '../../../src/compile/cc/inputs/toolchain.ts'
+import { probeToolchain } from '../../../src/compile/cc/inputs/toolchain.ts'
 import { findTracer } from '../../../src/compile/trace/tracer.ts'
 import { findProgram } from '../../../src/io/fs/find-program.ts'
 import { lacks } from '../../support/needs.ts'
@@ -161,7 +161,7 @@ for (const compiler of ['g++', 'clang'] as const)
       const command = readCommand([compiler, '-c', 'a.cc'], cwd)
       assert(command !== undefined)
       const found = findProgram(compiler, { path: process.env['PATH'] ?? '', cwd })
-      const builtIns = await askToolchain({ cwd, env: process.env }, command, {
+      const builtIns = await probeToolchain({ cwd, env: process.env }, command, {
         found,
         tracer: await findTracer(cwd),
       })

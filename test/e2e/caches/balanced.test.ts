@@ -7,10 +7,10 @@ import { TOOL_SETTINGS } from '../../../src/cli/cache/tool-settings.ts'
 import { encode, Message, set } from '../../../src/gateway/grpc/protobuf.ts'
 import * as m from '../../../src/gateway/reapi/messages.ts'
 import { publicKeyIn } from '../../../src/nix/narinfo.ts'
-import { hashIn } from '../../../src/nix/store-path.ts'
+import { hashPartOfPath } from '../../../src/nix/store-path.ts'
 import { JobView } from '../../../src/wire/api/api.ts'
 import { refOfBytes, sha256 } from '../../../src/wire/core/digest.ts'
-import { PassMade } from '../../../src/wire/api/members.ts'
+import { CreatePassResponse } from '../../../src/wire/api/members.ts'
 import { CAS } from '../../gateway/reapi/remote-client.ts'
 import { lacks, NEWER_BAZEL } from '../../support/needs.ts'
 import { Bazel } from '../bazel/bazel.ts'
@@ -148,7 +148,7 @@ test(
       return { file: join(mesh.directory, name), publicKey: publicKeyIn(secret) }
     }
     const narinfo = (at: string | undefined, path: string) =>
-      send(`${at}/nix/${hashIn(path)}.narinfo`, {
+      send(`${at}/nix/${hashPartOfPath(path)}.narinfo`, {
         ca,
         headers: { authorization: `Bearer ${pass}` },
       })
@@ -302,7 +302,7 @@ test(
     }
     const submitter = clientAt(
       b,
-      PassMade.parse(await order(a, 'passes', { ttlMs: 600_000 })).pass,
+      CreatePassResponse.parse(await order(a, 'passes', { ttlMs: 600_000 })).pass,
       'main',
     )
     const other = await submitter.action('echo other > o', { outputs: ['o'] })

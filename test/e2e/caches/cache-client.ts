@@ -7,7 +7,7 @@ import { request as httpsRequest, type RequestOptions } from 'node:https'
 import {
   CACHE_TOKEN_PREFIX,
   CacheDetail,
-  CacheTokenChanged,
+  CacheTokenResponse,
 } from '../../../src/wire/caches/caches.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import { until, type Daemon } from '../meshes.ts'
@@ -63,7 +63,7 @@ export async function makeToken(
     ttlMs: 3600_000,
     digest: sha256(text),
   })
-  return { id: CacheTokenChanged.parse(made).token.id, text }
+  return { id: CacheTokenResponse.parse(made).token.id, text }
 }
 
 export function untilCache(

@@ -10,7 +10,7 @@ import { run } from '../../../scripts/cluster.ts'
 import { encode, Message, set } from '../../../src/gateway/grpc/protobuf.ts'
 import * as m from '../../../src/gateway/reapi/messages.ts'
 import { refOfBytes, sha256 } from '../../../src/wire/core/digest.ts'
-import { PassMade } from '../../../src/wire/api/members.ts'
+import { CreatePassResponse } from '../../../src/wire/api/members.ts'
 import { olderPrograms } from '../../compat/released.ts'
 import { RemoteClient } from '../../gateway/reapi/remote-client.ts'
 import { lacks } from '../../support/needs.ts'
@@ -25,7 +25,7 @@ const httpsOf = ({ file }: Daemon): string => (file.http ?? '').replace('http:',
 const bearer = (token: string) => ({ authorization: `Bearer ${token}` })
 
 async function passOf(root: Daemon): Promise<string> {
-  return PassMade.parse(await order(root, 'passes', { ttlMs: 600_000 })).pass
+  return CreatePassResponse.parse(await order(root, 'passes', { ttlMs: 600_000 })).pass
 }
 
 test(

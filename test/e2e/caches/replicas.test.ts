@@ -4,7 +4,7 @@ import { randomBytes } from 'node:crypto'
 import { rmSync, statfsSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { CacheChanged } from '../../../src/wire/caches/caches.ts'
+import { CacheChangeResponse } from '../../../src/wire/caches/caches.ts'
 import { olderPrograms } from '../../compat/released.ts'
 import { joinRoot } from '../join-root.ts'
 import { freePort, mountTmpfs, openMesh, tcp, until } from '../meshes.ts'
@@ -117,7 +117,7 @@ test(
       await at(b, good).put('sound', 'right')
       await untilCache(root, 'both writers', ({ writers }) => writers.length === 2)
       await order(root, `cache-tokens/${bad.id}/revoke`, {})
-      const { removed, unconfirmed } = CacheChanged.parse(
+      const { removed, unconfirmed } = CacheChangeResponse.parse(
         await order(root, 'caches/main/clear', { by: 'bad' }),
       )
       assert.deepEqual(

@@ -6,8 +6,8 @@ import { test } from 'node:test'
 import { z } from 'zod'
 import { narString } from '../../../src/nix/nar.ts'
 import { nixHash, printNarInfo } from '../../../src/nix/narinfo.ts'
-import { hashIn } from '../../../src/nix/store-path.ts'
-import { Deed } from '../../../src/wire/trust/audit-entries.ts'
+import { hashPartOfPath } from '../../../src/nix/store-path.ts'
+import { AuditEntry } from '../../../src/wire/trust/audit-entries.ts'
 import { refOfBytes, sha256 } from '../../../src/wire/core/digest.ts'
 import { order, send } from '../caches/cache-client.ts'
 import { joinRoot } from '../join-root.ts'
@@ -55,7 +55,7 @@ test('nix: a token only reads, and an upload replaces nothing', { timeout: 120_0
     }
     return [
       await statusOf(token, ARCHIVE_URL, ARCHIVE),
-      await statusOf(token, `${hashIn(to)}.narinfo`, printNarInfo(info)),
+      await statusOf(token, `${hashPartOfPath(to)}.narinfo`, printNarInfo(info)),
     ]
   }
 
@@ -69,7 +69,7 @@ test('nix: a token only reads, and an upload replaces nothing', { timeout: 120_0
     discarded: [path],
   })
   const audited = z
-    .array(Deed)
+    .array(AuditEntry)
     .parse(await order(root, 'deeds'))
     .filter(({ did }) => did === 'nix upload')
   assert.deepEqual(

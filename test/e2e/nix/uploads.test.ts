@@ -6,7 +6,7 @@ import { test } from 'node:test'
 import { bearerPath } from '../../../src/node/api/web/access.ts'
 import { openMesh, until } from '../meshes.ts'
 import { openNix } from './nix.ts'
-import { hashIn } from '../../../src/nix/store-path.ts'
+import { hashPartOfPath } from '../../../src/nix/store-path.ts'
 
 test('nix: users who may submit can upload objects over HTTP', { timeout: 120_000 }, async (t) => {
   await using mesh = await openMesh(t)
@@ -120,7 +120,7 @@ test(
       await nix.lines('nix', 'copy', '--to', `${file.http}/nix`, path)
     }
     const status = async (): Promise<number> =>
-      (await fetch(`${b.file.http}/nix/${hashIn(path)}.narinfo`)).status
+      (await fetch(`${b.file.http}/nix/${hashPartOfPath(path)}.narinfo`)).status
     await upload(a)
     await until('the path at the other node', async () => (await status()) === 200 || undefined)
     await a.kill()

@@ -4,7 +4,7 @@ import { MeshError } from '../../../src/base/errors.ts'
 import { SourceError } from '../../../src/store/blob-source.ts'
 import { openCasLink, type CasLink, type CasLinkOptions } from '../../../src/store/cas-link.ts'
 import { ChunkSet } from '../../../src/store/swarm/chunk-set.ts'
-import { SwarmCore, type Bits } from '../../../src/store/swarm/swarm-core.ts'
+import { SwarmCore, type ChunkAnnouncement } from '../../../src/store/swarm/swarm-core.ts'
 import {
   decodeCasFrame,
   encodeCasMessage,
@@ -230,7 +230,7 @@ function playCore(dice: Dice): void {
   }
 }
 
-const wire = (bits: Bits): { added: number[] } | { bitmap: Uint8Array<ArrayBuffer> } =>
+const wire = (bits: ChunkAnnouncement): { added: number[] } | { bitmap: Uint8Array<ArrayBuffer> } =>
   'added' in bits ? { added: [...bits.added] } : bits
 
 export const BLOBS: readonly Machine[] = [

@@ -1,7 +1,7 @@
 /** The readers of `mesh cc`: the include scanner, command lines, and the results and traces that workers send. */
 import { readCommand } from '../../../src/compile/cc/command/compile-command.ts'
 import { Directives } from '../../../src/compile/cc/inputs/directives.ts'
-import { namesOf, testedNames } from '../../../src/compile/cc/inputs/macro-names.ts'
+import { expandHeaderNames, testedNames } from '../../../src/compile/cc/inputs/macro-names.ts'
 import { moveDependencies } from '../../../src/compile/cc/job/dependency-file.ts'
 import { decodeResult, encodeResult } from '../../../src/compile/job/result.ts'
 import { parseTrace } from '../../../src/compile/trace/trace.ts'
@@ -37,7 +37,7 @@ export const COMPILES: readonly Decoder[] = [
     samples: [Buffer.from(SOURCE)],
     run(bytes) {
       const file = new Directives(Buffer.from(bytes).toString('latin1'))
-      return [testedNames([file]), file.computed.map((text) => namesOf(text, [file]))]
+      return [testedNames([file]), file.computed.map((text) => expandHeaderNames(text, [file]))]
     },
   },
   {

@@ -5,7 +5,7 @@ import { gzipSync, zstdCompressSync } from 'node:zlib'
 import { OPERATOR_OUTPUT_BYTES_MAX } from '../../../src/build/host/operator-program.ts'
 import { parseFacts } from '../../../src/build/probe/custom-facts.ts'
 import { parseJsonText } from '../../../src/cli/graph-file/json.ts'
-import type { Located } from '../../../src/cli/graph-file/located.ts'
+import type { ParsedFile } from '../../../src/cli/graph-file/parsed-file.ts'
 import { parseDescription } from '../../../src/cli/graph-file/parse-description.ts'
 import { planGraph, type Plan } from '../../../src/cli/graph-file/plan.ts'
 import { parseToml } from '../../../src/cli/graph-file/toml.ts'
@@ -15,7 +15,7 @@ import { Spool } from '../../../src/files/image/spool.ts'
 import { readTar } from '../../../src/formats/tar-reader.ts'
 import { Upload } from '../../../src/client/upload/upload.ts'
 import { parseElf } from '../../../src/formats/elf.ts'
-import { LeftOut } from '../../../src/files/image/left-out.ts'
+import { SkippedFiles } from '../../../src/files/image/skipped-files.ts'
 import { parseLogQuery } from '../../../src/node/routes/log-query.ts'
 import { loadConfig } from '../../node/load-config.ts'
 import { checkGraph } from '../../../src/scheduler/state/check-request.ts'
@@ -39,7 +39,7 @@ function examplesOf(file: string, language: string): Uint8Array[] {
 
 const textOf = (bytes: Uint8Array): string => new TextDecoder().decode(bytes)
 
-const plan = (located: Located): Plan =>
+const plan = (located: ParsedFile): Plan =>
   planGraph(located, parseDescription(located), { attributes: [], system: 'x86_64-linux' })
 
 async function* piecesOf(bytes: Uint8Array): AsyncGenerator<Uint8Array> {
@@ -119,7 +119,7 @@ export const FILES: readonly Decoder[] = [
       await readArchive(
         {
           upload: new Upload(),
-          leftOut: new LeftOut(),
+          leftOut: new SkippedFiles(),
           progress: new FileProgress({ clock: new ManualClock(), stderr: SILENT }, 'read'),
           spool,
         },

@@ -5,11 +5,11 @@
 import assert from 'node:assert/strict'
 import { constants, type ClientHttp2Session, type IncomingHttpHeaders } from 'node:http2'
 import { zstdCompressSync } from 'node:zlib'
-import { encode, Message, set, type Pair } from '../../../src/gateway/grpc/protobuf.ts'
+import { encode, Message, set, type FieldWriter } from '../../../src/gateway/grpc/protobuf.ts'
 import type { Method } from '../../../src/gateway/grpc/server.ts'
 import { STATUS } from '../../../src/gateway/grpc/status.ts'
 import * as m from '../../../src/gateway/reapi/messages.ts'
-import { wantedBy } from '../../../src/gateway/reapi/platform.ts'
+import { platformRequirements } from '../../../src/gateway/reapi/platform.ts'
 import { refOfBytes, sha256 } from '../../../src/wire/core/digest.ts'
 import { order } from '../../e2e/caches/cache-client.ts'
 import { framed, openClient } from '../../gateway/reapi/grpc-client.ts'
@@ -106,7 +106,7 @@ type Request = readonly [path: string, ...messages: Uint8Array[]]
 /** Valid calls. `stored` gets each message that a call names by digest, and returns that `Digest`. */
 function requestsFor(data: Buffer, stored: (bytes: Uint8Array) => Uint8Array): Request[] {
   const file = stored(Buffer.from('input'))
-  const named = (name: string, ...more: readonly Pair[]): Uint8Array =>
+  const named = (name: string, ...more: readonly FieldWriter[]): Uint8Array =>
     encode(set(proto.FILE_NODE.name, name), ...more)
   const inner = encode(set(proto.DIRECTORY.files, [named('f', set(proto.FILE_NODE.digest, file))]))
   const root = stored(
@@ -143,7 +143,7 @@ function requestsFor(data: Buffer, stored: (bytes: Uint8Array) => Uint8Array): R
       named('q', set(proto.OUTPUT_DIRECTORY.treeDigest, tree)),
     ]),
   )
-  const inCache = (...fields: readonly Pair[]): Uint8Array =>
+  const inCache = (...fields: readonly FieldWriter[]): Uint8Array =>
     encode(set(m.INSTANCE, 'main'), ...fields)
   const name = `${sha256(data)}/${data.byteLength}`
   const upload = (kind: string, bytes: Buffer): Request => [
@@ -254,7 +254,7 @@ export const GRPC: readonly Target[] = [
     name: 'protobuf',
     form: BYTES,
     samples: [PLATFORM],
-    run: (bytes) => wantedBy(new Message(bytes), 'x86_64-linux'),
+    run: (bytes) => platformRequirements(new Message(bytes), 'x86_64-linux'),
   },
   { name: 'grpc-frames', start: startEcho, testIterations: 40 },
   { name: 'grpc-calls', start: startApi, isStore: true, testIterations: 60 },

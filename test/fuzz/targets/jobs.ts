@@ -8,13 +8,17 @@ import { serveJobs } from '../../../src/node/direct/job-server.ts'
 import { MessageStream } from '../../../src/node/direct/message-stream.ts'
 import { acceptTunnel } from '../../../src/node/direct/tunnel.ts'
 import { WorkerLink } from '../../../src/node/direct/worker-link.ts'
-import { openMemoryBlobStore } from '../../../src/store/memory-blob-store.ts'
+import { openMemoryBlobStore } from '../../support/memory-blob-store.ts'
 import { decodeAction } from '../../../src/wire/jobs/action.ts'
 import { decodeObject, encodeObject } from '../../../src/wire/codec/cbor.ts'
 import type { FrameChannel } from '../../../src/wire/codec/frame-channel.ts'
 import { jobKey } from '../../../src/wire/jobs/derivation.ts'
 import { DirectOutcome } from '../../../src/wire/api/direct-jobs.ts'
-import { HolderMessage, TunnelHello, WorkerAnswer } from '../../../src/wire/work/job-messages.ts'
+import {
+  SlotHolderMessage,
+  TunnelHello,
+  WorkerResponse,
+} from '../../../src/wire/work/job-messages.ts'
 import { signResult } from '../../../src/wire/jobs/result.ts'
 import { signBytes } from '../../../src/wire/core/signature.ts'
 import type { Lease } from '../../../src/wire/work/work-messages.ts'
@@ -32,14 +36,14 @@ const { record } = hello(OWNER.peerId, 'laptop')
 const result = signResult({ ...RESULT, jobKey: jobKey(JOB.resolved) }, BUILDER)
 const blobs = [new Uint8Array(2_000)]
 const IDS = [0, 1, 2]
-const CALLS = IDS.flatMap((id): HolderMessage[] => [
+const CALLS = IDS.flatMap((id): SlotHolderMessage[] => [
   { type: 'job', id, ...CALLER, derivation: JOB.derivation, blobs, record },
   id === 0 ? { type: 'release', id, ...CALLER } : { type: 'cancel', id },
-]).map((message) => encodeObject(HolderMessage, message))
-const ANSWERS = IDS.flatMap((id): WorkerAnswer[] => [
+]).map((message) => encodeObject(SlotHolderMessage, message))
+const ANSWERS = IDS.flatMap((id): WorkerResponse[] => [
   { type: 'built', id, result, startedAtWall: 1, phases: {}, blobs, omitted: [RESULT.log] },
   { type: id === 0 ? 'bounced' : 'reported', id },
-]).map((message) => encodeObject(WorkerAnswer, message))
+]).map((message) => encodeObject(WorkerResponse, message))
 const HELLO = encodeObject(TunnelHello, {
   key: new Uint8Array(32),
   signature: signBytes(OWNER, new Uint8Array()),
@@ -103,7 +107,7 @@ async function playWorker(dice: Dice): Promise<void> {
     channel,
   )
   await sendAll(dice, clock, peer, () =>
-    hostileBytes(dice, CALLS, cbor(), (bytes) => decodeObject(HolderMessage, bytes, 'call')),
+    hostileBytes(dice, CALLS, cbor(), (bytes) => decodeObject(SlotHolderMessage, bytes, 'call')),
   )
   await mustEnd('the stream', serving)
   slots.drain()
@@ -124,7 +128,7 @@ async function playHolder(dice: Dice): Promise<void> {
   const link = new WorkerLink({ clock, log, store, self: () => record, onBuilt() {} }, channel)
   const outcomes = Promise.all(IDS.map(() => link.run(JOB, never)))
   await sendAll(dice, clock, peer, () =>
-    hostileBytes(dice, ANSWERS, cbor(), (bytes) => decodeObject(WorkerAnswer, bytes, 'answer')),
+    hostileBytes(dice, ANSWERS, cbor(), (bytes) => decodeObject(WorkerResponse, bytes, 'answer')),
   )
   for (const outcome of await mustEnd('the jobs', outcomes)) DirectOutcome.parse(outcome)
   await mustEnd('the stream', link.closed)

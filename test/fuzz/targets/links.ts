@@ -9,8 +9,8 @@ import {
 import { decodeObject, encodeObject } from '../../../src/wire/codec/cbor.ts'
 import type { FrameChannel } from '../../../src/wire/codec/frame-channel.ts'
 import {
-  ApiAnswer,
-  Done,
+  ApiResponse,
+  CallStatus,
   BlobLocations,
   WorkMessage,
   type Call,
@@ -27,10 +27,13 @@ import { cbor, machine, type Machine } from '../target.ts'
 const MESSAGE_BYTES = MESSAGES.map((message) => encodeObject(WorkMessage, message))
 const HELLOS = MESSAGE_BYTES.slice(0, 1)
 const WORDS = MESSAGE_BYTES.slice(1)
-const CALLS: readonly (readonly [Call, typeof ApiAnswer | typeof BlobLocations | typeof Done])[] = [
-  [{ method: 'api', verb: 'GET', path: '/', body: '', proof, hops: 0 }, ApiAnswer],
+const CALLS: readonly (readonly [
+  Call,
+  typeof ApiResponse | typeof BlobLocations | typeof CallStatus,
+])[] = [
+  [{ method: 'api', verb: 'GET', path: '/', body: '', proof, hops: 0 }, ApiResponse],
   [{ method: 'locate', refs: [], entries: [], failed: [] }, BlobLocations],
-  [{ method: 'appeared', digests: [] }, Done],
+  [{ method: 'appeared', digests: [] }, CallStatus],
 ]
 
 /** Returns call handlers that succeed or fail at random, quoting the peer's input in their errors. */
@@ -54,7 +57,7 @@ function handlersOf(dice: Dice): LinkHandlers {
             if (dice.chance(0.2)) throw new MeshError('MESH0505', text)
           })()
         default:
-          return Promise.resolve(encodeObject(Done, { ok: true, bytes: 0, message: '' }))
+          return Promise.resolve(encodeObject(CallStatus, { ok: true, bytes: 0, message: '' }))
       }
     },
   }
@@ -67,7 +70,7 @@ async function askAll(link: PeerLink, signal: AbortSignal): Promise<void> {
   const asked = CALLS.map(([call, answer]) => link.call<unknown>(call, answer, { signal }))
   const streamed = (async () => {
     const events: Call = { method: 'events', request: 'r-aaaaaa', proof, hops: 0 }
-    for await (const _ of link.stream(events, ApiAnswer, { signal })) continue
+    for await (const _ of link.stream(events, ApiResponse, { signal })) continue
   })()
   await Promise.all([...asked, streamed].map((promise) => promise.then(() => undefined, judge)))
 }

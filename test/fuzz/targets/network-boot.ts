@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
 import { freePort } from '../../../scripts/free-port.ts'
-import { answerTo, readQuestion } from '../../../src/node/power/boot/dhcp.ts'
+import { encodePxeReply, parsePxeRequest } from '../../../src/node/power/boot/dhcp.ts'
 import { TftpServer } from '../../../src/node/power/boot/tftp.ts'
 import { ManualClock } from '../../node/manual-clock.ts'
 import { Dice } from '../../sim/dice.ts'
@@ -75,10 +75,10 @@ export const NETWORK_BOOT: readonly Target[] = [
     form: BYTES,
     samples: [DISCOVER],
     run(bytes) {
-      const question = readQuestion(bytes)
+      const question = parsePxeRequest(bytes)
       if (question === undefined) assert(!DISCOVER.equals(bytes))
       // Every DHCP client accepts this size.
-      else assert(answerTo(question, HOST, 'loader').byteLength <= 576)
+      else assert(encodePxeReply(question, HOST, 'loader').byteLength <= 576)
     },
   },
 ]

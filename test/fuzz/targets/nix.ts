@@ -11,11 +11,11 @@ import { StoreObjects } from '../../../src/gateway/nix/store-objects.ts'
 import { Upstreams } from '../../../src/gateway/nix/upstreams.ts'
 import { encodeClosure, readClosure } from '../../../src/nix/closure.ts'
 import { parseDerivation, printDerivation } from '../../../src/nix/derivation-text.ts'
-import { meshDerivation, STORE_RUN } from '../../../src/nix/mesh-derivation.ts'
-import { readNar, sinkInto } from '../../../src/nix/nar-reader.ts'
-import { narNumber, narString, pourBy, sumOf } from '../../../src/nix/nar.ts'
+import { meshDerivation, STORE_RUN_LIMITS } from '../../../src/nix/mesh-derivation.ts'
+import { readNar, blobStoreSink } from '../../../src/nix/nar-reader.ts'
+import { narNumber, narString, blobStreamerOf, narSumOf } from '../../../src/nix/nar.ts'
 import { isSigned, parseNarInfo, printNarInfo } from '../../../src/nix/narinfo.ts'
-import { openMemoryBlobStore } from '../../../src/store/memory-blob-store.ts'
+import { openMemoryBlobStore } from '../../support/memory-blob-store.ts'
 import { readerOf } from '../../../src/store/read-blob.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import type { Dice } from '../../sim/dice.ts'
@@ -98,8 +98,8 @@ const ARCHIVE = [
 /** A node signs the hash of the archive that it read, and serves the one that it writes. */
 async function checkArchive(bytes: Uint8Array): Promise<void> {
   await using store = openMemoryBlobStore()
-  const entry = await readNar(piecesOf(bytes), sinkInto(store))
-  const written = await sumOf(entry, pourBy(readerOf(store))).catch((error: unknown) =>
+  const entry = await readNar(piecesOf(bytes), blobStoreSink(store))
+  const written = await narSumOf(entry, blobStreamerOf(readerOf(store))).catch((error: unknown) =>
     assert.fail(String(error)),
   )
   assert.equal(written.sha256, sha256(bytes))
@@ -127,7 +127,7 @@ function checkDerivation(bytes: Uint8Array): void {
     name: 'a',
     recipe: LINK,
     inputs: {},
-    run: STORE_RUN,
+    run: STORE_RUN_LIMITS,
     where: 'a.drv',
   })
 }

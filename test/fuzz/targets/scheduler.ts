@@ -3,14 +3,14 @@
  * honest requests must finish.
  */
 import assert from 'node:assert/strict'
-import type { Desired, Effect, Event } from '../../../src/scheduler/state/events.ts'
+import type { DesiredNodeState, Effect, Event } from '../../../src/scheduler/state/events.ts'
 import { isLive } from '../../../src/scheduler/state/model.ts'
 import { Scheduler } from '../../../src/scheduler/scheduler.ts'
 import { desiredMessage } from '../../../src/node/coordinator/children/desired-message.ts'
 import { UplinkSession } from '../../../src/node/coordinator/uplink/uplink-session.ts'
 import { WAIT_MS_DEFAULT } from '../../../src/wire/api/api.ts'
 import { decodeObject, encodeObject } from '../../../src/wire/codec/cbor.ts'
-import { Fact } from '../../../src/wire/work/journal-records.ts'
+import { JournalRecord } from '../../../src/wire/work/journal-records.ts'
 import type { ActionResult } from '../../../src/wire/jobs/result.ts'
 import {
   Call,
@@ -56,7 +56,7 @@ const HOSTILE = peerOf('hostile')
 const ALIAS = peerOf('alias')
 
 /** Builds the desired-state message, and checks that it can be encoded. */
-function tell(desired: Desired | undefined): DesiredMessage | undefined {
+function tell(desired: DesiredNodeState | undefined): DesiredMessage | undefined {
   if (desired === undefined) return undefined
   const message = desiredMessage(desired, 1, SELF, () => ({ hints: [], peers: [] }))
   encodeObject(WorkMessage, message)
@@ -242,7 +242,7 @@ class Play {
   #check(): void {
     const { facts, scheduler } = this.#world
     for (; this.#checkedFacts < facts.length; this.#checkedFacts++)
-      encodeObject(Fact, facts[this.#checkedFacts] ?? assert.fail())
+      encodeObject(JournalRecord, facts[this.#checkedFacts] ?? assert.fail())
     for (const { peerId, record, attempts, allocated, relayed } of scheduler.nodes.values()) {
       assert.equal(relayed.size, 0)
       const cpus = [...attempts].reduce((sum, { allotted }) => sum + allotted, 0)
@@ -298,7 +298,8 @@ function playOrders(dice: Dice): void {
   const scheduler = new Scheduler({ selfId, providersOf: () => [], hasParents: true })
   let nowMs = 1_000
   const take = (effects: readonly Effect[]): void => {
-    for (const effect of effects) if (effect.type === 'fact') encodeObject(Fact, effect.fact)
+    for (const effect of effects)
+      if (effect.type === 'fact') encodeObject(JournalRecord, effect.fact)
   }
   const apply = (event: Event): void =>
     take(scheduler.apply(event, { nowMs, wallMs: 1e9 + nowMs, ownBlobBytes: 0 }))

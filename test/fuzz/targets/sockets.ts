@@ -9,7 +9,7 @@ import { multiaddr } from '@multiformats/multiaddr'
 import { createLibp2p } from 'libp2p'
 import { systemClock } from '../../../src/base/clock.ts'
 import { systemRandom } from '../../../src/base/random.ts'
-import { CountSocket, makeToken } from '../../../src/jobserver/count-socket.ts'
+import { JobCountSocket, makeToken } from '../../../src/jobserver/count-socket.ts'
 import { SourceError } from '../../../src/store/blob-source.ts'
 import { openHttpSource } from '../../../src/store/http-source.ts'
 import { batchHead } from '../../../src/wire/blobs/blob-batch.ts'
@@ -187,7 +187,7 @@ async function startBuildSocket(): Promise<Started> {
   const directory = temporaryDirectory()
   const path = join(directory.path, 'socket')
   const token = makeToken(systemRandom())
-  const socket = await CountSocket.open({ clock: systemClock() }, path)
+  const socket = await JobCountSocket.open({ clock: systemClock() }, path)
   socket.admit(token)
   socket.set(3)
   const hellos = [`${token}\n`, `  ${token}\r\nmore`, 'x\n'].map((text) => Buffer.from(text))

@@ -3,19 +3,19 @@ import assert from 'node:assert/strict'
 import { decodeObject, encodeObject } from '../../../src/wire/codec/cbor.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import { SIGNATURE_BYTES } from '../../../src/wire/core/signature.ts'
-import { openCertificate } from '../../../src/wire/trust/certificate.ts'
-import { Greeting, GreetingAnswer } from '../../../src/wire/trust/greeting.ts'
+import { verifyCertificateSignature } from '../../../src/wire/trust/certificate.ts'
+import { Handshake, HandshakeResponse } from '../../../src/wire/trust/handshake.ts'
 import { decodeJoinToken, encodeJoinToken } from '../../../src/wire/trust/join-token.ts'
-import { openProof, signProof } from '../../../src/wire/trust/proof.ts'
+import { verifyProofSignature, signProof } from '../../../src/wire/trust/proof.ts'
 import { makeBoxKeys, seal, unseal } from '../../../src/wire/trust/sealed-box.ts'
-import { TrustBook } from '../../../src/wire/trust/trust-book.ts'
-import { openTrustFact } from '../../../src/wire/trust/trust-fact.ts'
+import { TrustStore } from '../../../src/wire/trust/trust-store.ts'
+import { verifyTrustFact } from '../../../src/wire/trust/trust-fact.ts'
 import {
-  answerGreeting,
-  hearAnswer,
-  hearGreeting,
-  sayGreeting,
-} from '../../../src/wire/trust/web-greeting.ts'
+  signHandshakeResponse,
+  verifyHandshakeResponse,
+  verifyHandshake,
+  signHandshake,
+} from '../../../src/wire/trust/web-handshake.ts'
 import { LogTickets } from '../../../src/node/trust/log-tickets.ts'
 import { ManualClock } from '../../node/manual-clock.ts'
 import {
@@ -62,7 +62,7 @@ const who = {
 const greetings = [
   { v: 1 as const, ...who },
   { v: 1 as const, ...who, join: { secret: new Uint8Array(16), name: 'arm-1' } },
-].map((greeting) => encodeObject(Greeting, greeting))
+].map((greeting) => encodeObject(Handshake, greeting))
 const answers = [
   { type: 'welcome' as const, ...who },
   { type: 'refused' as const, code: 'MESH0113', message: 'revoked', hints: ['x'] },
@@ -70,10 +70,10 @@ const answers = [
     type: 'joined' as const,
     joined: { certificate: certify(), successions: [say(SUCCESSION)], root: 'r1' },
   },
-].map((answer) => encodeObject(GreetingAnswer, answer))
+].map((answer) => encodeObject(HandshakeResponse, answer))
 
-const question = sayGreeting(greetings[0] ?? new Uint8Array(), SERVER, MEMBER)
-const heard = answerGreeting(answers[0] ?? new Uint8Array(), question, SERVER, FIRST)
+const question = signHandshake(greetings[0] ?? new Uint8Array(), SERVER, MEMBER)
+const heard = signHandshakeResponse(answers[0] ?? new Uint8Array(), question, SERVER, FIRST)
 const token = encodeJoinToken({
   root: FIRST.peerId,
   secret: new Uint8Array(16).fill(7),
@@ -94,9 +94,9 @@ const tickets = new LogTickets({
 const ticket = tickets.mint('a-aaaaaaaa')
 
 export const TRUST: readonly Decoder[] = [
-  statement('certificate', [certify()], openCertificate),
-  statement('trust-fact', facts, openTrustFact),
-  statement('proof', [signProof(PROOF, MEMBER)], openProof),
+  statement('certificate', [certify()], verifyCertificateSignature),
+  statement('trust-fact', facts, verifyTrustFact),
+  statement('proof', [signProof(PROOF, MEMBER)], verifyProofSignature),
   statement('log-ticket', [Buffer.from(ticket, 'base64url')], (bytes) =>
     tickets.check(Buffer.from(bytes).toString('base64url'), 'a-aaaaaaaa', FIRST.peerId),
   ),
@@ -105,7 +105,7 @@ export const TRUST: readonly Decoder[] = [
     form: SIGNED,
     samples: facts,
     run(bytes) {
-      const book = new TrustBook(FIRST.peerId)
+      const book = new TrustStore(FIRST.peerId)
       const taken = book.take([new Uint8Array(bytes), ...facts])
       assert(taken.length <= facts.length, 'it believes what nobody signed')
     },
@@ -114,20 +114,21 @@ export const TRUST: readonly Decoder[] = [
     name: 'greeting',
     form: cbor(),
     samples: greetings,
-    run: (bytes) => encodeObject(Greeting, decodeObject(Greeting, bytes, 'greeting')),
+    run: (bytes) => encodeObject(Handshake, decodeObject(Handshake, bytes, 'greeting')),
   },
   {
     name: 'greeting-answer',
     form: cbor(),
     samples: answers,
-    run: (bytes) => encodeObject(GreetingAnswer, decodeObject(GreetingAnswer, bytes, 'answer')),
+    run: (bytes) =>
+      encodeObject(HandshakeResponse, decodeObject(HandshakeResponse, bytes, 'answer')),
   },
   {
     name: 'web-greeting',
     form: cbor(),
     samples: [question],
     run(bytes) {
-      assert.equal(hearGreeting(bytes, SERVER).speaker, MEMBER.peerId, 'nobody signed that')
+      assert.equal(verifyHandshake(bytes, SERVER).speaker, MEMBER.peerId, 'nobody signed that')
     },
   },
   {
@@ -135,7 +136,11 @@ export const TRUST: readonly Decoder[] = [
     form: cbor(),
     samples: [heard],
     run(bytes) {
-      assert.equal(hearAnswer(bytes, question, SERVER).speaker, FIRST.peerId, 'nobody signed that')
+      assert.equal(
+        verifyHandshakeResponse(bytes, question, SERVER).speaker,
+        FIRST.peerId,
+        'nobody signed that',
+      )
     },
   },
   {

@@ -3,9 +3,9 @@ import assert from 'node:assert/strict'
 import type { z } from 'zod'
 import { LogRequest } from '../../../src/wire/logs/log-messages.ts'
 import { checkGraph } from '../../../src/scheduler/state/check-request.ts'
-import { mintToken, openToken } from '../../../src/wire/trust/access-token.ts'
+import { mintToken, verifyAccessToken } from '../../../src/wire/trust/access-token.ts'
 import { decodeAction, encodeAction } from '../../../src/wire/jobs/action.ts'
-import { Announced, Announcement } from '../../../src/wire/core/announcement.ts'
+import { AnnouncementAck, Announcement } from '../../../src/wire/core/announcement.ts'
 import {
   decodeBatchRequest,
   decodeCasFrame,
@@ -21,27 +21,27 @@ import {
 } from '../../../src/wire/blobs/chunk-list.ts'
 import { GraphWire } from '../../../src/wire/jobs/derivation.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
-import { Fact } from '../../../src/wire/work/journal-records.ts'
+import { JournalRecord } from '../../../src/wire/work/journal-records.ts'
 import {
   encodeLogPosition,
   encodeLogRecord,
   LogDecoder,
 } from '../../../src/wire/logs/log-record.ts'
-import { isSignedByItself, PeerRecord } from '../../../src/wire/trust/peer-record.ts'
+import { isSelfSigned, PeerRecord } from '../../../src/wire/trust/peer-record.ts'
 import {
   countersignResult,
   decodeSignedResult,
   encodeSignedResult,
-  openResult,
+  verifySignedResult,
   signResult,
 } from '../../../src/wire/jobs/result.ts'
 import { SIGNATURE_BYTES } from '../../../src/wire/core/signature.ts'
 import { decodeTree, encodeTree } from '../../../src/wire/core/tree.ts'
 import {
-  ApiAnswer,
+  ApiResponse,
   Call,
-  Checked,
-  Done,
+  CheckEntriesResponse,
+  CallStatus,
   BlobLocations,
   Results,
   WorkMessage,
@@ -81,20 +81,20 @@ export const WIRE: readonly Decoder[] = [
     },
   ]),
   message('answer-results', Results, [{ results: [signed] }]),
-  message('answer-done', Done, [{ ok: true, bytes: 1, message: 'done' }]),
-  message('answer-checked', Checked, [{ held: [digest] }]),
-  message('answer-api', ApiAnswer, [{ status: 200, body: '{}' }]),
+  message('answer-done', CallStatus, [{ ok: true, bytes: 1, message: 'done' }]),
+  message('answer-checked', CheckEntriesResponse, [{ held: [digest] }]),
+  message('answer-api', ApiResponse, [{ status: 200, body: '{}' }]),
   message('announcement', Announcement, [
     { from: { digest, count: 1 }, added: [digest], gone: [digest], to: { digest, count: 2 } },
     { from: null, added: [], gone: [], to: { digest, count: 0 } },
   ]),
-  message('announced', Announced, [{ held: { digest, count: 1 } }, { held: null }]),
-  message('fact', Fact, FACTS),
+  message('announced', AnnouncementAck, [{ held: { digest, count: 1 } }, { held: null }]),
+  message('fact', JournalRecord, FACTS),
   {
     name: 'peer-record',
     form: cbor(),
     samples: [encodeObject(PeerRecord, RECORD)],
-    run: (bytes) => isSignedByItself(decodeObject(PeerRecord, bytes, 'peer record')),
+    run: (bytes) => isSelfSigned(decodeObject(PeerRecord, bytes, 'peer record')),
   },
   {
     name: 'cas-frame',
@@ -140,7 +140,7 @@ export const WIRE: readonly Decoder[] = [
     form: cbor(),
     samples: [signed, signResult(RESULT, BUILDER)].map(encodeSignedResult),
     run(bytes) {
-      const opened = openResult(decodeSignedResult(bytes), { countersigned: false })
+      const opened = verifySignedResult(decodeSignedResult(bytes), { countersigned: false })
       assert.deepEqual(opened, RESULT, 'nobody signed that')
     },
   },
@@ -165,7 +165,7 @@ export const WIRE: readonly Decoder[] = [
     samples: [Buffer.from(TOKEN, 'base64url')],
     run(bytes) {
       const token = Buffer.from(bytes).toString('base64url')
-      openToken(token)
+      verifyAccessToken(token)
       assert.equal(token, TOKEN, 'nobody signed that')
     },
   },
@@ -173,7 +173,7 @@ export const WIRE: readonly Decoder[] = [
     name: 'access-token-text',
     form: BYTES,
     samples: [Buffer.from(TOKEN)],
-    run: (bytes) => openToken(Buffer.from(bytes).toString('latin1')),
+    run: (bytes) => verifyAccessToken(Buffer.from(bytes).toString('latin1')),
   },
   {
     name: 'log-record',

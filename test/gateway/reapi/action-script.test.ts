@@ -5,20 +5,20 @@ import { mkdirSync, mkdtempSync, readdirSync, readlinkSync, rmSync, writeFileSyn
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { ACTION_SCRIPT, outputWords } from '../../../src/gateway/reapi/action-script.ts'
-import { placesOf } from '../../../src/gateway/reapi/working-tree.ts'
+import { ACTION_SCRIPT, outputArguments } from '../../../src/gateway/reapi/action-script.ts'
+import { outputGroupsOf } from '../../../src/gateway/reapi/working-tree.ts'
 
 /** Runs a command in `work/app`, and returns its exit code and the collected files. */
 function keptOf(command: string, outputs: readonly string[]): { code: number; kept: string[] } {
   const top = mkdtempSync(join(tmpdir(), 'mesh-action-'))
   const inputs = join(top, 'in')
-  const places = placesOf(outputs)
+  const places = outputGroupsOf(outputs)
   const slots = places.map((_, at) => `in/out/${at}`)
   for (const path of ['in/work/app/made', 'in/work/lib', 'in/out', ...slots, 'build'])
     mkdirSync(join(top, path), { recursive: true })
   writeFileSync(join(inputs, 'work/lib/l.h'), '')
   const out = join(top, 'build/out')
-  const words = outputWords(places)
+  const words = outputArguments(places)
   const args = ['action', 'app', String(words.length), ...words, `PATH=${process.env['PATH']}`]
   const { status } = spawnSync(
     '/bin/sh',

@@ -6,11 +6,11 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { setImmediate } from 'node:timers/promises'
-import { encode, Message, set, type Pair } from '../../../src/gateway/grpc/protobuf.ts'
+import { encode, Message, set, type FieldWriter } from '../../../src/gateway/grpc/protobuf.ts'
 import { GrpcError, STATUS } from '../../../src/gateway/grpc/status.ts'
 import type { Requests } from '../../../src/gateway/requests.ts'
 import { ActionResults } from '../../../src/gateway/reapi/action-result.ts'
-import { WORK } from '../../../src/gateway/reapi/action-script.ts'
+import { INPUT_ROOT_PATH } from '../../../src/gateway/reapi/action-script.ts'
 import { derivationOf } from '../../../src/gateway/reapi/action-derivation.ts'
 import { Executions } from '../../../src/gateway/reapi/execution.ts'
 import { InputRoots, MissingBlobs } from '../../../src/gateway/reapi/input-roots.ts'
@@ -45,7 +45,7 @@ class Client {
     return encode(set(proto.FILE_NODE.name, name), set(proto.FILE_NODE.digest, digest))
   }
 
-  async directory(name: string, ...pairs: readonly Pair[]): Promise<Uint8Array> {
+  async directory(name: string, ...pairs: readonly FieldWriter[]): Promise<Uint8Array> {
     const digest = await this.put(encode(...pairs))
     return encode(set(proto.DIRECTORY_NODE.name, name), set(proto.DIRECTORY_NODE.digest, digest))
   }
@@ -124,7 +124,7 @@ const endingWith = (failures: readonly Failure[]): Requests => ({
 async function statusAfter(
   client: Client,
   requests: Requests,
-  command: readonly Pair[],
+  command: readonly FieldWriter[],
 ): Promise<{ code: number; message: string }> {
   const ref = await client.put(encode(...command))
   const action = await client.put(encode(set(proto.ACTION.commandDigest, ref)))
@@ -551,10 +551,10 @@ test('reapi: an output symlink to an input resolves to its content, even for a k
   })
   const inputs = await roots.put([a, link('b.c', 'a.c')])
   const work = await roots.put([
-    link('copy', `${WORK}/b.c`),
-    link('place', `${WORK}/copy`),
+    link('copy', `${INPUT_ROOT_PATH}/b.c`),
+    link('place', `${INPUT_ROOT_PATH}/copy`),
     link('near', 'a.c'),
-    link('lost', `${WORK}/lost`),
+    link('lost', `${INPUT_ROOT_PATH}/lost`),
   ])
   const outputs = ['copy', 'lost', 'near', 'place']
   const { bytes, refs } = await new ActionResults(store, roots).resultOf(

@@ -10,7 +10,7 @@ import { portOf } from '../../../src/gateway/reapi/job-port.ts'
 import type { Requests } from '../../../src/gateway/requests.ts'
 import { viewOfWaiting } from '../../../src/node/coordinator/uplink/waiting-requests.ts'
 import { Submission } from '../../../src/wire/api/api.ts'
-import { ReportOrder } from '../../../src/wire/jobs/build-report.ts'
+import { BuildReportRequest } from '../../../src/wire/jobs/build-report.ts'
 import { ManualClock } from '../../node/manual-clock.ts'
 import { derivation, requestWire } from '../../scheduler/samples.ts'
 import { invocationHeaders } from './remote-client.ts'
@@ -33,7 +33,7 @@ function start() {
       return { status: 200, body }
     },
     async ask(_path, body = '') {
-      areLast.push(ReportOrder.parse(JSON.parse(body)).isLast)
+      areLast.push(BuildReportRequest.parse(JSON.parse(body)).isLast)
       return { status: 200, body: '{}' }
     },
     // oxlint-disable-next-line require-yield

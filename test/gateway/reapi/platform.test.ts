@@ -2,15 +2,20 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { encode, Message, set } from '../../../src/gateway/grpc/protobuf.ts'
-import { wantedBy } from '../../../src/gateway/reapi/platform.ts'
+import { platformRequirements } from '../../../src/gateway/reapi/platform.ts'
 import { DEFAULT_NEEDS } from '../../../src/wire/jobs/derivation.ts'
 import * as proto from '../../../src/gateway/reapi/fields.ts'
 
-const wanted = (properties: Readonly<Record<string, string>>): ReturnType<typeof wantedBy> => {
+const wanted = (
+  properties: Readonly<Record<string, string>>,
+): ReturnType<typeof platformRequirements> => {
   const pairs = Object.entries(properties).map(([name, value]) =>
     encode(set(proto.PLATFORM_PROPERTY.name, name), set(proto.PLATFORM_PROPERTY.value, value)),
   )
-  return wantedBy(new Message(encode(set(proto.PLATFORM.properties, pairs))), 'x86_64-linux')
+  return platformRequirements(
+    new Message(encode(set(proto.PLATFORM.properties, pairs))),
+    'x86_64-linux',
+  )
 }
 
 test('reapi: the Pool property adds a required feature', () => {

@@ -8,7 +8,7 @@ import {
   part,
   set,
   text as textField,
-  type Pair,
+  type FieldWriter,
 } from '../../../src/gateway/grpc/protobuf.ts'
 import * as m from '../../../src/gateway/reapi/messages.ts'
 import { refOfBytes } from '../../../src/wire/core/digest.ts'
@@ -29,8 +29,8 @@ export interface Files {
 export interface ActionOptions {
   readonly inputs?: Files
   readonly outputs?: readonly string[]
-  readonly command?: readonly Pair[]
-  readonly action?: readonly Pair[]
+  readonly command?: readonly FieldWriter[]
+  readonly action?: readonly FieldWriter[]
 }
 
 export interface Executed {
@@ -153,7 +153,7 @@ export class RemoteClient implements AsyncDisposable {
     return this.execute(await this.action(script, options))
   }
 
-  async execute(action: Uint8Array, ...fields: readonly Pair[]): Promise<Executed> {
+  async execute(action: Uint8Array, ...fields: readonly FieldWriter[]): Promise<Executed> {
     const answer = await this.grpc.call(
       `/${m.API}.Execution/Execute`,
       encode(

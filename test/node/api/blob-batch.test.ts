@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { Readable } from 'node:stream'
 import { test } from 'node:test'
 import { storeBatch } from '../../../src/node/api/blob-batch.ts'
-import { openMemoryBlobStore } from '../../../src/store/memory-blob-store.ts'
+import { openMemoryBlobStore } from '../../support/memory-blob-store.ts'
 import { BATCH_BYTES_MAX } from '../../../src/wire/api/api.ts'
 import { digestBytes, sha256, type Digest } from '../../../src/wire/core/digest.ts'
 

@@ -8,7 +8,7 @@ import { pino } from 'pino'
 import { Agent, request } from 'undici'
 import { systemClock } from '../../../src/base/clock.ts'
 import type { ApiBackend } from '../../../src/node/api/http-server.ts'
-import { lateApi } from '../../../src/node/api/late-api.ts'
+import { lazyApi } from '../../../src/node/api/lazy-api.ts'
 import { listenOnSocket } from '../../../src/node/api/unix-socket.ts'
 import { openFsBlobStore } from '../../../src/store/fs-blob-store.ts'
 import { BATCH_CONTENT_TYPE, Problem } from '../../../src/wire/api/api.ts'
@@ -55,7 +55,7 @@ async function openNode(parts: Partial<ApiBackend> = {}) {
     cas: unasked,
     ...parts,
   }
-  const api = stack.use(lateApi(door))
+  const api = stack.use(lazyApi(door))
   const path = join(directory.path, 'socket')
   stack.use(await listenOnSocket(api.own, { path }))
   const dispatcher = new Agent({ connect: { socketPath: path } })

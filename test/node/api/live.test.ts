@@ -1,8 +1,8 @@
 /** Live queries: which updates are sent to which client, and resumption after a lost connection. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { Changes } from '../../../src/node/api/live/changes.ts'
-import { Live } from '../../../src/node/api/live/live.ts'
+import { VersionedRows } from '../../../src/node/api/live/versioned-rows.ts'
+import { LiveQueries } from '../../../src/node/api/live/live.ts'
 import { MeshError } from '../../../src/base/errors.ts'
 import { Problem } from '../../../src/wire/api/api.ts'
 import type { Caller } from '../../../src/node/trust/principals.ts'
@@ -26,7 +26,7 @@ function openNode() {
   clock.step(1_000)
   const answers = new Map<string, unknown>()
   const asked: string[] = []
-  const live = new Live({
+  const live = new LiveQueries({
     clock,
     questionsOf: ({ principal }) => ({
       async ask(path) {
@@ -209,7 +209,7 @@ test('live: a large snapshot is sent in chunks, and the last one is marked', asy
 })
 
 test('live: a watcher gets a full snapshot once old deletions have been forgotten', () => {
-  const changes = new Changes()
+  const changes = new VersionedRows()
   changes.set('stays', '1')
   const { seq } = changes
   for (let at = 0; at < 10_001; at++) {

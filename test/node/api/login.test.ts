@@ -11,17 +11,17 @@ import { z } from 'zod'
 import { systemClock } from '../../../src/base/clock.ts'
 import { MeshError } from '../../../src/base/errors.ts'
 import { systemRandom } from '../../../src/base/random.ts'
-import { THROUGH_PROXIES } from '../../../src/client/remote/greet.ts'
+import { TLS_PASSTHROUGH_HINT } from '../../../src/client/remote/handshake.ts'
 import { joinByToken } from '../../../src/client/remote/member.ts'
 import { MemberRoute } from '../../../src/client/remote/member-route.ts'
 import { collectBytes } from '../../../src/io/async/collect-bytes.ts'
 import { openTlsIdentity, type TlsIdentity } from '../../../src/node/blobs/tls-identity.ts'
 import { decodeObject, encodeObject } from '../../../src/wire/codec/cbor.ts'
-import { Greeting, GreetingAnswer } from '../../../src/wire/trust/greeting.ts'
+import { Handshake, HandshakeResponse } from '../../../src/wire/trust/handshake.ts'
 import { decodeJoinToken, type JoinToken } from '../../../src/wire/trust/join-token.ts'
 import { TokenView, WhoAmI } from '../../../src/wire/api/members.ts'
 import { shortId } from '../../../src/wire/trust/short-id.ts'
-import { answerGreeting, hearGreeting } from '../../../src/wire/trust/web-greeting.ts'
+import { signHandshakeResponse, verifyHandshake } from '../../../src/wire/trust/web-handshake.ts'
 import { temporaryDirectory } from '../../store/support.ts'
 import { signerOf } from '../../wire/samples.ts'
 import { ManualClock } from '../manual-clock.ts'
@@ -90,7 +90,7 @@ test('login: joining through a TLS-terminating proxy fails without revealing the
   await assert.rejects(joinByToken(contextOf(), token, { seed: seed(), name: 'ann' }), {
     code: 'MESH0120',
     message: `127.0.0.1:${proxy.port} is no node of a mesh: it answers 400`,
-    hints: [THROUGH_PROXIES],
+    hints: [TLS_PASSTHROUGH_HINT],
   })
   assert.match(proxy.seen().toString('latin1'), /^POST \/greeting /)
   assert(!proxy.seen().includes(Buffer.from(token.secret)))
@@ -107,7 +107,7 @@ test('login: a server with old TLS or no TLS is rejected with a hint', async (t)
     const joining = joinByToken(contextOf(), movedTo(port, token), { seed: seed(), name: 'ann' })
     await assert.rejects(joining, (error) => {
       assert(error instanceof MeshError)
-      assert.deepEqual([error.code, error.hints], ['MESH0120', [THROUGH_PROXIES]])
+      assert.deepEqual([error.code, error.hints], ['MESH0120', [TLS_PASSTHROUGH_HINT]])
       assert(error.message.startsWith(`127.0.0.1:${port} is no node of a mesh: `), error.message)
       return true
     })
@@ -146,13 +146,13 @@ test('login: nothing is sent on a later connection that reaches a different serv
 
 test('login: a root that does not match the token receives no secret', async (t) => {
   const tls = await ownTls()
-  const heard: Greeting[] = []
+  const heard: Handshake[] = []
   const server = createHttpsServer({ key: tls.key, cert: tls.certificate }, (request, response) => {
     void collectBytes(request, 20_000).then((question) => {
-      heard.push(decodeObject(Greeting, hearGreeting(question, tls.digest).words, 'greeting'))
+      heard.push(decodeObject(Handshake, verifyHandshake(question, tls.digest).words, 'greeting'))
       const refusal = { type: 'refused' as const, code: 'MESH0123', message: '', hints: [] }
-      const words = encodeObject(GreetingAnswer, refusal)
-      response.end(answerGreeting(words, question, tls.digest, BETWEEN))
+      const words = encodeObject(HandshakeResponse, refusal)
+      response.end(signHandshakeResponse(words, question, tls.digest, BETWEEN))
     })
   })
   const root = signerOf('root').peerId

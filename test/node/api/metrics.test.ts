@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { JobTally } from '../../../src/node/coordinator/driver/job-tally.ts'
-import type { Fact } from '../../../src/wire/work/journal-records.ts'
+import type { JournalRecord } from '../../../src/wire/work/journal-records.ts'
 import { openMetrics, type MetricsSource } from '../../../src/node/api/metrics.ts'
 import { rootMetrics } from '../../../src/node/roots/root-metrics.ts'
 
@@ -70,7 +70,7 @@ test('metrics: CPU time counts from the start of the process', async () => {
   assert(valueOf('process_cpu_seconds_total') >= (before.user + before.system) / 1e6)
 })
 
-const ended = (state: 'done' | 'lost', buildMs: number): Fact => ({
+const ended = (state: 'done' | 'lost', buildMs: number): JournalRecord => ({
   ...{ type: 'ended', attempt: 'a-1', state, error: null, usage: null, log: null, exitCode: 0 },
   ...{ phases: { build: buildMs }, bytes: { peer: 0, mirror: 0, local: 0 }, atWall: 0 },
 })

@@ -12,9 +12,9 @@ import { createServer as createTlsServer, TLSSocket } from 'node:tls'
 import { pino } from 'pino'
 import { systemClock, type Clock } from '../../../src/base/clock.ts'
 import { systemRandom } from '../../../src/base/random.ts'
-import { Gate } from '../../../src/node/blobs/gate.ts'
+import { BlobAccessGate } from '../../../src/node/blobs/gate.ts'
 import { openTlsIdentity, type TlsIdentity } from '../../../src/node/blobs/tls-identity.ts'
-import { openPublic } from '../../../src/node/api/public-server.ts'
+import { openPublicServer } from '../../../src/node/api/public-server.ts'
 import {
   LISTENER_LIMITS,
   openListener,
@@ -23,7 +23,7 @@ import {
 import { openFetcher } from '../../../src/store/fetcher.ts'
 import { casRoutes } from '../../../src/store/http-routes.ts'
 import { openHttpSource, type HttpSource } from '../../../src/store/http-source.ts'
-import { openMemoryBlobStore } from '../../../src/store/memory-blob-store.ts'
+import { openMemoryBlobStore } from '../../support/memory-blob-store.ts'
 import { mintToken, TOKEN_MS } from '../../../src/wire/trust/access-token.ts'
 import type { BlobRef } from '../../../src/wire/core/digest.ts'
 import { ROLES, type Role } from '../../../src/wire/trust/roles.ts'
@@ -66,12 +66,12 @@ async function node(t: TestContext, more: { isOpen?: boolean; host?: string } = 
     sessions: boolean[]
     revoked?: string
   } = { issuer: ROOT.peerId, first: Promise.resolve(), sessions: [] }
-  const gate = new Gate(
+  const gate = new BlobAccessGate(
     { clock: gateClock, tokens: state, isRevoked: (peerId) => peerId === state.revoked },
     { isOpen: more.isOpen ?? false },
   )
   const routes = casRoutes({ store, actions: { find: async () => undefined }, log })
-  const server = await openPublic(
+  const server = await openPublicServer(
     {
       clock,
       log,

@@ -5,7 +5,11 @@ import { systemClock, type Clock } from '../../../src/base/clock.ts'
 import { Client } from '../../../src/client/api/client.ts'
 import { readLogin, writeLogin } from '../../../src/client/remote/login-file.ts'
 import { MemberRoute } from '../../../src/client/remote/member-route.ts'
-import { PassMade, Renewed, WhoAmI } from '../../../src/wire/api/members.ts'
+import {
+  CreatePassResponse,
+  RenewCertificateResponse,
+  WhoAmI,
+} from '../../../src/wire/api/members.ts'
 import { temporaryDirectory } from '../../store/support.ts'
 import { ask, contextOf, memberOf, ownClient, startNode } from '../nodes-here.ts'
 
@@ -29,11 +33,12 @@ test('renewal: a login in use and its tokens outlast the first certificate', asy
     return await use(client)
   }
   const ttlMs = 30 * DAY_MS
-  const ofRoot = async () => (await own.send(PassMade, 'POST', '/api/passes', { ttlMs })).pass
+  const ofRoot = async () =>
+    (await own.send(CreatePassResponse, 'POST', '/api/passes', { ttlMs })).pass
 
   const certificate = Buffer.from(idle.certificate).toString('base64')
   await assert.rejects(
-    asAnn((ann) => ann.send(Renewed, 'POST', '/api/renewals', { certificate })),
+    asAnn((ann) => ann.send(RenewCertificateResponse, 'POST', '/api/renewals', { certificate })),
     { code: 'MESH0603' },
   )
 

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { statusOf } from '../../../src/node/api/status.ts'
 import { topView } from '../../../src/scheduler/explain/top.ts'
-import { totals } from '../../../src/scheduler/explain/views.ts'
+import { schedulerTotals } from '../../../src/scheduler/explain/views.ts'
 import { derivation, peerOf } from '../../scheduler/samples.ts'
 import { World } from '../../scheduler/world.ts'
 import { ManualClock } from '../manual-clock.ts'
@@ -26,7 +26,7 @@ async function problemsOf(
   const root = { name: 'root', peerId: peerOf('root') }
   const perSecond = { started: 0, ended: 0 }
   const answers = new Map<string, object>([
-    ['/api/totals', { ...totals(world.scheduler), root, isRecovering, brokenMachines }],
+    ['/api/totals', { ...schedulerTotals(world.scheduler), root, isRecovering, brokenMachines }],
     ['/api/top', topView(world.scheduler, world.moment, { name: 'root', perSecond })],
   ])
   const coordinator = {

@@ -8,18 +8,18 @@ import { text as textOf } from 'node:stream/consumers'
 import { test, type TestContext } from 'node:test'
 import { systemRandom } from '../../../src/base/random.ts'
 import { openTlsIdentity } from '../../../src/node/blobs/tls-identity.ts'
-import { Gate } from '../../../src/node/blobs/gate.ts'
-import { openPublic } from '../../../src/node/api/public-server.ts'
+import { BlobAccessGate } from '../../../src/node/blobs/gate.ts'
+import { openPublicServer } from '../../../src/node/api/public-server.ts'
 import { bearerPath, openWebAccess } from '../../../src/node/api/web/access.ts'
 import { WebListener } from '../../../src/node/api/web/listener.ts'
-import { Sessions } from '../../../src/node/api/web/sessions.ts'
+import { BrowserSessions } from '../../../src/node/api/web/sessions.ts'
 import { Principals, type Caller } from '../../../src/node/trust/principals.ts'
-import { standingOf } from '../../../src/node/trust/standing.ts'
+import { permissionsOfCertificate } from '../../../src/node/trust/peer-permissions.ts'
 import { Problem } from '../../../src/wire/api/api.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
-import { openCertificate } from '../../../src/wire/trust/certificate.ts'
+import { verifyCertificateSignature } from '../../../src/wire/trust/certificate.ts'
 import { PASS_PREFIX } from '../../../src/wire/trust/proof.ts'
-import { TrustBook } from '../../../src/wire/trust/trust-book.ts'
+import { TrustStore } from '../../../src/wire/trust/trust-store.ts'
 import { log, StepClock, temporaryDirectory } from '../../store/support.ts'
 import { signerOf } from '../../wire/samples.ts'
 import { certify, FIRST, HOUR_MS, MEMBER, REVOCATION, say } from '../../wire/trust/samples.ts'
@@ -34,7 +34,7 @@ async function openPort(t: TestContext, proxied?: string, allowsPlain = false) {
   const clock = new StepClock()
   const place = temporaryDirectory()
   const directory = place.path
-  const book = new TrustBook(FIRST.peerId)
+  const book = new TrustStore(FIRST.peerId)
   const principalsOf = (
     signer = ROOT,
     name = 'root',
@@ -48,10 +48,10 @@ async function openPort(t: TestContext, proxied?: string, allowsPlain = false) {
       book,
       certificate: () => certificate,
       standingOf: () => undefined,
-      own: () => standingOf(openCertificate(certificate)),
+      own: () => permissionsOfCertificate(verifyCertificateSignature(certificate)),
     })
   const principals = principalsOf()
-  const sessions = await Sessions.open({ clock, random, log, principals }, directory)
+  const sessions = await BrowserSessions.open({ clock, random, log, principals }, directory)
   const access = await openWebAccess({ principals, sessions, random }, { directory })
   const tls = await openTlsIdentity({ clock, random }, { directory, peerId: ROOT.peerId })
   const web = new WebListener({
@@ -65,11 +65,11 @@ async function openPort(t: TestContext, proxied?: string, allowsPlain = false) {
     doorkeeper: { answer: () => assert.fail('nobody greets') },
   })
   web.api = { own: () => assert.fail(), tcp: (_, response) => response.end('the API') }
-  const gate = new Gate(
+  const gate = new BlobAccessGate(
     { clock, tokens: { issuer: undefined, first: Promise.resolve() }, isRevoked: () => false },
     { isOpen: false },
   )
-  const server = await openPublic(
+  const server = await openPublicServer(
     {
       ...{ clock, log, gate, web, proxied, allowsPlain },
       cas: async (_, response) => response.end('a blob').writableEnded,
@@ -204,14 +204,14 @@ test('web-listener: sessions survive a restart, unless logged out or stored in a
   await port.get('/logout', { ...leaves, method: 'POST' })
   await port.sessions.written()
   const deps = { clock: port.clock, random, log, principals: port.principals }
-  const again = await Sessions.open(deps, port.directory)
+  const again = await BrowserSessions.open(deps, port.directory)
   const find = ({ headers }: Question) => again.find(String(headers?.['cookie']))
   assert.equal(find(stays)?.principal?.user, 'root/local')
   assert.equal(find(leaves), undefined)
   assert.deepEqual(find(member), ann)
   await writeFile(join(port.directory, 'browsers.json'), '{"v":2}')
   assert.equal(
-    (await Sessions.open(deps, port.directory)).find(String(stays.headers?.['cookie'])),
+    (await BrowserSessions.open(deps, port.directory)).find(String(stays.headers?.['cookie'])),
     undefined,
   )
 })

@@ -8,18 +8,18 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { pino } from 'pino'
 import { systemRandom } from '../../../src/base/random.ts'
-import { selfSigned } from '../../../src/node/blobs/certificate.ts'
+import { createSelfSignedCertificate } from '../../../src/node/blobs/certificate.ts'
 import { openRecordSigner } from '../../../src/node/blobs/own-record.ts'
-import { PeerBook } from '../../../src/node/blobs/peer-book.ts'
+import { PeerRegistry } from '../../../src/node/blobs/peer-registry.ts'
 import { openTlsIdentity } from '../../../src/node/blobs/tls-identity.ts'
-import { Tokens } from '../../../src/node/blobs/tokens.ts'
+import { AccessTokenSource } from '../../../src/node/blobs/tokens.ts'
 import { loopbackId } from '../../../src/node/process/loopback-id.ts'
 import { mintToken, TOKEN_MS } from '../../../src/wire/trust/access-token.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import {
-  isSignedByItself,
+  isSelfSigned,
   signRecord,
-  type PeerFacts,
+  type UnsignedPeerRecord,
 } from '../../../src/wire/trust/peer-record.ts'
 import { lacks } from '../../support/needs.ts'
 import { signerOf } from '../../wire/samples.ts'
@@ -55,7 +55,7 @@ test(
   { skip: lacks('openssl') },
   () => {
     const keys = generateKeyPairSync('ec', { namedCurve: 'P-256' })
-    const der = selfSigned(keys, {
+    const der = createSelfSignedCertificate(keys, {
       name: NODE.peerId,
       serial: Buffer.from('ff00', 'hex'),
       notBeforeWallMs: Date.UTC(2026, 0, 2, 3, 4, 5),
@@ -129,7 +129,7 @@ test('tls-identity: a corrupt file or a mismatched key is replaced', async () =>
   }
 })
 
-const FACTS: PeerFacts = {
+const FACTS: UnsignedPeerRecord = {
   peerId: NODE.peerId,
   name: 'w1',
   roles: ['worker'],
@@ -147,7 +147,7 @@ test('own-record: sequence numbers increase even if the clock is set back', asyn
   const sign = await open()
   for (const name of ['w1', 'w2', 'w2', 'w1']) {
     const record = sign({ ...FACTS, name })
-    assert(isSignedByItself(record))
+    assert(isSelfSigned(record))
     seqs.push(record.proof?.seq ?? NaN)
   }
   assert.equal(seqs[1], seqs[2], 'the same facts are the same record')
@@ -166,7 +166,7 @@ test('own-record: sequence numbers increase even if the clock is set back', asyn
 
 test('peer-book: only the newest self-signed record of a node is used', () => {
   const lines: string[] = []
-  const book = new PeerBook(
+  const book = new PeerRegistry(
     {
       clock: new WallClock(1_000),
       log: pino({}, { write: (line: string) => void lines.push(line) }),
@@ -195,7 +195,7 @@ test('peer-book: a node that was restored from a backup is found at its new addr
   await using place = await temporary()
   const nowWallMs = Date.UTC(2026, 0, 1)
   const clock = new WallClock(nowWallMs)
-  const book = new PeerBook({ clock, log }, { loopback: 'there' })
+  const book = new PeerRegistry({ clock, log }, { loopback: 'there' })
   const startAt = async (http: string): Promise<string | null | undefined> => {
     const sign = await openRecordSigner({ clock, signer: NODE }, place)
     return book.find(sign({ ...FACTS, http }))?.http
@@ -212,8 +212,8 @@ test('peer-book: a node that was restored from a backup is found at its new addr
 })
 
 test('peer-book: loopback addresses are used only on the same machine', () => {
-  const find = (facts: Partial<PeerFacts>, here: string) => {
-    const found = new PeerBook({ clock: new WallClock(1_000), log }, { loopback: here }).find(
+  const find = (facts: Partial<UnsignedPeerRecord>, here: string) => {
+    const found = new PeerRegistry({ clock: new WallClock(1_000), log }, { loopback: here }).find(
       signRecord({ ...FACTS, ...facts }, 1, NODE),
     )
     return [found?.http, found?.addresses]
@@ -232,7 +232,7 @@ test('peer-book: loopback addresses are used only on the same machine', () => {
   assert.deepEqual(find({ http: 'http://10.0.0.7:7420' }, 'there'), [null, addresses])
   assert.deepEqual(find({ http: 'no URL' }, 'there'), [null, addresses])
   const { tls: _, ...bare } = { ...FACTS, http: 'https://10.0.0.7:7420' }
-  const book = new PeerBook({ clock: new WallClock(1_000), log }, { loopback: 'here' })
+  const book = new PeerRegistry({ clock: new WallClock(1_000), log }, { loopback: 'here' })
   assert.equal(book.find(signRecord(bare, 1, NODE))?.http, null)
 })
 
@@ -246,7 +246,7 @@ test('loopback-id: is stable on one machine', async () => {
 function owner(clock: WallClock) {
   const self = { holder: NODE.peerId, certificate: sha256('certificate') }
   const state = { asked: 0, isAway: false, mintsFor: self, issuer: ROOT }
-  const tokens = new Tokens(
+  const tokens = new AccessTokenSource(
     {
       clock,
       log,
@@ -317,7 +317,7 @@ test('tokens: a token for another node is rejected, and a silent coordinator doe
   await assert.rejects(tokens.current({ signal: never }), { message: /is for another node/ })
   assert.equal(tokens.issuer, undefined)
 
-  const silent = new Tokens(
+  const silent = new AccessTokenSource(
     { clock, log, ask: () => new Promise(() => undefined) },
     { holder: NODE.peerId, certificate: sha256('certificate') },
   )

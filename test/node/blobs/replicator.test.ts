@@ -4,10 +4,10 @@ import { test } from 'node:test'
 import { COPY_BACKLOG_MAX } from '../../../src/node/blobs/copy-backlog.ts'
 import { COPIES_QUEUED_MAX, COPIES_RUNNING_MAX } from '../../../src/node/blobs/copy-queue.ts'
 import {
-  allMissing,
-  NOT_HERE,
-  type Missing,
-  type Route,
+  failedCopiesOf,
+  MISSING_LOCALLY,
+  type FailedCopy,
+  type CopyRoute,
 } from '../../../src/node/blobs/copy-routes.ts'
 import type { CopyReason } from '../../../src/wire/blobs/copies.ts'
 import type { Entry } from '../../../src/wire/core/tree.ts'
@@ -28,8 +28,8 @@ async function pass(clock: StepClock, seconds: number): Promise<void> {
 test('replicator: the highest priority starts first, and the lowest is dropped from a full queue', async () => {
   using replicator = replicatorOn(new StepClock())
   const started: { reason: CopyReason; end: () => void }[] = []
-  const copy = (reason: CopyReason): Promise<Missing[]> => {
-    const route: Route = () =>
+  const copy = (reason: CopyReason): Promise<FailedCopy[]> => {
+    const route: CopyRoute = () =>
       new Promise((resolve) => void started.push({ reason, end: () => resolve([]) }))
     return replicator.copy({ reason, entries: [A], route }, never)
   }
@@ -54,11 +54,11 @@ test('replicator: ensure retries only failed entries, sooner when a node connect
   using replicator = replicatorOn(clock, async (entries) => {
     tries.push([(clock.nowMs() - startMs) / 1000, entries.length])
     return [
-      ...allMissing(
+      ...failedCopiesOf(
         entries.filter((entry) => entry === C),
-        NOT_HERE,
+        MISSING_LOCALLY,
       ),
-      ...allMissing([B], 'full'),
+      ...failedCopiesOf([B], 'full'),
     ]
   })
   const stop = new AbortController()
@@ -76,7 +76,10 @@ test('replicator: ensure retries only failed entries, sooner when a node connect
     ['0:3', '1:1', '5:1', '21:1', '31:1'],
   )
   stop.abort()
-  assert.deepEqual(await ensured, [...allMissing([C], NOT_HERE), ...allMissing([B], 'full')])
+  assert.deepEqual(await ensured, [
+    ...failedCopiesOf([C], MISSING_LOCALLY),
+    ...failedCopiesOf([B], 'full'),
+  ])
   assert.equal(replicator.state().waiting, 0)
 })
 
@@ -85,7 +88,7 @@ test('replicator: background uploads are batched, with a bounded backlog and bou
   const batches: (readonly Entry[])[] = []
   using replicator = replicatorOn(clock, async (entries) => {
     batches.push(entries)
-    return allMissing(
+    return failedCopiesOf(
       entries.filter((entry) => entry === B),
       'full',
     )

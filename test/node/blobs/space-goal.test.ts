@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import { SpaceGoal } from '../../../src/node/blobs/space-goal.ts'
 import { pushRoute } from '../../../src/node/blobs/copy-routes.ts'
 import type { Entry } from '../../../src/wire/core/tree.ts'
-import { untilRoom } from '../../../src/node/blobs/until-room.ts'
+import { waitForStoreSpace } from '../../../src/node/blobs/wait-for-space.ts'
 import { openFsBlobStore, type FsBlobStore } from '../../../src/store/fs-blob-store.ts'
 import type { PeerRecord } from '../../../src/wire/trust/peer-record.ts'
 import { bytesOf } from '../../contract/blob-store.ts'
@@ -115,9 +115,9 @@ test('space-goal: no blob is deleted before a store node has accepted it', async
 
 test('untilRoom: waits for disk space to be freed, unless the size exceeds the quota', async () => {
   await using scene = await setUp([])
-  await untilRoom(scene, 2 * QUOTA_BYTES, never)
+  await waitForStoreSpace(scene, 2 * QUOTA_BYTES, never)
   let hasRoom = false
-  void untilRoom(scene, 200_000, never).then(() => (hasRoom = true))
+  void waitForStoreSpace(scene, 200_000, never).then(() => (hasRoom = true))
   await scene.until(() => scene.clock.nowMs() >= 10_000)
   assert.equal(hasRoom, false)
   scene.stores = [storeOf('s1')]

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { MeshError } from '../../../src/base/errors.ts'
 import { BlobEffects } from '../../../src/node/coordinator/blobs/blob-effects.ts'
-import { Carrier, type Carry } from '../../../src/node/coordinator/blobs/carry.ts'
+import { BlobCopier, type CopyCommand } from '../../../src/node/coordinator/blobs/blob-copier.ts'
 import type { Event } from '../../../src/scheduler/state/events.ts'
 import type { Digest } from '../../../src/wire/core/digest.ts'
 import type { PeerRecord } from '../../../src/wire/trust/peer-record.ts'
@@ -47,7 +47,7 @@ class Bench {
     apply: (event) => this.events.push(event),
     recordOf: this.recordOf,
     replicator: replicatorOn(this.clock),
-    carrier: new Carrier({
+    carrier: new BlobCopier({
       recordOf: this.recordOf,
       providersOf: () => ['w2', 'away'],
       onCopied: (_, peerId) => this.copied.push(peerId),
@@ -62,7 +62,7 @@ class Bench {
     },
   })
 
-  #carry(peerId: string, call: Carry, signal: AbortSignal) {
+  #carry(peerId: string, call: CopyCommand, signal: AbortSignal) {
     const what =
       call.method === 'pull'
         ? `${peerId} pulls from ${call.from.map(({ name }) => name).join()}`

@@ -1,16 +1,20 @@
 /** The root's choice of the nodes that keep named caches. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import type { StoredNode } from '../../../src/node/coordinator/caches/cache-book.ts'
+import type { StoredNode } from '../../../src/node/coordinator/caches/cache-registry.ts'
 import {
-  FORGET_MS,
-  placed,
-  REPLACE_LOST_MS,
-  REPLACE_MS,
-  type Candidate,
+  FORGET_OFFLINE_NODE_MS,
+  chooseCacheNodes,
+  REPLACE_LOST_KEEPER_MS,
+  REPLACE_STOPPED_KEEPER_MS,
+  type CacheNodeCandidate,
 } from '../../../src/node/coordinator/caches/placement.ts'
 
-function candidate(name: string, more: Partial<Candidate> = {}, isWorker = false): Candidate {
+function candidate(
+  name: string,
+  more: Partial<CacheNodeCandidate> = {},
+  isWorker = false,
+): CacheNodeCandidate {
   const record = { peerId: name, name, addresses: [], http: null }
   return {
     record: { ...record, roles: isWorker ? ['store', 'worker'] : ['store'] },
@@ -19,8 +23,12 @@ function candidate(name: string, more: Partial<Candidate> = {}, isWorker = false
   }
 }
 
-const place = (nodes: readonly StoredNode[], candidates: readonly Candidate[], nowWallMs = 0) =>
-  placed(nodes, new Map(candidates.map((one) => [one.record.peerId, one])), {
+const place = (
+  nodes: readonly StoredNode[],
+  candidates: readonly CacheNodeCandidate[],
+  nowWallMs = 0,
+) =>
+  chooseCacheNodes(nodes, new Map(candidates.map((one) => [one.record.peerId, one])), {
     nowWallMs,
   })
 const keepers = (nodes: readonly StoredNode[]) =>
@@ -57,20 +65,24 @@ test('cache placement: a keeper stays until its successors have copied its entri
 test('cache placement: a lost keeper is replaced after a delay, and forgotten much later', () => {
   const [a, b, c] = [candidate('a'), candidate('b'), candidate('c')]
   const gone = place(place([], [a, b, c]), [b, c])
-  assert.deepEqual(keepers(place(gone, [b, c], REPLACE_LOST_MS - 1)), ['b'])
-  const replaced = place(gone, [b, c], REPLACE_LOST_MS)
+  assert.deepEqual(keepers(place(gone, [b, c], REPLACE_LOST_KEEPER_MS - 1)), ['b'])
+  const replaced = place(gone, [b, c], REPLACE_LOST_KEEPER_MS)
   assert.deepEqual([keepers(replaced), replaced.length], [['b', 'c'], 3])
-  assert.equal(place(replaced, [b, c], FORGET_MS).length, 2)
+  assert.equal(place(replaced, [b, c], FORGET_OFFLINE_NODE_MS).length, 2)
 })
 
 test('cache placement: a keeper that leaves for good is replaced at once, and is not listed afterwards', () => {
   const [a, b, c] = [candidate('a'), candidate('b'), candidate('c')]
-  const during = place(place([], [a, b, c]), [{ ...a, leaves: 'for good' }, b, c], FORGET_MS)
+  const during = place(
+    place([], [a, b, c]),
+    [{ ...a, leaves: 'for good' }, b, c],
+    FORGET_OFFLINE_NODE_MS,
+  )
   assert.deepEqual(
     during.map(({ hasIndex }) => hasIndex),
     [true, true, true],
   )
-  const after = place(during, [b, c], FORGET_MS)
+  const after = place(during, [b, c], FORGET_OFFLINE_NODE_MS)
   assert.deepEqual([keepers(after), after.length], [['b', 'c'], 2])
 })
 
@@ -79,8 +91,8 @@ test('cache placement: a restart moves no cache, unless the last keeper stops', 
   const one = place(place([], [a, b, c]), [{ ...a, leaves: 'for now' }, b, c])
   assert.deepEqual(keepers(one), ['a', 'b'])
   const gone = place(one, [b, c])
-  assert.deepEqual(keepers(place(gone, [b, c], REPLACE_MS - 1)), ['b'])
-  assert.deepEqual(keepers(place(gone, [b, c], REPLACE_MS)), ['b', 'c'])
+  assert.deepEqual(keepers(place(gone, [b, c], REPLACE_STOPPED_KEEPER_MS - 1)), ['b'])
+  assert.deepEqual(keepers(place(gone, [b, c], REPLACE_STOPPED_KEEPER_MS)), ['b', 'c'])
   assert.deepEqual(keepers(place(one, [{ ...b, leaves: 'for now' }, c])), ['b', 'c'])
 })
 
@@ -92,8 +104,11 @@ test('cache placement: a keeper is replaced at once if its name returns with a n
 
 test('cache placement: a store node that joins replaces a lost keeper at once', () => {
   const [a, b] = [candidate('a'), candidate('b')]
-  const gone = place(place([], [a, b]), [b], REPLACE_MS)
+  const gone = place(place([], [a, b]), [b], REPLACE_STOPPED_KEEPER_MS)
   const keepersWith = (sinceWallMs: number) =>
-    keepers(place(gone, [b, candidate('c', { sinceWallMs })], REPLACE_MS + 1))
-  assert.deepEqual([keepersWith(0), keepersWith(REPLACE_MS + 1)], [['b'], ['b', 'c']])
+    keepers(place(gone, [b, candidate('c', { sinceWallMs })], REPLACE_STOPPED_KEEPER_MS + 1))
+  assert.deepEqual(
+    [keepersWith(0), keepersWith(REPLACE_STOPPED_KEEPER_MS + 1)],
+    [['b'], ['b', 'c']],
+  )
 })

@@ -1,7 +1,10 @@
 /** The routes of the coordinator for slots and direct jobs. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { directAnswer, takeSlotReport } from '../../../src/node/coordinator/routes/direct-api.ts'
+import {
+  sessionUpdateForPart,
+  handleSlotReport,
+} from '../../../src/node/coordinator/routes/direct-api.ts'
 import { encodeObject } from '../../../src/wire/codec/cbor.ts'
 import { SlotJobs } from '../../../src/wire/work/slot-leases.ts'
 import { FEATURE_SLOTS } from '../../../src/wire/work/work-messages.ts'
@@ -9,7 +12,7 @@ import { sessionId, slotJob } from '../../scheduler/direct-world.ts'
 import { derivation, environment, GIB, peerOf, requestWire } from '../../scheduler/samples.ts'
 import { Bench } from '../owner-bench.ts'
 import type { Driver } from '../../../src/node/coordinator/driver/driver.ts'
-import { resultsOf } from '../../../src/node/coordinator/driver/result-feed.ts'
+import { resultEventsOf } from '../../../src/node/coordinator/driver/result-feed.ts'
 import { systemClock } from '../../../src/base/clock.ts'
 
 function attachWorker(driver: Driver, peerId: string): void {
@@ -41,7 +44,7 @@ test("the response to the first part has its slot, whose jobs only that slot's w
   const part = { ...requestWire('part', [job], { partOf: 'build' }), session: sessionId('build') }
   const request = await driver.submit(part)
   assert(request !== undefined)
-  const update = await directAnswer(driver, request, part)
+  const update = await sessionUpdateForPart(driver, request, part)
   assert.deepEqual(update?.cleared, ['a'])
   const slot = driver.scheduler.state.attempts.get(update.pools?.[0]?.slots[0] ?? '')
   assert(slot !== undefined)
@@ -52,7 +55,7 @@ test("the response to the first part has its slot, whose jobs only that slot's w
   const credits: number[] = []
   const send = (holder: string, node: string) => {
     const principal = { user: 'node', holder, roles: [], tags: [] }
-    return takeSlotReport(
+    return handleSlotReport(
       driver,
       {
         verb: 'POST',
@@ -96,7 +99,7 @@ test('the older jobs of a long build are archived, and a new event stream still 
   await driver.applyDurably({ type: 'cancel', request: request.wire.id })
   const deps = { driver, clock: systemClock(), ownerName: 'root', turn: () => Promise.resolve() }
   const events = await Array.fromAsync(
-    resultsOf(deps, request, request.inParts, new AbortController().signal),
+    resultEventsOf(deps, request, request.inParts, new AbortController().signal),
   )
   const results = events.flat().flatMap((event) => (event.type === 'results' ? event.results : []))
   assert.deepEqual(

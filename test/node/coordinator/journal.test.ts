@@ -5,14 +5,14 @@ import { join } from 'node:path'
 import { after, test } from 'node:test'
 import { Level } from 'level'
 import { openJournal } from '../../../src/node/coordinator/journal/journal.ts'
-import { CACHE, openLevel } from '../../../src/store/open-level.ts'
+import { CACHE_DB_OPTIONS, openLevel } from '../../../src/store/open-level.ts'
 import { encodeCbor } from '../../../src/wire/codec/cbor.ts'
-import type { Fact } from '../../../src/wire/work/journal-records.ts'
+import type { JournalRecord } from '../../../src/wire/work/journal-records.ts'
 import { temporaryDirectory } from '../../store/support.ts'
 
 /** Helpers that create distinct, incompressible journal records. */
 const idOf = (at: number): string => `r-${String(at).padStart(6, '0')}`
-const fact = (at: number): Fact => ({
+const fact = (at: number): JournalRecord => ({
   type: 'noticed',
   request: idOf(at),
   text: Array.from({ length: 40 }, (_, word) => Math.sin(at * 100 + word).toString(36)).join(' '),
@@ -23,7 +23,7 @@ interface Read {
   readonly problems: readonly string[]
 }
 
-async function read(directory: string, more: readonly Fact[] = []): Promise<Read> {
+async function read(directory: string, more: readonly JournalRecord[] = []): Promise<Read> {
   await using journal = await openJournal({ directory })
   const requests: string[] = []
   for await (const one of journal.replay()) if (one.type === 'noticed') requests.push(one.request)
@@ -119,7 +119,7 @@ test('journal: a journal of the first release is accepted, even with a gap from 
   const directory = join(place.path, 'journal')
   await writeReleased(directory, 20)
   {
-    const db = await openLevel({ directory, ...CACHE })
+    const db = await openLevel({ directory, ...CACHE_DB_OPTIONS })
     await db.del(Buffer.from('67000000010000000000000005', 'hex'))
     await db.close()
   }
@@ -143,7 +143,7 @@ test('journal: corruption that LevelDB detects in a journal of the first release
 
 /** Overwrites a record directly in the database. */
 async function replace(directory: string, at: number, value: unknown): Promise<void> {
-  const db = await openLevel({ directory, ...CACHE })
+  const db = await openLevel({ directory, ...CACHE_DB_OPTIONS })
   const key = Buffer.alloc(13, 'g')
   key.writeUInt32BE(1, 1)
   key.writeBigUInt64BE(BigInt(at), 5)

@@ -1,8 +1,8 @@
 /** Before a machine sleeps, outputs that only it has are copied away; otherwise it stays on. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { Carrier, type CarrierDeps } from '../../../src/node/coordinator/blobs/carry.ts'
-import { saveOutputs } from '../../../src/node/coordinator/blobs/last-copies.ts'
+import { BlobCopier, type BlobCopierDeps } from '../../../src/node/coordinator/blobs/blob-copier.ts'
+import { saveLastCopies } from '../../../src/node/coordinator/blobs/last-copies.ts'
 import type { PeerRecord } from '../../../src/wire/trust/peer-record.ts'
 import { blobOf, type Entry } from '../../../src/wire/core/tree.ts'
 import { fileEntry, peerOf } from '../../scheduler/samples.ts'
@@ -28,7 +28,8 @@ function sleeping(stores: readonly PeerRecord[], isTaken = true) {
     [gone, [sleeper]],
   ])
   const carried: Entry[] = []
-  const deps: CarrierDeps & Omit<Parameters<typeof saveOutputs>[0], 'replicator' | 'carrier'> = {
+  const deps: BlobCopierDeps &
+    Omit<Parameters<typeof saveLastCopies>[0], 'replicator' | 'carrier'> = {
     wanted: () => [lone, shared, lone, gone],
     stores: () => stores,
     recordOf: (peerId) => [sleeper, other, store].find((one) => one.peerId === peerId),
@@ -45,8 +46,8 @@ function sleeping(stores: readonly PeerRecord[], isTaken = true) {
     },
     onCopied: (entry, peerId) => held.set(entry, [...(held.get(entry) ?? []), record(peerId)]),
   }
-  const copying = { replicator: replicatorOn(new StepClock()), carrier: new Carrier(deps) }
-  return { carried, why: () => saveOutputs({ ...deps, ...copying }, sleeper, never) }
+  const copying = { replicator: replicatorOn(new StepClock()), carrier: new BlobCopier(deps) }
+  return { carried, why: () => saveLastCopies({ ...deps, ...copying }, sleeper, never) }
 }
 
 test('last-copies: only outputs without another holder are copied to a store node', async () => {

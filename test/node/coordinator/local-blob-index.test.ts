@@ -7,12 +7,12 @@ import { test } from 'node:test'
 import { Announcer } from '../../../src/gossip/announcer.ts'
 import { singleIndex } from '../../../src/gossip/directory.ts'
 import { BlobLookups } from '../../../src/gossip/blob-lookups.ts'
-import { PARTIAL_MS, SWARM_PEERS_MAX } from '../../../src/gossip/swarm-tracker.ts'
+import { SWARM_MEMBERSHIP_MS, SWARM_PEERS_MAX } from '../../../src/gossip/swarm-tracker.ts'
 import { openPeerLink, type PeerLink } from '../../../src/node/links/peer-link.ts'
 import { LocalBlobIndex } from '../../../src/node/coordinator/blobs/local-blob-index.ts'
 import {
-  Announced,
-  ANNOUNCED_MS,
+  AnnouncementAck,
+  ANNOUNCEMENT_TTL_MS,
   ANNOUNCEMENT_ITEMS_MAX,
 } from '../../../src/wire/core/announcement.ts'
 import { encodeObject } from '../../../src/wire/codec/cbor.ts'
@@ -20,10 +20,10 @@ import { sha256, type BlobRef } from '../../../src/wire/core/digest.ts'
 import type { PeerRecord } from '../../../src/wire/trust/peer-record.ts'
 import type { Entry } from '../../../src/wire/core/tree.ts'
 import {
-  Done,
+  CallStatus,
   BlobLocations,
   type Call,
-  type Question,
+  type LocateBlobsRequest,
 } from '../../../src/wire/work/work-messages.ts'
 import { log, random, StepClock, turnOver } from '../../store/support.ts'
 import { memoryChannels } from '../../support/memory-channel.ts'
@@ -48,7 +48,11 @@ class Mesh {
   readonly carried: { readonly peerId: string; readonly call: Carry }[] = []
   readonly links = new Map<string, PeerLink>()
   /** A node's response to a request to move blobs. */
-  carry: (peerId: string, call: Carry) => Done = () => ({ ok: true, bytes: 1000, message: '' })
+  carry: (peerId: string, call: Carry) => CallStatus = () => ({
+    ok: true,
+    bytes: 1000,
+    message: '',
+  })
   readonly locator = new LocalBlobIndex({
     clock: this.clock,
     random,
@@ -63,7 +67,9 @@ class Mesh {
     },
     tell: (peerId, digests) => {
       this.told.push({ peerId, digests })
-      void this.links.get(peerId)?.call({ method: 'appeared', digests }, Done, { signal: never })
+      void this.links
+        .get(peerId)
+        ?.call({ method: 'appeared', digests }, CallStatus, { signal: never })
     },
   })
   readonly #self: PeerRecord = hello(OWNER, 'root').record
@@ -104,7 +110,7 @@ class Mesh {
   }
 
   /** Looks blobs up, and returns peer names for each field of the response. */
-  async locate(asker: string, refs: readonly BlobRef[], more: Partial<Question> = {}) {
+  async locate(asker: string, refs: readonly BlobRef[], more: Partial<LocateBlobsRequest> = {}) {
     const question = { refs: [...refs], entries: [], failed: [], asksStores: true, ...more }
     const { peers, providers, swarm, stores, watching, away } = await this.locator.locate(
       question,
@@ -136,7 +142,7 @@ class Mesh {
             async onCall(call) {
               assert.equal(call.method, 'appeared')
               if (call.method === 'appeared') finder.appeared(call.digests)
-              return encodeObject(Done, { ok: true, bytes: 0, message: '' })
+              return encodeObject(CallStatus, { ok: true, bytes: 0, message: '' })
             },
           }),
         },
@@ -149,7 +155,7 @@ class Mesh {
           handlers: () => ({
             async onCall(call, { signal }) {
               if (call.method === 'announce')
-                return encodeObject(Announced, await locator.announce(call, peerId, signal))
+                return encodeObject(AnnouncementAck, await locator.announce(call, peerId, signal))
               assert(call.method === 'locate')
               return encodeObject(BlobLocations, await locator.locate(call, peerId, signal))
             },
@@ -172,7 +178,7 @@ class Mesh {
       random,
       log,
       send: (_to, announcement, signal) =>
-        child.call({ method: 'announce', ...announcement }, Announced, { signal }),
+        child.call({ method: 'announce', ...announcement }, AnnouncementAck, { signal }),
     })
     announcer.use(directory)
     return { finder, announcer }
@@ -227,7 +233,7 @@ test('blob index: outputs of finished steps are found, however old they are', as
     builtBy: [{ by: w1, atWall: 0 }],
     stores: new Map<string, string>(),
   }
-  for (const passes of [0, ANNOUNCED_MS]) {
+  for (const passes of [0, ANNOUNCEMENT_TTL_MS]) {
     mesh.clock.step(passes)
     assert.deepEqual((await mesh.locate(w2, [PLAIN])).providers, [])
     mesh.locator.addOutputs([step])
@@ -338,7 +344,7 @@ test('blob index: a node that requests a large blob is listed in its swarm until
   assert.deepEqual([later.providers, later.swarm], [[['w1']], [['w2']]])
   mesh.leave(w2)
   assert.deepEqual((await mesh.locate(w3, [BIG])).swarm, [])
-  mesh.clock.step(PARTIAL_MS)
+  mesh.clock.step(SWARM_MEMBERSHIP_MS)
   assert.deepEqual((await mesh.locate(w1, [BIG])).swarm, [])
 })
 

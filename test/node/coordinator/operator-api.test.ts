@@ -7,8 +7,8 @@ import {
   JobView,
   NodeView,
   RequestView,
-  Top,
-  Undrained,
+  TopSnapshot,
+  UndrainResponse,
 } from '../../../src/wire/api/api.ts'
 import { SlotsView } from '../../../src/wire/machines/slots.ts'
 import { forgetNodes } from '../../../src/node/coordinator/fleet/forget-nodes.ts'
@@ -36,14 +36,16 @@ test('operator-api: a drain is journaled before the response, which lists the ma
   const [again] = await bench.call(z.array(DrainView), 'GET', '/api/drains')
   assert.deepEqual([again?.id, again?.deadline], [drained.id, drained.deadline])
   bench.node('ci-1')
-  const undrained = await bench.call(Undrained, 'POST', '/api/nodes/undrain', { selector: 'ci-*' })
+  const undrained = await bench.call(UndrainResponse, 'POST', '/api/nodes/undrain', {
+    selector: 'ci-*',
+  })
   assert.deepEqual(undrained, {
     drains: [{ id: drained.id, selector: 'ci-*' }],
     nodes: ['ci-1'],
   })
   assert.deepEqual(await bench.call(z.array(DrainView), 'GET', '/api/drains'), [])
   assert.deepEqual(
-    await bench.call(Undrained, 'POST', '/api/nodes/undrain', { selector: 'ci-*' }),
+    await bench.call(UndrainResponse, 'POST', '/api/nodes/undrain', { selector: 'ci-*' }),
     { drains: [], nodes: [] },
     'undrained twice is undrained',
   )
@@ -160,7 +162,7 @@ test('operator-api: a drain that is removed before its response fails with MESH0
   const selector = 'ci-*'
   const [drained] = await Promise.all([
     bench.problem('POST', '/api/nodes/drain', { selector }),
-    bench.call(Undrained, 'POST', '/api/nodes/undrain', { selector }),
+    bench.call(UndrainResponse, 'POST', '/api/nodes/undrain', { selector }),
   ])
   assert.equal(drained.code, 'MESH0604')
 })
@@ -280,7 +282,7 @@ test('operator-api: top reports running jobs, reasons for waiting, and the start
   await bench.submit('s', [derivation('e')])
   await bench.call(JobView, 'POST', '/api/jobs/e/hold', { reason: 'later' })
   bench.clock.step(5_000)
-  const top = await bench.call(Top, 'GET', '/api/top')
+  const top = await bench.call(TopSnapshot, 'GET', '/api/top')
   assert.deepEqual(top.totals.jobs, { waiting: 3, running: 1 })
   assert.deepEqual(
     top.running.map(({ name, node, phase, forMs }) => [name, node, phase, forMs]),
@@ -300,7 +302,7 @@ test('operator-api: top reports running jobs, reasons for waiting, and the start
   )
   assert((top.totals.perSecond?.started ?? 0) > 0)
   // The response is cached for half a second.
-  assert.equal((await bench.call(Top, 'GET', '/api/top')).at, top.at)
+  assert.equal((await bench.call(TopSnapshot, 'GET', '/api/top')).at, top.at)
   bench.clock.step(1_000)
-  assert.notEqual((await bench.call(Top, 'GET', '/api/top')).at, top.at)
+  assert.notEqual((await bench.call(TopSnapshot, 'GET', '/api/top')).at, top.at)
 })

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { PullingNode } from '../../../bench/farm/pulling-nodes.ts'
-import { History } from '../../../src/node/coordinator/driver/history.ts'
+import { LoadHistory } from '../../../src/node/coordinator/driver/history.ts'
 import { Timeline, type History as HistoryView } from '../../../src/wire/work/timeline.ts'
 import { derivation } from '../../scheduler/samples.ts'
 import { turnOver } from '../../store/support.ts'
@@ -60,7 +60,7 @@ test('timeline: the first response has earlier attempts, and its cursor returns 
 })
 
 test('history: samples are averages over their interval, and finished jobs are counted once', () => {
-  const history = new History()
+  const history = new LoadHistory()
   const ended = new Map<string, number>()
   const look = (atS: number, busy: number, built: number) => {
     ended.set('built', built)
@@ -93,7 +93,7 @@ test('history: samples are averages over their interval, and finished jobs are c
 })
 
 test('history: only the last day is kept', () => {
-  const history = new History()
+  const history = new LoadHistory()
   for (let at = 0; at < 2 * 86_400; at += 60)
     history.take(at * 1000, {
       cpus: { total: 1, busy: 1 },

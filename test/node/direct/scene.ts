@@ -2,14 +2,14 @@
 import { join } from 'node:path'
 import { systemClock } from '../../../src/base/clock.ts'
 import { acceptanceChecks } from '../../../src/build/host/acceptance-checks.ts'
-import { openMaterialized } from '../../../src/build/inputs/materialized.ts'
-import { Worker, type Orders } from '../../../src/build/worker.ts'
+import { openMaterializedTrees } from '../../../src/build/inputs/materialized.ts'
+import { Worker, type WorkerCommands } from '../../../src/build/worker.ts'
 import { inlineFileWorkers } from '../../../src/files/threads/file-workers.ts'
 import { serveJobs } from '../../../src/node/direct/job-server.ts'
 import { WorkerLink } from '../../../src/node/direct/worker-link.ts'
 import type { BlobStore } from '../../../src/store/blob-store.ts'
 import { openFsBlobStore } from '../../../src/store/fs-blob-store.ts'
-import { openMemoryBlobStore } from '../../../src/store/memory-blob-store.ts'
+import { openMemoryBlobStore } from '../../support/memory-blob-store.ts'
 import type { Digest } from '../../../src/wire/core/digest.ts'
 import type { SlotJob } from '../../../src/wire/work/slot-leases.ts'
 import { Builds, until } from '../../build/builds.ts'
@@ -33,7 +33,7 @@ export interface Scene extends AsyncDisposable {
     cancel: string[]
   }
   connect(holder?: string): WorkerLink
-  order(orders: Partial<Orders>): void
+  order(orders: Partial<WorkerCommands>): void
   /** Leases a slot to CALLER on OWNER, and gives its attempt. */
   grant(): string
   pass(ms: number): Promise<void>
@@ -47,7 +47,7 @@ export async function openScene(checks: readonly string[] = []): Promise<Scene> 
   const base = { clock: systemClock(), log, workers: inlineFileWorkers() }
   const store = stack.use(await openFsBlobStore(base, { directory: join(directory, 'store') }))
   const trees = stack.use(
-    await openMaterialized({ ...base, store }, { directory: join(directory, 'trees') }),
+    await openMaterializedTrees({ ...base, store }, { directory: join(directory, 'trees') }),
   )
   const clock = new ManualClock()
   const stores = { worker: store, holder: openMemoryBlobStore() }

@@ -9,7 +9,7 @@ import {
   type Derivation,
 } from '../../../src/wire/jobs/derivation.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
-import { openResult } from '../../../src/wire/jobs/result.ts'
+import { verifySignedResult } from '../../../src/wire/jobs/result.ts'
 import { LEASE_MS } from '../../../src/wire/work/work-messages.ts'
 import { until } from '../../build/builds.ts'
 import { never } from '../../store/support.ts'
@@ -68,7 +68,10 @@ test('direct jobs send inputs and small outputs inline, and are reported to the 
   assert.deepEqual(finishedIn(scene), ['first built', 'second built'])
   const outcome = scene.reports[0]?.[0]?.finished?.outcome
   assert(outcome?.kind === 'built')
-  assert.equal(openResult(outcome.result, { countersigned: false }).jobKey, jobKey(first.resolved))
+  assert.equal(
+    verifySignedResult(outcome.result, { countersigned: false }).jobKey,
+    jobKey(first.resolved),
+  )
 })
 
 test('nothing is run or stored for another node, user, session or shape, or for a revoked member', async () => {

@@ -1,15 +1,15 @@
 /** The job stream: the blobs that it carries, faulty workers, and the route through a store node. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { Cargo, SeenBlobs } from '../../../src/node/direct/carried-blobs.ts'
+import { InlineBlobs, SeenBlobs } from '../../../src/node/direct/inline-blobs.ts'
 import { outcomeOf } from '../../../src/node/direct/outcomes.ts'
 import { acceptTunnel, openTunnel } from '../../../src/node/direct/tunnel.ts'
 import { WorkerLink } from '../../../src/node/direct/worker-link.ts'
-import { openMemoryBlobStore } from '../../../src/store/memory-blob-store.ts'
+import { openMemoryBlobStore } from '../../support/memory-blob-store.ts'
 import type { FrameChannel } from '../../../src/wire/codec/frame-channel.ts'
 import { COMPILE_SCRIPT_NAME } from '../../../src/wire/jobs/compile-action.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
-import type { WorkerAnswer } from '../../../src/wire/work/job-messages.ts'
+import type { WorkerResponse } from '../../../src/wire/work/job-messages.ts'
 import { signResult } from '../../../src/wire/jobs/result.ts'
 import { encodeTree, type Entry } from '../../../src/wire/core/tree.ts'
 import { log, never, turnOver } from '../../store/support.ts'
@@ -39,7 +39,7 @@ test('a compile sends new listings and sources inline, but no system headers and
       'large.h': await file('#'.repeat(2 ** 21)),
     }
     const image = [await dir({ usr: await dir(files) }), system]
-    const cargo = new Cargo(store, seen)
+    const cargo = new InlineBlobs(store, seen)
     await cargo.addInputs({
       ...job('a').resolved,
       builder: '/bin/sh',
@@ -79,7 +79,7 @@ test('an idle stream stays open, and a worker that is silent during a job is los
 
 test('the result of another job or another node is refused', () => {
   const result = signResult(RESULT, BUILDER)
-  const answer: WorkerAnswer = {
+  const answer: WorkerResponse = {
     type: 'built',
     id: 0,
     result,

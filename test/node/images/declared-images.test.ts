@@ -8,7 +8,7 @@ import type { DeclaredImage } from '../../../src/node/config/image-settings.ts'
 import { DeclaredImages } from '../../../src/node/worker/declared-images.ts'
 import { openFileWorkers } from '../../../src/files/threads/file-workers.ts'
 import { openFsBlobStore } from '../../../src/store/fs-blob-store.ts'
-import { ImageOrder } from '../../../src/wire/images/images.ts'
+import { PutImageRequest } from '../../../src/wire/images/images.ts'
 import { elfFile } from '../../formats/elf-file.ts'
 import { peerOf } from '../../scheduler/samples.ts'
 import { log } from '../../store/support.ts'
@@ -35,7 +35,7 @@ test('declared-images: are stored, pinned and advertised, and published once the
     { clock, log, workers },
     { directory: join(root, 's1') },
   )
-  const orders: [path: string, order: ImageOrder][] = []
+  const orders: [path: string, order: PutImageRequest][] = []
   const answers = [
     { status: 503, body: '{}' },
     { status: 200, body: '{}' },
@@ -49,7 +49,7 @@ test('declared-images: are stored, pinned and advertised, and published once the
       store,
       self: { peerId: peerOf('w1'), name: 'w1' },
       async ask(path, body) {
-        orders.push([path, ImageOrder.parse(JSON.parse(body))])
+        orders.push([path, PutImageRequest.parse(JSON.parse(body))])
         return answers.shift() ?? { status: 200, body: '{}' }
       },
       onChange: () => (changes += 1),

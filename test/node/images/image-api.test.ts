@@ -7,12 +7,12 @@ import { test } from 'node:test'
 import { MeshError } from '../../../src/base/errors.ts'
 import { ImageApi } from '../../../src/node/coordinator/fleet/image-api.ts'
 import { openJournal } from '../../../src/node/coordinator/journal/journal.ts'
-import { Images, type ImageFact } from '../../../src/scheduler/state/images.ts'
+import { Images, type ImageJournalRecord } from '../../../src/scheduler/state/images.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
-import { IMAGES_MAX, type ImageOrder } from '../../../src/wire/images/images.ts'
+import { IMAGES_MAX, type PutImageRequest } from '../../../src/wire/images/images.ts'
 import { peerOf } from '../../scheduler/samples.ts'
 
-const order = (content: string, more: Partial<ImageOrder> = {}): ImageOrder => ({
+const order = (content: string, more: Partial<PutImageRequest> = {}): PutImageRequest => ({
   digest: sha256(Buffer.from(content)),
   size: 10,
   system: 'x86_64-linux',
@@ -33,7 +33,7 @@ const call = (body: unknown): Parameters<ImageApi['put']>[1] => ({
 /** An image API on an in-memory table, which collects its journal records. */
 class Names {
   readonly images = new Images()
-  readonly facts: ImageFact[] = []
+  readonly facts: ImageJournalRecord[] = []
   changes = 0
   readonly api = new ImageApi({
     images: this.images,

@@ -4,9 +4,9 @@ import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { after, test } from 'node:test'
-import { Carrier, type CarrierDeps } from '../../../src/node/coordinator/blobs/carry.ts'
-import { holdImages } from '../../../src/node/coordinator/blobs/hold-images.ts'
-import { ImageGoal } from '../../../src/node/coordinator/blobs/image-goal.ts'
+import { BlobCopier, type BlobCopierDeps } from '../../../src/node/coordinator/blobs/blob-copier.ts'
+import { syncImagePins } from '../../../src/node/coordinator/blobs/image-pins.ts'
+import { ImageReplicationGoal } from '../../../src/node/coordinator/blobs/image-goal.ts'
 import { Images } from '../../../src/scheduler/state/images.ts'
 import { Pins } from '../../../src/store/retention/pins.ts'
 import { decodeObject, encodeObject } from '../../../src/wire/codec/cbor.ts'
@@ -45,8 +45,8 @@ class Mesh {
   readonly replicator = replicatorOn(this.clock)
   keeper = this.open()
 
-  open(): ImageGoal {
-    const holders: CarrierDeps = {
+  open(): ImageReplicationGoal {
+    const holders: BlobCopierDeps = {
       recordOf: (peerId) => this.stores.get(peerId)?.record,
       providersOf: (digest) => this.providers.get(digest) ?? [],
       onCopied: (entry, peerId) => {
@@ -67,7 +67,7 @@ class Mesh {
         return { ok: true, bytes: 1, message: '' }
       },
     }
-    return new ImageGoal({
+    return new ImageReplicationGoal({
       clock: this.clock,
       log,
       images: this.images,
@@ -76,13 +76,13 @@ class Mesh {
       recordOf: holders.recordOf,
       onKept: holders.onCopied,
       replicator: this.replicator,
-      carrier: new Carrier(holders),
+      carrier: new BlobCopier(holders),
       hold: async (peerId, hold) => {
         const store = this.stores.get(peerId)
         if (store === undefined || !this.canHold) throw new Error('not connected')
         const arrived = decodeObject(Call, encodeObject(Call, hold), 'call')
         assert(arrived.method === 'images')
-        return holdImages({ clock: this.clock, pins: store.pins }, arrived)
+        return syncImagePins({ clock: this.clock, pins: store.pins }, arrived)
       },
     })
   }

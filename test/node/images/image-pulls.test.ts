@@ -10,9 +10,9 @@ import {
   PULLED_IMAGES_MAX,
   PulledImages,
 } from '../../../src/node/coordinator/pulls/pulled-images.ts'
-import type { WantedPull } from '../../../src/node/coordinator/pulls/puller.ts'
-import { accessTo } from '../../../src/node/coordinator/pulls/registry-access.ts'
-import { Images, type ImageFact } from '../../../src/scheduler/state/images.ts'
+import type { ImagePullSpec } from '../../../src/node/coordinator/pulls/puller.ts'
+import { resolveRegistryAccess } from '../../../src/node/coordinator/pulls/registry-access.ts'
+import { Images, type ImageJournalRecord } from '../../../src/scheduler/state/images.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import {
   obtainImage,
@@ -20,7 +20,7 @@ import {
   type PullState,
 } from '../../../src/wire/images/image-pull.ts'
 import { registryReferenceOf } from '../../../src/wire/images/image-reference.ts'
-import type { ImageOrder } from '../../../src/wire/images/images.ts'
+import type { PutImageRequest } from '../../../src/wire/images/images.ts'
 import { peerOf } from '../../scheduler/samples.ts'
 import { log, StepClock } from '../../store/support.ts'
 
@@ -28,7 +28,7 @@ const TOOLS = 'registry.test/tools:1'
 const REFRESH_MS = 5 * 60_000
 const system = 'x86_64-linux'
 
-const filesOf = (label: string): Omit<ImageOrder, 'isNew'> => ({
+const filesOf = (label: string): Omit<PutImageRequest, 'isNew'> => ({
   digest: sha256(label),
   size: 10,
   system,
@@ -54,7 +54,7 @@ class Root {
   readonly #images = new Images()
   readonly #naming = {
     images: this.#images,
-    record: async (fact: ImageFact) => this.#images.evolve(fact),
+    record: async (fact: ImageJournalRecord) => this.#images.evolve(fact),
     keeper: { of: () => ({ stores: ['s1'], problem: undefined }) },
     onChange() {},
   }
@@ -81,7 +81,7 @@ class Root {
     config: () => registryConfigOf(RegistrySettings.parse({})),
   })
 
-  async #pull({ name, reference, by }: WantedPull): Promise<string[]> {
+  async #pull({ name, reference, by }: ImagePullSpec): Promise<string[]> {
     this.pullCount += 1
     const label = await this.registry()
     const pulled = { digest: label, config: label }
@@ -188,8 +188,8 @@ test('image-pulls: registries.allow and registries.secrets match whole parts of 
   const secrets = {
     release: (names: readonly string[]) => names.map((name) => ({ name, value: Buffer.from(':') })),
   }
-  const access = (text: string): ReturnType<typeof accessTo> =>
-    accessTo(
+  const access = (text: string): ReturnType<typeof resolveRegistryAccess> =>
+    resolveRegistryAccess(
       { config: registryConfigOf(settings), secrets },
       registryReferenceOf(text) ?? assert.fail(text),
       'dev/local',

@@ -2,7 +2,11 @@
 import assert from 'node:assert/strict'
 import type { NetworkInterfaceInfo } from 'node:os'
 import { test } from 'node:test'
-import { forOthers, hostsOf, parseDefaultRoutes } from '../../../src/node/links/own-hosts.ts'
+import {
+  externalAddressesOf,
+  hostsOf,
+  parseDefaultRoutes,
+} from '../../../src/node/links/own-hosts.ts'
 import {
   dialMultiaddr,
   listenMultiaddrs,
@@ -48,10 +52,10 @@ ${zeros} 00 ${zeros} 00 ${zeros} ffffffff 00000001 00000000 00200200       lo
 test('own-hosts: loopback is advertised only if there is no other address', () => {
   const same = (text: string): string => text
   assert.deepEqual(
-    forOthers(['127.0.0.1', 'fe80::1', '10.0.0.2', '10.0.0.1'], same, ['10.0.0.1']),
+    externalAddressesOf(['127.0.0.1', 'fe80::1', '10.0.0.2', '10.0.0.1'], same, ['10.0.0.1']),
     ['10.0.0.1', '10.0.0.2'],
   )
-  assert.deepEqual(forOthers(['127.0.0.1'], same, []), ['127.0.0.1'])
+  assert.deepEqual(externalAddressesOf(['127.0.0.1'], same, []), ['127.0.0.1'])
 })
 
 test('addresses: HOST:PORT and multiaddr forms are parsed and converted', () => {

@@ -11,7 +11,7 @@ import {
 import { decodeObject, encodeCbor, encodeObject } from '../../../src/wire/codec/cbor.ts'
 import { WORK_FRAME_BYTES_MAX, type FrameChannel } from '../../../src/wire/codec/frame-channel.ts'
 import {
-  ApiAnswer,
+  ApiResponse,
   WorkMessage,
   type Call,
   type DesiredMessage,
@@ -107,7 +107,7 @@ function desired(seq: number): DesiredMessage {
 }
 
 const answer = (body: string): Uint8Array<ArrayBuffer> =>
-  encodeObject(ApiAnswer, { status: 200, body })
+  encodeObject(ApiResponse, { status: 200, body })
 
 async function failure(promise: Promise<unknown>): Promise<MeshError> {
   try {
@@ -262,16 +262,16 @@ test('peer-link: a call returns its response, or an error with code, message and
     hops: 0,
   }
   const answers = await Promise.all(
-    Array.from({ length: 50 }, () => child.call(call, ApiAnswer, { signal: never })),
+    Array.from({ length: 50 }, () => child.call(call, ApiResponse, { signal: never })),
   )
   assert(answers.every(({ body }) => body === 'api'))
   assert.equal(calls[0], `api from ${CHILD}`)
-  const refused = await failure(parent.call(call, ApiAnswer, { signal: never }))
+  const refused = await failure(parent.call(call, ApiResponse, { signal: never }))
   assert.deepEqual(
     [refused.code, refused.message, refused.hints],
     ['MESH0603', 'not here', ['elsewhere']],
   )
-  const bug = await failure(child.call(EVENTS, ApiAnswer, { signal: never }))
+  const bug = await failure(child.call(EVENTS, ApiResponse, { signal: never }))
   assert.deepEqual([bug.code, bug.message], ['MESH0001', 'a bug\u{fffd}'])
   const wrong = await failure(child.call(call, z.object({ other: z.string() }), { signal: never }))
   assert.equal(wrong.code, 'MESH0210')
@@ -285,7 +285,7 @@ test('peer-link: a long error is truncated safely, even inside a surrogate pair'
         onCall: () => Promise.reject(new MeshError('MESH0601', text, { hints: [text] })),
       },
     })
-    const told = await failure(child.call(EVENTS, ApiAnswer, { signal: never }))
+    const told = await failure(child.call(EVENTS, ApiResponse, { signal: never }))
     assert.equal(told.code, 'MESH0601')
     assert(text.startsWith(told.message.slice(0, -1)) && told.message.length > 16_000)
     child.close('enough')
@@ -294,7 +294,7 @@ test('peer-link: a long error is truncated safely, even inside a surrogate pair'
 
 test('peer-link: an unknown error code from a newer peer is kept in the message', async () => {
   const { link, peer } = await halfLink()
-  const calling = failure(link.call(EVENTS, ApiAnswer, { signal: never }))
+  const calling = failure(link.call(EVENTS, ApiResponse, { signal: never }))
   const call = await receive(peer)
   assert(call.type === 'call')
   await post(peer, {
@@ -320,7 +320,8 @@ test('peer-link: a response stream delivers all its messages and ends', async ()
     },
   })
   const bodies: string[] = []
-  for await (const { body } of child.stream(EVENTS, ApiAnswer, { signal: never })) bodies.push(body)
+  for await (const { body } of child.stream(EVENTS, ApiResponse, { signal: never }))
+    bodies.push(body)
   assert.deepEqual(
     bodies,
     Array.from({ length: 300 }, (_, count) => String(count)),
@@ -336,7 +337,7 @@ test('peer-link: a failing stream delivers its earlier messages before the error
       },
     },
   })
-  const stream = child.stream(EVENTS, ApiAnswer, { signal: never })[Symbol.asyncIterator]()
+  const stream = child.stream(EVENTS, ApiResponse, { signal: never })[Symbol.asyncIterator]()
   assert.equal((await stream.next()).value.body, 'one')
   assert.equal((await failure(stream.next())).code, 'MESH0601')
 })
@@ -363,12 +364,12 @@ test('peer-link: a streaming handler gets backpressure, and stops when the calle
   link.close('done')
 
   const pair = await links({ parent: handlers })
-  for await (const { body } of pair.child.stream(EVENTS, ApiAnswer, { signal: never }))
+  for await (const { body } of pair.child.stream(EVENTS, ApiResponse, { signal: never }))
     if (body !== '') break
   await until(() => ended.length === 2)
   const stop = new AbortController()
   await assert.rejects(async () => {
-    for await (const { body } of pair.child.stream(EVENTS, ApiAnswer, { signal: stop.signal }))
+    for await (const { body } of pair.child.stream(EVENTS, ApiResponse, { signal: stop.signal }))
       if (body !== '') stop.abort(new Error('never mind'))
   }, /never mind/)
   await until(() => ended.length === 3)
@@ -383,22 +384,22 @@ test('peer-link: a caller that reads too slowly fails its call but keeps the lin
       },
     },
   })
-  const stream = child.stream(EVENTS, ApiAnswer, { signal: never })[Symbol.asyncIterator]()
+  const stream = child.stream(EVENTS, ApiResponse, { signal: never })[Symbol.asyncIterator]()
   await stream.next()
   for (let turns = 0; turns < 2000; turns++) await turnOver()
   const error = await failure(stream.next())
   assert.equal(error.code, 'MESH0505')
   assert.match(error.message, /read too slowly/)
-  assert.equal((await child.call(EVENTS, ApiAnswer, { signal: never })).body, '')
+  assert.equal((await child.call(EVENTS, ApiResponse, { signal: never })).body, '')
 })
 
 test('peer-link: concurrent calls are limited on both sides', async () => {
   const { child } = await links({ parent: { onCall: () => new Promise(() => {}) } })
   const stop = new AbortController()
   const calls = Array.from({ length: 1024 }, () =>
-    failure(child.call(EVENTS, ApiAnswer, { signal: stop.signal })),
+    failure(child.call(EVENTS, ApiResponse, { signal: stop.signal })),
   )
-  const one = await failure(child.call(EVENTS, ApiAnswer, { signal: never }))
+  const one = await failure(child.call(EVENTS, ApiResponse, { signal: never }))
   assert.equal(one.code, 'MESH0303')
   assert.match(one.message, /busy: 1024 calls to parent/)
   // The peer answers 256 at once, and refuses the rest.
@@ -420,7 +421,7 @@ test('peer-link: closing the link fails outgoing calls and aborts incoming ones'
       },
     },
   })
-  const calling = failure(child.call(EVENTS, ApiAnswer, { signal: never }))
+  const calling = failure(child.call(EVENTS, ApiResponse, { signal: never }))
   await turnOver()
   parent.close('going')
   const error = await calling
@@ -429,7 +430,7 @@ test('peer-link: closing the link fails outgoing calls and aborts incoming ones'
     ['MESH0505', 'the link to parent closed: the peer hung up'],
   )
   await aborted.promise
-  assert.equal((await failure(child.call(EVENTS, ApiAnswer, { signal: never }))).code, 'MESH0505')
+  assert.equal((await failure(child.call(EVENTS, ApiResponse, { signal: never }))).code, 'MESH0505')
 })
 
 const BAD_FRAMES: readonly (readonly [string, Uint8Array, RegExp])[] = [
@@ -475,10 +476,10 @@ test('peer-link: an answer too large for a frame fails its call only', async () 
         ),
     },
   })
-  const error = await failure(child.call(EVENTS, ApiAnswer, { signal: never }))
+  const error = await failure(child.call(EVENTS, ApiResponse, { signal: never }))
   assert.equal(error.code, 'MESH0211')
   const api: Call = { method: 'api', verb: 'GET', path: '/', body: '', proof: PROOF, hops: 0 }
-  assert.equal((await child.call(api, ApiAnswer, { signal: never })).body, 'ok')
+  assert.equal((await child.call(api, ApiResponse, { signal: never })).body, 'ok')
 })
 
 test('peer-link: 30 s of silence close the link and its connection, and any message resets the timer', async () => {

@@ -1,7 +1,7 @@
 /** Progress messages while a stopping node waits for its builds. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { noticeDrain } from '../../../src/node/process/drain-notice.ts'
+import { reportDrainProgress } from '../../../src/node/process/drain-notice.ts'
 import { ManualClock } from '../manual-clock.ts'
 
 test('drain-notice: is printed at once, on each change, and every five seconds', () => {
@@ -9,7 +9,7 @@ test('drain-notice: is printed at once, on each change, and every five seconds',
   const told: string[] = []
   let running = 2
   const options = { deadlineMs: 25_000 }
-  using notice = noticeDrain(
+  using notice = reportDrainProgress(
     { clock, running: () => running, tell: (text) => told.push(text) },
     options,
   )
@@ -32,7 +32,7 @@ test('drain-notice: prints nothing without running builds, and leaves no timer b
   const clock = new ManualClock()
   const told: string[] = []
   const tell = (text: string): number => told.push(text)
-  noticeDrain({ clock, running: () => 0, tell }, { deadlineMs: 1_000 })[Symbol.dispose]()
-  noticeDrain({ clock, running: () => 1, tell }, { deadlineMs: 1_000 })[Symbol.dispose]()
+  reportDrainProgress({ clock, running: () => 0, tell }, { deadlineMs: 1_000 })[Symbol.dispose]()
+  reportDrainProgress({ clock, running: () => 1, tell }, { deadlineMs: 1_000 })[Symbol.dispose]()
   assert.deepEqual([told, clock.pendingMs()], [['waiting for 1 build, 1 s left'], []])
 })

@@ -1,7 +1,7 @@
 /** The last lines of a long log are found from its end, whatever the build has printed. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { firstCertainRecord, tailStart } from '../../../src/node/logs/tail-start.ts'
+import { firstRecordBoundary, tailStart } from '../../../src/node/logs/tail-start.ts'
 import { encodeLogRecord, type LogStream } from '../../../src/wire/logs/log-record.ts'
 
 const record = (text: string | Uint8Array, stream: LogStream = 'stdout'): Buffer =>
@@ -45,10 +45,10 @@ test('tail-start: build output that imitates log records is not mistaken for the
   const log = Buffer.concat(records)
   const boundaries = boundariesOf(records)
   for (const cut of [0, 1, 13, 50, 77]) {
-    const start = firstCertainRecord(log.subarray(cut))
+    const start = firstRecordBoundary(log.subarray(cut))
     assert(start !== undefined && boundaries.has(cut + start))
   }
   const onlyForged = Buffer.concat(Array.from({ length: 3_000 }, () => forged))
-  const start = firstCertainRecord(onlyForged.subarray(10))
+  const start = firstRecordBoundary(onlyForged.subarray(10))
   assert(start === undefined || (start + 10) % forged.byteLength === 0)
 })

@@ -2,9 +2,9 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { pino } from 'pino'
-import { PolicyKeeper, SAMPLE_MS } from '../../../src/node/worker/policy-keeper.ts'
+import { PolicyController, SAMPLE_MS } from '../../../src/node/worker/policy-controller.ts'
 import type { PolicySettings } from '../../../src/node/config/policy.ts'
-import { NOTHING_READ, type Reading } from '../../../src/node/config/reading.ts'
+import { EMPTY_READING, type MachineReading } from '../../../src/node/config/reading.ts'
 import { localTimeIn } from '../../../src/base/week-hours.ts'
 import { ManualClock } from '../manual-clock.ts'
 
@@ -14,9 +14,9 @@ const DEDICATED: PolicySettings = {
   windows: [],
 }
 const IDLE: PolicySettings = { ...DEDICATED, name: 'when-idle' }
-const NOBODY: Reading = { ...NOTHING_READ, presence: { kind: 'nobody' } }
-const ANN: Reading = {
-  ...NOTHING_READ,
+const NOBODY: MachineReading = { ...EMPTY_READING, presence: { kind: 'nobody' } }
+const ANN: MachineReading = {
+  ...EMPTY_READING,
   presence: { kind: 'somebody', who: 'ann', where: 'tty2', idleMs: 4000 },
 }
 const HOUR = 3_600_000
@@ -27,10 +27,10 @@ class Kept implements Disposable {
   looks = 0
   changes = 0
   cpusOfMachine = 16
-  readonly keeper: PolicyKeeper
+  readonly keeper: PolicyController
 
   constructor(settings: PolicySettings) {
-    this.keeper = new PolicyKeeper(
+    this.keeper = new PolicyController(
       {
         clock: this.clock,
         log: pino({ level: 'silent' }),
@@ -154,7 +154,7 @@ test('policy controller: a new policy applies at once', async () => {
 test('policy controller: a sensor failure gives the minimum of CPUs and is shown as the reason', async () => {
   using kept = new Kept(IDLE)
   await kept.keeper.start()
-  const failing = new PolicyKeeper(
+  const failing = new PolicyController(
     {
       clock: kept.clock,
       log: pino({ level: 'silent' }),

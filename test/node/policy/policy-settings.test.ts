@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import { readCommandLine } from '../../../src/node/config/command-line.ts'
 import { resolveConfig, type Resolution } from '../../../src/node/config/resolve-config.ts'
 import { parseClock, parseDays } from '../../../src/base/week-hours.ts'
-import { shownPolicy } from '../../../src/node/config/policy-settings.ts'
+import { formatPolicyToml } from '../../../src/node/config/policy-settings.ts'
 
 function resolved(text: string, argv: readonly string[] = []): Resolution {
   return resolveConfig(
@@ -74,7 +74,7 @@ test('policy settings: flags override the file', () => {
 test('policy settings: the printed settings parse to the same policy', () => {
   const { config } = resolved(FULL)
   assert.ok(config !== undefined)
-  const shown = `[worker]\npolicy = "when-idle"\n${shownPolicy(config.policy).join('\n')}\n`
+  const shown = `[worker]\npolicy = "when-idle"\n${formatPolicyToml(config.policy).join('\n')}\n`
   assert.deepEqual(resolved(shown).config?.policy, config.policy)
 })
 

@@ -3,24 +3,28 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
 import {
-  DOWN_MS,
-  FIRST_STATE,
+  LOWER_DELAY_MS,
+  INITIAL_POLICY_STATE,
   POLICIES,
-  step,
-  UP_MS,
-  type Decision,
-  type Override,
+  evaluatePolicy,
+  RAISE_DELAY_MS,
+  type PolicyDecision,
+  type CpuOverride,
   type PolicySettings,
   type PolicyState,
 } from '../../../src/node/config/policy.ts'
-import { NOTHING_READ, type Presence, type Reading } from '../../../src/node/config/reading.ts'
+import {
+  EMPTY_READING,
+  type UserPresence,
+  type MachineReading,
+} from '../../../src/node/config/reading.ts'
 import type { LocalTime } from '../../../src/base/week-hours.ts'
 
 const GIB = 1024 ** 3
 const MACHINE = { cpus: 16, memoryBytes: 32 * GIB }
 const MONDAY_NOON: LocalTime = { day: 0, minute: 720 }
-const QUIET: Reading = {
-  ...NOTHING_READ,
+const QUIET: MachineReading = {
+  ...EMPTY_READING,
   presence: { kind: 'nobody' },
   cpus: 16,
   foreignCpus: 0,
@@ -28,7 +32,7 @@ const QUIET: Reading = {
   memoryBytes: 31 * GIB,
   isOnBattery: false,
 }
-const ann = (idleMs: number | undefined): Presence => ({
+const ann = (idleMs: number | undefined): UserPresence => ({
   kind: 'somebody',
   who: 'ann',
   where: 'tty2',
@@ -48,15 +52,15 @@ function settings(more: Partial<PolicySettings> = {}): PolicySettings {
 class Looked {
   readonly settings: PolicySettings
   nowMs = 0
-  state: PolicyState = FIRST_STATE
-  override: Override | undefined
+  state: PolicyState = INITIAL_POLICY_STATE
+  override: CpuOverride | undefined
   localTime = MONDAY_NOON
 
   constructor(of: PolicySettings) {
     this.settings = of
   }
 
-  see(more: Partial<Reading> = {}, forMs = 0): Decision {
+  see(more: Partial<MachineReading> = {}, forMs = 0): PolicyDecision {
     let decision = this.#step(more)
     for (let leftMs = forMs; leftMs > 0; leftMs -= 2000) {
       this.nowMs += 2000
@@ -65,8 +69,8 @@ class Looked {
     return decision
   }
 
-  #step(more: Partial<Reading>): Decision {
-    const { state, decision } = step(this.state, {
+  #step(more: Partial<MachineReading>): PolicyDecision {
+    const { state, decision } = evaluatePolicy(this.state, {
       settings: this.settings,
       machine: MACHINE,
       reading: { ...QUIET, ...more },
@@ -201,8 +205,8 @@ test("policy: a manual limit overrides everything, up to the machine's CPU count
 
 const seen = fc.record({
   presence: fc.oneof(
-    fc.constant<Presence>({ kind: 'nobody' }),
-    fc.constant<Presence>({ kind: 'unknown' }),
+    fc.constant<UserPresence>({ kind: 'nobody' }),
+    fc.constant<UserPresence>({ kind: 'unknown' }),
     fc.nat(1_200_000).map(ann),
   ),
   cpus: fc.constantFrom(undefined, 8, 16, 64),
@@ -252,7 +256,7 @@ test('policy: for any load, changes of the CPU count are rate-limited', () => {
           if (cpus !== before) {
             const tookMs = looked.nowMs - changedAtMs
             assert.ok(
-              tookMs >= (cpus > before ? UP_MS : DOWN_MS),
+              tookMs >= (cpus > before ? RAISE_DELAY_MS : LOWER_DELAY_MS),
               `${before} → ${cpus} in ${tookMs} ms`,
             )
             changedAtMs = looked.nowMs

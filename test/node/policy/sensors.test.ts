@@ -9,11 +9,11 @@ import { isOnBattery } from '../../../src/node/worker/sensors/battery.ts'
 import { ForeignCpu } from '../../../src/node/worker/sensors/cpu-time.ts'
 import { MachineFiles } from '../../../src/node/worker/sensors/machine-files.ts'
 import { memoryForBuilds, memoryStall } from '../../../src/node/worker/sensors/memory.ts'
-import { pageBytes, usageBelow } from '../../../src/node/worker/sensors/own-processes.ts'
+import { pageBytes, processTreeUsage } from '../../../src/node/worker/sensors/own-processes.ts'
 import { readPresence } from '../../../src/node/worker/sensors/presence.ts'
 import { openSensors } from '../../../src/node/worker/sensors/sensors.ts'
-import type { AskLogind } from '../../../src/node/worker/sensors/sessions.ts'
-import type { Presence } from '../../../src/node/config/reading.ts'
+import type { LogindQuery } from '../../../src/node/worker/sensors/sessions.ts'
+import type { UserPresence } from '../../../src/node/config/reading.ts'
 import { systemClock } from '../../../src/base/clock.ts'
 import { FakeMachine } from './fake-machine.ts'
 
@@ -22,8 +22,8 @@ const MIB = 1024 ** 2
 
 async function presenceAt(
   machine: FakeMachine,
-  ask?: AskLogind,
-): Promise<{ presence: Presence; missing: string[] }> {
+  ask?: LogindQuery,
+): Promise<{ presence: UserPresence; missing: string[] }> {
   const missing: string[] = []
   const files = new MachineFiles(machine.root)
   return { presence: await readPresence({ files, ask }, NOW, missing), missing }
@@ -79,7 +79,7 @@ test("presence: a desktop's idle time comes from logind, and is unknown without 
   machine.typed('tty2', NOW - 9_000_000)
   const asked: (readonly string[])[] = []
   const answering =
-    (answer: string | undefined): AskLogind =>
+    (answer: string | undefined): LogindQuery =>
     (args) => {
       asked.push(args)
       return Promise.resolve(answer)
@@ -157,16 +157,16 @@ test(
   'foreign cpu: the CPU time of our descendants includes exited ones',
   { skip: process.platform === 'linux' ? false : 'needs /proc of Linux' },
   async () => {
-    const before = usageBelow(process.pid)
+    const before = processTreeUsage(process.pid)
     // Each inner shell ends after a while of work and is waited for by the outer one, as a compiler by make.
     const script =
       'for i in 1 2 3; do sh -c "i=0; while [ \\$i -lt 60000 ]; do i=\\$((i+1)); done"; done; echo done; read wait'
     const child = spawn('sh', ['-c', script], { stdio: ['pipe', 'pipe', 'inherit'] })
     await once(child.stdout, 'data')
-    const running = usageBelow(process.pid)
+    const running = processTreeUsage(process.pid)
     child.stdin.end('\n')
     await once(child, 'close')
-    const after = usageBelow(process.pid)
+    const after = processTreeUsage(process.pid)
     assert.ok(
       running.cpuTicks - before.cpuTicks >= 3,
       `${running.cpuTicks - before.cpuTicks} ticks`,
@@ -188,7 +188,7 @@ test('own processes: names with spaces and parentheses are parsed, and children 
   }
   proc(10, 'node', '1 2 3 4', 500, '20 30 ')
   proc(20, 'a) R 1 (', '10 0 0 5', 7, '')
-  assert.deepEqual(usageBelow(10, machine.root), { cpuTicks: 25, residentPages: 7 })
+  assert.deepEqual(processTreeUsage(10, machine.root), { cpuTicks: 25, residentPages: 7 })
   assert.equal(pageBytes(500 * 4096, machine.root, 10), 4096)
   assert.equal(pageBytes(500 * 16_384, machine.root, 10), 16_384)
 })

@@ -2,19 +2,19 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import type { PolicyWire } from '../../../src/wire/machines/policy.ts'
-import type { Decision } from '../../../src/node/config/policy.ts'
-import { TakerPool } from '../../../src/node/worker/local-takers.ts'
+import type { PolicyDecision } from '../../../src/node/config/policy.ts'
+import { LocalBuildCpuPool } from '../../../src/node/worker/local-build-cpus.ts'
 import { Slots } from '../../../src/node/worker/slots.ts'
 
 class Machine {
-  decision: Decision = {
+  decision: PolicyDecision = {
     policy: 'when-idle',
     cpus: 8,
     memoryBytes: 1024,
     cause: 'all',
     reason: 'no interactive user',
   }
-  readonly takers = new TakerPool(8)
+  readonly takers = new LocalBuildCpuPool(8)
   /** The CPU limit that the worker last received. */
   told: number | undefined
   buildCount = 0
@@ -40,7 +40,7 @@ class Machine {
     this.told = slots
   }
 
-  decide(more: Partial<Decision>): void {
+  decide(more: Partial<PolicyDecision>): void {
     this.decision = { ...this.decision, ...more }
     this.slots.refresh()
   }

@@ -12,7 +12,7 @@ import { promisify } from 'node:util'
 import { execFile } from 'node:child_process'
 import { systemClock } from '../../../src/base/clock.ts'
 import { cpioOf, fileEntry, MODE } from '../../../src/formats/cpio.ts'
-import { answerTo, readQuestion } from '../../../src/node/power/boot/dhcp.ts'
+import { encodePxeReply, parsePxeRequest } from '../../../src/node/power/boot/dhcp.ts'
 import { TftpServer } from '../../../src/node/power/boot/tftp.ts'
 import { freePort, until } from '../../e2e/meshes.ts'
 import { lacks } from '../../support/needs.ts'
@@ -30,7 +30,7 @@ const PXE = Buffer.from('PXEClient:Arch:00000:UNDI:002001')
 const SEARCH = Buffer.from([1])
 
 test('boot: a PXE discover is offered a boot file but no IP address', () => {
-  const asked = readQuestion(
+  const asked = parsePxeRequest(
     question([
       [53, SEARCH],
       [60, PXE],
@@ -40,7 +40,7 @@ test('boot: a PXE discover is offered a boot file but no IP address', () => {
   assert(asked !== undefined)
   const { mac, isSearch, isIpxe, architecture } = asked
   assert.deepEqual([mac, isSearch, isIpxe, architecture], ['52:54:00:12:34:56', true, false, 7])
-  const answer = answerTo(asked, '10.9.0.1', 'snponly.efi')
+  const answer = encodePxeReply(asked, '10.9.0.1', 'snponly.efi')
   assert.equal(answer[0], 2)
   assert.deepEqual(answer.subarray(4, 8), Buffer.from([0xde, 0xad, 0xbe, 0xef]))
   assert.equal(answer.readUInt32BE(16), 0, 'no address for the machine')
@@ -55,11 +55,11 @@ test('boot: iPXE is detected by its user class, and other or truncated packets a
     [60, PXE],
     [77, Buffer.from('iPXE')],
   ])
-  const asked = readQuestion(packet)
+  const asked = parsePxeRequest(packet)
   assert.deepEqual([asked?.isIpxe, asked?.isSearch], [true, false])
-  assert.equal(readQuestion(question([[53, SEARCH]])), undefined)
+  assert.equal(parsePxeRequest(question([[53, SEARCH]])), undefined)
   assert.equal(
-    readQuestion(
+    parsePxeRequest(
       question([
         [53, Buffer.from([8])],
         [60, PXE],
@@ -68,7 +68,7 @@ test('boot: iPXE is detected by its user class, and other or truncated packets a
     undefined,
   )
   for (let length = 0; length < packet.length; length += 1)
-    assert.doesNotThrow(() => readQuestion(packet.subarray(0, length)))
+    assert.doesNotThrow(() => parsePxeRequest(packet.subarray(0, length)))
 })
 
 test(

@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
 import { systemClock, type Clock } from '../../../src/base/clock.ts'
-import { fatalIn, openConsole } from '../../../src/node/power/console-watch.ts'
+import { findFatalLine, openConsole } from '../../../src/node/power/console-watch.ts'
 import { until } from '../../e2e/meshes.ts'
 import { ManualClock } from '../manual-clock.ts'
 
@@ -27,9 +27,9 @@ test('console: fatal messages of firmware, boot loaders and kernels are recogniz
     'PXE-E61: Media test failure, check cable',
     'You are in emergency mode. After logging in, type "journalctl -xb"',
   ])
-    assert.equal(fatalIn(`Booting\r\n\u001B[1m${line}\u001B[0m\r\nmore`).line, line.trim())
+    assert.equal(findFatalLine(`Booting\r\n\u001B[1m${line}\u001B[0m\r\nmore`).line, line.trim())
   const good = '[    0.0] Linux version 6.1\n[    1.2] panic=30 in the command line\nci-a login: '
-  assert.deepEqual(fatalIn(good), { line: undefined, rest: 'ci-a login: ' })
+  assert.deepEqual(findFatalLine(good), { line: undefined, rest: 'ci-a login: ' })
 })
 
 test('console: a panic is detected at once, and the console program is killed', async (t) => {

@@ -13,7 +13,7 @@ import { systemRandom } from '../../../src/base/random.ts'
 import { openDriver } from '../../../src/node/power/open-driver.ts'
 import { PowerController } from '../../../src/node/power/power-controller.ts'
 import { liveStatOf } from '../../../src/proc/process-stat.ts'
-import { sealReleased } from '../../../src/wire/trust/secrets.ts'
+import { encryptSecrets } from '../../../src/wire/trust/secrets.ts'
 import { lacks } from '../../support/needs.ts'
 import { ManualClock } from '../manual-clock.ts'
 import { ipmiSimulator, redfishService, testDomain } from './controllers.ts'
@@ -49,7 +49,7 @@ function beside(t: TestContext, clock: Clock = systemClock()) {
         if (isBroken) broken.add(id)
       }
       const secret = [{ name: 'bmc', value: Buffer.from(`${BMC.password}\n`) }]
-      const sealed = sealReleased(secret, key)
+      const sealed = encryptSecrets(secret, key)
       const given = tasks.splice(0).map((task) => ({
         ...task,
         sealed,

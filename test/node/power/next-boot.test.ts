@@ -6,7 +6,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
 import { systemClock } from '../../../src/base/clock.ts'
-import { entriesOfGrub, setNextBoot } from '../../../src/node/power/next-boot.ts'
+import { parseGrubEntries, setNextBoot } from '../../../src/node/power/next-boot.ts'
 import { lacks } from '../../support/needs.ts'
 
 /** As update-grub writes it. */
@@ -60,7 +60,7 @@ function openMachine(
 }
 
 test('next-boot: parses the titles and ids of GRUB entries, including submenus', () => {
-  assert.deepEqual(entriesOfGrub(CONFIG), [
+  assert.deepEqual(parseGrubEntries(CONFIG), [
     { id: 'gnulinux-simple-1', title: 'Debian GNU/Linux' },
     { id: 'gnulinux-advanced-1>gnulinux-6.1', title: 'Debian, with Linux 6.1' },
     { id: 'other', title: 'Other' },

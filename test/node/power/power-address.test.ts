@@ -1,7 +1,7 @@
 /** Tests of parsing power addresses. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { parsePower, placeOf } from '../../../src/node/power/power-address.ts'
+import { parsePower, controllerKeyOf } from '../../../src/node/power/power-address.ts'
 
 test('power-address: parses the common formats', () => {
   assert.deepEqual(parsePower('ipmi:10.0.0.7'), { kind: 'ipmi', host: '10.0.0.7', port: 623 })
@@ -37,8 +37,11 @@ test('power-address: parses the common formats', () => {
 })
 
 test('power-address: addresses on the same power strip map to the same device', () => {
-  assert.equal(placeOf(parsePower('fence:apc@pdu')), placeOf(parsePower('fence:apc_snmp@pdu')))
-  assert.notEqual(placeOf(parsePower('ipmi:a')), placeOf(parsePower('ipmi:b')))
+  assert.equal(
+    controllerKeyOf(parsePower('fence:apc@pdu')),
+    controllerKeyOf(parsePower('fence:apc_snmp@pdu')),
+  )
+  assert.notEqual(controllerKeyOf(parsePower('ipmi:a')), controllerKeyOf(parsePower('ipmi:b')))
 })
 
 test('power-address: rejects text that could inject an option or a command', () => {

@@ -3,13 +3,17 @@ import assert from 'node:assert/strict'
 import { readdir, readFile, stat } from 'node:fs/promises'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { askSecrets } from '../../../src/node/coordinator/calls/query-secrets.ts'
+import { secretsFetcher } from '../../../src/node/coordinator/calls/query-secrets.ts'
 import { fileDocument } from '../../../src/node/state/documents.ts'
 import { SecretStore } from '../../../src/node/trust/secret-store.ts'
 import { SecretsApi } from '../../../src/node/coordinator/routes/secrets-api.ts'
 import type { Principal } from '../../../src/node/trust/principals.ts'
 import { JobView } from '../../../src/wire/api/api.ts'
-import { ReleaseAnswer, SECRETS_MAX, type SecretOrder } from '../../../src/wire/trust/secrets.ts'
+import {
+  FetchSecretsResponse,
+  SECRETS_MAX,
+  type PutSecretRequest,
+} from '../../../src/wire/trust/secrets.ts'
 import { derivation, requestWire } from '../../scheduler/samples.ts'
 import { failed } from '../../scheduler/world.ts'
 import { StepClock, temporaryDirectory } from '../../store/support.ts'
@@ -17,7 +21,7 @@ import { never } from '../hosts.ts'
 import { Bench } from '../owner-bench.ts'
 
 const VALUE = 'hunter2-and-more'
-const order = (change: Partial<SecretOrder> = {}): SecretOrder => ({
+const order = (change: Partial<PutSecretRequest> = {}): PutSecretRequest => ({
   tag: 'release',
   users: [],
   value: Buffer.from(VALUE).toString('base64'),
@@ -26,7 +30,7 @@ const order = (change: Partial<SecretOrder> = {}): SecretOrder => ({
 const upload = derivation('upload', { run: { credentials: ['npm'] } })
 const requestOf = (user: string) => requestWire('r', [upload, derivation('a')], { user })
 
-async function openStore(directory: string, change: Partial<SecretOrder> = {}) {
+async function openStore(directory: string, change: Partial<PutSecretRequest> = {}) {
   const store = new SecretStore({ clock: new StepClock() }, fileDocument(directory, 'secrets'))
   await store.put('npm', order(change), 'ann')
   return store
@@ -112,7 +116,7 @@ async function openApi(directory: string) {
   const said: string[] = []
   /** Requests the secrets like a worker, and records the traffic that relays would see. */
   const ask = async (principal: Principal) => {
-    const give = askSecrets(async (path, body) => {
+    const give = secretsFetcher(async (path, body) => {
       const text = JSON.stringify(body)
       const answer = api.release({ verb: 'POST', path, body: text, principal, hops: 3 })
       said.push(text, JSON.stringify(answer))
@@ -147,7 +151,7 @@ test('secrets: a node with the tag receives the value, and relays cannot read it
   )
   assert.equal(root.said.length, 2)
   for (const text of root.said) {
-    const { sealed = '' } = ReleaseAnswer.partial().parse(JSON.parse(text))
+    const { sealed = '' } = FetchSecretsResponse.partial().parse(JSON.parse(text))
     assert(!text.includes(VALUE) && !Buffer.from(sealed, 'base64').includes(VALUE))
   }
 })

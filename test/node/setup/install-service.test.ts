@@ -20,7 +20,7 @@ import {
   startService,
   unitOptionsOf,
 } from '../../../src/node/program/setup/install-service.ts'
-import { readSetupLine } from '../../../src/node/program/setup/setup-flags.ts'
+import { parseSetupArgs } from '../../../src/node/program/setup/setup-flags.ts'
 import { systemClock } from '../../../src/base/clock.ts'
 
 function machine(t: TestContext, systemctl: string) {
@@ -84,7 +84,7 @@ test('install-service: gives a hint when the unit cannot be written, as on NixOS
 test('install-service: reinstalling without flags keeps the previous flags', async (t) => {
   const { home, unit, system } = machine(t, 'exit 0')
   const install = (...argv: readonly string[]) =>
-    installService(readSetupLine('install-service', ['install-service', ...argv]), {
+    installService(parseSetupArgs('install-service', ['install-service', ...argv]), {
       ...system,
       io: { ...system.io, cwd: home, hostname: 'a', isTty: false, readFile: () => undefined },
       out: () => {},

@@ -4,14 +4,18 @@ import { execFileSync } from 'node:child_process'
 import { test } from 'node:test'
 import fc from 'fast-check'
 import { parse } from 'smol-toml'
-import { choicesOf, saidBy, type Draft } from '../../../src/node/program/setup/init/draft.ts'
+import {
+  choicesOf,
+  explicitSettingsOf,
+  type Draft,
+} from '../../../src/node/program/setup/init/draft.ts'
 import { equivalentCommand } from '../../../src/node/program/setup/init/equivalent-command.ts'
 import { interview } from '../../../src/node/program/setup/init/interview.ts'
 import { nextSteps } from '../../../src/node/program/setup/init/next-steps.ts'
-import { resolveText } from '../../../src/node/program/setup/init/draft.ts'
+import { resolveConfigText } from '../../../src/node/program/setup/init/draft.ts'
 import { settingsToml } from '../../../src/node/program/setup/init/settings-toml.ts'
 import type { Disk } from '../../../src/node/program/setup/machine.ts'
-import { readSetupLine } from '../../../src/node/program/setup/setup-flags.ts'
+import { parseSetupArgs } from '../../../src/node/program/setup/setup-flags.ts'
 import type { Terminal } from '../../../src/node/program/setup/terminal.ts'
 import { GIB, machine, measured } from './machines.ts'
 
@@ -138,7 +142,7 @@ test('init: an invalid answer is explained and the question is repeated', async 
 })
 
 test('init: skips questions that flags have answered', async () => {
-  const { line, jobs } = readSetupLine('init', [
+  const { line, jobs } = parseSetupArgs('init', [
     'init',
     '--for',
     'c',
@@ -150,7 +154,7 @@ test('init: skips questions that flags have answered', async () => {
     '--vm',
   ])
   assert.equal(jobs, 'c')
-  const said = saidBy(line, {}, io)
+  const said = explicitSettingsOf(line, {}, io)
   const { questions, result } = await asked(['20 GiB'], draft({ jobs: 'c', said }), true)
   assert.equal(questions, 1)
   assert(result !== undefined)
@@ -183,7 +187,7 @@ test('init: aborting the wizard produces no configuration', async () => {
 
 test('init: invalid flags are reported before any measurement', () => {
   const read = (...argv: readonly string[]) =>
-    saidBy(readSetupLine('init', ['init', ...argv]).line, {}, io)
+    explicitSettingsOf(parseSetupArgs('init', ['init', ...argv]).line, {}, io)
   assert.throws(() => read('--cpus', 'many'), {
     code: 'MESH0104',
     message: /--cpus "many": expected/,
@@ -196,7 +200,7 @@ test('init: invalid flags are reported before any measurement', () => {
 
 test('init: --boot with an address is a setting, and without one it means --unit', () => {
   const read = (...argv: readonly string[]) => {
-    const { switches, line } = readSetupLine('init', ['init', ...argv])
+    const { switches, line } = parseSetupArgs('init', ['init', ...argv])
     return [[...switches], line.flags.get('boot')]
   }
   assert.deepEqual(read('--unit'), [['unit'], undefined])
@@ -230,21 +234,21 @@ test('init: the command it prints gives the same configuration', async () => {
       assert.equal(refused, 0)
       assert(result !== undefined)
       const toml = settingsToml(choicesOf(result), 'test')
-      const { settings, config } = resolveText(toml, '/mesh.toml', io)
+      const { settings, config } = resolveConfigText(toml, '/mesh.toml', io)
       assert(config !== undefined)
       const flagOf = new Map(settings.map(({ section, key, flag }) => [`${section}.${key}`, flag]))
       const command = equivalentCommand(result, { flagOf, config: '/x y.toml' })
       const [program, ...argv] = wordsOf(command)
       assert.equal(program, 'mesh-node')
-      const again = readSetupLine('init', argv)
+      const again = parseSetupArgs('init', argv)
       assert(again.switches.has('yes'))
       assert.deepEqual(again.line.flags.get('config'), ['/x y.toml'])
       const other: Draft = {
         ...draft({ findings: result.findings }),
         jobs: again.jobs ?? 'mixed',
-        said: saidBy(again.line, {}, io),
+        said: explicitSettingsOf(again.line, {}, io),
       }
-      const reread = resolveText(settingsToml(choicesOf(other), 'test'), '/mesh.toml', io)
+      const reread = resolveConfigText(settingsToml(choicesOf(other), 'test'), '/mesh.toml', io)
       assert.deepEqual(reread.config, config, command)
     }),
     { numRuns: 30 },

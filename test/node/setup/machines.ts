@@ -1,5 +1,5 @@
 /** Machine fixtures for the setup tests. */
-import type { Machine, Measured } from '../../../src/node/program/setup/machine.ts'
+import type { Machine, MachineMeasurements } from '../../../src/node/program/setup/machine.ts'
 
 export const GIB = 1024 ** 3
 
@@ -18,7 +18,10 @@ export function machine(more: Partial<Machine> = {}): Machine {
 }
 
 /** Returns measurements in which, by default, all CPUs are physical and idle. */
-export function measured(cpus: number, more: Partial<Measured> = {}): Measured {
+export function measured(
+  cpus: number,
+  more: Partial<MachineMeasurements> = {},
+): MachineMeasurements {
   return {
     speed: 1,
     scaling: [

@@ -5,9 +5,13 @@ import fc from 'fast-check'
 import { parseSize } from '../../../src/base/units.ts'
 import { POLICIES } from '../../../src/node/config/policy.ts'
 import { settingsToml } from '../../../src/node/program/setup/init/settings-toml.ts'
-import { resolveText } from '../../../src/node/program/setup/init/draft.ts'
+import { resolveConfigText } from '../../../src/node/program/setup/init/draft.ts'
 import { JOB_KIND_NAMES, JOB_KINDS } from '../../../src/node/program/setup/job-kinds.ts'
-import type { Answers, Machine, Measured } from '../../../src/node/program/setup/machine.ts'
+import type {
+  Answers,
+  Machine,
+  MachineMeasurements,
+} from '../../../src/node/program/setup/machine.ts'
 import { isForJobs } from '../../../src/node/program/setup/proposals/proposal.ts'
 import { propose } from '../../../src/node/program/setup/proposals/propose.ts'
 import { GIB, machine, measured } from './machines.ts'
@@ -26,7 +30,7 @@ const LAPTOP: Partial<Machine> = {
 interface Row {
   readonly name: string
   readonly machine: Machine
-  readonly measured?: Measured
+  readonly measured?: MachineMeasurements
   readonly answers?: Answers
   /** Values by setting; undefined: not proposed at all. */
   readonly values: Readonly<Record<string, unknown>>
@@ -270,7 +274,7 @@ test("propose: the proposed settings are valid and never exceed the machine's re
           proposals.filter((proposal) => !isForJobs(proposal)),
           'test',
         )
-        const { config, problems } = resolveText(toml, '/mesh.toml', io)
+        const { config, problems } = resolveConfigText(toml, '/mesh.toml', io)
         assert.deepEqual(problems, [], toml)
         assert(config !== undefined)
         if (answers.cpus === undefined)

@@ -6,7 +6,7 @@ import { Election } from '../../../src/node/roots/election.ts'
 import { EtcdClient } from '../../../src/node/roots/etcd-client.ts'
 import { EtcdSpace } from '../../../src/node/roots/etcd-space.ts'
 import { openEtcdState } from '../../../src/node/roots/etcd-state.ts'
-import { FOUNDER, UNREAD_ROOTS } from '../../../src/node/roots/roots-state.ts'
+import { FOUNDER_KEY, UNREAD_ROOTS } from '../../../src/node/roots/roots-state.ts'
 
 export function standOn(urls: readonly string[], prefix: string, name = 'root', leaseSeconds = 60) {
   const [clock, random, log] = [systemClock(), systemRandom(), pino({ level: 'silent' })]
@@ -28,6 +28,7 @@ export async function electOn(...args: Parameters<typeof standOn>) {
   const root = standOn(...args)
   const term = await root.election.won
   await term.begin()
-  if (!term.rows.has(FOUNDER)) await term.write([{ put: FOUNDER, value: Buffer.from('founder') }])
+  if (!term.rows.has(FOUNDER_KEY))
+    await term.write([{ put: FOUNDER_KEY, value: Buffer.from('founder') }])
   return { ...root, term, state: openEtcdState({ ...root, removed: () => [] }, term) }
 }

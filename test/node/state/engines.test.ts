@@ -15,7 +15,7 @@ import { snapshotOf } from '../../../src/node/roots/etcd-state.ts'
 import { localState } from '../../../src/node/roots/local-state.ts'
 import type { DurableState } from '../../../src/node/state/durable-state.ts'
 import { decodeObject } from '../../../src/wire/codec/cbor.ts'
-import { Fact } from '../../../src/wire/work/journal-records.ts'
+import { JournalRecord } from '../../../src/wire/work/journal-records.ts'
 import { derivation, requestWire } from '../../scheduler/samples.ts'
 import { temporaryDirectory } from '../../store/support.ts'
 import { startEtcd, type Etcd } from '../../support/etcd.ts'
@@ -23,7 +23,7 @@ import { lacks } from '../../support/needs.ts'
 import { electOn } from './elect.ts'
 
 const NO_ETCD = lacks('etcd', 'etcdctl')
-const epoch = (number: number): Fact => ({ type: 'epoch', epoch: number })
+const epoch = (number: number): JournalRecord => ({ type: 'epoch', epoch: number })
 const bytes = (text: string): Uint8Array => Buffer.from(text)
 const textsOf = (rows: ReadonlyMap<string, Uint8Array>) =>
   Object.fromEntries([...rows].map(([key, value]) => [key, Buffer.from(value).toString()]))
@@ -148,10 +148,10 @@ suite('durable state', () => {
       const { facts, members, files } = await root.state.snapshot()
       await root.journal.compact(() => false, [epoch(3)])
       await root.members.write(new Map([['a', null]]))
-      assert.deepEqual(await Array.fromAsync(facts, (value) => decodeObject(Fact, value, 'fact')), [
-        epoch(1),
-        epoch(2),
-      ])
+      assert.deepEqual(
+        await Array.fromAsync(facts, (value) => decodeObject(JournalRecord, value, 'fact')),
+        [epoch(1), epoch(2)],
+      )
       assert.deepEqual([textsOf(members), textsOf(files)], [{ a: '1' }, { secrets: 'kept' }])
     })
   }
@@ -193,10 +193,10 @@ suite('durable state', () => {
       assert(next.term.number > former.term.number)
       await (await next.state.openJournal()).append([epoch(3)])
       const { facts } = await snapshotOf(next.space)
-      assert.deepEqual(await Array.fromAsync(facts, (value) => decodeObject(Fact, value, 'fact')), [
-        epoch(1),
-        epoch(3),
-      ])
+      assert.deepEqual(
+        await Array.fromAsync(facts, (value) => decodeObject(JournalRecord, value, 'fact')),
+        [epoch(1), epoch(3)],
+      )
     },
   )
 

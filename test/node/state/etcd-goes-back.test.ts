@@ -9,7 +9,7 @@ import { keepAlive } from '../../../src/base/keep-alive.ts'
 import { snapshotOf } from '../../../src/node/roots/etcd-state.ts'
 import type { Snapshot } from '../../../src/node/state/durable-state.ts'
 import { decodeObject } from '../../../src/wire/codec/cbor.ts'
-import { Fact } from '../../../src/wire/work/journal-records.ts'
+import { JournalRecord } from '../../../src/wire/work/journal-records.ts'
 import { temporaryDirectory } from '../../store/support.ts'
 import { startEtcd, type Etcd } from '../../support/etcd.ts'
 import { lacks, NEWER_ETCD } from '../../support/needs.ts'
@@ -17,12 +17,12 @@ import { electOn, standOn } from './elect.ts'
 
 type Root = Awaited<ReturnType<typeof electOn>>
 
-const epoch = (number: number): Fact => ({ type: 'epoch', epoch: number })
-const factsIn = ({ facts }: Snapshot): Promise<Fact[]> =>
-  Array.fromAsync(facts, (value) => decodeObject(Fact, value, 'fact'))
+const epoch = (number: number): JournalRecord => ({ type: 'epoch', epoch: number })
+const factsIn = ({ facts }: Snapshot): Promise<JournalRecord[]> =>
+  Array.fromAsync(facts, (value) => decodeObject(JournalRecord, value, 'fact'))
 const append = async ({ state }: Root, number: number): Promise<void> =>
   (await state.openJournal()).append([epoch(number)])
-const stored = async ({ space }: Root): Promise<Fact[]> => factsIn(await snapshotOf(space))
+const stored = async ({ space }: Root): Promise<JournalRecord[]> => factsIn(await snapshotOf(space))
 
 for (const { title, programs, skip, bump } of [
   { title: 'etcd', programs: '', skip: lacks('etcd', 'etcdctl'), bump: [] },

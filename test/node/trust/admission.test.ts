@@ -6,7 +6,7 @@ import { once } from 'node:events'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import type { Config } from '../../../src/node/config/config.ts'
-import { admits } from '../../../src/node/trust/admission.ts'
+import { admitsWithoutCertificate } from '../../../src/node/trust/admission.ts'
 import { isSameUser } from '../../../src/node/trust/same-user.ts'
 import { temporaryDirectory } from '../../store/support.ts'
 import { signerOf } from '../../wire/samples.ts'
@@ -21,7 +21,7 @@ const isIn = (
   config: Partial<Pick<Config, 'allow' | 'parents'>>,
   options: { readonly hasJoined?: boolean; readonly address?: string } = {},
 ) =>
-  admits(
+  admitsWithoutCertificate(
     { allow: 'loopback', parents: [], ...config },
     { peerId, address: options.address ?? AWAY },
     { hasJoined: options.hasJoined ?? false, uid: UID },

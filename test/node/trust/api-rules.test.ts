@@ -11,7 +11,7 @@ import type { AttemptOutcome } from '../../../src/wire/work/work-messages.ts'
 import { derivation, fileEntry, LINUX, peerOf, requestId } from '../../scheduler/samples.ts'
 import { failed } from '../../scheduler/world.ts'
 import { rolesFor } from '../../wire/trust/role-table.ts'
-import { denied } from '../../../src/node/trust/denied.ts'
+import { permissionDeniedError } from '../../../src/node/trust/denied.ts'
 import { Bench } from '../owner-bench.ts'
 
 /** Routes by operation, listed by hand. `read` and `steer` apply to a specific user's request. */
@@ -272,7 +272,7 @@ test("api-rules: all users see a request's progress, but not its outputs or erro
 
 test('api-rules: a denied drain or slots command hints at worker.policy', () => {
   const hintsOf = (operation: 'drain' | 'slots' | 'secrets') =>
-    denied(as('build-a/local', 'worker'), operation).hints.join('\n')
+    permissionDeniedError(as('build-a/local', 'worker'), operation).hints.join('\n')
   assert.match(hintsOf('drain'), /\nfor your own machine: worker\.policy .*mesh-node reload$/)
   assert.equal(hintsOf('slots'), hintsOf('drain'))
   assert.doesNotMatch(hintsOf('secrets'), /machine/)

@@ -6,7 +6,7 @@ import { test } from 'node:test'
 import { z } from 'zod'
 import { AuditLog } from '../../../src/node/trust/audit-log.ts'
 import type { Principal } from '../../../src/node/trust/principals.ts'
-import { Deed, DeedQuery } from '../../../src/wire/trust/audit-entries.ts'
+import { AuditEntry, AuditQuery } from '../../../src/wire/trust/audit-entries.ts'
 import { log, StepClock, temporaryDirectory } from '../../store/support.ts'
 import { Bench } from '../owner-bench.ts'
 
@@ -23,9 +23,9 @@ class Place implements Disposable {
     await using audit = new AuditLog({ clock: this.clock, log }, this)
     await Promise.all(names.map((by) => audit.add({ by, did: 'drain', to: 'ci-1', note: 'disk' })))
   }
-  async read(query: Partial<DeedQuery> = {}): Promise<string[]> {
+  async read(query: Partial<AuditQuery> = {}): Promise<string[]> {
     await using audit = new AuditLog({ clock: this.clock, log }, this)
-    return (await audit.read(DeedQuery.parse(query))).map(({ by }) => by)
+    return (await audit.read(AuditQuery.parse(query))).map(({ by }) => by)
   }
   get files(): Promise<string[]> {
     return readdir(this.directory).then((names) => names.toSorted())
@@ -131,7 +131,7 @@ test('audit-log: records commands with their user, and omits the values of secre
   }
   await bench.answer('GET', '/api/nodes', '', ann)
   await bench.answer('POST', '/api/nodes/drain', 'no order', ann)
-  const deeds = await bench.call(z.array(Deed), 'GET', '/api/deeds')
+  const deeds = await bench.call(z.array(AuditEntry), 'GET', '/api/deeds')
   const why = (what: string) =>
     `bob/local may not ${what}: that requires the role operator, and bob/local has client`
   assert.deepEqual(

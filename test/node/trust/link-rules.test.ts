@@ -2,16 +2,20 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import {
-  allowedSync,
+  restrictSyncToRoles,
   checkCall,
   checkRecord,
   withTags,
 } from '../../../src/node/trust/link-rules.ts'
-import { standingOf, TRUSTED, type Standing } from '../../../src/node/trust/standing.ts'
+import {
+  permissionsOfCertificate,
+  FULL_PERMISSIONS,
+  type PeerPermissions,
+} from '../../../src/node/trust/peer-permissions.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import type { PeerRecord } from '../../../src/wire/trust/peer-record.ts'
 import { ROLES, type Role } from '../../../src/wire/trust/roles.ts'
-import { TrustBook } from '../../../src/wire/trust/trust-book.ts'
+import { TrustStore } from '../../../src/wire/trust/trust-store.ts'
 import { Call, type SyncMessage } from '../../../src/wire/work/work-messages.ts'
 import { derivation, environment, peerOf, requestWire } from '../../scheduler/samples.ts'
 import { rolesFor } from '../../wire/trust/role-table.ts'
@@ -70,7 +74,7 @@ const CALLS: readonly [operation: string | undefined, call: Call][] = [
   ['lead', { method: 'images', owner: peerOf('root'), images: [] }],
 ]
 
-const standing = (...roles: readonly Role[]): Standing => ({ roles, tags: [] })
+const standing = (...roles: readonly Role[]): PeerPermissions => ({ roles, tags: [] })
 
 test('link-rules: each RPC is allowed only for the roles of its operation', () => {
   const methods = Call.options.map((option) => option.shape.method.value)
@@ -94,10 +98,10 @@ test('link-rules: any node may report that it has no descendants', () => {
 
 const judge = (
   said: Partial<PeerRecord>,
-  by: Standing = TRUSTED,
+  by: PeerPermissions = FULL_PERMISSIONS,
   facts: Uint8Array<ArrayBuffer>[] = [],
 ) => {
-  const book = new TrustBook(FIRST.peerId)
+  const book = new TrustStore(FIRST.peerId)
   book.take(facts)
   return checkRecord({ ...record, ...said }, { book, by, nowWallMs: NOW_MS })
 }
@@ -105,7 +109,7 @@ const judge = (
 test('link-rules: a peer record must match its certificate, but may claim fewer roles', () => {
   const certificate = certify()
   for (const roles of [[], ['worker'], ['store', 'worker']] satisfies Role[][])
-    assert.deepEqual(judge({ certificate, roles }), standingOf(CERTIFICATE))
+    assert.deepEqual(judge({ certificate, roles }), permissionsOfCertificate(CERTIFICATE))
   assert.throws(() => judge({ certificate, roles: ['worker', 'relay'] }), {
     code: 'MESH0123',
     message: 'arm-1 says that it is relay; its certificate allows worker, store',
@@ -115,7 +119,9 @@ test('link-rules: a peer record must match its certificate, but may claim fewer 
     message: 'arm-1 says that its name is root',
   })
   assert.throws(() => judge({ certificate, peerId: peerOf('other') }), { code: 'MESH0210' })
-  assert.throws(() => judge({ certificate }, TRUSTED, [say(REVOCATION)]), { code: 'MESH0113' })
+  assert.throws(() => judge({ certificate }, FULL_PERMISSIONS, [say(REVOCATION)]), {
+    code: 'MESH0113',
+  })
 })
 
 test('link-rules: a node without a certificate gets the roles of the node that reports it', () => {
@@ -129,12 +135,12 @@ test('link-rules: a node without a certificate gets the roles of the node that r
 })
 
 test('link-rules: a member must include its certificate in its peer record', () => {
-  assert.throws(() => judge({}, standingOf(CERTIFICATE)), {
+  assert.throws(() => judge({}, permissionsOfCertificate(CERTIFICATE)), {
     code: 'MESH0123',
     message: 'arm-1 leaves its certificate out of its record',
   })
   const relay = { ...CERTIFICATE, holder: peerOf('relay') }
-  assert.deepEqual(judge({}, standingOf(relay)).roles, relay.roles)
+  assert.deepEqual(judge({}, permissionsOfCertificate(relay)).roles, relay.roles)
 })
 
 const SYNC: SyncMessage = {
@@ -154,7 +160,7 @@ const featuresOf = ({ environments }: SyncMessage) => environments.map(({ featur
 
 test('link-rules: only workers and relays may report environments, and only relays may report for other nodes', () => {
   const told = (role: Role) => {
-    const { environments, running, away, recoveringMs } = allowedSync(
+    const { environments, running, away, recoveringMs } = restrictSyncToRoles(
       SYNC,
       standing(role),
       undefined,
@@ -169,13 +175,13 @@ test('link-rules: only workers and relays may report environments, and only rela
 
 test("link-rules: tags come from the certificate, not from the node's own claims", () => {
   const { tags } = CERTIFICATE
-  const worker: Standing = { roles: ['worker'], tags }
-  assert.deepEqual(featuresOf(allowedSync(SYNC, worker, undefined)), [
+  const worker: PeerPermissions = { roles: ['worker'], tags }
+  assert.deepEqual(featuresOf(restrictSyncToRoles(SYNC, worker, undefined)), [
     ['kvm', 'tag:arm-lab', 'tag:release'],
   ])
-  assert.deepEqual(featuresOf(allowedSync(SYNC, worker, POLICY)), [
+  assert.deepEqual(featuresOf(restrictSyncToRoles(SYNC, worker, POLICY)), [
     ['kvm', 'tag:arm-lab', 'tag:release', 'tag:trusted-builder+'],
   ])
-  assert.deepEqual(featuresOf(allowedSync(SYNC, standing('worker'), POLICY)), [['kvm']])
+  assert.deepEqual(featuresOf(restrictSyncToRoles(SYNC, standing('worker'), POLICY)), [['kvm']])
   assert.deepEqual(featuresOf(withTags(SYNC, [])), [['kvm']])
 })

@@ -9,7 +9,7 @@ import { joinMesh } from '../../../src/node/program/join/join-mesh.ts'
 import { identityDirectory, openIdentity } from '../../../src/node/process/identity.ts'
 import { readMembership, writeMembership } from '../../../src/node/trust/membership-file.ts'
 import { JobView } from '../../../src/wire/api/api.ts'
-import { openCertificate } from '../../../src/wire/trust/certificate.ts'
+import { verifyCertificateSignature } from '../../../src/wire/trust/certificate.ts'
 import { decodeJoinToken } from '../../../src/wire/trust/join-token.ts'
 import { HEARTBEAT_MS } from '../../../src/wire/work/work-messages.ts'
 import { DAY_MS } from '../../wire/trust/samples.ts'
@@ -65,7 +65,7 @@ test("long-links: a member's results are still accepted after its first certific
   })
   const endMs = async (): Promise<number> => {
     const { certificate } = (await readMembership(identity)) ?? assert.fail('it has not joined')
-    return openCertificate(certificate).notAfterWallMs
+    return verifyCertificateSignature(certificate).notAfterWallMs
   }
   const client = await ownClient(t, root)
   const build = async (text: string): Promise<string | undefined> => {

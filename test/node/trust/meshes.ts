@@ -13,8 +13,8 @@ import type { Registrar } from '../../../src/node/trust/registrar.ts'
 import { localState } from '../../../src/node/roots/local-state.ts'
 import { openTrust, type Trust } from '../../../src/node/trust/trust.ts'
 import type { Signer } from '../../../src/wire/core/signature.ts'
-import { openCertificate } from '../../../src/wire/trust/certificate.ts'
-import type { TokenOrder } from '../../../src/wire/api/members.ts'
+import { verifyCertificateSignature } from '../../../src/wire/trust/certificate.ts'
+import type { CreateTokenRequest } from '../../../src/wire/api/members.ts'
 
 const HOUR_MS = 3600_000
 export const log = pino({ level: 'silent' })
@@ -70,7 +70,7 @@ export function membersApiOf(
 /** Creates a join token and returns its id and secret. */
 export async function tokenOf(
   { trust }: { readonly trust: Trust },
-  order: Partial<TokenOrder> = {},
+  order: Partial<CreateTokenRequest> = {},
 ): Promise<{ readonly id: string; readonly secret: Uint8Array<ArrayBuffer> }> {
   const whole = { roles: ['worker' as const], tags: [], ttlMs: HOUR_MS, uses: 1, ...order }
   const { token, secret } = await registrarOf(trust).createToken(whole, 'ann')
@@ -85,7 +85,11 @@ export function registrarOf({ registrar }: Trust): Registrar {
 /** Creates a member of the root's mesh in a new directory. The caller disposes of both. */
 export async function memberOf(
   root: { readonly trust: Trust },
-  options: { readonly name: string; readonly clock: Clock; readonly order?: Partial<TokenOrder> },
+  options: {
+    readonly name: string
+    readonly clock: Clock
+    readonly order?: Partial<CreateTokenRequest>
+  },
 ): Promise<Awaited<ReturnType<typeof rootOf>>> {
   const { name, clock, order } = options
   const directory = await mkdtemp(join(tmpdir(), 'mesh-trust-'))
@@ -93,7 +97,7 @@ export async function memberOf(
   const { secret } = await tokenOf(root, order)
   const { joined } = await registrarOf(root.trust).join({ secret, name }, signer.peerId)
   const { certificate, successions } = joined
-  const mesh = openCertificate(certificate).mesh
+  const mesh = verifyCertificateSignature(certificate).mesh
   const membership: Membership = { v: 1, mesh, certificate, successions, parents: [] }
   await writeMembership(identityDirectory(directory), membership)
   return rootOf({ name, clock, directory })

@@ -3,11 +3,11 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { systemRandom } from '../../../src/base/random.ts'
 import { Principals } from '../../../src/node/trust/principals.ts'
-import { TRUSTED } from '../../../src/node/trust/standing.ts'
+import { FULL_PERMISSIONS } from '../../../src/node/trust/peer-permissions.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import { signProof } from '../../../src/wire/trust/proof.ts'
 import type { Role } from '../../../src/wire/trust/roles.ts'
-import { TrustBook } from '../../../src/wire/trust/trust-book.ts'
+import { TrustStore } from '../../../src/wire/trust/trust-store.ts'
 import { StepClock } from '../../store/support.ts'
 import { signerOf } from '../../wire/samples.ts'
 import { certify, FIRST, MEMBER, PROOF } from '../../wire/trust/samples.ts'
@@ -17,10 +17,10 @@ const root = new Principals({
   random: systemRandom(),
   signer: signerOf('root'),
   name: 'root',
-  book: new TrustBook(FIRST.peerId),
+  book: new TrustStore(FIRST.peerId),
   certificate: () => undefined,
   standingOf: () => undefined,
-  own: () => TRUSTED,
+  own: () => FULL_PERMISSIONS,
 })
 
 function userOf(user: string, roles: Role[]): string {

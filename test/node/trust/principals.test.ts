@@ -3,14 +3,23 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { systemRandom } from '../../../src/base/random.ts'
 import { LogTickets } from '../../../src/node/trust/log-tickets.ts'
-import { Principals, type Caller, type Purpose } from '../../../src/node/trust/principals.ts'
-import { standingOf, TRUSTED, type Standing } from '../../../src/node/trust/standing.ts'
+import { Principals, type Caller, type ProofPurpose } from '../../../src/node/trust/principals.ts'
+import {
+  permissionsOfCertificate,
+  FULL_PERMISSIONS,
+  type PeerPermissions,
+} from '../../../src/node/trust/peer-permissions.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import type { Signer } from '../../../src/wire/core/signature.ts'
-import { openCertificate } from '../../../src/wire/trust/certificate.ts'
-import { ANY_QUESTION, CALL_MS, signProof, type Proof } from '../../../src/wire/trust/proof.ts'
+import { verifyCertificateSignature } from '../../../src/wire/trust/certificate.ts'
+import {
+  READ_ONLY_SUBJECT,
+  CALL_PROOF_TTL_MS,
+  signProof,
+  type Proof,
+} from '../../../src/wire/trust/proof.ts'
 import type { Role } from '../../../src/wire/trust/roles.ts'
-import { TrustBook } from '../../../src/wire/trust/trust-book.ts'
+import { TrustStore } from '../../../src/wire/trust/trust-store.ts'
 import { StepClock } from '../../store/support.ts'
 import { signerOf } from '../../wire/samples.ts'
 import { certify, FIRST, MEMBER, PROOF, REVOCATION, say } from '../../wire/trust/samples.ts'
@@ -24,8 +33,8 @@ const OTHER = sha256('POST /api/jobs/j-1/cancel\n')
 /** A node with its trust state. `connected` holds its children. */
 class Node {
   readonly clock = new StepClock()
-  readonly book = new TrustBook(FIRST.peerId)
-  readonly connected = new Map<string, Standing>()
+  readonly book = new TrustStore(FIRST.peerId)
+  readonly connected = new Map<string, PeerPermissions>()
   readonly principals: Principals
   readonly tickets: LogTickets
 
@@ -42,12 +51,15 @@ class Node {
       certificate: () => certificate,
       standingOf: (peerId: string) => this.connected.get(peerId),
     }
-    const own = certificate === undefined ? TRUSTED : standingOf(openCertificate(certificate))
+    const own =
+      certificate === undefined
+        ? FULL_PERMISSIONS
+        : permissionsOfCertificate(verifyCertificateSignature(certificate))
     this.principals = new Principals({ ...deps, random: systemRandom(), name, own: () => own })
     this.tickets = new LogTickets(deps)
   }
 
-  judge(asker: Caller, subject = SUBJECT, purpose: Purpose = 'order') {
+  judge(asker: Caller, subject = SUBJECT, purpose: ProofPurpose = 'order') {
     return this.principals.judge(asker, subject, purpose)
   }
 }
@@ -120,7 +132,7 @@ test('principals: an executed command is remembered until its signature expires'
   const [root, ann] = [rootOf(), memberOf()]
   const proof = ann.principals.prove({ principal: ann.principals.local }, SUBJECT)
   root.judge({ proof })
-  root.clock.step(CALL_MS + SKEW_MS)
+  root.clock.step(CALL_PROOF_TTL_MS + SKEW_MS)
   assert.throws(
     () => root.judge({ proof }),
     denied('this command of ann/local was already executed'),
@@ -173,7 +185,7 @@ test('principals: an unrestricted proof covers all calls, a query proof only que
   const pass = ann.principals.prove({ principal: local }, null, 30 * 60_000)
   for (const subject of [SUBJECT, OTHER, SUBJECT])
     assert.equal(root.judge({ proof: pass }, subject).user, 'ann/local')
-  const questions = ann.principals.prove({ principal: local }, ANY_QUESTION)
+  const questions = ann.principals.prove({ principal: local }, READ_ONLY_SUBJECT)
   assert.equal(root.judge({ proof: questions }, SUBJECT, 'question').user, 'ann/local')
   for (const purpose of ['order', 'submission'] as const)
     assert.throws(
@@ -192,7 +204,10 @@ test('principals: a node without a certificate gets the roles of the child that 
   assert.throws(() => root.judge({ proof: prove() }), stranger)
   assert.throws(() => root.judge({ proof: prove(), via: RELAY.peerId }), stranger)
   const certificate = certify({ holder: RELAY.peerId, name: 'ci', roles: ['relay', 'client'] })
-  root.connected.set(RELAY.peerId, standingOf(openCertificate(certificate)))
+  root.connected.set(
+    RELAY.peerId,
+    permissionsOfCertificate(verifyCertificateSignature(certificate)),
+  )
   assert.deepEqual(root.judge({ proof: prove(), via: RELAY.peerId }), {
     user: 'ci/guest/local',
     holder: RELAY.peerId,
@@ -200,7 +215,7 @@ test('principals: a node without a certificate gets the roles of the child that 
     tags: [],
   })
   // A process of the same user on this machine.
-  root.connected.set(RELAY.peerId, TRUSTED)
+  root.connected.set(RELAY.peerId, FULL_PERMISSIONS)
   assert.equal(root.judge({ proof: prove(), via: RELAY.peerId }).user, 'guest/local')
 })
 
@@ -210,10 +225,10 @@ test('principals: a node below a relay gains no roles by omitting its certificat
   const [root, worker] = [rootOf(), new Node(MEMBER, 'w1')]
   const ofRelay = certificate(RELAY, 'ci', 'relay', 'worker', 'operator')
   const relay = new Node(RELAY, 'ci', ofRelay)
-  root.connected.set(RELAY.peerId, standingOf(openCertificate(ofRelay)))
+  root.connected.set(RELAY.peerId, permissionsOfCertificate(verifyCertificateSignature(ofRelay)))
   relay.connected.set(
     MEMBER.peerId,
-    standingOf(openCertificate(certificate(MEMBER, 'w1', 'worker'))),
+    permissionsOfCertificate(verifyCertificateSignature(certificate(MEMBER, 'w1', 'worker'))),
   )
   const hidden = worker.principals.prove({ principal: worker.principals.local }, SUBJECT)
   const passOn = () => relay.principals.prove({ proof: hidden, via: MEMBER.peerId }, SUBJECT)
@@ -273,6 +288,6 @@ test('log-tickets: a node outside any mesh accepts a ticket that a trusted neigh
   const ticket = rootOf().tickets.mint('a-23456789')
   const check = () => loner.tickets.check(ticket, 'a-23456789', RELAY.peerId)
   assert.throws(check, denied(`${ROOT.peerId} coordinates no jobs`))
-  loner.connected.set(RELAY.peerId, TRUSTED)
+  loner.connected.set(RELAY.peerId, FULL_PERMISSIONS)
   check()
 })

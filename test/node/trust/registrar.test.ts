@@ -2,11 +2,11 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { systemRandom } from '../../../src/base/random.ts'
-import type { Register } from '../../../src/node/trust/register.ts'
+import type { MemberRegistry } from '../../../src/node/trust/member-registry.ts'
 import { Registrar } from '../../../src/node/trust/registrar.ts'
-import { openCertificate } from '../../../src/wire/trust/certificate.ts'
+import { verifyCertificateSignature } from '../../../src/wire/trust/certificate.ts'
 import type { StoredMember, StoredToken } from '../../../src/wire/api/members.ts'
-import { openJoined, TrustBook } from '../../../src/wire/trust/trust-book.ts'
+import { verifyJoinResponse, TrustStore } from '../../../src/wire/trust/trust-store.ts'
 import { StepClock } from '../../store/support.ts'
 import { signerOf } from '../../wire/samples.ts'
 import {
@@ -24,11 +24,11 @@ const CERTIFICATE_MS = 30 * DAY_MS
 const OTHER = signerOf('other')
 
 /** A register in memory. */
-class SmallRegister implements Register {
+class SmallRegister implements MemberRegistry {
   readonly tokens = new Map<string, StoredToken>()
   readonly members = new Map<string, StoredMember>()
 
-  async put(change: Parameters<Register['put']>[0]): Promise<void> {
+  async put(change: Parameters<MemberRegistry['put']>[0]): Promise<void> {
     const { tokens = [], member, removedTokens = [], removedMembers = [] } = change
     for (const token of tokens) this.tokens.set(token.id, token)
     if (member !== undefined) this.members.set(member.holder, member)
@@ -41,7 +41,7 @@ class SmallRegister implements Register {
 class Desk {
   readonly clock = new StepClock()
   readonly register = new SmallRegister()
-  readonly book = new TrustBook(FIRST.peerId)
+  readonly book = new TrustStore(FIRST.peerId)
   readonly registrar = new Registrar(
     {
       clock: this.clock,
@@ -74,7 +74,7 @@ class Desk {
     name = 'w1',
   ) {
     const { joined, isNew } = await this.registrar.join({ secret, name }, holder)
-    return { joined, isNew, says: openCertificate(joined.certificate) }
+    return { joined, isNew, says: verifyCertificateSignature(joined.certificate) }
   }
 }
 const refused = (message: string) => ({
@@ -89,7 +89,7 @@ test("registrar: joining issues a certificate with the token's roles and tags an
   const { joined, isNew, says } = await desk.join(token)
   assert(isNew)
   assert.equal(joined.root, 'root')
-  assert.deepEqual(openJoined(joined, MEMBER.peerId, desk.clock.wallMs()).says, says)
+  assert.deepEqual(verifyJoinResponse(joined, MEMBER.peerId, desk.clock.wallMs()).says, says)
   assert.deepEqual([says.name, says.roles, says.tags], ['w1', ['worker', 'store'], ['a', 'b']])
   assert.equal(says.notAfterWallMs, desk.clock.wallMs() + CERTIFICATE_MS)
   assert.deepEqual(
@@ -228,11 +228,15 @@ test('registrar: renewal uses the registered member data, and rejects an expired
   const desk = new Desk()
   const { joined } = await desk.join(await desk.token())
   desk.clock.step(CERTIFICATE_MS)
-  const renewed = openCertificate(await desk.registrar.renew(joined.certificate, MEMBER.peerId))
+  const renewed = verifyCertificateSignature(
+    await desk.registrar.renew(joined.certificate, MEMBER.peerId),
+  )
   assert.equal(renewed.notAfterWallMs, desk.clock.wallMs() + CERTIFICATE_MS)
   // Simulates the loss of the root's disk.
   desk.register.members.clear()
-  const again = openCertificate(await desk.registrar.renew(joined.certificate, MEMBER.peerId))
+  const again = verifyCertificateSignature(
+    await desk.registrar.renew(joined.certificate, MEMBER.peerId),
+  )
   assert.deepEqual([again.name, again.roles], ['w1', ['worker', 'store']])
   await assert.rejects(desk.registrar.renew(joined.certificate, OTHER.peerId), { code: 'MESH0210' })
   desk.clock.step(HOUR_MS)
@@ -297,7 +301,7 @@ test('registrar: an unregistered member with a certificate keeps its name, even 
   const desk = new Desk()
   await desk.registrar.ownCertificate(OTHER.peerId)
   const bytes = certify({ name: 'root' })
-  await desk.registrar.meet(openCertificate(bytes), bytes)
+  await desk.registrar.meet(verifyCertificateSignature(bytes), bytes)
   assert.equal(desk.register.members.get(MEMBER.peerId)?.name, 'root')
   await desk.registrar.ownCertificate(OTHER.peerId)
   assert.throws(() => desk.registrar.find('root'), { code: 'MESH0602' })

@@ -12,7 +12,7 @@ import type { Trust } from '../../../src/node/trust/trust.ts'
 import { isTrusted } from '../../../src/store/results/action-cache.ts'
 import { countersignResult, signResult, type SignedResult } from '../../../src/wire/jobs/result.ts'
 import type { Signer } from '../../../src/wire/core/signature.ts'
-import { Revoked } from '../../../src/wire/api/members.ts'
+import { RevokeResponse } from '../../../src/wire/api/members.ts'
 import { ROLES } from '../../../src/wire/trust/roles.ts'
 import type { FinishedAttempt } from '../../../src/wire/work/work-messages.ts'
 import {
@@ -183,7 +183,7 @@ class Root implements AsyncDisposable {
     return [...steps].map(({ phase, cached }) => (cached ? 'cached' : phase))
   }
 
-  async revoke(name: string, body: object = {}): Promise<Revoked> {
+  async revoke(name: string, body: object = {}): Promise<RevokeResponse> {
     const principal = { user: 'ann', roles: ROLES, tags: [] }
     const call: UserCall = {
       verb: 'POST',
@@ -192,7 +192,7 @@ class Root implements AsyncDisposable {
       principal,
       hops: 0,
     }
-    return Revoked.parse(await this.#api.revoke(name, call, this.owner))
+    return RevokeResponse.parse(await this.#api.revoke(name, call, this.owner))
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -202,7 +202,7 @@ class Root implements AsyncDisposable {
 
 test('revoked-work: a revocation is durable, and its response lists the rescheduled and rebuilt jobs', async () => {
   using directory = temporaryDirectory()
-  let told: Revoked
+  let told: RevokeResponse
   {
     await using root = await Root.open(directory.path)
     await root.admit('bad')

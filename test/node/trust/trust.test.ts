@@ -11,10 +11,13 @@ import {
   readAuthority,
   rotateAuthority,
 } from '../../../src/node/trust/authority-key.ts'
-import { checkNewest } from '../../../src/node/trust/trust.ts'
-import { openCertificate, type Certificate } from '../../../src/wire/trust/certificate.ts'
+import { checkCaKeyIsCurrent } from '../../../src/node/trust/trust.ts'
+import {
+  verifyCertificateSignature,
+  type Certificate,
+} from '../../../src/wire/trust/certificate.ts'
 import { shortId } from '../../../src/wire/trust/short-id.ts'
-import { TrustBook } from '../../../src/wire/trust/trust-book.ts'
+import { TrustStore } from '../../../src/wire/trust/trust-store.ts'
 import { StepClock } from '../../store/support.ts'
 import { signerOf } from '../../wire/samples.ts'
 import { certify, DAY_MS, HOUR_MS } from '../../wire/trust/samples.ts'
@@ -202,7 +205,7 @@ test('authority: rotating the CA key while the root is down keeps all revocation
   const again = await opened(t, rootOf({ clock, directory: root.directory }))
   const { book } = again.trust
   assert(book?.revocationOf(stolen.peerId) !== undefined)
-  const fresh = new TrustBook(book.mesh)
+  const fresh = new TrustStore(book.mesh)
   fresh.take(book.facts)
   assert(fresh.revocationOf(stolen.peerId) !== undefined, 'the new one says it too')
 
@@ -237,10 +240,10 @@ test('authority: the root rejects certificates forged with the previous CA key',
     forge({ ...certificate, tags: ['release'] }),
     forge({ ...certificate, roles: ['worker', 'operator'], tags: [] }),
   ]) {
-    const { holder } = openCertificate(forged)
+    const { holder } = verifyCertificateSignature(forged)
     assert.throws(() => book.judge(forged, holder, clock.wallMs()), { code: 'MESH0114' })
     await assert.rejects(registrarOf(root.trust).renew(forged, holder), { code: 'MESH0114' })
-    assert.equal(book.endOf(openCertificate(forged)), 0)
+    assert.equal(book.endOf(verifyCertificateSignature(forged)), 0)
   }
   // Genuine certificates signed with the previous key can still be renewed.
   await member.trust.take(book.facts)
@@ -264,11 +267,11 @@ test('authority: a root with an outdated CA key reports the problem and cannot r
   const revoke = () => desk.revoke(desk.find('w1'), { reason: '', sinceWallMs: 0, by: 'ann' })
   assert.match(root.trust.problems().join(), /replaced by a newer one.*authority import/)
   await assert.rejects(revoke(), { code: 'MESH0604' })
-  await assert.rejects(checkNewest(root.directory), { code: 'MESH0604' })
+  await assert.rejects(checkCaKeyIsCurrent(root.directory), { code: 'MESH0604' })
 
   await importAuthority(identity, newer, refuse)
   await root.trust.reload()
-  await checkNewest(root.directory)
+  await checkCaKeyIsCurrent(root.directory)
   await revoke()
   assert.deepEqual(root.trust.problems(), [])
   assert.notEqual(root.trust.book?.revocationOf(member.signer.peerId), undefined)

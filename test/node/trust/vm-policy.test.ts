@@ -3,9 +3,9 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import {
   certifiedTags,
-  checkVmKept,
+  checkVmSettingsPresent,
   confinedUser,
-  inVirtualMachines,
+  confineToVms,
   requiresVm,
 } from '../../../src/node/trust/vm-policy.ts'
 import { derivation, requestWire } from '../../scheduler/samples.ts'
@@ -35,10 +35,13 @@ test('vm-policy: without the root, a user whose tags are not certified is confin
 })
 
 test('vm-policy: a request whose vm fields were dropped by an older node is rejected', () => {
-  const request = inVirtualMachines(requestWire('r', [derivation('a')]))
-  checkVmKept(request)
+  const request = confineToVms(requestWire('r', [derivation('a')]))
+  checkVmSettingsPresent(request)
   const derivations = request.graph.derivations.map((one) => ({ ...one, vm: undefined }))
-  assert.throws(() => checkVmKept({ ...request, graph: { ...request.graph, derivations } }), {
-    code: 'MESH0210',
-  })
+  assert.throws(
+    () => checkVmSettingsPresent({ ...request, graph: { ...request.graph, derivations } }),
+    {
+      code: 'MESH0210',
+    },
+  )
 })

@@ -5,7 +5,7 @@
  */
 import type { Timer } from '../../../src/base/clock.ts'
 import type { Digest } from '../../../src/wire/core/digest.ts'
-import type { Fact } from '../../../src/wire/work/journal-records.ts'
+import type { JournalRecord } from '../../../src/wire/work/journal-records.ts'
 import type { ActionResult } from '../../../src/wire/jobs/result.ts'
 import type { SyncMessage } from '../../../src/wire/work/work-messages.ts'
 import type { Effect, Event, Moment } from '../../../src/scheduler/state/events.ts'
@@ -64,7 +64,7 @@ export class Driver {
   }
 
   /** All applied journal records, synced or not. */
-  get allFacts(): Fact[] {
+  get allFacts(): JournalRecord[] {
     return [...this.#machine.disk.facts, ...factsOf([...this.#writing, ...this.#batch.effects])]
   }
 
@@ -140,7 +140,7 @@ export class Driver {
     })
   }
 
-  #written(batch: Batch, seq: number, facts: readonly Fact[]): void {
+  #written(batch: Batch, seq: number, facts: readonly JournalRecord[]): void {
     this.#commit(batch.effects)
     this.#machine.disk.append(this.#world, facts)
     this.#writing = []
@@ -201,6 +201,6 @@ export class Driver {
   }
 }
 
-function factsOf(effects: readonly Effect[]): Fact[] {
+function factsOf(effects: readonly Effect[]): JournalRecord[] {
   return effects.flatMap((effect) => (effect.type === 'fact' ? [effect.fact] : []))
 }

@@ -1,10 +1,10 @@
 /** A machine of a simulated tree: its specification, disk and current daemon process. */
 import type { Digest } from '../../../src/wire/core/digest.ts'
 import type { Environment } from '../../../src/wire/jobs/environment.ts'
-import { Fact, type RequestWire } from '../../../src/wire/work/journal-records.ts'
+import { JournalRecord, type RequestWire } from '../../../src/wire/work/journal-records.ts'
 import type { PeerRecord } from '../../../src/wire/trust/peer-record.ts'
 import type { ActionResult, SignedResult } from '../../../src/wire/jobs/result.ts'
-import type { Seen } from '../../../src/scheduler/state/events.ts'
+import type { LastSeenNode } from '../../../src/scheduler/state/events.ts'
 import { peerOf } from '../../scheduler/samples.ts'
 import type { TreeProcess } from './tree-process.ts'
 import type { TreeWorld } from './world.ts'
@@ -32,9 +32,9 @@ export interface Building {
 
 /** The state that survives a crash. */
 export class Disk {
-  readonly facts: Fact[] = []
+  readonly facts: JournalRecord[] = []
   /** Nodes known before the last crash. */
-  seen: readonly Seen[] = []
+  seen: readonly LastSeenNode[] = []
   readonly outbox = new Map<string, RequestWire>()
   /** The action cache, by job key and action digest. */
   readonly results = new Map<Digest, Map<Digest, SignedResult>>()
@@ -43,9 +43,9 @@ export class Disk {
   readonly granted = new Set<string>()
   readonly ended = new Set<string>()
 
-  append(world: TreeWorld, facts: readonly Fact[]): void {
+  append(world: TreeWorld, facts: readonly JournalRecord[]): void {
     for (const fact of facts) {
-      this.facts.push(world.overWire(Fact, fact))
+      this.facts.push(world.overWire(JournalRecord, fact))
       if (fact.type === 'accepted') this.accepted.add(fact.request.id)
       if (fact.type === 'granted') this.granted.add(fact.attempt)
       if (fact.type === 'ended') this.ended.add(fact.attempt)

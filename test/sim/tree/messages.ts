@@ -1,5 +1,5 @@
 /** The messages and calls of `/mesh/work/1` that the tree simulation uses. */
-import type { Below } from '../../../src/scheduler/state/members.ts'
+import type { SubtreeMembersReport } from '../../../src/scheduler/state/members.ts'
 import type { Digest } from '../../../src/wire/core/digest.ts'
 import type { RequestWire } from '../../../src/wire/work/journal-records.ts'
 import type { SignedResult } from '../../../src/wire/jobs/result.ts'
@@ -17,7 +17,7 @@ export type Question =
     }
   | { readonly method: 'results'; readonly key: Digest; readonly hops: number }
 
-export type Call = Question | { readonly method: 'below'; readonly below: Below }
+export type Call = Question | { readonly method: 'below'; readonly below: SubtreeMembersReport }
 
 /** A response to a call. `results` is empty except for the `results` method. */
 export type Answer =

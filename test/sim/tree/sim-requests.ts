@@ -1,5 +1,5 @@
 /** Simulates how `src/node/coordinator/tree-coordinator.ts` chooses a request's coordinator. */
-import { programsIn } from '../../../src/node/coordinator/queries/dry-run.ts'
+import { requiredProgramsOf } from '../../../src/node/coordinator/queries/dry-run.ts'
 import type { RequestWire } from '../../../src/wire/work/journal-records.ts'
 import type { Driver } from './driver.ts'
 import type { Machine } from './machine.ts'
@@ -47,7 +47,7 @@ export class SimRequests {
     if (this.owns(request.id) || this.#uplink === undefined) return true
     if (this.#uplink.isUp || !this.#isHead) return false
     if (this.#uplink.isTop) return true
-    this.#driver.apply(programsIn(request.graph))
+    this.#driver.apply(requiredProgramsOf(request.graph))
     return this.#driver.scheduler.couldBuild(request)
   }
 

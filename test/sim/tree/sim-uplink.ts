@@ -1,11 +1,11 @@
 /** Simulates `src/node/coordinator/uplink/uplink.ts`: a node's connection to its parent. */
 import type { Timer } from '../../../src/base/clock.ts'
-import { ParentRounds } from '../../../src/node/links/parent-rounds.ts'
+import { ParentDialSchedule } from '../../../src/node/links/parent-dial-schedule.ts'
 import {
-  BELOW_PACE_MS,
+  DESCENDANT_REPORT_DELAY_MS,
   CUT_OFF_MS,
   isLoop,
-  objection,
+  parentRejectionOf,
   UplinkSession,
 } from '../../../src/node/coordinator/uplink/uplink-session.ts'
 import { WorkMessage, type DesiredMessage } from '../../../src/wire/work/work-messages.ts'
@@ -38,7 +38,7 @@ export class SimUplink {
   readonly #driver: Driver
   readonly #handlers: UplinkHandlers
   #liar: Liar | undefined
-  readonly #rounds: ParentRounds
+  readonly #rounds: ParentDialSchedule
   /** Last connection error, by parent name. */
   readonly #errors = new Map<string, string>()
   #session: Session | undefined
@@ -51,7 +51,7 @@ export class SimUplink {
     this.#machine = machine
     this.#driver = driver
     this.#handlers = handlers
-    this.#rounds = new ParentRounds(machine.spec.parents.length)
+    this.#rounds = new ParentDialSchedule(machine.spec.parents.length)
     this.#lostAtMs = world.clock.nowMs()
     if (machine.spec.builds?.isLiar === true) this.#liar = new Liar(world, machine)
   }
@@ -115,7 +115,7 @@ export class SimUplink {
         this.dial()
       },
     }
-    const reason = objection(scheduler, this.#machine.peerId, {
+    const reason = parentRejectionOf(scheduler, this.#machine.peerId, {
       peerId: end.remoteId,
       name: end.remote.name,
     })
@@ -170,7 +170,7 @@ export class SimUplink {
   /** Schedules a report of changed descendants. */
   belowChanged(): void {
     if (this.#session === undefined || this.#belowTimer !== undefined) return
-    this.#belowTimer = this.#world.clock.setTimer(BELOW_PACE_MS, () => {
+    this.#belowTimer = this.#world.clock.setTimer(DESCENDANT_REPORT_DELAY_MS, () => {
       this.#belowTimer = undefined
       if (this.#driver.isAlive && this.#session !== undefined) this.#tellBelow(this.#session)
     })

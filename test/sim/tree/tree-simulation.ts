@@ -10,7 +10,7 @@ import type { Request } from '../../../src/scheduler/state/model.ts'
 import type { NodeEntry } from '../../../src/scheduler/state/node-entry.ts'
 import type { Scheduler } from '../../../src/scheduler/scheduler.ts'
 import { decodeObject, encodeObject } from '../../../src/wire/codec/cbor.ts'
-import type { Fact } from '../../../src/wire/work/journal-records.ts'
+import type { JournalRecord } from '../../../src/wire/work/journal-records.ts'
 import type { ActionResult, SignedResult } from '../../../src/wire/jobs/result.ts'
 import type { DesiredMessage, Lease } from '../../../src/wire/work/work-messages.ts'
 import { Dice } from '../dice.ts'
@@ -307,7 +307,7 @@ export class TreeSimulation implements TreeWorld {
     if (this.#options.isHasty === true) this.#patience.look(scheduler)
   }
 
-  onFact(machine: Machine, fact: Fact): void {
+  onFact(machine: Machine, fact: JournalRecord): void {
     this.check(
       fact.type !== 'ended' || fact.state === 'lost' || fact.error?.includes(LIE) !== true,
       () => `${machine.name} believed a lie: ${describe(fact)}`,
@@ -559,7 +559,7 @@ function stepsOf(request: Request): string {
     .join('; ')
 }
 
-function describe(fact: Fact): string {
+function describe(fact: JournalRecord): string {
   const { type } = fact
   if (type === 'accepted') return `${type} ${fact.request.id}`
   if (type === 'granted') return `${type} ${fact.attempt} of ${fact.job} to ${fact.node.name}`

@@ -1,7 +1,7 @@
 /** The interface through which simulated components access the tree simulation. */
 import type { z } from 'zod'
 import type { Scheduler } from '../../../src/scheduler/scheduler.ts'
-import type { Fact } from '../../../src/wire/work/journal-records.ts'
+import type { JournalRecord } from '../../../src/wire/work/journal-records.ts'
 import type { ActionResult, SignedResult } from '../../../src/wire/jobs/result.ts'
 import type { DesiredMessage, Lease } from '../../../src/wire/work/work-messages.ts'
 import type { Random } from '../../../src/base/random.ts'
@@ -34,7 +34,7 @@ export interface TreeWorld {
   trace(line: () => string): void
 
   afterEvent(machine: Machine, scheduler: Scheduler): void
-  onFact(machine: Machine, fact: Fact): void
+  onFact(machine: Machine, fact: JournalRecord): void
   onCommit(machine: Machine, result: ActionResult): void
   /** Called before a parent sends a desired state. */
   onDesired(granter: Machine, peerId: string, message: DesiredMessage): void

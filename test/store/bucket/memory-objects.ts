@@ -5,12 +5,12 @@ import { systemRandom } from '../../../src/base/random.ts'
 import { collectBytes } from '../../../src/io/async/collect-bytes.ts'
 import { BucketQuota } from '../../../src/store/bucket/bucket-quota.ts'
 import { BucketReader } from '../../../src/store/bucket/bucket-reader.ts'
-import { bytesInBucket } from '../../../src/store/bucket/bucket-source.ts'
+import { readFromBucket } from '../../../src/store/bucket/bucket-source.ts'
 import { BucketView } from '../../../src/store/bucket/bucket-view.ts'
 import { BucketWriter } from '../../../src/store/bucket/bucket-writer.ts'
 import type { ObjectStore } from '../../../src/store/bucket/object-store.ts'
 import { openPackIndex } from '../../../src/store/bucket/pack-index.ts'
-import { openMemoryBlobStore } from '../../../src/store/memory-blob-store.ts'
+import { openMemoryBlobStore } from '../../support/memory-blob-store.ts'
 import type { BlobRef } from '../../../src/wire/core/digest.ts'
 import { ManualClock } from '../../node/manual-clock.ts'
 import { log, never, temporaryDirectory } from '../support.ts'
@@ -91,7 +91,7 @@ export async function openNode(objects: ObjectStore, quotaBytes: number): Promis
       return ref
     },
     async read(ref) {
-      const bytes = await bytesInBucket(reader, ref, {}, never)
+      const bytes = await readFromBucket(reader, ref, {}, never)
       return bytes && Buffer.from(await collectBytes(bytes, ref.size))
     },
     async [Symbol.asyncDispose]() {

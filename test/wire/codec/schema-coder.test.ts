@@ -12,7 +12,7 @@ import {
   encodeObject,
   parseWith,
 } from '../../../src/wire/codec/cbor.ts'
-import { Fact } from '../../../src/wire/work/journal-records.ts'
+import { JournalRecord } from '../../../src/wire/work/journal-records.ts'
 import { coderOf } from '../../../src/wire/codec/schema-coder.ts'
 import { WorkMessage } from '../../../src/wire/work/work-messages.ts'
 import { mutateCbor } from '../../fuzz/mutate-cbor.ts'
@@ -96,10 +96,10 @@ test('schema-coder: encodes mutated messages like dag-cbor and zod', () =>
   writesAlike(WorkMessage, MESSAGES))
 
 test('schema-coder: decodes mutated journal records like dag-cbor and zod', () =>
-  readsAlike(Fact, FACTS))
+  readsAlike(JournalRecord, FACTS))
 
 test('schema-coder: encodes mutated journal records like dag-cbor and zod', () =>
-  writesAlike(Fact, FACTS))
+  writesAlike(JournalRecord, FACTS))
 
 test('schema-coder: handles schema types that no message uses', () => {
   const Hex = z.codec(z.instanceof(Uint8Array), z.string(), {
@@ -144,10 +144,10 @@ test('schema-coder: bytes that would re-encode differently are rejected as non-c
 })
 
 test('schema-coder: batch encoding gives the same bytes as encoding each value', () => {
-  const alone = FACTS.map((fact) => encodeObject(Fact, fact))
-  assert.deepEqual(encodeEach(Fact, FACTS), alone)
+  const alone = FACTS.map((fact) => encodeObject(JournalRecord, fact))
+  assert.deepEqual(encodeEach(JournalRecord, FACTS), alone)
   const wrong = { type: 'epoch', epoch: -1 }
-  assert.throws(() => encodeEach<unknown>(Fact, [...FACTS, wrong]), z.ZodError)
+  assert.throws(() => encodeEach<unknown>(JournalRecord, [...FACTS, wrong]), z.ZodError)
 })
 
 test('schema-coder: a cached pattern match does not let another string pass', () => {

@@ -7,22 +7,22 @@ import { createPrivateKey } from 'node:crypto'
 import { test } from 'node:test'
 import { decodeObject, encodeObject } from '../../../src/wire/codec/cbor.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
-import { openCertificate, signCertificate } from '../../../src/wire/trust/certificate.ts'
-import { Greeting, GreetingAnswer } from '../../../src/wire/trust/greeting.ts'
+import { verifyCertificateSignature, signCertificate } from '../../../src/wire/trust/certificate.ts'
+import { Handshake, HandshakeResponse } from '../../../src/wire/trust/handshake.ts'
 import {
   decodeJoinToken,
   encodeJoinToken,
   type JoinToken,
 } from '../../../src/wire/trust/join-token.ts'
-import { openProof, signProof } from '../../../src/wire/trust/proof.ts'
+import { verifyProofSignature, signProof } from '../../../src/wire/trust/proof.ts'
 import { unseal } from '../../../src/wire/trust/sealed-box.ts'
-import { openTrustFact, signTrustFact } from '../../../src/wire/trust/trust-fact.ts'
+import { verifyTrustFact, signTrustFact } from '../../../src/wire/trust/trust-fact.ts'
 import {
-  answerGreeting,
-  hearAnswer,
-  hearGreeting,
-  sayGreeting,
-} from '../../../src/wire/trust/web-greeting.ts'
+  signHandshakeResponse,
+  verifyHandshakeResponse,
+  verifyHandshake,
+  signHandshake,
+} from '../../../src/wire/trust/web-handshake.ts'
 import { assertGolden, golden } from '../golden-files.ts'
 import {
   CERTIFICATE,
@@ -37,19 +37,19 @@ import {
 
 test('golden: the encoding of a certificate is stable', async () => {
   const bytes = await assertGolden('certificate-v1', signCertificate(CERTIFICATE, FIRST))
-  assert.deepEqual(openCertificate(bytes), CERTIFICATE)
+  assert.deepEqual(verifyCertificateSignature(bytes), CERTIFICATE)
 })
 
 test('golden: the encoding of CA statements is stable', async () => {
   for (const fact of [SUCCESSION, REVOCATION, POLICY]) {
     const bytes = await assertGolden(`${fact.type}-v1`, signTrustFact(fact, FIRST))
-    assert.deepEqual(openTrustFact(bytes), fact)
+    assert.deepEqual(verifyTrustFact(bytes), fact)
   }
 })
 
 test('golden: the encoding of a request proof is stable', async () => {
   const bytes = await assertGolden('proof-v1', signProof(PROOF, MEMBER))
-  assert.deepEqual(openProof(bytes), PROOF)
+  assert.deepEqual(verifyProofSignature(bytes), PROOF)
 })
 
 test('golden: the encoding of a join token is stable', () => {
@@ -66,7 +66,7 @@ test('golden: the encoding of a join token is stable', () => {
   assert.deepEqual(decodeJoinToken(text), token)
 })
 
-const GREETING: Greeting = {
+const GREETING: Handshake = {
   v: 1,
   versions: { min: 1, max: 2 },
   program: '0.1.0',
@@ -77,28 +77,31 @@ const GREETING: Greeting = {
 }
 
 test('golden: the encoding of the node handshake is stable', async () => {
-  const asked = await assertGolden('greeting-v1', encodeObject(Greeting, GREETING))
-  assert.deepEqual(decodeObject(Greeting, asked, 'greeting'), GREETING)
-  const refusal: GreetingAnswer = {
+  const asked = await assertGolden('greeting-v1', encodeObject(Handshake, GREETING))
+  assert.deepEqual(decodeObject(Handshake, asked, 'greeting'), GREETING)
+  const refusal: HandshakeResponse = {
     type: 'refused',
     code: 'MESH0111',
     message: 'this join token was revoked by ann',
     hints: ['ask for a new one: mesh token create'],
   }
-  const answered = await assertGolden('greeting-answer-v1', encodeObject(GreetingAnswer, refusal))
-  assert.deepEqual(decodeObject(GreetingAnswer, answered, 'answer'), refusal)
+  const answered = await assertGolden(
+    'greeting-answer-v1',
+    encodeObject(HandshakeResponse, refusal),
+  )
+  assert.deepEqual(decodeObject(HandshakeResponse, answered, 'answer'), refusal)
 })
 
 test('golden: the encoding of the HTTPS handshake is stable', async () => {
   const server = sha256('certificate of the server')
   const words = new Uint8Array([1, 2, 3])
-  const question = await assertGolden('web-greeting-v1', sayGreeting(words, server, MEMBER))
-  assert.equal(hearGreeting(question, server).speaker, MEMBER.peerId)
+  const question = await assertGolden('web-greeting-v1', signHandshake(words, server, MEMBER))
+  assert.equal(verifyHandshake(question, server).speaker, MEMBER.peerId)
   const answer = await assertGolden(
     'web-greeting-answer-v1',
-    answerGreeting(words, question, server, FIRST),
+    signHandshakeResponse(words, question, server, FIRST),
   )
-  assert.equal(hearAnswer(answer, question, server).speaker, FIRST.peerId)
+  assert.equal(verifyHandshakeResponse(answer, question, server).speaker, FIRST.peerId)
 })
 
 /** DER head of an X25519 private key (RFC 8410); its 32 bytes follow. */

@@ -7,12 +7,12 @@ import { signObject } from '../../../src/wire/core/signed-object.ts'
 import {
   Certificate,
   CERTIFICATE_BYTES_MAX,
-  openCertificate,
+  verifyCertificateSignature,
   signCertificate,
 } from '../../../src/wire/trust/certificate.ts'
-import { openProof, PROOF_BYTES_MAX, signProof } from '../../../src/wire/trust/proof.ts'
+import { verifyProofSignature, PROOF_BYTES_MAX, signProof } from '../../../src/wire/trust/proof.ts'
 import {
-  openTrustFact,
+  verifyTrustFact,
   signTrustFact,
   TRUST_FACT_BYTES_MAX,
 } from '../../../src/wire/trust/trust-fact.ts'
@@ -32,21 +32,21 @@ const KINDS: readonly Kind[] = [
     signer: FIRST,
     bytesMax: CERTIFICATE_BYTES_MAX,
     sign: (signer) => signCertificate(CERTIFICATE, signer),
-    open: openCertificate,
+    open: verifyCertificateSignature,
   },
   {
     name: 'trust-fact',
     signer: FIRST,
     bytesMax: TRUST_FACT_BYTES_MAX,
     sign: (signer) => signTrustFact(REVOCATION, signer),
-    open: openTrustFact,
+    open: verifyTrustFact,
   },
   {
     name: 'proof',
     signer: MEMBER,
     bytesMax: PROOF_BYTES_MAX,
     sign: (signer) => signProof(PROOF, signer),
-    open: openProof,
+    open: verifyProofSignature,
   },
 ]
 const refused = { code: 'MESH0210' }
@@ -101,5 +101,8 @@ test('certificate: the same content signed in another context is rejected', () =
     CERTIFICATE,
     FIRST,
   )
-  assert.throws(() => openCertificate(signed), /^MeshError: the certificate is not signed by /)
+  assert.throws(
+    () => verifyCertificateSignature(signed),
+    /^MeshError: the certificate is not signed by /,
+  )
 })

@@ -9,8 +9,8 @@ import { CACHE_PATH } from '../../../wire/caches/caches.ts'
 import type { Arguments } from '../../../client/invocation/command.ts'
 import type { Context } from '../../../client/invocation/context.ts'
 import { findSocket } from '../../../client/remote/find-socket.ts'
-import { cacheNameOf } from '../ask-root.ts'
-import { isPlain, originOf } from '../origin.ts'
+import { cacheNameOf } from '../cache-queries.ts'
+import { isPlainHttp, originOf } from '../origin.ts'
 import { TOKEN_VARIABLE } from '../tool-settings.ts'
 
 type Place = Pick<Context, 'clock' | 'env' | 'cwd'>
@@ -74,7 +74,7 @@ async function targetOf(
     return { socketPath: await findSocket(context, args), agent: new Agent({ keepAlive: true }) }
   const origin = originOf(args.flag('url') ? '--url' : 'MESH_CACHE_URL', url)
   const address = urlToHttpOptions(new URL(origin))
-  if (isPlain(origin)) return { ...address, agent: new Agent({ keepAlive: true }) }
+  if (isPlainHttp(origin)) return { ...address, agent: new Agent({ keepAlive: true }) }
   // Add the system's CAs, which include corporate CAs and honour SSL_CERT_FILE.
   const ca = [...new Set([...getCACertificates('default'), ...getCACertificates('system')])]
   const secureContext = createSecureContext({ ca })

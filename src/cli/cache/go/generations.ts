@@ -12,9 +12,9 @@ import { join } from 'node:path'
 import type { Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { derivedId } from '../../../base/random.ts'
-import { ifThere } from '../../../io/fs/if-there.ts'
+import { ifAccessible } from '../../../io/fs/if-accessible.ts'
 import { makeDirectories } from '../../../io/fs/make-directories.ts'
-import { namesIn } from '../../../io/fs/names-in.ts'
+import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
 import { isAlive } from '../../../io/process/is-alive.ts'
 
 const BLOCK_BYTES = 4096
@@ -40,14 +40,14 @@ export interface Run extends Disposable {
 const pathOf = (directory: string, generation: number): string => join(directory, `g${generation}`)
 
 const generationsIn = (directory: string): number[] =>
-  namesIn(directory).flatMap((name) => Number(GENERATION.exec(name)?.[1]) || [])
+  readdirOrEmptySync(directory).flatMap((name) => Number(GENERATION.exec(name)?.[1]) || [])
 
 const newestIn = (directory: string): number => Math.max(1, ...generationsIn(directory))
 
 /** Returns an id for the scope in which pids are valid: host, boot and pid namespace. */
 function pidSpace(): string {
-  const boot = ifThere(() => readFileSync('/proc/sys/kernel/random/boot_id', 'utf8'))
-  const namespace = ifThere(() => readlinkSync('/proc/self/ns/pid'))
+  const boot = ifAccessible(() => readFileSync('/proc/sys/kernel/random/boot_id', 'utf8'))
+  const namespace = ifAccessible(() => readlinkSync('/proc/self/ns/pid'))
   return derivedId('in', `${hostname()} ${boot} ${namespace}`)
 }
 
@@ -55,7 +55,7 @@ export async function beginRun(directory: string, bytesMax: number): Promise<Run
   await makeDirectories(directory)
   for (let attempt = 0; attempt < REGISTRATIONS_MAX; attempt++) {
     const newest = newestIn(directory)
-    const blocks = ifThere(() => statSync(join(pathOf(directory, newest), TALLY)).size) ?? 0
+    const blocks = ifAccessible(() => statSync(join(pathOf(directory, newest), TALLY)).size) ?? 0
     const generation = blocks * BLOCK_BYTES >= bytesMax / 2 ? newest + 1 : newest
     const current = pathOf(directory, generation)
     const scratch = join(current, RUNS, `${process.pid}-${pidSpace()}`)
@@ -85,8 +85,8 @@ export async function trim(clock: Clock, directory: string): Promise<void> {
   for (const generation of generations) {
     const runs = join(pathOf(directory, generation), RUNS)
     let isUsed = generation >= newest - 1
-    for (const name of namesIn(runs)) {
-      const changedWallMs = ifThere(() => statSync(join(runs, name)).mtimeMs) ?? 0
+    for (const name of readdirOrEmptySync(runs)) {
+      const changedWallMs = ifAccessible(() => statSync(join(runs, name)).mtimeMs) ?? 0
       const isLive = name.endsWith(here)
         ? isAlive(Number.parseInt(name))
         : clock.wallMs() - changedWallMs < FOREIGN_RUN_MS

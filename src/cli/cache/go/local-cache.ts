@@ -11,14 +11,14 @@ import { parseSize } from '../../../base/units.ts'
 import type { Context } from '../../../client/invocation/context.ts'
 import { cacheDirectoryOf } from '../../../client/invocation/user-cache.ts'
 import { beginRun, trim, type Run } from './generations.ts'
-import { ObjectFiles, type GoObject, type Incoming } from './object-files.ts'
+import { ObjectFiles, type GoObject, type IncomingObject } from './object-files.ts'
 
 const GO_CACHE_BYTES_DEFAULT = 5 * 1024 ** 3
 
 export interface LocalCache extends AsyncDisposable {
   find(action: string): GoObject | undefined
   /** Stores an object. Throws MESH0502 for a digest mismatch, and passes on stream and disk errors. */
-  add(action: string, incoming: Incoming): Promise<GoObject>
+  add(action: string, incoming: IncomingObject): Promise<GoObject>
 }
 
 /** Opens the cache, reporting problems through `tell`. Never throws. */

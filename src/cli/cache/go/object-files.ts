@@ -3,8 +3,8 @@ import { linkSync, mkdirSync, readFileSync, renameSync, statSync, writeFileSync 
 import { rm, writeFile } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import { MeshError } from '../../../base/errors.ts'
-import { diskSpaceNow } from '../../../io/fs/disk-space.ts'
-import { ifThere } from '../../../io/fs/if-there.ts'
+import { diskSpaceSync } from '../../../io/fs/disk-space.ts'
+import { ifAccessible } from '../../../io/fs/if-accessible.ts'
 import { Hasher, isDigest, sha256, type Digest } from '../../../wire/core/digest.ts'
 import type { Run } from './generations.ts'
 
@@ -18,8 +18,7 @@ export interface GoObject {
   readonly path: string
 }
 
-/** An object that is still arriving. */
-export interface Incoming {
+export interface IncomingObject {
   readonly digest: string
   /** Size in bytes, or 0 if unknown. */
   readonly size: number
@@ -48,16 +47,16 @@ export class ObjectFiles {
     if (old === undefined) return undefined
     const link = this.#scratchFile()
     // The generation may just have been removed, and some file systems have no hard links.
-    const isLinked = ifThere(() => (linkSync(old.path, link), true), 'EPERM', 'ENOTSUP')
+    const isLinked = ifAccessible(() => (linkSync(old.path, link), true), 'EPERM', 'ENOTSUP')
     return isLinked ? this.#enter(action, { ...old, path: link }) : undefined
   }
 
   hasRoomFor(sizeBytes: number): boolean {
-    return diskSpaceNow(this.#run.scratch).freeBytes >= sizeBytes + HEADROOM_BYTES
+    return diskSpaceSync(this.#run.scratch).freeBytes >= sizeBytes + HEADROOM_BYTES
   }
 
   /** Stores an object and its action entry. Throws MESH0502 for a digest mismatch. */
-  async add(action: string, { digest: expected, pieces }: Incoming): Promise<GoObject> {
+  async add(action: string, { digest: expected, pieces }: IncomingObject): Promise<GoObject> {
     const path = this.#scratchFile()
     const hasher = new Hasher()
     let size = 0
@@ -99,7 +98,7 @@ export class ObjectFiles {
 
   /** Looks up an action and checks the object's size, because unsynced files may be truncated by a power failure. */
   #findIn(generation: string, action: string): GoObject | undefined {
-    const text = ifThere(() => readFileSync(this.#entryAt(generation, action), 'latin1')) ?? ''
+    const text = ifAccessible(() => readFileSync(this.#entryAt(generation, action), 'latin1')) ?? ''
     const [digest = '', sizeText] = text.split(' ')
     if (!isDigest(digest)) return undefined
     const path = objectAt(generation, digest)

@@ -3,7 +3,7 @@ import { setMaxListeners } from 'node:events'
 import { createReadStream } from 'node:fs'
 import type { IncomingMessage } from 'node:http'
 import * as z from 'zod'
-import { deadline, silenceLimit, type Clock } from '../../../base/clock.ts'
+import { deadline, idleDeadline, type Clock } from '../../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../../base/errors.ts'
 import { orAborted } from '../../../base/or-aborted.ts'
 import { shortened } from '../../../base/shortened.ts'
@@ -11,9 +11,9 @@ import { formatSize, plural } from '../../../base/units.ts'
 import { collectBytes } from '../../../io/async/collect-bytes.ts'
 import { VALUE_BYTES_MAX } from '../../../wire/caches/caches.ts'
 import type { Endpoint } from './endpoint.ts'
-import type { GoObject, Incoming } from './object-files.ts'
+import type { GoObject, IncomingObject } from './object-files.ts'
 
-export const GO_SILENCE_MS = 10_000
+export const GO_IDLE_TIMEOUT_MS = 10_000
 /** Total timeout per transfer, for servers that trickle data. */
 const GO_TRANSFER_MS = 120_000
 export const GO_CLOSE_MS = 30_000
@@ -62,7 +62,7 @@ export class RemoteCache {
   /** Downloads an action's object through `store`, which verifies it. Returns undefined on a miss. */
   async fetch(
     action: string,
-    store: (incoming: Incoming) => Promise<GoObject>,
+    store: (incoming: IncomingObject) => Promise<GoObject>,
   ): Promise<GoObject | undefined> {
     if ((await this.#askRights()) === undefined) return undefined
     return this.#exchange({ key: keyOf(action) }, async (answer) => {
@@ -75,7 +75,6 @@ export class RemoteCache {
     })
   }
 
-  /** Queues a background upload. */
   upload(action: string, object: GoObject): void {
     if (!this.#takesUploads) return
     if (this.#waiting.size >= GO_WAITING_UPLOADS_MAX)
@@ -165,10 +164,10 @@ export class RemoteCache {
       () => new Error(`a transfer took over ${GO_TRANSFER_MS / 1000} s`),
       this.#stopped.signal,
     )
-    using limit = silenceLimit(
+    using limit = idleDeadline(
       clock,
-      GO_SILENCE_MS,
-      () => new Error(`it was silent for ${GO_SILENCE_MS / 1000} s`),
+      GO_IDLE_TIMEOUT_MS,
+      () => new Error(`it was silent for ${GO_IDLE_TIMEOUT_MS / 1000} s`),
       whole.signal,
     )
     const { signal, heard } = limit

@@ -12,14 +12,14 @@ import type { Arguments } from '../../../client/invocation/command.ts'
 import { entryCid } from '../../../client/api/entry-cid.ts'
 import { composeTree } from '../../../client/upload/compose-tree.ts'
 import { printJson, printLines, type Context } from '../../../client/invocation/context.ts'
-import { checkWritable } from '../../../client/outputs/output-place.ts'
+import { checkWritable } from '../../../client/outputs/output-directory.ts'
 import { table } from '../../../client/text/table.ts'
 import { announce, Upload } from '../../../client/upload/upload.ts'
 import { describeImage } from '../../../files/image/describe.ts'
 import { checkImageName, nameImage, systemOption } from '../name-image.ts'
 import { FileProgress } from '../../../client/submit/image-progress.ts'
 import { captureTools } from './capture.ts'
-import type { Picked } from './picked.ts'
+import type { FileSelection } from './file-selection.ts'
 
 const FILES_AT_ONCE = 16
 
@@ -81,7 +81,7 @@ export async function capture(context: Context, args: Arguments): Promise<number
 }
 
 /** Throws MESH0207 for a file that cannot be read. */
-async function pack(upload: Upload, picked: Picked, progress: FileProgress): Promise<Entry> {
+async function pack(upload: Upload, picked: FileSelection, progress: FileProgress): Promise<Entry> {
   const empty = encodeTree([])
   const emptyRef = refOfBytes(empty)
   upload.addBytes(emptyRef.digest, empty)
@@ -105,7 +105,7 @@ interface Group {
   readonly bytes: number
 }
 
-function groupsOf(picked: Picked): Group[] {
+function groupsOf(picked: FileSelection): Group[] {
   const groups = new Map<string, { files: number; bytes: number }>()
   for (const pick of picked.all.values()) {
     if (pick.kind !== 'file') continue

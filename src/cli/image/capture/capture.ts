@@ -9,13 +9,13 @@ import { basename, dirname, join } from 'node:path'
 import type { Clock } from '../../../base/clock.ts'
 import { hasCode, MeshError } from '../../../base/errors.ts'
 import { readElf } from '../../../formats/elf.ts'
-import { Libraries, LIBRARY_TRIPLETS } from '../../../formats/libraries.ts'
-import { namesIn } from '../../../io/fs/names-in.ts'
-import { askCompiler, isCompiler } from './ask-compiler.ts'
-import { askTool } from './ask-tool.ts'
+import { LibraryResolver, LIBRARY_TRIPLETS } from '../../../formats/libraries.ts'
+import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
+import { queryCompiler, isCompiler } from './query-compiler.ts'
+import { queryTool } from './query-tool.ts'
 import { developmentLibraries } from './development-libraries.ts'
 import { packageFiles } from './package-files.ts'
-import { Picked } from './picked.ts'
+import { FileSelection } from './file-selection.ts'
 
 /** Programs that build scripts expect, captured if installed. */
 const BASE_PROGRAMS = (
@@ -42,7 +42,6 @@ const FOLDERS = [
 /** Plugins that the linker loads implicitly. Other plugins in that directory are captured with their compilers. */
 const LINKER_FILES = ['/usr/lib/bfd-plugins/liblto_plugin.so', '/usr/lib/bfd-plugins/libdep.so']
 const LINKER_TREES = LIBRARY_TRIPLETS.map((triplet) => `/usr/lib/${triplet}/ldscripts`)
-/** The PATH of hermetic builds. */
 const BUILD_PATH = ['/usr/bin', '/bin']
 /** Matches directories that the sandbox mounts over, hiding the image's contents. */
 const OF_BUILDS = /^\/(?:build|dev|tmp)\//
@@ -53,8 +52,8 @@ const LINKER_SCRIPT_BYTES_MAX = 64 * 1024
 const WARNINGS_MAX = 100
 const SKIPPED = new Set(['__pycache__'])
 
-export interface Captured {
-  readonly picked: Picked
+export interface CaptureResult {
+  readonly picked: FileSelection
   readonly warnings: readonly string[]
 }
 
@@ -67,7 +66,7 @@ export async function captureTools(
     readonly hasBase: boolean
     readonly path: string | undefined
   },
-): Promise<Captured> {
+): Promise<CaptureResult> {
   const capture = new Capture(deps.clock, (options.path ?? SEARCH_PATH).split(':'))
   for (const tool of tools) await capture.tool(tool)
   for (const name of options.packages ?? []) await capture.package(name)
@@ -78,8 +77,8 @@ export async function captureTools(
 class Capture {
   readonly #clock: Clock
   readonly #path: readonly string[]
-  readonly #picked = new Picked()
-  readonly #libraries = new Libraries()
+  readonly #picked = new FileSelection()
+  readonly #libraries = new LibraryResolver()
   readonly #warnings = new Set<string>()
   readonly #asked = new Set<string>()
   /** Queue of files whose dependencies have not been scanned yet. */
@@ -135,7 +134,7 @@ class Capture {
     for (const path of BASE_FILES) this.#file(path, 'base')
   }
 
-  end(): Captured {
+  end(): CaptureResult {
     for (const [program, script] of this.#scripts)
       if (!this.#asked.has(this.#picked.reach(program, 'base')?.path ?? program))
         this.#warn(
@@ -148,7 +147,7 @@ class Capture {
   }
 
   #locate(tool: string): string | undefined {
-    const scratch = new Picked()
+    const scratch = new FileSelection()
     const candidates = tool.startsWith('/')
       ? [tool]
       : tool.includes('/')
@@ -186,7 +185,7 @@ class Capture {
 
   /** Returns the base names of a program and of the symlinks that lead to it. */
   #namesOf(path: string): string[] {
-    const links = new Picked()
+    const links = new FileSelection()
     const real = links.reach(path, '')
     return [path, ...links.all.keys(), real?.path ?? path].map((one) => basename(one))
   }
@@ -195,16 +194,16 @@ class Capture {
   #aliases(path: string, group: string): void {
     const real = this.#picked.reach(path, group)?.path
     for (const directory of new Set([...BUILD_PATH, dirname(path)]))
-      for (const name of namesIn(directory)) {
+      for (const name of readdirOrEmptySync(directory)) {
         const alias = join(directory, name)
-        if (isCompiler(name) && new Picked().reach(alias, '')?.path === real)
+        if (isCompiler(name) && new FileSelection().reach(alias, '')?.path === real)
           this.#picked.reach(alias, group)
       }
   }
 
   async #compiler(path: string, group: string): Promise<void> {
     this.#aliases(path, group)
-    const parts = await askCompiler(this.#clock, path, (text) => this.#warn(text))
+    const parts = await queryCompiler(this.#clock, path, (text) => this.#warn(text))
     for (const directory of parts.libraryDirectories) this.#libraries.addDirectory(directory)
     for (const file of parts.files) this.#file(file, group)
     for (const program of parts.programs) {
@@ -222,7 +221,7 @@ class Capture {
   #development(directories: readonly string[]): void {
     const group = 'libraries for headers'
     const left: string[] = []
-    const real = directories.flatMap((path) => new Picked().reach(path, '')?.path ?? [])
+    const real = directories.flatMap((path) => new FileSelection().reach(path, '')?.path ?? [])
     for (const directory of new Set(real)) {
       const { files, trees, tooLarge } = developmentLibraries(directory)
       for (const file of files) this.#file(file, group)
@@ -236,7 +235,7 @@ class Capture {
   }
 
   async #interpreter(argv: readonly string[], group: string): Promise<void> {
-    const answer = await askTool(this.#clock, argv, (text) => this.#warn(text))
+    const answer = await queryTool(this.#clock, argv, (text) => this.#warn(text))
     for (const line of new Set((answer ?? '').split('\n')))
       if (line.startsWith('/')) this.#tree(line, group)
   }

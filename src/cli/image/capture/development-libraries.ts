@@ -4,7 +4,7 @@
  */
 import { statSync } from 'node:fs'
 import { join } from 'node:path'
-import { namesIn } from '../../../io/fs/names-in.ts'
+import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
 
 /** Larger libraries are skipped, such as libLLVM (over 100 MiB), which graphics drivers install. */
 const LIBRARY_BYTES_MAX = 64 * 1024 * 1024
@@ -20,7 +20,7 @@ interface DevelopmentLibraries {
 
 /** Lists the libraries directly in `directory`. A static library is left out where there is a shared one of its name. */
 export function developmentLibraries(directory: string): DevelopmentLibraries {
-  const names = new Set(namesIn(directory))
+  const names = new Set(readdirOrEmptySync(directory))
   const files: string[] = []
   const tooLarge: string[] = []
   for (const name of names) {

@@ -1,7 +1,7 @@
 /** Lists the files of an installed distribution package. */
 import { MeshError } from '../../../base/errors.ts'
 import type { Clock } from '../../../base/clock.ts'
-import { askTool } from './ask-tool.ts'
+import { queryTool } from './query-tool.ts'
 
 /** Commands that print a package's files, one per line. */
 const LISTERS = [
@@ -16,7 +16,7 @@ const DOCUMENTS = /^\/usr\/share\/(?:doc|info|lintian|locale|man)\//
 export async function packageFiles(clock: Clock, name: string): Promise<string[]> {
   // A name with a leading dash would be parsed as an option.
   for (const lister of name.startsWith('-') ? [] : LISTERS) {
-    const answer = await askTool(clock, [...lister, name])
+    const answer = await queryTool(clock, [...lister, name])
     const paths = (answer ?? '').split('\n').filter((line) => line.startsWith('/'))
     if (paths.length > 0) return paths.filter((path) => !DOCUMENTS.test(path))
   }

@@ -3,12 +3,12 @@ import { basename } from 'node:path'
 import {
   FIXES_COLOUR,
   FORBIDS_COLOUR,
-  JOINED,
-  LOCAL,
-  OF_TOOLCHAIN,
-  PLAIN,
-  SENDABLE,
-  WITH_VALUE,
+  JOINED_OPTION,
+  LOCAL_ONLY_OPTION,
+  TOOLCHAIN_OPTION,
+  PLAIN_OPTION,
+  REMOTABLE_OPTION,
+  OPTION_WITH_VALUE,
 } from './options.ts'
 
 type Language = 'c' | 'c++' | 'assembler-with-cpp'
@@ -37,7 +37,7 @@ export interface CompileCommand extends HeaderOptions {
   readonly toolchainOptions: readonly string[]
   /** The arguments without the options that produce the object and dependency file. */
   readonly preprocessWords: readonly string[]
-  /** Whether all options match `PLAIN` in options.ts. */
+  /** Whether all options match `PLAIN_OPTION` in options.ts. */
   readonly isPlain: boolean
   readonly hasDebugInfo: boolean
   /**
@@ -105,13 +105,15 @@ export function readCommand(words: readonly string[], cwd: string): CompileComma
   if ([source, object].some((path) => /^(?:-?$|\/dev\/null$)/.test(path))) return undefined
 
   const others = all.filter(({ name }) => !PARSED.has(name))
-  const special = others.filter(({ name }) => !PLAIN.test(name) && !OF_TOOLCHAIN.test(name))
+  const special = others.filter(
+    ({ name }) => !PLAIN_OPTION.test(name) && !TOOLCHAIN_OPTION.test(name),
+  )
   const dependencyFiles = valuesOf('-MF')
   const headerOptions = headerOptionsIn(all)
   const { includeDirectories, systemDirectories } = headerOptions
   const refused =
-    others.find(({ name }) => LOCAL.test(name))?.name ??
-    special.find(({ name }) => !SENDABLE.test(name))?.name ??
+    others.find(({ name }) => LOCAL_ONLY_OPTION.test(name))?.name ??
+    special.find(({ name }) => !REMOTABLE_OPTION.test(name))?.name ??
     // These spellings mean a split of the search path, or a directory below the sysroot.
     [...includeDirectories, ...systemDirectories].find((path) =>
       /^(?:-$|=|\$SYSROOT)/.test(path),
@@ -128,7 +130,7 @@ export function readCommand(words: readonly string[], cwd: string): CompileComma
     ...headerOptions,
     values: special.flatMap(({ name, value = name }) => pathsIn(value)),
     options: others.map(({ name }) => name),
-    toolchainOptions: others.flatMap((one) => (OF_TOOLCHAIN.test(one.name) ? one.words : [])),
+    toolchainOptions: others.flatMap((one) => (TOOLCHAIN_OPTION.test(one.name) ? one.words : [])),
     preprocessWords: all.flatMap((one) => (/^-(?:[co]$|M|fdeps-)/.test(one.name) ? [] : one.words)),
     isPlain: special.length === 0,
     hasDebugInfo: has(/^-g(?!0$)|^-Wa,.*-g/),
@@ -170,12 +172,12 @@ function optionsOf(words: readonly string[]): Option[] {
         value,
         words: by === undefined ? own : own.flatMap((one) => [by, one]),
       })
-    const [, joined, joinedValue] = JOINED.exec(word) ?? []
+    const [, joined, joinedValue] = JOINED_OPTION.exec(word) ?? []
     if (by === '-Xpreprocessor' && /^-MM?D$/.test(word)) {
       // When passed directly to the preprocessor, -MD and -MMD take a file name.
       add(word, undefined, [])
       add('-MF', next(), [])
-    } else if (WITH_VALUE.test(word) || word === '-include-pch') {
+    } else if (OPTION_WITH_VALUE.test(word) || word === '-include-pch') {
       const value = next()
       add(word, value, [word, value])
     } else if (joined !== undefined) add(joined.replace(/=$/, ''), joinedValue, [word])

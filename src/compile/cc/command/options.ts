@@ -4,16 +4,16 @@ const anyOf = (patterns: string): RegExp =>
   new RegExp(`^(?:${patterns.trim().split(/\s+/).join('|')})$`, 's')
 
 /** Options whose value may be the next word. */
-export const WITH_VALUE = anyOf(`
+export const OPTION_WITH_VALUE = anyOf(`
   -[oxDUIALl] -M[FTQ] -i(?:system|quote|dirafter|nclude|macros|sysroot) --sysroot --param -target -mllvm
   -Xassembler -Xlinker
 `)
 /** Matches an option joined to its value, such as `-Idir`. */
-export const JOINED =
+export const JOINED_OPTION =
   /^(-[oxDUIA]|-M[FTQ]|-i(?:system|quote|dirafter|nclude(?!-pch)|macros|sysroot)|--sysroot=|--param=)(.+)$/s
 
 /** Options that decide which programs the driver runs and where it looks for headers. */
-export const OF_TOOLCHAIN = anyOf(String.raw`
+export const TOOLCHAIN_OPTION = anyOf(String.raw`
   -m(?!llvm).* --target=.* -target --sysroot -isysroot --gcc-(?:toolchain|install-dir)=.* -stdlib=.*
   -nostd(?:inc(?:\+\+)?|libinc) -nobuiltininc -(?:f|fno-|no-)?integrated-as
 `)
@@ -43,7 +43,7 @@ const PLAIN_FEATURES = String.raw`
  * Options that read no file, write only the object and the dependency file, and put the working directory into nothing but
  * debug information.
  */
-export const PLAIN = anyOf(String.raw`
+export const PLAIN_OPTION = anyOf(String.raw`
   -O(?:[0-9gsz]|fast)? -g(?:[0-3]|gdb[0-3]?|dwarf(?:-[2-5])?|line-tables-only|(?:no-)?(?:column-info|strict-dwarf))?
   -W(?![ap],).* -w --?pedantic(?:-errors)? -Qunused-arguments --?std=.+ -ansi -pthread -pipe -undef -MM?D -MP -A --param
   -m(?!llvm)[\w+.,=-]+ -Wa(?:,--noexecstack|,--gdwarf-?\d|,--defsym[,=]\w+=\w+|,-m[\w+.=-]+)+
@@ -55,13 +55,13 @@ export const PLAIN = anyOf(String.raw`
  * Non-plain options that can still run remotely. Files that they name are uploaded, and extra outputs next to the
  * object are downloaded.
  */
-export const SENDABLE = anyOf(`-[fg].* --?coverage -pg? -mllvm -trigraphs`)
+export const REMOTABLE_OPTION = anyOf(`-[fg].* --?coverage -pg? -mllvm -trigraphs`)
 
 /**
  * Options that keep a compile local although they match the lists above: they depend on this machine, read files that
  * the command line does not name, or write to places that are not collected.
  */
-export const LOCAL = anyOf(String.raw`
+export const LOCAL_ONLY_OPTION = anyOf(String.raw`
   -m.*=native\b.* -module.* -f(?:profile-(?:use|instr-use|sample-use)|auto-profile|branch-probabilities)(?:=.*)?
   -f(?:implicit-|cxx-|builtin-|prebuilt-)?module(?!s-ts$|-mapper=).* -fpch-(?!instantiate-templates$).* -fms-compatibility
   -f(?:time|mem|lto|profile|p(?:re|ost)-ipa-mem)-report.* -fproc-stat-report.* -fopt-info.*=.* -fdump-.*=.*

@@ -13,7 +13,7 @@ export interface Macro {
 }
 
 /** A use of `__has_include`, or of a macro that wraps it. */
-export interface Test {
+export interface HasIncludeTest {
   /** The argument text; undefined if no parenthesis follows the name. */
   readonly argument: string | undefined
   /** The macro whose body contains the test, if any. */
@@ -70,7 +70,7 @@ export class Directives {
   /** One line per `#define` and per condition. Conditions are prefixed with `?`. */
   readonly #lines: string
   readonly #macros = new Map<string, readonly Macro[]>()
-  readonly #tests = new Map<string, readonly Test[]>()
+  readonly #tests = new Map<string, readonly HasIncludeTest[]>()
 
   /** `source` must be decoded as Latin-1. All extracted names are Latin-1 too. */
   constructor(source: string) {
@@ -98,7 +98,6 @@ export class Directives {
     this.marksOthersOnce ||= ONCE.test(this.#lines)
   }
 
-  /** All definitions of a macro in this file. */
   macros(name: string): readonly Macro[] {
     let macros = this.#macros.get(name)
     if (macros === undefined) {
@@ -112,7 +111,7 @@ export class Directives {
   }
 
   /** The uses of `name` in conditions and macro bodies, except those by `defined`. */
-  tests(name: string): readonly Test[] {
+  tests(name: string): readonly HasIncludeTest[] {
     let tests = this.#tests.get(name)
     if (tests === undefined) {
       tests = this.#linesWith(name).flatMap((line) => testsIn(line, name))
@@ -142,13 +141,13 @@ const copyOf = (text: string): string => Buffer.from(text, 'latin1').toString('l
 const parameterName = (text: string): string =>
   text.trim() === '...' ? '__VA_ARGS__' : text.replace('...', '').trim()
 
-function macroOf(line: string): Test['within'] {
+function macroOf(line: string): HasIncludeTest['within'] {
   const [, name, parameters, body = ''] = DEFINITION.exec(line) ?? []
   if (name === undefined) return undefined
   return { name, parameters: parameters?.split(',').map(parameterName), body: body.trim() }
 }
 
-function testsIn(line: string, name: string): Test[] {
+function testsIn(line: string, name: string): HasIncludeTest[] {
   const within = macroOf(line)
   const use = new RegExp(
     String.raw`(?<!\bdefined[\s(]*)(?<![\w$])${name.replaceAll('$', '\\$')}(?![\w$])(?:\s*\(\s*("[^"]*"|<[^>]*>|[^)]*))?`,

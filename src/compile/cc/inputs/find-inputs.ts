@@ -5,12 +5,12 @@
  * directories, `#include_next` and the compiler's rules for duplicates need no model here: the other machine gets all
  * candidates, and its compiler chooses among them as the local one would.
  */
-import { namesIn } from '../../../io/fs/names-in.ts'
+import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
 import type { HeaderOptions } from '../command/compile-command.ts'
 import { LocalOnly } from '../../local/local-only.ts'
 import { Directives, type HeaderName } from './directives.ts'
-import type { FileIndex, FileNode, Reached } from '../../inputs/file-index.ts'
-import { namesOf, testedNames } from './macro-names.ts'
+import type { FileIndex, FileNode, ResolvedPath } from '../../inputs/file-index.ts'
+import { expandHeaderNames, testedNames } from './macro-names.ts'
 import { SearchPath } from './search-path.ts'
 import { splitPath, type SplitPath } from '../../inputs/split-path.ts'
 import { directivesOf, pathOfHeader } from './parsed-sources.ts'
@@ -36,7 +36,6 @@ export interface Inputs {
   /** Files, links and directories that must exist for the compile. Only files have their contents sent. */
   readonly nodes: ReadonlySet<FileNode>
   readonly cwd: FileNode
-  /** The system directories of the search path. */
   readonly systemDirectories: readonly FileNode[]
   /** Names that are absolute or have `..`, each with the directory that it was found from. */
   readonly escapes: readonly (readonly [from: FileNode, path: string])[]
@@ -52,7 +51,7 @@ export interface Inputs {
   readonly marksOthersOnce: boolean
 }
 
-export interface Search {
+export interface InputSearch {
   readonly command: HeaderOptions
   readonly sources: readonly string[]
   readonly builtIns: BuiltIns
@@ -60,19 +59,18 @@ export interface Search {
   readonly cwd: string
   /** Further files that are read if they exist, but not included. */
   readonly data: readonly string[]
-  /** Directories that outputs go to. */
   readonly outputDirectories: readonly string[]
   readonly reported: Reported | undefined
 }
 
 /** Returns the files that a compile may read. Throws LocalOnly. */
-export function findInputs(index: FileIndex, search: Search): Inputs {
+export function findInputs(index: FileIndex, search: InputSearch): Inputs {
   return new Finder(index, search).inputs()
 }
 
 class Finder {
   readonly #index: FileIndex
-  readonly #search: Search
+  readonly #search: InputSearch
   readonly #nodes = new Set<FileNode>()
   readonly #escapes: [FileNode, string][] = []
   readonly #cwd: FileNode
@@ -87,7 +85,7 @@ class Finder {
   #hasComputedTest = false
   #hasAbsoluteName = false
 
-  constructor(index: FileIndex, search: Search) {
+  constructor(index: FileIndex, search: InputSearch) {
     this.#index = index
     this.#search = search
     const cwd = this.#take(index.root, search.cwd)?.node
@@ -156,7 +154,7 @@ class Finder {
     const everywhere = (): FileNode[] => [...new Set(sources.map(({ directory }) => directory))]
     for (const { directory, directives } of sources)
       for (const text of directives.computed) {
-        const names = namesOf(text, files)
+        const names = expandHeaderNames(text, files)
         this.#isUnsure ||= names === undefined
         for (const name of names ?? []) this.#follow(name, [directory])
       }
@@ -226,10 +224,11 @@ class Finder {
   /** gcc takes `NAME.gch` in place of a header, or any file of a directory of that name. */
   #takePrecompiled(from: FileNode, path: SplitPath): void {
     const node = this.#take(from, path)?.node
-    if (node?.kind === 'dir') for (const name of namesIn(node.path)) this.#take(node, name)
+    if (node?.kind === 'dir')
+      for (const name of readdirOrEmptySync(node.path)) this.#take(node, name)
   }
 
-  #take(from: FileNode, given: string | SplitPath): Reached | undefined {
+  #take(from: FileNode, given: string | SplitPath): ResolvedPath | undefined {
     const path = typeof given === 'string' ? splitPath(given) : given
     const passed = this.#passed
     if (passed.length > 0) passed.length = 0

@@ -9,7 +9,7 @@ const BUILT_IN = /^__\w+__$/
 const IDENTIFIER = /^[A-Za-z_$][\w$]*$/
 
 /** Returns the header names that `text` may expand to, or undefined if that requires a real preprocessor. */
-export function namesOf(
+export function expandHeaderNames(
   text: string,
   files: readonly Directives[],
   seen = new Set<string>(),
@@ -34,14 +34,14 @@ export function namesOf(
   seen.add(text)
   const names: HeaderName[] = []
   for (const { parameters, body } of macrosOf(text)) {
-    const some = parameters === undefined ? namesOf(body, files, seen) : []
+    const some = parameters === undefined ? expandHeaderNames(body, files, seen) : []
     if (some === undefined) return undefined
     names.push(...some)
   }
   return names
 }
 
-export interface Tested {
+export interface TestedHeader {
   /** Index of the file that contains the test. Undefined for a test in a macro, which any file may expand. */
   readonly file: number | undefined
   readonly name: HeaderName
@@ -49,11 +49,11 @@ export interface Tested {
 
 /** The files whose existence is tested. The list is incomplete where an argument cannot be worked out. */
 export function testedNames(files: readonly Directives[]): {
-  readonly tested: Tested[]
+  readonly tested: TestedHeader[]
   readonly isComplete: boolean
 } {
   let isComplete = true
-  const tested: Tested[] = []
+  const tested: TestedHeader[] = []
   // The set grows while it is read: a macro may wrap another wrapper.
   const tests = new Set(BUILT_IN_TESTS)
   const testing = [...files.entries()].filter(([, file]) => file.testsFiles)
@@ -70,7 +70,11 @@ export function testedNames(files: readonly Directives[]): {
         const usesParameter = words.some((word) => within?.parameters?.includes(word) === true)
         const isDirect =
           literal !== undefined && within === undefined && BUILT_IN_TESTS.includes(test)
-        const names = isDirect ? [literal] : usesParameter ? undefined : namesOf(argument, files)
+        const names = isDirect
+          ? [literal]
+          : usesParameter
+            ? undefined
+            : expandHeaderNames(argument, files)
         isComplete &&= names !== undefined
         for (const name of names ?? [])
           tested.push({ file: within === undefined ? at : undefined, name })

@@ -6,12 +6,12 @@ import { realpathSync } from 'node:fs'
 import { dirname, join, resolve } from 'node:path'
 import { readElf } from '../../../formats/elf.ts'
 import { findOnPath } from '../../../io/fs/find-program.ts'
-import { namesIn } from '../../../io/fs/names-in.ts'
+import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
 import type { Context } from '../../../client/invocation/context.ts'
 import type { CompileCommand } from '../command/compile-command.ts'
 import { LocalOnly } from '../../local/local-only.ts'
-import { runCompiler, type Printed } from '../../local/run-compiler.ts'
-import { parseTrace, steeringVariables } from '../../trace/trace.ts'
+import { runCompiler, type CompilerOutput } from '../../local/run-compiler.ts'
+import { parseTrace, cacheKeyVariables } from '../../trace/trace.ts'
 import { runTraced } from '../../trace/tracer.ts'
 import type { BuiltIns } from './find-inputs.ts'
 import { programFiles } from '../../inputs/program-files.ts'
@@ -28,9 +28,7 @@ export interface Toolchain extends BuiltIns {
   readonly paths: readonly string[]
   /** Directories whose entries decide what the driver does. */
   readonly watched: readonly string[]
-  /** The library that traces the compiler. */
   readonly tracer: string
-  /** The names of the variables that the compiler reads. */
   readonly variables: readonly string[]
   /** Environment variables for a remote job. */
   readonly env: Readonly<Record<string, string>>
@@ -52,7 +50,7 @@ export interface Toolchain extends BuiltIns {
 type Where = Pick<Context, 'cwd' | 'env'>
 
 /** Probes the command's compiler, whose resolved path is `found`. Throws LocalOnly. */
-export async function askToolchain(
+export async function probeToolchain(
   { cwd, env }: Where,
   command: CompileCommand,
   { found, tracer }: { readonly found: string; readonly tracer: string },
@@ -61,7 +59,7 @@ export async function askToolchain(
   const driver = [program, ...toolchainOptions]
   // A job has no NO_COLOR, which changes the commands that clang plans.
   const plain = { cwd, env: { ...env, LC_ALL: 'C', NO_COLOR: undefined } }
-  const textOf = (printed: Printed | undefined): string => {
+  const textOf = (printed: CompilerOutput | undefined): string => {
     if (printed?.code !== 0) throw new LocalOnly(`${program} does not say what it consists of`)
     return `${printed.stdout.toString()}${printed.stderr.toString()}`
   }
@@ -76,7 +74,7 @@ export async function askToolchain(
   ])
   const verbose = textOf(traced)
   const trace = parseTrace(traced?.trace ?? Buffer.alloc(0))
-  const variables = steeringVariables(trace).toSorted()
+  const variables = cacheKeyVariables(trace).toSorted()
   const isClang = /clang version \d/.test(verbose)
   const major = Number(/^(?:gcc|.*clang) version (\d+)/m.exec(verbose)?.[1])
   const [, searchList] =
@@ -116,7 +114,7 @@ export async function askToolchain(
     faulty?.stderr.toString() ?? '',
   )?.[1]
   const isUtf8 = quotation === '‘'
-  const hasLocale = isUtf8 && namesIn(UTF8_LOCALE).length > 0
+  const hasLocale = isUtf8 && readdirOrEmptySync(UTF8_LOCALE).length > 0
   const directories = new Set(compilers.map((one) => dirname(one)))
   const expected = commandLinesOf(planned)
   return {
@@ -138,7 +136,7 @@ export async function askToolchain(
       // clang recognises an installation of gcc by this file, and has the ignore lists of its sanitizers in `share`.
       ...(installation === undefined ? [] : [`${installation}/crtbegin.o`]),
       ...matches(/^Candidate multilib: (.*);/gm).map((one) => `${installation}/${one}/crtbegin.o`),
-      ...shared.flatMap((one) => namesIn(one).map((name) => join(one, name))),
+      ...shared.flatMap((one) => readdirOrEmptySync(one).map((name) => join(one, name))),
       ...(hasLocale ? localeFiles() : []),
     ],
     watched: installation === undefined ? [] : [`${installation}/..`],
@@ -198,6 +196,6 @@ const commandLinesOf = (printed: string): string =>
     .replaceAll(/ "-f\w+-compilation-dir(?:=|" ")[^"]*"/g, '')
 
 const localeFiles = (): string[] =>
-  namesIn(UTF8_LOCALE).map((name) =>
+  readdirOrEmptySync(UTF8_LOCALE).map((name) =>
     join(UTF8_LOCALE, name, name === 'LC_MESSAGES' ? 'SYS_LC_MESSAGES' : ''),
   )

@@ -8,7 +8,7 @@ import type { CompileCommand } from '../command/compile-command.ts'
 import { LocalOnly } from '../../local/local-only.ts'
 import { findTracer } from '../../trace/tracer.ts'
 import type { FileIndex, FileNode } from '../../inputs/file-index.ts'
-import { askToolchain, pluginsOf, splitsDwarf, type Toolchain } from './toolchain.ts'
+import { probeToolchain, pluginsOf, splitsDwarf, type Toolchain } from './toolchain.ts'
 
 const KNOWN_MAX = 64
 /** Lifetime of a probe result. It is limited because new files, such as `specs`, also affect the driver. */
@@ -61,7 +61,7 @@ export class Toolchains {
     }
     const found = locate(program, { path, cwd })
     const asking = findTracer(cacheDirectory).then((tracer) =>
-      askToolchain({ cwd, env }, command, { found, tracer }),
+      probeToolchain({ cwd, env }, command, { found, tracer }),
     )
     const asked = asking.then((toolchain) => {
       const watched = watchedPathsOf(toolchain, { cwd, path })

@@ -5,7 +5,7 @@ import { randomId } from '../../../base/random.ts'
 import type { Context } from '../../../client/invocation/context.ts'
 import { LocalOnly } from '../../local/local-only.ts'
 import type { Trace } from '../../trace/trace.ts'
-import type { Traced } from '../../trace/tracer.ts'
+import type { TracedCompilerOutput } from '../../trace/tracer.ts'
 import { moveDependencies } from './dependency-file.ts'
 import type { Plan } from './plan.ts'
 import { isInside, relocated, SHARED_BASE, unrelocated } from './relocation.ts'
@@ -61,7 +61,10 @@ export async function print(
 }
 
 /** Converts a successful local compile to a job result. Returns undefined if some outputs may be unknown. */
-export function resultOfLocal(plan: Plan, { stdout, stderr, trace }: Traced): Result | undefined {
+export function resultOfLocal(
+  plan: Plan,
+  { stdout, stderr, trace }: TracedCompilerOutput,
+): Result | undefined {
   if (!plan.command.isPlain || !plan.toolchain.hasSameMessages) return undefined
   const paths = [plan.object, ...(plan.dependencyFile === undefined ? [] : [plan.dependencyFile])]
   const result = {

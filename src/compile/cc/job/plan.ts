@@ -7,15 +7,15 @@ import type { Entry } from '../../../wire/core/tree.ts'
 import type { Context } from '../../../client/invocation/context.ts'
 import type { CompileCommand } from '../command/compile-command.ts'
 import { LocalOnly } from '../../local/local-only.ts'
-import { textOf } from '../command/response-files.ts'
+import { readSmallTextFile } from '../command/response-files.ts'
 import type { Settings } from '../../local/settings.ts'
-import { Answer, askPreprocessor } from '../inputs/ask-preprocessor.ts'
+import { PreprocessorFindings, runPreprocessor } from '../inputs/run-preprocessor.ts'
 import { FileIndex, type FileNode } from '../../inputs/file-index.ts'
 import { findInputs, type Inputs } from '../inputs/find-inputs.ts'
 import type { Toolchain } from '../inputs/toolchain.ts'
 import { Toolchains, usesCwd } from '../inputs/toolchains.ts'
 import { traceVariables } from '../../trace/trace.ts'
-import { layerOf, TRACER_IN_IMAGE, type Job, type Placed } from '../../job/derivation.ts'
+import { layerOf, TRACER_IN_IMAGE, type Job, type LayerEntry } from '../../job/derivation.ts'
 import type { LocalCache } from '../../job/local-cache.ts'
 import { isInside, relocated, relocationOf, SHARED_BASE, type Relocation } from './relocation.ts'
 import { lastParsed } from '../inputs/parsed-sources.ts'
@@ -32,7 +32,7 @@ const OF_SANDBOX = /^\/(?:build\/(?:work|out|home|tmp|in|control)|dev|\.mesh-\w+
 /** Matches a CMake module map for a source that neither exports nor imports a module. */
 const NO_MODULES = /^(?:\s*\$root\s.*)*\s*$/
 
-export interface Asked {
+export interface PlanRequest {
   readonly context: Pick<Context, 'cwd' | 'env' | 'gone'>
   readonly command: CompileCommand
   /** The command line as it was given, with its response files. */
@@ -49,7 +49,7 @@ export interface Plan extends PlannedCompile {
   readonly index: FileIndex
   readonly inputs: Inputs
   /** Snapshot of all files, links and directories covered by the cache key. */
-  readonly placed: ReadonlyMap<FileNode, Placed>
+  readonly placed: ReadonlyMap<FileNode, LayerEntry>
   /** Whether the cache key includes the current date, for `__DATE__`. */
   readonly usesDate: boolean
   /** The local command line that produces the same diagnostics as the remote job. */
@@ -82,7 +82,10 @@ export class Planner {
    * With `presumedSinceMs`, the plan is a guess: it may have old versions of the files that were checked after that time,
    * and an expired toolchain. The caller must check both before it uses a result. Throws LocalOnly.
    */
-  async plan(asked: Asked, { mayRelocate = true, presumedSinceMs = Infinity } = {}): Promise<Plan> {
+  async plan(
+    asked: PlanRequest,
+    { mayRelocate = true, presumedSinceMs = Infinity } = {},
+  ): Promise<Plan> {
     const { context, command, cache } = asked
     checkCommand(asked)
     await this.#index.refresh()
@@ -96,9 +99,9 @@ export class Planner {
       )
     if (toolchain.isClang && command.language === 'assembler-with-cpp' && command.hasDebugInfo)
       throw new LocalOnly('clang records its temporary directory in assembled debug information')
-    const planWith = (answer?: Answer): Plan =>
+    const planWith = (answer?: PreprocessorFindings): Plan =>
       this.#planWith(asked, { toolchain, answer, mayRelocate })
-    const guessWith = (answer?: Answer): Plan =>
+    const guessWith = (answer?: PreprocessorFindings): Plan =>
       this.#index.presuming(presumedSinceMs, () => planWith(answer))
     const plan = guessWith()
     if (!plan.inputs.isUnsure && !plan.inputs.mentionsClock) return plan
@@ -106,11 +109,11 @@ export class Planner {
     // Reuse the cached preprocessor result if it still leads to the same files.
     const answerKey = sha256(`${plan.key} ${context.cwd}`)
     const [keyThen, text = 'null'] = cache.get('answer', answerKey)?.toString().split('\n') ?? []
-    const earlier = Answer.safeParse(JSON.parse(text)).data
+    const earlier = PreprocessorFindings.safeParse(JSON.parse(text)).data
     const again = earlier && guessWith(earlier)
     if (again !== undefined && again.key === keyThen) return again
     const askedAtMs = this.#clock.wallMs()
-    const answer = await askPreprocessor(context, command)
+    const answer = await runPreprocessor(context, command)
     await this.#index.refresh()
     const sure = planWith(answer)
     if (sure.changedAtMs > askedAtMs) throw new LocalOnly('an input changed during the compile')
@@ -129,8 +132,8 @@ export class Planner {
   }
 
   #planWith(
-    asked: Asked,
-    how: { toolchain: Toolchain; answer: Answer | undefined; mayRelocate: boolean },
+    asked: PlanRequest,
+    how: { toolchain: Toolchain; answer: PreprocessorFindings | undefined; mayRelocate: boolean },
   ): Plan {
     const { context, command, words, responseFiles, images, cache } = asked
     const { toolchain, answer } = how
@@ -168,8 +171,8 @@ export class Planner {
       how.mayRelocate && !isTied && responseFiles.length === 0
         ? relocationOf({ command, words, inputs, toolchainNodes, isClang: toolchain.isClang })
         : undefined
-    const placed = new Map<FileNode, Placed>()
-    const place = (node: FileNode): Placed => {
+    const placed = new Map<FileNode, LayerEntry>()
+    const place = (node: FileNode): LayerEntry => {
       const one = this.#place(node, { relocation, cache })
       placed.set(node, one)
       return one
@@ -235,7 +238,7 @@ export class Planner {
   }
 
   /** A compiler records `$PWD` where that is a name of its working directory. */
-  #spelledCwd({ cwd, env }: Asked['context']): string {
+  #spelledCwd({ cwd, env }: PlanRequest['context']): string {
     const { PWD = cwd } = env
     const isSame = PWD.startsWith('/') && this.#index.walk(this.#index.root, PWD)?.node.path === cwd
     if (!isSame || PWD === cwd) return cwd
@@ -247,7 +250,7 @@ export class Planner {
   #place(
     node: FileNode,
     { relocation, cache }: { relocation: Relocation | undefined; cache: LocalCache },
-  ): Placed {
+  ): LayerEntry {
     const path = relocated(node.path, relocation)
     if (node.kind === 'dir') return { path, kind: 'dir' }
     if (node.kind === 'link') return { path, kind: 'link', target: this.#index.targetOf(node) }
@@ -264,14 +267,14 @@ export class Planner {
 }
 
 /** Throws LocalOnly if the command or its environment prevents remote compilation. */
-function checkCommand({ context: { cwd, env }, command }: Asked): void {
+function checkCommand({ context: { cwd, env }, command }: PlanRequest): void {
   const { localReason, options, object, dependencyFile = object } = command
   if (localReason !== undefined) throw new LocalOnly(localReason)
   const variable = STEERING.find((name) => (env[name] ?? '') !== '')
   if (variable !== undefined) throw new LocalOnly(`${variable} is set`)
   if (options.includes('-fmodules-ts')) {
     const map = options.findLast((option) => option.startsWith('-fmodule-mapper='))?.split('=')[1]
-    const text = map === undefined ? undefined : textOf(resolve(cwd, map))
+    const text = map === undefined ? undefined : readSmallTextFile(resolve(cwd, map))
     if (text === undefined || !NO_MODULES.test(text)) throw new LocalOnly('it uses modules')
   }
   // A compiler writes through a link, and reports a directory as an error.
@@ -330,9 +333,9 @@ function sandboxClashOf({ layers }: Job): string | undefined {
 
 /** Handles clock macros as ccache does: results with `__DATE__` are valid for one day; `__TIME__` prevents caching. */
 function clockOf(
-  { env }: Asked['context'],
+  { env }: PlanRequest['context'],
   { knowsSourceDateEpoch }: Toolchain,
-  answer: Answer | undefined,
+  answer: PreprocessorFindings | undefined,
   clock: Clock,
 ): { readonly env?: Readonly<Record<string, string>>; readonly date?: string } {
   const macros = answer?.clockMacros ?? []

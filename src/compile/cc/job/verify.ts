@@ -4,10 +4,10 @@
  */
 import { basename, dirname } from 'node:path'
 import { areAllCopied } from '../../../files/equal-files.ts'
-import { namesIn } from '../../../io/fs/names-in.ts'
+import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
 import type { Context } from '../../../client/invocation/context.ts'
 import type { FileNode } from '../../inputs/file-index.ts'
-import { steeringVariables, type Trace } from '../../trace/trace.ts'
+import { cacheKeyVariables, type Trace } from '../../trace/trace.ts'
 import type { Plan } from './plan.ts'
 import { relocated, unrelocated } from './relocation.ts'
 import { lastParsed } from '../inputs/parsed-sources.ts'
@@ -15,7 +15,7 @@ import { lastParsed } from '../inputs/parsed-sources.ts'
 /** Paths that are not inputs. Compilers use them to generate random names and to locate themselves. */
 const NO_INPUTS = new Set(['/dev/null', '/dev/urandom', '/proc/self/fd', '/proc/self/exe'])
 
-export interface Observed {
+export interface ObservedCompile {
   readonly trace: Trace
   /** The files that the compile wrote, by their paths in the job. */
   readonly outputs: Pick<ReadonlySet<string>, 'has'>
@@ -26,19 +26,22 @@ export interface Observed {
 /** Returns why the result must not be used or cached, or undefined if it is valid. Throws LocalOnly. */
 export function mismatchOf(
   plan: Plan,
-  observed: Observed,
+  observed: ObservedCompile,
   env: Context['env'],
 ): string | undefined {
   const { trace } = observed
   const [call] = trace.untraceable
   if (call !== undefined) return `it uses ${call}, which cannot be traced`
   if (trace.dates.length > 0 && !plan.usesDate) return 'it reads the clock'
-  const variable = steeringVariables(trace).find((name) => env[name] !== plan.job.env[name])
+  const variable = cacheKeyVariables(trace).find((name) => env[name] !== plan.job.env[name])
   if (variable !== undefined) return `${variable} is set`
   return fileMismatchOf(plan, observed)
 }
 
-function fileMismatchOf(plan: Plan, { trace, outputs, isHermetic }: Observed): string | undefined {
+function fileMismatchOf(
+  plan: Plan,
+  { trace, outputs, isHermetic }: ObservedCompile,
+): string | undefined {
   const { index, inputs, relocation, job, command } = plan
   const here = (path: string): string => unrelocated(path, relocation)
   const nodeAt = (path: string, passed?: FileNode[]): FileNode | undefined =>
@@ -59,7 +62,9 @@ function fileMismatchOf(plan: Plan, { trace, outputs, isHermetic }: Observed): s
 
   const listed = trace.listed.flatMap((path) => {
     const directory = nodeAt(path)
-    return directory === undefined ? [] : namesIn(directory.path).map((name) => `${path}/${name}`)
+    return directory === undefined
+      ? []
+      : readdirOrEmptySync(directory.path).map((name) => `${path}/${name}`)
   })
   const used = new Set<FileNode>()
   // The cache key covers all files of a named image.

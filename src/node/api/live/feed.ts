@@ -7,7 +7,7 @@ import { RequestView } from '../../../wire/api/api.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import { Timeline } from '../../../wire/work/timeline.ts'
 import { problemOf } from '../../process/problem.ts'
-import { Changes } from './changes.ts'
+import { VersionedRows } from './versioned-rows.ts'
 
 const PERIOD_MS = 1_000
 /** Polling interval of queries that fan out to other nodes or change slowly. */
@@ -28,7 +28,7 @@ const Told = z.discriminatedUnion('type', [
   z.object({ type: z.literal('notice'), text: z.string(), root: z.string().optional() }),
 ])
 
-export interface Questions {
+export interface QueryFeedDeps {
   readonly clock: Clock
   /** Sends a GET and returns the JSON response. Throws on an error response. */
   readonly ask: (path: string) => Promise<unknown>
@@ -36,9 +36,9 @@ export interface Questions {
   readonly events: (request: string, signal: AbortSignal) => AsyncIterable<string>
 }
 
-export class Feed {
-  readonly changes = new Changes()
-  readonly #questions: Questions
+export class QueryFeed {
+  readonly changes = new VersionedRows()
+  readonly #questions: QueryFeedDeps
   readonly #path: string
   /** Response properties to include; empty means all. */
   readonly #parts: ReadonlySet<string>
@@ -53,7 +53,7 @@ export class Feed {
   #pause: AbortController | undefined
 
   /** `watched` is an API path, optionally followed by `#property,property`. */
-  constructor(questions: Questions, watched: string) {
+  constructor(questions: QueryFeedDeps, watched: string) {
     this.#questions = questions
     const [path = '', parts = ''] = watched.split('#', 2)
     this.#path = path

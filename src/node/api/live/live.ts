@@ -9,7 +9,7 @@ import type { Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { sha256 } from '../../../wire/core/digest.ts'
 import type { Caller } from '../../trust/principals.ts'
-import { Feed, type Questions } from './feed.ts'
+import { QueryFeed, type QueryFeedDeps } from './feed.ts'
 
 const ROUND_MS = 1_000
 const BEAT_MS = 10_000
@@ -21,19 +21,18 @@ const AGAIN_MS = 500
 const LINGER_MS = 60_000
 const WATCHED_MAX = 8
 const PATH_CHARS_MAX = 1_024
-/** Maximum number of feeds, and their maximum total size. */
 const FEEDS_MAX = 500
 const FEEDS_BYTES_MAX = 256 * 1024 * 1024
 /** Maximum number of rows per event, which keeps browsers responsive. */
 const EVENT_ROWS_MAX = 500
 
-export interface LiveDeps {
+export interface LiveQueriesDeps {
   readonly clock: Clock
-  readonly questionsOf: (by: Caller) => Omit<Questions, 'clock'>
+  readonly questionsOf: (by: Caller) => Omit<QueryFeedDeps, 'clock'>
 }
 
 interface Watched {
-  readonly feed: Feed
+  readonly feed: QueryFeed
   /** Unique id of this feed instance, used to detect cursors from an earlier instance. */
   readonly epoch: string
 }
@@ -44,15 +43,15 @@ interface Place {
   seq: number
 }
 
-export class Live {
-  readonly #deps: LiveDeps
+export class LiveQueries {
+  readonly #deps: LiveQueriesDeps
   readonly #watched = new Map<string, Watched>()
   #epoch: number
   #againMs = Number.NEGATIVE_INFINITY
   /** Callbacks that end each client's pause between updates. */
   readonly #hurries = new Set<() => void>()
 
-  constructor(deps: LiveDeps) {
+  constructor(deps: LiveQueriesDeps) {
     this.#deps = deps
     this.#epoch = deps.clock.wallMs()
   }
@@ -96,7 +95,7 @@ export class Live {
     if (known !== undefined) return known
     this.#checkRoom()
     const { clock, questionsOf } = this.#deps
-    const feed = new Feed({ clock, ...questionsOf(by) }, path)
+    const feed = new QueryFeed({ clock, ...questionsOf(by) }, path)
     const watched = { feed, epoch: (this.#epoch += 1).toString(36) }
     this.#watched.set(key, watched)
     return watched

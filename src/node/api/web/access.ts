@@ -11,29 +11,29 @@ import type { Random } from '../../../base/random.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import { sha256, type Digest } from '../../../wire/core/digest.ts'
 import {
-  ANY_QUESTION,
+  READ_ONLY_SUBJECT,
   PASS_PREFIX,
   PROOF_BYTES_MAX,
   PROOF_SCHEME,
-  QUESTION_HEADER,
+  READ_PROOF_HEADER,
 } from '../../../wire/trust/proof.ts'
 import { writePrivate } from '../../../io/fs/private-file.ts'
-import type { Caller, Principals, Purpose } from '../../trust/principals.ts'
-import type { Sessions } from './sessions.ts'
+import type { Caller, Principals, ProofPurpose } from '../../trust/principals.ts'
+import type { BrowserSessions } from './sessions.ts'
 
 /** Name of the token file beside node.json, regenerated at each startup. */
 const BEARER_FILE = 'bearer'
 /** Maximum length of the Authorization header, whose proof may be base64-encoded twice. */
 const HEADER_CHARS_MAX = 2 * (PASS_PREFIX.length + Math.ceil((PROOF_BYTES_MAX * 4) / 3) + 16)
 
-export const Invitation = z.object({ pass: z.string().max(HEADER_CHARS_MAX) })
+export const BrowserLoginRequest = z.object({ pass: z.string().max(HEADER_CHARS_MAX) })
 
 /** The part of a request that contains credentials. */
 type Shown = Pick<IncomingMessage, 'headers'>
 
 export interface WebAccessDeps {
   readonly principals: Principals
-  readonly sessions: Sessions
+  readonly sessions: BrowserSessions
   readonly random: Random
 }
 
@@ -73,7 +73,6 @@ export class WebAccess {
     return this.#deps.principals.identify(proof, undefined).principal.user
   }
 
-  /** Whether `admit` accepts the request. */
   isMember(shown: Shown): boolean {
     try {
       this.admit(shown)
@@ -85,7 +84,7 @@ export class WebAccess {
   }
 
   /** Authenticates the caller for `subject`. Throws MESH0603, and the errors of `Principals.judge`. */
-  askerOf({ headers }: Shown, subject: Digest, purpose: Purpose): Caller {
+  askerOf({ headers }: Shown, subject: Digest, purpose: ProofPurpose): Caller {
     const shown = this.#shownIn(headers)
     // Verify the proof on every call, so that revoking a member also ends their logins.
     return shown.proof === undefined
@@ -131,7 +130,7 @@ export class WebAccess {
 
   /** Returns the caller for follow-up queries. A command's proof does not cover those, so clients send a second. */
   reading({ headers }: Shown, by: Caller): Caller {
-    const text = headers[QUESTION_HEADER]
+    const text = headers[READ_PROOF_HEADER]
     if (by.proof === undefined || typeof text !== 'string') return by
     return { ...by, proof: decodeProof(text) }
   }
@@ -139,9 +138,9 @@ export class WebAccess {
   /** Browsers cannot sign requests, so a remote user's login supplies a bearer token. Throws MESH0210. */
   lasting(by: Caller, body: unknown): Caller {
     if (by.proof === undefined) return by
-    const { pass } = parseWith(Invitation, body, 'login of a browser')
+    const { pass } = parseWith(BrowserLoginRequest, body, 'login of a browser')
     const proof = decodeProof(pass.replace(PASS_PREFIX, ''))
-    this.#deps.principals.judge({ proof }, ANY_QUESTION, 'question')
+    this.#deps.principals.judge({ proof }, READ_ONLY_SUBJECT, 'question')
     return { proof }
   }
 }

@@ -15,24 +15,31 @@ import { TokenBuckets, type BucketOptions } from '../../../base/token-bucket.ts'
 import { collectBytes } from '../../../io/async/collect-bytes.ts'
 import { decodeObject, encodeObject } from '../../../wire/codec/cbor.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
-import { isPlace } from '../../../views/places.ts'
+import { isDashboardPath } from '../../../views/dashboard-paths.ts'
 import type { Signer } from '../../../wire/core/signature.ts'
-import { Greeting, GreetingAnswer } from '../../../wire/trust/greeting.ts'
-import { ANY_QUESTION } from '../../../wire/trust/proof.ts'
+import { Handshake, HandshakeResponse } from '../../../wire/trust/handshake.ts'
+import { READ_ONLY_SUBJECT } from '../../../wire/trust/proof.ts'
 import {
-  answerGreeting,
-  GREETING_PATH,
-  hearGreeting,
-  WEB_GREETING_BYTES_MAX,
-} from '../../../wire/trust/web-greeting.ts'
-import type { Doorkeeper } from '../../trust/doorkeeper.ts'
+  signHandshakeResponse,
+  HANDSHAKE_PATH,
+  verifyHandshake,
+  WEB_HANDSHAKE_BYTES_MAX,
+} from '../../../wire/trust/web-handshake.ts'
+import type { PeerAuthorizer } from '../../trust/peer-authorizer.ts'
 import { problemOf } from '../../process/problem.ts'
 import type { WebAccess } from './access.ts'
 import { loadAssets, type Asset, type Assets } from './assets.ts'
-import { isBuildLog, dashboardPage, ICON, LOG_PAGES, loginPage, LOGIN_SCRIPT } from './pages.ts'
+import {
+  isBuildLog,
+  dashboardPage,
+  ICON,
+  LOG_PATH_PREFIX,
+  loginPage,
+  LOGIN_SCRIPT,
+} from './pages.ts'
 import { INSTALL_PATH, type ProgramFiles } from './program-file.ts'
-import type { Sessions } from './sessions.ts'
-import { isForwarded, isOwnPeer } from '../local-peer.ts'
+import type { BrowserSessions } from './sessions.ts'
+import { isForwarded, isPeerSameUserOrRoot } from '../local-peer.ts'
 
 /** Request rate limit per address, which a whole office may share. */
 const QUESTIONS: BucketOptions = { perSecond: 200, burst: 2_000 }
@@ -57,8 +64,8 @@ export interface WebListenerDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly access: WebAccess
-  readonly sessions: Sessions
-  readonly doorkeeper: Pick<Doorkeeper, 'answer'>
+  readonly sessions: BrowserSessions
+  readonly doorkeeper: Pick<PeerAuthorizer, 'answer'>
   readonly signer: Signer
   /** SHA-256 of this server's TLS certificate. */
   readonly server: Digest
@@ -88,7 +95,7 @@ export class WebListener {
     if (path.startsWith(BINARY_CACHE)) return request.method === 'PUT'
     return (
       isPage(path) ||
-      ['/api/', LOG_PAGES, INSTALL_PATH].some((prefix) => path.startsWith(prefix)) ||
+      ['/api/', LOG_PATH_PREFIX, INSTALL_PATH].some((prefix) => path.startsWith(prefix)) ||
       this.#deps.access.isUser(request)
     )
   }
@@ -96,11 +103,11 @@ export class WebListener {
   async serve(request: IncomingMessage, response: ServerResponse): Promise<void> {
     for (const [name, value] of Object.entries(HEADERS)) response.setHeader(name, value)
     const path = pathOf(request)
-    const isGreeting = request.method === 'POST' && (path === GREETING_PATH || path === '/login')
+    const isGreeting = request.method === 'POST' && (path === HANDSHAKE_PATH || path === '/login')
     try {
       this.#limit(isGreeting ? this.#greetings : this.#questions, request, response)
       await this.#deps.sessions.ready(request.headers.cookie)
-      if (path === GREETING_PATH) await this.#greet(request, response)
+      if (path === HANDSHAKE_PATH) await this.#greet(request, response)
       else if (isPage(path)) await this.#page(path, request, response)
       else if (path.startsWith(INSTALL_PATH)) await this.#install(path, response)
       else if (this.api === undefined) throw new MeshError('MESH0108', 'this node is starting')
@@ -116,7 +123,7 @@ export class WebListener {
   async #isOwnNix(path: string, request: IncomingMessage): Promise<boolean> {
     if (this.#deps.isEndpoint === true) return false
     const isAnonymous = !this.#deps.access.isUser(request) && !isForwarded(request)
-    return isBuildLog(path) && isAnonymous && (await isOwnPeer(request.socket))
+    return isBuildLog(path) && isAnonymous && (await isPeerSameUserOrRoot(request.socket))
   }
 
   #limit(buckets: TokenBuckets, { socket }: IncomingMessage, response: ServerResponse): void {
@@ -135,14 +142,19 @@ export class WebListener {
     if (!(request.socket instanceof TLSSocket))
       throw new MeshError('MESH0603', 'the handshake requires https')
     const { doorkeeper, server, signer } = this.#deps
-    const question = await this.#body(request, WEB_GREETING_BYTES_MAX)
-    const { words, speaker } = hearGreeting(question, server)
+    const question = await this.#body(request, WEB_HANDSHAKE_BYTES_MAX)
+    const { words, speaker } = verifyHandshake(question, server)
     const address = request.socket.remoteAddress ?? ''
-    const answer = await doorkeeper.answer(decodeObject(Greeting, words, 'greeting'), {
+    const answer = await doorkeeper.answer(decodeObject(Handshake, words, 'greeting'), {
       peerId: speaker,
       address,
     })
-    const bytes = answerGreeting(encodeObject(GreetingAnswer, answer), question, server, signer)
+    const bytes = signHandshakeResponse(
+      encodeObject(HandshakeResponse, answer),
+      question,
+      server,
+      signer,
+    )
     send(response, 200, 'application/vnd.ipld.dag-cbor', bytes)
   }
 
@@ -205,7 +217,7 @@ export class WebListener {
       const to = request.url === '/' ? '' : `?to=${encodeURIComponent(request.url ?? '/')}`
       return redirect(response, `/login${to}`)
     }
-    access.askerOf(request, ANY_QUESTION, 'question')
+    access.askerOf(request, READ_ONLY_SUBJECT, 'question')
     send(response, 200, HTML, dashboardPage(versionsOf(await this.#loadAssets())))
   }
 
@@ -234,7 +246,8 @@ export class WebListener {
         await sessions.end(request.headers.cookie)
         return redirect(response, '/login')
       default:
-        if (request.method === 'GET' && isPlace(path)) return await this.#show(request, response)
+        if (request.method === 'GET' && isDashboardPath(path))
+          return await this.#show(request, response)
         throw new MeshError('MESH0601', `there is no ${request.method} ${path}`)
     }
   }
@@ -257,7 +270,7 @@ function encodingFor(
   return /\bgzip\b/.test(accepted) ? ['gzip', gzip] : [undefined, plain]
 }
 
-const isPage = (path: string): boolean => PATHS.has(path) || isPlace(path)
+const isPage = (path: string): boolean => PATHS.has(path) || isDashboardPath(path)
 
 const PATHS: ReadonlySet<string> = new Set([
   '/app.css',
@@ -266,7 +279,7 @@ const PATHS: ReadonlySet<string> = new Set([
   '/login',
   '/login.js',
   '/logout',
-  GREETING_PATH,
+  HANDSHAKE_PATH,
 ])
 
 export const pathOf = ({ url = '' }: IncomingMessage): string => url.split('?', 1)[0] ?? ''

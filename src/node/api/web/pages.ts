@@ -3,8 +3,7 @@
  * reads the code from the link's fragment, which no server or log sees.
  */
 
-/** Path prefix of the plain-text job logs. */
-export const LOG_PAGES = '/logs/'
+export const LOG_PATH_PREFIX = '/logs/'
 
 /**
  * The login page's script. Not a module: browsers fetch those with an Origin header, so behind a misconfigured reverse
@@ -85,10 +84,10 @@ export const dashboardPage = (versions: Versions): string =>
   )
 
 /** Where `nix log` and `guix build --log-file` find the log of a derivation of each store. */
-export const BUILD_LOGS = [
+export const BUILD_LOG_ROUTES = [
   ['/nix/log/', '/nix/store'],
   ['/guix/log/', '/gnu/store'],
 ] as const
 
 export const isBuildLog = (path: string): boolean =>
-  BUILD_LOGS.some(([prefix]) => path.startsWith(prefix))
+  BUILD_LOG_ROUTES.some(([prefix]) => path.startsWith(prefix))

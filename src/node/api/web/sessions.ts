@@ -41,7 +41,7 @@ const Kept = z.object({
   ),
 })
 
-export interface SessionsDeps {
+export interface BrowserSessionsDeps {
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
@@ -50,8 +50,8 @@ export interface SessionsDeps {
   readonly shared?: SharedLogins | undefined
 }
 
-export class Sessions {
-  readonly #deps: SessionsDeps
+export class BrowserSessions {
+  readonly #deps: BrowserSessionsDeps
   readonly #directory: string
   /** Cookie name unique to this node, since browsers share cookies across all ports of a host. */
   #cookie: string
@@ -61,8 +61,8 @@ export class Sessions {
   #writing: Promise<void> = Promise.resolve()
 
   /** Loads the sessions stored before a restart. */
-  static async open(deps: SessionsDeps, directory: string): Promise<Sessions> {
-    const sessions = new Sessions(deps, directory)
+  static async open(deps: BrowserSessionsDeps, directory: string): Promise<BrowserSessions> {
+    const sessions = new BrowserSessions(deps, directory)
     try {
       const bytes = readPrivate(join(directory, FILE))
       if (bytes !== undefined) sessions.#recall(Kept.parse(JSON.parse(bytes.toString())))
@@ -72,7 +72,7 @@ export class Sessions {
     return sessions
   }
 
-  private constructor(deps: SessionsDeps, directory: string) {
+  private constructor(deps: BrowserSessionsDeps, directory: string) {
     this.#deps = deps
     this.#directory = directory
     this.#cookie = `mesh_${Buffer.from(deps.random.bytes(4)).toString('hex')}`

@@ -6,31 +6,36 @@ import type { Logger } from 'pino'
 import { deadline, type Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { mapLimited } from '../../../io/async/map-limited.ts'
-import type { Answers, Ask, Copy, Event } from '../../../scheduler/state/events.ts'
+import type {
+  BlobCheckResponses,
+  BlobCheckQuery,
+  OutputCopy,
+  Event,
+} from '../../../scheduler/state/events.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
 import { blobOf, type Entry } from '../../../wire/core/tree.ts'
-import { CHECK_ENTRIES_MAX, type Checked } from '../../../wire/work/work-messages.ts'
+import { CHECK_ENTRIES_MAX, type CheckEntriesResponse } from '../../../wire/work/work-messages.ts'
 import type { Replicator } from '../../blobs/replicator.ts'
-import type { Carrier, CarrierDeps } from './carry.ts'
+import type { BlobCopier, BlobCopierDeps } from './blob-copier.ts'
 
 /** Timeout of a check, which includes the time that nodes need to hash the blobs. */
 const CHECK_MS = 60_000
 const CHECKS_AT_ONCE = 8
 const NONE: ReadonlySet<Digest> = new Set()
 
-export interface BlobEffectsDeps extends Pick<CarrierDeps, 'recordOf'> {
+export interface BlobEffectsDeps extends Pick<BlobCopierDeps, 'recordOf'> {
   readonly clock: Clock
   readonly log: Logger
   readonly apply: (event: Event) => void
   readonly replicator: Replicator
-  readonly carrier: Carrier
+  readonly carrier: BlobCopier
   /** Returns false to rebuild outputs missing from the bucket at once: their offline holders may never return. */
   readonly awaitsOffline?: () => boolean
   readonly check: (
     peerId: string,
     entries: readonly Entry[],
     signal: AbortSignal,
-  ) => Promise<Checked>
+  ) => Promise<CheckEntriesResponse>
 }
 
 export class BlobEffects implements Disposable {
@@ -41,7 +46,7 @@ export class BlobEffects implements Disposable {
     this.#deps = deps
   }
 
-  copy(copy: Copy): void {
+  copy(copy: OutputCopy): void {
     void this.#copy(copy).then(async (message) => {
       const lost = message === undefined || !copy.isAwaited ? NONE : await this.#lostOf(copy)
       if (this.#lifetime.signal.aborted) return
@@ -56,7 +61,7 @@ export class BlobEffects implements Disposable {
   }
 
   /** Returns the blobs that no supposed holder has. Empty while any holder is offline or does not respond. */
-  async #lostOf(copy: Copy): Promise<ReadonlySet<Digest>> {
+  async #lostOf(copy: OutputCopy): Promise<ReadonlySet<Digest>> {
     const { recordOf, awaitsOffline, carrier } = this.#deps
     const others = awaitsOffline?.() === false ? [copy.to] : copy.from
     const holders = carrier.holdersOf(copy.entries, copy.from)
@@ -71,7 +76,7 @@ export class BlobEffects implements Disposable {
   }
 
   /** Copies the entries, and returns an error message on failure. */
-  async #copy({ entries, from, to, isAwaited }: Copy): Promise<string | undefined> {
+  async #copy({ entries, from, to, isAwaited }: OutputCopy): Promise<string | undefined> {
     const { recordOf, replicator, carrier } = this.#deps
     const store = recordOf(to)
     if (store === undefined) return 'it is not connected'
@@ -81,14 +86,14 @@ export class BlobEffects implements Disposable {
     return missing?.problem
   }
 
-  check(attempt: string, asks: readonly Ask[]): void {
+  check(attempt: string, asks: readonly BlobCheckQuery[]): void {
     // A node that does not respond counts as lacking the blob; the scheduler then rebuilds it or waits.
     void this.#ask(asks).then((answers) => {
       if (!this.#lifetime.signal.aborted) this.#deps.apply({ type: 'checked', attempt, ...answers })
     })
   }
 
-  async #ask(asks: readonly Ask[]): Promise<Answers> {
+  async #ask(asks: readonly BlobCheckQuery[]): Promise<BlobCheckResponses> {
     const byPeer = new Map<string, Entry[]>()
     for (const { entry, peers } of asks)
       for (const peerId of peers) {

@@ -11,21 +11,21 @@ import { Alarm } from '../../../io/async/alarm.ts'
 import type { State } from '../../../scheduler/state/state.ts'
 import {
   PROBLEMS_MAX,
-  type BringOrder,
-  type Brought,
+  type CopyToNodeRequest,
+  type CopyToNodeResponse,
   type BucketState,
-  type BucketTurn,
+  type BucketPollRequest,
   type BucketWork,
 } from '../../../wire/blobs/bucket.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import type { ActionResult } from '../../../wire/jobs/result.ts'
-import { asEntry } from '../../../store/whole-entries.ts'
+import { asEntry } from '../../../store/incomplete-entries.ts'
 import type { Entry } from '../../../wire/core/tree.ts'
 import type { Replicator } from '../../blobs/replicator.ts'
 import type { Restoration } from '../../state/restoration.ts'
-import { checkSpeaksFor } from '../../trust/speaks-for.ts'
-import { BucketQueue, type Queued } from './bucket-queue.ts'
-import type { Carrier, CarrierDeps } from './carry.ts'
+import { checkSenderIsNode } from '../../trust/speaks-for.ts'
+import { BucketQueue, type QueuedOutput } from './bucket-queue.ts'
+import type { BlobCopier, BlobCopierDeps } from './blob-copier.ts'
 import { jobEntries } from './last-copies.ts'
 
 /** Maximum duration of a long poll. */
@@ -38,9 +38,9 @@ const FORGET_MS = 3600_000
 const LOST_IMAGES_MS = 30 * 24 * 3600_000
 const NODES_MAX = 64
 
-interface BucketFeedDeps extends Pick<CarrierDeps, 'recordOf'> {
+interface BucketFeedDeps extends Pick<BlobCopierDeps, 'recordOf'> {
   readonly replicator: Replicator
-  readonly carrier: Carrier
+  readonly carrier: BlobCopier
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
@@ -54,9 +54,9 @@ interface BucketFeedDeps extends Pick<CarrierDeps, 'recordOf'> {
 }
 
 interface BucketNode {
-  turn: BucketTurn
+  turn: BucketPollRequest
   heardAtMs: number
-  batch?: { readonly id: string; readonly queued: readonly Queued[] } | undefined
+  batch?: { readonly id: string; readonly queued: readonly QueuedOutput[] } | undefined
   copies?: { isDone: boolean } | undefined
 }
 
@@ -113,7 +113,7 @@ export class BucketFeed {
   }
 
   /** Records a store node's report and returns its next work. Throws MESH0120 on a non-root node, and MESH0603. */
-  async turn(turn: BucketTurn, user: string): Promise<BucketWork> {
+  async turn(turn: BucketPollRequest, user: string): Promise<BucketWork> {
     const { clock, log, state } = this.#deps
     const before = this.#nodes.get(turn.node)?.turn
     const node = this.#admit(turn, user)
@@ -178,7 +178,7 @@ export class BucketFeed {
     this.#alarm.ring()
   }
 
-  #admit(turn: BucketTurn, user: string): BucketNode {
+  #admit(turn: BucketPollRequest, user: string): BucketNode {
     const { clock, isRoot } = this.#deps
     if (!isRoot) throw new MeshError('MESH0120', 'only the root knows what a bucket should have')
     const node = this.#nodes.get(turn.node) ?? { turn, heardAtMs: 0 }
@@ -198,12 +198,15 @@ export class BucketFeed {
     const record = this.#deps.recordOf(peerId)
     if (record?.roles.includes('store') !== true)
       throw new MeshError('MESH0603', `${peerId} is no connected store node`)
-    checkSpeaksFor(record, user)
+    checkSenderIsNode(record, user)
     return record
   }
 
   /** Copies the entries to the calling store node. Throws MESH0603 if the node has not reported a bucket. */
-  async bring({ node: peerId, entries }: BringOrder, user: string): Promise<Brought> {
+  async bring(
+    { node: peerId, entries }: CopyToNodeRequest,
+    user: string,
+  ): Promise<CopyToNodeResponse> {
     const { log, signal } = this.#deps
     const store = this.#storeOf(peerId, user)
     const node = this.#nodes.get(peerId)
@@ -306,4 +309,5 @@ export class BucketFeed {
 }
 
 /** Returns the bytes written to the bucket; for an older node, the bucket's size approximates them. */
-const writtenBytesOf = (turn: BucketTurn): number => turn.writtenBytes ?? turn.state.usedBytes
+const writtenBytesOf = (turn: BucketPollRequest): number =>
+  turn.writtenBytes ?? turn.state.usedBytes

@@ -4,7 +4,7 @@
  */
 import { COPY_TRIES_MAX, copyRetryMs } from '../../../base/copy-retry.ts'
 import { BoundedMap } from '../../../base/bounded-map.ts'
-import { BATCH_ENTRIES_MAX, type Saved } from '../../../wire/blobs/bucket.ts'
+import { BATCH_ENTRIES_MAX, type ContentRef } from '../../../wire/blobs/bucket.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
 import type { Entry } from '../../../wire/core/tree.ts'
 
@@ -15,15 +15,15 @@ const RECENT_MS = 3600_000
 /** Fraction of the bucket that may be rewritten before cache hits requeue their outputs: packs age by writes. */
 const RECENT_SHARE = 1 / 32
 
-export interface Queued {
-  readonly entry: Saved
+export interface QueuedOutput {
+  readonly entry: ContentRef
   readonly failureCount: number
   readonly dueAtMs: number
 }
 
 export class BucketQueue {
   readonly #known: () => Iterator<Entry>
-  readonly #waiting = new Map<Digest, Queued>()
+  readonly #waiting = new Map<Digest, QueuedOutput>()
   /** Time at which each output was last assigned to a store node. */
   readonly #recent = new BoundedMap<Digest, number>(RECENT_MAX)
   #scan: Iterator<Entry> | undefined
@@ -68,12 +68,12 @@ export class BucketQueue {
     this.#scanSome(nowMs)
   }
 
-  #put(queued: Queued): void {
+  #put(queued: QueuedOutput): void {
     if (this.#waiting.size < WAITING_MAX) this.#waiting.set(queued.entry.digest, queued)
     else this.#needsScan = true
   }
 
-  take(nowMs: number): Queued[] {
+  take(nowMs: number): QueuedOutput[] {
     this.#scanSome(nowMs)
     const due = this.#waiting.values().filter(({ dueAtMs }) => dueAtMs <= nowMs)
     const batch = due.take(BATCH_ENTRIES_MAX).toArray()
@@ -98,12 +98,12 @@ export class BucketQueue {
   }
 
   /** Requeues a batch that its node did not finish. */
-  giveBack(batch: readonly Queued[]): void {
+  giveBack(batch: readonly QueuedOutput[]): void {
     for (const queued of batch) this.#put(queued)
   }
 
   /** Schedules retries for the batch's failed outputs. Returns the number that have run out of retries. */
-  finish(batch: readonly Queued[], failed: ReadonlySet<Digest>, nowMs: number): number {
+  finish(batch: readonly QueuedOutput[], failed: ReadonlySet<Digest>, nowMs: number): number {
     let lostCount = 0
     for (const { entry, failureCount } of batch) {
       if (!failed.has(entry.digest) || this.#waiting.has(entry.digest)) continue

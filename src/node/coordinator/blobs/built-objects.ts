@@ -3,7 +3,7 @@ import type { IndexedObject, ObjectIndex } from '../../../gateway/nix/object-ind
 import { BUILTIN_STORE } from '../../../wire/jobs/derivation.ts'
 import type { BlobRef } from '../../../wire/core/digest.ts'
 import type { ActionResult } from '../../../wire/jobs/result.ts'
-import type { ObjectPlaces } from '../../../wire/jobs/store-objects.ts'
+import type { ObjectLocations } from '../../../wire/jobs/store-objects.ts'
 import type { Driver } from '../driver/driver.ts'
 import { isDerivation } from '../../../nix/store-path.ts'
 import type { Submitter } from '../../trust/denied.ts'
@@ -56,7 +56,7 @@ export class BuiltObjects {
   async find(
     hashes: readonly string[],
     mayRead: (submitter: Submitter) => boolean,
-  ): Promise<ObjectPlaces> {
+  ): Promise<ObjectLocations> {
     const found = await this.#deps.objects.find(hashes)
     const isOpen = ({ path, users = [''], holders }: IndexedObject): boolean =>
       !isDerivation(path) ||

@@ -15,10 +15,10 @@ import { sha256, type Digest } from '../../../wire/core/digest.ts'
 import type { NamedImage } from '../../../wire/images/images.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import type { Entry } from '../../../wire/core/tree.ts'
-import type { Call, Done } from '../../../wire/work/work-messages.ts'
-import type { Goal, Shortfall } from '../../blobs/copy-goal.ts'
+import type { Call, CallStatus } from '../../../wire/work/work-messages.ts'
+import type { ReplicationGoal, Shortfall } from '../../blobs/copy-goal.ts'
 import type { Replicator } from '../../blobs/replicator.ts'
-import type { Carrier } from './carry.ts'
+import type { BlobCopier } from './blob-copier.ts'
 
 /** Number of store nodes that keep each image. */
 const KEEPERS_MAX = 2
@@ -30,7 +30,7 @@ const STORES_AT_ONCE = 8
 
 type Hold = Extract<Call, { method: 'images' }>
 
-export interface ImageGoalDeps {
+export interface ImageReplicationGoalDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly images: Pick<Images, 'list'>
@@ -41,14 +41,14 @@ export interface ImageGoalDeps {
   /** Called when a peer is known to have an image. */
   readonly onKept: (entry: Entry, peerId: string) => void
   readonly replicator: Replicator
-  readonly carrier: Carrier
-  readonly hold: (peerId: string, hold: Hold, signal: AbortSignal) => Promise<Done>
+  readonly carrier: BlobCopier
+  readonly hold: (peerId: string, hold: Hold, signal: AbortSignal) => Promise<CallStatus>
 }
 
-export class ImageGoal implements Goal {
+export class ImageReplicationGoal implements ReplicationGoal {
   readonly reason = 'image'
   readonly roundMs = ROUND_MS
-  readonly #deps: ImageGoalDeps
+  readonly #deps: ImageReplicationGoalDeps
   /** Peer ids of the nodes with a complete, pinned copy of each image. */
   readonly #kept = new Map<Digest, Set<string>>()
   readonly #problems = new Map<Digest, string>()
@@ -58,7 +58,7 @@ export class ImageGoal implements Goal {
   readonly #told = new Map<string, string>()
   #confirmAtMs = Number.NEGATIVE_INFINITY
 
-  constructor(deps: ImageGoalDeps) {
+  constructor(deps: ImageReplicationGoalDeps) {
     this.#deps = deps
   }
 

@@ -1,7 +1,7 @@
 /** Before autoscaling powers a machine off, copies needed blobs that only it has to a store node that stays on. */
 import { plural } from '../../../base/units.ts'
 import { nextTurn } from '../../../io/async/map-limited.ts'
-import { entriesOf } from '../../../scheduler/nodes/stores.ts'
+import { outputEntriesOf } from '../../../scheduler/nodes/stores.ts'
 import { runsOf } from '../../../scheduler/state/model.ts'
 import type { State } from '../../../scheduler/state/state.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
@@ -9,7 +9,7 @@ import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import { blobOf, type Entry } from '../../../wire/core/tree.ts'
 import { CHECK_ENTRIES_MAX } from '../../../wire/work/work-messages.ts'
 import type { Replicator } from '../../blobs/replicator.ts'
-import type { Carrier, CarrierDeps } from './carry.ts'
+import type { BlobCopier, BlobCopierDeps } from './blob-copier.ts'
 import { neededEntries } from './lease-sets.ts'
 import { sourcesOf } from './local-blob-index.ts'
 import type { BlobEffectsDeps } from './blob-effects.ts'
@@ -18,10 +18,10 @@ import { readSteps } from '../../../scheduler/state/archive.ts'
 /** Number of entries to scan before yielding to the event loop. */
 const ENTRIES_PER_TURN = 1_000
 
-export interface SaveDeps
-  extends Pick<CarrierDeps, 'providersOf' | 'recordOf'>, Pick<BlobEffectsDeps, 'check'> {
+export interface LastCopiesDeps
+  extends Pick<BlobCopierDeps, 'providersOf' | 'recordOf'>, Pick<BlobEffectsDeps, 'check'> {
   readonly replicator: Replicator
-  readonly carrier: Carrier
+  readonly carrier: BlobCopier
   /** Returns the entries that may still be requested, possibly with duplicates. */
   readonly wanted: () => Iterable<Entry>
   /** Returns the connected store nodes that will stay powered on. */
@@ -41,7 +41,7 @@ export function* wantedEntries(state: State): Generator<Entry> {
 /** Yields the outputs and logs of all known jobs. */
 export function* jobEntries(state: State): Generator<Entry> {
   for (const step of state.requests.values().flatMap((request) => readSteps(request))) {
-    if (step.phase === 'done') yield* entriesOf(step)
+    if (step.phase === 'done') yield* outputEntriesOf(step)
     if (step.log !== undefined) yield { kind: 'file', executable: false, ...step.log }
     for (const { attempts } of runsOf(step))
       for (const { log } of attempts)
@@ -50,8 +50,8 @@ export function* jobEntries(state: State): Generator<Entry> {
 }
 
 /** Copies blobs that only `holder` has to a store node. Returns the reason, if any, why the machine must stay on. */
-export async function saveOutputs(
-  deps: SaveDeps,
+export async function saveLastCopies(
+  deps: LastCopiesDeps,
   holder: PeerRecord,
   signal: AbortSignal,
 ): Promise<string | undefined> {
@@ -78,7 +78,7 @@ export async function saveOutputs(
 }
 
 async function loneEntries(
-  { wanted, providersOf, recordOf }: SaveDeps,
+  { wanted, providersOf, recordOf }: LastCopiesDeps,
   holder: string,
 ): Promise<Entry[]> {
   const lone = new Map<Digest, Entry>()

@@ -14,7 +14,7 @@ import { entriesOf } from '../../../wire/jobs/derivation.ts'
 import { SetDigest } from '../../../wire/core/set-digest.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
 import { blobOf, type Entry } from '../../../wire/core/tree.ts'
-import { KEEP_CHANGES_MAX, type Call, type Done } from '../../../wire/work/work-messages.ts'
+import { KEEP_CHANGES_MAX, type Call, type CallStatus } from '../../../wire/work/work-messages.ts'
 
 /** Interval at which the sets are recomputed. Nodes keep blobs used in the last hour regardless. */
 const REFRESH_MS = 20_000
@@ -40,7 +40,7 @@ export interface LeaseSetsDeps {
   readonly state: State
   /** Returns the online nodes that have the blob. */
   readonly providersOf: (digest: Digest) => readonly string[]
-  readonly call: (peerId: string, keep: Keep, signal: AbortSignal) => Promise<Done>
+  readonly call: (peerId: string, keep: Keep, signal: AbortSignal) => Promise<CallStatus>
 }
 
 /** The lease set that a node last acknowledged. */

@@ -13,7 +13,11 @@ import { Watches } from '../../../gossip/watches.ts'
 import type { Step } from '../../../scheduler/state/model.ts'
 import { inputsOf } from '../../../wire/jobs/derivation-inputs.ts'
 import { entriesOfAction, type Action } from '../../../wire/jobs/action.ts'
-import { ANNOUNCED_MS, type Announced, type Announcement } from '../../../wire/core/announcement.ts'
+import {
+  ANNOUNCEMENT_TTL_MS,
+  type AnnouncementAck,
+  type Announcement,
+} from '../../../wire/core/announcement.ts'
 import { isChunked } from '../../../wire/blobs/chunk-list.ts'
 import type { BlobRef, Digest } from '../../../wire/core/digest.ts'
 import type { ActionResult } from '../../../wire/jobs/result.ts'
@@ -22,9 +26,9 @@ import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import {
   LOCATE_ITEMS_MAX,
   type BlobLocations,
-  type Question,
+  type LocateBlobsRequest,
 } from '../../../wire/work/work-messages.ts'
-import { carry, type CallCarrier, type Carry } from './carry.ts'
+import { copyToStoreNode, type SendCopyCommand, type CopyCommand } from './blob-copier.ts'
 import type { Event } from '../../../wire/api/api.ts'
 import type { RequestWire } from '../../../wire/work/journal-records.ts'
 
@@ -34,15 +38,14 @@ const GUESSES_MAX = 8
 const OUTPUTS_TOLD_MAX = 16
 const RESULTS_TOLD_MAX = 1_024
 /** Interval at which outputs are re-added to the index, so that their records do not expire. */
-const OUTPUTS_MS = ANNOUNCED_MS / 2
-/** Maximum number of peers in one message. */
+const OUTPUTS_MS = ANNOUNCEMENT_TTL_MS / 2
 const PEERS_NAMED_MAX = 256
 /** Rate limit for announced digests, about a quarter of one CPU. Further announcements wait. */
 const ANNOUNCED_PER_MS = 80
 /** Rate limit for one node's reports that a peer lacks a blob. Genuine reports are rare. */
 const ABSENCES = { perSecond: 1, burst: 1_000 }
 /** Timeout for relaying blobs through one store node, before the next is tried. */
-export const RELAY_MS = 60_000
+export const RELAY_TIMEOUT_MS = 60_000
 
 export interface LocalBlobIndexDeps {
   readonly clock: Clock
@@ -56,12 +59,12 @@ export interface LocalBlobIndexDeps {
   readonly stores: () => readonly PeerRecord[]
   readonly self: () => PeerRecord
   /** Calls a connected child, or this node itself. */
-  readonly callDown: CallCarrier
+  readonly callDown: SendCopyCommand
   /** Notifies a node that the blobs have a provider. If the message is lost, the node eventually queries again. */
   readonly tell: (peerId: string, digests: Digest[]) => void
 }
 
-export interface Hints {
+export interface ProviderHints {
   readonly hints: [Digest, number[]][]
   readonly peers: PeerRecord[]
 }
@@ -132,8 +135,8 @@ export class LocalBlobIndex {
     announcement: Announcement,
     peerId: string,
     signal: AbortSignal,
-  ): Promise<Announced> {
-    const takeIn = (): Promise<Announced> => this.#takeIn(announcement, peerId, signal)
+  ): Promise<AnnouncementAck> {
+    const takeIn = (): Promise<AnnouncementAck> => this.#takeIn(announcement, peerId, signal)
     const taking = (this.#announcing.get(peerId) ?? Promise.resolve()).then(takeIn, takeIn)
     this.#announcing.set(peerId, taking)
     try {
@@ -147,7 +150,7 @@ export class LocalBlobIndex {
     announcement: Announcement,
     peerId: string,
     signal: AbortSignal,
-  ): Promise<Announced> {
+  ): Promise<AnnouncementAck> {
     signal.throwIfAborted()
     const { clock } = this.#deps
     const { added, gone } = announcement
@@ -189,7 +192,7 @@ export class LocalBlobIndex {
   }
 
   /** Returns the peers that a worker should try first for each input of the action. */
-  hintsFor(action: Action): Hints {
+  hintsFor(action: Action): ProviderHints {
     const named = new NamedPeers()
     const hints: [Digest, number[]][] = []
     for (const entry of entriesOfAction(action)) {
@@ -231,7 +234,11 @@ export class LocalBlobIndex {
   }
 
   /** Locates blobs for `asker`. A request with `entries` could not use their providers, so a store node relays them. */
-  async locate(question: Question, asker: string, signal: AbortSignal): Promise<BlobLocations> {
+  async locate(
+    question: LocateBlobsRequest,
+    asker: string,
+    signal: AbortSignal,
+  ): Promise<BlobLocations> {
     if (question.contact !== undefined) return this.#contact(question.contact, asker, signal)
     if (question.records !== undefined)
       return { peers: this.#recordsOf(question.records), providers: [] }
@@ -308,14 +315,14 @@ export class LocalBlobIndex {
 
   /** Requests an echo (as an empty pull) or a call-back (as an empty push), in a form that version 0.1 supports. */
   async #contact(
-    { peerId, wish }: NonNullable<Question['contact']>,
+    { peerId, wish }: NonNullable<LocateBlobsRequest['contact']>,
     asker: string,
     signal: AbortSignal,
   ): Promise<BlobLocations> {
     const to = this.#recordOf(asker)
     if (to === undefined || this.#recordOf(peerId) === undefined)
       return { peers: [], providers: [] }
-    const call: Carry =
+    const call: CopyCommand =
       wish === 'echo'
         ? { method: 'pull', entries: [], from: [] }
         : { method: 'push', entries: [], to }
@@ -325,7 +332,7 @@ export class LocalBlobIndex {
 
   /** Copies the entries to a store node that the caller can use, and returns that node; undefined on failure. */
   async #relay(
-    { entries, failed }: Question,
+    { entries, failed }: LocateBlobsRequest,
     asker: string,
     signal: AbortSignal,
   ): Promise<PeerRecord | undefined> {
@@ -350,7 +357,11 @@ export class LocalBlobIndex {
     signal: AbortSignal,
   ): Promise<number | undefined> {
     const { log, callDown } = this.#deps
-    const { bytes, problems } = await carry(callDown, { entries, providers, store }, signal)
+    const { bytes, problems } = await copyToStoreNode(
+      callDown,
+      { entries, providers, store },
+      signal,
+    )
     if (bytes !== undefined) for (const entry of entries) this.add(entry, store.peerId)
     else log.debug({ store: store.name, problems }, 'carrying was not possible')
     return bytes

@@ -2,13 +2,13 @@
 import type { Request } from '../../../scheduler/state/model.ts'
 import type { Replicator } from '../../blobs/replicator.ts'
 import type { Driver } from '../driver/driver.ts'
-import type { Carrier } from './carry.ts'
+import type { BlobCopier } from './blob-copier.ts'
 import { sourcesOf } from './local-blob-index.ts'
 
 interface RequestSourcesDeps {
   readonly driver: Driver
   readonly replicator: Replicator
-  readonly carrier: Carrier
+  readonly carrier: BlobCopier
   readonly isStore: (peerId: string) => boolean
   readonly signal: AbortSignal
 }

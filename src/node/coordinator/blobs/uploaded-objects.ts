@@ -5,15 +5,15 @@ import { TokenBuckets } from '../../../base/token-bucket.ts'
 import type { IndexedObject, ObjectIndex } from '../../../gateway/nix/object-index.ts'
 import type { StoreObjects } from '../../../gateway/nix/store-objects.ts'
 import { encodeClosure } from '../../../nix/closure.ts'
-import { hashIn, isDerivation } from '../../../nix/store-path.ts'
-import { memberOf } from '../../../scheduler/state/crowding.ts'
+import { hashPartOfPath, isDerivation } from '../../../nix/store-path.ts'
+import { memberOf } from '../../../scheduler/state/admission-limits.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
-import type { NewObjects, ObjectsTaken } from '../../../wire/jobs/store-objects.ts'
+import type { NewObjects, NewObjectsResponse } from '../../../wire/jobs/store-objects.ts'
 import type { Blobs } from '../../blobs/blobs.ts'
 import { pullRoute } from '../../blobs/copy-routes.ts'
 import type { Replicator } from '../../blobs/replicator.ts'
 import type { AuditLog } from '../../trust/audit-log.ts'
-import { checkWait } from '../calls/callers.ts'
+import { throwIfRateLimited } from '../calls/member-rate-limits.ts'
 import { recordHashOf, uploadRecord, withSignatures } from '../../../gateway/nix/upload-records.ts'
 
 /** Upload rate limit per member. Each upload adds a line to the size-limited audit log. */
@@ -43,13 +43,16 @@ export class UploadedObjects {
   }
 
   /** Accepts or refuses each uploaded object. Throws MESH0605 if the member exceeds the rate limit. */
-  async take(uploads: NewObjects, by: string): Promise<ObjectsTaken> {
+  async take(uploads: NewObjects, by: string): Promise<NewObjectsResponse> {
     const { node, discarded = [], derivations = [] } = uploads
     const objects = [...uploads.objects, ...derivations]
     const { clock, audit } = this.#deps
     const member = memberOf(by)
     for (let count = objects.length + discarded.length; count > 0; count--)
-      checkWait(this.#uploads.take(member, clock.nowMs()), `${member} uploads too many objects`)
+      throwIfRateLimited(
+        this.#uploads.take(member, clock.nowMs()),
+        `${member} uploads too many objects`,
+      )
     const refused = [...discarded]
     const entry = { by, did: 'nix upload' }
     for (const object of objects)
@@ -61,7 +64,7 @@ export class UploadedObjects {
   }
 
   async #inTurn(object: IndexedObject, node: string): Promise<boolean> {
-    const hash = hashIn(object.path)
+    const hash = hashPartOfPath(object.path)
     while (this.#deciding.has(hash)) await this.#deciding.get(hash)?.catch(() => undefined)
     const deciding = this.#decide(object, node).finally(() => this.#deciding.delete(hash))
     this.#deciding.set(hash, deciding)
@@ -71,7 +74,7 @@ export class UploadedObjects {
   async #decide(object: IndexedObject, node: string): Promise<boolean> {
     const { objects, storeObjects, signal } = this.#deps
     const { path, closure, upload } = object
-    const hash = hashIn(path)
+    const hash = hashPartOfPath(path)
     const [[indexed], [record]] = await Promise.all([
       objects.find([hash]),
       objects.find([recordHashOf(hash)]),

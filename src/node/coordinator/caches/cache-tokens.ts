@@ -2,21 +2,21 @@
 import type { Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { randomId, type Random } from '../../../base/random.ts'
-import { memberOf } from '../../../scheduler/state/crowding.ts'
+import { memberOf } from '../../../scheduler/state/admission-limits.ts'
 import { CACHE_TOKENS_MAX } from '../../../wire/caches/cache-catalog.ts'
 import {
   BINARY_CACHE,
-  CacheTokenOrder,
-  type CacheTokenChanged,
+  CreateCacheTokenRequest,
+  type CacheTokenResponse,
   type CacheTokenView,
 } from '../../../wire/caches/caches.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
-import { may } from '../../../wire/trust/roles.ts'
+import { hasPermission } from '../../../wire/trust/roles.ts'
 import type { Revocation } from '../../../wire/trust/trust-fact.ts'
-import { denied, isOf } from '../../trust/denied.ts'
+import { permissionDeniedError, belongsToPrincipal } from '../../trust/denied.ts'
 import type { Principal } from '../../trust/principals.ts'
-import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
-import { cacheNamed, type CacheBook, type StoredCacheToken } from './cache-book.ts'
+import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
+import { cacheNamed, type CacheRegistry, type StoredCacheToken } from './cache-registry.ts'
 import type { CatalogFeed } from './catalog-feed.ts'
 
 /** Maximum number of usable tokens for a member who is not an operator. */
@@ -25,13 +25,13 @@ const MEMBER_TOKENS_MAX = 50
 interface TokensDeps {
   readonly clock: Clock
   readonly random: Random
-  readonly book: CacheBook
+  readonly book: CacheRegistry
   readonly feed: Pick<CatalogFeed, 'confirmed'>
   readonly isSuspended: (token: Pick<StoredCacheToken, 'atWallMs'>) => boolean
 }
 
 const mayManage = (principal: Principal, { by }: StoredCacheToken): boolean =>
-  may(principal.roles, 'writeCaches') || isOf(by, principal)
+  hasPermission(principal.roles, 'writeCaches') || belongsToPrincipal(by, principal)
 
 export class CacheTokens {
   readonly #deps: TokensDeps
@@ -45,15 +45,26 @@ export class CacheTokens {
     return own.map((token) => this.#viewOf(token)).toReversed()
   }
 
-  async create(call: UserCall): Promise<CacheTokenChanged> {
+  async create(call: UserCall): Promise<CacheTokenResponse> {
     const { clock, random, book, feed } = this.#deps
-    const { name, ttlMs, ...order } = parseWith(CacheTokenOrder, bodyOf(call), 'cache token')
-    const isOperator = may(call.principal.roles, 'writeCaches')
-    if (order.mayWrite && !isOperator) throw denied(call.principal, 'writeCaches')
+    const { name, ttlMs, ...order } = parseWith(
+      CreateCacheTokenRequest,
+      bodyOf(call),
+      'cache token',
+    )
+    const isOperator = hasPermission(call.principal.roles, 'writeCaches')
+    if (order.mayWrite && !isOperator) throw permissionDeniedError(call.principal, 'writeCaches')
     const id = randomId(random, 'c', 8)
     const atWallMs = clock.wallMs()
     const times = { atWallMs, notAfterWallMs: atWallMs + ttlMs }
-    const token = { ...order, ...times, id, name: name ?? id, by: byOf(call), isRevoked: false }
+    const token = {
+      ...order,
+      ...times,
+      id,
+      name: name ?? id,
+      by: callerNameOf(call),
+      isRevoked: false,
+    }
     await book.grant((state) => {
       if (token.cache !== BINARY_CACHE) cacheNamed(state, token.cache)
       else if (token.mayWrite && !state.caches.some((cache) => cache.name === BINARY_CACHE))
@@ -80,14 +91,15 @@ export class CacheTokens {
     return { token: this.#viewOf(token), unconfirmed: await feed.confirmed() }
   }
 
-  async revoke(id: string, { principal }: UserCall): Promise<CacheTokenChanged> {
+  async revoke(id: string, { principal }: UserCall): Promise<CacheTokenResponse> {
     const { book, feed } = this.#deps
     const token = book.state.tokens.find((one) => one.id === id)
     if (token === undefined)
       throw new MeshError('MESH0601', `there is no cache token ${JSON.stringify(id)}`, {
         hints: ['list them: mesh token ls'],
       })
-    if (!mayManage(principal, token)) throw denied(principal, 'writeCaches', token.by)
+    if (!mayManage(principal, token))
+      throw permissionDeniedError(principal, 'writeCaches', token.by)
     await this.#revokeAll((one) => one.id === id)
     return {
       token: this.#viewOf({ ...token, isRevoked: true }),
@@ -105,7 +117,7 @@ export class CacheTokens {
   revokeOf(revocations: readonly Revocation[]): Promise<void> {
     return this.#revokeAll(({ by, atWallMs }) =>
       revocations.some(
-        (revoked) => isOf(by, { user: revoked.name }) && atWallMs <= revoked.atWallMs,
+        (revoked) => belongsToPrincipal(by, { user: revoked.name }) && atWallMs <= revoked.atWallMs,
       ),
     )
   }

@@ -1,14 +1,14 @@
 /** Builds the API views of named caches from the root's registry, traffic history and node reports. */
 import { listSome } from '../../../base/units.ts'
-import type { Holding } from '../../../wire/caches/cache-catalog.ts'
+import type { ReplicaCacheUsage } from '../../../wire/caches/cache-catalog.ts'
 import type { CacheDetail, CacheNodeView, CacheView, Span } from '../../../wire/caches/caches.ts'
-import type { CacheBook, StoredCache, StoredNode } from './cache-book.ts'
+import type { CacheRegistry, StoredCache, StoredNode } from './cache-registry.ts'
 import type { CatalogFeed } from './catalog-feed.ts'
-import { KEEPERS } from './placement.ts'
+import { KEEPER_COUNT } from './placement.ts'
 import type { TrafficHistory } from './traffic-history.ts'
 
 interface ViewsDeps {
-  readonly book: Pick<CacheBook, 'state'>
+  readonly book: Pick<CacheRegistry, 'state'>
   readonly feed: Pick<CatalogFeed, 'isOnline' | 'replicaOf'>
   readonly history: Pick<TrafficHistory, 'view'>
 }
@@ -21,14 +21,14 @@ export class CacheViews {
   }
 
   /** Returns the usage of the replica with the most entries, since others may still be catching up. */
-  holdingOf(cache: StoredCache): Holding | undefined {
+  holdingOf(cache: StoredCache): ReplicaCacheUsage | undefined {
     const holdings = this.#deps.book.state.nodes.flatMap(
       (node) => this.#holdingAt(node, cache) ?? [],
     )
     return holdings.toSorted((a, b) => b.entries - a.entries)[0]
   }
 
-  #holdingAt(node: StoredNode, { id }: StoredCache): Holding | undefined {
+  #holdingAt(node: StoredNode, { id }: StoredCache): ReplicaCacheUsage | undefined {
     return this.#deps.feed.replicaOf(node)?.holdings.find(({ cache }) => cache === id)
   }
 
@@ -85,7 +85,7 @@ export class CacheViews {
             ]),
       ]
     })
-    if (keepers.length >= KEEPERS) return ofNodes
+    if (keepers.length >= KEEPER_COUNT) return ofNodes
     const few =
       keepers.length === 0
         ? 'no node that stores the caches is online, so every read is a miss'

@@ -7,56 +7,56 @@ import { onDemand, type OnDemand } from '../../../base/on-demand.ts'
 import { orAborted } from '../../../base/or-aborted.ts'
 import { randomId, type Random } from '../../../base/random.ts'
 import { listSome } from '../../../base/units.ts'
-import { isWriter } from '../../../store/caches/entry-rules.ts'
+import { matchesWriter } from '../../../store/caches/entry-rules.ts'
 import {
   CacheReport,
   CATALOG,
   CLEARED_WRITERS_MAX,
   GRANT,
-  GrantOrder,
-  SyncOrder,
-  type Synced,
+  OidcGrantRequest,
+  CatalogSyncRequest,
+  type CatalogSyncResponse,
 } from '../../../wire/caches/cache-catalog.ts'
 import {
   AGE_MS_DEFAULT,
   BINARY_CACHE,
   CacheName,
-  CacheOrder,
+  CacheSettingsRequest,
   CACHES_MAX,
-  ClearOrder,
+  ClearCacheRequest,
   QUOTA_BYTES_DEFAULT,
   Span,
   SPAN_DEFAULT,
-  type CacheChanged,
+  type CacheChangeResponse,
   type CacheDetail,
   type CacheView,
 } from '../../../wire/caches/caches.ts'
-import type { CopiesState } from '../../../wire/blobs/copies.ts'
+import type { ReplicationStatus } from '../../../wire/blobs/copies.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
-import { may } from '../../../wire/trust/roles.ts'
-import { openObject, signObject } from '../../../wire/core/signed-object.ts'
+import { hasPermission } from '../../../wire/trust/roles.ts'
+import { verifySignedObject, signObject } from '../../../wire/core/signed-object.ts'
 import type { TrustConfig } from '../../config/trust-settings.ts'
 import type { Documents } from '../../state/documents.ts'
 import type { Principals } from '../../trust/principals.ts'
 import type { Trust } from '../../trust/trust.ts'
-import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
+import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
 import {
-  CacheBook,
+  CacheRegistry,
   cacheNamed,
   type CacheState,
   type StoredCache,
   type StoredCacheToken,
-} from './cache-book.ts'
+} from './cache-registry.ts'
 import { CacheTokens } from './cache-tokens.ts'
 import { CacheViews } from './cache-views.ts'
-import { CatalogFeed, type FeedDeps } from './catalog-feed.ts'
+import { CatalogFeed, type CatalogFeedDeps } from './catalog-feed.ts'
 import type { OidcGrants } from './oidc-grants.ts'
 import { TrafficHistory } from './traffic-history.ts'
 
 const PLACE_MS = 500
 
 export interface CachesApiDeps extends Pick<
-  FeedDeps,
+  CatalogFeedDeps,
   'clock' | 'log' | 'signer' | 'self' | 'recordOf' | 'isLeaving' | 'hasBucket' | 'signal'
 > {
   readonly random: Random
@@ -72,7 +72,7 @@ export async function openCachesApi(
   deps: CachesApiDeps,
   options: { readonly data: string; readonly settings: Settings },
 ): Promise<CachesApi> {
-  const book = new CacheBook(deps, deps.documents('caches'), deps.trust.restoration?.lost)
+  const book = new CacheRegistry(deps, deps.documents('caches'), deps.trust.restoration?.lost)
   const history = new TrafficHistory(deps, join(options.data, 'cache-history.json'))
   if (book.state.caches.length > 0) await history.load()
   const api = new CachesApi(deps, { ...options, book, history })
@@ -83,7 +83,7 @@ export async function openCachesApi(
 class CachesApi implements AsyncDisposable {
   readonly tokens: CacheTokens
   readonly #deps: CachesApiDeps
-  readonly #book: CacheBook
+  readonly #book: CacheRegistry
   readonly #history: TrafficHistory
   readonly #feed: CatalogFeed
   readonly #views: CacheViews
@@ -94,7 +94,11 @@ class CachesApi implements AsyncDisposable {
 
   constructor(
     deps: CachesApiDeps,
-    { book, history, settings }: { book: CacheBook; history: TrafficHistory; settings: Settings },
+    {
+      book,
+      history,
+      settings,
+    }: { book: CacheRegistry; history: TrafficHistory; settings: Settings },
   ) {
     const { trust } = deps
     this.#deps = deps
@@ -146,7 +150,7 @@ class CachesApi implements AsyncDisposable {
   }
 
   /** Returns the last reported replication state of each connected keeper except `peerId`. */
-  copiesExcept(peerId: string): CopiesState[] {
+  copiesExcept(peerId: string): ReplicationStatus[] {
     return this.#book.state.nodes.flatMap((node) =>
       node.record.peerId === peerId ? [] : (this.#feed.replicaOf(node)?.copies ?? []),
     )
@@ -176,15 +180,15 @@ class CachesApi implements AsyncDisposable {
     return this.#views.detail(cacheNamed(this.#book.state, name), span)
   }
 
-  async create(asked: string, call: UserCall): Promise<CacheChanged> {
+  async create(asked: string, call: UserCall): Promise<CacheChangeResponse> {
     const name = parseWith(CacheName, asked, 'name of a cache')
     if (name === BINARY_CACHE)
       throw new MeshError('MESH0604', `the name ${name} stands for the binary cache of Nix`, {
         hints: ['choose another name'],
       })
-    const order = parseWith(CacheOrder, bodyOf(call), 'cache')
+    const order = parseWith(CacheSettingsRequest, bodyOf(call), 'cache')
     const { quotaBytes = QUOTA_BYTES_DEFAULT, ageMs = AGE_MS_DEFAULT } = order
-    const made = { by: byOf(call), atWallMs: this.#deps.clock.wallMs() }
+    const made = { by: callerNameOf(call), atWallMs: this.#deps.clock.wallMs() }
     const cache = { id: this.#newId(), name, quotaBytes, ageMs, cleared: [], ...made }
     await this.#book.grant(({ caches }) => {
       if (caches.some((other) => other.name === name))
@@ -200,8 +204,8 @@ class CachesApi implements AsyncDisposable {
     return this.#changed(cache)
   }
 
-  async set(name: string, call: UserCall): Promise<CacheChanged> {
-    const { quotaBytes, ageMs } = parseWith(CacheOrder, bodyOf(call), 'cache')
+  async set(name: string, call: UserCall): Promise<CacheChangeResponse> {
+    const { quotaBytes, ageMs } = parseWith(CacheSettingsRequest, bodyOf(call), 'cache')
     const state = await this.#book.grant((before) =>
       withCache(before, name, (cache) => ({
         quotaBytes: quotaBytes ?? cache.quotaBytes,
@@ -211,8 +215,8 @@ class CachesApi implements AsyncDisposable {
     return this.#changed(cacheNamed(state, name))
   }
 
-  async clear(name: string, call: UserCall): Promise<CacheChanged> {
-    const { by } = parseWith(ClearOrder, bodyOf(call), 'clearing of a cache')
+  async clear(name: string, call: UserCall): Promise<CacheChangeResponse> {
+    const { by } = parseWith(ClearCacheRequest, bodyOf(call), 'clearing of a cache')
     const cache = cacheNamed(this.#book.state, name)
     if (by !== undefined) return this.#clearWriter(cache, this.#writerNamed(cache, by))
     const { entries, bytes } = this.#views.view(cache)
@@ -222,9 +226,9 @@ class CachesApi implements AsyncDisposable {
     return { ...(await this.#changed(cacheNamed(state, name))), removed: { entries, bytes } }
   }
 
-  async #clearWriter(cache: StoredCache, writer: string): Promise<CacheChanged> {
+  async #clearWriter(cache: StoredCache, writer: string): Promise<CacheChangeResponse> {
     const shares = (this.#views.holdingOf(cache)?.writers ?? []).filter((one) =>
-      isWriter(writer, one.writer),
+      matchesWriter(writer, one.writer),
     )
     const sumOf = (field: 'entries' | 'bytes'): number =>
       shares.reduce((sum, share) => sum + share[field], 0)
@@ -233,7 +237,8 @@ class CachesApi implements AsyncDisposable {
         // Versions are timestamps, and entries cleared more than `ageMs` ago have expired on every node.
         const isFull = cleared.length >= CLEARED_WRITERS_MAX
         const kept = cleared.filter(
-          (mark) => !isWriter(writer, mark.writer) && (!isFull || version - mark.version < ageMs),
+          (mark) =>
+            !matchesWriter(writer, mark.writer) && (!isFull || version - mark.version < ageMs),
         )
         if (kept.length < CLEARED_WRITERS_MAX) return { cleared: [...kept, { writer, version }] }
         throw new MeshError(
@@ -263,12 +268,12 @@ class CachesApi implements AsyncDisposable {
       ...this.#settings.oidc.flatMap(({ name, write }) =>
         write.includes(cache.name) ? `oidc:${name}` : [],
       ),
-      ...members.flatMap(({ name, roles }) => (may(roles, 'writeCaches') ? name : [])),
+      ...members.flatMap(({ name, roles }) => (hasPermission(roles, 'writeCaches') ? name : [])),
     ]
     const plain = by.replace(/^member:/, '')
     const meant = new Set([
       ...[plain, `token:${by}`, `oidc:${by}`].filter(
-        (name) => entitled.includes(name) || writers.some((writer) => isWriter(name, writer)),
+        (name) => entitled.includes(name) || writers.some((writer) => matchesWriter(name, writer)),
       ),
       ...tokens.flatMap(({ id, name }) => (id === by ? `token:${name}` : [])),
     ])
@@ -283,7 +288,7 @@ class CachesApi implements AsyncDisposable {
       ...members.map(({ name }) => name),
       ...this.#settings.oidc.map(({ name }) => `oidc:${name}`),
     ]
-    if (names.some((name) => isWriter(name, plain))) return plain
+    if (names.some((name) => matchesWriter(name, plain))) return plain
     throw new MeshError(
       'MESH0601',
       `${JSON.stringify(by)} is no writer of the cache ${cache.name}`,
@@ -295,7 +300,7 @@ class CachesApi implements AsyncDisposable {
     )
   }
 
-  async remove(name: string): Promise<CacheChanged> {
+  async remove(name: string): Promise<CacheChangeResponse> {
     const cache = this.#views.view(cacheNamed(this.#book.state, name))
     await this.#book.restrict(({ caches, tokens }) => ({
       caches: caches.filter((one) => one.name !== name),
@@ -306,7 +311,7 @@ class CachesApi implements AsyncDisposable {
     return { cache, removed, unconfirmed: await this.#feed.confirmed(), problems: [] }
   }
 
-  async #changed(cache: StoredCache): Promise<CacheChanged> {
+  async #changed(cache: StoredCache): Promise<CacheChangeResponse> {
     const unconfirmed = await this.#feed.confirmed()
     return { cache: this.#views.view(cache), unconfirmed, problems: this.#views.problems() }
   }
@@ -315,11 +320,11 @@ class CachesApi implements AsyncDisposable {
     return randomId(this.#deps.random, '').slice(1)
   }
 
-  async sync(call: UserCall): Promise<Synced> {
+  async sync(call: UserCall): Promise<CatalogSyncResponse> {
     const { log, signer } = this.#deps
-    const order = parseWith(SyncOrder, bodyOf(call), 'question for caches')
+    const order = parseWith(CatalogSyncRequest, bodyOf(call), 'question for caches')
     if (order.own !== undefined && this.#book.lacks(order.version)) {
-      const later = openObject(CATALOG, Buffer.from(order.own, 'base64'))
+      const later = verifySignedObject(CATALOG, Buffer.from(order.own, 'base64'))
       if (later.root === signer.peerId)
         await this.#book
           .recover(later, () => this.#newId())
@@ -345,7 +350,7 @@ class CachesApi implements AsyncDisposable {
   }
 
   async grant(call: UserCall): Promise<{ grant: string }> {
-    const { token } = parseWith(GrantOrder, bodyOf(call), 'OIDC token')
+    const { token } = parseWith(OidcGrantRequest, bodyOf(call), 'OIDC token')
     // Read the header first: the rules may change while the token is verified.
     const { head } = this.#feed
     const grant = { ...head, ...(await (await this.#grants.get()).grant(token)) }

@@ -2,10 +2,10 @@
 import { isDeepStrictEqual } from 'node:util'
 import type { Logger } from 'pino'
 import type { Clock } from '../../../base/clock.ts'
-import { withLastResult } from '../../../base/last-result.ts'
+import { memoizeLast } from '../../../base/memoize-last.ts'
 import { TokenBuckets } from '../../../base/token-bucket.ts'
 import { Alarm } from '../../../io/async/alarm.ts'
-import { isWriter } from '../../../store/caches/entry-rules.ts'
+import { matchesWriter } from '../../../store/caches/entry-rules.ts'
 import {
   CACHE_NODES_MAX,
   CATALOG,
@@ -13,19 +13,24 @@ import {
   type EndpointUrls,
   type ReplicaState,
   type SignedByRoot,
-  type Synced,
-  type SyncOrder,
+  type CatalogSyncResponse,
+  type CatalogSyncRequest,
 } from '../../../wire/caches/cache-catalog.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import type { Signer } from '../../../wire/core/signature.ts'
 import { signObject } from '../../../wire/core/signed-object.ts'
 import { ephemeralMsOf } from '../../../wire/trust/certificate.ts'
-import { may } from '../../../wire/trust/roles.ts'
+import { hasPermission } from '../../../wire/trust/roles.ts'
 import { isLoopback } from '../../config/config-values.ts'
 import type { Principal } from '../../trust/principals.ts'
-import { checkSpeaksFor } from '../../trust/speaks-for.ts'
-import type { CacheBook, CacheState, StoredCacheToken, StoredNode } from './cache-book.ts'
-import { KEEPERS, placed, rankedKeepers, type Candidate } from './placement.ts'
+import { checkSenderIsNode } from '../../trust/speaks-for.ts'
+import type { CacheRegistry, CacheState, StoredCacheToken, StoredNode } from './cache-registry.ts'
+import {
+  KEEPER_COUNT,
+  chooseCacheNodes,
+  rankedKeepers,
+  type CacheNodeCandidate,
+} from './placement.ts'
 
 /** Maximum duration of a long poll. Forwarding nodes time out after 15 s. */
 const HOLD_MS = 10_000
@@ -39,7 +44,7 @@ const UNKNOWN_MS = 1_000
 /** Maximum time that a command waits for the nodes to apply its change. */
 const CONFIRM_MS = 3_000
 /** Number of standby keepers that also long-poll, so that they start as soon as they are chosen. */
-const WAITING_KEEPERS = 8 * KEEPERS
+const WAITING_KEEPERS = 8 * KEEPER_COUNT
 const EAGER_ASKERS_MAX = 64
 
 interface Asker {
@@ -50,12 +55,12 @@ interface Asker {
   replica?: ReplicaState
 }
 
-export interface FeedDeps {
+export interface CatalogFeedDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly signer: Signer
   readonly certificate: () => Uint8Array<ArrayBuffer> | undefined
-  readonly book: CacheBook
+  readonly book: CacheRegistry
   readonly self: () => PeerRecord
   /** Returns the record of a connected node or the root itself. */
   readonly recordOf: (peerId: string) => PeerRecord | undefined
@@ -70,7 +75,7 @@ export interface FeedDeps {
 }
 
 export class CatalogFeed {
-  readonly #deps: FeedDeps
+  readonly #deps: CatalogFeedDeps
   /** The connected store nodes and endpoints that poll the catalog. */
   readonly #askers = new Map<string, Asker>()
   readonly #changed: Alarm
@@ -78,11 +83,11 @@ export class CatalogFeed {
   readonly #eagerCalls = new TokenBuckets(EAGER_CALLS)
   #waiting = new Set<string>()
   #placing: Promise<void> = Promise.resolve()
-  readonly #sign = withLastResult((state: CacheState, ..._changes: readonly unknown[]) =>
+  readonly #sign = memoizeLast((state: CacheState, ..._changes: readonly unknown[]) =>
     this.#signed(state),
   )
 
-  constructor(deps: FeedDeps) {
+  constructor(deps: CatalogFeedDeps) {
     this.#deps = deps
     this.#changed = new Alarm(deps.clock)
     this.#confirmed = new Alarm(deps.clock)
@@ -101,12 +106,12 @@ export class CatalogFeed {
   }
 
   async sync(
-    { node, version, endpoint, mayWait }: SyncOrder,
+    { node, version, endpoint, mayWait }: CatalogSyncRequest,
     principal: Principal,
-  ): Promise<Synced> {
+  ): Promise<CatalogSyncResponse> {
     const { book, certificate, rulesVersion, signal } = this.#deps
     const record = this.#recordOf(node, principal)
-    const mayServe = endpoint === undefined || may(principal.roles, 'answer')
+    const mayServe = endpoint === undefined || hasPermission(principal.roles, 'answer')
     if (
       record !== undefined &&
       mayServe &&
@@ -159,18 +164,18 @@ export class CatalogFeed {
     for (const { replica } of this.#askers.values())
       for (const holding of replica?.holdings.filter((one) => one.cache === cache) ?? []) {
         for (const { writer, entries, bytes } of holding.writers) {
-          if (!isWriter(name, writer)) continue
+          if (!matchesWriter(name, writer)) continue
           holding.entries -= entries
           holding.bytes -= bytes
         }
-        holding.writers = holding.writers.filter(({ writer }) => !isWriter(name, writer))
+        holding.writers = holding.writers.filter(({ writer }) => !matchesWriter(name, writer))
       }
   }
 
   /** Returns the node's record, or undefined if it is offline. Throws MESH0603 if the caller is another member. */
   #recordOf(peerId: string, { user }: Principal): PeerRecord | undefined {
     const record = this.#deps.recordOf(peerId)
-    if (record !== undefined) checkSpeaksFor(record, user)
+    if (record !== undefined) checkSenderIsNode(record, user)
     return record
   }
 
@@ -215,17 +220,17 @@ export class CatalogFeed {
     const candidates = this.#candidates()
     const members = book.state.nodes.filter(({ record }) => !isRevoked(record.peerId))
     const now = { nowWallMs: clock.wallMs() }
-    const nodes = placed(members, candidates, now)
+    const nodes = chooseCacheNodes(members, candidates, now)
     const next = rankedKeepers(nodes, candidates).slice(0, WAITING_KEEPERS)
     this.#waiting = new Set([...nodes, ...next].map(({ record }) => record.peerId))
     if (!isDeepStrictEqual(nodes, book.state.nodes)) await book.restrict(() => ({ nodes }))
   }
 
-  #candidates(): Map<string, Candidate> {
+  #candidates(): Map<string, CacheNodeCandidate> {
     const { signer, recordOf, holderTags } = this.#deps
     const tags = holderTags()
     const rootLoopback = recordOf(signer.peerId)?.loopback
-    const candidates = new Map<string, Candidate>()
+    const candidates = new Map<string, CacheNodeCandidate>()
     for (const [peerId, { principal, endpoint, replica, sinceWallMs }] of this.#askers) {
       const record = recordOf(peerId)
       if (record === undefined) {
@@ -236,7 +241,8 @@ export class CatalogFeed {
       const hasTag = isRoot || tags.length === 0 || tags.some((tag) => principal.tags.includes(tag))
       candidates.set(peerId, {
         ...{ record, endpoint, isRoot, sinceWallMs },
-        mayHold: hasTag && record.roles.includes('store') && may(principal.roles, 'holdCaches'),
+        mayHold:
+          hasTag && record.roles.includes('store') && hasPermission(principal.roles, 'holdCaches'),
         isReachable: record.addresses.some(
           (address) => record.loopback === rootLoopback || !isLoopback(address.split('/')[2] ?? ''),
         ),

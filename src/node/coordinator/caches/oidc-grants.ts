@@ -22,7 +22,7 @@ import type { Document } from '../../state/documents.ts'
 import type { Principals } from '../../trust/principals.ts'
 import { confinedUser } from '../../trust/vm-policy.ts'
 import { CLOCK_TOLERANCE_MS, OidcIssuer } from './oidc-issuer.ts'
-import { isIssuer, mismatchOf, rightsOf, type Claims } from './oidc-rules.ts'
+import { isSameIssuer, claimMismatchOf, rightsOf, type Claims } from './oidc-rules.ts'
 
 /** Maximum number of tokens whose first use is remembered. The oldest is evicted and falls back to its own expiry. */
 const SEEN_MAX = 20_000
@@ -105,7 +105,7 @@ export class OidcGrants {
   /** Verifies the token and returns the matching rules. Mismatched claims are only reported for a genuine token. */
   async #verified(token: string, claims: Claims, isKnown: boolean): Promise<OidcRule[]> {
     const { clock, rules } = this.#deps
-    const ofIssuer = rules().filter(({ issuer }) => isIssuer(issuer, String(claims['iss'])))
+    const ofIssuer = rules().filter(({ issuer }) => isSameIssuer(issuer, String(claims['iss'])))
     const [{ issuer: url } = {}] = ofIssuer
     if (url === undefined)
       throw new MeshError(
@@ -115,9 +115,9 @@ export class OidcGrants {
     const issuer = this.#issuers.get(url) ?? new OidcIssuer(clock, url)
     this.#issuers.set(url, issuer)
     if (!isKnown) await issuer.verify(token)
-    const matching = ofIssuer.filter((rule) => mismatchOf(rule, claims) === undefined)
+    const matching = ofIssuer.filter((rule) => claimMismatchOf(rule, claims) === undefined)
     if (matching.length > 0) return matching
-    const reasons = [...new Set(ofIssuer.map((rule) => mismatchOf(rule, claims)))].join(', ')
+    const reasons = [...new Set(ofIssuer.map((rule) => claimMismatchOf(rule, claims)))].join(', ')
     throw new MeshError(
       'MESH0607',
       `no rule of [[trust.oidc]] at the root matches the OIDC token: ${shortened(reasons, REASONS_CHARS_MAX)}`,

@@ -4,9 +4,9 @@ import * as z from 'zod'
 import { sleep, type Clock } from '../../../base/clock.ts'
 import { MeshError, messageOf } from '../../../base/errors.ts'
 import { collectBytes } from '../../../io/async/collect-bytes.ts'
-import { openOutward } from '../../../store/outward.ts'
+import { openRedirectingAgent } from '../../../store/external-http.ts'
 import { isIssuerUrl } from '../../config/oidc-settings.ts'
-import { isIssuer } from './oidc-rules.ts'
+import { isSameIssuer } from './oidc-rules.ts'
 
 /** Maximum age of cached keys before a refresh; a lower `max-age` takes precedence. */
 const FRESH_MS = 10 * 60_000
@@ -84,7 +84,7 @@ export class OidcIssuer {
     try {
       const discovery = await readJson(`${this.#url}/.well-known/openid-configuration`)
       const found = Discovery.parse(discovery.value)
-      if (!isIssuer(found.issuer, this.#url)) throw new Error(`it calls itself ${found.issuer}`)
+      if (!isSameIssuer(found.issuer, this.#url)) throw new Error(`it calls itself ${found.issuer}`)
       const { value, freshMs } = await readJson(found.jwks_uri)
       const find = createLocalJWKSet(KeySet.parse(value))
       return (this.#keys = { find, freshMs, atMs: this.#clock.nowMs() })
@@ -100,7 +100,7 @@ export class OidcIssuer {
 
 async function readJson(url: string): Promise<{ value: unknown; freshMs: number }> {
   const limits = { connectMs: ANSWER_MS, headersTimeout: ANSWER_MS, bodyTimeout: ANSWER_MS }
-  const dispatcher = openOutward(url, limits)
+  const dispatcher = openRedirectingAgent(url, limits)
   try {
     const { origin, pathname, search } = new URL(url)
     const { statusCode, headers, body } = await dispatcher.request({

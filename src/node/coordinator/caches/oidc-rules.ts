@@ -5,7 +5,7 @@ import type { OidcRule } from '../../config/oidc-settings.ts'
 export type Claims = Readonly<Record<string, unknown>>
 
 /** Compares two issuer URLs, ignoring trailing slashes. */
-export const isIssuer = (a: string, b: string): boolean =>
+export const isSameIssuer = (a: string, b: string): boolean =>
   a.replace(/\/+$/, '') === b.replace(/\/+$/, '')
 
 /** Returns a claim's values as strings. A claim may be a list, and GitLab encodes booleans as strings. */
@@ -15,9 +15,10 @@ const textsOf = (claim: unknown): string[] =>
     .flatMap((one) => (['string', 'number', 'boolean'].includes(typeof one) ? [String(one)] : []))
 
 /** Describes the first claim, if any, that does not match the rule, without revealing the expected value. */
-export function mismatchOf(rule: OidcRule, claims: Claims): string | undefined {
+export function claimMismatchOf(rule: OidcRule, claims: Claims): string | undefined {
   const shown = (name: string): string => `${name} is ${JSON.stringify(claims[name]) ?? 'absent'}`
-  if (!textsOf(claims['iss']).some((issuer) => isIssuer(issuer, rule.issuer))) return shown('iss')
+  if (!textsOf(claims['iss']).some((issuer) => isSameIssuer(issuer, rule.issuer)))
+    return shown('iss')
   if (!textsOf(claims['aud']).includes(rule.audience)) return shown('aud')
   for (const [name, patterns] of Object.entries(rule.claims)) {
     const values = textsOf(Object.hasOwn(claims, name) ? claims[name] : undefined)

@@ -4,19 +4,19 @@
  */
 import { CACHE_NODES_MAX, type EndpointUrls } from '../../../wire/caches/cache-catalog.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
-import type { StoredNode } from './cache-book.ts'
+import type { StoredNode } from './cache-registry.ts'
 
-export const KEEPERS = 2
+export const KEEPER_COUNT = 2
 /** Delay before replacing a keeper that announced its shutdown; long enough for a restart or upgrade. */
-export const REPLACE_MS = 10 * 60_000
+export const REPLACE_STOPPED_KEEPER_MS = 10 * 60_000
 /** Delay before replacing a keeper that went offline unannounced. */
-export const REPLACE_LOST_MS = 30_000
+export const REPLACE_LOST_KEEPER_MS = 30_000
 const SUCCESSOR_MS = 60_000
 /** Time that an offline node stays in the catalog, since it may return with entries that no other node has. */
-export const FORGET_MS = 7 * 24 * 3600_000
+export const FORGET_OFFLINE_NODE_MS = 7 * 24 * 3600_000
 
 /** A connected node that has requested the catalog. */
-export interface Candidate {
+export interface CacheNodeCandidate {
   readonly record: PeerRecord
   readonly endpoint: EndpointUrls | undefined
   /** Whether the node's roles and tags allow it to hold caches. */
@@ -34,7 +34,7 @@ export interface Candidate {
 }
 
 /** Ranks a candidate: endpoints first, since they serve values, and the root late, to keep it off the data path. */
-function rankOf({ record, endpoint, isRoot, isReachable }: Candidate): number {
+function rankOf({ record, endpoint, isRoot, isReachable }: CacheNodeCandidate): number {
   if (endpoint !== undefined) return 0
   if (!isReachable) return 4
   return isRoot ? 3 : record.roles.includes('worker') ? 2 : 1
@@ -43,8 +43,8 @@ function rankOf({ record, endpoint, isRoot, isReachable }: Candidate): number {
 /** Returns the nodes eligible as keepers, best first. Ties keep the order of `nodes`. */
 export function rankedKeepers(
   nodes: readonly StoredNode[],
-  candidates: ReadonlyMap<string, Candidate>,
-): Candidate[] {
+  candidates: ReadonlyMap<string, CacheNodeCandidate>,
+): CacheNodeCandidate[] {
   const keepers = nodes.flatMap(({ isKeeper, record }) =>
     isKeeper ? (candidates.get(record.peerId) ?? []) : [],
   )
@@ -59,7 +59,7 @@ export function rankedKeepers(
 /** Returns whether a likely replacement connected after the keeper went offline, or shortly before. */
 function hasSuccessor(
   { goneAtWallMs = Infinity }: StoredNode,
-  candidates: ReadonlyMap<string, Candidate>,
+  candidates: ReadonlyMap<string, CacheNodeCandidate>,
 ): boolean {
   return candidates
     .values()
@@ -69,30 +69,30 @@ function hasSuccessor(
     )
 }
 
-export function placed(
+export function chooseCacheNodes(
   nodes: readonly StoredNode[],
-  candidates: ReadonlyMap<string, Candidate>,
+  candidates: ReadonlyMap<string, CacheNodeCandidate>,
   { nowWallMs }: { readonly nowWallMs: number },
 ): StoredNode[] {
   const goneMs = ({ goneAtWallMs = nowWallMs }: StoredNode): number => nowWallMs - goneAtWallMs
   const names = new Set(candidates.values().map(({ record }) => record.name))
   const gone = nodes
-    .filter((node) => !candidates.has(node.record.peerId) && goneMs(node) < FORGET_MS)
+    .filter((node) => !candidates.has(node.record.peerId) && goneMs(node) < FORGET_OFFLINE_NODE_MS)
     .map((node) => ({ ...node, goneAtWallMs: node.goneAtWallMs ?? nowWallMs }))
   // Do not wait for a keeper whose name has reappeared with a new key: its data directory was wiped.
   const awaited = [
     ...gone.filter(
       (node) =>
-        goneMs(node) < (node.isExpectedBack ? REPLACE_MS : REPLACE_LOST_MS) &&
+        goneMs(node) < (node.isExpectedBack ? REPLACE_STOPPED_KEEPER_MS : REPLACE_LOST_KEEPER_MS) &&
         !hasSuccessor(node, candidates) &&
         !names.has(node.record.name),
     ),
     ...nodes.filter(({ record }) => candidates.get(record.peerId)?.leaves === 'for now'),
   ].filter(({ isKeeper }) => isKeeper)
-  const count = Math.max(1, KEEPERS - awaited.length)
+  const count = Math.max(1, KEEPER_COUNT - awaited.length)
   const chosen = rankedKeepers(nodes, candidates).slice(0, count)
   const isNeeded = ({ record: { peerId } }: StoredNode): boolean =>
-    chosen.length < KEEPERS || chosen.some(({ copiedFrom }) => !copiedFrom.includes(peerId))
+    chosen.length < KEEPER_COUNT || chosen.some(({ copiedFrom }) => !copiedFrom.includes(peerId))
   const known = new Map(nodes.map((node) => [node.record.peerId, node]))
   const present = [...candidates.values()].flatMap((candidate): StoredNode[] => {
     const { record, endpoint, mayHold } = candidate

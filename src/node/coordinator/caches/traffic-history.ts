@@ -7,8 +7,8 @@ import type { Logger } from 'pino'
 import * as z from 'zod'
 import type { Clock } from '../../../base/clock.ts'
 import { hasCode } from '../../../base/errors.ts'
-import { replaceFileLater } from '../../../io/fs/replace-file.ts'
-import type { Counted } from '../../../wire/caches/cache-catalog.ts'
+import { replaceFileAsync } from '../../../io/fs/replace-file.ts'
+import type { TrafficCount } from '../../../wire/caches/cache-catalog.ts'
 import {
   addTraffic,
   noTraffic,
@@ -60,7 +60,7 @@ export class TrafficHistory {
     }
   }
 
-  count({ cache, tool, user, traffic }: Counted): void {
+  count({ cache, tool, user, traffic }: TrafficCount): void {
     for (const { tools, users } of this.#currentSteps(cache)) {
       addTraffic(sumOf(tools, tool), traffic)
       const hasRoom = users.length < USERS_MAX || users.some(([name]) => name === user)
@@ -150,7 +150,7 @@ export class TrafficHistory {
     if (this.#changedAtMs === undefined) return this.#storing
     this.#changedAtMs = undefined
     this.#storing = this.#storing
-      .then(() => replaceFileLater(this.#file, JSON.stringify([...this.#caches]), 0o600))
+      .then(() => replaceFileAsync(this.#file, JSON.stringify([...this.#caches]), 0o600))
       .catch((error: unknown) =>
         this.#log.warn({ err: error }, 'the history of caches was not stored'),
       )

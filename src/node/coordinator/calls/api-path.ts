@@ -12,7 +12,7 @@ export function urlOfPath(path: string): URL {
 }
 
 /** Percent-decodes a path segment. Throws MESH0210 if it is malformed. */
-export function decodeWord(word: string): string {
+export function decodePathSegment(word: string): string {
   try {
     return decodeURIComponent(word)
   } catch {

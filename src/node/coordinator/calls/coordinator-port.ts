@@ -3,11 +3,15 @@
  * before it. Calls before `connect` fail with MESH0108.
  */
 import { MeshError } from '../../../base/errors.ts'
-import type { Announced, Announcement } from '../../../wire/core/announcement.ts'
+import type { AnnouncementAck, Announcement } from '../../../wire/core/announcement.ts'
 import type { TokenHolder } from '../../../wire/trust/access-token.ts'
-import type { ApiAnswer, BlobLocations, Question } from '../../../wire/work/work-messages.ts'
+import type {
+  ApiResponse,
+  BlobLocations,
+  LocateBlobsRequest,
+} from '../../../wire/work/work-messages.ts'
 import type { BlobIndex } from '../../blobs/blob-index-client.ts'
-import { problemAnswer } from '../../process/problem.ts'
+import { problemResponse } from '../../process/problem.ts'
 import type { Principals } from '../../trust/principals.ts'
 import type { Coordinator } from './coordinator.ts'
 import { queryCoordinator } from './query-coordinator.ts'
@@ -32,10 +36,10 @@ export class CoordinatorPort implements BlobIndex {
     return this.#connected
   }
 
-  async locate(question: Question, signal: AbortSignal): Promise<BlobLocations> {
+  async locate(question: LocateBlobsRequest, signal: AbortSignal): Promise<BlobLocations> {
     return this.#coordinator.locate(question, this.#peerId, signal)
   }
-  async announce(announcement: Announcement, signal: AbortSignal): Promise<Announced> {
+  async announce(announcement: Announcement, signal: AbortSignal): Promise<AnnouncementAck> {
     return this.#coordinator.announce(announcement, this.#peerId, signal)
   }
   async token(holder: TokenHolder, signal: AbortSignal): Promise<string> {
@@ -43,12 +47,12 @@ export class CoordinatorPort implements BlobIndex {
   }
 
   /** Sends a POST to the coordinator. Never throws: errors are returned as responses. */
-  async order(path: string, body: string): Promise<ApiAnswer> {
+  async order(path: string, body: string): Promise<ApiResponse> {
     try {
       const by = { principal: this.#principals.node }
       return await this.#coordinator.answer({ verb: 'POST', path, body, by, hops: 0 })
     } catch (error) {
-      return problemAnswer(error)
+      return problemResponse(error)
     }
   }
 

@@ -3,23 +3,28 @@
  * otherwise a node up the tree. The rest of the daemon does not know which.
  */
 import {
-  Announced as AnnouncedSchema,
-  type Announced,
+  AnnouncementAck as AnnouncedSchema,
+  type AnnouncementAck,
   type Announcement,
 } from '../../../wire/core/announcement.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
 import type { RequestWire } from '../../../wire/work/journal-records.ts'
 import type { SignedResult } from '../../../wire/jobs/result.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
-import type { ApiAnswer, BlobLocations, Owner, Question } from '../../../wire/work/work-messages.ts'
+import type {
+  ApiResponse,
+  BlobLocations,
+  SubmitResponse,
+  LocateBlobsRequest,
+} from '../../../wire/work/work-messages.ts'
 import {
-  ApiAnswer as ApiAnswerSchema,
-  Certified as CertifiedSchema,
-  Done as DoneSchema,
+  ApiResponse as ApiAnswerSchema,
+  CertifyResponse as CertifiedSchema,
+  CallStatus as DoneSchema,
   BlobLocations as BlobLocationsSchema,
-  Owner as OwnerSchema,
+  SubmitResponse as OwnerSchema,
   Results as ResultsSchema,
-  Token as TokenSchema,
+  AccessTokenResponse as TokenSchema,
 } from '../../../wire/work/work-messages.ts'
 import { MeshError } from '../../../base/errors.ts'
 import type { TokenHolder } from '../../../wire/trust/access-token.ts'
@@ -32,7 +37,6 @@ import type { Caller } from '../../trust/principals.ts'
 /** Maximum hops of a call up the tree. Exceeding it indicates a cycle of parents. */
 const HOPS_MAX = 16
 
-/** An API call as forwarded to the coordinator. */
 export interface ApiCall {
   readonly verb: 'GET' | 'POST'
   /** Path and query, such as `/api/jobs?request=r-…`. */
@@ -44,7 +48,7 @@ export interface ApiCall {
 }
 
 /** The origin and cancellation signal of a forwarded call. */
-export interface Passed {
+export interface ForwardedCallContext {
   /** Peer id of the child that sent the call; undefined for local calls. */
   readonly via: string | undefined
   /** Number of nodes that have forwarded the call. */
@@ -52,16 +56,14 @@ export interface Passed {
   readonly signal: AbortSignal
 }
 
-/** Options of a request's event stream. */
-export interface Watching extends Passed {
+export interface EventStreamOptions extends ForwardedCallContext {
   /** Whether to omit job events. */
   readonly isBrief?: boolean | undefined
   /** Receives the locations of outputs, before the events that refer to those outputs. */
   readonly onPlaces?: (places: BlobLocations) => void
 }
 
-/** A member and its current certificate. */
-export interface Certified {
+export interface CertifiedMember {
   readonly holder: string
   readonly certificate: Uint8Array<ArrayBuffer>
 }
@@ -73,23 +75,22 @@ export interface Coordinator extends AsyncDisposable {
    */
   submit(request: RequestWire, by: Caller): Promise<string | undefined>
   /** Submits a request forwarded by a child. Resolves once the coordinator has accepted it. */
-  handOver(request: RequestWire, from: Passed): Promise<Owner>
+  handOver(request: RequestWire, from: ForwardedCallContext): Promise<SubmitResponse>
   /** Handles an API call. Never throws: errors are returned as responses. */
-  answer(call: ApiCall): Promise<ApiAnswer>
+  answer(call: ApiCall): Promise<ApiResponse>
   /** Streams the request's events as JSON lines, finishing with the `end` event. */
-  events(request: string, by: Caller, from: Watching): AsyncIterable<string>
-  /** Returns the providers of the requested blobs. */
-  locate(question: Question, asker: string, signal: AbortSignal): Promise<BlobLocations>
+  events(request: string, by: Caller, from: EventStreamOptions): AsyncIterable<string>
+  locate(question: LocateBlobsRequest, asker: string, signal: AbortSignal): Promise<BlobLocations>
   /** Records the blobs that a child announces. Throws MESH0603 if this node has no blob index. */
-  announce(announcement: Announcement, from: string, signal: AbortSignal): Promise<Announced>
+  announce(announcement: Announcement, from: string, signal: AbortSignal): Promise<AnnouncementAck>
   /** Looks up job keys in the action caches of this node and its ancestors. */
   results(keys: readonly Digest[], signal: AbortSignal): Promise<readonly SignedResult[]>
   /** Imports results coordinated by a child or its descendants. */
   offer(results: readonly SignedResult[], child: string): Promise<void>
   /** Gets a coordinator's token for this node or a descendant. Throws MESH0120 if no coordinator is reachable. */
-  token(holder: TokenHolder, from: Pick<Passed, 'via' | 'signal'>): Promise<string>
+  token(holder: TokenHolder, from: Pick<ForwardedCallContext, 'via' | 'signal'>): Promise<string>
   /** Has the root renew the certificate of this node or a descendant. Throws the root's error, or MESH0120. */
-  certify(member: Certified, signal: AbortSignal): Promise<Uint8Array<ArrayBuffer>>
+  certify(member: CertifiedMember, signal: AbortSignal): Promise<Uint8Array<ArrayBuffer>>
   /** Requests not yet delivered to the coordinator. */
   readonly waiting: ReadonlyMap<string, RequestWire>
   parents(): readonly ParentStatus[]
@@ -106,12 +107,12 @@ export interface Coordinator extends AsyncDisposable {
 }
 
 /** Handles every call from a child except `below`, which concerns the link itself. */
-export type AnswerChild = (
+export type ChildCallHandler = (
   call: Exclude<ChildCall, { method: 'below' }>,
   from: Parameters<LinkHandlers['onCall']>[1],
 ) => ReturnType<LinkHandlers['onCall']>
 
-export function answerChild(coordinator: Coordinator): AnswerChild {
+export function childCallHandler(coordinator: Coordinator): ChildCallHandler {
   return (call, { signal, peerId }) => {
     switch (call.method) {
       case 'submit':
@@ -163,7 +164,7 @@ export function answerChild(coordinator: Coordinator): AnswerChild {
 async function* encodeEvents(
   linesOf: (onPlaces: (places: BlobLocations) => void) => AsyncIterable<string>,
 ): AsyncIterable<Uint8Array<ArrayBuffer>> {
-  let told: Pick<ApiAnswer, 'places'> = {}
+  let told: Pick<ApiResponse, 'places'> = {}
   const lines = linesOf((places) => {
     told = { places }
   })

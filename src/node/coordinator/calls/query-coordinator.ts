@@ -1,5 +1,5 @@
 /** Sends an API call to the coordinator on behalf of a user of this node. */
-import { answered } from '../../../wire/work/api-answer.ts'
+import { parseApiResponse } from '../../../wire/work/api-response.ts'
 import type { Coordinator } from './coordinator.ts'
 import type { Caller } from '../../trust/principals.ts'
 
@@ -10,5 +10,5 @@ export async function queryCoordinator(
   body = '',
 ): Promise<unknown> {
   const verb = body === '' ? 'GET' : 'POST'
-  return answered(await coordinator.answer({ verb, path, body, by, hops: 0 }))
+  return parseApiResponse(await coordinator.answer({ verb, path, body, by, hops: 0 }))
 }

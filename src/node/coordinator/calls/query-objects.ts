@@ -1,16 +1,16 @@
 /** Asks the coordinator where Nix and Guix store objects are. */
 import { MeshError } from '../../../base/errors.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
-import { ObjectPlaces, type ObjectsQuery } from '../../../wire/jobs/store-objects.ts'
+import { ObjectLocations, type ObjectsQuery } from '../../../wire/jobs/store-objects.ts'
 
-export function askObjects(
+export function storeObjectLocator(
   ask: (path: string, body: string) => Promise<unknown>,
-): (hashes: readonly string[]) => Promise<ObjectPlaces['objects']> {
+): (hashes: readonly string[]) => Promise<ObjectLocations['objects']> {
   return async (hashes) => {
     const query: ObjectsQuery = { hashes: [...hashes] }
     try {
       const answer = await ask('/api/objects', JSON.stringify(query))
-      return parseWith(ObjectPlaces, answer, 'places of store objects').objects
+      return parseWith(ObjectLocations, answer, 'places of store objects').objects
     } catch (error) {
       // An older coordinator lacks this route, and builds no store objects.
       if (error instanceof MeshError && error.code === 'MESH0601') return []

@@ -15,7 +15,8 @@ export interface UserCall {
 }
 
 /** Returns the caller's user name, truncated for the journal. */
-export const byOf = ({ principal }: UserCall): string => principal.user.slice(0, 256).toWellFormed()
+export const callerNameOf = ({ principal }: UserCall): string =>
+  principal.user.slice(0, 256).toWellFormed()
 
 export function bodyOf({ body }: UserCall): unknown {
   try {

@@ -5,15 +5,20 @@ import { MeshError } from '../../../base/errors.ts'
 import { encodeObject } from '../../../wire/codec/cbor.ts'
 import type { Policy } from '../../../wire/trust/trust-fact.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
-import { Call, Done, FEATURE_TREE, type DesiredMessage } from '../../../wire/work/work-messages.ts'
-import type { AnswerChild } from '../calls/coordinator.ts'
+import {
+  Call,
+  CallStatus,
+  FEATURE_TREE,
+  type DesiredMessage,
+} from '../../../wire/work/work-messages.ts'
+import type { ChildCallHandler } from '../calls/coordinator.ts'
 import { desiredMessage } from './desired-message.ts'
 import type { LocalBlobIndex } from '../blobs/local-blob-index.ts'
 import type { NodePort, Driver } from '../driver/driver.ts'
 import type { LinkHandlers, PeerLink } from '../../links/peer-link.ts'
-import { allowedSync, fromChild } from '../../trust/link-rules.ts'
-import type { Arrival } from '../../trust/doorkeeper.ts'
-import type { Standing } from '../../trust/standing.ts'
+import { restrictSyncToRoles, requireChildCall } from '../../trust/link-rules.ts'
+import type { ConnectingMember } from '../../trust/peer-authorizer.ts'
+import type { PeerPermissions } from '../../trust/peer-permissions.ts'
 import { DuplicateIdentities } from './duplicate-identities.ts'
 
 /** Maximum number of connected children; more are refused. */
@@ -34,10 +39,10 @@ interface ChildrenDeps {
   /** Called when a child reports finished jobs. */
   readonly onWork: (peerId: string, jobCount: number) => void
   /** Returns a connected peer's permissions. Throws MESH0123 if the peer is no longer admitted. */
-  readonly standingOf: (peerId: string) => Standing
+  readonly standingOf: (peerId: string) => PeerPermissions
   readonly policy: () => Policy | undefined
   /** Returns the permissions of a node whose record was relayed by `by`. Throws if the record claims too much. */
-  readonly judge: (record: PeerRecord, by: Standing) => Standing
+  readonly judge: (record: PeerRecord, by: PeerPermissions) => PeerPermissions
 }
 
 const NAMES_SHOWN = 5
@@ -74,7 +79,7 @@ export class Children {
   }
 
   /** Throws MESH0115 if another machine with the same identity is already connected. */
-  checkArrival({ peerId, name, start, address }: Arrival): void {
+  checkArrival({ peerId, name, start, address }: ConnectingMember): void {
     const host = /^\/ip[46]\/([^/]+)/.exec(address)?.[1] ?? address
     const where = `${start.place} (${host})`
     this.#checkTwin({ peerId, name }, { id: start.id, where })
@@ -123,7 +128,7 @@ export class Children {
   }
 
   /** Registers a child's link, and closes any stale link from the same peer. */
-  attach(link: PeerLink, answer: AnswerChild): LinkHandlers {
+  attach(link: PeerLink, answer: ChildCallHandler): LinkHandlers {
     const { driver, locator, log, onBelow } = this.#deps
     if (this.#children.size >= CHILDREN_MAX && !this.#children.has(link.peerId))
       throw new MeshError('MESH0303', `this node has ${CHILDREN_MAX} children already`)
@@ -152,7 +157,7 @@ export class Children {
     return {
       onSync: (message) => {
         const { standingOf, policy, onWork } = this.#deps
-        const told = allowedSync(message, standingOf(link.peerId), policy())
+        const told = restrictSyncToRoles(message, standingOf(link.peerId), policy())
         const jobCount = driver.endedBy(link.peerId, told)
         if (jobCount > 0) onWork(link.peerId, jobCount)
         const node = driver.scheduler.nodes.get(link.peerId)
@@ -164,7 +169,7 @@ export class Children {
         }
       },
       onCall: (any, options) => {
-        const call = fromChild(any)
+        const call = requireChildCall(any)
         return call.method === 'below'
           ? this.#takeBelow(link.peerId, call)
           : answer(this.#bySomebodyBelow(link.peerId, call), options)
@@ -180,7 +185,7 @@ export class Children {
     this.#deps.driver.apply({ type: 'below', peerId, below: { ...below, added } })
     for (const { record } of added) this.#deps.locator.attached(record.peerId)
     this.#deps.onBelow(below.forgotten)
-    return encodeObject(Done, { ok: true, bytes: 0, message: '' })
+    return encodeObject(CallStatus, { ok: true, bytes: 0, message: '' })
   }
 
   #mayBeBelow(record: PeerRecord, peerId: string): boolean {
@@ -195,7 +200,7 @@ export class Children {
   }
 
   /** Returns the permissions of the child `via` or of a node below it. Throws MESH0603 for any other node. */
-  standingOf(peerId: string, via: string): Standing {
+  standingOf(peerId: string, via: string): PeerPermissions {
     const { driver, standingOf, judge } = this.#deps
     if (peerId === via) return standingOf(via)
     const member = driver.scheduler.members.of(peerId)

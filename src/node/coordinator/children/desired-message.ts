@@ -4,8 +4,8 @@ import type { NodeRef } from '../../../wire/work/journal-records.ts'
 import { WORK_FRAME_BYTES_MAX } from '../../../wire/codec/frame-channel.ts'
 import { traceparentOf } from '../../../wire/core/traceparent.ts'
 import { ANCESTORS_MAX, type DesiredMessage, type Lease } from '../../../wire/work/work-messages.ts'
-import type { Desired, Grant } from '../../../scheduler/state/events.ts'
-import { memoryLimitOf } from '../../../scheduler/state/learnt.ts'
+import type { DesiredNodeState, Grant } from '../../../scheduler/state/events.ts'
+import { memoryLimitOf } from '../../../scheduler/state/run-statistics.ts'
 
 /** Maximum size of the grants in one message, based on the generous estimates below. */
 const GRANT_BYTES_MAX = WORK_FRAME_BYTES_MAX / 4
@@ -14,13 +14,13 @@ const PEER_BYTES = 512
 const LEASE_BYTES = 4096
 
 /** Returns the likely providers of the action's inputs. */
-export type HintsFor = (action: Action) => Pick<Lease, 'hints' | 'peers'>
+export type InputHintsLookup = (action: Action) => Pick<Lease, 'hints' | 'peers'>
 
 export function desiredMessage(
-  desired: Desired,
+  desired: DesiredNodeState,
   seq: number,
   self: NodeRef,
-  hintsFor: HintsFor,
+  hintsFor: InputHintsLookup,
 ): DesiredMessage {
   return {
     type: 'desired',
@@ -55,7 +55,7 @@ export function desiredMessage(
 function leaseOf(
   { attempt, action, actionBytes, limits, name, urls, terms, features, cpusMax = 0 }: Grant,
   epoch: number,
-  hintsFor: HintsFor,
+  hintsFor: InputHintsLookup,
 ): Lease {
   const { hints, peers } = hintsFor(action)
   return {

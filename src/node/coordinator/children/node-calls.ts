@@ -5,28 +5,27 @@ import { deadline, type Clock } from '../../../base/clock.ts'
 import { hasCode, MeshError } from '../../../base/errors.ts'
 import { decodeObject, encodeCbor } from '../../../wire/codec/cbor.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
-import { HandOverAnswer, type HandOverCall } from '../../../wire/caches/hand-over.ts'
+import { HandOverResponse, type HandOverCall } from '../../../wire/caches/hand-over.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import type { Entry } from '../../../wire/core/tree.ts'
 import {
   Call,
-  Checked,
-  Done,
+  CheckEntriesResponse,
+  CallStatus,
   FEATURE_IMAGES,
   FEATURE_KEEP,
 } from '../../../wire/work/work-messages.ts'
 import type { Blobs } from '../../blobs/blobs.ts'
-import { checkBlobs, keepBlobs, type CaredStore } from '../../blobs/look-after-blobs.ts'
+import { checkBlobs, keepBlobs, type RetentionStore } from '../../blobs/keep-and-check.ts'
 import { moveBlobs } from '../../blobs/move-blobs.ts'
-import { transferMs } from '../../blobs/transfer-limit.ts'
-import type { BesideNode } from '../../power/power-controller.ts'
-import type { Carry } from '../blobs/carry.ts'
+import { transferTimeoutMs } from '../../blobs/transfer-limit.ts'
+import type { LocalPowerControl } from '../../power/power-controller.ts'
+import type { CopyCommand } from '../blobs/blob-copier.ts'
 import type { Children } from './children.ts'
-import { holdImages } from '../blobs/hold-images.ts'
-import { RELAY_MS } from '../blobs/local-blob-index.ts'
+import { syncImagePins } from '../blobs/image-pins.ts'
+import { RELAY_TIMEOUT_MS } from '../blobs/local-blob-index.ts'
 import type { Driver } from '../driver/driver.ts'
 
-/** Timeout of a notification to a node. */
 const TELL_MS = 15_000
 
 /** Schema of forwarded responses, which only the original caller validates. */
@@ -39,9 +38,9 @@ interface NodeCallsDeps {
   readonly children: () => Children
   readonly self: () => PeerRecord
   readonly blobs: Blobs
-  readonly store: CaredStore
-  readonly power: BesideNode
-  readonly answerHandOver: (call: HandOverCall) => Promise<HandOverAnswer>
+  readonly store: RetentionStore
+  readonly power: LocalPowerControl
+  readonly answerHandOver: (call: HandOverCall) => Promise<HandOverResponse>
 }
 
 export class NodeCalls {
@@ -51,7 +50,6 @@ export class NodeCalls {
     this.#deps = deps
   }
 
-  /** Returns the record of a connected node or the local node. */
   recordOf(peerId: string): PeerRecord | undefined {
     return this.#isSelf(peerId) ? this.#deps.self() : this.#deps.driver.scheduler.recordOf(peerId)
   }
@@ -74,10 +72,10 @@ export class NodeCalls {
   // ---- blobs
 
   /** Like `carry`, with a timeout based on the size of the blobs. */
-  async move(peerId: string, call: Carry, signal: AbortSignal): Promise<Done> {
+  async move(peerId: string, call: CopyCommand, signal: AbortSignal): Promise<CallStatus> {
     using limit = deadline(
       this.#deps.clock,
-      transferMs(RELAY_MS, call.entries),
+      transferTimeoutMs(RELAY_TIMEOUT_MS, call.entries),
       () => new MeshError('MESH0505', 'moving blobs took too long'),
       signal,
     )
@@ -85,47 +83,57 @@ export class NodeCalls {
   }
 
   /** Sends a pull or push command to the node, or runs it locally. */
-  async carry(peerId: string, call: Carry, signal: AbortSignal): Promise<Done> {
+  async carry(peerId: string, call: CopyCommand, signal: AbortSignal): Promise<CallStatus> {
     if (this.#isSelf(peerId)) return await moveBlobs(this.#deps.blobs, call, signal)
-    const answer = await this.#deps.children().call(peerId, call, Done, signal)
+    const answer = await this.#deps.children().call(peerId, call, CallStatus, signal)
     return answer ?? { ok: false, bytes: 0, message: `${peerId} is not connected` }
   }
 
-  async check(peerId: string, entries: readonly Entry[], signal: AbortSignal): Promise<Checked> {
+  async check(
+    peerId: string,
+    entries: readonly Entry[],
+    signal: AbortSignal,
+  ): Promise<CheckEntriesResponse> {
     if (this.#isSelf(peerId)) return checkBlobs(this.#deps.store, entries, signal)
     if (!this.#mayKnow(peerId, FEATURE_KEEP))
       throw new MeshError('MESH0604', 'the node does not support that call')
     const call: Call = { method: 'check', entries: [...entries] }
-    return (await this.#deps.children().call(peerId, call, Checked, signal)) ?? { held: [] }
+    return (
+      (await this.#deps.children().call(peerId, call, CheckEntriesResponse, signal)) ?? { held: [] }
+    )
   }
 
   async keep(
     peerId: string,
     keep: Extract<Call, { method: 'keep' }>,
     signal: AbortSignal,
-  ): Promise<Done> {
+  ): Promise<CallStatus> {
     if (this.#isSelf(peerId)) return keepBlobs(this.#deps.store.leases, peerId, keep)
     // Report success for a node that does not support lease sets; it keeps blobs on a best-effort basis.
     const taken = { ok: true, bytes: 0, message: '' }
     if (!this.#mayKnow(peerId, FEATURE_KEEP)) return taken
-    return (await this.#deps.children().call(peerId, keep, Done, signal)) ?? taken
+    return (await this.#deps.children().call(peerId, keep, CallStatus, signal)) ?? taken
   }
 
   async holdImages(
     peerId: string,
     hold: Extract<Call, { method: 'images' }>,
     signal: AbortSignal,
-  ): Promise<Done> {
+  ): Promise<CallStatus> {
     const { clock, store } = this.#deps
-    if (this.#isSelf(peerId)) return holdImages({ clock, pins: store.pins }, hold)
+    if (this.#isSelf(peerId)) return syncImagePins({ clock, pins: store.pins }, hold)
     // An older node keeps the images through its lease set instead.
     if (!this.#mayKnow(peerId, FEATURE_IMAGES)) return { ok: true, bytes: 0, message: '' }
-    const answer = await this.#deps.children().call(peerId, hold, Done, signal)
+    const answer = await this.#deps.children().call(peerId, hold, CallStatus, signal)
     return answer ?? { ok: false, bytes: 0, message: 'it is not connected' }
   }
 
   /** Sends a hand-over call. Throws MESH0604 if the node does not support it, and MESH0505 if it is offline. */
-  async handOver(peerId: string, call: HandOverCall, signal: AbortSignal): Promise<HandOverAnswer> {
+  async handOver(
+    peerId: string,
+    call: HandOverCall,
+    signal: AbortSignal,
+  ): Promise<HandOverResponse> {
     const { children, answerHandOver } = this.#deps
     if (this.#isSelf(peerId)) return answerHandOver(call)
     const name = this.recordOf(peerId)?.name ?? peerId
@@ -133,7 +141,7 @@ export class NodeCalls {
       const answer = await children().callDown(
         peerId,
         { method: 'handOver', call },
-        HandOverAnswer,
+        HandOverResponse,
         signal,
       )
       if (answer !== undefined) return answer
@@ -152,7 +160,10 @@ export class NodeCalls {
     if (this.#isSelf(peerId)) this.#deps.blobs.index.appeared(digests)
     else
       await this.#tell(peerId, 'what appeared', async (signal) =>
-        this.#deps.children().link(peerId)?.call({ method: 'appeared', digests }, Done, { signal }),
+        this.#deps
+          .children()
+          .link(peerId)
+          ?.call({ method: 'appeared', digests }, CallStatus, { signal }),
       )
   }
 
@@ -163,7 +174,7 @@ export class NodeCalls {
     if (name === self().name) return power.look()
     const peerId = this.#peerIdOf(name)
     await this.#tell(peerId, 'of commands for machines', (signal) =>
-      children().callDown(peerId, { method: 'power' }, Done, signal),
+      children().callDown(peerId, { method: 'power' }, CallStatus, signal),
     )
   }
 
@@ -174,7 +185,7 @@ export class NodeCalls {
     const call: Call = { method: 'power', programs: [...programs] }
     using limit = this.#limit()
     try {
-      await children().callDown(this.#peerIdOf(name), call, Done, limit.signal)
+      await children().callDown(this.#peerIdOf(name), call, CallStatus, limit.signal)
     } catch (error) {
       if (hasCode(error, 'MESH0601')) throw error
       log.debug({ err: error, node: name }, 'node was not asked for programs')

@@ -6,7 +6,7 @@ import { withTags } from '../../trust/link-rules.ts'
 import type { OwnNode } from '../../worker/own-node.ts'
 import type { Driver } from '../driver/driver.ts'
 
-export interface OwnHello {
+export interface LocalHandshake {
   readonly mesh: string
   readonly protocols: readonly string[]
   readonly boot: string
@@ -22,7 +22,7 @@ interface OwnChildDeps {
 export function attachOwnNode(
   { driver, ownNode, desired, tags }: OwnChildDeps,
   self: PeerRecord,
-  { mesh, protocols, boot }: OwnHello,
+  { mesh, protocols, boot }: LocalHandshake,
 ): void {
   let seq = 0
   const telling = new OncePerTurn(() => {

@@ -6,18 +6,18 @@ import * as z from 'zod'
 import { deadline, type Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { mapLimited } from '../../../io/async/map-limited.ts'
-import { mergeParts } from '../../../scheduler/explain/merge.ts'
+import { mergeWhyParts } from '../../../scheduler/explain/merge.ts'
 import type { Step } from '../../../scheduler/state/model.ts'
 import {
   requirementFromWire,
   requirementToWire,
 } from '../../../scheduler/match/requirement-wire.ts'
-import { standingView } from '../../../scheduler/explain/standing-view.ts'
+import { nodeStatusView } from '../../../scheduler/explain/node-status-view.ts'
 import { nodeView, whyView } from '../../../scheduler/explain/views.ts'
-import { NodeView, WhyPart, type Why } from '../../../wire/api/api.ts'
+import { NodeView, WhyPart, type WhyResponse } from '../../../wire/api/api.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
-import { ApiAnswer, type Call, type RequirementWire } from '../../../wire/work/work-messages.ts'
+import { ApiResponse, type Call, type RequirementWire } from '../../../wire/work/work-messages.ts'
 import type { PeerLink } from '../../links/peer-link.ts'
 import type { Driver } from '../driver/driver.ts'
 
@@ -42,7 +42,7 @@ interface SurveyDeps {
 }
 
 /** Context of a subtree query. `depth` is the number of ancestors waiting for the response. */
-export interface Asked {
+export interface SurveyContext {
   readonly depth: number
   readonly signal: AbortSignal
 }
@@ -54,7 +54,7 @@ interface Part<T> {
   readonly said: T | undefined
 }
 
-export class Survey {
+export class SubtreeSurvey {
   readonly #deps: SurveyDeps
 
   constructor(deps: SurveyDeps) {
@@ -65,7 +65,7 @@ export class Survey {
   async answer(
     { path, requirement, depth }: Extract<Call, { method: 'survey' }>,
     signal: AbortSignal,
-  ): Promise<ApiAnswer> {
+  ): Promise<ApiResponse> {
     const asked = { depth: depth + 1, signal }
     if (path === NODES_PATH) return { status: 200, body: JSON.stringify(await this.nodes(asked)) }
     if (path === WHY_PATH && requirement !== undefined)
@@ -74,7 +74,7 @@ export class Survey {
   }
 
   /** Lists the nodes at all depths. An unresponsive subtree appears as one row with a note. */
-  async nodes(asked: Asked): Promise<NodeView[]> {
+  async nodes(asked: SurveyContext): Promise<NodeView[]> {
     const surveyed = await this.#ask(z.array(NodeView), { path: NODES_PATH }, asked)
     const parts = new Map(surveyed.map((part) => [part.peerId, part]))
     const { name } = this.#deps.self()
@@ -96,14 +96,14 @@ export class Survey {
     const { scheduler } = driver
     const moment = driver.moment()
     return [...scheduler.nodes.values()].map((node) => {
-      const view = nodeView(node, self().name, standingView(scheduler, node, moment))
+      const view = nodeView(node, self().name, nodeStatusView(scheduler, node, moment))
       if (node.peerId === self().peerId) return { ...view, parent: null }
       const refusal = node.connected ? undefined : refusalOf(node.peerId)
       return refusal === undefined ? view : { ...view, note: refusal }
     })
   }
 
-  async why(step: Step, onlyNode: string | undefined, asked: Asked): Promise<Why> {
+  async why(step: Step, onlyNode: string | undefined, asked: SurveyContext): Promise<WhyResponse> {
     const { scheduler } = this.#deps.driver
     const { explainer } = scheduler
     const why = whyView(scheduler, step, this.#deps.driver.moment(), onlyNode)
@@ -113,17 +113,17 @@ export class Survey {
     return explainer.merge(why, step, { parts, unknown, onlyNode })
   }
 
-  async #part(requirement: RequirementWire, asked: Asked): Promise<WhyPart> {
+  async #part(requirement: RequirementWire, asked: SurveyContext): Promise<WhyPart> {
     const { driver, self } = this.#deps
     const { explainer } = driver.scheduler
     const own = explainer.partOf(requirementFromWire(requirement), self().name, driver.moment())
     const { parts, unknown } = await this.#parts(requirement, asked)
-    return mergeParts(own, parts, unknown)
+    return mergeWhyParts(own, parts, unknown)
   }
 
   async #parts(
     requirement: RequirementWire,
-    asked: Asked,
+    asked: SurveyContext,
   ): Promise<{ readonly parts: WhyPart[]; readonly unknown: string[] }> {
     const surveyed = await this.#ask(WhyPart, { path: WHY_PATH, requirement }, asked)
     return {
@@ -135,7 +135,7 @@ export class Survey {
   async #ask<T>(
     schema: z.ZodType<T>,
     question: { readonly path: string; readonly requirement?: RequirementWire },
-    { depth, signal }: Asked,
+    { depth, signal }: SurveyContext,
   ): Promise<Part<T>[]> {
     const { nodes } = this.#deps.driver.scheduler
     const heads = this.#deps
@@ -152,7 +152,7 @@ export class Survey {
       const who = { peerId: link.peerId, name: link.remote.record.name }
       try {
         const call: Call = { method: 'survey', depth, ...question }
-        const { status, body } = await link.call(call, ApiAnswer, { signal: limit.signal })
+        const { status, body } = await link.call(call, ApiResponse, { signal: limit.signal })
         const said =
           status === 200 ? parseWith(schema, JSON.parse(body), `answer of ${who.name}`) : undefined
         return { ...who, said }

@@ -1,9 +1,14 @@
 /** Reports to a request's sessions which jobs they may send, and where their slots are. */
 import type { Scheduler } from '../../../scheduler/scheduler.ts'
-import { runnerOf, unfinishedOf, type Request, type Step } from '../../../scheduler/state/model.ts'
+import {
+  runnerOf,
+  unfinishedStepsOf,
+  type Request,
+  type Step,
+} from '../../../scheduler/state/model.ts'
 import type { Session } from '../../../scheduler/work/sessions.ts'
 import { encodeObject } from '../../../wire/codec/cbor.ts'
-import type { DirectUpdate, Pool } from '../../../wire/jobs/direct.ts'
+import type { DirectUpdate, SlotPool } from '../../../wire/jobs/direct.ts'
 import { PeerRecord } from '../../../wire/trust/peer-record.ts'
 
 /** Minimum delay between updates, per pool. The list of pools is sent in full, so a long one is sent less often. */
@@ -18,8 +23,8 @@ function encoded(record: PeerRecord): string {
   return text
 }
 
-function poolsOf(scheduler: Scheduler, { demands }: Session): Pool[] {
-  const pools = new Map<string, Pool>()
+function poolsOf(scheduler: Scheduler, { demands }: Session): SlotPool[] {
+  const pools = new Map<string, SlotPool>()
   for (const { shape, serving } of demands.values())
     for (const slot of serving.keys()) {
       const holder = scheduler.nodes.get(slot.node.peerId)
@@ -54,7 +59,7 @@ export class DirectFeed {
   constructor(scheduler: Scheduler, request: Request) {
     this.#scheduler = scheduler
     this.#request = request
-    for (const step of unfinishedOf(request)) this.mark(step)
+    for (const step of unfinishedStepsOf(request)) this.mark(step)
   }
 
   mark(step: Step): void {

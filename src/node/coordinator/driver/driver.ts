@@ -11,30 +11,41 @@ import { MeshError } from '../../../base/errors.ts'
 import { Rate } from '../../../base/rate.ts'
 import type { ActionCache } from '../../../store/results/action-cache.ts'
 import type { BlobRef, Digest } from '../../../wire/core/digest.ts'
-import type { Fact, RequestWire } from '../../../wire/work/journal-records.ts'
-import { openResult, type ActionResult, type SignedResult } from '../../../wire/jobs/result.ts'
+import type { JournalRecord, RequestWire } from '../../../wire/work/journal-records.ts'
+import {
+  verifySignedResult,
+  type ActionResult,
+  type SignedResult,
+} from '../../../wire/jobs/result.ts'
 import type { Signer } from '../../../wire/core/signature.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import type { SyncMessage } from '../../../wire/work/work-messages.ts'
-import { madeUntilWall } from '../../../scheduler/state/built-by.ts'
+import { latestBuildTimeWall } from '../../../scheduler/state/built-by.ts'
 import { checkGraph } from '../../../scheduler/state/check-request.ts'
 import { checkNames, destinationOf } from '../../../scheduler/state/destination.ts'
-import { History } from './history.ts'
+import { LoadHistory } from './history.ts'
 import { JobTally } from './job-tally.ts'
-import { snapshotOf } from '../../../scheduler/state/learnt.ts'
-import type { Attempt, Ending, Request, Step } from '../../../scheduler/state/model.ts'
+import { snapshotOf } from '../../../scheduler/state/run-statistics.ts'
+import type { Attempt, StepEnding, Request, Step } from '../../../scheduler/state/model.ts'
 import type { NodeEntry } from '../../../scheduler/state/node-entry.ts'
-import type { Ask, Copy, Desired, Effect, Event, Moment } from '../../../scheduler/state/events.ts'
-import type { ProvidersOf } from '../../../scheduler/queue/reach.ts'
+import type {
+  BlobCheckQuery,
+  OutputCopy,
+  DesiredNodeState,
+  Effect,
+  Event,
+  Moment,
+} from '../../../scheduler/state/events.ts'
+import type { ProvidersOf } from '../../../scheduler/queue/input-reachability.ts'
 import { Scheduler } from '../../../scheduler/scheduler.ts'
 import type { ShareOptions } from '../../../scheduler/queue/shares.ts'
 import { lookUp, type Lookup } from './cache-lookups.ts'
 import { DeadlineTimer } from './deadline-timer.ts'
 import type { Journal } from '../../state/durable-state.ts'
-import { neededNow } from '../journal/needed.ts'
+import { compactionFilterOf } from '../journal/compaction-filter.ts'
 import { Timeline } from './timeline.ts'
 import type { SlotJob } from '../../../wire/work/slot-leases.ts'
-import { pack } from './pack.ts'
+import { compressInMemory } from './pack.ts'
 
 /** Delay before retrying a failed journal write. */
 const JOURNAL_RETRY_MS = 1_000
@@ -55,7 +66,7 @@ export interface Watcher {
   /** Called when a step changes. */
   onStep(step: Step): void
   /** Called, possibly repeatedly, once the end of an open request's step is on disk. */
-  onEnded?(step: Step, ending: Ending): void
+  onEnded?(step: Step, ending: StepEnding): void
   onRequest(): void
 }
 
@@ -79,7 +90,6 @@ export interface DriverDeps {
   readonly ownBlobBytes: () => number
   /** Called for each committed or cached result, with the node that should have its outputs. */
   readonly onResult: (result: ActionResult, peerId: string) => void
-  /** Called with the log of a failed attempt. */
   readonly onFailureLog?: (attempt: string, log: BlobRef) => void
   /** Called when a request ends, possibly more than once. */
   readonly onRequestEnd?: ((request: Request) => void) | undefined
@@ -88,8 +98,8 @@ export interface DriverDeps {
   /** Returns the peer ids of a blob's known providers. */
   readonly providersOf: ProvidersOf
   /** Handlers of the scheduler's blob effects, which respond with `copied` and `checked` events. */
-  readonly onCopy: (copy: Copy) => void
-  readonly onCheck: (attempt: string, asks: readonly Ask[]) => void
+  readonly onCopy: (copy: OutputCopy) => void
+  readonly onCheck: (attempt: string, asks: readonly BlobCheckQuery[]) => void
   /** Whether this node has parents, whose leases it relays. */
   readonly hasParents: boolean
   /** False if other nodes cannot dial this node. */
@@ -111,10 +121,10 @@ type Commit = Extract<Effect, { type: 'commit' }>
 /** The journal records and results of one write, and the effects that wait for it. */
 interface Batch {
   readonly effects: Effect[]
-  readonly facts: Fact[]
+  readonly facts: JournalRecord[]
   readonly commits: Commit[]
   /** Steps of open requests that this batch ends. */
-  readonly endings: (readonly [Step, Ending])[]
+  readonly endings: (readonly [Step, StepEnding])[]
   /** The commits that go into the action cache, which excludes late results. */
   readonly stored: Commit[]
   /** Callbacks to run once the batch is on disk. */
@@ -147,7 +157,7 @@ export class Driver {
   readonly #started = new Rate()
   readonly #ended = new Rate()
   readonly tally = new JobTally()
-  readonly history = new History()
+  readonly history = new LoadHistory()
   readonly timeline: Timeline
   /** The current journal write error, if any. */
   problem: string | undefined
@@ -188,13 +198,12 @@ export class Driver {
   /** Returns a function that drops obsolete records. Run it only once the current state is fully journaled. */
   #compaction(): () => Promise<void> {
     const { state } = this.scheduler
-    const isNeeded = neededNow(state)
+    const isNeeded = compactionFilterOf(state)
     // A snapshot at the end of the journal preserves the state derived from the dropped records.
     const learnt = [...snapshotOf(state, this.#deps.clock.wallMs())]
     return () => this.#deps.journal.compact(isNeeded, learnt)
   }
 
-  /** Compacts the journal in the background. */
   async #compactMeanwhile(compact: () => Promise<void>): Promise<void> {
     this.#isCompacting = true
     try {
@@ -310,7 +319,7 @@ export class Driver {
   ): ActionResult | undefined {
     const { isTrusted, mayBuild, log } = this.#deps
     try {
-      const result = openResult(signed, { countersigned: false, from: peerId })
+      const result = verifySignedResult(signed, { countersigned: false, from: peerId })
       if (result.builder.peerId === runner && isTrusted(result) && mayBuild(runner)) return result
     } catch (error) {
       log.warn({ err: error, peer: peerId, attempt }, 'result was refused')
@@ -333,7 +342,7 @@ export class Driver {
   }
 
   /** Returns the node's desired state, limited to decisions that are on disk. */
-  desiredOf(peerId: string, seq: number): Desired | undefined {
+  desiredOf(peerId: string, seq: number): DesiredNodeState | undefined {
     return this.scheduler.desiredOf(peerId, this.#syncedSeq, seq, this.#deps.clock.nowMs())
   }
 
@@ -428,10 +437,10 @@ export class Driver {
 
   /** Compresses some finished jobs. Called after each write, and at each heartbeat for pages that queries have restored. */
   archive(): void {
-    this.scheduler.state.archive.shrink(pack, ARCHIVED_PAGES_MAX)
+    this.scheduler.state.archive.shrink(compressInMemory, ARCHIVED_PAGES_MAX)
   }
 
-  #count(fact: Fact, nowMs: number): void {
+  #count(fact: JournalRecord, nowMs: number): void {
     const { type } = fact
     if (
       (type === 'granted' && fact.slotFor !== undefined) ||
@@ -478,7 +487,7 @@ export class Driver {
   #isLate({ peerId, result }: Commit): boolean {
     const { attempt, endedAtWallMs } = result
     const { endedAtWall = 0 } = this.scheduler.state.attempts.get(attempt) ?? {}
-    if (madeUntilWall(result) >= endedAtWall) return false
+    if (latestBuildTimeWall(result) >= endedAtWall) return false
     // The node was offline, or backdated the result, which would evade a later revocation.
     this.#deps.log.info(
       { peer: peerId, attempt, endedAtWallMs, endedAtWall },
@@ -496,7 +505,7 @@ export class Driver {
     const results: ActionResult[] = []
     for (const signed of offered) {
       try {
-        const result = openResult(signed, { countersigned: true })
+        const result = verifySignedResult(signed, { countersigned: true })
         const ownerId = signed.owner?.peerId ?? ''
         if (!this.#deps.isTrusted(result) || !isMeant(result, ownerId)) continue
         await this.#deps.actions.keep([{ signed, result }])

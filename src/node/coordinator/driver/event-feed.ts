@@ -1,7 +1,7 @@
 /** The event stream of one request for one watcher: the current state, then changes until the request ends. */
 import { hash } from 'node:crypto'
 import type { Clock } from '../../../base/clock.ts'
-import { unfinishedOf, type Request, type Step } from '../../../scheduler/state/model.ts'
+import { unfinishedStepsOf, type Request, type Step } from '../../../scheduler/state/model.ts'
 import { jobView, outputsOf, requestView } from '../../../scheduler/explain/views.ts'
 import type { Event, JobView, RequestView } from '../../../wire/api/api.ts'
 import type { Driver } from './driver.ts'
@@ -24,16 +24,16 @@ const fingerprintOf = (view: JobView | RequestView): number =>
 
 /** Returns the jobs whose views depend on node state, and so may change without a job event. */
 function restlessOf(request: Request): Step[] {
-  const open = [...unfinishedOf(request)].filter(({ phase }) => phase === 'open')
+  const open = [...unfinishedStepsOf(request)].filter(({ phase }) => phase === 'open')
   return ['waiting', 'leased'].flatMap((phase) =>
     open.filter(({ job }) => job?.phase === phase).slice(0, REASONS_MAX),
   )
 }
 
 /** Encodes events as JSON lines, each of which begins with the `type` field. */
-export const linesOf = (events: readonly Event[]): string =>
+export const encodeEventLines = (events: readonly Event[]): string =>
   events.map((event) => JSON.stringify(event)).join('\n')
-export const holdsEnd = (lines: string): boolean =>
+export const hasEndEvent = (lines: string): boolean =>
   lines.startsWith('{"type":"end",', lines.lastIndexOf('\n') + 1)
 
 /** Maximum number of events in one message. */
@@ -122,7 +122,7 @@ class Told {
   }
 }
 
-export interface FeedDeps {
+export interface EventFeedDeps {
   readonly driver: Driver
   readonly clock: Clock
   readonly ownerName: string
@@ -132,7 +132,7 @@ export interface FeedDeps {
 
 /** Yields batches of the request's events until `end` or an abort. `isBrief` omits job events. */
 export async function* eventsOf(
-  deps: FeedDeps,
+  deps: EventFeedDeps,
   request: Request,
   { signal, isBrief }: { readonly signal: AbortSignal; readonly isBrief: boolean },
 ): AsyncIterable<readonly Event[]> {

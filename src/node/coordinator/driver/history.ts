@@ -11,20 +11,20 @@ const FINE_MS = 10_000
 const COARSE_MS = (HISTORY_MINUTES_MAX * 60_000) / SAMPLES_MAX
 const MINUTES_DEFAULT = 60
 
-export interface Busy {
+export interface MeshLoadSnapshot {
   readonly cpus: { readonly total: number; readonly busy: number }
   readonly jobs: { readonly running: number; readonly waiting: number }
   /** Number of jobs ended since startup, by outcome. */
   readonly ended: ReadonlyMap<string, number>
 }
 
-export class History {
+export class LoadHistory {
   readonly #fine = new Steps(FINE_MS)
   readonly #coarse = new Steps(COARSE_MS)
   #ended: ReadonlyMap<string, number> = new Map()
 
   /** Records the current load. Called once per heartbeat. */
-  take(wallMs: number, { cpus, jobs, ended }: Busy): void {
+  take(wallMs: number, { cpus, jobs, ended }: MeshLoadSnapshot): void {
     const since = (how: string): number => (ended.get(how) ?? 0) - (this.#ended.get(how) ?? 0)
     const look: Look = {
       gauges: [cpus.total, cpus.busy, jobs.running, jobs.waiting],

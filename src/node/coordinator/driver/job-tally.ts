@@ -1,14 +1,13 @@
 /** Counts job outcomes and durations since this coordinator started, for its metrics. */
 import type { Attempt } from '../../../scheduler/state/model.ts'
-import type { Fact } from '../../../wire/work/journal-records.ts'
+import type { JournalRecord } from '../../../wire/work/journal-records.ts'
 
 /** Histogram bucket bounds for job phases, in seconds. */
 const PHASE_ENDS_S = [0.01, 0.05, 0.25, 1, 5, 15, 60, 300, 1800, 7200, Infinity] as const
 /** Histogram bucket bounds for the scheduler's event handling, in seconds. */
 const EVENT_ENDS_S = [0.0001, 0.0005, 0.002, 0.01, 0.05, 0.25, 1, Infinity] as const
 
-/** A Prometheus histogram of durations. */
-export class Durations {
+export class DurationHistogram {
   readonly endsS: readonly number[]
   /** Cumulative count for each bucket bound. */
   readonly counts: number[]
@@ -36,12 +35,12 @@ export class JobTally {
   /** Counts of jobs built on several nodes, by whether the outputs were `equal` or `different`. */
   readonly compared = new Map<string, number>()
   /** Durations by phase: `queue`, `fetch`, `build` and `upload`. */
-  readonly phases = new Map<string, Durations>()
+  readonly phases = new Map<string, DurationHistogram>()
   /** Time that the scheduler spent on each event. */
-  readonly events = new Durations(EVENT_ENDS_S)
+  readonly events = new DurationHistogram(EVENT_ENDS_S)
 
   /** Updates the counts from a journal record. `find` looks up an attempt by id. */
-  take(fact: Fact, find: (id: string) => Attempt | undefined, nowMs: number): void {
+  take(fact: JournalRecord, find: (id: string) => Attempt | undefined, nowMs: number): void {
     const { type } = fact
     if (type === 'pinned') add(this.jobs, fact.cached ? 'cached' : 'built')
     if (type === 'failed') add(this.jobs, 'failed')
@@ -64,7 +63,7 @@ export class JobTally {
   #took(phase: string, ms: number): void {
     let durations = this.phases.get(phase)
     if (durations === undefined) {
-      durations = new Durations(PHASE_ENDS_S)
+      durations = new DurationHistogram(PHASE_ENDS_S)
       this.phases.set(phase, durations)
     }
     durations.add(Math.max(0, ms) / 1000)

@@ -4,7 +4,7 @@ import { constants, zstdCompressSync, zstdDecompressSync } from 'node:zlib'
 
 const FASTEST = { params: { [constants.ZSTD_c_compressionLevel]: 1 } }
 
-export function pack<T>(value: T): () => T {
+export function compressInMemory<T>(value: T): () => T {
   // Copy the result, which is a view of a larger buffer.
   const bytes = new Uint8Array(zstdCompressSync(serialize(value), FASTEST))
   return () => deserialize(zstdDecompressSync(bytes))

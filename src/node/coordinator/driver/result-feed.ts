@@ -3,15 +3,15 @@ import { attemptsOf, jobState, requestView } from '../../../scheduler/explain/vi
 import {
   runnerOf,
   type Attempt,
-  type Ending,
-  type InParts,
+  type StepEnding,
+  type OpenRequestState,
   type Request,
   type Step,
 } from '../../../scheduler/state/model.ts'
 import type { Event, JobResult } from '../../../wire/api/api.ts'
 import { decisiveAttempt } from '../../../wire/api/decisive-attempt.ts'
-import { iso } from '../../../scheduler/explain/slots-mark.ts'
-import type { FeedDeps } from './event-feed.ts'
+import { iso } from '../../../scheduler/explain/cpu-override-view.ts'
+import type { EventFeedDeps } from './event-feed.ts'
 import { DirectFeed } from './direct-feed.ts'
 import { readSteps } from '../../../scheduler/state/archive.ts'
 
@@ -20,7 +20,7 @@ const GATHER_MS = 4
 const REQUEST_MS = 1_000
 const RESULTS_PER_EVENT_MAX = 256
 
-function resultOf(step: Step, { kind, attempt }: Ending): JobResult {
+function resultOf(step: Step, { kind, attempt }: StepEnding): JobResult {
   const { outputs, failure } = step
   const decisive = kind === 'failed' ? decisiveAttempt(attemptsOf(step)) : attempt
   return {
@@ -56,16 +56,16 @@ function skippedAfter(failed: Step): Set<Step> {
 }
 
 /** Yields batches of events until `end` or an abort. A rebuilt job yields a second result. */
-export async function* resultsOf(
-  { driver, clock, ownerName, turn }: FeedDeps,
+export async function* resultEventsOf(
+  { driver, clock, ownerName, turn }: EventFeedDeps,
   request: Request,
-  { unfinished }: InParts,
+  { unfinished }: OpenRequestState,
   signal: AbortSignal,
 ): AsyncIterable<readonly Event[]> {
-  const untold = new Map<Step, Ending>()
+  const untold = new Map<Step, StepEnding>()
   for (const step of readSteps(request))
     if (step.ending !== undefined) untold.set(step, step.ending)
-  const told = new WeakSet<Ending>()
+  const told = new WeakSet<StepEnding>()
   const named = new WeakSet<Step>()
   const feed = new DirectFeed(driver.scheduler, request)
   let wake: (() => void) | undefined

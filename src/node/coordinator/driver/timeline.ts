@@ -8,7 +8,7 @@ import {
   type Job,
   type Step,
 } from '../../../scheduler/state/model.ts'
-import type { Bar, Timeline as TimelineView } from '../../../wire/work/timeline.ts'
+import type { TimelineBar, Timeline as TimelineView } from '../../../wire/work/timeline.ts'
 import type { State } from '../../../scheduler/state/state.ts'
 
 /** Maximum number of bars; the oldest is evicted. */
@@ -19,7 +19,7 @@ const FOLLOWED_MS = 60_000
 interface Known {
   /** Sequence number of the bar's last change. */
   readonly seq: number
-  readonly bar: Bar
+  readonly bar: TimelineBar
 }
 
 export class Timeline {
@@ -47,7 +47,7 @@ export class Timeline {
     this.#askedAtMs = moment.nowMs
     const [epoch, seq] = cursorOf(after)
     const known = epoch === this.#epoch ? seq : 0
-    const bars: Bar[] = []
+    const bars: TimelineBar[] = []
     for (const { seq: changed, bar } of this.#bars.values()) if (changed > known) bars.push(bar)
     return { v: 1, next: `${this.#epoch}.${this.#seq}`, bars }
   }
@@ -80,7 +80,7 @@ export class Timeline {
 
 const endOf = ({ endedAtWall = Infinity }: Attempt): number => endedAtWall
 
-function barOf(attempt: Attempt): Bar {
+function barOf(attempt: Attempt): TimelineBar {
   const { id, job, state, startedAtWall, endedAtWall, phases } = attempt
   const step = stepOf(job)
   return {

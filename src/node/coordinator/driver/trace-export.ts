@@ -12,13 +12,12 @@ import { collectBytes } from '../../../io/async/collect-bytes.ts'
 import { jobView, requestView } from '../../../scheduler/explain/views.ts'
 import { AUDIT_USER } from '../../../scheduler/plan/audits.ts'
 import type { Request } from '../../../scheduler/state/model.ts'
-import { openOutward } from '../../../store/outward.ts'
-import { needsOf } from '../../../views/needs.ts'
-import { otlpSpans, type Finished, type OtlpSpan } from '../../../views/otlp.ts'
+import { openRedirectingAgent } from '../../../store/external-http.ts'
+import { dependencyMapOf } from '../../../views/dependencies.ts'
+import { otlpSpans, type FinishedRequest, type OtlpSpan } from '../../../views/otlp.ts'
 import type { Driver } from './driver.ts'
 import { readSteps } from '../../../scheduler/state/archive.ts'
 
-/** Maximum number of requests queued for export. */
 const PENDING_MAX = 100
 const TOLD_MAX = 1_000
 /** Maximum number of spans per message; collectors reject messages over a few megabytes. */
@@ -31,7 +30,6 @@ const PAUSES_MS = [1_000, 5_000, 30_000] as const
 const ANSWER_BYTES_MAX = 64 * 1024
 
 const Answer = z.object({
-  /** Error message of a rejected export. */
   message: z.string().default(''),
   /** Details of the spans rejected from an otherwise successful export. */
   partialSuccess: z
@@ -45,7 +43,6 @@ const Answer = z.object({
 export interface TraceExportDeps {
   readonly clock: Clock
   readonly log: Logger
-  /** Name of this node. */
   readonly name: string
   readonly version: string
 }
@@ -53,7 +50,7 @@ export interface TraceExportDeps {
 export class TraceExport implements AsyncDisposable {
   readonly #deps: TraceExportDeps
   readonly #url: string
-  readonly #pending: Finished[] = []
+  readonly #pending: FinishedRequest[] = []
   readonly #ending = new AbortController()
   /** Last exported end time of each request, to distinguish a duplicate notification from a reopened request. */
   readonly #told = new BoundedMap<string, number>(TOLD_MAX)
@@ -85,7 +82,7 @@ export class TraceExport implements AsyncDisposable {
       request: requestView(scheduler, ended, ownerName, moment),
       traceparent,
       jobs: [...readSteps(ended)].map((step) => jobView(scheduler, step, moment)),
-      needs: needsOf(graph),
+      needs: dependencyMapOf(graph),
     })
     this.#sending ??= this.#sendAll().finally(() => {
       this.#sending = undefined
@@ -98,7 +95,7 @@ export class TraceExport implements AsyncDisposable {
   }
 
   async #sendAll(): Promise<void> {
-    const dispatcher = openOutward(this.#url, {
+    const dispatcher = openRedirectingAgent(this.#url, {
       ...{ connectMs: TIMEOUT_MS, headersTimeout: TIMEOUT_MS, bodyTimeout: TIMEOUT_MS },
       connections: 1,
     })

@@ -1,15 +1,15 @@
 /** Autoscaling: powers machines on when waiting jobs need them, and off when they have been idle. */
 import { messageOf } from '../../../base/errors.ts'
 import { localTimeIn } from '../../../base/week-hours.ts'
-import type { Pressure } from '../../../scheduler/explain/pressures.ts'
+import type { QueuePressure } from '../../../scheduler/explain/pressures.ts'
 import { isSelected, readSelector } from '../../../scheduler/match/selector.ts'
 import type { NodeEntry } from '../../../scheduler/state/node-entry.ts'
 import type { ScaleView, StoredMachine } from '../../../wire/machines/machines.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
-import type { MachineBook } from '../../power/machine-book.ts'
+import type { MachineRegistry } from '../../power/machine-registry.ts'
 import { isStarting, stateOfMachine } from '../../power/machine-state.ts'
 import { scaleRuleAt } from '../../power/scale-policy.ts'
-import { Scaler, type Decision, type Scaled } from '../../power/scaler.ts'
+import { Scaler, type ScalerDecision, type ScalableMachine } from '../../power/scaler.ts'
 import type { Driver } from '../driver/driver.ts'
 
 /** Assumed boot time of a machine until one has been measured. */
@@ -55,14 +55,18 @@ export class Autoscale {
   }
 
   /** Decides on an action for each machine. `known` is the demand of waiting jobs, if already computed. */
-  decide(book: MachineBook, nodeOn: FindNode, known?: readonly Pressure[]): Decision[] {
+  decide(
+    book: MachineRegistry,
+    nodeOn: FindNode,
+    known?: readonly QueuePressure[],
+  ): ScalerDecision[] {
     const { scheduler } = this.#deps.driver
     const { nowMs, wallMs } = this.#deps.driver.moment()
     const vias = new Set(book.machines.map(({ via }) => via))
     const isOff = book.machines.every(({ wake }) => !wake)
     this.#resting = this.#restingOf(book, nodeOn)
-    const unseen: Decision[] = []
-    const scaled: Scaled[] = []
+    const unseen: ScalerDecision[] = []
+    const scaled: ScalableMachine[] = []
     for (const machine of book.machines) {
       const node = nodeOn(machine)
       if (node === undefined)
@@ -91,7 +95,7 @@ export class Autoscale {
     return false
   }
 
-  view(book: MachineBook, nodeOn: FindNode): ScaleView {
+  view(book: MachineRegistry, nodeOn: FindNode): ScaleView {
     const { scheduler } = this.#deps.driver
     const { nowMs, wallMs } = this.#deps.driver.moment()
     const pressures = scheduler.explainer.pressures(nowMs)
@@ -121,14 +125,14 @@ export class Autoscale {
       nowMs,
       wallMs,
     }: {
-      readonly book: MachineBook
+      readonly book: MachineRegistry
       readonly vias: ReadonlySet<string | undefined>
       /** Whether automatic power-on is disabled for all machines, which makes this a dry run. */
       readonly isOff: boolean
       readonly nowMs: number
       readonly wallMs: number
     },
-  ): Scaled {
+  ): ScalableMachine {
     const { name, wokenWallMs, watts } = machine
     const next = book.nextOf(name)
     const wakeMs = machine.wakeMs ?? WAKE_GUESS_MS
@@ -158,7 +162,7 @@ export class Autoscale {
   }
 
   /** Returns the nodes that may be powered off. If no machine has `sleep` set, assumes all do, as a dry run. */
-  #restingOf({ machines }: MachineBook, nodeOn: FindNode): ReadonlySet<string> {
+  #restingOf({ machines }: MachineRegistry, nodeOn: FindNode): ReadonlySet<string> {
     const isTold = machines.every(({ sleep }) => !sleep)
     return new Set(
       machines.flatMap((machine) => {

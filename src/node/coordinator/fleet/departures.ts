@@ -2,24 +2,24 @@
 import { deadline, type Clock } from '../../../base/clock.ts'
 import { hasCode, MeshError } from '../../../base/errors.ts'
 import { nextTurn } from '../../../io/async/map-limited.ts'
-import type { BucketState, Saved } from '../../../wire/blobs/bucket.ts'
+import type { BucketState, ContentRef } from '../../../wire/blobs/bucket.ts'
 import { decodeObject, encodeObject, parseWith } from '../../../wire/codec/cbor.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
 import {
-  CheckOrder,
+  NodeCheckRequest,
   HandOverPlan,
-  Lacking,
+  HandOverOfferResponse,
   Offer,
-  OfferOrder,
-  PlanOrder,
+  HandOverOfferRequest,
+  HandOverPlanRequest,
   SUCCESSORS_MAX,
   WANTED_ENTRIES_MAX,
   type CheckProgress,
-  type PackedAnswer,
+  type EncodedHandOverResponse,
 } from '../../../wire/caches/hand-over.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import type { Entry } from '../../../wire/core/tree.ts'
-import { checkSpeaksFor } from '../../trust/speaks-for.ts'
+import { checkSenderIsNode } from '../../trust/speaks-for.ts'
 import { jobEntries, wantedEntries } from '../blobs/last-copies.ts'
 import { bodyOf, type UserCall } from '../calls/user-call.ts'
 import type { NodeCalls } from '../children/node-calls.ts'
@@ -70,13 +70,13 @@ export class Departures {
     return this.#deps.driver.scheduler.stores().filter(({ peerId }) => !this.isLeaving(peerId))
   }
 
-  async plan(call: UserCall): Promise<PackedAnswer> {
+  async plan(call: UserCall): Promise<EncodedHandOverResponse> {
     const { placeCaches, onStoreLeaving } = this.#deps
     const {
       node,
       isLeaving,
       prefix = '',
-    } = parseWith(PlanOrder, bodyOf(call), 'request for a hand-over')
+    } = parseWith(HandOverPlanRequest, bodyOf(call), 'request for a hand-over')
     const record = this.#callerOf(node, call)
     for (const peerId of this.#leaving.keys())
       if (!this.isLeaving(peerId)) this.#leaving.delete(peerId)
@@ -101,13 +101,16 @@ export class Departures {
   ): Promise<Omit<HandOverPlan, 'successors'>> {
     const { driver, providersOf } = this.#deps
     const { state } = driver.scheduler
-    const isHolder = ({ digest }: Pick<Saved, 'digest'>): boolean =>
+    const isHolder = ({ digest }: Pick<ContentRef, 'digest'>): boolean =>
       providersOf(digest).includes(peerId)
     const named = state.images.list()
     const seen = new Set(named.map(({ digest }) => digest))
     let isCut = false
-    const select = async (entries: Iterable<Entry>, fits: typeof isHolder): Promise<Saved[]> => {
-      const selected: Saved[] = []
+    const select = async (
+      entries: Iterable<Entry>,
+      fits: typeof isHolder,
+    ): Promise<ContentRef[]> => {
+      const selected: ContentRef[] = []
       let count = 0
       for (const entry of entries) {
         if (++count % ENTRIES_PER_TURN === 0) await nextTurn()
@@ -129,9 +132,9 @@ export class Departures {
   }
 
   /** Forwards an offer to a successor. Throws MESH0603 if it is not permitted, or MESH0505 if the successor leaves. */
-  async offer(call: UserCall): Promise<PackedAnswer> {
+  async offer(call: UserCall): Promise<EncodedHandOverResponse> {
     const { calls, self, placeCaches } = this.#deps
-    const { node, to, offer: text } = parseWith(OfferOrder, bodyOf(call), 'offer')
+    const { node, to, offer: text } = parseWith(HandOverOfferRequest, bodyOf(call), 'offer')
     const from = this.#callerOf(node, call)
     const offer = decodeObject(Offer, Buffer.from(text, 'base64'), 'offer')
     const isRoot = node === self().peerId
@@ -151,14 +154,14 @@ export class Departures {
     // A successor that began to leave during the call may not include the offered data in its own hand-over.
     if (answer.lacking === undefined || !stays())
       throw new MeshError('MESH0505', 'the node is stopping or offline')
-    return packed(encodeObject(Lacking, answer.lacking))
+    return packed(encodeObject(HandOverOfferResponse, answer.lacking))
   }
 
   /** Checks if a node can be removed safely. Throws MESH0601 (unknown), MESH0602 (ambiguous) or MESH0505 (offline). */
   async check(call: UserCall): Promise<CheckProgress> {
     const { driver, calls, roots, self } = this.#deps
     this.#checkRoot()
-    const { name, handsOver = false } = parseWith(CheckOrder, bodyOf(call), 'node to check')
+    const { name, handsOver = false } = parseWith(NodeCheckRequest, bodyOf(call), 'node to check')
     const root = roots.view().roots.find((one) => one.name === name)
     // The state of a standby is in etcd, and it serves no blobs.
     if (root?.state === 'standby')
@@ -221,7 +224,7 @@ export class Departures {
     this.#checkRoot()
     const record = this.#deps.calls.recordOf(peerId)
     if (record === undefined) throw new MeshError('MESH0603', `${peerId} is no connected node`)
-    checkSpeaksFor(record, principal.user)
+    checkSenderIsNode(record, principal.user)
     return record
   }
 
@@ -232,6 +235,6 @@ export class Departures {
   }
 }
 
-const packed = (bytes: Uint8Array): PackedAnswer => ({
+const packed = (bytes: Uint8Array): EncodedHandOverResponse => ({
   packed: Buffer.from(bytes).toString('base64'),
 })

@@ -1,26 +1,26 @@
 /** `mesh nodes forget`: removes retired nodes from the list, and frees the names of revoked ones. */
 import { MeshError } from '../../../base/errors.ts'
 import { nearest } from '../../../base/nearest.ts'
-import { ForgetOrder, type Forgotten } from '../../../wire/api/api.ts'
+import { ForgetNodeRequest, type ForgetNodeResponse } from '../../../wire/api/api.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import type { MembersApi } from './members-api.ts'
 import type { Driver } from '../driver/driver.ts'
-import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
+import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
 
 /** Removes the offline nodes with this name. Throws MESH0601 if it is unknown, and MESH0604 for a connected node. */
 export async function forgetNodes(
   driver: Driver,
   members: Pick<MembersApi, 'forget' | 'has'>,
   call: UserCall,
-): Promise<Forgotten> {
-  const { name } = parseWith(ForgetOrder, bodyOf(call), 'order to forget a node')
+): Promise<ForgetNodeResponse> {
+  const { name } = parseWith(ForgetNodeRequest, bodyOf(call), 'order to forget a node')
   const { nodes } = driver.scheduler
   const known = [...nodes.values()]
   const meant = known.filter(({ peerId, record }) => record.name === name || peerId === name)
   if (meant.length === 0) {
     // A node below a relay soon drops off the list when offline, but may still be a member.
     if (await members.forget([name])) {
-      await endDrains(driver, [name], byOf(call))
+      await endDrains(driver, [name], callerNameOf(call))
       return { nodes: [name], members: [] }
     }
     const [close] = nearest(
@@ -51,7 +51,7 @@ export async function forgetNodes(
   await endDrains(
     driver,
     names.filter((one) => !kept.has(one)),
-    byOf(call),
+    callerNameOf(call),
   )
   return { nodes: names, members: staying.map(({ record }) => record.name) }
 }

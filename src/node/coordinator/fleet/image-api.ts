@@ -2,38 +2,37 @@
 import { isDeepStrictEqual } from 'node:util'
 import { MeshError } from '../../../base/errors.ts'
 import { nearestOf } from '../../../base/nearest.ts'
-import type { ImageFact, Images } from '../../../scheduler/state/images.ts'
+import type { ImageJournalRecord, Images } from '../../../scheduler/state/images.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import { cidOf } from '../../../wire/core/digest.ts'
 import {
   DOCKER_HUB_HOST,
   imageNameOf,
   ImageReference,
-  namesRegistry,
+  hasRegistryHost,
   parseReference,
 } from '../../../wire/images/image-reference.ts'
 import {
-  ImageOrder,
+  PutImageRequest,
   IMAGES_MAX,
   type ImageView,
   type NamedImage,
 } from '../../../wire/images/images.ts'
-import { may } from '../../../wire/trust/roles.ts'
-import { denied, isOf } from '../../trust/denied.ts'
+import { hasPermission } from '../../../wire/trust/roles.ts'
+import { permissionDeniedError, belongsToPrincipal } from '../../trust/denied.ts'
 import type { Principal } from '../../trust/principals.ts'
-import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
-import type { ImageGoal } from '../blobs/image-goal.ts'
+import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
+import type { ImageReplicationGoal } from '../blobs/image-goal.ts'
 
 export interface ImageApiDeps {
   readonly images: Images
   readonly wallMs: () => number
   /** Journals the change, and resolves once it is on disk. */
-  readonly record: (fact: ImageFact) => Promise<void>
-  readonly keeper: Pick<ImageGoal, 'of'>
+  readonly record: (fact: ImageJournalRecord) => Promise<void>
+  readonly keeper: Pick<ImageReplicationGoal, 'of'>
   readonly mayUseSecret: (secret: string, user: string) => boolean
   /** This node's system: the default when a reference has been pulled for several systems. */
   readonly system: string
-  /** Called after each change. */
   readonly onChange: () => void
 }
 
@@ -42,8 +41,12 @@ export interface ImageApiDeps {
  * pulled image does not belong to the user who first requested it.
  */
 function mayChange({ by, pulled }: NamedImage, { principal }: UserCall): void {
-  if ((pulled === undefined && isOf(by, principal)) || may(principal.roles, 'replaceImages')) return
-  throw denied(principal, 'replaceImages', pulled === undefined ? by : 'a registry')
+  if (
+    (pulled === undefined && belongsToPrincipal(by, principal)) ||
+    hasPermission(principal.roles, 'replaceImages')
+  )
+    return
+  throw permissionDeniedError(principal, 'replaceImages', pulled === undefined ? by : 'a registry')
 }
 
 const isPulledAs = ({ pulled, reference }: NamedImage, text: string): boolean =>
@@ -82,7 +85,7 @@ export class ImageApi {
     const { images, wallMs, record, onChange } = this.#deps
     const { text: known } = parseReference(parseWith(ImageReference, name, 'name of an image'))
     const stored = imageNameOf(known)
-    const { isNew = false, ...order } = parseWith(ImageOrder, bodyOf(call), 'image')
+    const { isNew = false, ...order } = parseWith(PutImageRequest, bodyOf(call), 'image')
     const before = images.find(stored)
     // The new image would replace or shadow a pulled image.
     const pulled = before ?? images.list().find((one) => isPulledAs(one, known))
@@ -111,7 +114,7 @@ export class ImageApi {
         ...(known === stored ? {} : { reference: known }),
         ...order,
         version: (before?.version ?? 0) + 1,
-        by: byOf(call),
+        by: callerNameOf(call),
         atWall: wallMs(),
       })
     }
@@ -127,7 +130,7 @@ export class ImageApi {
     // Removing a reference removes its images for all systems and logins.
     const isReference = image.pulled !== undefined && name !== image.name
     mayChange(image, call)
-    const by = byOf(call)
+    const by = callerNameOf(call)
     for (const one of isReference
       ? images.list().filter((other) => isPulledAs(other, reference))
       : [image])
@@ -140,7 +143,8 @@ export class ImageApi {
   #maySee({ pulled }: NamedImage, { principal }: Viewer): boolean {
     if (principal === undefined || pulled?.secret === undefined) return true
     return (
-      may(principal.roles, 'readOthers') || this.#deps.mayUseSecret(pulled.secret, principal.user)
+      hasPermission(principal.roles, 'readOthers') ||
+      this.#deps.mayUseSecret(pulled.secret, principal.user)
     )
   }
 
@@ -159,10 +163,10 @@ export class ImageApi {
     if (image !== undefined) return image
     const missing = `there is no image ${JSON.stringify(name)}`
     // The hint is part of the message because older nodes do not show hints to Bazel clients.
-    if (namesRegistry(name))
+    if (hasRegistryHost(name))
       throw new MeshError('MESH0601', `${missing} until it is pulled: mesh image pull ${name}`)
     const names = [...new Set(seen.map((one) => one.reference ?? one.name))]
-    const isOfHub = /[:/]/.test(name) && namesRegistry(`${DOCKER_HUB_HOST}/${text}`)
+    const isOfHub = /[:/]/.test(name) && hasRegistryHost(`${DOCKER_HUB_HOST}/${text}`)
     throw new MeshError(
       'MESH0601',
       isOfHub ? `${missing}; that of Docker Hub is ${DOCKER_HUB_HOST}/${text}` : missing,

@@ -8,41 +8,41 @@ import type { NodeEntry } from '../../../scheduler/state/node-entry.ts'
 import type { NodeState } from '../../../wire/api/api.ts'
 import type {
   PowerAction,
-  PowerOrder,
+  PowerRequest,
   PowerReport,
   ScaleView,
   StoredCommand,
   StoredMachine,
 } from '../../../wire/machines/machines.ts'
-import type { MachineBook } from '../../power/machine-book.ts'
-import { isStarting, nodesOnMachines, stateOfAwayNode } from '../../power/machine-state.ts'
+import type { MachineRegistry } from '../../power/machine-registry.ts'
+import { isStarting, nodesOnMachines, stateOfOfflineNode } from '../../power/machine-state.ts'
 import { Autoscale, type AutoscaleDeps } from './autoscale.ts'
 import type { ImageApi } from './image-api.ts'
 import type { Driver } from '../driver/driver.ts'
-import type { Survey } from '../children/survey.ts'
+import type { SubtreeSurvey } from '../children/survey.ts'
 
 /** Time for a powered-on machine's node to connect before the machine is marked broken. */
 const WAKE_MS = 10 * 60_000
 /** Time after a power-off during which stale messages from the node may still arrive. */
 const ECHO_MS = 10_000
 /** User name recorded for power commands that the root issues itself. */
-export const SCALER = 'autoscale'
+export const AUTOSCALE_USER = 'autoscale'
 /** Delay that batches newly waiting jobs into one scaling decision. */
 const GATHER_MS = 250
 const AWAY: ReadonlySet<NodeState> = new Set(['lost', 'sleeping', 'waking', 'broken'])
 
 /** Power actions that kill everything running on a machine. */
-export const ENDING: ReadonlySet<PowerAction> = new Set(['off', 'provision'])
+export const DISRUPTIVE_POWER_ACTIONS: ReadonlySet<PowerAction> = new Set(['off', 'provision'])
 const isEnding = (command: StoredCommand | undefined): command is StoredCommand =>
-  command !== undefined && ENDING.has(command.action)
+  command !== undefined && DISRUPTIVE_POWER_ACTIONS.has(command.action)
 
 type FindNode = (machine: StoredMachine) => NodeEntry | undefined
 
 export interface MachineControllerDeps extends Pick<AutoscaleDeps, 'saveOutputs'> {
   readonly driver: Driver
   /** The machine registry; undefined except at the root. */
-  readonly machines: MachineBook | undefined
-  readonly survey: Pick<Survey, 'nodes'>
+  readonly machines: MachineRegistry | undefined
+  readonly survey: Pick<SubtreeSurvey, 'nodes'>
   readonly images: Pick<ImageApi, 'find'>
   readonly selfName: () => string
   /** Notifies a node that commands are pending for the machines it controls. */
@@ -66,14 +66,14 @@ export class MachineController {
   }
 
   /** The machine registry. Throws MESH0120 on a non-root node. */
-  get book(): MachineBook {
+  get book(): MachineRegistry {
     if (this.#deps.machines !== undefined) return this.#deps.machines
     throw new MeshError('MESH0120', 'machines are switched by the root, which is unreachable')
   }
 
   /** Queues a power command for each machine. Must be called within `alone`. Throws MESH0601 and MESH0604. */
   async order(
-    { action, ...order }: Omit<PowerOrder, 'action'> & { readonly action: PowerAction },
+    { action, ...order }: Omit<PowerRequest, 'action'> & { readonly action: PowerAction },
     by: string,
     entry: string | null = null,
   ): Promise<StoredCommand[]> {
@@ -117,7 +117,7 @@ export class MachineController {
     const nodeOn = this.nodesHere()
     const done = new Set(ended.flatMap(({ id, isDone }) => (isDone ? [id] : [])))
     for (const { id, action, machine, state } of this.book.commands) {
-      if (state !== 'running' || !done.has(id) || !ENDING.has(action)) continue
+      if (state !== 'running' || !done.has(id) || !DISRUPTIVE_POWER_ACTIONS.has(action)) continue
       const node = nodeOn(this.book.find(machine))
       if (node?.connected === true) this.#deps.partFrom(node.peerId, 'its machine was switched off')
     }
@@ -237,7 +237,7 @@ export class MachineController {
     } else if (!isThere && isLate && machine.once !== null) {
       // The one-time boot entry failed. Power-cycle the machine into its default system.
       await book.change(name, { wokenWallMs: null, once: null })
-      await this.order({ machines: [name], action: 'cycle', force: true }, SCALER)
+      await this.order({ machines: [name], action: 'cycle', force: true }, AUTOSCALE_USER)
     } else if (!isThere && isLate) {
       const late = `its node did not come back within ${WAKE_MS / 60_000} min`
       // Not every machine runs a node.
@@ -251,7 +251,7 @@ export class MachineController {
     // End the drain before the node connects, or it would stay drained until the next heartbeat.
     if (!isEnding(next) && (now.isOn !== false || isStarting(now, next))) await this.giveBack(name)
     if (node === undefined || node.connected) return
-    const { state, note } = stateOfAwayNode(now, next, wallMs)
+    const { state, note } = stateOfOfflineNode(now, next, wallMs)
     const isTold = state === 'lost' ? node.state === 'lost' : node.note === note
     if (!isTold) this.#deps.driver.apply({ type: 'power', peerId: node.peerId, state, note })
   }
@@ -277,7 +277,7 @@ export class MachineController {
       if (!(action === 'on' ? machine.wake : machine.sleep)) continue
       if (action === 'off' && !scale.isFree(machine, node)) continue
       try {
-        await this.order({ machines: [name], action, force: false }, SCALER)
+        await this.order({ machines: [name], action, force: false }, AUTOSCALE_USER)
         await this.#follow(name, node)
       } catch (error) {
         // Mark the machine broken, or the error (such as a removed image) would recur at each heartbeat.

@@ -2,40 +2,43 @@
 import { isIP } from 'node:net'
 import { MeshError } from '../../../base/errors.ts'
 import { encodeObject, parseWith } from '../../../wire/codec/cbor.ts'
-import { openCertificate } from '../../../wire/trust/certificate.ts'
-import { Joined } from '../../../wire/trust/greeting.ts'
+import { verifyCertificateSignature } from '../../../wire/trust/certificate.ts'
+import { JoinResponse } from '../../../wire/trust/handshake.ts'
 import {
   encodeJoinToken,
-  TOKEN_PLACES_MAX,
+  TOKEN_ADDRESSES_MAX,
   type RootAddress,
 } from '../../../wire/trust/join-token.ts'
 import {
-  RenewalOrder,
-  RevokeOrder,
-  TokenOrder,
+  RenewCertificateRequest,
+  RevokeRequest,
+  CreateTokenRequest,
   TokenQuery,
   type MemberView,
-  type Revoked,
+  type RevokeResponse,
   type StoredMember,
   type StoredToken,
-  type TokenMade,
+  type CreateTokenResponse,
   type TokenView,
   type WhoAmI,
 } from '../../../wire/api/members.ts'
 import { operationsOf, type Role } from '../../../wire/trust/roles.ts'
 import { seal } from '../../../wire/trust/sealed-box.ts'
 import { shortId } from '../../../wire/trust/short-id.ts'
-import { distrustedBy, restartedFrom } from '../../../scheduler/explain/revocation-view.ts'
-import { forOthers } from '../../links/own-hosts.ts'
+import {
+  requestsTaintedBy,
+  jobsRestartedByRevocation,
+} from '../../../scheduler/explain/revocation-view.ts'
+import { externalAddressesOf } from '../../links/own-hosts.ts'
 import {
   isLoopback,
-  needsInterface,
+  isIpv6LinkLocal,
   parseHostPort,
   parseListenAddress,
 } from '../../config/config-values.ts'
 import { urlOfPath } from '../calls/api-path.ts'
 import type { Driver } from '../driver/driver.ts'
-import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
+import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
 import { revokedEvent } from '../driver/follow-revocations.ts'
 import type { Roots } from './roots.ts'
 import type { Principal } from '../../trust/principals.ts'
@@ -80,11 +83,14 @@ export class MembersApi {
     return { user, root: self.name, mesh, ...rights }
   }
 
-  /** Renews the caller's certificate. Throws MESH0603 for another member's, and the errors of `TrustBook.admit`. */
+  /** Renews the caller's certificate. Throws MESH0603 for another member's, and the errors of `TrustStore.admit`. */
   async renew(call: UserCall): Promise<{ joined: string }> {
     const { trust, self } = this.#deps
-    const held = Buffer.from(parseWith(RenewalOrder, bodyOf(call), 'renewal').certificate, 'base64')
-    const { name, holder } = openCertificate(held)
+    const held = Buffer.from(
+      parseWith(RenewCertificateRequest, bodyOf(call), 'renewal').certificate,
+      'base64',
+    )
+    const { name, holder } = verifyCertificateSignature(held)
     if (name !== call.principal.user)
       throw new MeshError(
         'MESH0603',
@@ -96,15 +102,15 @@ export class MembersApi {
       successions: [...(trust.book?.successions ?? [])],
       root: self.name,
     }
-    return { joined: Buffer.from(encodeObject(Joined, joined)).toString('base64') }
+    return { joined: Buffer.from(encodeObject(JoinResponse, joined)).toString('base64') }
   }
 
   tokens(): TokenView[] {
     return this.#desk.tokens.map((token) => this.#tokenView(token))
   }
 
-  async createToken(call: UserCall): Promise<TokenMade> {
-    const order = parseWith(TokenOrder, bodyOf(call), 'join token')
+  async createToken(call: UserCall): Promise<CreateTokenResponse> {
+    const order = parseWith(CreateTokenRequest, bodyOf(call), 'join token')
     const query = Object.fromEntries(urlOfPath(call.path).searchParams)
     const { key } = parseWith(TokenQuery, query, 'key that a join token is sealed for')
     const places = this.#named(order) ?? this.#places()
@@ -117,7 +123,10 @@ export class MembersApi {
           hints: ["run the command on the leader's machine: mesh root ls"],
         },
       )
-    const { token, secret } = await this.#desk.createToken({ ...order, isStandby }, byOf(call))
+    const { token, secret } = await this.#desk.createToken(
+      { ...order, isStandby },
+      callerNameOf(call),
+    )
     const { roles, notAfterWallMs } = token
     const { peerId } = this.#deps.self
     const text = encodeJoinToken({ root: peerId, secret, roles, notAfterWallMs, places })
@@ -150,7 +159,7 @@ export class MembersApi {
   }
 
   async revokeToken(id: string, call: UserCall): Promise<TokenView> {
-    return this.#tokenView(await this.#desk.revokeToken(id, byOf(call)))
+    return this.#tokenView(await this.#desk.revokeToken(id, callerNameOf(call)))
   }
 
   members(): MemberView[] {
@@ -165,8 +174,8 @@ export class MembersApi {
     name: string,
     call: UserCall,
     driver: Pick<Driver, 'applyDurably' | 'scheduler'>,
-  ): Promise<Revoked> {
-    const order = parseWith(RevokeOrder, bodyOf(call), 'revocation')
+  ): Promise<RevokeResponse> {
+    const order = parseWith(RevokeRequest, bodyOf(call), 'revocation')
     const desk = this.#desk
     const member = desk.find(name)
     if (member.holder === this.#deps.self.peerId)
@@ -175,7 +184,7 @@ export class MembersApi {
         `${member.name} is the root of this mesh: it cannot be revoked`,
       )
     const { reason, sinceWallMs, rebuild } = order
-    const revocation = await desk.revoke(member, { reason, sinceWallMs, by: byOf(call) })
+    const revocation = await desk.revoke(member, { reason, sinceWallMs, by: callerNameOf(call) })
     // On a full disk the journal blocks, so report storage errors before awaiting it.
     const applied = driver.applyDurably({ ...revokedEvent(revocation), rebuild })
     await this.#deps.trust.checkStored(
@@ -187,8 +196,8 @@ export class MembersApi {
     return {
       member: this.#memberView(member),
       tokens: tokens.map(({ id }) => id),
-      restarted: restartedFrom(state, member.holder),
-      ...distrustedBy(state, member.holder, revocation.sinceWallMs),
+      restarted: jobsRestartedByRevocation(state, member.holder),
+      ...requestsTaintedBy(state, member.holder, revocation.sinceWallMs),
     }
   }
 
@@ -216,7 +225,7 @@ export class MembersApi {
   }
 
   /** Parses the token request's addresses, such as a DNS name or forwarded port. Throws MESH0002 if one is invalid. */
-  #named({ addresses = [], roles }: TokenOrder): RootAddress[] | undefined {
+  #named({ addresses = [], roles }: CreateTokenRequest): RootAddress[] | undefined {
     if (addresses.length === 0) return undefined
     const own = this.#places()
     const portOf = (at: 1 | 2): number => own.find((place) => place[at] !== 0)?.[at] ?? 0
@@ -228,7 +237,7 @@ export class MembersApi {
           'MESH0002',
           `--address ${text}: expected HOST or HOST:PORT such as root.lan:7421 or [fd00::7]:7421`,
         )
-      if (needsInterface(address.host))
+      if (isIpv6LinkLocal(address.host))
         throw new MeshError(
           'MESH0002',
           `--address ${text}: other machines cannot use a link-local address`,
@@ -241,7 +250,7 @@ export class MembersApi {
     })
   }
 
-  #install(places: readonly RootAddress[]): Pick<TokenMade, 'install'> {
+  #install(places: readonly RootAddress[]): Pick<CreateTokenResponse, 'install'> {
     const [host, , port] = places.find(([, , https]) => https !== 0) ?? []
     if (host === undefined) return {}
     const name = host.includes(':') ? `[${host}]` : host
@@ -260,7 +269,7 @@ export class MembersApi {
     const https = parseHostPort(http())
     if (https !== undefined)
       for (const host of new Set([https.host, ...hosts]))
-        if (!needsInterface(host)) places.set(host, [places.get(host)?.[0] ?? 0, https.port])
+        if (!isIpv6LinkLocal(host)) places.set(host, [places.get(host)?.[0] ?? 0, https.port])
     if (places.size === 0)
       throw new MeshError(
         'MESH0604',
@@ -270,13 +279,15 @@ export class MembersApi {
         },
       )
     const all = [...places].map(([host, ports]): RootAddress => [host, ...ports])
-    const own = forOthers(all, ([host]) => host, hosts).toSorted((a, b) => rankOf(a) - rankOf(b))
+    const own = externalAddressesOf(all, ([host]) => host, hosts).toSorted(
+      (a, b) => rankOf(a) - rankOf(b),
+    )
     const { leader, roots = [] } = this.#deps.roots?.list() ?? {}
     if (roots.length === 0) return own.slice(0, PLACES_MAX)
     return roots
       .toSorted((a, b) => Number(b.name === leader) - Number(a.name === leader))
       .flatMap((root) => root.places.slice(0, 1))
-      .slice(0, TOKEN_PLACES_MAX)
+      .slice(0, TOKEN_ADDRESSES_MAX)
   }
 
   #tokenView(token: StoredToken): TokenView {

@@ -2,13 +2,13 @@
 import { MeshError, messageOf } from '../../../base/errors.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import {
-  MachineOrder,
-  PowerOrder,
+  PutMachineRequest,
+  PowerRequest,
   PowerReport,
-  ScaleOrder,
-  BootOrder,
+  AutoscaleRequest,
+  BootRequest,
   JOIN_TOKEN,
-  ProvisionOrder,
+  ProvisionRequest,
   type MachineView,
   type PowerTask,
   type PowerView,
@@ -18,20 +18,20 @@ import {
   type StoredMachine,
 } from '../../../wire/machines/machines.ts'
 import { NodeName } from '../../../wire/core/names.ts'
-import { sealReleased } from '../../../wire/trust/secrets.ts'
+import { encryptSecrets } from '../../../wire/trust/secrets.ts'
 import { stateOfMachine } from '../../power/machine-state.ts'
-import type { Due, MachineBook } from '../../power/machine-book.ts'
-import { SHUTDOWN_MS } from '../../power/obey.ts'
+import type { DuePowerCommand, MachineRegistry } from '../../power/machine-registry.ts'
+import { SHUTDOWN_MS } from '../../power/execute-command.ts'
 import { parsePower } from '../../power/power-address.ts'
 import type { SecretStore } from '../../trust/secret-store.ts'
 import {
-  ENDING,
+  DISRUPTIVE_POWER_ACTIONS,
   MachineController,
-  SCALER,
+  AUTOSCALE_USER,
   type MachineControllerDeps,
 } from './machine-controller.ts'
 import type { MembersApi } from './members-api.ts'
-import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
+import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
 
 /** Power drivers that support a graceful OS shutdown. */
 const ASKS_SYSTEM = /^(?:ipmi|redfish|virsh):/
@@ -61,7 +61,7 @@ export class PowerApi {
     this.#keeper.jobsWait()
   }
 
-  get #book(): MachineBook {
+  get #book(): MachineRegistry {
     return this.#keeper.book
   }
 
@@ -75,7 +75,7 @@ export class PowerApi {
   }
 
   async put(name: string, call: UserCall): Promise<MachineView> {
-    const order = parseWith(MachineOrder, bodyOf(call), 'machine')
+    const order = parseWith(PutMachineRequest, bodyOf(call), 'machine')
     const meant = parseWith(NodeName, name, 'name of a machine')
     const address = parsePower(order.power)
     const programs = [
@@ -85,7 +85,7 @@ export class PowerApi {
     const book = this.#book
     if (programs.length > 0)
       await this.#deps.checkPower(order.via ?? this.#deps.selfName(), programs)
-    return this.#view(await book.put(meant, order, byOf(call)))
+    return this.#view(await book.put(meant, order, callerNameOf(call)))
   }
 
   remove(name: string): Promise<MachineView> {
@@ -106,8 +106,8 @@ export class PowerApi {
   }
 
   order(call: UserCall): Promise<PowerView[]> {
-    const order = parseWith(PowerOrder, bodyOf(call), 'order for machines')
-    return this.#keeper.alone(() => this.#given(order, byOf(call)))
+    const order = parseWith(PowerRequest, bodyOf(call), 'order for machines')
+    return this.#keeper.alone(() => this.#given(order, callerNameOf(call)))
   }
 
   async #given(...order: Parameters<MachineController['order']>): Promise<PowerView[]> {
@@ -119,30 +119,30 @@ export class PowerApi {
   }
 
   async setScale(call: UserCall): Promise<ScaleView> {
-    await this.#book.setScale(parseWith(ScaleOrder, bodyOf(call), 'order for machines'))
+    await this.#book.setScale(parseWith(AutoscaleRequest, bodyOf(call), 'order for machines'))
     return this.scale()
   }
 
   /** Makes the machine network-boot from an image from now on, and join as a node of the same name. */
   async provision(name: string, call: UserCall): Promise<PowerView[]> {
-    const { image } = parseWith(ProvisionOrder, bodyOf(call), 'order for a machine')
+    const { image } = parseWith(ProvisionRequest, bodyOf(call), 'order for a machine')
     if (image !== null) this.#keeper.startOf(image)
     return await this.#keeper.alone(async () => {
       await this.#book.change(name, { image })
       const action = image === null ? 'cycle' : 'provision'
-      return await this.#given({ machines: [name], action, force: false }, byOf(call))
+      return await this.#given({ machines: [name], action, force: false }, callerNameOf(call))
     })
   }
 
   /** Boots the machine once into another boot loader entry. */
   async boot(name: string, call: UserCall): Promise<PowerView[]> {
-    const { entry } = parseWith(BootOrder, bodyOf(call), 'order for a machine')
+    const { entry } = parseWith(BootRequest, bodyOf(call), 'order for a machine')
     return await this.#keeper.alone(async () => {
       if (this.#keeper.nodesHere()(this.#book.find(name))?.connected !== true)
         throw new MeshError('MESH0604', `no node is there on ${name}, which knows its boot loader`)
       return await this.#given(
         { machines: [name], action: 'boot', force: false },
-        byOf(call),
+        callerNameOf(call),
         entry,
       )
     })
@@ -165,7 +165,7 @@ export class PowerApi {
       report,
       (command) => this.#keeper.nodeFor(command) === user,
       ({ action, machine, isForced }) =>
-        !isLeaving && (!ENDING.has(action) || isForced || free.has(machine)),
+        !isLeaving && (!DISRUPTIVE_POWER_ACTIONS.has(action) || isForced || free.has(machine)),
     )
     const allowed = user === this.#deps.selfName() ? ('all' as const) : tags
     const tasks: PowerTask[] = []
@@ -179,7 +179,7 @@ export class PowerApi {
   }
 
   async #task(
-    { command, machine, isAgain }: Due,
+    { command, machine, isAgain }: DuePowerCommand,
     to: { readonly name: string; readonly tags: readonly string[] | 'all'; readonly key: string },
   ): Promise<PowerTask> {
     const { name, power, user, outlet, secret, by, macs, console } = machine
@@ -198,7 +198,7 @@ export class PowerApi {
       released.push({ name: JOIN_TOKEN, value: Buffer.from(token) })
     }
     if (released.length === 0) return task
-    return { ...task, sealed: sealReleased(released, to.key) }
+    return { ...task, sealed: encryptSecrets(released, to.key) }
   }
 
   #commandView(command: StoredCommand): PowerView {
@@ -215,7 +215,10 @@ export class PowerApi {
 
   /** Returns a note that autoscaling may power a manually stopped machine on again. */
   #nextOf({ machine, action, state, by }: StoredCommand): string {
-    return state === 'done' && action === 'off' && by !== SCALER && this.#book.find(machine).wake
+    return state === 'done' &&
+      action === 'off' &&
+      by !== AUTOSCALE_USER &&
+      this.#book.find(machine).wake
       ? `on again when it is needed, unless: mesh autoscale off ${machine}`
       : ''
   }
@@ -227,7 +230,7 @@ export class PowerApi {
     if (state === 'waiting' && next !== undefined && next.id !== id)
       return `it comes after ${next.action}, which is ${next.state}`
     const isEmptied = drain !== null && !isForced && isOn !== false
-    if (state === 'waiting' && ENDING.has(action) && isEmptied)
+    if (state === 'waiting' && DISRUPTIVE_POWER_ACTIONS.has(action) && isEmptied)
       return 'its node finishes its running jobs'
     return state === 'running' && action === 'off' && !isForced && ASKS_SYSTEM.test(power)
       ? `its system has ${SHUTDOWN_MS / 1000} s to shut down`

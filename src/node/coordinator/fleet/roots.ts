@@ -4,7 +4,7 @@ import { deadline, type Clock } from '../../../base/clock.ts'
 import { encodeObject } from '../../../wire/codec/cbor.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import type { RootList, RootsView, StandbyGrant } from '../../../wire/trust/roots.ts'
-import { Call, Done } from '../../../wire/work/work-messages.ts'
+import { Call, CallStatus } from '../../../wire/work/work-messages.ts'
 import { parseListenAddress } from '../../config/config-values.ts'
 import type { PeerLink } from '../../links/peer-link.ts'
 import type { RootSettings } from '../../trust/mesh-settings.ts'
@@ -107,7 +107,7 @@ export function singleRoot(self: () => PeerRecord, version: string): Engine {
 }
 
 /** Sends the list of roots to the leader's children when they connect and when it changes. */
-export class RootsTeller {
+export class RootListBroadcaster {
   readonly #clock: Clock
   readonly #roots: Pick<Roots, 'list'>
   /** The list last sent to each child. */
@@ -140,7 +140,7 @@ export class RootsTeller {
     using limit = deadline(this.#clock, limitMs, () => new Error('the node does not answer'))
     const call = encodeObject(Call, { method: 'roots', list })
     await link
-      .call({ method: 'down', to: link.peerId, call }, Done, { signal: limit.signal })
+      .call({ method: 'down', to: link.peerId, call }, CallStatus, { signal: limit.signal })
       .catch(() => undefined)
   }
 }

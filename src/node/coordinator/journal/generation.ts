@@ -1,14 +1,14 @@
 /** The key layout of journal records in the database, and the writing of their next generation. */
 import type { Database } from '../../../store/open-level.ts'
-import { Tally } from './tally.ts'
+import { RecordTally } from './tally.ts'
 
 export const JOURNAL_FORMAT = 1
 /** Key of the entry that holds the format version and current generation. */
-export const META = Buffer.from('meta')
+export const META_KEY = Buffer.from('meta')
 /** First byte of every journal record's key. */
 const FACT_KEY = 'g'.charCodeAt(0)
 /** Exclusive upper bound of the record keys of all generations. */
-export const FACTS_END = Buffer.from('h')
+export const RECORDS_END_KEY = Buffer.from('h')
 /** Number of records per write batch. */
 const WRITE_AT_ONCE = 1000
 
@@ -27,9 +27,9 @@ export function keyOf(generation: number, sequence: number): Uint8Array {
 export const generationOf = (key: Uint8Array): number => Buffer.from(key).readUInt32BE(1)
 export const sequenceOf = (key: Uint8Array): number => Number(Buffer.from(key).readBigUInt64BE(5))
 
-export class NewGeneration {
+export class GenerationWriter {
   readonly number: number
-  readonly tally = new Tally()
+  readonly tally = new RecordTally()
   readonly #db: Database
   #batch: { type: 'put'; key: Uint8Array; value: Uint8Array }[] = []
 
@@ -61,6 +61,6 @@ export class NewGeneration {
   /** Flushes all records to disk, then commits the generation by updating the meta key. */
   async end(): Promise<void> {
     if (this.#batch.length > 0) await this.write()
-    await this.#db.put(META, encodeMeta(this.number), { sync: true })
+    await this.#db.put(META_KEY, encodeMeta(this.number), { sync: true })
   }
 }

@@ -12,24 +12,24 @@ import { readFile, rename, rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import type { Logger } from 'pino'
 import { hasCode, MeshError, messageOf } from '../../../base/errors.ts'
-import { isDamage, openLevel, type Database } from '../../../store/open-level.ts'
-import { LevelHealer } from '../../../store/level-healer.ts'
+import { isCorruptionError, openLevel, type Database } from '../../../store/open-level.ts'
+import { LevelReopener } from '../../../store/level-reopener.ts'
 import { decodeObject, encodeEach, encodeObject } from '../../../wire/codec/cbor.ts'
-import { Fact, unknownFactType } from '../../../wire/work/journal-records.ts'
+import { JournalRecord, unknownRecordType } from '../../../wire/work/journal-records.ts'
 import type { Journal } from '../../state/durable-state.ts'
-import { Evidence } from './evidence.ts'
+import { DamagedJournalArchive } from './damaged-journal-archive.ts'
 import {
   encodeMeta,
-  FACTS_END,
+  RECORDS_END_KEY,
   generationOf,
   JOURNAL_FORMAT,
   keyOf,
-  META,
-  NewGeneration,
+  META_KEY,
+  GenerationWriter,
   sequenceOf,
 } from './generation.ts'
-import { MarkFile } from './mark.ts'
-import { Tally, type Loss } from './tally.ts'
+import { HighWaterMarkFile } from './mark.ts'
+import { RecordTally, type JournalLoss } from './tally.ts'
 
 const READ_AT_ONCE = 1000
 /** Read size during compaction: a few milliseconds of work. */
@@ -52,7 +52,7 @@ export async function openJournal(
   if (!existsSync(directory) && existsSync(mendedOf(directory)))
     await rename(mendedOf(directory), directory)
   await rm(brokenOf(directory), { recursive: true, force: true })
-  const evidence = new Evidence(directory)
+  const evidence = new DamagedJournalArchive(directory)
   await evidence.take()
   try {
     const journal = new LevelJournal(await openFiles(directory), evidence, deps.log)
@@ -69,7 +69,7 @@ const brokenOf = (directory: string): string => `${directory}.broken`
 
 interface Files {
   readonly db: Database
-  readonly mark: MarkFile
+  readonly mark: HighWaterMarkFile
 }
 
 async function openFiles(directory: string): Promise<Files> {
@@ -79,7 +79,7 @@ async function openFiles(directory: string): Promise<Files> {
     without: 'the node then starts and has forgotten its requests; outputs and results are kept',
   })
   try {
-    return { db, mark: await MarkFile.open(join(directory, 'mark')) }
+    return { db, mark: await HighWaterMarkFile.open(join(directory, 'mark')) }
   } catch (error) {
     await db.close()
     throw error
@@ -87,13 +87,13 @@ async function openFiles(directory: string): Promise<Files> {
 }
 
 class LevelJournal implements Journal {
-  readonly #evidence: Evidence
+  readonly #evidence: DamagedJournalArchive
   readonly #log: Logger | undefined
   #files: Files
-  #healer: LevelHealer
+  #healer: LevelReopener
   #generation = 1
   /** Count and checksum of the current generation's records. */
-  #tally = new Tally()
+  #tally = new RecordTally()
   /** Errors from LevelDB tables that could not be read. */
   readonly #failures: string[] = []
   problems: () => string[] = () => []
@@ -104,9 +104,9 @@ class LevelJournal implements Journal {
   /** Whether an unfinished compaction may have left records of the next generation. */
   #isHalfCompacted = false
 
-  constructor(files: Files, evidence: Evidence, log: Logger | undefined) {
+  constructor(files: Files, evidence: DamagedJournalArchive, log: Logger | undefined) {
     this.#files = files
-    this.#healer = new LevelHealer(files.db)
+    this.#healer = new LevelReopener(files.db)
     this.#evidence = evidence
     this.#log = log
   }
@@ -127,7 +127,7 @@ class LevelJournal implements Journal {
 
   async #findGeneration(): Promise<void> {
     const { db, mark } = this.#files
-    const meta = Buffer.from((await this.#tryTo(() => db.get(META))) ?? '').toString()
+    const meta = Buffer.from((await this.#tryTo(() => db.get(META_KEY))) ?? '').toString()
     const [format = 0, named = 0] = meta.split(' ').map(Number)
     if (format > JOURNAL_FORMAT)
       throw new MeshError(
@@ -136,7 +136,7 @@ class LevelJournal implements Journal {
         { where: db.location },
       )
     const firstFrom = async (generation: number): Promise<number | undefined> => {
-      const range = { gte: keyOf(generation, 0), lt: FACTS_END, limit: 1 }
+      const range = { gte: keyOf(generation, 0), lt: RECORDS_END_KEY, limit: 1 }
       const [key] = (await this.#tryTo(() => db.keys(range).all())) ?? []
       return key === undefined ? undefined : generationOf(key)
     }
@@ -146,10 +146,11 @@ class LevelJournal implements Journal {
         ? named
         : ((await firstFrom(0)) ?? mark.found?.generation ?? (named || 1))
     if (this.#failures.length > 0) return
-    if (this.#generation !== named) await db.put(META, encodeMeta(this.#generation), { sync: true })
+    if (this.#generation !== named)
+      await db.put(META_KEY, encodeMeta(this.#generation), { sync: true })
     // Remove the records of other generations, left by a crash during compaction.
     await db.clear({ gte: keyOf(0, 0), lt: keyOf(this.#generation, 0) })
-    await db.clear({ gte: keyOf(this.#generation + 1, 0), lt: FACTS_END })
+    await db.clear({ gte: keyOf(this.#generation + 1, 0), lt: RECORDS_END_KEY })
   }
 
   /** Runs a read. If the data is corrupt, records the error and returns undefined. */
@@ -157,16 +158,16 @@ class LevelJournal implements Journal {
     try {
       return await look()
     } catch (error) {
-      if (!isDamage(error)) throw error
+      if (!isCorruptionError(error)) throw error
       this.#failures.push(messageOf(error))
       return undefined
     }
   }
 
-  async *replay(): AsyncIterable<Fact> {
+  async *replay(): AsyncIterable<JournalRecord> {
     const { db, mark } = this.#files
     const { found } = mark
-    this.#tally = new Tally(found?.generation === this.#generation ? found : undefined)
+    this.#tally = new RecordTally(found?.generation === this.#generation ? found : undefined)
     const unreadable: Unreadable[] = []
     for await (const [key, value] of this.#entries()) {
       this.#tally.add(sequenceOf(key), value)
@@ -201,7 +202,11 @@ class LevelJournal implements Journal {
     return { gte: keyOf(this.#generation, 0), lt: keyOf(this.#generation + 1, 0) }
   }
 
-  async #report(loss: Loss | undefined, unreadable: number, reasons: string[]): Promise<void> {
+  async #report(
+    loss: JournalLoss | undefined,
+    unreadable: number,
+    reasons: string[],
+  ): Promise<void> {
     const directory = this.#files.db.location
     const { missing = 0, from } = loss ?? {}
     const [lost, total] = [missing + unreadable, this.#tally.count + missing]
@@ -229,7 +234,7 @@ class LevelJournal implements Journal {
     const mended = mendedOf(directory)
     await rm(mended, { recursive: true, force: true })
     const fresh = await openFiles(mended)
-    const again = new NewGeneration(fresh.db, this.#generation)
+    const again = new GenerationWriter(fresh.db, this.#generation)
     for await (const [, value] of this.#entries()) {
       if ('why' in decode(value)) continue
       again.add(value)
@@ -244,13 +249,13 @@ class LevelJournal implements Journal {
     await rename(mended, directory)
     await rm(brokenOf(directory), { recursive: true })
     this.#files = await openFiles(directory)
-    this.#healer = new LevelHealer(this.#files.db)
+    this.#healer = new LevelReopener(this.#files.db)
     await this.#writeMark()
   }
 
-  async append(facts: readonly Fact[]): Promise<void> {
+  async append(facts: readonly JournalRecord[]): Promise<void> {
     if (facts.length === 0) return
-    const values = encodeEach(Fact, facts)
+    const values = encodeEach(JournalRecord, facts)
     await this.#inTurn(() => this.#append(values))
   }
 
@@ -275,7 +280,7 @@ class LevelJournal implements Journal {
       const batch = this.#files.db.batch()
       values.forEach((value, at) => void batch.put(keyOf(this.#generation, first + at), value))
       // A failed compaction may already have pointed the meta key at the next generation.
-      if (this.#isHalfCompacted) batch.put(META, encodeMeta(this.#generation))
+      if (this.#isHalfCompacted) batch.put(META_KEY, encodeMeta(this.#generation))
       await batch.write({ sync: true })
     })
     // Count records only after a successful write, so that a retry reuses their sequence numbers.
@@ -293,7 +298,10 @@ class LevelJournal implements Journal {
     }
   }
 
-  compact(isNeeded: (fact: Fact) => boolean, more: Iterable<Fact> = []): Promise<void> {
+  compact(
+    isNeeded: (fact: JournalRecord) => boolean,
+    more: Iterable<JournalRecord> = [],
+  ): Promise<void> {
     const compaction = this.#compact(isNeeded, more, this.#tally.last)
     this.#compaction = compaction.catch(() => undefined)
     return compaction
@@ -301,20 +309,20 @@ class LevelJournal implements Journal {
 
   /** Writes the next generation. Only records up to sequence number `judged` are filtered by `isNeeded`. */
   async #compact(
-    isNeeded: (fact: Fact) => boolean,
-    more: Iterable<Fact>,
+    isNeeded: (fact: JournalRecord) => boolean,
+    more: Iterable<JournalRecord>,
     judged: number,
   ): Promise<void> {
     const { db } = this.#files
     const { signal } = this.#lifetime
     const before = this.#generation
-    const next = new NewGeneration(db, before + 1)
+    const next = new GenerationWriter(db, before + 1)
     const add = async (value: Uint8Array): Promise<void> => {
       signal.throwIfAborted()
       next.add(value)
       if (next.isFull) await this.#inTurn(() => this.#healer.write(() => next.write()))
     }
-    if (this.#isHalfCompacted) await db.clear({ gte: keyOf(next.number, 0), lt: FACTS_END })
+    if (this.#isHalfCompacted) await db.clear({ gte: keyOf(next.number, 0), lt: RECORDS_END_KEY })
     this.#isHalfCompacted = true
     const valuesOf = (from: number, to: number): AsyncIterable<Uint8Array> =>
       db.values({
@@ -324,9 +332,9 @@ class LevelJournal implements Journal {
       })
     for await (const value of valuesOf(0, judged)) {
       signal.throwIfAborted()
-      if (isNeeded(decodeObject(Fact, value, 'journaled fact'))) await add(value)
+      if (isNeeded(decodeObject(JournalRecord, value, 'journaled fact'))) await add(value)
     }
-    for (const fact of more) await add(encodeObject(Fact, fact))
+    for (const fact of more) await add(encodeObject(JournalRecord, fact))
     let copied = judged
     while (this.#tally.last - copied > LAST_COPIED_MAX) {
       const { last } = this.#tally
@@ -371,12 +379,12 @@ interface Unreadable {
   readonly isNewer: boolean
 }
 
-function decode(value: Uint8Array): Fact | Unreadable {
+function decode(value: Uint8Array): JournalRecord | Unreadable {
   try {
-    return decodeObject(Fact, value, 'journaled fact')
+    return decodeObject(JournalRecord, value, 'journaled fact')
   } catch (error) {
     if (!(error instanceof MeshError)) throw error
-    const type = unknownFactType(value)
+    const type = unknownRecordType(value)
     if (type === undefined) return { why: error.message, isNewer: false }
     const named = JSON.stringify(type)
     return {
@@ -406,7 +414,7 @@ async function* readable(
         }
       }
     } catch (error) {
-      if (!isDamage(error)) throw error
+      if (!isCorruptionError(error)) throw error
       if (size === 1) onFailure(messageOf(error))
     } finally {
       await iterator.close()

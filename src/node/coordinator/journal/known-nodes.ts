@@ -5,9 +5,9 @@
  */
 import type { Logger } from 'pino'
 import * as z from 'zod'
-import type { Seen } from '../../../scheduler/state/events.ts'
+import type { LastSeenNode } from '../../../scheduler/state/events.ts'
 import type { Scheduler } from '../../../scheduler/scheduler.ts'
-import { AWAY_MS_MAX } from '../../../scheduler/work/gone-nodes.ts'
+import { OFFLINE_NODE_RETENTION_MS } from '../../../scheduler/work/offline-node-reaper.ts'
 import { EnvironmentJson } from '../../../wire/jobs/environment.ts'
 import { NodeName, PeerId } from '../../../wire/core/names.ts'
 import { Role } from '../../../wire/trust/roles.ts'
@@ -48,8 +48,8 @@ export class KnownNodes {
     this.#log = log
   }
 
-  /** Returns the nodes seen within `AWAY_MS_MAX`; empty if the file is missing or unreadable. */
-  read(nowWallMs: number): Seen[] {
+  /** Returns the nodes seen within `OFFLINE_NODE_RETENTION_MS`; empty if the file is missing or unreadable. */
+  read(nowWallMs: number): LastSeenNode[] {
     const path = this.#document.where
     let bytes: Uint8Array | undefined
     try {
@@ -64,7 +64,7 @@ export class KnownNodes {
       return []
     }
     return read.data.nodes
-      .filter(({ seenWallMs }) => nowWallMs - seenWallMs < AWAY_MS_MAX)
+      .filter(({ seenWallMs }) => nowWallMs - seenWallMs < OFFLINE_NODE_RETENTION_MS)
       .map(({ peerId, name, roles, ephemeralMs, ...rest }) => ({
         ...rest,
         ephemeralMs,

@@ -9,7 +9,7 @@ import { crc32 } from 'node:zlib'
 /** All lines have this length, so that each overwrites the previous one completely. */
 const LINE_BYTES = 80
 
-export interface Mark {
+export interface HighWaterMark {
   readonly generation: number
   /** Sequence number of the last record. */
   readonly last: number
@@ -19,23 +19,23 @@ export interface Mark {
   readonly crc: number
 }
 
-export class MarkFile implements AsyncDisposable {
+export class HighWaterMarkFile implements AsyncDisposable {
   readonly #file: FileHandle
   /** The mark that the file had when it was opened. Undefined for a journal that an older version wrote. */
-  readonly found: Mark | undefined
+  readonly found: HighWaterMark | undefined
 
-  private constructor(file: FileHandle, found: Mark | undefined) {
+  private constructor(file: FileHandle, found: HighWaterMark | undefined) {
     this.#file = file
     this.found = found
   }
 
-  static async open(path: string): Promise<MarkFile> {
+  static async open(path: string): Promise<HighWaterMarkFile> {
     const file = await open(path, constants.O_RDWR | constants.O_CREAT, 0o600)
     const { buffer, bytesRead } = await file.read(Buffer.alloc(LINE_BYTES), 0, LINE_BYTES, 0)
-    return new MarkFile(file, parse(buffer.toString('latin1', 0, bytesRead)))
+    return new HighWaterMarkFile(file, parse(buffer.toString('latin1', 0, bytesRead)))
   }
 
-  async write({ generation, last, count, crc }: Mark): Promise<void> {
+  async write({ generation, last, count, crc }: HighWaterMark): Promise<void> {
     const text = [generation, last, count, crc].join(' ')
     const line = `${text} ${crc32(text)}`.padEnd(LINE_BYTES - 1) + '\n'
     await this.#file.write(line, 0)
@@ -50,7 +50,7 @@ export class MarkFile implements AsyncDisposable {
   }
 }
 
-function parse(line: string): Mark | undefined {
+function parse(line: string): HighWaterMark | undefined {
   const words = line.trim().split(' ')
   const [generation = 0, last = 0, count = 0, crc = 0, check] = words.map(Number)
   // The line is empty in a new file, and incomplete after a disk failure.

@@ -1,8 +1,8 @@
 /** Counts the journal records that a replay reads, and determines whether any are missing. Pure. */
 import { crc32 } from 'node:zlib'
-import type { Mark } from './mark.ts'
+import type { HighWaterMark } from './mark.ts'
 
-export class Tally {
+export class RecordTally {
   /** Last sequence number, record count, and CRC-32 of all record values. */
   last = 0
   count = 0
@@ -10,10 +10,10 @@ export class Tally {
   /** The first missing sequence number. */
   #firstGap: number | undefined
   #isAltered = false
-  readonly #mark: Mark | undefined
+  readonly #mark: HighWaterMark | undefined
 
   /** Without a high-water `mark`, a loss is only detected if LevelDB reports it. */
-  constructor(mark?: Mark) {
+  constructor(mark?: HighWaterMark) {
     this.#mark = mark
   }
 
@@ -26,7 +26,7 @@ export class Tally {
   }
 
   /** Returns the detected loss, or undefined if the journal is complete. Call after the last record. */
-  judge({ isReported }: { readonly isReported: boolean }): Loss | undefined {
+  judge({ isReported }: { readonly isReported: boolean }): JournalLoss | undefined {
     const mark = this.#mark
     // Without a mark, gaps do not indicate a loss: an older version skipped the numbers of failed writes.
     if (mark === undefined && !isReported) return undefined
@@ -37,7 +37,7 @@ export class Tally {
   }
 }
 
-export interface Loss {
+export interface JournalLoss {
   /** Number of missing records; 0 if unknown, or if records were altered instead. */
   readonly missing: number
   /** Sequence number of the first missing record. */

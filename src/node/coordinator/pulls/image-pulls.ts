@@ -6,16 +6,20 @@ import type { Logger } from 'pino'
 import type { Clock } from '../../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../../base/errors.ts'
 import { BoundedMap } from '../../../base/bounded-map.ts'
-import { memberOf } from '../../../scheduler/state/crowding.ts'
+import { memberOf } from '../../../scheduler/state/admission-limits.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
-import { PullOrder, type PullProgress, type PullState } from '../../../wire/images/image-pull.ts'
+import {
+  ImagePullRequest,
+  type PullProgress,
+  type PullState,
+} from '../../../wire/images/image-pull.ts'
 import { pulledNameOf, registryReferenceOf } from '../../../wire/images/image-reference.ts'
 import type { RegistryConfig } from '../../config/registry-settings.ts'
-import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
+import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
 import type { ImageApi } from '../fleet/image-api.ts'
 import type { PulledImage, PulledImages } from './pulled-images.ts'
-import type { Puller, WantedPull } from './puller.ts'
-import { accessTo, type Secrets } from './registry-access.ts'
+import type { Puller, ImagePullSpec } from './puller.ts'
+import { resolveRegistryAccess, type Secrets } from './registry-access.ts'
 
 /** Time that a call waits for a pull before responding with its progress. */
 const POLL_MS = 500
@@ -44,7 +48,6 @@ interface Pull {
   readonly member: string
   readonly beganAtMs: number
   readonly progress: PullProgress
-  /** Callbacks of the calls waiting for this pull. */
   readonly waiters: Set<() => void>
   /** Resolves when the pull ends. Never rejects. */
   readonly ended: Promise<void>
@@ -75,10 +78,10 @@ export class ImagePulls implements AsyncDisposable {
     this.#deps = deps
   }
 
-  /** Returns the image or the pull's progress. Throws MESH0604, MESH0605, and like `accessTo` and `Puller.pull`. */
+  /** Returns the image or the pull's progress. Throws MESH0604, MESH0605, and like `resolveRegistryAccess` and `Puller.pull`. */
   async answer(text: string, call: UserCall): Promise<PullState> {
     const { clock, api, pulled, secrets, config } = this.#deps
-    const { system, build, maxAgeMs } = parseWith(PullOrder, bodyOf(call), 'order to pull')
+    const { system, build, maxAgeMs } = parseWith(ImagePullRequest, bodyOf(call), 'order to pull')
     const put = api.findPut(text)
     if (put !== undefined) {
       if (maxAgeMs === undefined) return { image: api.viewOf(put), warnings: [] }
@@ -96,8 +99,12 @@ export class ImagePulls implements AsyncDisposable {
         'MESH0210',
         `${JSON.stringify(text.slice(0, 512))} is not a reference such as ghcr.io/acme/tools:1`,
       )
-    const by = byOf(call)
-    const access = accessTo({ config: config(), secrets }, reference, call.principal.user)
+    const by = callerNameOf(call)
+    const access = resolveRegistryAccess(
+      { config: config(), secrets },
+      reference,
+      call.principal.user,
+    )
     const name = pulledNameOf(reference.text, system, access.secret)
     const key = build === undefined ? undefined : JSON.stringify([by, build, name])
 
@@ -119,7 +126,7 @@ export class ImagePulls implements AsyncDisposable {
     return { image: settled.image, warnings: [] }
   }
 
-  async #find(wanted: WantedPull, maxAgeMs: number | undefined): Promise<Found> {
+  async #find(wanted: ImagePullSpec, maxAgeMs: number | undefined): Promise<Found> {
     const { clock, pulled } = this.#deps
     const { name, reference, system } = wanted
     const earlier =
@@ -176,7 +183,7 @@ export class ImagePulls implements AsyncDisposable {
     )
   }
 
-  #start(wanted: WantedPull): void {
+  #start(wanted: ImagePullSpec): void {
     const { clock, log, puller } = this.#deps
     const { signal } = this.#lifetime
     const { name, reference, by } = wanted
@@ -224,7 +231,7 @@ export class ImagePulls implements AsyncDisposable {
 }
 
 /** Adds this user's hints to an authentication error, since several users may share one anonymous pull. */
-function withHints(error: unknown, { access }: WantedPull): unknown {
+function withHints(error: unknown, { access }: ImagePullSpec): unknown {
   return hasCode(error, 'MESH0609')
     ? new MeshError('MESH0609', messageOf(error), { hints: access.hints })
     : error

@@ -1,13 +1,13 @@
 /** An LRU cache of pulled images, stored among the journal's named images. */
 import type { Clock } from '../../../base/clock.ts'
 import { hasCode, MeshError } from '../../../base/errors.ts'
-import type { ImageFact, Images } from '../../../scheduler/state/images.ts'
-import { blobsBelow } from '../../../store/blobs-below.ts'
+import type { ImageJournalRecord, Images } from '../../../scheduler/state/images.ts'
+import { listReachableBlobs } from '../../../store/reachable-blobs.ts'
 import type { FsBlobStore } from '../../../store/fs-blob-store.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
 import { parseReference } from '../../../wire/images/image-reference.ts'
 import { IMAGES_MAX, type NamedImage } from '../../../wire/images/images.ts'
-import type { ImageGoal } from '../blobs/image-goal.ts'
+import type { ImageReplicationGoal } from '../blobs/image-goal.ts'
 
 export const PULLED_IMAGES_MAX = 100
 
@@ -15,9 +15,9 @@ export interface PulledImagesDeps {
   readonly clock: Clock
   readonly images: Images
   readonly store: FsBlobStore
-  readonly keeper: Pick<ImageGoal, 'of'>
+  readonly keeper: Pick<ImageReplicationGoal, 'of'>
   /** Journals the change, and resolves once it is on disk. */
-  readonly record: (fact: ImageFact) => Promise<void>
+  readonly record: (fact: ImageJournalRecord) => Promise<void>
   readonly onChange: () => void
 }
 
@@ -58,7 +58,7 @@ export class PulledImages implements Disposable {
     const { keeper, store } = this.#deps
     if (keeper.of(digest).stores.length > 0) return true
     try {
-      const blobs = await blobsBelow(store, [{ kind: 'dir', digest, size }])
+      const blobs = await listReachableBlobs(store, [{ kind: 'dir', digest, size }])
       return (await store.missing(blobs)).length === 0
     } catch (error) {
       if (hasCode(error, 'MESH0501')) return false

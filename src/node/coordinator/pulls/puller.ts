@@ -10,7 +10,7 @@ import { pulledNameOf, type RegistryReference } from '../../../wire/images/image
 import type { NamedImage } from '../../../wire/images/images.ts'
 import type { AuditLog } from '../../trust/audit-log.ts'
 import type { PulledImage, PulledImages } from './pulled-images.ts'
-import type { Access } from './registry-access.ts'
+import type { RegistryAccess } from './registry-access.ts'
 
 /** Maximum number of concurrent downloads, each of which has its image's tree in memory. Others queue in order. */
 const DOWNLOADS_MAX = 2
@@ -23,12 +23,11 @@ export interface PullerDeps extends RepositoryDeps, StoreImageDeps {
   readonly self: () => NamedImage['from']
 }
 
-export interface WantedPull {
-  /** The name of the image in the journal. */
+export interface ImagePullSpec {
   readonly name: string
   readonly reference: RegistryReference
   readonly system: string
-  readonly access: Access
+  readonly access: RegistryAccess
   /** The first user who requested the pull. */
   readonly by: string
 }
@@ -50,7 +49,7 @@ export class Puller {
   }
 
   /** Pulls and journals the image; returns warnings. Throws MESH0211, MESH0503, MESH0508-0509 and MESH0608-0610. */
-  async pull(wanted: WantedPull, { progress, signal }: Running): Promise<readonly string[]> {
+  async pull(wanted: ImagePullSpec, { progress, signal }: Running): Promise<readonly string[]> {
     const late = (): Error =>
       new MeshError('MESH0508', `the pull took longer than ${formatLimit(PULL_MS)}`)
     using limit = deadline(this.#deps.clock, PULL_MS, late, signal)
@@ -68,7 +67,7 @@ export class Puller {
     }
   }
 
-  async #pull(wanted: WantedPull, running: Running): Promise<readonly string[]> {
+  async #pull(wanted: ImagePullSpec, running: Running): Promise<readonly string[]> {
     const { pulled } = this.#deps
     const { reference, system, access } = wanted
     const repository = new Repository(this.#deps, access.place, running.signal)
@@ -101,7 +100,7 @@ export class Puller {
 
   /** Finds a matching image of the same repository whose files the mesh has, and prefers the one with the wanted name. */
   async #complete(
-    { name, reference }: WantedPull,
+    { name, reference }: ImagePullSpec,
     isSuch: (image: PulledImage) => boolean,
   ): Promise<PulledImage | undefined> {
     const { pulled } = this.#deps
@@ -111,7 +110,7 @@ export class Puller {
   }
 
   async #download(
-    wanted: WantedPull,
+    wanted: ImagePullSpec,
     image: ResolvedImage,
     running: Running,
   ): Promise<readonly string[]> {
@@ -141,7 +140,7 @@ export class Puller {
   }
 
   async #name(
-    { name, reference, access: { secret }, by }: WantedPull,
+    { name, reference, access: { secret }, by }: ImagePullSpec,
     { digest, size, system, label, sizeBytes, fileCount, env, from }: Files,
     origin: { readonly digest: string; readonly config: string },
   ): Promise<void> {

@@ -1,7 +1,7 @@
 /** Decides from `[registries]` and secret permissions whether a user may pull an image, and with which login. */
 import { MeshError } from '../../../base/errors.ts'
 import { listSome } from '../../../base/units.ts'
-import type { RepositoryPlace } from '../../../store/registry/repository.ts'
+import type { RepositoryLocation } from '../../../store/registry/repository.ts'
 import { DOCKER_HUB_HOST, type RegistryReference } from '../../../wire/images/image-reference.ts'
 import type { RegistryConfig } from '../../config/registry-settings.ts'
 import type { SecretStore } from '../../trust/secret-store.ts'
@@ -12,8 +12,8 @@ const ALLOWED_SHOWN_MAX = 10
 /** The secret store; undefined except at the root. */
 export type Secrets = Pick<SecretStore, 'release'> | undefined
 
-export interface Access {
-  readonly place: RepositoryPlace
+export interface RegistryAccess {
+  readonly place: RepositoryLocation
   /** The name of the secret that holds the login; undefined for a pull without one. */
   readonly secret: string | undefined
   /** Hints to show this user if the registry denies access. */
@@ -21,11 +21,11 @@ export interface Access {
 }
 
 /** Chooses the endpoint and login; anonymous if the user may not use the secret. Throws MESH0609-0610, MESH0210. */
-export function accessTo(
+export function resolveRegistryAccess(
   { config, secrets }: { readonly config: RegistryConfig; readonly secrets: Secrets },
   { host, name }: RegistryReference,
   user: string,
-): Access {
+): RegistryAccess {
   const isBelow = (prefix: string): boolean => `${host}/${name}/`.startsWith(`${prefix}/`)
   const { allow, internal, logins } = config
   if (allow !== 'any' && !allow.some(isBelow))

@@ -1,7 +1,7 @@
 /** Predicts what submitting a graph would do now: which jobs are cache hits, and which would be built where. */
 import type { Request, Step } from '../../../scheduler/state/model.ts'
 import type { Event } from '../../../scheduler/state/events.ts'
-import { searchesIn, soughtBy } from '../../../scheduler/match/programs.ts'
+import { toolSearchesOfSteps, hostProgramsUsedBy } from '../../../scheduler/match/programs.ts'
 import type { Scheduler } from '../../../scheduler/scheduler.ts'
 import { cpusOf } from '../../../scheduler/tree/subtree-offer.ts'
 import { makeRequest, topological } from '../../../scheduler/state/make-request.ts'
@@ -48,17 +48,17 @@ async function cachedOutputs(
 const NODES_NAMED_MAX = 20
 
 /** Returns the programs that the graph's derivations need on their nodes. */
-export function programsIn(graph: Graph): Extract<Event, { type: 'programs' }> {
+export function requiredProgramsOf(graph: Graph): Extract<Event, { type: 'programs' }> {
   const request = makeRequest({ ...NOBODY, graph }, 0)
   return {
     type: 'programs',
-    names: soughtBy(request.steps.values()),
-    searches: searchesIn(request.steps.values()),
+    names: hostProgramsUsedBy(request.steps.values()),
+    searches: toolSearchesOfSteps(request.steps.values()),
   }
 }
 
-/** Returns whether an unfinished derivation matches no node. Faster than `outlookOf`, which also checks the cache. */
-export const mayBeHopeless = ({ explainer }: Scheduler, { steps }: Request): boolean =>
+/** Returns whether an unfinished derivation matches no node. Faster than `dryRunRemaining`, which also checks the cache. */
+export const mayBeUnsatisfiable = ({ explainer }: Scheduler, { steps }: Request): boolean =>
   steps
     .values()
     .some(
@@ -66,7 +66,7 @@ export const mayBeHopeless = ({ explainer }: Scheduler, { steps }: Request): boo
         step.phase !== 'done' && explainer.viewOf(requirementOf([step])).possible.length === 0,
     )
 
-export const NO_OUTLOOK: DryRun = {
+export const EMPTY_DRY_RUN: DryRun = {
   derivations: [],
   criticalPath: [],
   criticalPathMs: null,
@@ -76,7 +76,7 @@ export const NO_OUTLOOK: DryRun = {
 }
 
 /** Performs a dry run of a request's unfinished derivations. */
-export function outlookOf(
+export function dryRunRemaining(
   scheduler: Scheduler,
   request: Request,
   actions: ActionCache,

@@ -1,6 +1,6 @@
 /** Merges lists of requests or jobs from two coordinators. */
 import * as z from 'zod'
-import type { ApiAnswer } from '../../../wire/work/work-messages.ts'
+import type { ApiResponse } from '../../../wire/work/work-messages.ts'
 import { urlOfPath } from '../calls/api-path.ts'
 import { limitOf } from './lists.ts'
 
@@ -8,7 +8,7 @@ import { limitOf } from './lists.ts'
 const Items = z.array(z.looseObject({ submittedAt: z.string().optional() }))
 
 /** Merges two list responses, newest first, up to the query's limit. */
-export function joinLists(path: string, a: ApiAnswer, b: ApiAnswer): ApiAnswer {
+export function joinLists(path: string, a: ApiResponse, b: ApiResponse): ApiResponse {
   if (b.status !== 200) return a
   const items = [a, b].flatMap(({ body }) => Items.parse(JSON.parse(body)))
   const timeOf = ({ submittedAt = '' }: z.infer<typeof Items>[number]): number =>

@@ -19,7 +19,7 @@ import { readSteps } from '../../../scheduler/state/archive.ts'
 /** Maximum length of a name or pattern in a query. */
 const PATTERN_CHARS_MAX = 256
 
-export interface Lists {
+export interface ListQueryContext {
   readonly scheduler: Scheduler
   readonly find: NameResolver
   readonly ownerName: string
@@ -27,7 +27,10 @@ export interface Lists {
 }
 
 /** Lists the jobs that match the query, newest request first. Throws MESH0002, MESH0601 and MESH0602. */
-export function listJobs({ scheduler, find, moment }: Lists, query: URLSearchParams): JobView[] {
+export function listJobs(
+  { scheduler, find, moment }: ListQueryContext,
+  query: URLSearchParams,
+): JobView[] {
   const only = query.get('request')
   const states = statesOf(query, JobState.options)
   const isUser = patternOf(query, 'user')
@@ -65,7 +68,7 @@ export function listJobs({ scheduler, find, moment }: Lists, query: URLSearchPar
 
 /** Lists the requests that match the query, newest first. `outputs=0` omits their outputs. Throws MESH0002. */
 export function listRequests(
-  { scheduler, find, ownerName, moment }: Lists,
+  { scheduler, find, ownerName, moment }: ListQueryContext,
   query: URLSearchParams,
 ): RequestView[] {
   const states = statesOf(query, RequestState.options)

@@ -4,9 +4,7 @@ import type { Request, Step } from '../../../scheduler/state/model.ts'
 import type { State } from '../../../scheduler/state/state.ts'
 import { isInvocationId } from '../../../wire/core/names.ts'
 
-/** Maximum number of candidates listed for an ambiguous name. */
 const CANDIDATES_MAX = 10
-/** Maximum number of requests searched for a derivation name. */
 const REQUESTS_SEARCHED_MAX = 10_000
 
 export class NameResolver {

@@ -2,9 +2,9 @@
 import assert from 'node:assert/strict'
 import { MeshError } from '../../../base/errors.ts'
 import type { JobView, RequestView } from '../../../wire/api/api.ts'
-import { may } from '../../../wire/trust/roles.ts'
+import { hasPermission } from '../../../wire/trust/roles.ts'
 import type { Permission } from '../../routes/route.ts'
-import { denied, isSubmitter, type Submitter } from '../../trust/denied.ts'
+import { permissionDeniedError, isSubmitter, type Submitter } from '../../trust/denied.ts'
 import type { Principal } from '../../trust/principals.ts'
 import type { NameResolver } from '../queries/name-resolver.ts'
 import { EMPTY_DIGEST } from '../../../wire/core/digest.ts'
@@ -31,15 +31,15 @@ export class ApiRules {
     assert(rule !== 'public' && rule !== 'machine', `the coordinator cannot serve ${name}`)
     if (rule === 'nothing') return
     if (rule !== 'read' && rule !== 'steer') {
-      if (!may(principal.roles, rule)) throw denied(principal, rule)
+      if (!hasPermission(principal.roles, rule)) throw permissionDeniedError(principal, rule)
       return
     }
     const submitter = this.#submitterOf(name.includes(' /api/requests/') ? 'request' : 'job', id)
     // The handler reports that the request or job does not exist.
     if (submitter === undefined) return
-    if (rule === 'steer') checkSteer(principal, submitter)
+    if (rule === 'steer') checkMayControlRequest(principal, submitter)
     else if (!this.mayRead(principal, submitter))
-      throw denied(
+      throw permissionDeniedError(
         principal,
         isSubmitter(submitter, principal) ? 'own' : 'readOthers',
         submitter.user,
@@ -50,13 +50,15 @@ export class ApiRules {
   checkRead(request: string, principal: Principal): void {
     const submitter = this.#submitterOf('request', request)
     if (!this.mayRead(principal, submitter ?? { user: '' }))
-      throw denied(principal, 'readOthers', submitter?.user)
+      throw permissionDeniedError(principal, 'readOthers', submitter?.user)
   }
 
   /** Returns whether the principal may read the submitter's logs, outputs and derivations. */
   mayRead({ roles, ...principal }: Principal, submitter: Submitter): boolean {
-    if (may(roles, 'readOthers')) return true
-    return may(roles, 'own') && (isSubmitter(submitter, principal) || this.#deps.openLogs())
+    if (hasPermission(roles, 'readOthers')) return true
+    return (
+      hasPermission(roles, 'own') && (isSubmitter(submitter, principal) || this.#deps.openLogs())
+    )
   }
 
   /** Redacts a request's outputs and failure details unless the principal may read them. */
@@ -102,8 +104,12 @@ export class ApiRules {
 }
 
 /** Throws MESH0603 unless the principal may control the submitter's requests. */
-export function checkSteer(principal: Principal, submitter: Submitter): void {
+export function checkMayControlRequest(principal: Principal, submitter: Submitter): void {
   const isOwn = isSubmitter(submitter, principal)
-  if (may(principal.roles, 'steerOthers') || (isOwn && may(principal.roles, 'own'))) return
-  throw denied(principal, isOwn ? 'own' : 'steerOthers', submitter.user)
+  if (
+    hasPermission(principal.roles, 'steerOthers') ||
+    (isOwn && hasPermission(principal.roles, 'own'))
+  )
+    return
+  throw permissionDeniedError(principal, isOwn ? 'own' : 'steerOthers', submitter.user)
 }

@@ -3,7 +3,7 @@ import type { Clock } from '../../../base/clock.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import type { Policy } from '../../../wire/trust/trust-fact.ts'
 import type { Members } from '../../trust/open-members.ts'
-import { countsUnder, rootTagsUnder, tagsUnder } from '../../trust/policy.ts'
+import { isTrustedBuilder, rootBuilderTags, effectiveTagsOf } from '../../trust/policy.ts'
 
 interface BuilderRulesDeps {
   readonly clock: Clock
@@ -33,7 +33,7 @@ export class BuilderRules {
     if (certificate === undefined) return false
     try {
       const { tags } = book.admit(certificate, peerId, clock.wallMs())
-      return countsUnder(this.policy, tags)
+      return isTrustedBuilder(this.policy, tags)
     } catch {
       return false // the certificate is revoked or expired
     }
@@ -42,7 +42,9 @@ export class BuilderRules {
   /** This node's tags. The root holds all secrets, so it also has every tag that they require. */
   get ownTags(): readonly string[] {
     const { trust, secrets } = this.#deps.members
-    const tags = tagsUnder(this.policy, trust.certificate?.tags ?? [])
-    return secrets === undefined ? tags : [...tags, ...rootTagsUnder(this.policy), ...secrets.tags]
+    const tags = effectiveTagsOf(this.policy, trust.certificate?.tags ?? [])
+    return secrets === undefined
+      ? tags
+      : [...tags, ...rootBuilderTags(this.policy), ...secrets.tags]
   }
 }

@@ -1,15 +1,15 @@
 /** The part of the API that only the coordinator can serve. Any node may call it on behalf of its users. */
 import { MeshError } from '../../../base/errors.ts'
 import type { Request } from '../../../scheduler/state/model.ts'
-import type { Top } from '../../../wire/api/api.ts'
-import type { ApiAnswer } from '../../../wire/work/work-messages.ts'
-import { problemAnswer } from '../../process/problem.ts'
+import type { TopSnapshot } from '../../../wire/api/api.ts'
+import type { ApiResponse } from '../../../wire/work/work-messages.ts'
+import { problemResponse } from '../../process/problem.ts'
 import type { Principal } from '../../trust/principals.ts'
-import { decodeWord, urlOfPath } from '../calls/api-path.ts'
+import { decodePathSegment, urlOfPath } from '../calls/api-path.ts'
 import { ROUTES } from '../../routes/route-table.ts'
-import { HANDLERS, type CoordinatorApiDeps, type RouteParts } from './handlers.ts'
+import { HANDLERS, type CoordinatorApiDeps, type RouteHandlerDeps } from './handlers.ts'
 import { ApiRules } from './api-rules.ts'
-import { AuditedOrders } from '../calls/audited.ts'
+import { CommandAuditor } from '../calls/command-auditor.ts'
 import { OperatorApi } from './operator-api.ts'
 import { PowerApi } from '../fleet/power-api.ts'
 import { NameResolver } from '../queries/name-resolver.ts'
@@ -19,15 +19,15 @@ import { TopApi } from './top-api.ts'
 import type { UserCall } from '../calls/user-call.ts'
 
 export class CoordinatorApi {
-  readonly #parts: RouteParts
-  readonly #orders: AuditedOrders
+  readonly #parts: RouteHandlerDeps
+  readonly #orders: CommandAuditor
 
   constructor(deps: CoordinatorApiDeps) {
     const { driver } = deps
     const { state } = driver.scheduler
     const names = new NameResolver(state, { isCutOff: driver.hasParents })
     const selfName = (): string => deps.self().name
-    this.#orders = new AuditedOrders(deps.audit)
+    this.#orders = new CommandAuditor(deps.audit)
     this.#parts = {
       ...deps,
       names,
@@ -44,23 +44,23 @@ export class CoordinatorApi {
     return this.#parts.power
   }
 
-  get top(): Top {
+  get top(): TopSnapshot {
     return this.#parts.top.view()
   }
 
   /** Handles an API call. Never throws: errors are returned as responses. */
-  async answer(call: UserCall): Promise<ApiAnswer> {
+  async answer(call: UserCall): Promise<ApiResponse> {
     try {
       return { status: 200, body: JSON.stringify(await this.#answer(call)) }
     } catch (error) {
-      return problemAnswer(error)
+      return problemResponse(error)
     }
   }
 
   async #answer(call: UserCall): Promise<unknown> {
     const { verb, path, principal } = call
     const { pathname, searchParams: query } = urlOfPath(path)
-    const [, , collection = '', id = '', action = ''] = pathname.split('/').map(decodeWord)
+    const [, , collection = '', id = '', action = ''] = pathname.split('/').map(decodePathSegment)
     const isOfNodes = verb === 'POST' && collection === 'nodes'
     const words = [collection, id === '' || isOfNodes ? id : '{id}', action]
     const name = `${verb} /api/${words.filter((word) => word !== '').join('/')}`

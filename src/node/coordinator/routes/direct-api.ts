@@ -1,6 +1,11 @@
 /** The root's API for direct jobs: worker reports, and the response to a part submitted by a session. */
 import { MeshError } from '../../../base/errors.ts'
-import { isAhead, runnerOf, type Request, type Step } from '../../../scheduler/state/model.ts'
+import {
+  isStepUnfinished,
+  runnerOf,
+  type Request,
+  type Step,
+} from '../../../scheduler/state/model.ts'
 import { decodeObject, parseWith } from '../../../wire/codec/cbor.ts'
 import type { DirectUpdate } from '../../../wire/jobs/direct.ts'
 import type { RequestWire } from '../../../wire/work/journal-records.ts'
@@ -18,16 +23,21 @@ const FIRST_PART_MS = 250
 const CLOSE_MS = 2_000
 
 /** Credits a child's rate limit with jobs that ran at or below it. */
-export type OnWork = (peerId: string, jobCount: number) => void
+export type JobsFinishedCallback = (peerId: string, jobCount: number) => void
 
 const isLookedUp = (step: Step | undefined): boolean =>
-  step === undefined || !isAhead(step) || (step.job !== undefined && step.job.phase !== 'lookup')
+  step === undefined ||
+  !isStepUnfinished(step) ||
+  (step.job !== undefined && step.job.phase !== 'lookup')
 
 /** Resolves when the report is on disk. Throws MESH0603 if the caller does not run one of the slots. */
-export async function takeSlotReport(
+export async function handleSlotReport(
   driver: Driver,
   call: UserCall,
-  { selfId, onWork }: { readonly selfId: string; readonly onWork?: OnWork | undefined },
+  {
+    selfId,
+    onWork,
+  }: { readonly selfId: string; readonly onWork?: JobsFinishedCallback | undefined },
 ): Promise<{ againMs: number; cancel: string[] }> {
   // A response renews the slots, so it must come from the node that granted them.
   if (driver.hasParents) throw new MeshError('MESH0120', 'only the root takes reports of slots')
@@ -58,7 +68,7 @@ export async function takeSlotReport(
 }
 
 /** Returns the session update for a part. Only the first has state: later ones could race with the event stream. */
-export async function directAnswer(
+export async function sessionUpdateForPart(
   driver: Driver,
   request: Request,
   { id, session, graph }: RequestWire,
@@ -74,7 +84,7 @@ export async function directAnswer(
 }
 
 /** Waits for the cache lookups of already reported jobs, which closing the request would otherwise cancel. */
-export function earlyReportsTaken(driver: Driver, request: Request): Promise<void> {
+export function waitForEarlyReports(driver: Driver, request: Request): Promise<void> {
   return driver.until(request, CLOSE_MS, () =>
     [...driver.scheduler.sessions.of(request)].every(({ early }) =>
       early.keys().every((name) => isLookedUp(request.steps.get(name))),

@@ -2,8 +2,13 @@
 import type { Clock } from '../../../base/clock.ts'
 import { checkGraph } from '../../../scheduler/state/check-request.ts'
 import type { Request } from '../../../scheduler/state/model.ts'
-import { memberOf } from '../../../scheduler/state/crowding.ts'
-import { jobView, outputsOf, requestView, totals } from '../../../scheduler/explain/views.ts'
+import { memberOf } from '../../../scheduler/state/admission-limits.ts'
+import {
+  jobView,
+  outputsOf,
+  requestView,
+  schedulerTotals,
+} from '../../../scheduler/explain/views.ts'
 import {
   type CacheStamp,
   Submission,
@@ -14,34 +19,40 @@ import { sha256 } from '../../../wire/core/digest.ts'
 import type { ActionCache } from '../../../store/results/action-cache.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { parseStorePath } from '../../../nix/store-path.ts'
-import { BringOrder, BucketTurn } from '../../../wire/blobs/bucket.ts'
-import type { CopiesState } from '../../../wire/blobs/copies.ts'
+import { CopyToNodeRequest, BucketPollRequest } from '../../../wire/blobs/bucket.ts'
+import type { ReplicationStatus } from '../../../wire/blobs/copies.ts'
 import type { BucketFeed } from '../blobs/bucket-feed.ts'
 import type { BuiltObjects } from '../blobs/built-objects.ts'
 import type { UploadedObjects } from '../blobs/uploaded-objects.ts'
-import { ReportOrder, type BuildReport } from '../../../wire/jobs/build-report.ts'
+import { BuildReportRequest, type BuildReport } from '../../../wire/jobs/build-report.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
-import { DeedQuery } from '../../../wire/trust/audit-entries.ts'
-import { Doubt, type Doubted } from '../../../wire/jobs/invalidation.ts'
+import { AuditQuery } from '../../../wire/trust/audit-entries.ts'
+import { Invalidation, type InvalidationResponse } from '../../../wire/jobs/invalidation.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
-import { NewObjects, ObjectsQuery, type ObjectPlaces } from '../../../wire/jobs/store-objects.ts'
-import type { MachineBook } from '../../power/machine-book.ts'
+import { NewObjects, ObjectsQuery, type ObjectLocations } from '../../../wire/jobs/store-objects.ts'
+import type { MachineRegistry } from '../../power/machine-registry.ts'
 import type { AuditLog } from '../../trust/audit-log.ts'
 import type { LogTickets } from '../../trust/log-tickets.ts'
-import { may } from '../../../wire/trust/roles.ts'
+import { hasPermission } from '../../../wire/trust/roles.ts'
 import type { SecretStore } from '../../trust/secret-store.ts'
 import type { CachesApi } from '../caches/caches-api.ts'
 import type { RootsApi } from '../fleet/roots.ts'
 import type { ApiRules } from './api-rules.ts'
 import { auditsView, jobDiff } from '../queries/comparison-views.ts'
-import { dryRun, mayBeHopeless, NO_OUTLOOK, outlookOf, programsIn } from '../queries/dry-run.ts'
+import {
+  dryRun,
+  mayBeUnsatisfiable,
+  EMPTY_DRY_RUN,
+  dryRunRemaining,
+  requiredProgramsOf,
+} from '../queries/dry-run.ts'
 import type { Departures } from '../fleet/departures.ts'
 import { forgetNodes } from '../fleet/forget-nodes.ts'
 import type { ImageApi } from '../fleet/image-api.ts'
 import type { ImagePulls } from '../pulls/image-pulls.ts'
 import type { PowerApi, PowerApiDeps } from '../fleet/power-api.ts'
 import { OPERATOR_VERBS, type OperatorApi } from './operator-api.ts'
-import { listJobs, listRequests, type Lists } from '../queries/lists.ts'
+import { listJobs, listRequests, type ListQueryContext } from '../queries/lists.ts'
 import { logTarget } from '../queries/log-target.ts'
 import type { MembersApi } from '../fleet/members-api.ts'
 import type { NameResolver } from '../queries/name-resolver.ts'
@@ -49,10 +60,10 @@ import type { Driver } from '../driver/driver.ts'
 import type { SecretsApi } from './secrets-api.ts'
 import { shellTarget } from '../queries/shell-target.ts'
 import type { SlotsApi } from './slots-api.ts'
-import type { Survey } from '../children/survey.ts'
+import type { SubtreeSurvey } from '../children/survey.ts'
 import type { TopApi } from './top-api.ts'
-import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
-import { earlyReportsTaken, takeSlotReport, type OnWork } from './direct-api.ts'
+import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
+import { waitForEarlyReports, handleSlotReport, type JobsFinishedCallback } from './direct-api.ts'
 import { ReturnedJobs } from '../../../wire/jobs/direct.ts'
 import { graphOf } from '../../../scheduler/state/make-request.ts'
 
@@ -64,9 +75,9 @@ export interface CoordinatorApiDeps extends Pick<
   readonly actions: ActionCache
   readonly self: () => PeerRecord
   /** Queries relays for details of their subtrees. */
-  readonly survey: Survey
+  readonly survey: SubtreeSurvey
   readonly images: ImageApi
-  readonly copies: () => CopiesState
+  readonly copies: () => ReplicationStatus
   readonly bucket: Pick<BucketFeed, 'turn' | 'bring' | 'currentSummary'>
   readonly departures: Pick<Departures, 'plan' | 'offer' | 'check'>
   readonly pulls: Pick<ImagePulls, 'answer'>
@@ -77,14 +88,14 @@ export interface CoordinatorApiDeps extends Pick<
   readonly secrets: SecretStore | undefined
   /** Called when a secret was set or removed. */
   readonly onTags: () => void
-  readonly machines: MachineBook | undefined
+  readonly machines: MachineRegistry | undefined
   /** Returns the API of named caches. Throws MESH0120 on a non-root node. */
   readonly caches: () => CachesApi
   readonly roots: RootsApi
   readonly clock: Clock
   /** Called when a request's client detaches: it will not download the outputs, and may go offline. */
   readonly onLeft: (request: Request) => void
-  readonly onWork?: OnWork
+  readonly onWork?: JobsFinishedCallback
   readonly audit: AuditLog
   readonly tickets: LogTickets
   /** Returns whether clients may read each other's logs and outputs. */
@@ -93,8 +104,7 @@ export interface CoordinatorApiDeps extends Pick<
   readonly signal: AbortSignal
 }
 
-/** Dependencies of the route handlers. */
-export interface RouteParts extends CoordinatorApiDeps {
+export interface RouteHandlerDeps extends CoordinatorApiDeps {
   readonly names: NameResolver
   readonly rules: ApiRules
   readonly operator: OperatorApi
@@ -111,16 +121,16 @@ interface RouteCall {
   readonly query: URLSearchParams
 }
 
-type Handler = (parts: RouteParts, call: RouteCall) => unknown
+type Handler = (parts: RouteHandlerDeps, call: RouteCall) => unknown
 
-const listsOf = ({ driver, names, self }: RouteParts): Lists => ({
+const listsOf = ({ driver, names, self }: RouteHandlerDeps): ListQueryContext => ({
   scheduler: driver.scheduler,
   find: names,
   ownerName: self().name,
   moment: driver.moment(),
 })
 
-const viewOf = ({ driver, self }: RouteParts, request: Request): RequestView =>
+const viewOf = ({ driver, self }: RouteHandlerDeps, request: Request): RequestView =>
   requestView(driver.scheduler, request, self().name, driver.moment())
 
 const operatorHandlers = OPERATOR_VERBS.flatMap((verb): [string, Handler][] => [
@@ -138,7 +148,7 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
     const isRecovering = driver.moment().nowMs < driver.scheduler.recoveringUntilMs
     const brokenMachines = machines?.machines.filter(({ broken }) => broken !== null).length
     return {
-      ...totals(driver.scheduler),
+      ...schedulerTotals(driver.scheduler),
       root: { name, peerId },
       isRecovering,
       brokenMachines,
@@ -166,7 +176,7 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
   async 'POST /api/dry-run'({ driver, actions }, { call }) {
     const { graph } = parseWith(Submission, bodyOf(call), 'submission')
     checkGraph(graph)
-    await driver.learnPrograms(programsIn(graph))
+    await driver.learnPrograms(requiredProgramsOf(graph))
     return dryRun(driver.scheduler, graph, actions)
   },
   'GET /api/requests': (parts, { query, call }) =>
@@ -180,8 +190,8 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
   },
   'GET /api/requests/{id}/outlook'({ driver: { scheduler }, names, actions }, { id, query }) {
     const request = names.request(id)
-    const isWanted = query.get('if') !== 'hopeless' || mayBeHopeless(scheduler, request)
-    return isWanted ? outlookOf(scheduler, request, actions) : NO_OUTLOOK
+    const isWanted = query.get('if') !== 'hopeless' || mayBeUnsatisfiable(scheduler, request)
+    return isWanted ? dryRunRemaining(scheduler, request, actions) : EMPTY_DRY_RUN
   },
   'GET /api/requests/{id}/graph'({ names }, { id, query }) {
     const request = names.request(id)
@@ -200,10 +210,10 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
   },
   async 'POST /api/requests/{id}/report'(parts, { id, call }) {
     const request = parts.names.request(id)
-    const order = parseWith(ReportOrder, bodyOf(call), 'report')
+    const order = parseWith(BuildReportRequest, bodyOf(call), 'report')
     if (request.inParts === undefined)
       throw new MeshError('MESH0604', `request ${request.wire.id} was not submitted in parts`)
-    if (order.isLast) await earlyReportsTaken(parts.driver, request)
+    if (order.isLast) await waitForEarlyReports(parts.driver, request)
     parts.driver.apply({ type: 'report', request: request.wire.id, ...order })
     if (order.isLast) await parts.driver.synced()
     return parts.rules.seen(viewOf(parts, request), call.principal)
@@ -215,7 +225,7 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
     return {}
   },
   'POST /api/slot-reports': ({ driver, self, onWork }, { call }) =>
-    takeSlotReport(driver, call, { selfId: self().peerId, onWork }),
+    handleSlotReport(driver, call, { selfId: self().peerId, onWork }),
   async 'POST /api/requests/{id}/leave'(parts, { id }) {
     const request = parts.names.request(id)
     await parts.driver.applyDurably({ type: 'left', request: request.wire.id })
@@ -259,7 +269,7 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
     invalidations:
       secrets === undefined ? null : sha256(`${self().peerId} ${actions.invalidations}`),
   }),
-  'POST /api/objects'({ objects, rules }, { call }): Promise<ObjectPlaces> {
+  'POST /api/objects'({ objects, rules }, { call }): Promise<ObjectLocations> {
     const { hashes } = parseWith(ObjectsQuery, bodyOf(call), 'question for store objects')
     return objects.find(hashes, (user) => rules.mayRead(call.principal, user))
   },
@@ -267,7 +277,7 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
     const told = parseWith(NewObjects, bodyOf(call), 'new store objects')
     const wrong = told.objects.find(({ path }) => parseStorePath(path) === undefined)
     if (wrong !== undefined) throw new MeshError('MESH0210', `${wrong.path} is in no store`)
-    return uploads.take(told, byOf(call))
+    return uploads.take(told, callerNameOf(call))
   },
 
   // Images. ImageApi checks further permissions before replacing an image.
@@ -287,7 +297,7 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
   'POST /api/members/{id}/revoke': ({ members, driver }, { id, call }) =>
     members.revoke(id, call, driver),
   'GET /api/deeds': ({ audit }, { query }) =>
-    audit.read(parseWith(DeedQuery, Object.fromEntries(query), 'question for the audit log')),
+    audit.read(parseWith(AuditQuery, Object.fromEntries(query), 'question for the audit log')),
 
   // Secrets.
   'GET /api/secrets': ({ secretsApi }) => secretsApi.list(),
@@ -297,7 +307,7 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
   // Root management.
   'GET /api/roots': ({ roots }, { call }) => ({
     ...roots.view(),
-    ...(may(call.principal.roles, 'manageRoots') && { settings: roots.settings() }),
+    ...(hasPermission(call.principal.roles, 'manageRoots') && { settings: roots.settings() }),
   }),
   'POST /api/confirm-restore': ({ roots }) => roots.confirmRestore(),
   'POST /api/roots/{id}/lead': ({ roots }, { id }) => roots.move(id),
@@ -332,16 +342,22 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
   'POST /api/hand-over-plan': ({ departures }, { call }) => departures.plan(call),
   'POST /api/hand-over-offer': ({ departures }, { call }) => departures.offer(call),
   'POST /api/bucket-turn': ({ bucket }, { call }) =>
-    bucket.turn(parseWith(BucketTurn, bodyOf(call), 'report of a bucket'), call.principal.user),
+    bucket.turn(
+      parseWith(BucketPollRequest, bodyOf(call), 'report of a bucket'),
+      call.principal.user,
+    ),
   'POST /api/bucket-bring': ({ bucket }, { call }) =>
-    bucket.bring(parseWith(BringOrder, bodyOf(call), 'outputs to copy'), call.principal.user),
+    bucket.bring(
+      parseWith(CopyToNodeRequest, bodyOf(call), 'outputs to copy'),
+      call.principal.user,
+    ),
   'POST /api/cache-sync': ({ caches }, { call }) => caches().sync(call),
   'POST /api/cache-report': ({ caches }, { call }) => caches().report(call),
   'POST /api/oidc-grants': ({ caches }, { call }) => caches().grant(call),
   'POST /api/power-work': ({ power }, { call }) => power.work(call),
   'POST /api/releases': ({ secretsApi }, { call }) => secretsApi.release(call),
-  async 'POST /api/doubts'({ actions }, { call }): Promise<Doubted> {
-    const doubt = parseWith(Doubt, bodyOf(call), 'doubt')
+  async 'POST /api/doubts'({ actions }, { call }): Promise<InvalidationResponse> {
+    const doubt = parseWith(Invalidation, bodyOf(call), 'doubt')
     // A worker may only invalidate results that it built itself.
     return { forgotten: await actions.withdraw(call.principal.user, doubt) }
   },

@@ -1,27 +1,27 @@
 /** The coordinator's API for operator actions: drain nodes, and hold, boost, cancel or retry requests and jobs. */
 import { MeshError } from '../../../base/errors.ts'
-import type { Lever, Target } from '../../../scheduler/state/events.ts'
+import type { OperatorAction, OperatorActionTarget } from '../../../scheduler/state/events.ts'
 import { holdOfStep, type Request, type Step } from '../../../scheduler/state/model.ts'
 import { isSelected, parseSelector } from '../../../scheduler/match/selector.ts'
-import { drainView } from '../../../scheduler/explain/standing-view.ts'
-import { stepsToTryAgain } from '../../../scheduler/state/try-again.ts'
+import { drainView } from '../../../scheduler/explain/node-status-view.ts'
+import { stepsToRetry } from '../../../scheduler/state/steps-to-retry.ts'
 import { jobView, requestView } from '../../../scheduler/explain/views.ts'
 import {
-  BoostOrder,
-  DrainOrder,
-  HoldOrder,
-  RetryOrder,
-  UndrainOrder,
+  BoostRequest,
+  DrainRequest,
+  HoldRequest,
+  RetryRequest,
+  UndrainRequest,
   type DrainView,
   type JobView,
   type RequestView,
-  type Undrained,
+  type UndrainResponse,
 } from '../../../wire/api/api.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import { DRAINS_MAX } from '../../../wire/work/work-messages.ts'
 import type { NameResolver } from '../queries/name-resolver.ts'
 import type { Driver } from '../driver/driver.ts'
-import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
+import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
 
 /** Actions that a user can apply to a request or job. */
 export const OPERATOR_VERBS = ['boost', 'hold', 'release', 'retry', 'cancel'] as const
@@ -48,8 +48,8 @@ export class OperatorApi {
 
   async drain(call: UserCall): Promise<DrainView> {
     const { driver } = this.#deps
-    const order = parseWith(DrainOrder, bodyOf(call), 'drain')
-    const selector = normalSelector(order.selector)
+    const order = parseWith(DrainRequest, bodyOf(call), 'drain')
+    const selector = normalizeSelector(order.selector)
     const { drains } = driver.scheduler.state.nodeFacts
     const isNew = ![...drains.values()].some((drain) => drain.selector === selector)
     if (isNew && drains.size >= DRAINS_MAX)
@@ -63,9 +63,9 @@ export class OperatorApi {
     return view
   }
 
-  async undrain(call: UserCall): Promise<Undrained> {
+  async undrain(call: UserCall): Promise<UndrainResponse> {
     const { scheduler } = this.#deps.driver
-    const selector = normalSelector(parseWith(UndrainOrder, bodyOf(call), 'undrain').selector)
+    const selector = normalizeSelector(parseWith(UndrainRequest, bodyOf(call), 'undrain').selector)
     const terms = parseSelector(selector)
     const ended = scheduler.drains
       .active()
@@ -118,8 +118,8 @@ export class OperatorApi {
     return jobView(driver.scheduler, step, driver.moment())
   }
 
-  async #pull(lever: Lever, call: UserCall): Promise<void> {
-    await this.#deps.driver.applyDurably({ type: 'lever', lever, by: byOf(call) })
+  async #pull(lever: OperatorAction, call: UserCall): Promise<void> {
+    await this.#deps.driver.applyDurably({ type: 'lever', lever, by: callerNameOf(call) })
   }
 
   #checkRoom(request: Request): void {
@@ -145,7 +145,7 @@ export class OperatorApi {
 }
 
 /** Normalizes whitespace, so that equivalent selectors compare equal. Throws MESH0002 for an invalid selector. */
-export function normalSelector(text: string): string {
+export function normalizeSelector(text: string): string {
   parseSelector(text)
   return text
     .split(',')
@@ -157,16 +157,16 @@ function isKeptBack(state: string): boolean {
   return state === 'draining' || state === 'drained' || state === 'quarantined'
 }
 
-function leverOf(verb: OperatorVerb, target: Target, call: UserCall): Lever {
+function leverOf(verb: OperatorVerb, target: OperatorActionTarget, call: UserCall): OperatorAction {
   switch (verb) {
     case 'boost':
-      return { kind: 'boost', target, ...parseWith(BoostOrder, bodyOf(call), 'boost') }
+      return { kind: 'boost', target, ...parseWith(BoostRequest, bodyOf(call), 'boost') }
     case 'hold':
-      return { kind: 'hold', target, ...parseWith(HoldOrder, bodyOf(call), 'hold') }
+      return { kind: 'hold', target, ...parseWith(HoldRequest, bodyOf(call), 'hold') }
     case 'release':
       return { kind: 'release', target }
     case 'retry':
-      return { kind: 'retry', target, ...parseWith(RetryOrder, bodyOf(call), 'retry') }
+      return { kind: 'retry', target, ...parseWith(RetryRequest, bodyOf(call), 'retry') }
     case 'cancel':
       return { kind: 'cancel', target }
   }
@@ -196,7 +196,7 @@ function checkStep(step: Step, verb: OperatorVerb): void {
 
 /** Throws MESH0604 if the request has nothing to retry. */
 function checkRetryOfAll(request: Request, rebind: boolean): void {
-  if (request.state === 'active' || stepsToTryAgain(request, undefined, rebind).length > 0) return
+  if (request.state === 'active' || stepsToRetry(request, undefined, rebind).length > 0) return
   throw new MeshError(
     'MESH0604',
     `request ${request.wire.id} is ${request.state}: nothing to retry`,
@@ -209,7 +209,7 @@ function checkRetryOfAll(request: Request, rebind: boolean): void {
 /** Throws MESH0604 if the step has nothing to retry. */
 function checkRetry(step: Step, rebind: boolean): void {
   const { derivation, request, phase } = step
-  if (stepsToTryAgain(request, derivation.name, rebind).length > 0) return
+  if (stepsToRetry(request, derivation.name, rebind).length > 0) return
   if (phase === 'open' || phase === 'blocked') return
   throw new MeshError('MESH0604', `${derivation.name} (${step.id}) is ${phase}: nothing to retry`, {
     hints: [

@@ -5,13 +5,13 @@ import type { State } from '../../../scheduler/state/state.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import { CredentialName } from '../../../wire/core/names.ts'
 import {
-  ReleaseOrder,
-  SecretOrder,
-  sealReleased,
-  type ReleaseAnswer,
+  FetchSecretsRequest,
+  PutSecretRequest,
+  encryptSecrets,
+  type FetchSecretsResponse,
   type SecretView,
 } from '../../../wire/trust/secrets.ts'
-import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
+import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
 import type { SecretStore } from '../../trust/secret-store.ts'
 
 export interface SecretsApiDeps {
@@ -35,10 +35,10 @@ export class SecretsApi {
   }
 
   async set(name: string, call: UserCall): Promise<SecretView> {
-    if (call.hops > 0) throw readOnTheWay(this.#deps.selfName())
-    const order = parseWith(SecretOrder, bodyOf(call), 'secret')
+    if (call.hops > 0) throw forwardedSecretError(this.#deps.selfName())
+    const order = parseWith(PutSecretRequest, bodyOf(call), 'secret')
     const id = parseWith(CredentialName, name, 'name of a secret')
-    const view = await this.#store.put(id, order, byOf(call))
+    const view = await this.#store.put(id, order, callerNameOf(call))
     this.#deps.onTags()
     return view
   }
@@ -50,8 +50,8 @@ export class SecretsApi {
   }
 
   /** Returns a running attempt's secrets, encrypted for the calling worker. */
-  release(call: UserCall): ReleaseAnswer {
-    const { attempt, key } = parseWith(ReleaseOrder, bodyOf(call), 'question for secrets')
+  release(call: UserCall): FetchSecretsResponse {
+    const { attempt, key } = parseWith(FetchSecretsRequest, bodyOf(call), 'question for secrets')
     const { state, selfName } = this.#deps
     const found = state.attempts.get(attempt)
     if (found === undefined || !isLive(found))
@@ -62,7 +62,7 @@ export class SecretsApi {
     const users = [...found.job.waiters].map(({ request }) => request.wire.user)
     const to = { name: user, tags: allowed, users }
     const released = this.#store.release(found.job.credentials, to)
-    return { sealed: sealReleased(released, key) }
+    return { sealed: encryptSecrets(released, key) }
   }
 
   get #store(): SecretStore {
@@ -72,7 +72,7 @@ export class SecretsApi {
 }
 
 /** Returns the error for setting a secret through other nodes, which could read its value. */
-export const readOnTheWay = (root: string): MeshError =>
+export const forwardedSecretError = (root: string): MeshError =>
   new MeshError('MESH0604', 'nodes on the way could read the secret: set it at the root', {
     hints: [`on ${root} itself, or from here: mesh --node https://${root}:7420 secret set …`],
   })

@@ -1,17 +1,17 @@
 /** The coordinator's API for `mesh slots`: overrides of the CPUs that a node offers or a job gets. */
 import { MeshError } from '../../../base/errors.ts'
-import { isAhead } from '../../../scheduler/state/model.ts'
+import { isStepUnfinished } from '../../../scheduler/state/model.ts'
 import { isSelected, parseSelector } from '../../../scheduler/match/selector.ts'
 import { slotsView } from '../../../scheduler/explain/slots-view.ts'
 import { jobView } from '../../../scheduler/explain/views.ts'
 import type { JobView } from '../../../wire/api/api.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
-import { JobSlotsOrder, SlotsOrder, type SlotsView } from '../../../wire/machines/slots.ts'
-import { SLOT_ORDERS_MAX } from '../../../wire/work/work-messages.ts'
+import { JobSlotsRequest, NodeSlotsRequest, type SlotsView } from '../../../wire/machines/slots.ts'
+import { SLOTS_OVERRIDES_MAX } from '../../../wire/work/work-messages.ts'
 import type { NameResolver } from '../queries/name-resolver.ts'
-import { normalSelector } from './operator-api.ts'
+import { normalizeSelector } from './operator-api.ts'
 import type { Driver } from '../driver/driver.ts'
-import { bodyOf, byOf, type UserCall } from '../calls/user-call.ts'
+import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
 
 export class SlotsApi {
   readonly #driver: Driver
@@ -28,29 +28,29 @@ export class SlotsApi {
 
   /** Sets or clears the CPU override of the selected nodes. Throws MESH0002, MESH0211 and MESH0604. */
   async ofNodes(call: UserCall): Promise<SlotsView> {
-    const order = parseWith(SlotsOrder, bodyOf(call), 'slots')
-    const selector = normalSelector(order.selector)
+    const order = parseWith(NodeSlotsRequest, bodyOf(call), 'slots')
+    const selector = normalizeSelector(order.selector)
     const { slots } = this.#driver.scheduler.state.nodeFacts
     if (order.cpus === null) this.#checkSet(selector)
-    else if (!slots.has(selector) && slots.size >= SLOT_ORDERS_MAX)
+    else if (!slots.has(selector) && slots.size >= SLOTS_OVERRIDES_MAX)
       throw new MeshError(
         'MESH0211',
-        `the CPUs of nodes are set ${SLOT_ORDERS_MAX} times, and that is the limit`,
+        `the CPUs of nodes are set ${SLOTS_OVERRIDES_MAX} times, and that is the limit`,
         { hints: ['see them: mesh slots', 'end one: mesh slots SELECTOR auto'] },
       )
     await this.#driver.applyDurably({
       type: 'lever',
       lever: { kind: 'slots', order: { ...order, selector } },
-      by: byOf(call),
+      by: callerNameOf(call),
     })
     return this.view(selector)
   }
 
   async ofJob(id: string, call: UserCall): Promise<JobView> {
-    const { cpus } = parseWith(JobSlotsOrder, bodyOf(call), 'slots of a job')
+    const { cpus } = parseWith(JobSlotsRequest, bodyOf(call), 'slots of a job')
     const step = this.#names.step(id)
     const { derivation, request, phase } = step
-    if (!isAhead(step))
+    if (!isStepUnfinished(step))
       throw new MeshError(
         'MESH0604',
         `${derivation.name} (${step.id}) is ${phase}: it neither waits nor runs`,
@@ -60,7 +60,7 @@ export class SlotsApi {
     await this.#driver.applyDurably({
       type: 'lever',
       lever: { kind: 'size', target, cpus },
-      by: byOf(call),
+      by: callerNameOf(call),
     })
     return jobView(this.#driver.scheduler, step, this.#driver.moment())
   }

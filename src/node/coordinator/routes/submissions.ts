@@ -5,33 +5,33 @@ import type { Request } from '../../../scheduler/state/model.ts'
 import type { RequestView } from '../../../wire/api/api.ts'
 import { subjectOfRequest, type RequestWire } from '../../../wire/work/journal-records.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
-import { openCertificate } from '../../../wire/trust/certificate.ts'
-import { openProof } from '../../../wire/trust/proof.ts'
-import { may } from '../../../wire/trust/roles.ts'
+import { verifyCertificateSignature } from '../../../wire/trust/certificate.ts'
+import { verifyProofSignature } from '../../../wire/trust/proof.ts'
+import { hasPermission } from '../../../wire/trust/roles.ts'
 import type { Policy } from '../../../wire/trust/trust-fact.ts'
-import type { Owner as OwnerAnswer } from '../../../wire/work/work-messages.ts'
-import { denied } from '../../trust/denied.ts'
+import type { SubmitResponse as OwnerAnswer } from '../../../wire/work/work-messages.ts'
+import { permissionDeniedError } from '../../trust/denied.ts'
 import type { Members } from '../../trust/open-members.ts'
-import { underPolicy } from '../../trust/policy.ts'
+import { applyResultPolicy } from '../../trust/policy.ts'
 import type { Caller } from '../../trust/principals.ts'
 import {
   certifiedTags,
-  checkVmKept,
-  inVirtualMachines,
-  namesIn,
+  checkVmSettingsPresent,
+  confineToVms,
+  memberNamesInUser,
   requiresVm,
 } from '../../trust/vm-policy.ts'
-import type { Callers } from '../calls/callers.ts'
-import { withRefusals } from '../calls/audited.ts'
-import type { Passed } from '../calls/coordinator.ts'
+import type { MemberRateLimits } from '../calls/member-rate-limits.ts'
+import { auditDenials } from '../calls/command-auditor.ts'
+import type { ForwardedCallContext } from '../calls/coordinator.ts'
 import type { Driver } from '../driver/driver.ts'
-import { coordinatorAnswer } from '../calls/coordinator-answer.ts'
-import { directAnswer } from './direct-api.ts'
+import { submitResponseOf } from '../calls/submit-response.ts'
+import { sessionUpdateForPart } from './direct-api.ts'
 
 interface SubmissionsDeps {
   readonly driver: Driver
   readonly members: Members
-  readonly askers: Callers
+  readonly askers: MemberRateLimits
   readonly self: () => PeerRecord
   readonly policy: () => Policy | undefined
   /** Called after acceptance. `submitted` is the whole request, or the part added to an open request. */
@@ -61,25 +61,28 @@ export class Submissions {
   }
 
   /** Accepts a forwarded request. Throws MESH0603 if its user may not submit. */
-  async handOver(wire: RequestWire, { via }: Pick<Passed, 'via'>): Promise<OwnerAnswer> {
+  async handOver(
+    wire: RequestWire,
+    { via }: Pick<ForwardedCallContext, 'via'>,
+  ): Promise<OwnerAnswer> {
     const request = await this.#accept(via === undefined ? wire : await this.#judged(wire, via))
     const { name, peerId } = this.#deps.self()
     if (request === undefined) return { name, peerId }
-    return coordinatorAnswer({ name, peerId }, await this.#viewOf(request, wire))
+    return submitResponseOf({ name, peerId }, await this.#viewOf(request, wire))
   }
 
   async #accept({ proof, ...wanted }: RequestWire): Promise<Request | undefined> {
     const { driver, members, policy, onAccepted } = this.#deps
     const { secrets, audit, trust } = members
-    checkVmKept(wanted)
+    checkVmSettingsPresent(wanted)
     const isConfined = requiresVm(trust.book?.vmPolicy, wanted.user, () =>
       this.#tagsOf(wanted.user, proof),
     )
-    const asked = isConfined ? inVirtualMachines(wanted) : wanted
+    const asked = isConfined ? confineToVms(wanted) : wanted
     const deed = deedOf(asked.user, asked)
     const isNew = !this.#isKnown(asked.id)
-    const request = await withRefusals(audit, deed, () =>
-      driver.submit(underPolicy(secrets?.admit(asked) ?? asked, policy())),
+    const request = await auditDenials(audit, deed, () =>
+      driver.submit(applyResultPolicy(secrets?.admit(asked) ?? asked, policy())),
     )
     if (request === undefined) return undefined
     const { wire, inParts } = request
@@ -97,16 +100,16 @@ export class Submissions {
   /** Returns the user's tags: from the member list at the root, and elsewhere only from the signer's certificate. */
   #tagsOf(user: string, proof: Uint8Array | undefined): readonly string[] | undefined {
     const { registrar } = this.#deps.members.trust
-    const bytes = proof && openProof(proof).certificate
-    const certificate = bytes ? openCertificate(bytes) : undefined
+    const bytes = proof && verifyProofSignature(proof).certificate
+    const certificate = bytes ? verifyCertificateSignature(bytes) : undefined
     if (registrar === undefined) return certifiedTags(user, certificate)
-    return [...registrar.tagsOf(namesIn(user)), ...(certificate?.tags ?? [])]
+    return [...registrar.tagsOf(memberNamesInUser(user)), ...(certificate?.tags ?? [])]
   }
 
   /** Returns the request's view. For a part it omits failures, which have long logs and arrive with the results. */
   async #viewOf(request: Request, part: RequestWire): Promise<RequestView> {
     const { driver, self } = this.#deps
-    const direct = await directAnswer(driver, request, part)
+    const direct = await sessionUpdateForPart(driver, request, part)
     const view = requestView(driver.scheduler, request, self().name, driver.moment())
     return request.inParts === undefined
       ? view
@@ -120,10 +123,10 @@ export class Submissions {
     const by: Caller = { via, ...(proof === undefined ? {} : { proof }) }
     const principal = members.principals.judge(by, subjectOfRequest(request), 'submission')
     const { user, holder, roles } = principal
-    const isAllowed = may(roles, 'submit')
+    const isAllowed = hasPermission(roles, 'submit')
     if (!isAllowed || !this.#isKnown(request.id)) askers.submits(principal, request.graph)
-    await withRefusals(members.audit, deedOf(user, request), async () => {
-      if (!isAllowed) throw denied(principal, 'submit')
+    await auditDenials(members.audit, deedOf(user, request), async () => {
+      if (!isAllowed) throw permissionDeniedError(principal, 'submit')
     })
     return { ...request, user, ...(holder !== undefined && { holder }) }
   }

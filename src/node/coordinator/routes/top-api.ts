@@ -1,6 +1,6 @@
 /** `GET /api/top`. Clients poll it every second, and all of them share one response. */
 import { topView } from '../../../scheduler/explain/top.ts'
-import type { Top } from '../../../wire/api/api.ts'
+import type { TopSnapshot } from '../../../wire/api/api.ts'
 import type { Driver } from '../driver/driver.ts'
 
 /** Maximum age of the cached response. */
@@ -13,13 +13,13 @@ export interface TopApiDeps {
 
 export class TopApi {
   readonly #deps: TopApiDeps
-  #last: { readonly atMs: number; readonly top: Top } | undefined
+  #last: { readonly atMs: number; readonly top: TopSnapshot } | undefined
 
   constructor(deps: TopApiDeps) {
     this.#deps = deps
   }
 
-  view(): Top {
+  view(): TopSnapshot {
     const { driver, selfName } = this.#deps
     const moment = driver.moment()
     if (this.#last !== undefined && moment.nowMs - this.#last.atMs < FRESH_MS) return this.#last.top

@@ -3,7 +3,7 @@
  * promptly is journaled here before it is acknowledged, and forwarded until the coordinator has it.
  */
 import { MeshError } from '../../../base/errors.ts'
-import { LevelHealer } from '../../../store/level-healer.ts'
+import { LevelReopener } from '../../../store/level-reopener.ts'
 import { openLevel, readAll } from '../../../store/open-level.ts'
 import { decodeObject, encodeObject } from '../../../wire/codec/cbor.ts'
 import { RequestWire, subjectOfRequest } from '../../../wire/work/journal-records.ts'
@@ -28,7 +28,7 @@ export async function openOutbox(options: { readonly directory: string }): Promi
     without: 'requests that the root has not heard of are then forgotten',
   }
   const db = await openLevel(place)
-  const healer = new LevelHealer(db)
+  const healer = new LevelReopener(db)
   let last: Promise<unknown> = Promise.resolve()
   /** Serializes database writes. */
   const write = (change: () => Promise<void>): Promise<void> => {

@@ -9,8 +9,11 @@ import { BoundedMap } from '../../../base/bounded-map.ts'
 import { orAborted } from '../../../base/or-aborted.ts'
 import type { RequestView } from '../../../wire/api/api.ts'
 import type { RequestWire } from '../../../wire/work/journal-records.ts'
-import type { ApiAnswer, Owner as OwnerAnswer } from '../../../wire/work/work-messages.ts'
-import type { Passed } from '../calls/coordinator.ts'
+import type {
+  ApiResponse,
+  SubmitResponse as OwnerAnswer,
+} from '../../../wire/work/work-messages.ts'
+import type { ForwardedCallContext } from '../calls/coordinator.ts'
 import type { Outbox } from './outbox.ts'
 import { viewOfWithdrawn } from './waiting-requests.ts'
 
@@ -38,9 +41,9 @@ interface OutgoingDeps {
   readonly answersFor: (request: RequestWire) => boolean
   /** Whether there is a link to a parent. */
   readonly isReached: () => boolean
-  readonly handOver: (request: RequestWire, from: Passed) => Promise<OwnerAnswer>
+  readonly handOver: (request: RequestWire, from: ForwardedCallContext) => Promise<OwnerAnswer>
   /** Sends a POST to the coordinator with this node's identity. */
-  readonly ask: (path: string) => Promise<ApiAnswer>
+  readonly ask: (path: string) => Promise<ApiResponse>
 }
 
 export class OutgoingRequests implements AsyncDisposable {
@@ -51,7 +54,6 @@ export class OutgoingRequests implements AsyncDisposable {
   #isAdopting = false
   /** Ids of requests that a parent may have accepted although no response arrived. */
   readonly #offered = new Set<string>()
-  /** Errors of the requests that the coordinator refused. */
   readonly #refused = new BoundedMap<string, MeshError>(ENDED_MAX)
   /** Final views of the requests that were cancelled while in the outbox. */
   readonly #withdrawn = new BoundedMap<string, RequestView>(ENDED_MAX)
@@ -97,7 +99,6 @@ export class OutgoingRequests implements AsyncDisposable {
     return shown
   }
 
-  /** Returns the coordinator's error for a recently refused request. */
   refusalOf(id: string): MeshError | undefined {
     return this.#refused.get(id)
   }

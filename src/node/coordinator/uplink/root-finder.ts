@@ -85,7 +85,6 @@ export class RootFinder implements Disposable {
     this.#watchAll()
   }
 
-  /** Returns the address to dial for a configured parent. */
   addressFor(parent: string): string {
     this.#dialled = parent
     const known = this.#known

@@ -3,21 +3,21 @@
  * detection. `Uplink` runs it over the network; the simulator runs it in virtual time.
  */
 import { BoundedMap } from '../../../base/bounded-map.ts'
-import { FactsTeller } from '../../worker/facts-teller.ts'
+import { MachineFactsSender } from '../../worker/machine-facts-sender.ts'
 import type { Event } from '../../../scheduler/state/events.ts'
-import type { Below } from '../../../scheduler/state/members.ts'
+import type { SubtreeMembersReport } from '../../../scheduler/state/members.ts'
 import { sameEnvironments } from '../../../scheduler/match/same-environments.ts'
 import type { Scheduler } from '../../../scheduler/scheduler.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import {
-  BELOW_ITEMS_MAX,
+  DESCENDANTS_PER_CALL_MAX,
   LEASE_MS,
   type DesiredMessage,
   type SyncMessage,
 } from '../../../wire/work/work-messages.ts'
 
 /** Minimum interval between a subtree's capacity reports. */
-export const BUNDLE_PACE_MS = 20
+export const SUBTREE_SYNC_INTERVAL_MS = 20
 /** Minimum interval between outcome reports of a worker that has queued leases. */
 const AHEAD_PACE_MS = 100
 /** Longer report interval for a worker with many queued leases per CPU, as happens with tiny jobs. */
@@ -27,14 +27,13 @@ const PROGRESS_MS = 100
 /** Maximum delay of progress while leases are queued: jobs are then short, and the next outcome includes it. */
 const AHEAD_PROGRESS_MS = 1_000
 /** Time for which changes to the set of descendants are batched. */
-export const BELOW_PACE_MS = 250
+export const DESCENDANT_REPORT_DELAY_MS = 250
 /** Time without a parent after which the node coordinates its subtree's requests itself. */
 export const CUT_OFF_MS = 15_000
 /** Number of sync messages whose send times are remembered. */
 const SENT_MAX = 256
 
-/** The result of processing a message from the parent. */
-export type Heard =
+export type ParentMessageResult =
   | { readonly kind: 'orders'; readonly event: Event; readonly isOtherWay: boolean }
   /** The parents form a cycle, which this node must break by disconnecting. */
   | { readonly kind: 'loop'; readonly reason: string }
@@ -49,7 +48,7 @@ export function isLoop(reason: string | null): boolean {
 }
 
 /** Returns a reason to reject a parent that would form a cycle. The node with the smaller id stays on top. */
-export function objection(
+export function parentRejectionOf(
   scheduler: Scheduler,
   selfId: string,
   parent: { readonly peerId: string; readonly name: string },
@@ -96,7 +95,7 @@ export class UplinkSession {
   /** The descendants already reported to the parent. */
   readonly #told = new Map<string, Told>()
   #hasToldWhole = false
-  readonly #facts = new FactsTeller()
+  readonly #facts = new MachineFactsSender()
   /** Peer ids of the ancestors, as last reported by the parent. */
   #way = ''
   /** The last sync message sent; undefined forces the next to be sent. */
@@ -121,7 +120,7 @@ export class UplinkSession {
    * free capacity at once, unless queued leases keep it busy. A subtree changes constantly, so it is rate-limited.
    */
   waitMs(nowMs: number): number {
-    if (this.#isSubtree) return this.#askedAtMs + BUNDLE_PACE_MS - nowMs
+    if (this.#isSubtree) return this.#askedAtMs + SUBTREE_SYNC_INTERVAL_MS - nowMs
     const aheadCount = this.#scheduler.leasesAhead.length
     const isAhead = aheadCount > 0
     const isFarAhead = aheadCount >= FAR_AHEAD.leasesEach * Math.max(1, this.#cpus)
@@ -171,7 +170,7 @@ export class UplinkSession {
     return told === undefined ? words : { ...words, facts: told }
   }
 
-  take(message: DesiredMessage, nowMs: number): Heard {
+  take(message: DesiredMessage, nowMs: number): ParentMessageResult {
     this.#facts.heard(message.ackSeq)
     const told = message.ancestors ?? []
     const at = told.findIndex(({ peerId }) => peerId === this.#selfId)
@@ -200,7 +199,7 @@ export class UplinkSession {
   }
 
   /** Returns the unreported changes to this node's descendants, if any. */
-  below(): Below | undefined {
+  below(): SubtreeMembersReport | undefined {
     const now = this.#below()
     const added = [...now].filter(([peerId, { record, parent }]) => {
       const told = this.#told.get(peerId)
@@ -208,11 +207,11 @@ export class UplinkSession {
     })
     const gone = [...this.#told.keys()]
       .filter((peerId) => !now.has(peerId))
-      .slice(0, BELOW_ITEMS_MAX)
+      .slice(0, DESCENDANTS_PER_CALL_MAX)
     if (this.#hasToldWhole && added.length === 0 && gone.length === 0) return undefined
     return {
       isWhole: !this.#hasToldWhole,
-      added: added.slice(0, BELOW_ITEMS_MAX).map(([, node]) => node),
+      added: added.slice(0, DESCENDANTS_PER_CALL_MAX).map(([, node]) => node),
       gone,
       // Only direct children can be forgotten here; deeper nodes are listed by their own parents.
       forgotten: gone.filter(
@@ -223,7 +222,7 @@ export class UplinkSession {
   }
 
   /** Records that the parent has acknowledged these changes. */
-  toldBelow({ added, gone }: Below): void {
+  toldBelow({ added, gone }: SubtreeMembersReport): void {
     this.#hasToldWhole = true
     for (const node of added) this.#told.set(node.record.peerId, node)
     for (const peerId of gone) this.#told.delete(peerId)

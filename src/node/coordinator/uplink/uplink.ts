@@ -11,11 +11,17 @@ import type { Random } from '../../../base/random.ts'
 import type { Event } from '../../../scheduler/state/events.ts'
 import type { Scheduler } from '../../../scheduler/scheduler.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
-import { Done, FEATURE_TREE, type DesiredMessage } from '../../../wire/work/work-messages.ts'
+import { CallStatus, FEATURE_TREE, type DesiredMessage } from '../../../wire/work/work-messages.ts'
 import { createParents, type Parents, type ParentStatus } from '../../links/parents.ts'
 import type { LinkHandlers, PeerLink } from '../../links/peer-link.ts'
-import { inKnownWords } from './known-words.ts'
-import { BELOW_PACE_MS, CUT_OFF_MS, isLoop, objection, UplinkSession } from './uplink-session.ts'
+import { downgradeSyncMessage } from './downgrade-sync.ts'
+import {
+  DESCENDANT_REPORT_DELAY_MS,
+  CUT_OFF_MS,
+  isLoop,
+  parentRejectionOf,
+  UplinkSession,
+} from './uplink-session.ts'
 
 const BELOW_ANSWER_MS = 30_000
 /** Maximum time that a stopping node waits for its parent to acknowledge the shutdown. */
@@ -36,7 +42,6 @@ export interface UplinkDeps {
     handlers: LinkHandlers,
     signal: AbortSignal,
   ) => Promise<PeerLink>
-  /** Handles calls from the parent. */
   readonly serve: LinkHandlers['onCall']
   /** Called when the path to the root changes or is restored. */
   readonly onWay: (parent: string) => void
@@ -141,7 +146,7 @@ export class Uplink implements AsyncDisposable {
     const { scheduler, self, apply, log } = this.#deps
     const { peerId } = self()
     const { name } = link.remote.record
-    const refusal = objection(scheduler, peerId, { peerId: link.peerId, name })
+    const refusal = parentRejectionOf(scheduler, peerId, { peerId: link.peerId, name })
     if (refusal !== undefined) {
       link.close(refusal)
       apply({ type: 'uplink-down', isRing: true })
@@ -190,7 +195,7 @@ export class Uplink implements AsyncDisposable {
       this.#deps.catchUp()
       const message = session.state.sync(clock.nowMs())
       if (message === undefined) return undefined
-      const known = inKnownWords(message, session.link.remote.features)
+      const known = downgradeSyncMessage(message, session.link.remote.features)
       if (!this.#isStopped) return known
       this.#lastSeq = known.seq
       return { ...known, state: 'draining', isLeaving: true }
@@ -221,7 +226,7 @@ export class Uplink implements AsyncDisposable {
   /** Schedules a report after descendants have connected, disconnected or moved. */
   belowChanged(): void {
     if (this.#session === undefined || this.#belowTimer !== undefined) return
-    this.#belowTimer = this.#deps.clock.setTimer(BELOW_PACE_MS, () => {
+    this.#belowTimer = this.#deps.clock.setTimer(DESCENDANT_REPORT_DELAY_MS, () => {
       this.#belowTimer = undefined
       if (this.#session !== undefined) void this.#tellBelow(this.#session)
     })
@@ -244,7 +249,7 @@ export class Uplink implements AsyncDisposable {
             ...{ method: 'below', isWhole, added: [...added], gone: [...gone] },
             ...(forgotten.length === 0 ? {} : { forgotten: [...forgotten] }),
           },
-          Done,
+          CallStatus,
           { signal: limit.signal },
         )
         session.state.toldBelow(below)

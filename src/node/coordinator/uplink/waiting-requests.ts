@@ -52,7 +52,7 @@ export function viewOfWithdrawn(request: RequestWire, nowWallMs: number): Reques
 }
 
 /** Returns a MESH0120 error that lists each parent's address and connection error. */
-export function unreachable(parents: readonly ParentStatus[]): MeshError {
+export function rootUnreachableError(parents: readonly ParentStatus[]): MeshError {
   const tried = parents.map(
     ({ address, error }) =>
       `${address}: ${error === null ? 'being tried' : withoutAddress(error, address)}`,

@@ -12,7 +12,7 @@ import { Hasher } from '../../../wire/core/digest.ts'
 import { decodeTree, type Entry, type Tree } from '../../../wire/core/tree.ts'
 import { OBJECT_BYTES_MAX } from '../../../wire/codec/cbor.ts'
 import { cpioOf, fileEntry, MODE, type CpioEntry } from '../../../formats/cpio.ts'
-import { INIT } from './machine-scripts.ts'
+import { INIT_SCRIPT } from './machine-scripts.ts'
 
 /** Maximum number of packed root archives kept on disk. */
 const KEPT_MAX = 4
@@ -53,7 +53,7 @@ export class BootImages {
       { path: 'dev', mode: MODE.directory, sizeBytes: 0, content: [] },
       { path: 'bin', mode: MODE.directory, sizeBytes: 0, content: [] },
       fileEntry('bin/busybox', busybox, MODE.program),
-      fileEntry('init', Buffer.from(INIT), MODE.program),
+      fileEntry('init', Buffer.from(INIT_SCRIPT), MODE.program),
     ]
     const parts: Uint8Array[] = []
     for await (const part of cpioOf(first)) parts.push(part)

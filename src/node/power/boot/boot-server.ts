@@ -13,8 +13,8 @@ import type { Clock } from '../../../base/clock.ts'
 import { bindUdp } from '../udp-socket.ts'
 import { storedEntry, type BootFiles, type StoredFile } from './boot-files.ts'
 import { cpioOf, fileEntry, MODE, type CpioEntry } from '../../../formats/cpio.ts'
-import { answerTo, readQuestion, type BootQuestion } from './dhcp.ts'
-import { LEASE, machineScript, PAYLOAD } from './machine-scripts.ts'
+import { encodePxeReply, parsePxeRequest, type PxeRequest } from './dhcp.ts'
+import { DHCP_LEASE_SCRIPT, machineScript, PAYLOAD_DIRECTORY } from './machine-scripts.ts'
 import { TftpServer } from './tftp.ts'
 
 const PORT = { dhcp: 67, client: 68, tftp: 69, proxy: 4011 } as const
@@ -144,7 +144,7 @@ export class BootServer implements AsyncDisposable {
   }
 
   #hear(socket: Socket, message: Uint8Array, port: number, address: string): void {
-    const question = readQuestion(message)
+    const question = parsePxeRequest(message)
     if (question === undefined || !this.#waiting.has(question.mac)) return
     const { log } = this.#deps
     const file = this.#fileFor(question)
@@ -153,13 +153,13 @@ export class BootServer implements AsyncDisposable {
       return
     }
     log.info({ mac: question.mac, file }, 'a machine is told what to start from')
-    const answer = answerTo(question, this.#options.address, file)
+    const answer = encodePxeReply(question, this.#options.address, file)
     // Broadcast the reply to a DHCPDISCOVER, since the client has no address yet.
     if (question.isSearch) this.#answers?.send(answer, PORT.client, EVERYBODY)
     else if (address !== '0.0.0.0') socket.send(answer, port, address)
   }
 
-  #fileFor({ isIpxe, mac, architecture }: BootQuestion): string | undefined {
+  #fileFor({ isIpxe, mac, architecture }: PxeRequest): string | undefined {
     const { address, port } = this.#options
     return isIpxe ? `http://${address}:${port}/${mac}/script` : LOADERS[architecture]
   }
@@ -208,12 +208,12 @@ function emptied(entries: readonly CpioEntry[]): CpioEntry[] {
 
 function archiveOf({ name, files, program, token }: BootMachine): CpioEntry[] {
   return [
-    { path: PAYLOAD, mode: MODE.directory, sizeBytes: 0, content: [] },
-    storedEntry(`${PAYLOAD}/root`, files.root, MODE.file),
-    storedEntry(`${PAYLOAD}/program`, program, MODE.program),
-    fileEntry(`${PAYLOAD}/token`, Buffer.from(`${token}\n`), 0o100600),
-    fileEntry(`${PAYLOAD}/machine`, Buffer.from(machineScript(name)), MODE.program),
-    fileEntry(`${PAYLOAD}/lease`, Buffer.from(LEASE), MODE.program),
+    { path: PAYLOAD_DIRECTORY, mode: MODE.directory, sizeBytes: 0, content: [] },
+    storedEntry(`${PAYLOAD_DIRECTORY}/root`, files.root, MODE.file),
+    storedEntry(`${PAYLOAD_DIRECTORY}/program`, program, MODE.program),
+    fileEntry(`${PAYLOAD_DIRECTORY}/token`, Buffer.from(`${token}\n`), 0o100600),
+    fileEntry(`${PAYLOAD_DIRECTORY}/machine`, Buffer.from(machineScript(name)), MODE.program),
+    fileEntry(`${PAYLOAD_DIRECTORY}/lease`, Buffer.from(DHCP_LEASE_SCRIPT), MODE.program),
   ]
 }
 

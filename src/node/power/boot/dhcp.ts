@@ -28,7 +28,7 @@ const MESSAGE = { discover: 1, offer: 2, request: 3, ack: 5 } as const
 /** PXE vendor option that makes the client download the named file and skip boot server discovery. */
 const TAKE_THE_FILE = Buffer.from([6, 1, 8, 255])
 
-export interface BootQuestion {
+export interface PxeRequest {
   readonly mac: string
   /** True for DHCPDISCOVER, false for DHCPREQUEST. */
   readonly isSearch: boolean
@@ -41,7 +41,7 @@ export interface BootQuestion {
 }
 
 /** Parses a PXE client's DHCP request. Returns undefined for any other packet. */
-export function readQuestion(bytes: Uint8Array): BootQuestion | undefined {
+export function parsePxeRequest(bytes: Uint8Array): PxeRequest | undefined {
   const packet = Buffer.from(bytes)
   if (packet.byteLength < HEAD_BYTES + MAGIC.byteLength) return undefined
   const isQuestion = packet[0] === REQUEST && packet[1] === ETHERNET && packet[2] === 6
@@ -79,7 +79,7 @@ function readOptions(bytes: Buffer): Map<number, Buffer> {
 }
 
 /** Encodes a ProxyDHCP reply. `server` is this node's IPv4 address; `file` is a TFTP path, or a URL for iPXE. */
-export function answerTo(question: BootQuestion, server: string, file: string): Buffer {
+export function encodePxeReply(question: PxeRequest, server: string, file: string): Buffer {
   const head = Buffer.alloc(HEAD_BYTES)
   // Copy the hardware type, transaction ID and MAC address from the request.
   question.packet.copy(head, 1, 1, 8)

@@ -1,10 +1,10 @@
 /** Shell scripts for a network-booted machine. Only busybox is available until the root file system is unpacked. */
 
 /** The initramfs directory that holds the downloaded files. */
-export const PAYLOAD = 'mesh'
+export const PAYLOAD_DIRECTORY = 'mesh'
 
 /** `/init`: verifies the downloaded files, unpacks them into a tmpfs, and switches root to run `/sbin/machine`. */
-export const INIT = `#!/bin/busybox sh
+export const INIT_SCRIPT = `#!/bin/busybox sh
 bb=/bin/busybox
 fail() {
   echo "mesh: $*" >/dev/console
@@ -20,17 +20,17 @@ for word in $($bb cat /proc/cmdline); do
   esac
 done
 echo "mesh: checking what came over the network"
-printf '%s  %s\\n' "$root" /${PAYLOAD}/root "$program" /${PAYLOAD}/program | $bb sha256sum -c -s - ||
+printf '%s  %s\\n' "$root" /${PAYLOAD_DIRECTORY}/root "$program" /${PAYLOAD_DIRECTORY}/program | $bb sha256sum -c -s - ||
   fail "it has another sha256 than it should have"
 echo "mesh: unpacking it"
 $bb mount -t tmpfs -o size=90%,mode=755 mesh /new || fail "there is no memory for it"
 cd /new
-$bb gzip -dc /${PAYLOAD}/root | $bb cpio -id 2>/dev/null || fail "the memory is too small for it"
-$bb rm /${PAYLOAD}/root
+$bb gzip -dc /${PAYLOAD_DIRECTORY}/root | $bb cpio -id 2>/dev/null || fail "the memory is too small for it"
+$bb rm /${PAYLOAD_DIRECTORY}/root
 $bb mkdir -p proc sys dev run tmp var/lib/mesh usr/local/bin etc sbin
-$bb mv /${PAYLOAD}/program usr/local/bin/mesh
-$bb mv /${PAYLOAD}/token etc/mesh-token
-$bb mv /${PAYLOAD}/machine /${PAYLOAD}/lease sbin/
+$bb mv /${PAYLOAD_DIRECTORY}/program usr/local/bin/mesh
+$bb mv /${PAYLOAD_DIRECTORY}/token etc/mesh-token
+$bb mv /${PAYLOAD_DIRECTORY}/machine /${PAYLOAD_DIRECTORY}/lease sbin/
 $bb umount /proc
 exec $bb switch_root /new /sbin/machine
 fail "its root file system cannot be entered"
@@ -79,7 +79,7 @@ exec busybox init
 `
 
 /** `/sbin/lease`: the udhcpc hook that applies a DHCP lease. */
-export const LEASE = `#!/bin/busybox sh
+export const DHCP_LEASE_SCRIPT = `#!/bin/busybox sh
 [ "$1" = bound ] || [ "$1" = renew ] || exit 0
 busybox ip address replace "$ip/$mask" dev "$interface"
 for gateway in $router; do

@@ -20,7 +20,7 @@ export interface ProvisionerDeps {
   readonly program: (machine: string) => Promise<string>
 }
 
-export interface Provision {
+export interface ProvisionTarget {
   readonly name: string
   readonly macs: readonly string[]
   readonly image: Entry
@@ -46,7 +46,7 @@ export class Provisioner implements AsyncDisposable {
 
   /** Calls `start` to network-boot the machine, and resolves when the machine has downloaded its boot files. */
   async provision(
-    { image, kind, ...machine }: Provision,
+    { image, kind, ...machine }: ProvisionTarget,
     start: () => Promise<void>,
     signal: AbortSignal,
   ): Promise<void> {

@@ -2,11 +2,11 @@
 import type { Logger } from 'pino'
 import { fold } from '../../../base/fold.ts'
 import type { Config } from '../../config/config.ts'
-import { isSaid, type Resolution } from '../../config/resolve-config.ts'
+import { isExplicitlySet, type Resolution } from '../../config/resolve-config.ts'
 import type { Daemon } from '../node-system.ts'
 import { packageVersion } from '../../process/version.ts'
 
-export function announce(
+export function announceReady(
   { settings, file }: Resolution,
   config: Config,
   { ready, summary, isStandby }: Pick<Daemon, 'ready' | 'summary' | 'isStandby'>,
@@ -38,7 +38,7 @@ export function announce(
     return
   }
   const isDefault = settings.every(({ source }) => source === 'default')
-  const client = isSaid({ settings }, 'node.data') ? `mesh --data ${data}` : 'mesh'
+  const client = isExplicitlySet({ settings }, 'node.data') ? `mesh --data ${data}` : 'mesh'
   const isRoot = parents.length === 0
   const place = isRoot ? 'without a parent' : `with work from ${parents.join(' or ')}`
   err(

@@ -7,15 +7,15 @@ import { EXIT, MeshError } from '../../../base/errors.ts'
 import { formatDuration } from '../../../base/units.ts'
 import { NODE_FILE, NodeFile } from '../../../wire/machines/node-file.ts'
 import { shortId } from '../../../wire/trust/short-id.ts'
-import { askReload } from '../../process/ask-reload.ts'
-import { findHolder, openNodeDirectory } from '../../process/node-directory.ts'
+import { requestReload } from '../../process/request-reload.ts'
+import { findLockHolder, openNodeDirectory } from '../../process/node-directory.ts'
 import { identityDirectory, openIdentity } from '../../process/identity.ts'
 import { hasMarker } from '../../roots/etcd-marker.ts'
 import { exportAuthority, importAuthority, rotateAuthority } from '../../trust/authority-key.ts'
 import { readMembership } from '../../trust/membership-file.ts'
-import { checkAlone } from '../../trust/own-mesh.ts'
-import { checkNewest } from '../../trust/trust.ts'
-import type { Configured, ConfiguredCommand } from './node-command.ts'
+import { checkNoOtherMembers } from '../../trust/own-mesh.ts'
+import { checkCaKeyIsCurrent } from '../../trust/trust.ts'
+import type { LoadedConfig, ConfiguredCommand } from './node-command.ts'
 
 const EXPORT_BYTES_MAX = 256 * 1024
 /** How long a possibly compromised CA key stays valid. Members that are offline for longer must join again. */
@@ -54,7 +54,7 @@ export const AUTHORITY_COMMANDS: readonly ConfiguredCommand[] = [
 
 /** Imports a CA key. A root that has no members yet abandons its own mesh for the key's mesh. */
 async function takeKey(
-  { config: { data } }: Configured,
+  { config: { data } }: LoadedConfig,
   { clock, random, readInput, err }: Parameters<ConfiguredCommand['run']>[1],
 ): Promise<number> {
   const directory = identityDirectory(data)
@@ -70,7 +70,7 @@ async function takeKey(
     const adviceWhenTaken =
       'that node signs for another mesh: stop it, give it the key again, then start it'
     held.use(await openNodeDirectory({ path: data, temporary: tmpdir(), adviceWhenTaken }))
-    await checkAlone(data, await openIdentity({ random }, { directory: data }), [
+    await checkNoOtherMembers(data, await openIdentity({ random }, { directory: data }), [
       'give the key a data directory of its own: --data DIR',
     ])
   }
@@ -81,14 +81,14 @@ async function takeKey(
 }
 
 async function rotate(
-  { config }: Configured,
+  { config }: LoadedConfig,
   { random, clock, err }: Parameters<ConfiguredCommand['run']>[1],
   overlapMs: number,
 ): Promise<number> {
   const wallMs = clock.wallMs()
   const directory = identityDirectory(config.data)
   await checkLeading(config.data)
-  await checkNewest(config.data)
+  await checkCaKeyIsCurrent(config.data)
   const { mesh } = await rotateAuthority({ random }, directory, { wallMs, overlapMs })
   err(
     [
@@ -104,7 +104,7 @@ async function rotate(
 /** Throws if this is an etcd root but not the running leader. A standby's key may be stale, which voids a rotation. */
 async function checkLeading(data: string): Promise<void> {
   if (!hasMarker(data)) return
-  const isRunning = (await findHolder(data)) !== undefined
+  const isRunning = (await findLockHolder(data)) !== undefined
   const text = isRunning
     ? await readFile(join(data, NODE_FILE), 'utf8').catch(() => undefined)
     : undefined
@@ -117,5 +117,5 @@ async function checkLeading(data: string): Promise<void> {
 
 /** Makes a running daemon reload the key. Returns the message for the user. */
 async function told(clock: Clock, data: string): Promise<string> {
-  return (await findHolder(data)) === undefined ? '' : askReload(clock, data)
+  return (await findLockHolder(data)) === undefined ? '' : requestReload(clock, data)
 }

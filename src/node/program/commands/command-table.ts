@@ -3,13 +3,13 @@ import { EXIT } from '../../../base/errors.ts'
 import type { Random } from '../../../base/random.ts'
 import { makeDirectories } from '../../../io/fs/make-directories.ts'
 import { configSchema } from '../../config/settings.ts'
-import { askReload } from '../../process/ask-reload.ts'
+import { requestReload } from '../../process/request-reload.ts'
 import { openIdentity } from '../../process/identity.ts'
 import type { SetupCommand } from '../setup/setup-flags.ts'
 import { AUTHORITY_COMMANDS } from './authority.ts'
-import type { NodeCommand, OwnLineCommand } from './node-command.ts'
+import type { NodeCommand, CustomFlagsCommand } from './node-command.ts'
 import { runDaemon } from './run-daemon.ts'
-import { shownConfig } from './shown-config.ts'
+import { formatEffectiveConfig } from './shown-config.ts'
 
 export const COMMANDS: readonly NodeCommand[] = [
   {
@@ -65,7 +65,7 @@ export const COMMANDS: readonly NodeCommand[] = [
     help: 'make the running node reload its configuration (SIGHUP)',
     reads: 'the configuration',
     async run({ config }, { clock, out }) {
-      out(await askReload(clock, config.data))
+      out(await requestReload(clock, config.data))
       return EXIT.ok
     },
   },
@@ -84,7 +84,7 @@ export const COMMANDS: readonly NodeCommand[] = [
     reads: 'the configuration',
     async run({ resolution, config }, { out }) {
       const { joinedConfig } = await import('../../trust/member-config.ts')
-      out(shownConfig(resolution, (await joinedConfig(resolution, config)) ?? config))
+      out(formatEffectiveConfig(resolution, (await joinedConfig(resolution, config)) ?? config))
       return EXIT.ok
     },
   },
@@ -102,7 +102,7 @@ export const COMMANDS: readonly NodeCommand[] = [
   setup('install-service', 'have systemd start the node now and at each boot'),
 ]
 
-function setup(name: SetupCommand, help: string): OwnLineCommand {
+function setup(name: SetupCommand, help: string): CustomFlagsCommand {
   return {
     name,
     help,

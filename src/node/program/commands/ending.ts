@@ -3,7 +3,7 @@ import type { Logger } from 'pino'
 import { sleep, type Clock } from '../../../base/clock.ts'
 import type { Config } from '../../config/config.ts'
 import type { Daemon } from '../node-system.ts'
-import { noticeDrain, type Draining } from '../../process/drain-notice.ts'
+import { reportDrainProgress, type DrainProgress } from '../../process/drain-notice.ts'
 
 /** How long `stop` may take before the process ends without it. */
 const STOP_MS_MAX = 10_000
@@ -19,7 +19,7 @@ interface Ending {
 }
 
 /** Returns the maximum time from the first signal to process exit. */
-export const endingMsMax = ({ drainDeadlineMs }: Pick<Config, 'drainDeadlineMs'>): number =>
+export const shutdownMsMax = ({ drainDeadlineMs }: Pick<Config, 'drainDeadlineMs'>): number =>
   drainDeadlineMs + HAND_BACK_MS_MAX + STOP_MS_MAX + AROUND_MS_MAX
 
 /** Stops accepting builds and waits for the running ones, reporting progress. */
@@ -27,9 +27,9 @@ export async function drain(
   daemon: Daemon,
   ending: Ending,
   { drainDeadlineMs }: Config,
-  tell: (text: string, draining: Draining) => void,
+  tell: (text: string, draining: DrainProgress) => void,
 ): Promise<undefined> {
-  using notice = noticeDrain(
+  using notice = reportDrainProgress(
     { clock: ending.clock, running: () => daemon.running(), tell },
     { deadlineMs: drainDeadlineMs },
   )

@@ -11,8 +11,7 @@ interface Described {
   readonly help: string
 }
 
-/** A validated configuration and its sources. */
-export interface Configured {
+export interface LoadedConfig {
   readonly line: CommandLine
   readonly resolution: Resolution
   readonly config: Config
@@ -21,7 +20,7 @@ export interface Configured {
 }
 
 /** A subcommand that parses its own flags and has its own help, so its name must precede all flags. */
-export interface OwnLineCommand extends Described {
+export interface CustomFlagsCommand extends Described {
   readonly reads: 'its own line'
   /** `argv` begins with the command. */
   readonly run: (argv: readonly string[], system: NodeSystem) => Promise<number>
@@ -30,7 +29,7 @@ export interface OwnLineCommand extends Described {
 /** A subcommand that takes the daemon's flags. Configuration errors are reported before it runs. */
 export interface ConfiguredCommand extends Described {
   readonly reads: 'the configuration'
-  readonly run: (configured: Configured, system: NodeSystem) => Promise<number>
+  readonly run: (configured: LoadedConfig, system: NodeSystem) => Promise<number>
 }
 
 interface SimpleCommand extends Described {
@@ -39,4 +38,4 @@ interface SimpleCommand extends Described {
 }
 
 /** A subcommand. Its `run` returns the process exit code, or throws an error to report to the user. */
-export type NodeCommand = OwnLineCommand | ConfiguredCommand | SimpleCommand
+export type NodeCommand = CustomFlagsCommand | ConfiguredCommand | SimpleCommand

@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os'
 import { Readable } from 'node:stream'
 import { EXIT, MeshError, messageOf } from '../../../base/errors.ts'
 import { foldText } from '../../../base/fold.ts'
-import { quoted } from '../../../base/quote.ts'
+import { quoteIfNeeded } from '../../../base/quote.ts'
 import { textOf } from '../../../base/text.ts'
 import { helpLine, readCommandLine } from '../../config/command-line.ts'
 import { resolveConfig } from '../../config/resolve-config.ts'
@@ -77,7 +77,7 @@ export async function restore(argv: readonly string[], system: NodeSystem): Prom
       : [
           'the backup has no trust.cache-tags, [[trust.oidc]] or [registries]; if the mesh had them, give them again',
         ]),
-    `next, with its other settings such as --role: mesh-node --data ${quoted(data)} --name ${head.root}`,
+    `next, with its other settings such as --role: mesh-node --data ${quoteIfNeeded(data)} --name ${head.root}`,
     ...(areTokensSuspended
       ? [`later changes are lost, so its join and cache tokens are suspended; ${CONFIRM_ADVICE}`]
       : []),

@@ -3,21 +3,21 @@ import { get } from 'node:http'
 import { constants } from 'node:os'
 import { EXIT } from '../../../base/errors.ts'
 import type { Config } from '../../config/config.ts'
-import { isSaid } from '../../config/resolve-config.ts'
+import { isExplicitlySet } from '../../config/resolve-config.ts'
 import type { Daemon, DaemonDeps, NodeSystem, Signal } from '../node-system.ts'
-import { Reloads } from '../../process/reload.ts'
+import { ConfigReloader } from '../../process/reload.ts'
 import { writeReloadOutcome } from '../../process/reload-outcome.ts'
 import { createServiceManager } from '../../process/sd-notify.ts'
 import { packageVersion } from '../../process/version.ts'
 import { readMarker } from '../../roots/etcd-marker.ts'
 import { memberConfig } from '../../trust/member-config.ts'
-import { announce } from './announce.ts'
-import { drain, endingMsMax, handBack, stop } from './ending.ts'
-import type { Configured } from './node-command.ts'
+import { announceReady } from './announce.ts'
+import { drain, shutdownMsMax, handBack, stop } from './ending.ts'
+import type { LoadedConfig } from './node-command.ts'
 
 /** Resolves to the exit code once the daemon has ended. */
 export async function runDaemon(
-  { line, resolution, config: written, read }: Configured,
+  { line, resolution, config: written, read }: LoadedConfig,
   system: NodeSystem,
 ): Promise<number> {
   const [first, second] = signalsOf(system)
@@ -29,20 +29,20 @@ export async function runDaemon(
   const joined = readMarker(written.data)
   const config = await memberConfig(resolution, {
     ...written,
-    ...(isSaid(resolution, 'node.roles') ? {} : { roles: joined?.roles ?? written.roles }),
-    ...(isSaid(resolution, 'node.name') ? {} : { name: joined?.name ?? written.name }),
+    ...(isExplicitlySet(resolution, 'node.roles') ? {} : { roles: joined?.roles ?? written.roles }),
+    ...(isExplicitlySet(resolution, 'node.name') ? {} : { name: joined?.name ?? written.name }),
   })
   const { clock, random } = system
   // Print a line right away, since startup can take a while on a slow disk.
   if (config.log.format === 'pretty')
     system.err(`mesh-node ${packageVersion()} starts with the data in ${config.data}\n`)
   const log = await system.createLogger(config.log)
-  if (isSaid(resolution, 'node.name') && config.name !== written.name)
+  if (isExplicitlySet(resolution, 'node.name') && config.name !== written.name)
     log.warn(
       { set: written.name, certified: config.name },
       'a member keeps the name that it joined with; for another one: mesh-node join --new-key --name NAME',
     )
-  const reloads = new Reloads(
+  const reloads = new ConfigReloader(
     {
       log,
       read,
@@ -72,7 +72,7 @@ export async function runDaemon(
   if (typeof started === 'string') return exitOf(started)
   const daemon = started
 
-  announce(resolution, config, daemon, { log, err: system.err, columns: system.columns })
+  announceReady(resolution, config, daemon, { log, err: system.err, columns: system.columns })
   void service.ready(`ready as ${daemon.ready.name}`)
   service.startWatchdog(() => answers(daemon.ready.socket))
   reloads.start((next) => daemon.reload(next))
@@ -84,7 +84,7 @@ export async function runDaemon(
   })
   const signal = await Promise.race([first, failure ?? first])
   log.info({ signal, deadlineMs: config.drainDeadlineMs }, 'drain started')
-  void service.stopping(endingMsMax(config))
+  void service.stopping(shutdownMsMax(config))
   const hurry = await Promise.race([
     drain(daemon, { clock, log }, config, (text, draining) => {
       if (config.log.format === 'json') log.info(draining, 'drain waits for builds')

@@ -10,10 +10,10 @@ import { openExecutor } from '../../../build/executor/open-executor.ts'
 import type { Executor } from '../../../build/executor/executor.ts'
 import { openHostEnvironment } from '../../../build/host/host-environment.ts'
 import { imageEnvironments } from '../../../build/inputs/image-root.ts'
-import { askFacts, NO_CUSTOM_FACTS } from '../../../build/probe/custom-facts.ts'
+import { collectCustomFacts, NO_CUSTOM_FACTS } from '../../../build/probe/custom-facts.ts'
 import { probeMachine } from '../../../build/probe/machine-facts.ts'
-import { noWallsNotice } from '../../../build/probe/no-walls.ts'
-import { offeredOf } from '../../../build/probe/offered.ts'
+import { noSandboxNotice } from '../../../build/probe/no-sandbox.ts'
+import { offeredResourcesOf } from '../../../build/probe/offered.ts'
 import { probeRoot, type RootFacts } from '../../../build/probe/root-facts.ts'
 import { removeTree } from '../../../files/threads/remove-job.ts'
 import type { Config } from '../../config/config.ts'
@@ -21,8 +21,8 @@ import { foldText } from '../../../base/fold.ts'
 import { resolveConfig } from '../../config/resolve-config.ts'
 import { machineOptions } from '../../worker/machine.ts'
 import type { NodeSystem } from '../node-system.ts'
-import { readGuessLine } from './guess-flags.ts'
-import type { Guess } from './guess.ts'
+import { parseGuessEnvArgs } from './guess-flags.ts'
+import type { MachineProbeReport } from './guess.ts'
 import { guessHelp } from './guess-help.ts'
 import { guessVms } from './guess-vms.ts'
 import { machineText, rootText } from './guess-view.ts'
@@ -32,7 +32,7 @@ export type GuessSystem = Pick<NodeSystem, 'env' | 'io' | 'clock' | 'out' | 'col
 
 /** `argv` begins with the command. Resolves to the exit code. Throws MESH0002 and the errors of the configuration. */
 export async function guessEnv(argv: readonly string[], system: GuessSystem): Promise<number> {
-  const { line, root, form } = readGuessLine(argv)
+  const { line, root, form } = parseGuessEnvArgs(argv)
   if (line.flags.has('help')) {
     system.out(foldText(guessHelp(), system.columns))
     return EXIT.ok
@@ -54,7 +54,7 @@ export async function guessEnv(argv: readonly string[], system: GuessSystem): Pr
 
 type Told = Readonly<Record<'text' | 'json' | 'toml', () => string>>
 
-const machineTold = (found: Guess): Told => ({
+const machineTold = (found: MachineProbeReport): Told => ({
   text: () => machineText(found),
   toml: () => machineToml(found),
   json: () =>
@@ -83,7 +83,11 @@ async function rootAt(path: string): Promise<string> {
 }
 
 /** Probes the machine. Uses a temporary `directory`, since a daemon may be using the configured one. */
-async function guess(config: Config, directory: string, system: GuessSystem): Promise<Guess> {
+async function guess(
+  config: Config,
+  directory: string,
+  system: GuessSystem,
+): Promise<MachineProbeReport> {
   let executor: Executor | undefined
   let problem = ''
   try {
@@ -103,7 +107,7 @@ async function guess(config: Config, directory: string, system: GuessSystem): Pr
       openHostEnvironment({ directory, sandbox }),
       executor === undefined
         ? NO_CUSTOM_FACTS
-        : askFacts(executor, {
+        : collectCustomFacts(executor, {
             paths: factPaths,
             directory: join(directory, 'facts'),
             signal: new AbortController().signal,
@@ -112,13 +116,13 @@ async function guess(config: Config, directory: string, system: GuessSystem): Pr
     const images = sandbox.imageProblem === undefined ? imageEnvironments(facts.systems) : []
     const onTrial = (guest: string): void => system.err(`trying a virtual machine of ${guest}\n`)
     const vms = await guessVms(config.vm, { executor, directory, facts, onTrial })
-    const offered = offeredOf({
+    const offered = offeredResourcesOf({
       facts,
       declared,
       custom,
       environments: [...userland.environments, ...images],
       isSecure: executor?.controls.isSecure ?? false,
-      noWalls: noWallsNotice(sandbox),
+      noWalls: noSandboxNotice(sandbox),
       vms: config.vm.isWanted ? vms : [],
     })
     const { kernelRoots } = config.vm

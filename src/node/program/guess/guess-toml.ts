@@ -1,7 +1,7 @@
 /** Formats probe results as a TOML configuration fragment. */
 import type { RootFacts } from '../../../build/probe/root-facts.ts'
 import { vmText } from '../../../build/probe/vm-offer.ts'
-import type { Guess } from './guess.ts'
+import type { MachineProbeReport } from './guess.ts'
 import { noticesOf } from './guess-view.ts'
 
 const MIB = 1024 * 1024
@@ -9,7 +9,7 @@ const MIB = 1024 * 1024
 const VALUE_COLUMNS = 32
 
 /** Returns a `[worker]` section with a comment that explains each value. */
-export function machineToml({ facts, declared, custom, offered, vms }: Guess): string {
+export function machineToml({ facts, declared, custom, offered, vms }: MachineProbeReport): string {
   const { kernel, userland, sandbox } = facts
   const guests = vms.filter(({ vm }) => vm !== undefined)
   const isVmOnly = guests.length > 0 && offered.environments.every(({ vm }) => vm !== undefined)

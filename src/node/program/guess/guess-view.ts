@@ -1,15 +1,15 @@
 /** Human-readable output of `mesh-node guess-env`: each value and its source. */
 import { formatSize, plural } from '../../../base/units.ts'
-import type { Ability } from '../../../build/probe/known.ts'
+import type { Ability } from '../../../build/probe/machine-property.ts'
 import type { RootFacts } from '../../../build/probe/root-facts.ts'
 import { vmText } from '../../../build/probe/vm-offer.ts'
-import type { Guess } from './guess.ts'
+import type { MachineProbeReport } from './guess.ts'
 
 const COLUMNS_MAX = 34
 
 type Row = readonly [name: string, value: string, why: string]
 
-export function machineText({ facts, custom, offered, vms }: Guess): string {
+export function machineText({ facts, custom, offered, vms }: MachineProbeReport): string {
   const { kernel, userland, disk, kvm, namespaces, overlay, cgroups, sandbox } = facts
   const { totalBytes, freeBytes } = disk.value
   const sections: readonly (readonly [string, readonly Row[]])[] = [
@@ -81,7 +81,10 @@ export function machineText({ facts, custom, offered, vms }: Guess): string {
 }
 
 /** Returns the notices, preceded by the reason why the node cannot run builds, if any. */
-export const noticesOf = ({ obstacle, notices }: Guess['offered']): readonly string[] =>
+export const noticesOf = ({
+  obstacle,
+  notices,
+}: MachineProbeReport['offered']): readonly string[] =>
   obstacle === undefined ? notices : [obstacle, ...notices]
 
 export function rootText(facts: RootFacts): string {

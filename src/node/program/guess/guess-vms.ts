@@ -2,7 +2,7 @@
 import type { Executor } from '../../../build/executor/executor.ts'
 import type { OfferFacts } from '../../../build/probe/machine-facts.ts'
 import type { VmOffer } from '../../../build/probe/vm-offer.ts'
-import { findVmParts } from '../../../build/probe/vm-parts.ts'
+import { findVmPrerequisites } from '../../../build/probe/vm-prerequisites.ts'
 import { VmExecutor } from '../../../build/vm/vm-executor.ts'
 import type { Config } from '../../config/config.ts'
 
@@ -18,7 +18,7 @@ export async function guessVms(
   { isWanted, kernelRoots }: Config['vm'],
   { executor, directory, facts, onTrial }: Place,
 ): Promise<VmOffer[]> {
-  const all = await findVmParts(kernelRoots)
+  const all = await findVmPrerequisites(kernelRoots)
   if (!isWanted || executor === undefined)
     return all.map(({ guest, lack }) => ({
       system: guest.system,

@@ -1,17 +1,17 @@
 /** The results of `mesh-node guess-env`, before formatting. */
 import type { CustomFacts } from '../../../build/probe/custom-facts.ts'
 import type { MachineFacts } from '../../../build/probe/machine-facts.ts'
-import type { Declared, Offered } from '../../../build/probe/offered.ts'
+import type { DeclaredResources, OfferedResources } from '../../../build/probe/offered.ts'
 import type { VmOffer } from '../../../build/probe/vm-offer.ts'
 
-export interface Guess {
+export interface MachineProbeReport {
   readonly facts: MachineFacts
   /** Configured features, fact programs and kernel directories. */
-  readonly declared: Pick<Declared, 'features'> & {
+  readonly declared: Pick<DeclaredResources, 'features'> & {
     readonly factPaths: readonly string[]
     readonly kernelRoots: readonly string[]
   }
   readonly custom: CustomFacts
-  readonly offered: Offered
+  readonly offered: OfferedResources
   readonly vms: readonly VmOffer[]
 }

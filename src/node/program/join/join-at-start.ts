@@ -10,7 +10,7 @@ import { identityDirectory } from '../../process/identity.ts'
 import { readMarker } from '../../roots/etcd-marker.ts'
 import { readMembership } from '../../trust/membership-file.ts'
 import type { NodeSystem } from '../node-system.ts'
-import { joinedText, joinNode } from './join-node.ts'
+import { formatJoinResult, joinNode } from './join-node.ts'
 
 const AGAIN = { firstMs: 1_000, maxMs: 10_000 }
 
@@ -28,7 +28,8 @@ export async function joinAtStart(config: Config, system: NodeSystem): Promise<v
       // Reread the file on each attempt, since the token may have been replaced.
       const text = await readToken(joinTokenFile)
       const joined = await joinNode(text, config, system, { hasNewKey: false, isForced: false })
-      if (config.log.format === 'pretty') system.err(joinedText(joined, config, { runs: true }))
+      if (config.log.format === 'pretty')
+        system.err(formatJoinResult(joined, config, { runs: true }))
       return
     } catch (error) {
       if (!isWorthWaiting(error, system)) throw error

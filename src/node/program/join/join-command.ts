@@ -5,15 +5,15 @@ import { decodeJoinToken } from '../../../wire/trust/join-token.ts'
 import { shortId } from '../../../wire/trust/short-id.ts'
 import { resolveConfig, type Resolution } from '../../config/resolve-config.ts'
 import type { NodeSystem } from '../node-system.ts'
-import { joinHelp, readJoinLine } from './join-line.ts'
+import { joinHelp, parseJoinArgs } from './join-args.ts'
 import type { JoinResult } from './join-mesh.ts'
-import { joinedText, joinNode } from './join-node.ts'
+import { formatJoinResult, joinNode } from './join-node.ts'
 
 const TOKEN_BYTES_MAX = 4096
 
 /** `argv` begins with the command. Resolves to the exit code. */
 export async function joinCommand(argv: readonly string[], system: NodeSystem): Promise<number> {
-  const asked = readJoinLine(argv)
+  const asked = parseJoinArgs(argv)
   if (asked === undefined) {
     system.out(foldText(joinHelp(), system.columns))
     return EXIT.ok
@@ -34,11 +34,14 @@ export async function joinCommand(argv: readonly string[], system: NodeSystem): 
   const service = switches.has('service') ? await import('../setup/install-service.ts') : undefined
   // Validate the flags for the systemd unit before the token is used up.
   const unit = service?.unitOptionsOf(line, system.io)
-  const joined = service === undefined ? await join() : await service.whileStopped(system, join)
+  const joined =
+    service === undefined ? await join() : await service.withServiceStopped(system, join)
   const runs = switches.has('run') || service !== undefined
   if (switches.has('json')) system.out(`${JSON.stringify(joinedJson(joined))}\n`)
   else
-    system.err(joinedText(joined, config, { runs, configFile: line.flags.get('config')?.at(-1) }))
+    system.err(
+      formatJoinResult(joined, config, { runs, configFile: line.flags.get('config')?.at(-1) }),
+    )
   if (service !== undefined && unit !== undefined) return await service.startService(system, unit)
   if (!switches.has('run')) return EXIT.ok
   const { runDaemon } = await import('../commands/run-daemon.ts')

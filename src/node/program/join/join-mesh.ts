@@ -2,19 +2,19 @@
 import type { Logger } from 'pino'
 import type { Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
-import { openJoined } from '../../../wire/trust/trust-book.ts'
+import { verifyJoinResponse } from '../../../wire/trust/trust-store.ts'
 import type { StandbyGrant } from '../../../wire/trust/roots.ts'
 import type { Certificate } from '../../../wire/trust/certificate.ts'
 import {
   refusalError,
-  type Greeting,
-  type GreetingAnswer,
-  type Joined,
-} from '../../../wire/trust/greeting.ts'
+  type Handshake,
+  type HandshakeResponse,
+  type JoinResponse,
+} from '../../../wire/trust/handshake.ts'
 import { multiaddrOf, type JoinToken } from '../../../wire/trust/join-token.ts'
 import { shortId } from '../../../wire/trust/short-id.ts'
 import { WORK_PROTOCOL, WORK_VERSION } from '../../../wire/work/work-messages.ts'
-import type { Greeter, OtherEnd } from '../../links/greeting-noise.ts'
+import type { HandshakeHandler, RemoteEnd } from '../../links/handshake-encrypter.ts'
 import { isLoopback } from '../../config/config-values.ts'
 import { openHost } from '../../links/libp2p-host.ts'
 import type { Identity } from '../../process/identity.ts'
@@ -23,7 +23,6 @@ import type { Membership } from '../../trust/membership-file.ts'
 export interface JoinResult {
   readonly membership: Membership
   readonly certificate: Certificate
-  /** The root's name. */
   readonly root: string
   readonly address: string
   /** Set if the token admits this node as a standby root. */
@@ -83,8 +82,8 @@ function withAdvice(error: unknown, { places }: JoinToken): unknown {
 }
 
 /** Handshake handler that sends the join request only to the root pinned in the token. */
-class Joiner implements Greeter {
-  joined: { readonly joined: Joined; readonly address: string } | undefined
+class Joiner implements HandshakeHandler {
+  joined: { readonly joined: JoinResponse; readonly address: string } | undefined
   readonly #clock: Clock
   readonly #options: { token: JoinToken; name: string; program: string }
 
@@ -100,7 +99,7 @@ class Joiner implements Greeter {
     this.#options = options
   }
 
-  greet({ peerId, address }: OtherEnd): Greeting {
+  greet({ peerId, address }: RemoteEnd): Handshake {
     if (this.joined !== undefined) throw hasAll()
     const { token, name, program } = this.#options
     if (peerId !== token.root)
@@ -126,7 +125,7 @@ class Joiner implements Greeter {
     }
   }
 
-  heard(answer: GreetingAnswer, { address }: OtherEnd): void {
+  heard(answer: HandshakeResponse, { address }: RemoteEnd): void {
     if (answer.type === 'joined') {
       this.joined = { joined: answer.joined, address }
       throw hasAll()
@@ -136,7 +135,7 @@ class Joiner implements Greeter {
     throw refusalError(answer, address, { message: 'the root refuses this node' })
   }
 
-  answer(): Promise<GreetingAnswer> {
+  answer(): Promise<HandshakeResponse> {
     return Promise.resolve({ type: 'refused', code: 'MESH0123', message: '', hints: [] })
   }
 }
@@ -144,7 +143,7 @@ class Joiner implements Greeter {
 const hasAll = (): MeshError => new MeshError('MESH0108', 'this node has joined')
 
 function resultOf(
-  joined: Joined,
+  joined: JoinResponse,
   address: string,
   {
     token,
@@ -153,7 +152,7 @@ function resultOf(
   }: { readonly token: JoinToken; readonly peerId: string; readonly wallMs: number },
 ): JoinResult {
   const { certificate, successions, root, standby } = joined
-  const { says } = openJoined(joined, peerId, wallMs)
+  const { says } = verifyJoinResponse(joined, peerId, wallMs)
   const parents = token.places
     .flatMap(multiaddrOf)
     .map((multiaddr) => `${multiaddr}/p2p/${token.root}`)

@@ -1,7 +1,7 @@
 /** Joins a mesh as the node of a data directory. */
 import { tmpdir } from 'node:os'
 import { hasCode, MeshError } from '../../../base/errors.ts'
-import { quoted } from '../../../base/quote.ts'
+import { quoteIfNeeded } from '../../../base/quote.ts'
 import { randomId } from '../../../base/random.ts'
 import { decodeJoinToken, type JoinToken } from '../../../wire/trust/join-token.ts'
 import { shortId } from '../../../wire/trust/short-id.ts'
@@ -25,7 +25,7 @@ import {
   writeMembership,
   writeNextMembership,
 } from '../../trust/membership-file.ts'
-import { checkAlone } from '../../trust/own-mesh.ts'
+import { checkNoOtherMembers } from '../../trust/own-mesh.ts'
 import { joinMesh, type JoinResult } from './join-mesh.ts'
 
 /** Joins with the node's key and stores the membership. No daemon may be running. Throws MESH0604, `joinMesh` errors. */
@@ -103,20 +103,19 @@ async function checkFree(data: string, own: Identity, { root }: JoinToken): Prom
     })
   }
   if ((await readAuthority(identity)) === undefined) return
-  await checkAlone(data, own, [
+  await checkNoOtherMembers(data, own, [
     'give the new membership a data directory of its own: --data DIR',
     'or leave them alone: --force',
   ])
 }
 
-/** Formats the result of joining for the user. */
-export function joinedText(
+export function formatJoinResult(
   { certificate, root, address, standby }: JoinResult,
   { data, name: wanted }: Config,
   { runs, configFile }: { readonly runs: boolean; readonly configFile?: string | undefined },
 ): string {
-  const file = configFile === undefined ? '' : `--config ${quoted(configFile)} `
-  const flags = `${file}--data ${quoted(data)}`
+  const file = configFile === undefined ? '' : `--config ${quoteIfNeeded(configFile)} `
+  const flags = `${file}--data ${quoteIfNeeded(data)}`
   const { mesh, name, roles, tags, holder } = certificate
   const tagged =
     tags.length === 0 ? '' : `, ${tags.length === 1 ? 'tag' : 'tags'} ${tags.join(', ')}`

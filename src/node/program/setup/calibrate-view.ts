@@ -1,9 +1,9 @@
 /** Formats the measurements and proposals of `mesh-node calibrate` for an 80-column terminal. */
 import { formatSize } from '../../../base/units.ts'
 import { JOB_KINDS, type JobKindName } from './job-kinds.ts'
-import type { Machine, Measured } from './machine.ts'
+import type { Machine, MachineMeasurements } from './machine.ts'
 import { isForJobs, type Proposal } from './proposals/proposal.ts'
-import { times } from './proposals/propose-worker.ts'
+import { formatSpeedup } from './proposals/propose-worker.ts'
 import type { Findings } from './measure/take-measurements.ts'
 import { wrap } from './wrap.ts'
 
@@ -47,12 +47,12 @@ const bracket = (text: string | undefined): string => (text === undefined ? '' :
 
 function processorText(
   { cpus, cpuLimit }: Machine,
-  { speed, scaling, busyCpus }: Measured,
+  { speed, scaling, busyCpus }: MachineMeasurements,
 ): string {
   const curve = scaling
     .slice(1)
-    .map(({ threads, times: work }) => `${threads} together do the work of ${times(work)}`)
-  const busy = busyCpus >= 0.1 ? `others used ${times(busyCpus)} just now` : undefined
+    .map(({ threads, times: work }) => `${threads} together do the work of ${formatSpeedup(work)}`)
+  const busy = busyCpus >= 0.1 ? `others used ${formatSpeedup(busyCpus)} just now` : undefined
   return [
     `${cpus}${bracket(cpuLimit)}`,
     `one has ${speed.toFixed(2)} of the reference speed`,
@@ -61,7 +61,7 @@ function processorText(
   ].join('; ')
 }
 
-function diskText({ disk }: Machine, { disk: speed }: Measured): string {
+function diskText({ disk }: Machine, { disk: speed }: MachineMeasurements): string {
   const rate = (bytes: number): string => `${formatSize(bytes)}/s`
   const cached = speed.isReadCached ? ' (out of the cache)' : ''
   return [
@@ -71,7 +71,7 @@ function diskText({ disk }: Machine, { disk: speed }: Measured): string {
   ].join('; ')
 }
 
-function startText({ walls }: Machine, { starts }: Measured): string {
+function startText({ walls }: Machine, { starts }: MachineMeasurements): string {
   const texts = starts.map(({ isolation, ms, error }) =>
     ms === undefined ? `${isolation} fails: ${error ?? ''}` : `${isolation} starts in ${ms} ms`,
   )

@@ -4,11 +4,11 @@ import { resolveConfig } from '../../config/resolve-config.ts'
 import { calibrationText } from './calibrate-view.ts'
 import { measure } from './progress.ts'
 import { propose } from './proposals/propose.ts'
-import type { SetupLine } from './setup-flags.ts'
+import type { SetupArgs } from './setup-flags.ts'
 import type { SetupSystem } from './setup-system.ts'
 
 export async function calibrate(
-  { line, jobs = 'mixed', switches }: SetupLine,
+  { line, jobs = 'mixed', switches }: SetupArgs,
   system: SetupSystem,
   signal: AbortSignal,
 ): Promise<number> {

@@ -4,14 +4,14 @@ import { chmod, copyFile, mkdir, readFile, rename, rm, symlink, writeFile } from
 import { dirname, join, resolve } from 'node:path'
 import { promisify } from 'node:util'
 import { EXIT, MeshError, messageOf } from '../../../base/errors.ts'
-import { homePath } from '../../../base/home-path.ts'
-import { quoted } from '../../../base/quote.ts'
+import { expandHome } from '../../../base/home-path.ts'
+import { quoteIfNeeded } from '../../../base/quote.ts'
 import type { CommandLine } from '../../config/command-line.ts'
-import { holdsLogin } from '../../config/holds-login.ts'
+import { hasUrlCredentials } from '../../config/url-credentials.ts'
 import { resolveConfig } from '../../config/resolve-config.ts'
 import { SETTINGS } from '../../config/setting-table.ts'
 import { serviceUnit, type ServiceUnit } from './service-unit.ts'
-import type { SetupLine } from './setup-flags.ts'
+import type { SetupArgs } from './setup-flags.ts'
 import type { SetupSystem } from './setup-system.ts'
 
 /** Path of this package's `bin/mesh-node`; the relative path works from both src/ and dist/. */
@@ -21,7 +21,6 @@ const JOURNAL_MS = 10_000
 /** Matches the trailing comment on one of a unit's setup commands. */
 const REMARK = / #.*/
 
-/** The system access needed to install the service. */
 interface ServiceSystem extends Pick<SetupSystem, 'env' | 'err' | 'clock'> {
   readonly io: Pick<SetupSystem['io'], 'isRoot' | 'home'>
 }
@@ -40,7 +39,7 @@ export function unitOptionsOf(
   { flags }: CommandLine,
   { cwd, home }: Pick<SetupSystem['io'], 'cwd' | 'home'>,
 ): Required<UnitOptions> {
-  const absolute = (path: string): string => resolve(cwd, homePath(path, home))
+  const absolute = (path: string): string => resolve(cwd, expandHome(path, home))
   const config = flags.get('config')?.at(-1)
   refuseLogins(flags)
   return {
@@ -55,7 +54,7 @@ export function unitOptionsOf(
 
 /** Rejects flags with credentials, since systemd and the process list show the command line to every user. */
 function refuseLogins(flags: CommandLine['flags']): void {
-  const setting = SETTINGS.find(({ flag }) => flags.get(flag)?.some(holdsLogin))
+  const setting = SETTINGS.find(({ flag }) => flags.get(flag)?.some(hasUrlCredentials))
   if (setting === undefined) return
   const { flag, section, key } = setting
   throw new MeshError(
@@ -80,7 +79,7 @@ export function unitFor(
 }
 
 export async function installService(
-  { line, switches }: Pick<SetupLine, 'line' | 'switches'>,
+  { line, switches }: Pick<SetupArgs, 'line' | 'switches'>,
   system: SetupSystem,
 ): Promise<number> {
   const { io } = system
@@ -126,7 +125,7 @@ export async function startService(
   await run(reload).catch((error: unknown) => {
     throw new MeshError('MESH0604', `systemd does not start anything here: ${messageOf(error)}`, {
       hints: [
-        `start the node yourself: ${file === undefined ? '' : `sh ${quoted(file)} `}mesh-node`,
+        `start the node yourself: ${file === undefined ? '' : `sh ${quoteIfNeeded(file)} `}mesh-node`,
         'or see the unit: install-service --print',
       ],
       cause: error,
@@ -181,7 +180,7 @@ async function writeUnit({ path }: ServiceUnit, text: string): Promise<void> {
 }
 
 /** Stops the service, if it is running, and runs `work`. Restarts the service only if `work` fails. */
-export async function whileStopped<T>(
+export async function withServiceStopped<T>(
   { env, io }: Pick<ServiceSystem, 'env' | 'io'>,
   work: () => Promise<T>,
 ): Promise<T> {

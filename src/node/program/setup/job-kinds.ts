@@ -4,7 +4,6 @@ const MIB = 1024 ** 2
 
 /** Initial resource estimates. The mesh later learns the real needs of each derivation. */
 export interface JobKind {
-  /** Human-readable description. */
   readonly text: string
   /** Number of CPUs beyond which a job gets little faster. */
   readonly cpusPerJob: number

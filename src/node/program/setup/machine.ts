@@ -49,7 +49,7 @@ export interface DiskSpeed {
   readonly syncMs: number
 }
 
-export interface Measured {
+export interface MachineMeasurements {
   /** Single-CPU speed relative to the reference machine. */
   readonly speed: number
   /** Throughput relative to one thread, by ascending thread count up to all CPUs. */

@@ -5,7 +5,6 @@ import { SOCKET_FILE } from '../../../wire/machines/node-file.ts'
 
 export interface ServiceUnit {
   readonly text: string
-  /** Install path of the unit file. */
   readonly path: string
   /** Shell commands that enable and start the unit. */
   readonly commands: readonly string[]

@@ -1,17 +1,17 @@
 /** Parses the command lines of `calibrate`, `init` and `install-service`. */
 import { MeshError } from '../../../base/errors.ts'
 import {
-  checkLine,
+  checkCommandLine,
   readCommandLine,
   type CommandLine,
-  type OwnFlag,
+  type SubcommandFlag,
 } from '../../config/command-line.ts'
 import { isJobKind, JOB_KIND_NAMES, type JobKindName } from './job-kinds.ts'
 
 export type SetupCommand = 'calibrate' | 'init' | 'install-service'
 
-const JOBS: OwnFlag = { name: 'for', value: 'a kind of jobs' }
-const OWN_FLAGS: Readonly<Record<SetupCommand, readonly OwnFlag[]>> = {
+const JOBS: SubcommandFlag = { name: 'for', value: 'a kind of jobs' }
+const OWN_FLAGS: Readonly<Record<SetupCommand, readonly SubcommandFlag[]>> = {
   calibrate: [JOBS, { name: 'json' }],
   init: [JOBS, { name: 'json' }, { name: 'yes' }, { name: 'force' }, { name: 'unit' }],
   'install-service': [{ name: 'print' }],
@@ -23,22 +23,21 @@ const DAEMON_FLAGS: Readonly<Record<SetupCommand, readonly string[] | 'all'>> = 
   'install-service': 'all',
 }
 
-export interface SetupLine {
+export interface SetupArgs {
   readonly command: SetupCommand
   /** The value of `--for`, if given. */
   readonly jobs: JobKindName | undefined
   readonly switches: ReadonlySet<string>
-  /** The flags of the daemon. */
   readonly line: CommandLine
 }
 
 /** `argv` begins with the command. Throws MESH0002 and MESH0104. */
-export function readSetupLine(command: SetupCommand, argv: readonly string[]): SetupLine {
+export function parseSetupArgs(command: SetupCommand, argv: readonly string[]): SetupArgs {
   const own = OWN_FLAGS[command]
   const words = argv.slice(1)
   const line = readCommandLine(command === 'init' ? withUnits(words) : words, own)
   const jobs = line.own.get(JOBS.name)
-  checkLine(command, line, { settings: DAEMON_FLAGS[command], own })
+  checkCommandLine(command, line, { settings: DAEMON_FLAGS[command], own })
   return {
     command,
     jobs: jobs === undefined ? undefined : jobKind(jobs),

@@ -5,7 +5,7 @@ import { calibrate } from './calibrate.ts'
 import { init } from './init/init.ts'
 import { installService } from './install-service.ts'
 import { foldText } from '../../../base/fold.ts'
-import { readSetupLine, type SetupCommand, type SetupLine } from './setup-flags.ts'
+import { parseSetupArgs, type SetupCommand, type SetupArgs } from './setup-flags.ts'
 import { setupHelp } from './setup-help.ts'
 import type { SetupSystem } from './setup-system.ts'
 
@@ -15,7 +15,7 @@ export async function runSetup(
   argv: readonly string[],
   system: SetupSystem,
 ): Promise<number> {
-  const setup = readSetupLine(command, argv)
+  const setup = parseSetupArgs(command, argv)
   if (setup.line.flags.has('help')) {
     system.out(foldText(setupHelp(command), system.columns))
     return EXIT.ok
@@ -35,7 +35,7 @@ export async function runSetup(
   }
 }
 
-async function run(setup: SetupLine, system: SetupSystem, signal: AbortSignal): Promise<number> {
+async function run(setup: SetupArgs, system: SetupSystem, signal: AbortSignal): Promise<number> {
   switch (setup.command) {
     case 'calibrate':
       return calibrate(setup, system, signal)

@@ -1,5 +1,5 @@
 /** Measures CPU usage by other processes: total busy time minus this node's own. */
-import type { Reading } from '../../config/reading.ts'
+import type { MachineReading } from '../../config/reading.ts'
 import type { MachineFiles } from './machine-files.ts'
 import { TICKS_PER_SECOND } from '../../../proc/process-stat.ts'
 
@@ -18,7 +18,11 @@ export class ForeignCpu {
     this.#files = files
   }
 
-  read(own: OwnTicks, nowMs: number, missing: string[]): Pick<Reading, 'cpus' | 'foreignCpus'> {
+  read(
+    own: OwnTicks,
+    nowMs: number,
+    missing: string[],
+  ): Pick<MachineReading, 'cpus' | 'foreignCpus'> {
     const text = this.#files.read('proc/stat')
     const busy = busyTicksOf(text)
     if (text === undefined || busy === undefined) {

@@ -18,7 +18,7 @@ export interface Usage {
 }
 
 /** Returns the usage of `pid` and its descendants. Costs a few reads per process. */
-export function usageBelow(pid: number, proc = '/proc'): Usage {
+export function processTreeUsage(pid: number, proc = '/proc'): Usage {
   let cpuTicks = 0
   let residentPages = 0
   for (const stat of statsOfTree(pid, PROCESSES_MAX, proc)) {

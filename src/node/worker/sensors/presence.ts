@@ -2,9 +2,9 @@
  * Detects user activity from terminal access times and from logind's idle hints for desktops. Remote logins count too,
  * since builds would also slow them down.
  */
-import type { Presence } from '../../config/reading.ts'
+import type { UserPresence } from '../../config/reading.ts'
 import type { MachineFiles } from './machine-files.ts'
-import { idleSince, readSessions, type AskLogind } from './sessions.ts'
+import { sessionIdleTimes, readSessions, type LogindQuery } from './sessions.ts'
 
 /** The kernel's last virtual console. It is never used, so its access time shows when udev touched all consoles. */
 const UNUSED_CONSOLE = 'tty63'
@@ -21,7 +21,7 @@ interface Sight {
 export interface PresenceDeps {
   readonly files: MachineFiles
   /** Queries logind. Absent in a container, where the host's logind is unreachable. */
-  readonly ask?: AskLogind | undefined
+  readonly ask?: LogindQuery | undefined
 }
 
 /** Returns the most recently active user. Appends unavailable data sources to `missing`. */
@@ -29,7 +29,7 @@ export async function readPresence(
   { files, ask }: PresenceDeps,
   nowWallMs: number,
   missing: string[],
-): Promise<Presence> {
+): Promise<UserPresence> {
   const sessions = readSessions(files)
   if (sessions === undefined) missing.push('no logind: there is no /run/systemd/sessions')
   const terminals = terminalsOf(files)
@@ -54,7 +54,7 @@ export async function readPresence(
   }
   const desktops = (sessions ?? []).filter(({ isGraphical }) => isGraphical)
   const idle =
-    ask === undefined ? new Map<string, number>() : await idleSince(desktops, ask, nowWallMs)
+    ask === undefined ? new Map<string, number>() : await sessionIdleTimes(desktops, ask, nowWallMs)
   for (const { id, user, where } of desktops) {
     const idleMs = idle.get(id)
     if (idleMs === undefined) missing.push(`cannot detect whether ${user} is idle (${where})`)

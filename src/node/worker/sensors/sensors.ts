@@ -1,22 +1,22 @@
 /** Combines all sensors into one reading for the worker policy. */
 import type { Clock } from '../../../base/clock.ts'
 import type { PolicyName } from '../../config/policy.ts'
-import { NOTHING_READ, type Reading } from '../../config/reading.ts'
+import { EMPTY_READING, type MachineReading } from '../../config/reading.ts'
 import { isOnBattery } from './battery.ts'
 import { ForeignCpu } from './cpu-time.ts'
 import { MachineFiles } from './machine-files.ts'
 import { memoryForBuilds, memoryStall } from './memory.ts'
-import { pageBytes, usageBelow } from './own-processes.ts'
+import { pageBytes, processTreeUsage } from './own-processes.ts'
 import { readPresence } from './presence.ts'
-import { askLogind, type AskLogind } from './sessions.ts'
+import { queryLogind, type LogindQuery } from './sessions.ts'
 
 /** Reads the sensors that the policy needs. A missing sensor is not an error. */
-export type ReadSensors = (policy: PolicyName) => Promise<Reading>
+export type ReadSensors = (policy: PolicyName) => Promise<MachineReading>
 
 export interface SensorOptions {
   /** Path that contains the host's /proc, /sys, /run and /dev; `/` except in a container. */
   readonly root: string
-  readonly ask?: AskLogind
+  readonly ask?: LogindQuery
 }
 
 export interface SensorDeps {
@@ -32,18 +32,18 @@ export function openSensors(
   const files = new MachineFiles(root)
   const foreign = new ForeignCpu(files)
   const bytesPerPage = pageBytes(process.memoryUsage.rss())
-  const askOwn = ask ?? (root === '/' ? askLogind : undefined)
+  const askOwn = ask ?? (root === '/' ? queryLogind : undefined)
   return async (policy) => {
-    if (policy === 'dedicated' || policy === 'disabled') return NOTHING_READ
+    if (policy === 'dedicated' || policy === 'disabled') return EMPTY_READING
     const missing: string[] = []
     const presence =
       policy === 'when-idle'
         ? await readPresence({ files, ask: askOwn }, clock.wallMs(), missing)
-        : NOTHING_READ.presence
+        : EMPTY_READING.presence
     // Read our own usage from /proc, not from the machine root.
-    const own = usageBelow(process.pid)
+    const own = processTreeUsage(process.pid)
     const ticks = new Map([[process.pid, own.cpuTicks]])
-    for (const pid of beside()) ticks.set(pid, usageBelow(pid).cpuTicks)
+    for (const pid of beside()) ticks.set(pid, processTreeUsage(pid).cpuTicks)
     return {
       presence,
       ...foreign.read(ticks, clock.nowMs(), missing),

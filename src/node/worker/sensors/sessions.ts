@@ -32,7 +32,7 @@ export function readSessions(files: MachineFiles): Session[] | undefined {
   for (const id of ids.filter(isSessionFile)) {
     const text = files.read(`run/systemd/sessions/${id}`)
     if (text === undefined) continue
-    const values = valuesOf(text)
+    const values = parseAssignments(text)
     const user = values.get('USER') ?? `user ${values.get('UID') ?? '?'}`
     // Skip greeter, lock screen and user manager sessions.
     if (values.get('CLASS') !== 'user' || values.get('STATE') === 'closing') continue
@@ -52,7 +52,7 @@ export function readSessions(files: MachineFiles): Session[] | undefined {
 }
 
 /** Parses `KEY=value` lines. */
-export function valuesOf(text: string): Map<string, string> {
+export function parseAssignments(text: string): Map<string, string> {
   const values = new Map<string, string>()
   for (const line of text.split('\n')) {
     const at = line.indexOf('=')
@@ -62,9 +62,9 @@ export function valuesOf(text: string): Map<string, string> {
 }
 
 /** Runs `loginctl` and returns its output, or undefined on failure. */
-export type AskLogind = (args: readonly string[]) => Promise<string | undefined>
+export type LogindQuery = (args: readonly string[]) => Promise<string | undefined>
 
-export const askLogind: AskLogind = (args) =>
+export const queryLogind: LogindQuery = (args) =>
   new Promise((resolve) => {
     execFile(
       'loginctl',
@@ -79,9 +79,9 @@ export const askLogind: AskLogind = (args) =>
   })
 
 /** Returns each session's idle time in ms, 0 if it is active. Omits sessions without an idle hint. */
-export async function idleSince(
+export async function sessionIdleTimes(
   sessions: readonly Session[],
-  ask: AskLogind,
+  ask: LogindQuery,
   nowWallMs: number,
 ): Promise<Map<string, number>> {
   const idle = new Map<string, number>()
@@ -89,7 +89,7 @@ export async function idleSince(
   const ids = sessions.slice(0, ASKED_MAX).map(({ id }) => id)
   const answer = await ask(['show-session', ...ids, '--property=Id,IdleHint,IdleSinceHint'])
   for (const part of (answer ?? '').split('\n\n')) {
-    const values = valuesOf(part)
+    const values = parseAssignments(part)
     const id = values.get('Id')
     const hint = values.get('IdleHint')
     if (id === undefined || hint === undefined) continue

@@ -1,14 +1,14 @@
 /** The interactive part of `mesh-node init`: asks the questions, previews the file and asks for confirmation. */
 import type { ConfigIo } from '../../../config/config-io.ts'
 import { machineLines } from '../calibrate-view.ts'
-import { lookAtDisk } from '../measure/machine-here.ts'
+import { inspectDisk } from '../measure/inspect-machine.ts'
 import type { Terminal } from '../terminal.ts'
-import type { ConfigPlace } from './config-place.ts'
+import type { ConfigTarget } from './config-target.ts'
 import type { Draft } from './draft.ts'
 import { interview } from './interview.ts'
 import { indented } from './settings-toml.ts'
 
-export type Decision =
+export type WizardOutcome =
   | { readonly kind: 'write'; readonly draft: Draft; readonly isWithUnit: boolean }
   /** The user answered no. */
   | { readonly kind: 'declined' }
@@ -18,20 +18,20 @@ export type Decision =
 const CONFIRMATIONS = ['yes', 'no', 'boot'] as const
 type Confirmation = (typeof CONFIRMATIONS)[number]
 
-export async function converse(
+export async function runWizard(
   { terminal, io }: { readonly terminal: Terminal; readonly io: ConfigIo },
   first: Draft,
   options: {
-    readonly place: ConfigPlace
+    readonly place: ConfigTarget
     readonly isKindSet: boolean
     /** Renders the draft as TOML. Throws if the daemon would reject it. */
     readonly tomlOf: (draft: Draft) => string
   },
-): Promise<Decision> {
+): Promise<WizardOutcome> {
   terminal.show(`${['This machine', ...machineLines(first.findings)].join('\n')}\n`)
   terminal.show('\nReturn takes what is in brackets; ^C ends, with nothing written.\n')
   const draft = await interview(
-    { terminal, io, lookAtDisk: (directory) => lookAtDisk(directory, io) },
+    { terminal, io, lookAtDisk: (directory) => inspectDisk(directory, io) },
     first,
     {
       places: { cwd: io.cwd, home: io.home, data: first.findings.machine.disk.directory },
@@ -48,7 +48,7 @@ export async function converse(
 
 async function confirm(
   terminal: Terminal,
-  { path, isTaken }: ConfigPlace,
+  { path, isTaken }: ConfigTarget,
 ): Promise<Confirmation | undefined> {
   const proposed = isTaken ? 'no' : 'yes'
   const question = isTaken ? `There is a ${path} already. Replace it?` : 'Write it?'

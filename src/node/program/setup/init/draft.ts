@@ -21,16 +21,16 @@ export interface Draft {
   /** The mesh to take part in. If undefined, it is inferred from the explicit settings. */
   readonly place: MeshChoice | undefined
   /** Explicit values and their sources (such as "--cpus"), by setting name. */
-  readonly said: ReadonlyMap<string, Said>
+  readonly said: ReadonlyMap<string, ExplicitSetting>
 }
 
-export interface Said {
+export interface ExplicitSetting {
   readonly value: SettingValue
   readonly how: string
 }
 
 /** Returns the draft with the settings in `more` added or overridden. */
-export function say(
+export function withExplicitSettings(
   draft: Draft,
   how: string,
   more: Readonly<Record<string, SettingValue>>,
@@ -48,7 +48,11 @@ const Value: z.ZodType<SettingValue> = z.union([
 ])
 
 /** Returns the settings given by flags and environment variables. Throws the first validation error. */
-export function saidBy(line: CommandLine, env: Env, io: ConfigIo): ReadonlyMap<string, Said> {
+export function explicitSettingsOf(
+  line: CommandLine,
+  env: Env,
+  io: ConfigIo,
+): ReadonlyMap<string, ExplicitSetting> {
   const flags = new Map([...line.flags].filter(([flag]) => flag !== 'config'))
   const resolution = resolveConfig(
     { words: [], flags },
@@ -68,7 +72,7 @@ export function saidBy(line: CommandLine, env: Env, io: ConfigIo): ReadonlyMap<s
   )
 }
 
-export function placeOf({ place, said }: Draft): MeshChoice {
+export function meshChoiceOf({ place, said }: Draft): MeshChoice {
   const parents = textsOf(said, 'node.parents')
   if (parents.length > 0) return { kind: 'join', parents }
   if (place !== undefined) return place
@@ -95,7 +99,7 @@ function answersOf(draft: Draft): Answers {
   const cpus = said.get('worker.cpus')?.value
   const memoryBytes = parseSize(String(said.get('worker.memory')?.value ?? ''))
   return {
-    place: placeOf(draft),
+    place: meshChoiceOf(draft),
     jobs,
     ...(roles.success ? { roles: roles.data } : {}),
     ...(typeof policy === 'string' ? { policy } : {}),
@@ -122,7 +126,7 @@ export function isWorker(draft: Draft): boolean {
 }
 
 /** Resolves `toml` as the configuration file at `path`, ignoring flags and environment. */
-export function resolveText(toml: string, path: string, io: ConfigIo): Resolution {
+export function resolveConfigText(toml: string, path: string, io: ConfigIo): Resolution {
   return resolveConfig(
     { words: [], flags: new Map([['config', [path]]]) },
     {},

@@ -1,5 +1,5 @@
 /** Builds the non-interactive `mesh-node init` command that writes the same file. */
-import { quoted } from '../../../../base/quote.ts'
+import { quoteIfNeeded } from '../../../../base/quote.ts'
 import type { Draft } from './draft.ts'
 import { choicesOf } from './draft.ts'
 import type { SettingValue } from '../proposals/proposal.ts'
@@ -15,13 +15,13 @@ export function equivalentCommand(
   options: { readonly flagOf: ReadonlyMap<string, string>; readonly config: string | undefined },
 ): string {
   const words = ['mesh-node init --yes']
-  if (options.config !== undefined) words.push(`--config ${quoted(options.config)}`)
+  if (options.config !== undefined) words.push(`--config ${quoteIfNeeded(options.config)}`)
   words.push(`--for ${draft.jobs}`)
   for (const { setting, value } of choicesOf(draft)) {
     const flag = options.flagOf.get(setting)
     const text = flagText(value)
     if (flag !== undefined && text !== undefined)
-      words.push(text === '' ? `--${flag}` : `--${flag} ${quoted(text)}`)
+      words.push(text === '' ? `--${flag}` : `--${flag} ${quoteIfNeeded(text)}`)
   }
   return joined(words)
 }

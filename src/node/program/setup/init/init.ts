@@ -5,20 +5,32 @@
 import { constants } from 'node:os'
 import { EXIT, MeshError } from '../../../../base/errors.ts'
 import { resolveConfig } from '../../../config/resolve-config.ts'
-import { openCertificate } from '../../../../wire/trust/certificate.ts'
+import { verifyCertificateSignature } from '../../../../wire/trust/certificate.ts'
 import { identityDirectory } from '../../../process/identity.ts'
 import { readMembership } from '../../../trust/membership-file.ts'
 import { unitFor } from '../install-service.ts'
 import { measure } from '../progress.ts'
-import type { SetupLine } from '../setup-flags.ts'
+import type { SetupArgs } from '../setup-flags.ts'
 import type { SetupSystem } from '../setup-system.ts'
-import { findConfigPlace, takenError, writeConfig, type ConfigPlace } from './config-place.ts'
-import { converse } from './conversation.ts'
-import { choicesOf, placeOf, proposalsOf, resolveText, saidBy, type Draft } from './draft.ts'
+import {
+  findConfigTarget,
+  configExistsError,
+  writeConfig,
+  type ConfigTarget,
+} from './config-target.ts'
+import { runWizard } from './conversation.ts'
+import {
+  choicesOf,
+  meshChoiceOf,
+  proposalsOf,
+  resolveConfigText,
+  explicitSettingsOf,
+  type Draft,
+} from './draft.ts'
 import { equivalentCommand } from './equivalent-command.ts'
 import { nextSteps } from './next-steps.ts'
 import { settingsToml } from './settings-toml.ts'
-import { writtenJson, writtenText } from './written-view.ts'
+import { initResultJson, initResultText } from './result-view.ts'
 
 const TITLE =
   'Written by "mesh-node init". Every line is optional; "mesh-node config check" shows the rest.'
@@ -27,23 +39,24 @@ const TITLE =
 const INTERRUPTED = 128 + constants.signals.SIGINT
 
 interface Stage {
-  readonly setup: SetupLine
+  readonly setup: SetupArgs
   readonly system: SetupSystem
-  readonly place: ConfigPlace
+  readonly place: ConfigTarget
 }
 
 /** Runs the command and returns its exit code. Rejects if `signal` aborts. */
 export async function init(
-  setup: SetupLine,
+  setup: SetupArgs,
   system: SetupSystem,
   signal: AbortSignal,
 ): Promise<number> {
   const { line, switches } = setup
-  const said = saidBy(line, system.env, system.io)
-  const place = await findConfigPlace(line, system.env, system.io)
+  const said = explicitSettingsOf(line, system.env, system.io)
+  const place = await findConfigTarget(line, system.env, system.io)
   const stage = { setup, system, place }
   // Checked before the measurements, which take half a minute.
-  if (switches.has('yes') && place.isTaken && !switches.has('force')) throw takenError(place.path)
+  if (switches.has('yes') && place.isTaken && !switches.has('force'))
+    throw configExistsError(place.path)
   if (!switches.has('yes') && !isAtTerminal(system)) throw noTerminal()
   const data = dataOf(said, system)
   const membership = await readMembership(identityDirectory(data))
@@ -57,7 +70,7 @@ export async function init(
     jobs: setup.jobs ?? 'mixed',
     place: membership && {
       kind: 'member',
-      roles: openCertificate(membership.certificate).roles,
+      roles: verifyCertificateSignature(membership.certificate).roles,
     },
     said,
   }
@@ -116,7 +129,7 @@ async function talk(first: Draft, { setup, system, place }: Stage, signal: Abort
   using terminal = system.openTerminal?.()
   if (terminal === undefined) throw noTerminal()
   signal.addEventListener('abort', () => terminal.interrupt(), { once: true })
-  return await converse({ terminal, io: system.io }, first, {
+  return await runWizard({ terminal, io: system.io }, first, {
     place,
     isKindSet: setup.jobs !== undefined,
     tomlOf: (draft) => tomlOf(draft, place, system),
@@ -124,9 +137,9 @@ async function talk(first: Draft, { setup, system, place }: Stage, signal: Abort
 }
 
 /** Renders the draft as TOML. Throws if the daemon would reject it. */
-function tomlOf(draft: Draft, { path }: ConfigPlace, { io }: SetupSystem): string {
+function tomlOf(draft: Draft, { path }: ConfigTarget, { io }: SetupSystem): string {
   const toml = settingsToml(choicesOf(draft), TITLE)
-  const [problem] = resolveText(toml, path, io).problems
+  const [problem] = resolveConfigText(toml, path, io).problems
   if (problem !== undefined) throw problem
   return toml
 }
@@ -140,7 +153,7 @@ async function write(
   const toml = tomlOf(draft, place, system)
   await writeConfig(path, toml, { isReplacing })
   const config = place.isUsual ? undefined : path
-  const { settings } = resolveText(toml, path, system.io)
+  const { settings } = resolveConfigText(toml, path, system.io)
   const flagOf = new Map(settings.map(({ section, key, flag }) => [`${section}.${key}`, flag]))
   const data = draft.said.get('node.data')?.value
   const written = {
@@ -148,7 +161,7 @@ async function write(
     toml,
     command: equivalentCommand(draft, { flagOf, config }),
     proposals: proposalsOf(draft),
-    next: nextSteps(placeOf(draft), {
+    next: nextSteps(meshChoiceOf(draft), {
       config,
       data: typeof data === 'string' ? data : undefined,
       isWithUnit,
@@ -157,8 +170,8 @@ async function write(
   }
   system.out(
     setup.switches.has('json')
-      ? writtenJson(written)
-      : writtenText(written, { isTomlShown: setup.switches.has('yes') }),
+      ? initResultJson(written)
+      : initResultText(written, { isTomlShown: setup.switches.has('yes') }),
   )
   return EXIT.ok
 }

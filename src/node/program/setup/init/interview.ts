@@ -1,8 +1,8 @@
 /** Asks the wizard's questions in turn. An invalid answer is explained and asked again; Enter accepts the proposal. */
 import type { ConfigIo } from '../../../config/config-io.ts'
-import { choicesOf, resolveText, type Draft } from './draft.ts'
+import { choicesOf, resolveConfigText, type Draft } from './draft.ts'
 import type { Disk } from '../machine.ts'
-import { questions, type Places, type Question } from './questions.ts'
+import { questions, type WizardDirectories, type Question } from './questions.ts'
 import { settingsToml } from './settings-toml.ts'
 import type { Terminal } from '../terminal.ts'
 import { wrap } from '../wrap.ts'
@@ -17,7 +17,7 @@ interface InterviewDeps {
 export async function interview(
   deps: InterviewDeps,
   first: Draft,
-  options: { readonly places: Places; readonly isKindSet: boolean },
+  options: { readonly places: WizardDirectories; readonly isKindSet: boolean },
 ): Promise<Draft | undefined> {
   const all = questions(options)
   let draft = first
@@ -52,7 +52,7 @@ async function answered(
 
 /** Validates the draft and returns the first error message, if any. */
 function problemOf(draft: Draft, io: ConfigIo): string | undefined {
-  const { problems } = resolveText(settingsToml(choicesOf(draft), ''), '/mesh.toml', io)
+  const { problems } = resolveConfigText(settingsToml(choicesOf(draft), ''), '/mesh.toml', io)
   // Strip the setting name and the file excerpt, since the user has not seen a file yet.
   return problems[0]?.message.split('\n')[0]?.replace(/^[a-z0-9.-]+: /, '')
 }

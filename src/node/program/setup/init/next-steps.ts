@@ -1,5 +1,5 @@
 /** What remains to be done after a configuration was written. */
-import { quoted } from '../../../../base/quote.ts'
+import { quoteIfNeeded } from '../../../../base/quote.ts'
 import type { MeshChoice } from '../machine.ts'
 
 export interface NextStep {
@@ -18,10 +18,10 @@ export function nextSteps(
     readonly isWithUnit: boolean
   },
 ): NextStep[] {
-  const flag = options.config === undefined ? '' : ` --config ${quoted(options.config)}`
+  const flag = options.config === undefined ? '' : ` --config ${quoteIfNeeded(options.config)}`
   const start = { what: 'start it', command: `mesh-node${flag}` }
   const boot = { what: 'at boot', command: `mesh-node install-service${flag}` }
-  const client = options.data === undefined ? 'mesh' : `mesh --data ${quoted(options.data)}`
+  const client = options.data === undefined ? 'mesh' : `mesh --data ${quoteIfNeeded(options.data)}`
   const look = { what: 'look at it', command: `${client} nodes` }
   const common = [start, look, ...(options.isWithUnit ? [] : [boot])]
   switch (place.kind) {

@@ -5,7 +5,7 @@
 import { isAbsolute, join, resolve } from 'node:path'
 import { parseSize } from '../../../../base/units.ts'
 import { ROLES } from '../../../../wire/trust/roles.ts'
-import { isWorker, proposalsOf, say, type Draft } from './draft.ts'
+import { isWorker, proposalsOf, withExplicitSettings, type Draft } from './draft.ts'
 import { isJobKind, JOB_KIND_NAMES, JOB_KINDS } from '../job-kinds.ts'
 import { POLICIES } from '../../../config/policy.ts'
 import type { SettingValue } from '../proposals/proposal.ts'
@@ -25,12 +25,11 @@ export interface Question {
 }
 
 /** Builds a question, or returns undefined to skip it. The question's `take` receives a trimmed, non-empty answer. */
-type MakeQuestion = (draft: Draft, places: Places) => Question | undefined
+type MakeQuestion = (draft: Draft, places: WizardDirectories) => Question | undefined
 
-export interface Places {
+export interface WizardDirectories {
   readonly cwd: string
   readonly home: string
-  /** The current data directory. */
   readonly data: string
 }
 
@@ -56,7 +55,7 @@ const askPlace: MakeQuestion = (draft) => {
         return {
           problem: `${JSON.stringify(answer)} is none of alone, new, join, and an address such as root.lan:7421`,
         }
-      return say(draft, YOU, { 'node.parents': words(answer) })
+      return withExplicitSettings(draft, YOU, { 'node.parents': words(answer) })
     },
   }
 }
@@ -76,7 +75,7 @@ const askRoles: MakeQuestion = (draft) => {
       const roles = words(answer)
       const stray = roles.find((word) => !ROLES.some((role) => role === word))
       return stray === undefined
-        ? say(draft, YOU, { 'node.roles': roles })
+        ? withExplicitSettings(draft, YOU, { 'node.roles': roles })
         : { problem: `${JSON.stringify(stray)} is none of ${ROLES.join(', ')}` }
     },
   }
@@ -130,7 +129,7 @@ const askBuilds: MakeQuestion = (draft) => {
         return {
           problem: `${count} is not from 1 to ${has}, which is all of this machine; "disabled" is none`,
         }
-      return say(draft, YOU, more)
+      return withExplicitSettings(draft, YOU, more)
     },
   }
 }
@@ -150,8 +149,8 @@ const askVms: MakeQuestion = (draft) => {
     reason: vmLack ?? 'QEMU and a kernel are installed, but few builds need them',
     take(answer) {
       if (/^no?$/.test(answer)) return draft
-      if (/^y(?:es)?$/.test(answer)) return say(draft, YOU, { 'worker.vm': true })
-      if (answer === 'only') return say(draft, YOU, { 'worker.isolation': 'vm' })
+      if (/^y(?:es)?$/.test(answer)) return withExplicitSettings(draft, YOU, { 'worker.vm': true })
+      if (answer === 'only') return withExplicitSettings(draft, YOU, { 'worker.isolation': 'vm' })
       return { problem: `${JSON.stringify(answer)} is none of no, yes, only` }
     },
   }
@@ -178,7 +177,7 @@ const askStore: MakeQuestion = (draft, places) => {
         }
       if (size !== undefined && size !== 'none' && parseSize(size) === undefined)
         return { problem: `${JSON.stringify(size)} is no size: write it in MiB, GiB or TiB` }
-      return say(draft, YOU, {
+      return withExplicitSettings(draft, YOU, {
         ...(size === undefined ? {} : { 'store.quota': size }),
         ...(path === undefined ? {} : { 'node.data': absolute(path, places) }),
       })
@@ -211,7 +210,7 @@ function proposed(
 }
 
 /** Expands `~` and resolves a relative path. */
-function absolute(path: string, { cwd, home }: Places): string {
+function absolute(path: string, { cwd, home }: WizardDirectories): string {
   if (path === '~' || path.startsWith('~/')) return join(home, path.slice(1))
   return isAbsolute(path) ? resolve(path) : resolve(cwd, path)
 }

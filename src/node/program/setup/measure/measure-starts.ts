@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import type { Clock } from '../../../../base/clock.ts'
 import type { Executor } from '../../../../build/executor/executor.ts'
 import type { Isolation } from '../../../../wire/jobs/environment.ts'
-import type { Measured } from '../machine.ts'
+import type { MachineMeasurements } from '../machine.ts'
 
 const ROUNDS = 7
 const BUILD_MS_MAX = 10_000
@@ -14,7 +14,7 @@ export async function measureStarts(
   { clock, executor }: { readonly clock: Clock; readonly executor: Executor },
   directory: string,
   { signal }: { readonly signal: AbortSignal },
-): Promise<Measured['starts']> {
+): Promise<MachineMeasurements['starts']> {
   const isolations: Isolation[] =
     executor.sandbox.method === 'none' ? ['host'] : ['host', 'namespace']
   const took = new Map<Isolation, number[]>(isolations.map((isolation) => [isolation, []]))

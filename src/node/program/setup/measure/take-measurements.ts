@@ -11,15 +11,15 @@ import { openExecutor } from '../../../../build/executor/open-executor.ts'
 import { measureSpeed } from '../../../../build/host/measure-speed.ts'
 import { removeTree } from '../../../../files/threads/remove-job.ts'
 import { measureBusyCpus } from './busy-cpus.ts'
-import { lookAtMachine, nearestDirectory } from './machine-here.ts'
-import type { Machine, Measured } from '../machine.ts'
+import { inspectMachine, nearestDirectory } from './inspect-machine.ts'
+import type { Machine, MachineMeasurements } from '../machine.ts'
 import { measureDisk } from './measure-disk.ts'
 import { measureScaling } from './measure-scaling.ts'
 import { measureStarts } from './measure-starts.ts'
 
 export interface Findings {
   readonly machine: Machine
-  readonly measured: Measured
+  readonly measured: MachineMeasurements
 }
 
 export interface MeasureOptions {
@@ -47,7 +47,7 @@ export async function takeMeasurements(
       { clock, log: { info() {}, warn() {} } },
       { directory: builds },
     )
-    const machine = await lookAtMachine(directory, {
+    const machine = await inspectMachine(directory, {
       sandbox: executor.sandbox,
       home,
       machineRoot,

@@ -15,13 +15,12 @@ const OWNER_FLOOR_BYTES = 20 * GIB
 const SHARED_PART = 0.8
 const OWNER_PART = 0.4
 
-/** Returns the space that the store keeps free by default. */
-export const floorOf = ({ totalBytes }: Disk): number =>
+export const defaultFreeBytesOf = ({ totalBytes }: Disk): number =>
   Math.min(Math.max(totalBytes * FLOOR_SHARE, FLOOR_BYTES), totalBytes * FLOOR_SHARE_MAX)
 
 export function proposeStore({ disk, ownerSigns }: Machine): Proposal[] {
   const hasOwner = ownerSigns.length > 0
-  const usual = floorOf(disk)
+  const usual = defaultFreeBytesOf(disk)
   const wanted = hasOwner
     ? Math.max(
         usual,

@@ -1,7 +1,7 @@
 /** Proposes a worker's CPUs, memory, policy and isolation, and the resources that its typical job should request. */
 import { formatSize, plural } from '../../../../base/units.ts'
 import { JOB_KINDS } from '../job-kinds.ts'
-import type { Answers, Machine, Measured } from '../machine.ts'
+import type { Answers, Machine, MachineMeasurements } from '../machine.ts'
 import { GIB, MIB, roundSize, type Proposal } from './proposal.ts'
 
 /** Fraction of memory reserved for the OS on a dedicated machine. */
@@ -25,7 +25,7 @@ const OWNER_CPUS_SHARE = 0.25
 
 export function proposeWorker(
   machine: Machine,
-  measured: Measured | undefined,
+  measured: MachineMeasurements | undefined,
   answers: Answers,
 ): Proposal[] {
   const policy = proposePolicy(machine, measured)
@@ -68,7 +68,7 @@ function proposeMemory(
 
 function proposeCpus(
   { cpus, cpuLimit }: Machine,
-  measured: Measured | undefined,
+  measured: MachineMeasurements | undefined,
   answers: Answers & { readonly memoryBytes: number },
 ): Proposal {
   const propose = (value: number, reason: string): Proposal => ({
@@ -90,17 +90,18 @@ function proposeCpus(
   if (real < cpus)
     return propose(
       real,
-      `of ${plural(cpus, 'CPU')}, for together they did the work of only ${times(all?.times ?? real)}: a quota or neighbours take the rest`,
+      `of ${plural(cpus, 'CPU')}, for together they did the work of only ${formatSpeedup(all?.times ?? real)}: a quota or neighbours take the rest`,
     )
   const limit = cpuLimit === undefined ? '' : `, ${cpuLimit}`
-  const together = !isFull || cpus === 1 ? '' : `; together they do the work of ${times(all.times)}`
+  const together =
+    !isFull || cpus === 1 ? '' : `; together they do the work of ${formatSpeedup(all.times)}`
   return propose(cpus, `all that there ${cpus === 1 ? 'is' : 'are'}${limit}${together}`)
 }
 
-const isBusy = (cpus: number, measured: Measured | undefined): boolean =>
+const isBusy = (cpus: number, measured: MachineMeasurements | undefined): boolean =>
   (measured?.busyCpus ?? 0) > cpus * BUSY_SHARE
 
-export const times = (count: number): string => String(Math.round(count * 10) / 10)
+export const formatSpeedup = (count: number): string => String(Math.round(count * 10) / 10)
 
 function proposeIsolation({ walls: { method, reasons } }: Machine): Proposal {
   return {
@@ -115,7 +116,7 @@ function proposeIsolation({ walls: { method, reasons } }: Machine): Proposal {
 
 function proposePolicy(
   { cpus, ownerSigns, cpuLimit }: Machine,
-  measured: Measured | undefined,
+  measured: MachineMeasurements | undefined,
 ): Proposal {
   const propose = (value: string, reason: string): Proposal => ({
     setting: 'worker.policy',
@@ -128,12 +129,12 @@ function proposePolicy(
   if (isBusy(cpus, measured))
     return propose(
       'proportional',
-      `others used ${times(busy)} of ${plural(cpus, 'CPU')} before builds began`,
+      `others used ${formatSpeedup(busy)} of ${plural(cpus, 'CPU')} before builds began`,
     )
   const others =
     busy < BUSY_CPUS_SHOWN
       ? 'nothing else runs here'
-      : `others use little, ${times(busy)} of ${plural(cpus, 'CPU')}`
+      : `others use little, ${formatSpeedup(busy)} of ${plural(cpus, 'CPU')}`
   return propose(
     'dedicated',
     cpuLimit === undefined

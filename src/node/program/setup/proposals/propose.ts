@@ -3,10 +3,10 @@
  * Each proposal has a reason for the user; settings that the user has chosen are skipped.
  */
 import { ROLES, type Role } from '../../../../wire/trust/roles.ts'
-import type { Answers, Machine, Measured } from '../machine.ts'
+import type { Answers, Machine, MachineMeasurements } from '../machine.ts'
 import { GIB, type Proposal } from './proposal.ts'
 import { proposeConnection } from './propose-connection.ts'
-import { floorOf, proposeStore } from './propose-store.ts'
+import { defaultFreeBytesOf, proposeStore } from './propose-store.ts'
 import { proposeWorker } from './propose-worker.ts'
 
 /** Minimum disk space for the store role. With less, the store would evict blobs that it has just fetched. */
@@ -15,7 +15,7 @@ const STORE_BYTES_MIN = 10 * GIB
 /** Returns the proposals in configuration file order, followed by the `needs.*` advice for derivations. */
 export function propose(
   machine: Machine,
-  measured: Measured | undefined,
+  measured: MachineMeasurements | undefined,
   answers: Answers,
 ): Proposal[] {
   const proposed = proposeRoles(machine, answers)
@@ -55,7 +55,7 @@ function proposeRoles({ disk, hasBattery }: Machine, { place }: Answers): Propos
           ['worker'],
           'a machine with a battery is often offline, and blobs that only it stores would be unavailable',
         )
-      if (disk.freeBytes - floorOf(disk) < STORE_BYTES_MIN)
+      if (disk.freeBytes - defaultFreeBytesOf(disk) < STORE_BYTES_MIN)
         return roles(['worker'], 'its disk has too little space to store blobs for others')
       return roles(['worker', 'store'], 'it builds, and gives others what it built')
     case 'member':

@@ -1,0 +1,76 @@
+/** Prepares a data directory for builds: kills leftover processes, and probes the sandbox and cgroups. */
+import type { Clock } from '../../base/clock.ts'
+import { systemRandom } from '../../base/random.ts'
+import type { CgroupSupport, ForbiddenSandboxMethods } from './executor-protocol.ts'
+import { openGroups } from '../cgroups/executor-groups.ts'
+import type { BuildGroup } from '../cgroups/build-group.ts'
+import { CGROUP_CONTROLS, type CgroupControl } from '../cgroups/parent-cgroups.ts'
+import { BuildJobservers } from '../jobserver/build-jobs.ts'
+import { trialRunner } from '../jobserver/run-trial.ts'
+import { endAllOrphans } from './orphans.ts'
+import { PipePool } from './pipe-pool.ts'
+import type { BuildDeps } from '../running/running-build.ts'
+import { readHostLayout } from '../sandbox/sandbox-layout.ts'
+import { probeSandbox, removeStale, sandboxDirectory } from '../sandbox/sandbox.ts'
+import { SparePool } from './spares.ts'
+import type { Spawner } from '../spawner/spawner.ts'
+
+export interface BuildRuntime extends AsyncDisposable {
+  readonly deps: BuildDeps
+  readonly controls: CgroupSupport
+}
+
+interface GroundOptions {
+  /** The data directory, in which one executor works at a time. */
+  readonly directory: string
+  readonly forbid: ForbiddenSandboxMethods
+  /** Returns the running spawner. Absent if this process starts builds itself. */
+  readonly spawner?: (() => Spawner) | undefined
+  readonly onError: (error: unknown) => void
+}
+
+export async function openBuildRuntime(
+  clock: Clock,
+  options: GroundOptions,
+): Promise<BuildRuntime> {
+  const { directory: data, forbid, spawner, onError } = options
+  // Kill the builds left behind by a killed executor or daemon.
+  await endAllOrphans(clock, data)
+  const groups = openGroups(data)
+  await groups.endLeft(clock)
+  await removeStale(data)
+  const directory = sandboxDirectory(data)
+  const layout = readHostLayout(directory)
+  const pipes = await PipePool.open(directory, layout, spawner)
+  const parts = { clock, spawner, layout, pipes }
+  const sandbox = await probeSandbox(parts, { directory, forbid })
+  const spareGroups = new SparePool<BuildGroup>({ clock, onError }, (group) => group.remove(clock))
+  const walls = { ...parts, sandbox }
+  const jobs = new BuildJobservers({
+    clock,
+    random: systemRandom(),
+    pipes,
+    owner: layout,
+    runTrial: trialRunner(walls, directory),
+    directory: pipes.directory,
+    onError,
+  })
+  const of: Partial<Record<CgroupControl, 1 | 2>> = {}
+  for (const control of CGROUP_CONTROLS) {
+    const place = groups.places.of[control]
+    if (place !== undefined) of[control] = place.version
+  }
+  const isLimited = of.memory !== undefined && of.processes !== undefined
+  const isSomebodyElse = layout.uid !== process.geteuid?.()
+  const isSecure = sandbox.isFiltered === true && isSomebodyElse && isLimited
+  return {
+    deps: { ...walls, groups, spareGroups, jobs, dataDirectory: data },
+    controls: { of, reasons: groups.places.reasons, isSecure },
+    async [Symbol.asyncDispose]() {
+      await jobs[Symbol.asyncDispose]()
+      await pipes[Symbol.asyncDispose]()
+      await spareGroups[Symbol.asyncDispose]()
+      groups.close()
+    },
+  }
+}

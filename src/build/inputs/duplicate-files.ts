@@ -1,0 +1,34 @@
+/** Tracks identical files in a tree across patches, so that no two of them share an inode. */
+import { EqualFiles } from '../../files/equal-files.ts'
+import type { FileEntry } from '../../files/threads/materialize-job.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+
+/** Limits on copies of duplicate files, well below those at which `EqualFiles` stops requiring copies. */
+const TWIN_COPIES_MAX = { count: 4_096, bytes: 16 * 1024 * 1024 }
+
+export class DuplicateFileTracker {
+  readonly #equal = new EqualFiles()
+  readonly #digests = new Set<Digest>()
+  readonly #copies = { count: 0, bytes: 0 }
+
+  /** Registers a file that is added to the tree. Returns true if it must be copied instead of linked. */
+  needsCopy(file: FileEntry): boolean {
+    if (!this.#equal.needsCopy(file)) return false
+    this.#digests.add(file.digest)
+    this.#copies.count += 1
+    this.#copies.bytes += file.size
+    return true
+  }
+
+  /** Unregisters files. Duplicated contents stay registered, because the remaining file may be the hard link. */
+  remove(files: readonly FileEntry[]): void {
+    const single = files.filter(({ digest }) => !this.#digests.has(digest))
+    this.#equal.remove(single)
+  }
+
+  /** Whether a patched tree is sure to have every copy that a new tree would have. */
+  get isExact(): boolean {
+    const { count, bytes } = this.#copies
+    return count <= TWIN_COPIES_MAX.count && bytes <= TWIN_COPIES_MAX.bytes
+  }
+}

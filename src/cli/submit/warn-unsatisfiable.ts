@@ -1,0 +1,39 @@
+/** Warns right after a submit about derivations that no node can build, before they reach the queue. */
+import { MeshError } from '../../base/errors.ts'
+import { DryRun } from '../../wire/api/api.ts'
+import type { Client } from '../../client/api/client.ts'
+
+/** Maximum number of derivations to report individually. */
+const TOLD_MAX = 5
+
+export interface UnsatisfiableWarningOptions {
+  /** Also reports jobs that are already queued, for when no progress display shows them. */
+  readonly isAll: boolean
+  readonly notice: (text: string) => void
+}
+
+/** Warns about the request's derivations that no node can run. Errors from the daemon are ignored. */
+export async function warnIfUnsatisfiable(
+  client: Client,
+  request: string,
+  { isAll, notice }: UnsatisfiableWarningOptions,
+): Promise<void> {
+  let answer: DryRun
+  try {
+    answer = await client.json(DryRun, `/api/requests/${request}/outlook?if=hopeless`)
+  } catch (error) {
+    // The coordinator is too old, or has not received the request yet.
+    if (error instanceof MeshError) return
+    throw error
+  }
+  const hopeless = new Set(answer.unsatisfiable)
+  const told = answer.derivations.filter(
+    ({ name, state }) => hopeless.has(name) && (isAll || state === 'unknown'),
+  )
+  for (const { name, reason = 'no node matches' } of told.slice(0, TOLD_MAX))
+    notice(`${name} cannot start anywhere: ${reason}  mesh why ${request}/${name}`)
+  if (told.length > TOLD_MAX)
+    notice(
+      `the same applies to ${told.length - TOLD_MAX} more; to fail at once: mesh submit --no-wait`,
+    )
+}

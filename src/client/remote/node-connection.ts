@@ -1,0 +1,89 @@
+/** Opens a member's connections to a node over HTTPS, or to the leader of several roots. */
+import type { Clock } from '../../base/clock.ts'
+import { connectErrorText } from '../../base/connect-reason.ts'
+import { hasCode, MeshError } from '../../base/errors.ts'
+import { orAborted } from '../../base/or-aborted.ts'
+import type { RootList } from '../../wire/trust/roots.ts'
+import type { Signer } from '../../wire/core/signature.ts'
+import type { TrustStore } from '../../wire/trust/trust-store.ts'
+import { handshakeAsMember, TLS_PASSTHROUGH_HINT } from './handshake.ts'
+import type { Login } from './login-file.ts'
+import { TlsAgent } from './tls-agent.ts'
+
+export interface MemberIdentity {
+  readonly clock: Clock
+  readonly signer: Signer
+  readonly book: TrustStore
+  readonly certificate: Login['certificate']
+}
+
+export interface NodeConnection {
+  readonly url: URL
+  readonly agent: TlsAgent
+  /** Present if the node leads several roots. */
+  readonly roots: RootList | undefined
+}
+
+/**
+ * Connects to all URLs in parallel and keeps the first node accepted by `fits`. If all fail, throws a node's rejection
+ * if there is one, otherwise the first error.
+ */
+export async function connectToFirstNode(
+  visitor: MemberIdentity,
+  urls: readonly URL[],
+  {
+    fits = () => true,
+    signal,
+  }: { readonly fits?: (roots: RootList | undefined) => boolean; readonly signal: AbortSignal },
+): Promise<NodeConnection> {
+  const { clock, signer } = visitor
+  const tries = urls.map((url) => ({ url, agent: new TlsAgent(visitor, url) }))
+  let met: NodeConnection | undefined
+  try {
+    const meetings = tries.map(async ({ url, agent }): Promise<NodeConnection> => {
+      const roots = await handshakeAsMember({ clock, agent, url, signer }, visitor).catch(
+        (error: unknown) => {
+          throw toUnreachableError(error, url)
+        },
+      )
+      if (fits(roots)) return { url, agent, roots }
+      throw new MeshError('MESH0120', `${url.host} is not the leader`)
+    })
+    return (met = await orAborted(Promise.any(meetings), signal))
+  } catch (error) {
+    if (!(error instanceof AggregateError)) throw error
+    throw error.errors.find((one) => !hasCode(one, 'MESH0120', 'MESH0112')) ?? error.errors[0]
+  } finally {
+    for (const { agent } of tries) if (agent !== met?.agent) agent.destroy()
+  }
+}
+
+/** Converts network and TLS errors to MESH0120 with the node's address. Returns other errors unchanged. */
+export function toUnreachableError(error: unknown, url: URL): unknown {
+  const refusal = error instanceof Error && 'code' in error ? String(error.code) : ''
+  if (refusal.startsWith('ERR_SSL_'))
+    return new MeshError(
+      'MESH0120',
+      `${url.host} is no node of a mesh: it does not speak TLS as nodes do (${refusal})`,
+      { hints: [TLS_PASSTHROUGH_HINT], cause: error },
+    )
+  const isUnreachable = hasCode(
+    error,
+    'ECONNREFUSED',
+    'ECONNRESET',
+    'EHOSTUNREACH',
+    'ENETUNREACH',
+    'ENOTFOUND',
+    'EAI_AGAIN',
+    'ETIMEDOUT',
+    'EPROTO',
+  )
+  if (!isUnreachable) return error
+  return new MeshError('MESH0120', `no node answers: ${connectErrorText(error, url.href)}`, {
+    where: url.origin,
+    hints: [
+      'its port is that of mesh-node --http, which has to listen for other machines: --http :7420',
+    ],
+    cause: error,
+  })
+}

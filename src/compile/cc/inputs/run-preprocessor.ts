@@ -1,0 +1,53 @@
+/**
+ * Runs the local preprocessor for the few sources whose text alone does not tell what they read: includes that take
+ * function-like macros, computed names for the assembler, and a mention of `__DATE__` that may never be expanded.
+ */
+import * as z from 'zod'
+import type { Context } from '../../../client/invocation/context.ts'
+import type { CompileCommand } from '../command/compile-command.ts'
+import { LocalOnly } from '../../local/local-only.ts'
+import { runCompiler } from '../../local/run-compiler.ts'
+import { assemblerInputsIn } from './directives.ts'
+
+export const PreprocessorFindings = z.object({
+  headers: z.array(z.string()),
+  assemblerInputs: z.array(z.string()),
+  /** Which of `__DATE__`, `__TIME__` and `__TIMESTAMP__` are expanded. */
+  clockMacros: z.array(z.string()),
+})
+export type PreprocessorFindings = z.infer<typeof PreprocessorFindings>
+
+const CLOCK_MACROS = ['__DATE__', '__TIME__', '__TIMESTAMP__']
+const markerOf = (macro: string): string => `mesh_uses${macro}`
+/** `-dI` prints each include with its macros expanded. Unlike `-M`, it also shows those that `#pragma once` skips. */
+const INCLUDE = /^#\s*(?:include_next|include|import|embed)\s*("[^"\n]+"|<[^>\n]+>)/gm
+const ADJACENT_STRINGS = /(?<!\\)"\s*(?:^#.*\s*)*"/gm
+
+/** Preprocesses the source and returns the files and clock macros that it uses. Throws LocalOnly. */
+export async function runPreprocessor(
+  context: Pick<Context, 'cwd' | 'env' | 'gone'>,
+  command: CompileCommand,
+): Promise<PreprocessorFindings> {
+  // A macro that the command defines itself does not read the clock.
+  const macros = CLOCK_MACROS.filter(
+    (macro) => !command.defines.some((one) => one.split('=')[0] === macro),
+  )
+  const printed = await runCompiler(context, [
+    command.program,
+    ...command.preprocessWords,
+    // With `-g3` the output would have the definitions of the markers.
+    ...['-E', '-dI', '-w', '-g0'],
+    ...macros.map((macro) => `-D${macro}="${markerOf(macro)}"`),
+  ])
+  if (printed?.code !== 0) throw new LocalOnly('the preprocessor failed')
+  const text = printed.stdout.toString('latin1')
+  const isAssembler = command.language === 'assembler-with-cpp'
+  const inputs = assemblerInputsIn(isAssembler ? text : text.replaceAll(ADJACENT_STRINGS, ''))
+  if (inputs.includes(undefined))
+    throw new LocalOnly('the assembler reads a file whose name is computed')
+  return {
+    headers: [...new Set([...text.matchAll(INCLUDE)].map(([, name = '']) => name))],
+    assemblerInputs: inputs.filter((name) => name !== undefined),
+    clockMacros: macros.filter((macro) => text.includes(markerOf(macro))),
+  }
+}

@@ -1,0 +1,40 @@
+/** Errors for files that cannot be read or stored in a tree. */
+import type { BigIntStats } from 'node:fs'
+import { hasCode, MeshError, messageOf } from '../base/errors.ts'
+
+/** Builds a MESH0207 error. `why` follows the path, e.g. "is a socket". */
+export function unsupportedFileError(path: string, why: string): MeshError {
+  return new MeshError('MESH0207', `${path} ${why}`, { where: path })
+}
+
+/** Builds the error for a directory that exceeds a tree limit. */
+export function treeTooLargeError(path: string, why: string): MeshError {
+  return new MeshError('MESH0210', `${path} ${why}`, { where: path })
+}
+
+/** Thrown if a file changes while it is read; a retry may succeed. */
+export class FileChangedError extends MeshError {
+  constructor(path: string) {
+    super('MESH0207', `${path} changed while it was read`, { where: path })
+  }
+}
+
+export const fileChangedError = (path: string): MeshError => new FileChangedError(path)
+
+/** Wraps a file system error for `path`; a MeshError is returned unchanged. */
+export function unreadableFileError(path: string, cause: unknown): MeshError {
+  if (cause instanceof MeshError) return cause
+  if (hasCode(cause, 'ENOENT'))
+    return new MeshError('MESH0205', `${path} does not exist`, { where: path, cause })
+  return new MeshError('MESH0207', `${path} cannot be read: ${messageOf(cause)}`, {
+    where: path,
+    cause,
+  })
+}
+
+export function kindOf(stat: BigIntStats): string {
+  if (stat.isSocket()) return 'socket'
+  if (stat.isFIFO()) return 'pipe'
+  if (stat.isCharacterDevice() || stat.isBlockDevice()) return 'device'
+  return stat.isDirectory() ? 'directory' : 'special file'
+}

@@ -1,0 +1,64 @@
+/** HTTP responses of the binary cache: short texts, and archives with support for resumed downloads. */
+import type { IncomingMessage, ServerResponse } from 'node:http'
+import { writeAndFlush } from '../../io/async/drained.ts'
+import type { ChunkConsumer } from '../../nix/nar.ts'
+
+export interface Archive {
+  readonly sizeBytes: number
+  /** The ETag. */
+  readonly tag: string
+  readonly pour: (take: ChunkConsumer) => Promise<void>
+}
+
+export async function sendArchive(
+  response: ServerResponse,
+  request: IncomingMessage,
+  { sizeBytes, tag, pour }: Archive,
+): Promise<void> {
+  // Only open-ended ranges are supported, which clients use to resume a download.
+  const [, first] = /^bytes=(\d+)-$/.exec(request.headers.range ?? '') ?? []
+  const start = Number(first ?? 0)
+  if (start >= sizeBytes) {
+    send(response, request, 416, 'the range begins beyond the end\n', {
+      'content-range': `bytes */${sizeBytes}`,
+    })
+    return
+  }
+  response.writeHead(first === undefined ? 200 : 206, {
+    'accept-ranges': 'bytes',
+    'cache-control': 'public, max-age=31536000, immutable',
+    'content-type': 'application/x-nix-nar',
+    'content-length': sizeBytes - start,
+    ...(first === undefined
+      ? {}
+      : { 'content-range': `bytes ${start}-${sizeBytes - 1}/${sizeBytes}` }),
+    etag: `"${tag}"`,
+  })
+  if (request.method === 'GET') {
+    let at = 0
+    await pour(async (piece) => {
+      const rest = piece.subarray(Math.max(0, start - at))
+      at += piece.byteLength
+      if (rest.byteLength > 0) await writeAndFlush(response, rest)
+    })
+  }
+  response.end()
+}
+
+export function send(
+  response: ServerResponse,
+  request: IncomingMessage,
+  status: number,
+  text: string,
+  headers: Readonly<Record<string, string>> = {},
+): void {
+  const body = Buffer.from(text)
+  response.writeHead(status, {
+    // An object that is missing may be built in a moment.
+    'cache-control': 'no-cache',
+    'content-type': 'text/plain; charset=utf-8',
+    'content-length': body.byteLength,
+    ...headers,
+  })
+  response.end(request.method === 'HEAD' ? undefined : body)
+}

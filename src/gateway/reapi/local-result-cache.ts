@@ -1,0 +1,120 @@
+/**
+ * A memory cache of action results, so that this node can answer lookups without submitting a request. An entry is
+ * valid while the root's cache stamp is unchanged and its blobs are in the store. A result that a client uploads is
+ * visible only to that user.
+ */
+import type { Clock } from '../../base/clock.ts'
+import type { BlobStore } from '../../store/blob-store.ts'
+import type { BlobRef, Digest } from '../../wire/core/digest.ts'
+import type { ClientEncoding } from './client-encoding.ts'
+import { findMissingBlobs } from './stored-blobs.ts'
+import type { Origin } from '../cache/executed-results.ts'
+
+/** Memory limit of all cached results. */
+const RESULTS_BYTES_MAX = 64 * 1024 * 1024
+/** Estimated memory per blob reference. */
+const REF_BYTES = 200
+/** Measured memory overhead of one result. */
+const RESULT_OVERHEAD_BYTES = 900
+/** How long the root's cache stamp is cached. */
+const STAMP_MS = 500
+
+export interface EncodedActionResult {
+  /** `ActionResult`. */
+  readonly bytes: Uint8Array
+  readonly refs: readonly BlobRef[]
+  /** Set for a result that the mesh has built. */
+  readonly origin?: Origin
+}
+
+interface Teller {
+  /** The text encoding of the names in the result. */
+  readonly text: ClientEncoding
+  /** The user who uploaded the result. Absent if the mesh built it. */
+  readonly user?: string | undefined
+}
+
+interface Deps {
+  readonly clock: Clock
+  readonly store: BlobStore
+  /** Returns a stamp that changes whenever a cached result may have been invalidated. */
+  readonly cacheStamp: () => Promise<string>
+}
+
+export class LocalResultCache {
+  readonly #deps: Deps
+  /** Cached results, oldest first. */
+  readonly #results = new Map<
+    string,
+    EncodedActionResult & { readonly stamp: Promise<string | undefined> }
+  >()
+  #bytes = 0
+  #looked: { readonly atMs: number; readonly stamp: Promise<string | undefined> } | undefined
+
+  constructor(deps: Deps) {
+    this.#deps = deps
+  }
+
+  /** Forces the stamp to be fetched again. Call after a result was replaced, which changes the stamp. */
+  expireStamp(): void {
+    this.#looked = undefined
+  }
+
+  /** Caches a result without waiting for the root's stamp; lookups wait for it. */
+  add(action: Digest, result: EncodedActionResult, { text, user }: Teller): void {
+    const stamp = this.#stamp()
+    const key = keyOf(action, { text, user })
+    this.#forget(key)
+    this.#results.set(key, { ...result, stamp })
+    this.#bytes += bytesOf(result)
+    for (const oldest of this.#results.keys()) {
+      if (this.#bytes <= RESULTS_BYTES_MAX) return
+      this.#forget(oldest)
+    }
+  }
+
+  async find(action: Digest, { text, user }: Teller): Promise<EncodedActionResult | undefined> {
+    return (
+      (await this.#find(keyOf(action, { text, user }))) ??
+      (await this.#find(keyOf(action, { text })))
+    )
+  }
+
+  /** Drops what the user has uploaded for the action, since the mesh has now given that user a result. */
+  forgetUploaded(action: Digest, teller: Teller): void {
+    this.#forget(keyOf(action, teller))
+  }
+
+  async #areHere(refs: readonly BlobRef[]): Promise<boolean> {
+    return (await findMissingBlobs(this.#deps.store, refs)).length === 0
+  }
+
+  async #find(key: string): Promise<EncodedActionResult | undefined> {
+    const result = this.#results.get(key)
+    if (result === undefined) return undefined
+    const [then, now] = await Promise.all([result.stamp, this.#stamp()])
+    if (now === undefined || then !== now) return undefined
+    return (await this.#areHere(result.refs)) ? result : undefined
+  }
+
+  #forget(key: string): void {
+    const result = this.#results.get(key)
+    if (result !== undefined) this.#bytes -= bytesOf(result)
+    this.#results.delete(key)
+  }
+
+  /** Returns the root's cache stamp. If it is unavailable, returns undefined, and every lookup misses. */
+  #stamp(): Promise<string | undefined> {
+    const { clock, cacheStamp } = this.#deps
+    const nowMs = clock.nowMs()
+    if (this.#looked === undefined || nowMs - this.#looked.atMs > STAMP_MS)
+      this.#looked = { atMs: nowMs, stamp: cacheStamp().catch(() => undefined) }
+    return this.#looked.stamp
+  }
+}
+
+const keyOf = (action: Digest, { text, user = '' }: Teller): string =>
+  `${action} ${text.name} ${user}`
+
+const bytesOf = ({ bytes, refs }: EncodedActionResult): number =>
+  RESULT_OVERHEAD_BYTES + bytes.byteLength + refs.length * REF_BYTES

@@ -1,0 +1,55 @@
+/** Handles a peer's upload and forward requests on one CAS link of a store node. */
+import type { BlobSource } from '../../store/blob-source.ts'
+import type { CasLinkOptions } from '../../store/cas-link.ts'
+import type { Fetcher } from '../../store/fetcher.ts'
+import type { Swarms } from '../../store/swarm/swarms.ts'
+import { encodeChunkList, isChunked, type ChunkList } from '../../wire/blobs/chunk-list.ts'
+import type { BlobRef, Digest } from '../../wire/core/digest.ts'
+import type { PeerRecord } from '../../wire/trust/peer-record.ts'
+
+interface Deps extends Pick<CasLinkOptions, 'encodedListOf'> {
+  readonly fetcher: Fetcher
+  readonly swarms: Swarms | undefined
+  readonly sourcesOf: (peers: readonly PeerRecord[]) => readonly BlobSource[]
+  readonly sizeAt: (
+    sources: readonly BlobSource[],
+    digest: Digest,
+    signal: AbortSignal,
+  ) => Promise<number | undefined>
+  readonly announce: (root: BlobRef) => void
+}
+
+export function createOfferHandlers(
+  deps: Deps,
+): Pick<CasLinkOptions, 'onOffer' | 'onForward' | 'encodedListOf'> {
+  const { fetcher, swarms } = deps
+  // Chunk lists of running downloads, bounded by the fetcher. They are unverified, so they are not served to other
+  // peers, which would blame this node for a wrong list.
+  const lists = new Map<Digest, ChunkList>()
+  return {
+    async onOffer(refs, source, signal) {
+      await fetcher.fetchAll(refs, { hints: [source], signal })
+      // The first blob is the offered entry, the others are its contents.
+      if (refs[0] !== undefined) deps.announce(refs[0])
+    },
+    async onForward(refs, from, signal) {
+      const only = refs.length === 1 ? refs[0] : undefined
+      if (only?.size === 0) return deps.sizeAt(deps.sourcesOf(from), only.digest, signal)
+      const large = only !== undefined && isChunked(only.size) ? only : undefined
+      if (large !== undefined && lists.has(large.digest)) return undefined
+      const fetched = fetcher.fetchAll(refs, { hints: deps.sourcesOf(from), signal })
+      const entered = Promise.withResolvers<ChunkList>()
+      using _ = large && swarms?.onEntered(large.digest, entered.resolve)
+      const list = await Promise.race([entered.promise, fetched.then(() => undefined)])
+      if (list === undefined) return undefined
+      lists.set(list.digest, list)
+      const forget = (): boolean => lists.delete(list.digest)
+      void fetched.then(forget, forget)
+      return undefined
+    },
+    async encodedListOf(digest) {
+      const list = lists.get(digest)
+      return list === undefined ? deps.encodedListOf?.(digest) : encodeChunkList(list)
+    },
+  }
+}

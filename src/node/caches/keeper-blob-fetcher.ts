@@ -1,0 +1,224 @@
+/** Downloads the blobs that a keeper lacks for a batch of entries: values of named caches, and outputs of results. */
+import { deadline, type Clock } from '../../base/clock.ts'
+import { MeshError } from '../../base/errors.ts'
+import { orAborted } from '../../base/or-aborted.ts'
+import { mapLimited } from '../../io/async/map-limited.ts'
+import type { BlobSource } from '../../store/blob-source.ts'
+import type { FsBlobStore } from '../../store/fs-blob-store.ts'
+import { RECENT_MS } from '../../store/retention/gc-plan.ts'
+import { asEntry, findIncompleteEntries, type BlobEntry } from '../../store/incomplete-entries.ts'
+import type { BlobRef } from '../../wire/core/digest.ts'
+import type { PeerRecord } from '../../wire/trust/peer-record.ts'
+import type { Blobs } from '../blobs/blobs.ts'
+import type { Shortfall } from '../blobs/copy-goal.ts'
+import { failedCopiesOf, pullRoute, type FailedCopy, type CopyRoute } from '../blobs/copy-routes.ts'
+import type { Replicator } from '../blobs/replicator.ts'
+import type { CachePeers } from './cache-peers.ts'
+import { CopySpaceBudget } from './copy-space-budget.ts'
+import type { CopyPass } from './keeper-goal.ts'
+
+const NO_SOURCE = 'no connected node has it'
+const NO_ROOM = 'the store has no space for more copies; see mesh du there, and raise store.quota'
+/** Number of trees fetched between disk space checks, since a tree's total size is not known in advance. */
+const TREES_AT_ONCE = 16
+const HOLDERS_AT_ONCE = 4
+const ASK_MS = 5_000
+/** How long downloads from an output's listed holders may fail before the output counts as unavailable. */
+const NOT_GIVEN_MS = 60_000
+
+export interface WantedOutput {
+  readonly entry: BlobEntry
+  readonly builder: string | undefined
+  readonly usedAtWallMs: number
+}
+
+export interface KeeperBlobFetcherDeps {
+  readonly clock: Clock
+  readonly store: FsBlobStore
+  readonly replicator: Replicator
+  readonly peers: Pick<CachePeers, 'gather'>
+  readonly blobs: Pick<Blobs, 'obtain'> & {
+    readonly index: Pick<Blobs['index'], 'locate' | 'recordsOf'>
+  }
+  readonly bucket?: { readonly source: Pick<BlobSource, 'lacksAll'> } | undefined
+}
+
+export class KeeperBlobFetcher {
+  readonly #deps: KeeperBlobFetcherDeps
+  readonly #room: CopySpaceBudget
+
+  constructor(deps: KeeperBlobFetcherDeps) {
+    this.#deps = deps
+    this.#room = new CopySpaceBudget(deps)
+  }
+
+  /** Fetches cache values from peers, without the root. The cache quotas bound the disk space used. */
+  async fetchValues(
+    values: readonly BlobRef[],
+    pass: CopyPass,
+    signal: AbortSignal,
+  ): Promise<Shortfall> {
+    const { replicator, peers, store } = this.#deps
+    if (this.#skips(pass)) return { waiting: 0 }
+    const lacking = await this.#storeFor(pass).missing(values)
+    const route: CopyRoute = async (entries) => {
+      const refs = entries.filter((entry) => entry.kind !== 'symlink')
+      await peers.gather(refs)
+      return failedCopiesOf(
+        refs.filter((ref) => !store.isListed(ref.digest) && !this.#isInBucket(ref)),
+        NO_SOURCE,
+      )
+    }
+    const entries = lacking.map((ref) => asEntry({ ...ref, kind: 'file' }))
+    return tally(await replicator.copy({ reason: 'cache', entries, route }, signal), pass)
+  }
+
+  /** Fetches outputs from other cache nodes (no root needed), then from holders in the blob index or from the builder. */
+  async fetchOutputs(
+    outputs: readonly WantedOutput[],
+    pass: CopyPass,
+    signal: AbortSignal,
+  ): Promise<Shortfall> {
+    if (this.#skips(pass)) return { waiting: 0 }
+    // Key by kind too, since a file can have the same digest as a directory listing.
+    const distinct = [
+      ...new Map(outputs.map((one) => [one.entry.kind + one.entry.digest, one])).values(),
+    ]
+    const lacking = await findIncompleteEntries(
+      this.#storeFor(pass),
+      distinct.map(({ entry }) => entry),
+    )
+    const missing = new Map<FailedCopy['entry'], FailedCopy>(
+      lacking.map((entry) => [entry, { entry, problem: NO_SOURCE }]),
+    )
+    if (missing.size === 0) return { waiting: 0 }
+    const pull = async (
+      some: readonly WantedOutput[],
+      from: readonly PeerRecord[],
+    ): Promise<void> => {
+      for (const group of groupsOf(some)) {
+        for (const { entry } of group) missing.delete(entry)
+        for (const failed of await this.#pull(group, from, pass, signal))
+          missing.set(failed.entry, failed)
+      }
+    }
+    const rest = (): WantedOutput[] => distinct.filter(({ entry }) => missing.has(entry))
+    const gathering = this.#deps.peers.gather(lacking, (held, from) => {
+      const digests = new Set(held.map(({ digest }) => digest))
+      return pull(
+        rest().filter(({ entry }) => digests.has(entry.digest)),
+        [from],
+      )
+    })
+    await orAborted(gathering, signal)
+    for (const entry of lacking) if (this.#isInBucket(entry)) missing.delete(entry)
+    await mapLimited(
+      await this.#byHolders(rest(), pass, signal),
+      HOLDERS_AT_ONCE,
+      ({ some, from }) => pull(some, from),
+    )
+    return tally([...missing.values()], pass)
+  }
+
+  async #byHolders(
+    outputs: readonly WantedOutput[],
+    pass: CopyPass,
+    signal: AbortSignal,
+  ): Promise<{ some: WantedOutput[]; from: PeerRecord[] }[]> {
+    const { clock, blobs } = this.#deps
+    const refs = outputs.map(({ entry: { digest } }) => ({ digest, size: 0 }))
+    const { peers, providers } = await blobs.index.locate({ refs, entries: [], failed: [] }, signal)
+    const indexed = new Map(providers)
+    // Try the builder only for new or recent outputs: older ones may be evicted, and each attempt costs calls.
+    const unknown = outputs.filter(
+      (one) => !indexed.has(one.entry.digest) && (pass.kind === 'new' || this.#isRecent(one)),
+    )
+    const builderIds = [...new Set(unknown.flatMap(({ builder }) => builder ?? []))]
+    using limit = deadline(
+      clock,
+      ASK_MS,
+      () => new MeshError('MESH0120', 'the root did not answer'),
+      signal,
+    )
+    const builders = await blobs.index.recordsOf(builderIds, limit.signal).catch(() => [])
+    const groups = new Map<string, { some: WantedOutput[]; from: PeerRecord[] }>()
+    for (const output of outputs) {
+      const from =
+        indexed.get(output.entry.digest)?.flatMap((at) => peers[at] ?? []) ??
+        builders.filter(({ peerId }) => peerId === output.builder)
+      if (from.length === 0) continue
+      const key = from
+        .map(({ peerId }) => peerId)
+        .toSorted()
+        .join()
+      const group = groups.get(key) ?? { some: [], from }
+      group.some.push(output)
+      groups.set(key, group)
+    }
+    return [...groups.values()]
+  }
+
+  /** Downloads the outputs that fit on disk. Only recently used outputs may evict other blobs. */
+  async #pull(
+    outputs: readonly WantedOutput[],
+    from: readonly PeerRecord[],
+    { kind }: CopyPass,
+    signal: AbortSignal,
+  ): Promise<FailedCopy[]> {
+    const { replicator, blobs } = this.#deps
+    const entries: BlobEntry[] = []
+    const refused: BlobEntry[] = []
+    using claim = this.#room.claim()
+    for (const output of outputs) {
+      const { entry } = output
+      if (kind !== 'audit' && this.#isRecent(output)) await this.#room.make(entry.size)
+      if (claim.add(entry.size, kind === 'audit' ? 'audit' : 'copy')) entries.push(entry)
+      else refused.push(entry)
+    }
+    const failed = await replicator.copy(
+      { reason: 'output', entries, route: pullRoute(blobs, from) },
+      signal,
+    )
+    return [...failed, ...failedCopiesOf(refused, NO_ROOM)]
+  }
+
+  #isRecent({ usedAtWallMs }: WantedOutput): boolean {
+    return this.#deps.clock.wallMs() - usedAtWallMs < RECENT_MS
+  }
+
+  #isInBucket(ref: BlobRef): boolean {
+    const { source } = this.#deps.bucket ?? {}
+    return source !== undefined && (ref.size === 0 || source.lacksAll?.([ref]) === false)
+  }
+
+  #skips({ kind }: CopyPass): boolean {
+    return kind === 'audit' && this.#room.bytesBelow('audit') <= 0
+  }
+
+  #storeFor({ kind }: CopyPass): Pick<FsBlobStore, 'missing' | 'read'> {
+    const { store } = this.#deps
+    if (kind === 'new') return store
+    return {
+      missing: async (refs) => refs.filter(({ digest }) => !store.isListed(digest)),
+      read: (digest, bytesMax) => store.read(digest, bytesMax),
+    }
+  }
+}
+
+function* groupsOf(outputs: readonly WantedOutput[]): Generator<WantedOutput[]> {
+  const { file = [], dir = [] } = Object.groupBy(outputs, ({ entry }) => entry.kind)
+  if (file.length > 0) yield file
+  for (let at = 0; at < dir.length; at += TREES_AT_ONCE) yield dir.slice(at, at + TREES_AT_ONCE)
+}
+
+function tally(missing: readonly FailedCopy[], { failedForMs }: CopyPass): Shortfall {
+  const failed = missing.filter(
+    ({ problem, isNotGiven = false }) =>
+      problem !== NO_SOURCE && !(isNotGiven && failedForMs >= NOT_GIVEN_MS),
+  )
+  return {
+    waiting: failed.length,
+    unavailable: missing.length - failed.length,
+    problem: failed[0]?.problem,
+  }
+}

@@ -1,0 +1,106 @@
+/** The coordinator's route for copies between other nodes: the store node pulls them, or a holder pushes them. */
+import { messageOf } from '../../../base/errors.ts'
+import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
+import type { Digest } from '../../../wire/core/digest.ts'
+import { blobOf, type Entry } from '../../../wire/core/tree.ts'
+import type { Call, CallStatus } from '../../../wire/work/work-messages.ts'
+import { failedCopiesOf, NO_STORE, type CopyRoute } from '../../blobs/copy-routes.ts'
+
+const PULLED_FROM_MAX = 16
+
+export type CopyCommand = Extract<Call, { method: 'pull' | 'push' }>
+/** Sends a pull or push command to a connected node or the local node. */
+export type SendCopyCommand = (
+  peerId: string,
+  call: CopyCommand,
+  signal: AbortSignal,
+) => Promise<CallStatus>
+
+export interface BlobCopierDeps {
+  /** Returns the record of a connected peer or the local node. */
+  readonly recordOf: (peerId: string) => PeerRecord | undefined
+  readonly providersOf: (digest: Digest) => readonly string[]
+  readonly onCopied: (entry: Entry, peerId: string) => void
+  readonly carry: SendCopyCommand
+}
+
+export class BlobCopier {
+  readonly #deps: BlobCopierDeps
+
+  constructor(deps: BlobCopierDeps) {
+    this.#deps = deps
+  }
+
+  /** Returns a route to the first store node that can get all entries. `from` lists holders besides the indexed ones. */
+  routeTo(stores: () => readonly PeerRecord[], from: readonly string[] = []): CopyRoute {
+    return async (entries, signal) => {
+      const providers = this.holdersOf(entries, from)
+      let problem: string | undefined
+      for (const store of stores()) {
+        const { bytes, problems } = await copyToStoreNode(
+          this.#deps.carry,
+          { entries, providers, store },
+          signal,
+        )
+        if (bytes !== undefined) {
+          for (const entry of entries) this.#deps.onCopied(entry, store.peerId)
+          return []
+        }
+        problem ??= problems.join('; ')
+      }
+      return failedCopiesOf(entries, problem ?? NO_STORE)
+    }
+  }
+
+  /** Returns the connected nodes that are in `from` or hold any of the entries. */
+  holdersOf(entries: readonly Entry[], from: readonly string[] = []): PeerRecord[] {
+    const { recordOf, providersOf } = this.#deps
+    const indexed = entries
+      .flatMap((entry) => blobOf(entry) ?? [])
+      .flatMap(({ digest }) => providersOf(digest))
+    return [...new Set([...from, ...indexed])].flatMap((peerId) => recordOf(peerId) ?? [])
+  }
+}
+
+export interface BlobCopyResult {
+  /** Bytes transferred; undefined if every attempt failed. */
+  readonly bytes: number | undefined
+  /** Error messages of the failed attempts. */
+  readonly problems: readonly string[]
+}
+
+/** Has the store node pull the entries, and falls back to a push by each provider. Throws only on abort. */
+export async function copyToStoreNode(
+  call: SendCopyCommand,
+  {
+    entries,
+    providers,
+    store,
+  }: {
+    readonly entries: readonly Entry[]
+    readonly providers: readonly PeerRecord[]
+    readonly store: PeerRecord
+  },
+  signal: AbortSignal,
+): Promise<BlobCopyResult> {
+  const from = providers.filter(({ peerId }) => peerId !== store.peerId)
+  const tries: [PeerRecord, CopyCommand][] = [
+    [store, { method: 'pull', entries: [...entries], from: from.slice(0, PULLED_FROM_MAX) }],
+    ...from.map((record): [PeerRecord, CopyCommand] => [
+      record,
+      { method: 'push', entries: [...entries], to: store },
+    ]),
+  ]
+  const problems: string[] = []
+  for (const [{ peerId, name }, what] of tries) {
+    try {
+      const { ok, bytes, message } = await call(peerId, what, signal)
+      if (ok) return { bytes, problems }
+      problems.push(`${what.method} at ${name}: ${message}`)
+    } catch (error) {
+      signal.throwIfAborted()
+      problems.push(`${what.method} at ${name}: ${messageOf(error)}`)
+    }
+  }
+  return { bytes: undefined, problems }
+}

@@ -1,0 +1,205 @@
+/** The root's state of named caches: their settings, their tokens and the nodes that serve them, in one document. */
+import * as z from 'zod'
+import type { Clock } from '../../../base/clock.ts'
+import { MeshError, messageOf } from '../../../base/errors.ts'
+import { readPrivateObject } from '../../../io/fs/private-file.ts'
+import {
+  CACHE_NODES_MAX,
+  CACHE_TOKENS_MAX,
+  CatalogCache,
+  CatalogNode,
+  CatalogVersion,
+  CLEARED_WRITERS_MAX,
+  EndpointUrls,
+  type Catalog,
+} from '../../../wire/caches/cache-catalog.ts'
+import { CacheName, CACHES_MAX, CacheTokenId, WriterName } from '../../../wire/caches/caches.ts'
+import { encodeObject } from '../../../wire/codec/cbor.ts'
+import { DigestBytes } from '../../../wire/core/digest.ts'
+import { text } from '../../../wire/core/names.ts'
+import { isInRestoreGap, type RestoreGap } from '../../../wire/trust/roots.ts'
+import { WallMs } from '../../../wire/trust/certificate.ts'
+import type { Document } from '../../state/documents.ts'
+
+const StoredCache = CatalogCache.extend({
+  by: text(256),
+  atWallMs: WallMs,
+  /** Catalog version up to which this cache's `id` and `cleared` are known to be current. */
+  idVersion: CatalogVersion.optional(),
+})
+export type StoredCache = z.infer<typeof StoredCache>
+
+const StoredCacheToken = z.object({
+  id: CacheTokenId,
+  name: WriterName,
+  digest: DigestBytes,
+  cache: CacheName,
+  mayWrite: z.boolean(),
+  by: text(256),
+  atWallMs: WallMs,
+  notAfterWallMs: WallMs,
+  isRevoked: z.boolean(),
+})
+export type StoredCacheToken = z.infer<typeof StoredCacheToken>
+
+const StoredNode = CatalogNode.extend({
+  endpoint: EndpointUrls.optional(),
+  /** Time at which the root noticed that the node was offline; absent while it is online. */
+  goneAtWallMs: WallMs.optional(),
+  /** Set if the node announced its shutdown. */
+  isExpectedBack: z.literal(true).optional(),
+})
+export type StoredNode = z.infer<typeof StoredNode>
+
+const Stored = z.object({
+  v: z.literal(1),
+  version: CatalogVersion,
+  caches: z.array(StoredCache).max(CACHES_MAX),
+  /** Cache tokens, oldest first. */
+  tokens: z.array(StoredCacheToken).max(CACHE_TOKENS_MAX),
+  /** Nodes that serve caches, longest-serving first. */
+  nodes: z.array(StoredNode).max(CACHE_NODES_MAX),
+})
+export type CacheState = Readonly<z.infer<typeof Stored>>
+
+/** Returns the changed fields of the state, or throws to abort. `version` is the new state's version. */
+type Change = (
+  state: CacheState,
+  version: number,
+) => Partial<Pick<CacheState, 'caches' | 'tokens' | 'nodes'>>
+
+export class CacheRegistry {
+  readonly #clock: Clock
+  readonly #document: Document
+  /** Ranges of catalog versions (timestamps) whose changes may be missing from the stored state. */
+  #gaps: RestoreGap[]
+  #state: CacheState
+  #hasFile: boolean
+  #isStored = true
+  #last: Promise<unknown> = Promise.resolve()
+  #onChange: () => void = () => undefined
+
+  /** Loads the stored state. Throws MESH0104 and MESH0109. */
+  constructor({ clock }: { readonly clock: Clock }, document: Document, lost?: RestoreGap) {
+    const stored = readPrivateObject(Stored, document, {
+      holds: 'the named caches and their tokens',
+      without: 'all caches are then removed, and `mesh cache create` makes them anew',
+    })
+    this.#clock = clock
+    this.#document = document
+    this.#hasFile = stored !== undefined
+    const state = stored ?? { v: 1, version: 0, caches: [], tokens: [], nodes: [] }
+    // Nodes may know a later version than a file that was restored from a backup.
+    this.#state = { ...state, version: Math.max(state.version + 1, clock.wallMs()) }
+    // The first gap also covers a data directory that was copied back, and a restriction that could not be stored.
+    this.#gaps = [
+      { fromWallMs: state.version, toWallMs: this.#state.version - 1 },
+      ...(lost ? [lost] : []),
+    ]
+  }
+
+  /** Whether a node's catalog of this version may have restrictions that this state lacks. */
+  lacks(version: number): boolean {
+    return this.#state.caches.length > 0 && this.#gaps.some((gap) => isInRestoreGap(gap, version))
+  }
+
+  /** Reapplies revocations and cache clears from a catalog that this root signed but lost. Throws like `restrict`. */
+  async recover(later: Catalog, newId: () => string): Promise<void> {
+    const { version } = later
+    if (!this.lacks(version)) return
+    await this.restrict((state) => restrictedBy(later, state, newId))
+    this.#gaps = this.#gaps.map((gap) =>
+      isInRestoreGap(gap, version) ? { ...gap, fromWallMs: version } : gap,
+    )
+  }
+
+  get state(): CacheState {
+    return this.#state
+  }
+
+  onChange(listener: () => void): void {
+    this.#onChange = listener
+  }
+
+  /** Applies a change once it is on disk. Throws MESH0503 and changes nothing if the write fails. */
+  grant(change: Change): Promise<CacheState> {
+    return this.#inTurn(change, { isUrgent: false })
+  }
+
+  /** Applies a change that removes permissions or entries. If the write fails, applies it anyway and throws MESH0503. */
+  restrict(change: Change): Promise<CacheState> {
+    return this.#inTurn(change, { isUrgent: true })
+  }
+
+  /** Retries a failed write of the state. */
+  async storeAgain(): Promise<void> {
+    if (!this.#isStored) await this.grant(() => ({}))
+  }
+
+  #inTurn(change: Change, { isUrgent }: { readonly isUrgent: boolean }): Promise<CacheState> {
+    const done = this.#last.then(async () => {
+      const version = Math.max(this.#state.version + 1, this.#clock.wallMs())
+      const changed = { ...this.#state, ...change(this.#state, version), version }
+      const failure = await this.#write(changed).then(() => undefined, messageOf)
+      if (failure === undefined || isUrgent) {
+        this.#state = changed
+        this.#isStored = failure === undefined
+        this.#onChange()
+      }
+      if (failure === undefined) return changed
+      const effect = isUrgent
+        ? 'is in force until the root restarts, but'
+        : 'was not made, because it'
+      throw new MeshError('MESH0503', `the change ${effect} could not be stored: ${failure}`, {
+        where: this.#document.where,
+        hints: ['see what is wrong: mesh status'],
+      })
+    })
+    this.#last = done.catch(() => undefined)
+    return done
+  }
+
+  /** Writes the state, except on a standalone node that has never had a cache or token. */
+  async #write(state: CacheState): Promise<void> {
+    const isAlone = state.nodes.every(({ record }) => record.roles.includes('root'))
+    if (!this.#hasFile && isAlone && state.caches.length + state.tokens.length === 0) return
+    await this.#document.write(() => encodeObject(Stored, state))
+    this.#hasFile = true
+  }
+}
+
+/** Returns the state with the restrictions of `later` applied. Skips caches and tokens created or cleared since. */
+function restrictedBy(
+  later: Catalog,
+  { caches, tokens }: CacheState,
+  newId: () => string,
+): ReturnType<Change> {
+  const { version } = later
+  const valid = new Set(later.tokens.map(({ digest }) => digest))
+  const restricted = (cache: StoredCache): StoredCache => {
+    if ((cache.idVersion ?? cache.atWallMs) >= version) return cache
+    // A cache that was removed comes back empty.
+    const { id = newId(), cleared = [] } =
+      later.caches.find(({ name }) => name === cache.name) ?? {}
+    const marks = [...cache.cleared, ...cleared].toSorted((a, b) => a.version - b.version)
+    const latest = [...new Map(marks.map((mark) => [mark.writer, mark])).values()]
+    return latest.length > CLEARED_WRITERS_MAX
+      ? { ...cache, id: newId(), idVersion: version, cleared: [] }
+      : { ...cache, id, idVersion: version, cleared: latest }
+  }
+  return {
+    caches: caches.map(restricted),
+    tokens: tokens.map((token) =>
+      token.atWallMs < version && !valid.has(token.digest) ? { ...token, isRevoked: true } : token,
+    ),
+  }
+}
+
+/** Returns the cache with this name, or throws MESH0601. */
+export function cacheNamed({ caches }: CacheState, name: string): StoredCache {
+  const cache = caches.find((one) => one.name === name)
+  if (cache !== undefined) return cache
+  throw new MeshError('MESH0601', `this mesh has no cache ${JSON.stringify(name)}`, {
+    hints: ['list them: mesh cache ls', 'make one: mesh cache create NAME'],
+  })
+}

@@ -1,0 +1,57 @@
+/**
+ * Rate limits on the queries and submissions of each member at the coordinator. They apply to the original caller, not
+ * to the node that forwards the call.
+ */
+import type { Clock } from '../../../base/clock.ts'
+import { MeshError } from '../../../base/errors.ts'
+import { TokenBuckets } from '../../../base/token-bucket.ts'
+import { bytesOf, memberOf } from '../../../scheduler/state/admission-limits.ts'
+import type { Graph } from '../../../wire/jobs/derivation.ts'
+import type { Principal } from '../../trust/principals.ts'
+import { TimeShares, type TimeSharesDeps } from '../../links/time-shares.ts'
+
+/** Event loop time in ms for one member's queries: 10% on average, in bursts of up to five seconds. */
+const TIME = { perSecond: 100, burst: 5_000 }
+/** Rate limit on one member's submitted bytes, all of which go into the journal. */
+const SUBMITTED_BYTES = { perSecond: 128 * 1024, burst: 256 * 1024 * 1024 }
+
+type Asking = Pick<Principal, 'user'>
+
+export class MemberRateLimits {
+  readonly #clock: Clock
+  readonly #time: TimeShares
+  readonly #submitted = new TokenBuckets(SUBMITTED_BYTES)
+
+  constructor(deps: TimeSharesDeps) {
+    this.#clock = deps.clock
+    this.#time = new TimeShares(deps, TIME)
+  }
+
+  /** Charges the rest of this event loop turn to the member. Throws MESH0605 if the member's budget is used up. */
+  begin({ user }: Asking): void {
+    const member = memberOf(user)
+    throwIfRateLimited(this.#time.waitMs(member), `the queries of ${member} take too much time`)
+    this.#time.begin(member)
+  }
+
+  /** Resolves when the member's time budget allows another event stream update. */
+  turn({ user }: Asking): Promise<void> {
+    return new Promise((resolve) => this.#time.next(memberOf(user), resolve))
+  }
+
+  /** Charges the graph's size to the member. Throws MESH0605 if the member exceeds the rate limit. */
+  submits({ user }: Asking, graph: Graph): void {
+    const member = memberOf(user)
+    const nowMs = this.#clock.nowMs()
+    throwIfRateLimited(this.#submitted.waitMs(member, nowMs), `${member} submits too much`)
+    this.#submitted.spend(member, bytesOf(graph), nowMs)
+  }
+}
+
+/** Throws MESH0605 (rate limited) unless `waitMs` is zero. */
+export function throwIfRateLimited(waitMs: number, message: string): void {
+  if (waitMs === 0) return
+  throw new MeshError('MESH0605', message, {
+    hints: [`ask again in ${Math.ceil(waitMs / 1000)} s`],
+  })
+}

@@ -1,0 +1,106 @@
+/** Chooses the blobs sent inline with a job or its response. The receiver fetches any others that it needs. */
+import { isBelowUsr } from '../../build/inputs/host-copies.ts'
+import { mapLimited } from '../../io/async/map-limited.ts'
+import type { BlobStore } from '../../store/blob-store.ts'
+import { treeOrNone } from '../../store/trees/tree-or-none.ts'
+import { isCompile } from '../../wire/jobs/compile-action.ts'
+import type { ResolvedDerivation } from '../../wire/jobs/derivation.ts'
+import { sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
+import { INLINE_JOB_BLOBS_MAX } from '../../wire/work/job-messages.ts'
+import type { Entry } from '../../wire/core/tree.ts'
+
+/** Maximum sizes of inline blobs, before compression. */
+const INPUT_BYTES_MAX = 1024 * 1024
+const IMAGE_BYTES_MAX = 256 * 1024
+const OUTPUT_BYTES_MAX = 2 * 1024 * 1024
+const SEEN_MAX = 32_768
+const PUTS_AT_ONCE = 32
+
+type Store = Pick<BlobStore, 'read' | 'put'>
+
+/** Shortens a digest to an unboxed integer to save memory. A collision only costs an extra fetch. */
+const shortOf = (digest: Digest): number => Number.parseInt(digest.slice(0, 7), 16)
+
+/** The blobs that a worker probably has, because earlier jobs on this stream used them. */
+export class SeenBlobs {
+  readonly #seen = new Set<number>()
+
+  /** Records the blob, and returns whether it is new. */
+  add(digest: Digest): boolean {
+    if (this.#seen.has(shortOf(digest))) return false
+    if (this.#seen.size >= SEEN_MAX) this.#seen.clear()
+    this.#seen.add(shortOf(digest))
+    return true
+  }
+
+  forget(digests: readonly Digest[]): void {
+    for (const digest of digests) this.#seen.delete(shortOf(digest))
+  }
+}
+
+export class InlineBlobs {
+  readonly blobs: Uint8Array<ArrayBuffer>[] = []
+  readonly digests: Digest[] = []
+  readonly omitted: BlobRef[] = []
+  readonly #store: Store
+  readonly #seen: SeenBlobs
+
+  constructor(store: Store, seen = new SeenBlobs()) {
+    this.#store = store
+    this.#seen = seen
+  }
+
+  async addInputs({ builder, args, inputs, image = [] }: ResolvedDerivation): Promise<void> {
+    // A compile job's first layer holds the project's files, which may also be under /usr.
+    const ownLayers = isCompile({ argv: [builder, ...args], image }) ? 1 : 0
+    await this.#add([...Object.values(inputs), ...image.slice(0, ownLayers)], INPUT_BYTES_MAX)
+    await this.#add(image.slice(ownLayers), IMAGE_BYTES_MAX, isBelowUsr)
+  }
+
+  addOutputs(outputs: readonly Entry[]): Promise<void> {
+    return this.#add(outputs, OUTPUT_BYTES_MAX)
+  }
+
+  /** Adds unseen blobs up to `bytesMax`. Trees go before files, since a missing tree costs an extra round trip. */
+  async #add(
+    roots: readonly Entry[],
+    bytesMax: number,
+    isInstalled?: (path: string) => boolean,
+  ): Promise<void> {
+    const budget = { bytes: bytesMax }
+    const files: BlobRef[] = roots.filter((entry) => entry.kind === 'file')
+    const directories = roots
+      .filter((entry) => entry.kind === 'dir')
+      .map((ref) => ({ ref, path: '' }))
+    for (const { ref, path } of directories) {
+      const listing = this.#seen.add(ref.digest) ? await this.#take(ref, budget) : undefined
+      const hasOwnFiles = isInstalled?.(`${path}/file`) !== true
+      for (const { name, entry } of (listing && treeOrNone(listing)) ?? [])
+        if (entry.kind === 'dir') directories.push({ ref: entry, path: `${path}/${name}` })
+        else if (entry.kind === 'file' && hasOwnFiles) files.push(entry)
+    }
+    for (const ref of files) if (this.#seen.add(ref.digest)) await this.#take(ref, budget)
+  }
+
+  async #take(
+    { digest, size }: BlobRef,
+    budget: { bytes: number },
+  ): Promise<Uint8Array | undefined> {
+    const fits = size <= budget.bytes && this.blobs.length < INLINE_JOB_BLOBS_MAX
+    // Skip unreadable or wrong-sized blobs; the receiver's fetch reports the error.
+    const bytes = fits ? await this.#store.read(digest, size).catch(() => undefined) : undefined
+    if (bytes !== undefined) {
+      budget.bytes -= size
+      this.blobs.push(new Uint8Array(bytes))
+      this.digests.push(digest)
+    } else if (this.omitted.length < INLINE_JOB_BLOBS_MAX) this.omitted.push({ digest, size })
+    return bytes
+  }
+}
+
+/** Stores the inline blobs of a message. Throws MESH0503 if the disk is full. */
+export function storeInlineBlobs(store: Store, blobs: readonly Uint8Array[]): Promise<BlobRef[]> {
+  return mapLimited(blobs, PUTS_AT_ONCE, (bytes) =>
+    store.put(bytes, { digest: sha256(bytes), size: bytes.byteLength }),
+  )
+}

@@ -1,0 +1,256 @@
+/**
+ * Authorizes connections during the handshake. Members are admitted by certificate; other peers only if the operator
+ * allows them or they are this user's local processes.
+ */
+import type { Logger } from 'pino'
+import type { Clock } from '../../base/clock.ts'
+import { MeshError, messageOf, type ErrorCode } from '../../base/errors.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
+import { networkOf } from '../../base/network-of.ts'
+import { TokenBuckets } from '../../base/token-bucket.ts'
+import { formatDuration } from '../../base/units.ts'
+import type { RootList } from '../../wire/trust/roots.ts'
+import type { TrustStore } from '../../wire/trust/trust-store.ts'
+import {
+  refusalError,
+  SKEW_MS,
+  HANDSHAKE_SUCCESSIONS_MAX,
+  type Handshake,
+  type HandshakeResponse,
+  type JoinResponse,
+  type JoinRequest,
+  type HandshakeIdentity,
+} from '../../wire/trust/handshake.ts'
+import { WORK_VERSION } from '../../wire/work/work-messages.ts'
+import type { HandshakeHandler, RemoteEnd } from '../links/handshake-encrypter.ts'
+import {
+  permissionsOfCertificate,
+  FULL_PERMISSIONS,
+  type PeerPermissions,
+} from './peer-permissions.ts'
+
+/** Maximum number of peers whose permissions are remembered; the oldest is evicted. */
+const PEERS_MAX = 16_384
+/** Rate limit for logging refusals, per address. */
+const REFUSALS = { perSecond: 0.1, burst: 100 }
+/** Errors whose details are sent to the refused peer. Any other refusal reveals no reason. */
+const TOLD: ReadonlySet<ErrorCode> = new Set([
+  'MESH0111',
+  'MESH0113',
+  'MESH0114',
+  'MESH0115',
+  'MESH0121',
+  'MESH0122',
+  'MESH0211',
+  'MESH0503',
+])
+
+export interface PeerAuthorizerDeps {
+  readonly clock: Clock
+  readonly log: Logger
+  /** Undefined for a node that belongs to no mesh. */
+  readonly book: TrustStore | undefined
+  readonly certificate: () => Uint8Array<ArrayBuffer> | undefined
+  /** Applies statements signed by the CA. */
+  readonly take: (facts: readonly Uint8Array<ArrayBuffer>[]) => Promise<void>
+  /** Whether this peer is admitted without a certificate. */
+  readonly admits: (peer: RemoteEnd) => boolean | Promise<boolean>
+  /** Returns the list of roots. Set only on the leader of several roots. */
+  readonly roots?: (() => RootList) | undefined
+  /** Issues a certificate in exchange for a join token's secret. Set only on the root. */
+  readonly join?: ((request: JoinRequest, holder: string) => Promise<JoinResponse>) | undefined
+}
+
+export interface PeerAuthorizerOptions {
+  readonly program: string
+  readonly name: string
+  readonly peerId: string
+  readonly start: NonNullable<HandshakeIdentity['start']>
+}
+
+/** A node that dials this one and belongs to its mesh. */
+export interface ConnectingMember {
+  readonly peerId: string
+  readonly name: string
+  readonly start: NonNullable<HandshakeIdentity['start']>
+  readonly address: string
+}
+
+export class PeerAuthorizer implements HandshakeHandler {
+  readonly #deps: PeerAuthorizerDeps
+  readonly #options: PeerAuthorizerOptions
+  readonly #standings = new BoundedMap<string, PeerPermissions>(PEERS_MAX)
+  readonly #refusals = new TokenBuckets(REFUSALS)
+  /** Why members that were connected earlier are refused now, by peer id. */
+  readonly #refused = new BoundedMap<string, string>(PEERS_MAX)
+  #checkArrival: (arrival: ConnectingMember) => void = () => undefined
+
+  constructor(deps: PeerAuthorizerDeps, options: PeerAuthorizerOptions) {
+    this.#deps = deps
+    this.#options = options
+  }
+
+  /** Registers a check for connecting members, which throws to reject one. */
+  onArrival(check: (arrival: ConnectingMember) => void): void {
+    this.#checkArrival = check
+  }
+
+  /** Returns the permissions of a currently or formerly connected peer, or undefined if it is revoked. */
+  standingOf(peerId: string): PeerPermissions | undefined {
+    return this.#deps.book?.revocationOf(peerId) === undefined
+      ? this.#standings.get(peerId)
+      : undefined
+  }
+
+  /** Returns why a known peer's last reconnect was refused, or undefined if it was accepted. */
+  refusalOf(peerId: string): string | undefined {
+    return this.#refused.get(peerId)
+  }
+
+  /** Returns whether a peer may stay connected. If its certificate has expired, it must redial with the renewed one. */
+  isWelcome(peerId: string): boolean {
+    const { book, clock } = this.#deps
+    const standing = this.standingOf(peerId)
+    if (standing?.certificate === undefined || book === undefined) return standing !== undefined
+    return clock.wallMs() <= book.endOf(standing.certificate)
+  }
+
+  greet(): Handshake {
+    return { v: 1, ...this.#self() }
+  }
+
+  async answer(greeting: Handshake, from: RemoteEnd): Promise<HandshakeResponse> {
+    const { clock, log, join, roots } = this.#deps
+    try {
+      if (greeting.join !== undefined) {
+        if (join === undefined)
+          throw new MeshError('MESH0123', 'this node is not the root: it gives no certificates')
+        return { type: 'joined', joined: await join(greeting.join, from.peerId) }
+      }
+      const standing = await this.#judge(greeting, from)
+      const { start } = greeting
+      const name = standing.certificate?.name ?? from.peerId
+      if (start !== undefined) this.#checkArrival({ ...from, name, start })
+      this.#keep(from.peerId, standing)
+      return { type: 'welcome', ...this.#self(), ...(roots && { roots: roots() }) }
+    } catch (error) {
+      const { peerId: peer, address } = from
+      const host = /^\/ip[46]\/([^/]+)/.exec(address)?.[1] ?? address
+      if (this.#refusals.take(networkOf(host), clock.nowMs()) === 0)
+        log.info({ peer, address, reason: messageOf(error) }, 'peer refused')
+      if (this.#standings.has(peer)) this.#refused.setNewest(peer, messageOf(error))
+      return refusalOf(error)
+    }
+  }
+
+  async heard(answer: HandshakeResponse, from: RemoteEnd): Promise<void> {
+    switch (answer.type) {
+      case 'refused':
+        throw refusalError(answer, from.address, {
+          message: `the node there does not admit this one, ${this.#options.peerId}`,
+          hints: ['join its mesh: mesh token create there, mesh-node join TOKEN here'],
+        })
+      case 'joined':
+        throw new MeshError('MESH0210', `${from.peerId} sent an unexpected response`)
+      case 'welcome':
+        this.#keep(from.peerId, await this.#judge(answer, from))
+    }
+  }
+
+  #self(): HandshakeIdentity {
+    const certificate = this.#deps.certificate()
+    return {
+      versions: WORK_VERSION,
+      program: this.#options.program,
+      wallMs: this.#deps.clock.wallMs(),
+      start: this.#options.start,
+      ...(certificate === undefined ? {} : { certificate }),
+      successions: (this.#deps.book?.successions ?? []).slice(-HANDSHAKE_SUCCESSIONS_MAX),
+    }
+  }
+
+  #keep(peerId: string, standing: PeerPermissions): void {
+    this.#standings.setNewest(peerId, standing)
+    this.#refused.delete(peerId)
+  }
+
+  async #judge(who: HandshakeIdentity, from: RemoteEnd): Promise<PeerPermissions> {
+    const book = this.#deps.book
+    if (who.successions.length > 0) await this.#deps.take(who.successions)
+    const standing =
+      book === undefined || who.certificate === undefined
+        ? await this.#withoutCertificate(book, from)
+        : await this.#withCertificate(book, who.certificate, who, from)
+    this.#checkVersions(who, standing, from)
+    return standing
+  }
+
+  async #withoutCertificate(
+    book: TrustStore | undefined,
+    from: RemoteEnd,
+  ): Promise<PeerPermissions> {
+    const isRevoked = book?.revocationOf(from.peerId) !== undefined
+    if (!isRevoked && (await this.#deps.admits(from))) return FULL_PERMISSIONS
+    throw new MeshError(
+      'MESH0123',
+      book === undefined
+        ? `this node has joined no mesh, and does not admit ${from.peerId}: name it, as in --parent ADDRESS/p2p/PEERID`
+        : `this node does not admit ${from.peerId}: it shows no certificate of this mesh`,
+    )
+  }
+
+  /** Validates a certificate against the peer's clock, then checks that clock for skew. */
+  async #withCertificate(
+    book: TrustStore,
+    bytes: Uint8Array,
+    { wallMs }: HandshakeIdentity,
+    from: RemoteEnd,
+  ): Promise<PeerPermissions> {
+    let standing: PeerPermissions
+    try {
+      standing = permissionsOfCertificate(book.admit(bytes, from.peerId, wallMs))
+    } catch (error) {
+      // Admit a member of another mesh if this node's operator has allowed it.
+      if (
+        error instanceof MeshError &&
+        error.code === 'MESH0112' &&
+        (await this.#deps.admits(from))
+      )
+        return FULL_PERMISSIONS
+      throw error
+    }
+    const aheadMs = wallMs - this.#deps.clock.wallMs()
+    if (Math.abs(aheadMs) > SKEW_MS) {
+      const name = standing.certificate?.name ?? from.peerId
+      throw new MeshError(
+        'MESH0122',
+        `the clock of ${name} is ${formatDuration(Math.abs(aheadMs))} ${aheadMs > 0 ? 'ahead of' : 'behind'} that of ${this.#options.name}; certificates allow for ${formatDuration(SKEW_MS)}`,
+        { hints: ['set the clock that is wrong: timedatectl set-ntp true'] },
+      )
+    }
+    return standing
+  }
+
+  #checkVersions(
+    { versions, program }: HandshakeIdentity,
+    { certificate }: PeerPermissions,
+    { peerId }: RemoteEnd,
+  ): void {
+    const isOlder = versions.max < WORK_VERSION.min
+    if (!isOlder && versions.min <= WORK_VERSION.max) return
+    const other = certificate?.name ?? peerId
+    const { name, program: own } = this.#options
+    throw new MeshError(
+      'MESH0121',
+      `${other} (${program}) speaks protocol ${versions.min}-${versions.max}, ${name} (${own}) speaks ${WORK_VERSION.min}-${WORK_VERSION.max}`,
+      { hints: [`upgrade ${isOlder ? other : name}`] },
+    )
+  }
+}
+
+function refusalOf(error: unknown): HandshakeResponse {
+  if (!(error instanceof MeshError) || !TOLD.has(error.code))
+    return { type: 'refused', code: 'MESH0123', message: '', hints: [] }
+  const { code, message, hints } = error
+  return { type: 'refused', code, message: message.slice(0, 2048), hints: hints.slice(0, 4) }
+}

@@ -1,0 +1,85 @@
+/** Tracks whether this node's store has disk space for more jobs, with an explanation for users. */
+import { formatSize } from '../../base/units.ts'
+import type { FsBlobStore } from '../../store/fs-blob-store.ts'
+import type { Space } from '../../store/retention/space.ts'
+
+/** Why blobs cannot be moved to store nodes to free space. */
+export interface StoreSpaceProblem {
+  /** Description of the problem; empty if there is none. */
+  readonly problem: string
+  /** Whether an operator has to intervene. */
+  readonly isStuck: boolean
+}
+
+export interface StoreSpaceStatus {
+  readonly state: 'ok' | 'full'
+  readonly isStuck: boolean
+  /** Why the store is full; empty otherwise. */
+  readonly note: string
+}
+
+export class StoreSpaceMonitor implements Disposable {
+  readonly #store: Pick<FsBlobStore, 'space' | 'onSpace'>
+  readonly #directory: string
+  readonly #following: Disposable
+  #problem: StoreSpaceProblem = { problem: '', isStuck: false }
+  #now: StoreSpaceStatus
+  #onChange: () => void = () => undefined
+
+  /** `directory` is used only in messages. */
+  constructor(store: Pick<FsBlobStore, 'space' | 'onSpace'>, directory: string) {
+    this.#store = store
+    this.#directory = directory
+    this.#now = this.#look()
+    this.#following = store.onSpace(() => this.#refresh())
+  }
+
+  get now(): StoreSpaceStatus {
+    // Recompute while full, since the sizes in the note change without a state change.
+    return this.#now.state === 'full' ? this.#look() : this.#now
+  }
+
+  /** `listener` is called when `now` may have changed. */
+  follow(listener: () => void): void {
+    this.#onChange = listener
+  }
+
+  setProblem(problem: StoreSpaceProblem): void {
+    this.#problem = problem
+    this.#refresh()
+  }
+
+  #refresh(): void {
+    this.#now = this.#look()
+    this.#onChange()
+  }
+
+  #look(): StoreSpaceStatus {
+    return roomOf(this.#store.space(), this.#directory, this.#problem)
+  }
+
+  [Symbol.dispose](): void {
+    this.#following[Symbol.dispose]()
+  }
+}
+
+function roomOf(
+  space: Space,
+  directory: string,
+  { problem, isStuck }: StoreSpaceProblem,
+): StoreSpaceStatus {
+  const { state, freeBytes, floorBytes, usedBytes, reservedBytes, quotaBytes, freeableBytes } =
+    space
+  if (state === 'ok') return { state, isStuck: false, note: '' }
+  const facts =
+    quotaBytes === undefined || freeBytes < floorBytes
+      ? `${directory} has ${formatSize(freeBytes)} free: no new jobs until well over ${formatSize(floorBytes)} are`
+      : `the store has ${formatSize(usedBytes + reservedBytes)} of the ${formatSize(quotaBytes)} that it may have: no new jobs until it has less`
+  const way = freeableBytes > 0 ? `; ${formatSize(freeableBytes)} could be freed: mesh gc` : ''
+  const why = problem === '' ? '' : `; ${problem}`
+  return {
+    state,
+    isStuck,
+    note: `${facts}${way}${why}`.slice(0, 1024).toWellFormed(),
+  }
+}

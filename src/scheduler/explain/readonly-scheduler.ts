@@ -1,0 +1,22 @@
+/** The parts of the scheduler that API views read. */
+import type { Drains } from '../nodes/drains.ts'
+import type { NodeCpuOverrides } from '../nodes/cpu-overrides.ts'
+import type { Quarantine } from '../nodes/quarantine.ts'
+import type { FairShares } from '../queue/shares.ts'
+import type { Request } from '../state/model.ts'
+import type { NodeEntry } from '../state/node-entry.ts'
+import type { State } from '../state/state.ts'
+import type { Explainer } from './explainer.ts'
+
+export interface ReadonlyScheduler {
+  readonly state: State
+  /** Nodes by peer id. */
+  readonly nodes: ReadonlyMap<string, NodeEntry>
+  readonly drains: Drains
+  readonly quarantine: Quarantine
+  readonly slots: NodeCpuOverrides
+  readonly shares: FairShares
+  readonly explainer: Explainer
+  /** Returns the replica count of the requested outputs, or undefined until all are built. */
+  replicasOf(request: Request): number | undefined
+}

@@ -1,0 +1,93 @@
+/** Predicts when running attempts will end, from measured durations. */
+import type { Ledger } from '../state/ledger.ts'
+import { isLive, type Attempt, type AttemptTiming } from '../state/model.ts'
+import type { NodeEntry } from '../state/node-entry.ts'
+import type { ResourceAmounts } from './capacity-index.ts'
+
+/** Expected remaining time of an attempt that has exceeded its p90 duration, as a fraction of its elapsed time. */
+const OVERDUE_PART = 0.1
+/** How long a duration estimate is cached. */
+const FRESH_MS = 5_000
+export interface ResourceUse extends ResourceAmounts {
+  /** When the resources should become free; infinity if unknown. */
+  readonly endMs: number
+}
+
+export class EndTimeEstimator {
+  readonly #ledger: Ledger
+
+  constructor(ledger: Ledger) {
+    this.#ledger = ledger
+  }
+
+  /** Returns the attempt's start on the monotonic clock; derived from the wall clock after a restart. */
+  begunMs(attempt: Attempt): number {
+    return this.#expectedOf(attempt).begunMs
+  }
+
+  /** Returns the attempt's expected end. With `guess`, an unmeasured job is assumed to take the typical time. */
+  endMs(attempt: Attempt, { speed }: NodeEntry, guess = false): number {
+    const { begunMs, estimate } = this.#expectedOf(attempt)
+    if (estimate === undefined) return guess ? this.#ledger.moment.nowMs : Number.POSITIVE_INFINITY
+    if (estimate.sampleCount === 0 && !guess) return Number.POSITIVE_INFINITY
+    return this.#endMs(begunMs, estimate.durationMs / speed, estimate.durationP90Ms / speed)
+  }
+
+  #expectedOf(attempt: Attempt): AttemptTiming {
+    const known = attempt.expected
+    const { nowMs, wallMs } = this.#ledger.moment
+    if (known !== undefined && nowMs - known.askedAtMs < FRESH_MS) return known
+    const { job } = attempt
+    const [step] = job.waiters.size > 0 ? job.waiters : job.shownBy
+    const fresh: AttemptTiming = {
+      begunMs: known?.begunMs ?? nowMs - Math.max(0, wallMs - attempt.startedAtWall),
+      estimate:
+        step === undefined
+          ? undefined
+          : this.#ledger.state.estimates.of(step.derivation, attempt.machine !== undefined),
+      askedAtMs: nowMs,
+    }
+    attempt.expected = fresh
+    return fresh
+  }
+
+  #endMs(begunMs: number, usualMs: number, longMs: number): number {
+    const { nowMs } = this.#ledger.moment
+    const forMs = nowMs - begunMs
+    if (forMs < usualMs) return begunMs + usualMs
+    if (forMs < longMs) return begunMs + longMs
+    return nowMs + forMs * OVERDUE_PART
+  }
+
+  /** Returns the resources in use on the node, sorted by when they become free. */
+  usesOf(node: NodeEntry, guess = false): ResourceUse[] {
+    const uses: ResourceUse[] = []
+    for (const attempt of node.attempts) {
+      const { memoryBytes, diskBytes, allotted } = attempt
+      // An attempt whose lease has ended is about to release its resources.
+      const endMs = isLive(attempt) ? this.endMs(attempt, node, guess) : this.#ledger.moment.nowMs
+      uses.push({ endMs, cpus: allotted, memoryBytes, diskBytes })
+    }
+    for (const { reserved, lease, sinceMs } of node.relayed.values()) {
+      const estimateMs = (lease?.terms?.estimateMs ?? 0) / node.speed
+      const endMs =
+        estimateMs === 0 && !guess
+          ? Number.POSITIVE_INFINITY
+          : this.#endMs(sinceMs, estimateMs, estimateMs)
+      uses.push({ endMs, ...reserved })
+    }
+    return uses.toSorted((a, b) => a.endMs - b.endMs)
+  }
+
+  /** Returns the earliest expected end of any attempt on the node, or infinity if unknown. */
+  soonestMs(node: NodeEntry): number {
+    let soonestMs = Number.POSITIVE_INFINITY
+    for (const attempt of node.attempts)
+      if (isLive(attempt)) soonestMs = Math.min(soonestMs, this.endMs(attempt, node))
+    for (const { lease, sinceMs } of node.relayed.values()) {
+      const estimateMs = lease?.terms?.estimateMs ?? 0
+      if (estimateMs > 0) soonestMs = Math.min(soonestMs, sinceMs + estimateMs / node.speed)
+    }
+    return soonestMs
+  }
+}

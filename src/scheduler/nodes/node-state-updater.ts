@@ -1,0 +1,70 @@
+/**
+ * Computes each node's effective state: its reported state, unless it is drained, ignores commands, is quarantined or
+ * refuses all jobs.
+ */
+import type { NodeState } from '../../wire/api/api.ts'
+import type { Ledger } from '../state/ledger.ts'
+import { drainNote, type Drains } from './drains.ts'
+import type { Quarantine } from './quarantine.ts'
+import type { Refusals } from './refusals.ts'
+import { isLive } from '../state/model.ts'
+import type { NodeEntry } from '../state/node-entry.ts'
+
+interface Parts {
+  readonly drains: Drains
+  readonly quarantine: Quarantine
+  readonly refusals: Refusals
+}
+
+export class NodeStateUpdater {
+  readonly #ledger: Ledger
+  readonly #parts: Parts
+
+  constructor(ledger: Ledger, parts: Parts) {
+    this.#ledger = ledger
+    this.#parts = parts
+  }
+
+  /** Recomputes the state of each node marked as changed. */
+  settle(): void {
+    const { marks } = this.#ledger
+    for (let node = marks.standing.take(); node !== undefined; node = marks.standing.take())
+      if (node.connected) this.#refresh(node)
+  }
+
+  #refresh(node: NodeEntry): void {
+    const { state, note } = this.#judge(node)
+    const before = node.state
+    node.state = state
+    node.note = note
+    if (before === state) return
+    const { marks } = this.#ledger
+    marks.room.add(node)
+    marks.fleetVersion += 1
+    if (this.#parts.drains.of(node) !== undefined && before !== 'draining' && before !== 'drained')
+      marks.drained.add(node)
+  }
+
+  #judge(node: NodeEntry): { readonly state: NodeState; readonly note: string } {
+    const drain = this.#parts.drains.of(node)
+    if (drain !== undefined)
+      return { state: isIdle(node) ? 'drained' : 'draining', note: drainNote(drain) }
+    if (node.told.state === 'draining') return node.told
+    if (node.ignoresOrders)
+      return { state: 'full', note: 'it ignores the orders of its parent: see mesh status there' }
+    const quarantined = this.#parts.quarantine.of(node)
+    if (quarantined !== undefined) return { state: 'quarantined', note: quarantined.reason }
+    const refusal = this.#parts.refusals.ofNode(node.peerId)
+    if (refusal !== undefined)
+      return { state: 'full', note: `it refuses all jobs for now: ${refusal.reason}` }
+    return node.told
+  }
+}
+
+/** Whether the node has no known running attempts. */
+function isIdle(node: NodeEntry): boolean {
+  if (node.running.size > 0) return false
+  for (const attempt of node.attempts) if (isLive(attempt)) return false
+  for (const { finished } of node.relayed.values()) if (finished === undefined) return false
+  return true
+}

@@ -1,0 +1,114 @@
+/**
+ * Processes the nodes, jobs and requests that an event marked as changed. Runs before any lease is granted.
+ *
+ * **Invariant:** afterwards each node's state reflects its report and operator overrides, each waiting job is queued or
+ * has a reason not to be, and each request whose steps have all ended is closed, awaits replication or is an open
+ * request.
+ */
+import type { Ledger } from '../state/ledger.ts'
+import type { Attempts } from '../work/attempts.ts'
+import type { Relays } from '../tree/relays.ts'
+import type { NodeStateUpdater } from '../nodes/node-state-updater.ts'
+import type { WaitingJobs } from './waiting.ts'
+import type { Drains, ActiveDrain } from '../nodes/drains.ts'
+import type { OutputReplication } from './copies.ts'
+import type { Requests } from '../work/requests.ts'
+import { isLive, type Request } from '../state/model.ts'
+import type { NodeEntry } from '../state/node-entry.ts'
+import type { OpenRequests } from '../work/open-requests.ts'
+import type { SlotSupply } from '../work/slot-supply.ts'
+
+interface Parts {
+  readonly slotSupply: SlotSupply
+  readonly attempts: Attempts
+  readonly relays: Relays
+  readonly standing: NodeStateUpdater
+  readonly waiting: WaitingJobs
+  readonly drains: Drains
+  readonly copies: OutputReplication
+  readonly requests: Requests
+  readonly openRequests: OpenRequests
+}
+
+export class ChangeReconciler {
+  readonly #ledger: Ledger
+  readonly #parts: Parts
+  #fleetVersion = 0
+
+  constructor(ledger: Ledger, parts: Parts) {
+    this.#ledger = ledger
+    this.#parts = parts
+  }
+
+  /** Processes marked items until none remain. */
+  settle(): void {
+    const { marks } = this.#ledger
+    const { standing, relays, waiting } = this.#parts
+    for (;;) {
+      standing.settle()
+      this.#emptyDrained()
+      relays.settle()
+      if (this.#fleetVersion !== marks.fleetVersion) {
+        this.#fleetVersion = marks.fleetVersion
+        waiting.refresh()
+      }
+      for (let job = marks.jobs.take(); job !== undefined; job = marks.jobs.take())
+        waiting.look(job)
+      for (
+        let request = marks.requests.take();
+        request !== undefined;
+        request = marks.requests.take()
+      )
+        this.#end(request)
+      this.#parts.slotSupply.settle()
+      if (marks.standing.size + marks.jobs.size + marks.requests.size === 0) return
+    }
+  }
+
+  /** Preempts unstarted attempts on drained nodes, and all attempts once the drain's deadline has passed. */
+  #emptyDrained(): void {
+    const { marks } = this.#ledger
+    const { drains } = this.#parts
+    for (const node of marks.drained) {
+      // Wait for the node's first report, which says which attempts have started.
+      if (node.connected && node.ackSeq === 0) continue
+      marks.drained.delete(node)
+      const drain = drains.of(node)
+      if (drain !== undefined && node.connected) this.#empty(node, drain)
+    }
+  }
+
+  #empty(node: NodeEntry, drain: ActiveDrain): void {
+    const isOver = drain.endMs <= this.#ledger.moment.nowMs
+    const why = drain.reason === '' ? `by ${drain.by}` : `by ${drain.by}: ${drain.reason}`
+    const { name } = node.record
+    const when = isOver ? ' and its time for that is over' : ' before it began'
+    const message = `taken back from ${name}${when}: it is drained ${why}`
+    for (const attempt of [...node.attempts])
+      if (isLive(attempt) && (isOver || attempt.state === 'leased'))
+        this.#parts.attempts.end(attempt, 'lost', message, undefined, 'drained')
+    for (const attempt of node.attempts) this.#parts.slotSupply.recall(attempt)
+    this.#parts.relays.takeBack(node, isOver, message)
+  }
+
+  /** Closes the request if all its steps have ended, or if a failure ends it. */
+  #end(request: Request): void {
+    const { copies, requests, openRequests } = this.#parts
+    if (request.inParts !== undefined) {
+      openRequests.look(request)
+      this.#parts.slotSupply.lookAtRequest(request)
+    }
+    if (request.inParts?.isOpen === true) return
+    if (request.state !== 'active') {
+      copies.repair(request)
+      return
+    }
+    const hasFailed = request.failedCount > 0
+    // A user who cancelled individual jobs still wants the rest to finish.
+    const endsEarly = hasFailed && !request.wire.keepGoing && !request.isPartial
+    if (request.unsettledCount > 0 && !endsEarly) return
+    if (hasFailed) requests.close(request, 'failed')
+    else if (request.cancelledCount > 0) requests.close(request, 'cancelled')
+    else copies.settle(request)
+  }
+}

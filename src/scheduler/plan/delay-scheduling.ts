@@ -1,0 +1,155 @@
+/**
+ * Delay scheduling: a job declines a free node to wait for a busy one that would finish it sooner, or briefly for one
+ * that has its inputs. The wait is bounded by the expected gain.
+ */
+import type { Deferral, QueueItem } from '../queue/classes.ts'
+import type { Ledger } from '../state/ledger.ts'
+import type { NodeProfiles } from '../nodes/profiles.ts'
+import { fits, type CapacityForecast } from '../queue/forecast.ts'
+import {
+  acceptsLeases,
+  requiredResourcesOf,
+  type NodeKind,
+  type IndexedNode,
+} from '../nodes/kinds.ts'
+import type { NodeEntry } from '../state/node-entry.ts'
+import { offerFor, speedOfOffer } from '../nodes/offers.ts'
+import { NO_INPUTS, transferMs } from '../queue/transfer.ts'
+import { runMs } from '../queue/run-time.ts'
+
+/** A job waits for a busy node only if it would finish there within this fraction of the free node's time. */
+const HOLD_FACTOR = 0.98
+/** Maximum time that a job is held for a faster node. Also capped by its run time on the declined node. */
+export const HOLD_MS_MAX = 600_000
+/** Minimum interval between checks of a held job. */
+const HOLD_STEP_MS = 250
+/** Number of busy nodes checked per kind, in order of when they become free. */
+const BUSY_LOOKED_AT = 16
+/** Maximum wait for a node that has the inputs. Also capped by NEAR_PART of the transfer time. */
+export const LOCALITY_WAIT_MS_MAX = 2_000
+const NEAR_PART = 0.2
+const NEAR_MS_MIN = 50
+/** The free node that may be declined. */
+interface Free {
+  readonly speed: number
+  readonly transferMs: number
+  /** Expected time until the job would finish on this node. */
+  readonly forMs: number
+}
+
+interface Parts {
+  readonly profiles: NodeProfiles
+  readonly forecast: CapacityForecast
+}
+
+export class DelayScheduling {
+  readonly #ledger: Ledger
+  readonly #parts: Parts
+
+  constructor(ledger: Ledger, parts: Parts) {
+    this.#ledger = ledger
+    this.#parts = parts
+  }
+
+  /** Returns the node that the job should wait for, or undefined if it should take the free node. */
+  decline(item: QueueItem, free: Free, barred: ReadonlySet<string>): Deferral | undefined {
+    // Never decline without a measured duration: the job could end up on a worse node.
+    if (item.estimate.sampleCount === 0) return undefined
+    return this.#hold(item, free, barred) ?? this.#waitForInputs(item, free, barred)
+  }
+
+  /** Returns a hold for a faster busy node; undefined if none is worthwhile or the job has waited long enough. */
+  #hold(item: QueueItem, free: Free, barred: ReadonlySet<string>): Deferral | undefined {
+    const { home } = item
+    const { nowMs } = this.#ledger.moment
+    const need = requiredResourcesOf(home.requirement)
+    const sinceMs = item.heldSinceMs ?? nowMs
+    const untilMs = sinceMs + Math.min(free.forMs, HOLD_MS_MAX)
+    if (nowMs >= untilMs) return undefined
+    let best: { node: NodeEntry; readyMs: number; finishMs: number } | undefined
+    const forMsOn = ({ peerId }: NodeEntry, speed: number): number =>
+      transferMs(item.inputs ?? NO_INPUTS, peerId) + runMs(item, speed, need.cpus)
+    const consider = (node: NodeEntry, readyMs: number, speed: number): void => {
+      if (readyMs > untilMs) return
+      const finishMs = readyMs + forMsOn(node, speed)
+      if (finishMs - nowMs >= free.forMs * HOLD_FACTOR) return
+      if (best === undefined || finishMs < best.finishMs) best = { node, readyMs, finishMs }
+    }
+    for (const kind of this.#parts.profiles.kindsFor(home.requirement)) {
+      const speed = this.#speedOn(kind, item)
+      for (const { node } of this.#busyOf(kind, item, free, barred)) {
+        const finishMsMax = best?.finishMs ?? nowMs + free.forMs * HOLD_FACTOR
+        const latestMs = Math.min(untilMs, finishMsMax - forMsOn(node, speed))
+        if (latestMs < nowMs) continue
+        consider(node, this.#parts.forecast.readyMs(node, need, { item, latestMs }), speed)
+      }
+    }
+    for (const seat of this.#parts.profiles.bundles) {
+      const { node } = seat
+      if (barred.has(node.peerId) || !acceptsLeases(node)) continue
+      const offer = offerFor(home.requirement, seat, 'busy')
+      if (offer === undefined || offer.freeInMs <= 0) continue
+      const speed = speedOfOffer(offer, item.emulationSpeed)
+      if (speed <= free.speed) continue
+      // Assume that each job already held for this relay adds another `freeInMs`.
+      const turns = 1 + this.#parts.forecast.promisedCount(node)
+      consider(node, nowMs + offer.freeInMs * turns, speed)
+    }
+    if (best === undefined) return undefined
+    item.heldSinceMs = sinceMs
+    this.#parts.forecast.promise(best.node, item, need, best.finishMs)
+    return {
+      kind: 'held-for',
+      node: best.node,
+      untilMs: Math.min(untilMs, Math.max(best.readyMs, nowMs + HOLD_STEP_MS)),
+      atMs: best.readyMs,
+      finishAtMs: best.finishMs,
+    }
+  }
+
+  /** Returns the kind's nodes that should be free soonest, if the kind is fast enough to wait for. */
+  #busyOf(kind: NodeKind, item: QueueItem, free: Free, barred: ReadonlySet<string>): IndexedNode[] {
+    const speed = this.#speedOn(kind, item)
+    if (speed <= free.speed) return []
+    const need = requiredResourcesOf(item.home.requirement)
+    if (runMs(item, speed, need.cpus) >= free.forMs * HOLD_FACTOR) return []
+    return kind.ends
+      .some(BUSY_LOOKED_AT)
+      .filter(
+        (seat) =>
+          seat.free !== undefined && !barred.has(seat.node.peerId) && fits(seat.capacity, need),
+      )
+  }
+
+  #speedOn(kind: NodeKind, { home, emulationSpeed }: QueueItem): number {
+    return this.#parts.profiles.speedOf(home.requirement, kind, emulationSpeed)
+  }
+
+  /** Returns a hold for a busy node that has the job's inputs, while the wait is worthwhile. */
+  #waitForInputs(item: QueueItem, free: Free, barred: ReadonlySet<string>): Deferral | undefined {
+    const { inputs, home } = item
+    if (inputs === undefined || free.transferMs === 0) return undefined
+    const { nowMs } = this.#ledger.moment
+    const need = requiredResourcesOf(home.requirement)
+    let best: { seat: IndexedNode; transferMs: number } | undefined
+    for (const peerId of inputs.holders) {
+      const seat = this.#parts.profiles.seatOfPeer(peerId)
+      if (seat?.free === undefined || barred.has(peerId) || !fits(seat.capacity, need)) continue
+      if (!this.#parts.profiles.fitOf(home.requirement, seat).isNow) continue
+      const away = transferMs(inputs, peerId)
+      if (away >= (best?.transferMs ?? free.transferMs)) continue
+      if (away + runMs(item, this.#speedOn(seat.kind, item), need.cpus) < free.forMs)
+        best = { seat, transferMs: away }
+    }
+    if (best === undefined) return undefined
+    const forMs = Math.min(LOCALITY_WAIT_MS_MAX, NEAR_PART * (free.transferMs - best.transferMs))
+    const sinceMs = item.farSinceMs ?? nowMs
+    const untilMs = sinceMs + forMs
+    const { node } = best.seat
+    const atMs = this.#parts.forecast.readyMs(node, need, { item })
+    if (forMs < NEAR_MS_MIN || nowMs >= untilMs) return undefined
+    if (Number.isFinite(atMs) && atMs > untilMs) return undefined
+    item.farSinceMs = sinceMs
+    return { kind: 'near-inputs', node, untilMs, atMs, finishAtMs: Number.POSITIVE_INFINITY }
+  }
+}

@@ -1,0 +1,128 @@
+/** Starts a job's verification builds while its first build is still running, on nodes that no waiting job needs. */
+import type { Environment } from '../../wire/jobs/environment.ts'
+import type { Ledger } from '../state/ledger.ts'
+import type { BuilderAvailability } from '../queue/builders.ts'
+import type { Matcher } from './matcher.ts'
+import type { Queues } from '../queue/queue.ts'
+import type { Grants } from '../work/grants.ts'
+import type { NodeProfiles } from '../nodes/profiles.ts'
+import type { InputReachability } from '../queue/input-reachability.ts'
+import { canStart, environmentFor } from '../match/match.ts'
+import type { Job } from '../state/model.ts'
+import type { NodeEntry } from '../state/node-entry.ts'
+import { offerFor } from '../nodes/offers.ts'
+import { acceptsLeases, requiredResourcesOf, type IndexedNode } from '../nodes/kinds.ts'
+import { barredNodesOf, buildersOf } from '../state/votes.ts'
+
+/** Interval between checks of running jobs that need more builders. */
+const LOOK_MS = 1_000
+/** Maximum number of jobs checked per interval. */
+const LOOKED_AT_MAX = 16
+/** Maximum number of nodes tried per build; a candidate may be unable to fetch an input. */
+const TRIES_MAX = 4
+
+interface Place {
+  readonly node: NodeEntry
+  readonly environment: Environment
+}
+
+interface Parts {
+  readonly builders: BuilderAvailability
+  readonly matcher: Matcher
+  readonly queues: Queues
+  readonly grants: Grants
+  readonly profiles: NodeProfiles
+  readonly reach: InputReachability
+}
+
+export class VerificationBuilds {
+  readonly #ledger: Ledger
+  readonly #parts: Parts
+  /** Running jobs that need more builders. */
+  readonly #eager = new Set<Job>()
+  #lookAtMs = 0
+
+  constructor(ledger: Ledger, parts: Parts) {
+    this.#ledger = ledger
+    this.#parts = parts
+  }
+
+  get nextDeadlineMs(): number {
+    const { marks, moment } = this.#ledger
+    if (marks.compared.size > 0) return moment.nowMs
+    return this.#eager.size === 0 ? Number.POSITIVE_INFINITY : this.#lookAtMs
+  }
+
+  plan(): void {
+    const { marks, moment } = this.#ledger
+    const { matcher, queues, grants } = this.#parts
+    for (const job of marks.compared) {
+      marks.compared.delete(job)
+      this.#eager.add(job)
+      this.#lookAtMs = 0
+    }
+    if (this.#eager.size === 0 || moment.nowMs < this.#lookAtMs) return
+    for (const job of [...this.#eager].slice(0, LOOKED_AT_MAX)) {
+      // A checked job goes to the end, so that the others are checked next time.
+      this.#eager.delete(job)
+      if (job.phase !== 'leased' || job.waiters.size === 0 || job.votesWanted <= 1) continue
+      while (buildersOf(job).size < job.votesWanted) {
+        matcher.settle()
+        const place = this.#choose(job)
+        if (place === undefined) break
+        grants.grant(job, place.node, queues.requirementOf(job), place.environment)
+      }
+      if (buildersOf(job).size < job.votesWanted) this.#eager.add(job)
+      else this.#eager.delete(job)
+    }
+    matcher.settle()
+    this.#lookAtMs = moment.nowMs + LOOK_MS
+  }
+
+  /** Chooses a free node for the job: the fastest, then the least loaded. */
+  #choose(job: Job): Place | undefined {
+    const { profiles, queues, reach } = this.#parts
+    const requirement = queues.requirementOf(job)
+    const barred = barredNodesOf(job)
+    const excluded = new Set([...barred, ...this.#parts.builders.avoidedBy(job)])
+    const isOther = ({ node }: IndexedNode): boolean =>
+      !excluded.has(node.peerId) && acceptsLeases(node)
+    if (profiles.somePossible(requirement, 1, isOther).length === 0)
+      for (const peerId of excluded) if (!barred.has(peerId)) excluded.delete(peerId)
+    for (let tries = 0; tries < TRIES_MAX; tries += 1) {
+      const place = this.#best(job, excluded)
+      if (place === undefined) return undefined
+      const { node, environment } = place
+      // The index may be stale, so recheck the node.
+      const isFree = node.bundle !== undefined || canStart(requirement, node)
+      if (!isFree) profiles.update(node)
+      else if (reach.obstacle(job, node, environment) === undefined) return place
+      excluded.add(node.peerId)
+    }
+    return undefined
+  }
+
+  #best(job: Job, excluded: ReadonlySet<string>): Place | undefined {
+    const { profiles, queues } = this.#parts
+    const requirement = queues.requirementOf(job)
+    const accepts = ({ node }: IndexedNode): boolean => !excluded.has(node.peerId)
+    let best: { readonly seat: IndexedNode; readonly share: number } | undefined
+    for (const kind of profiles.kindsFor(requirement)) {
+      const found = kind.rooms.best(requiredResourcesOf(requirement), accepts)
+      if (found === undefined || queues.wants(found.member)) continue
+      const isFaster = best === undefined || kind.speed > best.seat.kind.speed
+      const isEqual = best !== undefined && kind.speed === best.seat.kind.speed
+      if (isFaster || (isEqual && best !== undefined && found.share > best.share))
+        best = { seat: found.member, share: found.share }
+    }
+    const environment = best === undefined ? undefined : environmentFor(requirement, best.seat.node)
+    if (best !== undefined && environment !== undefined)
+      return { node: best.seat.node, environment }
+    for (const seat of profiles.bundles) {
+      if (!accepts(seat) || !acceptsLeases(seat.node)) continue
+      const offer = offerFor(requirement, seat, 'now')
+      if (offer !== undefined) return { node: seat.node, environment: offer.environment }
+    }
+    return undefined
+  }
+}

@@ -1,0 +1,78 @@
+/**
+ * Admission limits on unfinished work, in total and per member, so that one member cannot lock out the others. A
+ * request's weight is its memory use on the coordinator, in units of a typical derivation.
+ */
+import type { BuildReport } from '../../wire/jobs/build-report.ts'
+import type { Derivation, Graph } from '../../wire/jobs/derivation.ts'
+import { inputsOf } from '../../wire/jobs/derivation-inputs.ts'
+import type { Request } from './model.ts'
+
+type Kept = Pick<Request, 'state' | 'weight'> & { readonly wire: { readonly user: string } }
+
+export const UNFINISHED_REQUESTS_MAX = 10_000
+/** Maximum total weight of unfinished requests: about 1 GiB of memory. */
+export const UNFINISHED_WEIGHT_MAX = 250_000
+/** Fraction of each limit that one member may use. */
+const MEMBER_SHARE = 1 / 2
+/** Size of a typical derivation. Each multiple of it adds one to a derivation's weight. */
+const USUAL_BYTES = 4 * 1024
+/** Fixed overhead of a derivation, excluding its strings. */
+const LEAST_BYTES = 300
+/** Approximate size of one input: name, digest and length. */
+const INPUT_BYTES = 200
+
+export function weightOf({ derivations }: Pick<Graph, 'derivations'>): number {
+  return derivations.reduce((sum, derivation) => sum + weightOfOne(derivation), 0)
+}
+
+export function weightOfReport(report: BuildReport): number {
+  return Math.floor(JSON.stringify(report).length / USUAL_BYTES)
+}
+
+/** Estimates the graph's size in the journal. */
+export function bytesOf({ derivations }: Graph): number {
+  return derivations.reduce((sum, derivation) => sum + LEAST_BYTES + bytesOfOne(derivation), 0)
+}
+
+const weightOfOne = (derivation: Derivation): number =>
+  1 + Math.floor(bytesOfOne(derivation) / USUAL_BYTES)
+
+function bytesOfOne(derivation: Derivation): number {
+  const { fetch, variants, tools } = derivation
+  let bytes = inputsOf(derivation).length * INPUT_BYTES
+  for (const { args, env } of [derivation, ...variants])
+    for (const text of [...args, ...Object.keys(env), ...Object.values(env)]) bytes += text.length
+  for (const text of [...tools, ...(fetch?.urls ?? [])]) bytes += text.length
+  return bytes
+}
+
+/** Returns the member that a user's requests count against, e.g. `ann` for `ann/local`. */
+export const memberOf = (user: string): string => user.split('/', 1)[0] ?? user
+
+/** Describes the limit that the new request would exceed, or returns undefined if it fits. O(requests). */
+export function admissionRefusalOf(
+  requests: Iterable<Kept>,
+  { user, graph }: { readonly user: string; readonly graph: Graph },
+): string | undefined {
+  const member = memberOf(user)
+  const all = { count: 1, weight: weightOf(graph) }
+  const own = { ...all }
+  for (const { state, weight, wire } of requests) {
+    if (state !== 'active') continue
+    for (const sum of memberOf(wire.user) === member ? [all, own] : [all]) {
+      sum.count += 1
+      sum.weight += weight
+    }
+  }
+  const ownCountMax = UNFINISHED_REQUESTS_MAX * MEMBER_SHARE
+  const ownWeightMax = UNFINISHED_WEIGHT_MAX * MEMBER_SHARE
+  if (own.count > ownCountMax)
+    return `${member} has ${ownCountMax} unfinished requests, the most for one member`
+  if (own.weight > ownWeightMax)
+    return `with this request ${member} would have ${own.weight} unfinished jobs, and one member may have ${ownWeightMax}`
+  if (all.count > UNFINISHED_REQUESTS_MAX)
+    return `all members together have ${UNFINISHED_REQUESTS_MAX} unfinished requests, the most that are kept`
+  if (all.weight > UNFINISHED_WEIGHT_MAX)
+    return `with this request there would be ${all.weight} unfinished jobs of all members, and ${UNFINISHED_WEIGHT_MAX} are kept`
+  return undefined
+}

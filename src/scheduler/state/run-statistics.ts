@@ -1,0 +1,166 @@
+/** Updates job estimates and user usage from journal records, and snapshots both for journal compaction. */
+import { BUILTIN_FETCH } from '../../wire/jobs/derivation.ts'
+import {
+  STATISTICS_PER_RECORD_MAX,
+  SPEED_MAX,
+  SPEED_MIN,
+  type JournalRecord,
+} from '../../wire/work/journal-records.ts'
+import type { Usage } from '../../wire/jobs/result.ts'
+import { cpuRangeOf } from './cpu-range.ts'
+import type { Estimates, Outcome } from './estimates.ts'
+import { usersOf, type Attempt } from './model.ts'
+import type { UsageTable } from './usage.ts'
+
+type Ended = Extract<JournalRecord, { type: 'ended' }>
+type Learnt = Extract<JournalRecord, { type: 'learnt' }>
+
+/** Minimum duration of a run for its CPU utilization to be meaningful. */
+const SHARE_MS_MIN = 100
+/** Minimum memory assumed for an OOM-killed run that had no memory limit. */
+const MEMORY_UNKNOWN_BYTES = 256 * 1024 * 1024
+/** The longest time that a run without a reported duration is charged for. */
+const UNTOLD_MS_MAX = 24 * 3600 * 1000
+
+export interface RunStatistics {
+  readonly estimates: Estimates
+  readonly usage: UsageTable
+}
+
+/** Records an ended attempt's usage and outcome. Call while its job still has its waiters. */
+export function recordRunStatistics(
+  { estimates, usage }: RunStatistics,
+  attempt: Attempt,
+  fact: Ended,
+): void {
+  const { job } = attempt
+  usage.charge(usersOf(job), chargeOf(attempt, fact), fact.atWall)
+  const outcome = outcomeOf(attempt, fact)
+  if (outcome === undefined) return
+  const steps = job.waiters.size > 0 ? job.waiters : job.shownBy
+  const derivations = [...steps].map(({ derivation }) => derivation)
+  estimates.learn(derivations, outcome, attempt.machine !== undefined)
+}
+
+/** Returns the CPU ms to charge: actual use, but at least the reserved minimum. Lost attempts are free. */
+function chargeOf(attempt: Attempt, { usage, state, phases, atWall }: Ended): number {
+  // A slot is charged for all its time, and the jobs in it for none.
+  if (attempt.inSlot !== undefined) return 0
+  if (attempt.job.slot !== undefined)
+    return state === 'lost'
+      ? 0
+      : attempt.cpus * Math.min(UNTOLD_MS_MAX, atWall - attempt.startedAtWall)
+  if (usage !== null) {
+    const { min, max } = cpuRangeOf(attempt.job)
+    const used = Math.min(usage.cpuMs, Math.max(max, attempt.cpus) * usage.wallMs)
+    return Math.max(used, min * usage.wallMs)
+  }
+  // An attempt with no phases never started.
+  if (state !== 'cancelled' || Object.keys(phases).length === 0) return 0
+  const ranMs = Math.min(UNTOLD_MS_MAX, Math.max(0, atWall - attempt.startedAtWall))
+  return cpuRangeOf(attempt.job).min * ranMs
+}
+
+function outcomeOf(attempt: Attempt, fact: Ended): Outcome | undefined {
+  const { usage, measured } = fact
+  if (usage === null) return undefined
+  const kind = kindOf(attempt, fact, usage)
+  if (kind === undefined) return undefined
+  const isFetch = attempt.job.resolved.builder === BUILTIN_FETCH
+  const speed = isFetch ? 1 : clampSpeed(fact.speed ?? 1)
+  const peakBytes = measured?.memoryBytes ?? usage.maxRssBytes
+  return {
+    kind,
+    durationMs: usage.wallMs * speed,
+    memoryBytes: kind === 'memory' ? memoryAtOomBytes(attempt, peakBytes) : peakBytes,
+    diskBytes: measured?.diskBytes ?? 0,
+    cpuShare: usage.wallMs < SHARE_MS_MIN ? 0 : usage.cpuMs / usage.wallMs,
+  }
+}
+
+function kindOf(attempt: Attempt, fact: Ended, usage: Usage): Outcome['kind'] | undefined {
+  if (fact.state === 'done') return 'done'
+  if (fact.state !== 'failed') return undefined
+  if (isOutOfMemory(fact)) return 'memory'
+  if (fact.error?.startsWith('MESH0402') !== true) return undefined
+  const timeouts = [...attempt.job.waiters].map(({ derivation }) => derivation.run.timeoutMs)
+  return usage.wallMs >= Math.min(...timeouts) ? 'limit' : undefined
+}
+
+export function isOutOfMemory({ state, error }: Pick<Attempt, 'state' | 'error'>): boolean {
+  return state === 'failed' && error?.startsWith('MESH0404') === true
+}
+
+/** Returns the memory that proved insufficient for an attempt: its limit, or else the largest known amount. */
+export function memoryAtOomBytes(attempt: Attempt, peakBytes: number): number {
+  const { memoryLimitBytes } = memoryLimitOf(attempt)
+  if (memoryLimitBytes !== undefined) return memoryLimitBytes
+  return Math.max(attempt.memoryBytes, peakBytes, MEMORY_UNKNOWN_BYTES)
+}
+
+/** Returns the attempt's memory limit. Only declared memory is enforced, not an estimate. */
+export function memoryLimitOf({ job, memoryBytes }: Attempt): {
+  readonly memoryLimitBytes?: number
+} {
+  if (memoryBytes <= 0) return {}
+  const isDeclared = [...job.waiters].some(({ derivation }) => derivation.needs.memoryBytes > 0)
+  return isDeclared ? { memoryLimitBytes: memoryBytes } : {}
+}
+
+/** Limits a speed that was reported or computed to a usable range. */
+export function clampSpeed(speed: number): number {
+  return Number.isNaN(speed) ? 1 : Math.min(SPEED_MAX, Math.max(SPEED_MIN, speed))
+}
+
+/** Loads one record of a snapshot. */
+export function restore({ estimates, usage }: RunStatistics, fact: Learnt): void {
+  if (fact.isFirst) {
+    estimates.clear()
+    usage.clear()
+  }
+  for (const [key, outcomes] of fact.estimates)
+    estimates.restore(
+      key,
+      outcomes.map(([kind, durationMs, memoryBytes, diskBytes, cpuShare]) => ({
+        kind,
+        durationMs,
+        memoryBytes,
+        diskBytes,
+        cpuShare,
+      })),
+    )
+  for (const [user, usedMs] of fact.usage) usage.restore(user, usedMs, fact.atWall)
+}
+
+/** Yields a snapshot of all estimates and usage. Its records go last in a compacted journal. */
+export function* snapshotOf(
+  { estimates, usage }: RunStatistics,
+  atWall: number,
+): Generator<JournalRecord> {
+  let isFirst = true
+  let part: Learnt = { type: 'learnt', isFirst, estimates: [], usage: [], atWall }
+  const next = (): Learnt => {
+    const full = part
+    isFirst = false
+    part = { type: 'learnt', isFirst, estimates: [], usage: [], atWall }
+    return full
+  }
+  for (const [key, outcomes] of estimates.snapshot()) {
+    part.estimates.push([
+      key,
+      outcomes.map(({ kind, durationMs, memoryBytes, diskBytes, cpuShare }) => [
+        kind,
+        durationMs,
+        memoryBytes,
+        diskBytes,
+        cpuShare,
+      ]),
+    ])
+    if (part.estimates.length === STATISTICS_PER_RECORD_MAX) yield next()
+  }
+  for (const line of usage.snapshot(atWall)) {
+    part.usage.push([...line])
+    if (part.usage.length === STATISTICS_PER_RECORD_MAX) yield next()
+  }
+  if (part.isFirst || part.estimates.length + part.usage.length > 0) yield part
+}

@@ -1,0 +1,411 @@
+/** Handles nodes connecting, reporting their state and disconnecting. */
+import type { PeerRecord } from '../../wire/trust/peer-record.ts'
+import { ephemeralMsOf, readCertificate } from '../../wire/trust/certificate.ts'
+import type { ActionResult } from '../../wire/jobs/result.ts'
+import { LEASE_MS, LEASE_SLACK_MS, type SyncMessage } from '../../wire/work/work-messages.ts'
+import type { Ledger } from '../state/ledger.ts'
+import type { Refusals } from '../nodes/refusals.ts'
+import type { StoreNodes } from '../nodes/stores.ts'
+import type { InputReachability } from '../queue/input-reachability.ts'
+import type { Relays } from '../tree/relays.ts'
+import { DISCONNECT_GRACE_MS, type Occupancy } from '../nodes/occupancy.ts'
+import type { Drains } from '../nodes/drains.ts'
+import type { OfflineNodeReaper } from './offline-node-reaper.ts'
+import type { RunMeasurements } from './run-measurements.ts'
+import { userlandFitsWaiters, type Outcomes } from './outcomes.ts'
+import type { Attempts } from './attempts.ts'
+import type { Event, LastSeenNode } from '../state/events.ts'
+import { isLive, isGrantedBeforeRestart, runnerOf, type Attempt } from '../state/model.ts'
+import type { SubtreeOffer, SubtreeOfferItem, NodeEntry } from '../state/node-entry.ts'
+import { sameEnvironments } from '../match/same-environments.ts'
+import { sameHostFiles } from '../../wire/jobs/host-files.ts'
+import { bindUserland } from './bind.ts'
+import { causeOfLoss } from './poison.ts'
+import type { SubtreeMembersReport } from '../state/members.ts'
+import { buildersOf } from '../state/votes.ts'
+
+/** Cap on the restart grace period that a relay may report. */
+const RECOVERING_MS_MAX = 30_000
+/** A node that has acknowledged nothing this long after its first report is treated as ignoring commands. */
+const IGNORED_MS = 15_000
+
+interface Parts {
+  readonly goneNodes: OfflineNodeReaper
+  readonly refusals: Refusals
+  readonly stores: StoreNodes
+  readonly reach: InputReachability
+  readonly relays: Relays
+  readonly occupancy: Occupancy
+  readonly drains: Drains
+  readonly learning: RunMeasurements
+  readonly outcomes: Outcomes
+  readonly attempts: Attempts
+}
+
+export class NodeLiveness {
+  readonly #ledger: Ledger
+  readonly #parts: Parts
+
+  constructor(ledger: Ledger, parts: Parts) {
+    this.#ledger = ledger
+    this.#parts = parts
+  }
+
+  /** Restores the nodes known before a restart as offline, with their last known capabilities. */
+  remember(nodes: readonly LastSeenNode[]): void {
+    for (const { record, environments, capacity, seenWallMs, ephemeralMs } of nodes) {
+      const isRevoked = this.#ledger.state.nodeFacts.revoked.has(record.peerId)
+      if (this.#ledger.nodes.has(record.peerId) || isRevoked) continue
+      const node = this.#newNode(record, { version: { mesh: '', protocols: [] }, boot: '' })
+      node.connected = false
+      node.state = 'lost'
+      node.note = 'not seen since this node was started'
+      node.disconnectedAtMs = this.#ledger.moment.nowMs
+      node.lastSeenWall = seenWallMs
+      node.environments = environments
+      node.capacity = capacity
+      node.ephemeralMs = ephemeralMs
+      this.#ledger.nodes.set(record.peerId, node)
+      this.#reserveLive(node)
+      this.#ledger.marks.room.add(node)
+      this.#parts.goneNodes.wentAway(node)
+    }
+  }
+
+  /** Updates an offline node's power state. Jobs keep waiting for a sleeping node. */
+  power({ peerId, state, note }: Extract<Event, { type: 'power' }>): void {
+    const node = this.#ledger.nodes.get(peerId)
+    if (node === undefined || node.connected) return
+    node.state = state
+    node.note = note
+    this.#parts.stores.slept(node.record, state === 'sleeping' || state === 'waking')
+    this.#ledger.marks.fleetVersion += 1
+  }
+
+  #newNode(record: PeerRecord, { version, boot }: Pick<NodeEntry, 'version' | 'boot'>): NodeEntry {
+    return {
+      peerId: record.peerId,
+      record,
+      version,
+      boot,
+      state: 'ready',
+      connected: true,
+      disconnectedAtMs: 0,
+      lastSyncMs: this.#ledger.moment.nowMs,
+      lastSeenWall: this.#ledger.moment.wallMs,
+      ackSeq: 0,
+      heardSeq: 0,
+      firstSyncMs: 0,
+      ignoresOrders: false,
+      note: '',
+      told: { state: 'ready', note: '' },
+      isStuck: false,
+      leftOrderly: false,
+      ephemeralMs: undefined,
+      environments: [],
+      away: undefined,
+      capacity: { cpus: 0, memoryBytes: 0, diskBytes: 0 },
+      allocated: { cpus: 0, memoryBytes: 0, diskBytes: 0 },
+      keptCpus: 0,
+      keptRoom: undefined,
+      attempts: new Set(),
+      speed: 1,
+      bundle: undefined,
+      ahead: undefined,
+      recoveringUntilMs: 0,
+      running: new Set(),
+      finished: new Map(),
+      relayed: new Map(),
+      toldClasses: undefined,
+    }
+  }
+
+  nodeUp(event: Extract<Event, { type: 'node-up' }>): void {
+    const { record, version, boot } = event
+    let node = this.#ledger.nodes.get(record.peerId)
+    if (node === undefined) {
+      this.#parts.goneNodes.makeRoom()
+      node = this.#newNode(record, { version, boot })
+      this.#ledger.nodes.set(record.peerId, node)
+    }
+    const isNewLife = node.boot !== boot
+    node.record = record
+    const { certificate } = record
+    node.ephemeralMs = certificate && ephemeralMsOf(readCertificate(certificate).tags)
+    node.version = version
+    node.boot = boot
+    node.connected = true
+    // A restarted node may have different admission checks.
+    if (isNewLife) this.#parts.refusals.forget(record.peerId)
+    node.told = { state: 'ready', note: '' }
+    node.state = 'ready'
+    node.note = ''
+    // The node gets no leases until its first sync reports its capacity and running attempts.
+    node.ackSeq = 0
+    node.heardSeq = 0
+    node.ignoresOrders = false
+    node.running = new Set()
+    node.finished.clear()
+    node.toldClasses = undefined
+    // The files may have changed while the node was offline.
+    this.#setHostFiles(node, { digests: [], isScanning: true })
+    node.lastSyncMs = this.#ledger.moment.nowMs
+    node.lastSeenWall = this.#ledger.moment.wallMs
+    this.#parts.stores.cameUp(record)
+    this.#parts.reach.cameUp([record])
+    this.#parts.relays.nodeUp(node)
+    for (const attempt of node.attempts) attempt.sentSeq = 0
+    this.#reserveLive(node)
+    for (const attempt of [...node.attempts]) this.#parts.occupancy.release(node, attempt)
+    this.#ledger.marks.node(node)
+  }
+
+  #setHostFiles(node: NodeEntry, hostFiles: NodeEntry['hostFiles']): void {
+    node.hostFiles = hostFiles
+    this.#ledger.marks.hostFilesVersion += 1
+  }
+
+  /** Reserves resources on the node for the live attempts that the journal assigns to it. */
+  #reserveLive(node: NodeEntry): void {
+    for (const attempt of this.#ledger.state.leases.get(node.peerId) ?? [])
+      this.#parts.occupancy.reserve(node, attempt)
+  }
+
+  /** Handles a child's report of its descendants. */
+  below(peerId: string, below: SubtreeMembersReport): void {
+    this.#ledger.members.take(peerId, below)
+    const records = below.added.map(({ record }) => record)
+    this.#parts.reach.cameUp(records)
+    for (const record of records) this.#parts.stores.cameUp(record)
+  }
+
+  nodeDown(peerId: string, note: string): void {
+    const node = this.#ledger.nodes.get(peerId)
+    if (node === undefined || !node.connected) return
+    node.connected = false
+    // Older versions signal a graceful shutdown only as `draining`, which counts unless an operator drained the node.
+    node.leftOrderly =
+      node.told.isLeaving === true ||
+      (node.told.state === 'draining' && this.#parts.drains.of(node) === undefined)
+    node.state = 'lost'
+    node.note = node.leftOrderly ? 'it was stopped' : note
+    // A node that connected but never synced keeps its old `disconnectedAtMs`.
+    if (node.ackSeq > 0 || node.disconnectedAtMs === 0)
+      node.disconnectedAtMs = this.#ledger.moment.nowMs
+    this.#parts.stores.wentDown(node.record)
+    for (const { record } of this.#ledger.members.forget(peerId))
+      this.#parts.stores.wentDown(record)
+    this.#parts.relays.nodeDown(node)
+    for (const attempt of node.attempts) {
+      const untilMs = this.#ledger.moment.nowMs + DISCONNECT_GRACE_MS
+      this.#parts.occupancy.renew(attempt, Math.min(attempt.leaseUntilMs, untilMs))
+      this.#parts.occupancy.release(node, attempt)
+    }
+    this.#ledger.marks.room.add(node)
+    this.#ledger.marks.fleetVersion += 1
+    this.#parts.goneNodes.wentAway(node)
+  }
+
+  sync(peerId: string, message: SyncMessage, results: ReadonlyMap<string, ActionResult>): void {
+    const node = this.#ledger.nodes.get(peerId)
+    if (node === undefined || !node.connected || message.seq <= node.ackSeq) return
+    const { nowMs } = this.#ledger.moment
+    const hadEnvironments = node.environments.length
+    const isAnswered = !this.#isMereProgress(node, message)
+    if (node.ackSeq === 0) node.firstSyncMs = nowMs
+    node.ignoresOrders = message.ackSeq === 0 && nowMs - node.firstSyncMs >= IGNORED_MS
+    node.ackSeq = message.seq
+    node.heardSeq = message.ackSeq
+    node.lastSyncMs = nowMs
+    node.lastSeenWall = this.#ledger.moment.wallMs
+    node.told = { state: message.state, note: message.note, isLeaving: message.isLeaving }
+    node.isStuck = message.isStuck === true
+    if (!sameEnvironments(node.environments, message.environments)) {
+      node.environments = message.environments
+      this.#ledger.marks.hostFilesVersion += 1
+    }
+    node.away = message.away
+    if (node.lacksSlots !== message.lacksSlots) this.#ledger.marks.fleetVersion += 1
+    node.lacksSlots = message.lacksSlots
+    if (!sameHostFiles(node.hostFiles, message.hostFiles))
+      this.#setHostFiles(node, message.hostFiles)
+    node.capacity = message.capacity
+    node.policy = message.policy
+    node.facts = message.facts ?? node.facts
+    node.bundle = message.bundle === undefined ? undefined : offerOf(message, message.bundle)
+    node.ahead = message.bundle === undefined ? message.ahead : undefined
+    this.#parts.learning.speeds.told(node, message.speed)
+    node.recoveringUntilMs = nowMs + Math.min(message.recoveringMs ?? 0, RECOVERING_MS_MAX)
+    node.running = new Set(message.running.map((running) => running.attempt))
+    node.finished.clear()
+    for (const finished of message.finished) node.finished.set(finished.attempt, finished)
+    this.#ledger.marks.node(node)
+
+    const { state } = this.#ledger
+    const { relays } = this.#parts
+    for (const finished of message.finished)
+      if (state.attempts.has(finished.attempt) || !relays.heardFinished(node, finished))
+        this.#parts.outcomes.finish(node, finished, results.get(finished.attempt))
+    for (const running of message.running)
+      if (state.attempts.has(running.attempt) || !relays.heardRunning(node, running))
+        this.#stillRuns(node, running)
+    relays.heardAll(node)
+    for (const attempt of [...node.attempts]) {
+      if (isLive(attempt)) {
+        this.#parts.occupancy.renew(attempt, nowMs + LEASE_MS + LEASE_SLACK_MS)
+        const isTold = node.running.has(attempt.id) || node.finished.has(attempt.id)
+        // If the node received the grant, or has restarted since, and does not report the attempt, the attempt is lost.
+        const wasTold =
+          attempt.confirmed ||
+          attempt.boot !== node.boot ||
+          (attempt.sentSeq > 0 && attempt.sentSeq <= message.ackSeq)
+        if (!isTold && wasTold && nowMs >= node.recoveringUntilMs)
+          this.#parts.attempts.end(
+            attempt,
+            'lost',
+            `${node.record.name} was restarted and no longer runs it`,
+            undefined,
+            causeOfLoss(attempt, node.leftOrderly),
+          )
+        else if (!isTold && isGrantedBeforeRestart(attempt) && nowMs >= node.recoveringUntilMs)
+          this.#parts.attempts.giveBack(attempt, `${node.record.name} does not know of it`)
+        else if (!isTold && !wasTold && node.ignoresOrders)
+          this.#parts.attempts.giveBack(attempt, `${node.record.name} ignores orders`)
+      }
+      this.#parts.occupancy.release(node, attempt)
+    }
+    node.leftOrderly = false
+    if (isAnswered) this.#ledger.tell(node)
+    if (hadEnvironments !== node.environments.length) this.#ledger.marks.fleetVersion += 1
+  }
+
+  /** Whether the report only advances attempts' phases. It then needs no response until the next heartbeat. */
+  #isMereProgress(node: NodeEntry, { finished, facts, bundle, running }: SyncMessage): boolean {
+    if (node.ackSeq === 0 || finished.length > 0 || facts !== undefined || bundle !== undefined)
+      return false
+    let isProgress = false
+    for (const { attempt: id, phase } of running) {
+      const attempt = this.#ledger.state.attempts.get(id)
+      if (attempt === undefined || !isLive(attempt) || attempt.node.peerId !== node.peerId)
+        return false
+      isProgress ||= attempt.state !== phase || !attempt.confirmed
+    }
+    return isProgress
+  }
+
+  #stillRuns(node: NodeEntry, running: SyncMessage['running'][number]): void {
+    const stopped = this.#ledger.state.stoppedSlots.get(running.attempt)
+    if (stopped?.node.peerId === node.peerId) this.#parts.occupancy.reserve(node, stopped)
+    const attempt = this.#ledger.state.attempts.get(running.attempt)
+    if (attempt === undefined || attempt.inSlot !== undefined) return
+    const { job } = attempt
+    if (job.slot !== undefined && changesPool(attempt, node, running))
+      this.#ledger.marks.jobs.add(job)
+    if (attempt.node.peerId !== node.peerId) {
+      if (!this.#hasMoved(attempt, node, running)) return
+      this.#move(attempt, node)
+    }
+    attempt.isAway = running.awayMs !== undefined
+    if (running.runner !== undefined) attempt.runner = running.runner
+    // The journal has only the CPU count at grant time; the attempt may have shrunk since.
+    if (!isLive(attempt) && !node.attempts.has(attempt) && running.held !== undefined)
+      attempt.allotted = Math.min(attempt.allotted, running.held.cpus)
+    // The attempt uses the node's resources even if the scheduler has already ended it.
+    this.#parts.occupancy.reserve(node, attempt)
+    const isRefused = this.#parts.attempts.endIfRevoked(attempt)
+    if (
+      attempt.state === 'lost' &&
+      !isRefused &&
+      attempt.cause !== 'drained' &&
+      job.waiters.size > 0 &&
+      userlandFitsWaiters(attempt) &&
+      !buildersOf(job).has(runnerOf(attempt).peerId)
+    ) {
+      // A lost attempt has reappeared. Keep it instead of its replacement, since it started earlier.
+      for (const other of job.attempts.toReversed())
+        if (isLive(other) && (job.votesWanted <= 1 || buildersOf(job).size >= job.votesWanted))
+          this.#parts.attempts.end(
+            other,
+            'superseded',
+            `${node.record.name} was found to run it already`,
+          )
+      this.#ledger.fact({ type: 'adopted', attempt: attempt.id })
+      bindUserland(this.#ledger, job.waiters, attempt.system, attempt.userland)
+      for (const step of job.waiters) this.#ledger.show(step)
+    }
+    // An ended attempt also holds its CPUs until the node is notified.
+    if (running.held !== undefined) this.#parts.occupancy.heard(node, attempt, running.held.cpus)
+    if (!isLive(attempt)) return
+    const isChanged =
+      attempt.state !== running.phase ||
+      attempt.waitsFor !== running.waitsFor ||
+      attempt.fetched?.bytes !== running.fetched?.bytes ||
+      !attempt.confirmed
+    attempt.state = running.phase
+    attempt.phases = running.phases
+    attempt.waitsFor = running.waitsFor
+    attempt.fetched = running.fetched
+    attempt.confirmed = true
+    if (isChanged) for (const step of job.waiters) this.#ledger.show(step)
+  }
+
+  /** Whether the attempt's lease should move to `node`, because its machine has switched parents. */
+  #hasMoved(
+    attempt: Attempt,
+    node: NodeEntry,
+    { awayMs }: SyncMessage['running'][number],
+  ): boolean {
+    if (awayMs !== undefined) return false
+    if (!isLive(attempt) && attempt.state !== 'lost') return false
+    const holder = this.#ledger.nodes.get(attempt.node.peerId)
+    return (
+      holder?.connected !== true ||
+      attempt.isAway ||
+      !holder.running.has(attempt.id) ||
+      // The node runs the attempt itself.
+      (node.bundle === undefined && node.peerId === runnerOf(attempt).peerId)
+    )
+  }
+
+  #move(attempt: Attempt, node: NodeEntry): void {
+    const holder = this.#ledger.nodes.get(attempt.node.peerId)
+    const ref = { peerId: node.peerId, name: node.record.name }
+    if (isLive(attempt)) {
+      this.#ledger.fact({ type: 'adopted', attempt: attempt.id, node: ref, boot: node.boot })
+    } else {
+      attempt.node = ref
+    }
+    if (holder !== undefined) this.#parts.occupancy.unreserve(holder, attempt)
+    attempt.isAway = false
+    attempt.confirmed = true
+    attempt.sentSeq = 0
+    this.#parts.occupancy.reserve(node, attempt)
+  }
+}
+
+/** Whether the report changes where, or whether, a client reaches the slot. */
+function changesPool(
+  slot: Attempt,
+  node: NodeEntry,
+  { runner, awayMs, phase }: SyncMessage['running'][number],
+): boolean {
+  if (isGrantedBeforeRestart(slot) || slot.isAway !== (awayMs !== undefined)) return true
+  return (
+    runner?.peerId !== slot.runner?.peerId || (node.bundle !== undefined && slot.state !== phase)
+  )
+}
+
+function offerOf(
+  { environments }: SyncMessage,
+  { slots, cpus, offers }: NonNullable<SyncMessage['bundle']>,
+): SubtreeOffer {
+  const byClass = new Map<string, SubtreeOfferItem[]>()
+  for (const { class: key, environment: index, count, speed, freeInMs } of offers) {
+    const environment = environments[index]
+    if (environment === undefined) continue
+    const items = byClass.get(key) ?? []
+    items.push({ environment, count, speed, freeInMs })
+    byClass.set(key, items)
+  }
+  return { slots, cpus, offers: byClass }
+}

@@ -1,0 +1,79 @@
+/** Retries jobs that ran out of memory with twice as much, up to the size of the largest matching node. */
+import { formatSize } from '../../base/units.ts'
+import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
+import type { Ledger } from '../state/ledger.ts'
+import type { Attempts } from './attempts.ts'
+import { isOutOfMemory, memoryAtOomBytes } from '../state/run-statistics.ts'
+import { mayEverStart } from '../match/match.ts'
+import type { Attempt } from '../state/model.ts'
+import { requirementOf } from '../match/requirements.ts'
+
+/** Maximum number of times that a job's memory is doubled. */
+const DOUBLINGS_MAX = 4
+
+type Failed = Extract<FinishedAttempt['outcome'], { kind: 'failed' }>
+
+type Told = {
+  readonly measured?: Attempt['measured']
+  readonly usage: Attempt['usage']
+}
+
+export class OutOfMemoryRetry {
+  readonly #ledger: Ledger
+  readonly #attempts: Attempts
+
+  constructor(ledger: Ledger, attempts: Attempts) {
+    this.#ledger = ledger
+    this.#attempts = attempts
+  }
+
+  /**
+   * To be called when a live attempt has failed. If it ran out of memory and a node has more, this ends the attempt,
+   * raises the memory of the job and returns undefined. Otherwise it returns the failure, with the sizes that were
+   * tried.
+   */
+  failed(attempt: Attempt, finished: FinishedAttempt, outcome: Failed): Failed | undefined {
+    const { job } = attempt
+    if (outcome.code !== 'MESH0404' || job.waiters.size === 0) return outcome
+    const hadBytes = shortOf(attempt, finished)
+    const short = job.attempts.filter((other) => other !== attempt && isOutOfMemory(other))
+    const largestBytes = this.#largestMemory(attempt)
+    const nextBytes = Math.min(2 * hadBytes, largestBytes)
+    if (nextBytes > hadBytes && short.length < DOUBLINGS_MAX) {
+      const said = `ran out of memory with ${formatSize(hadBytes)}, and is tried again with ${formatSize(nextBytes)}`
+      for (const { request, derivation } of job.waiters)
+        this.#ledger.notice(request, `${derivation.name} ${said}`)
+      this.#attempts.end(
+        attempt,
+        'failed',
+        `${outcome.code}: ${outcome.message}; tried again with ${formatSize(nextBytes)}`,
+        finished,
+      )
+      this.#ledger.fact({ type: 'raised', job: job.id, memoryBytes: nextBytes })
+      return undefined
+    }
+    const sizes = [...short.map((other) => shortOf(other, other)), hadBytes].map(formatSize)
+    const end =
+      nextBytes > hadBytes
+        ? `it is not doubled more than ${DOUBLINGS_MAX} times`
+        : `no node that matches has more than ${formatSize(largestBytes)}`
+    const message = `${outcome.message}; tried with ${[...new Set(sizes)].join(', ')}; ${end}`
+    return { ...outcome, message: message.slice(0, 4096).toWellFormed() }
+  }
+
+  /** Returns the most memory of any node that meets the job's other requirements. */
+  #largestMemory({ job }: Attempt): number {
+    if (job.waiters.size === 0) return 0
+    const requirement = { ...requirementOf(job.waiters), memoryBytes: 0 }
+    let largest = 0
+    for (const node of this.#ledger.nodes.values())
+      if (node.capacity.memoryBytes > largest && mayEverStart(requirement, node))
+        largest = node.capacity.memoryBytes
+    return largest
+  }
+}
+
+/** Returns the amount of memory that proved insufficient for the attempt. */
+function shortOf(attempt: Attempt, { measured, usage }: Told): number {
+  return memoryAtOomBytes(attempt, measured?.memoryBytes ?? usage?.maxRssBytes ?? 0)
+}

@@ -1,0 +1,46 @@
+/** Uses the measurements of an ended attempt to update its node's speed and its requests' critical paths. */
+import type { JournalRecord } from '../../wire/work/journal-records.ts'
+import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
+import type { Ledger } from '../state/ledger.ts'
+import type { CriticalPaths } from '../queue/critical-path.ts'
+import { clampSpeed } from '../state/run-statistics.ts'
+import type { Attempt } from '../state/model.ts'
+import { NodeSpeeds } from '../nodes/node-speed.ts'
+
+export class RunMeasurements {
+  readonly #ledger: Ledger
+  readonly #criticalPaths: CriticalPaths
+  readonly speeds = new NodeSpeeds()
+
+  constructor(ledger: Ledger, criticalPaths: CriticalPaths) {
+    this.#ledger = ledger
+    this.#criticalPaths = criticalPaths
+  }
+
+  /** Returns the measurement fields for the attempt's `ended` record. Call before the record is applied. */
+  ending(
+    attempt: Attempt,
+    state: Extract<JournalRecord, { type: 'ended' }>['state'],
+    finished: FinishedAttempt | undefined,
+  ): Pick<Extract<JournalRecord, { type: 'ended' }>, 'measured' | 'speed'> {
+    const usage = finished?.usage ?? null
+    if (usage === null) return {}
+    const measured = finished?.measured
+    const node = this.#ledger.nodes.get(attempt.node.peerId)
+    // For a machine behind a relay, only its self-reported speed is known.
+    const isDirect = node !== undefined && node.bundle === undefined
+    const speed = clampSpeed(isDirect ? node.speed : (measured?.speed ?? 1))
+    if (state === 'done' && attempt.job.resolved.fetch === undefined) {
+      const [step] = attempt.job.waiters
+      if (step !== undefined) {
+        const isEmulated = attempt.machine !== undefined
+        const expected = this.#ledger.state.estimates.of(step.derivation, isEmulated)
+        // Emulated runs do not reflect the machine's speed.
+        if (isDirect && !isEmulated) this.speeds.observed(node, usage.wallMs, expected)
+        for (const waiter of attempt.job.waiters)
+          this.#criticalPaths.ended(waiter, usage.wallMs * speed, expected.durationMs)
+      }
+    }
+    return measured === undefined ? { speed } : { measured, speed }
+  }
+}

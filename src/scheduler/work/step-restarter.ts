@@ -1,0 +1,52 @@
+/** Reruns steps because a user retried them or their results were invalidated. */
+import type { JournalRecord } from '../../wire/work/journal-records.ts'
+import type { Ledger } from '../state/ledger.ts'
+import type { CriticalPaths } from '../queue/critical-path.ts'
+import type { Steps } from './steps.ts'
+import type { Attempts } from './attempts.ts'
+import { isLive, type Job, type Request, type Step } from '../state/model.ts'
+
+interface Parts {
+  readonly criticalPaths: CriticalPaths
+  readonly steps: Steps
+  readonly attempts: Attempts
+}
+
+export class StepRestarter {
+  readonly #ledger: Ledger
+  readonly #parts: Parts
+
+  constructor(ledger: Ledger, parts: Parts) {
+    this.#ledger = ledger
+    this.#parts = parts
+  }
+
+  /** Applies `fact`, which resets the steps, and restarts them. Unneeded attempts are cancelled with message `why`. */
+  run({
+    request,
+    steps,
+    fact,
+    why,
+  }: {
+    readonly request: Request
+    readonly steps: readonly Step[]
+    readonly fact: Extract<JournalRecord, { type: 'retried' | 'distrusted' }>
+    readonly why: string
+  }): void {
+    const wasActive = request.state === 'active'
+    const left = new Set<Job>()
+    for (const { phase, job } of steps) if (phase === 'open' && job !== undefined) left.add(job)
+    this.#ledger.fact(fact)
+    this.#parts.criticalPaths.begun(request)
+    if (!wasActive) request.rootBytesBefore = this.#ledger.moment.ownBlobBytes - request.rootBytes
+    for (const job of left) this.#leave(job, why)
+    for (const step of steps) this.#parts.steps.open(step)
+  }
+
+  /** Cancels a job with no waiters. Otherwise the reset step would rejoin it and be bound to its userland. */
+  #leave(job: Job, why: string): void {
+    if (job.waiters.size > 0) return
+    for (const attempt of job.attempts)
+      if (isLive(attempt)) this.#parts.attempts.end(attempt, 'cancelled', why)
+  }
+}

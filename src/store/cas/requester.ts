@@ -1,0 +1,408 @@
+/**
+ * The client half of `/mesh/cas/1`: exposes a peer as a `BlobSource`.
+ *
+ * A window bounds the bytes in flight or unread. Large blobs are requested in slices and small ones in batches, with
+ * pipelining. Requests fail independently.
+ */
+import type { Clock } from '../../base/clock.ts'
+import {
+  DATA_BYTES_MAX,
+  FEATURE_CHUNKS,
+  FEATURE_LISTINGS,
+  GET_ITEMS_MAX,
+  HAVE_ITEMS_MAX,
+  LISTINGS_BYTES_MAX,
+  type CasMessage,
+  type DataPiece,
+} from '../../wire/blobs/cas-messages.ts'
+import type { BatchBlob } from '../../wire/blobs/blob-batch.ts'
+import type { ChunkList } from '../../wire/blobs/chunk-list.ts'
+import type { BlobRef, Digest } from '../../wire/core/digest.ts'
+import {
+  CHUNK_LIST_TIMEOUT_MS,
+  SourceError,
+  STALL_MS,
+  type BatchQuery,
+  type BlobSource,
+  type FetchRange,
+} from '../blob-source.ts'
+import { ByteWindow } from '../byte-window.ts'
+import { orAborted } from '../../base/or-aborted.ts'
+import { splitIntoBatches } from '../fetch/batches.ts'
+import { parseBatch } from '../http-body.ts'
+import { decompressPiece } from '../transfer-compression.ts'
+import { awaitWithTimeout } from '../stall-limit.ts'
+import { PendingGet, type ItemEvent, type Range } from './get.ts'
+import { parseReceivedChunkList } from './received-chunk-list.ts'
+import { PendingReplies } from './replies.ts'
+
+/** Maximum number of bytes requested but not yet consumed, across all requests. */
+const ASKED_BYTES_MAX = 8 * 1024 * 1024
+const SLICE_BYTES = 1024 * 1024
+/** Maximum number of pipelined requests per blob or list of blobs. */
+const AHEAD_MAX = 4
+/** Maximum number of open requests; below the server's limit. */
+const REQUESTS_MAX = 48
+/** Timeout for a request while the peer is busy serving our other requests. */
+const TURN_MS = 60_000
+
+type HaveReply = Extract<CasMessage, { type: 'haveReply' }>
+type ChunksReply = Extract<CasMessage, { type: 'chunksReply' }>
+
+interface Sender {
+  send(message: CasMessage): void
+}
+
+export class CasRequester implements BlobSource {
+  readonly name: string
+  readonly kind = 'peer'
+  readonly #clock: Clock
+  readonly #sender: Sender
+  readonly #supports: (feature: string) => Promise<boolean>
+  readonly #window = new ByteWindow({ bytesMax: ASKED_BYTES_MAX })
+  readonly #slots = new ByteWindow({ bytesMax: REQUESTS_MAX })
+  readonly #gets = new Map<number, PendingGet>()
+  readonly #haves = new PendingReplies<HaveReply>()
+  readonly #lists = new PendingReplies<ChunksReply>()
+  readonly #listings = new PendingReplies<readonly Uint8Array[]>()
+  /** Pieces received so far for each unfinished listings response. */
+  readonly #listingPieces = new Map<number, Uint8Array[]>()
+  #lastId = 0
+  #lastDataAtMs = 0
+  #ended: SourceError | undefined
+
+  constructor(
+    deps: { readonly clock: Clock; readonly sender: Sender },
+    options: {
+      readonly name: string
+      /** Whether the peer announced a feature; settles with its hello, or the end of the channel. */
+      readonly supports: (feature: string) => Promise<boolean>
+    },
+  ) {
+    this.name = options.name
+    this.#supports = options.supports
+    this.#clock = deps.clock
+    this.#sender = deps.sender
+  }
+
+  async fetch(ref: BlobRef, range: FetchRange): Promise<AsyncIterable<Uint8Array> | undefined> {
+    const bytes = this.#slices(ref, range)
+    const first = await bytes.next()
+    if (first.done === true) {
+      // An empty range yields one empty piece, so no piece at all means the blob is missing.
+      return undefined
+    }
+    return (async function* () {
+      try {
+        yield first.value
+        yield* bytes
+      } finally {
+        await bytes.return(undefined)
+      }
+    })()
+  }
+
+  /** Yields the range's bytes in order; yields nothing if the peer lacks the blob. */
+  async *#slices(ref: BlobRef, range: FetchRange): AsyncGenerator<Uint8Array> {
+    const slices = sliced(ref, range)
+    let isFirst = true
+    for await (const { event } of this.#inOrder(slices, (slice) => [slice], range.signal)) {
+      if (event.kind === 'no') {
+        if (isFirst && event.why !== 'failed') return
+        throw new SourceError('failed', `stopped with "${event.why}" in the middle`)
+      }
+      isFirst = false
+      yield event.bytes
+    }
+  }
+
+  async *fetchMany(
+    refs: readonly BlobRef[],
+    { signal, bases }: BatchQuery,
+  ): AsyncGenerator<BatchBlob> {
+    if (bases === undefined || refs.length === 0) return yield* this.#wholeBlobs(refs, signal)
+    const left = new AbortController()
+    const roots = refs.slice(0, GET_ITEMS_MAX).map(({ digest }) => digest)
+    // Request the listings in parallel with the blobs.
+    const below = this.#askListings(
+      { roots, bases: [...bases] },
+      AbortSignal.any([signal, left.signal]),
+    )
+    below.catch(() => undefined) // the caller may stop before `below` is awaited
+    try {
+      yield* this.#wholeBlobs(refs, signal)
+      yield* parseBatch(await below, new Map(), LISTINGS_BYTES_MAX)
+    } finally {
+      left.abort()
+    }
+  }
+
+  async #askListings(
+    query: { readonly roots: Digest[]; readonly bases: Digest[] },
+    signal: AbortSignal,
+  ): Promise<readonly Uint8Array[]> {
+    if (!(await orAborted(this.#supports(FEATURE_LISTINGS), signal))) return []
+    using cleanup = new DisposableStack()
+    const question = (id: number): CasMessage => {
+      this.#listingPieces.set(id, [])
+      cleanup.defer(() => {
+        if (this.#listingPieces.delete(id)) this.#sender.send({ type: 'cancel', id })
+      })
+      return { type: 'listings', id, ...query }
+    }
+    return await this.#ask(this.#listings, question, signal, (answer) => this.#wait(answer))
+  }
+
+  async *#wholeBlobs(refs: readonly BlobRef[], signal: AbortSignal): AsyncGenerator<BatchBlob> {
+    const begun: Uint8Array[] = []
+    // Keep each fetcher batch in one request. If split, its tail would queue behind all other batches and finish late.
+    for await (const { batch, event } of this.#inOrder(splitIntoBatches(refs), wholes, signal)) {
+      if (event.kind === 'no') continue
+      begun.push(event.bytes)
+      if (!event.isLast) continue
+      const ref = batch[event.item]
+      const bytes = new Uint8Array(Buffer.concat(begun.splice(0)))
+      if (ref !== undefined) yield { ref, bytes }
+    }
+  }
+
+  /** Requests each list of ranges, with pipelining, and yields the events in order. */
+  async *#inOrder<T>(
+    lists: Iterable<T>,
+    rangesOf: (list: T) => readonly Range[],
+    signal: AbortSignal,
+  ): AsyncGenerator<{ batch: T; event: ItemEvent }> {
+    const rest = Iterator.from(lists)
+    const open: { get: PendingGet; batch: T }[] = []
+    let next = rest.next()
+    try {
+      for (;;) {
+        while (next.done !== true && open.length < AHEAD_MAX) {
+          const get = await this.#start(rangesOf(next.value), signal, open.length === 0)
+          if (get === undefined) break // window full until an open request is read
+          open.push({ get, batch: next.value })
+          next = rest.next()
+        }
+        const first = open[0]
+        if (first === undefined) return
+        for (
+          let event = await first.get.next();
+          event !== undefined;
+          event = await first.get.next()
+        )
+          yield { batch: first.batch, event }
+        first.get.close()
+        open.shift()
+      }
+    } finally {
+      for (const { get } of open) get.close()
+    }
+  }
+
+  /** Sends a GET once the window allows. Unless `mayWait`, returns undefined if the window is full. */
+  async #start(
+    ranges: readonly Range[],
+    signal: AbortSignal,
+    mayWait: boolean,
+  ): Promise<PendingGet | undefined> {
+    const byteCount = ranges.reduce((sum, { length }) => sum + length, 0)
+    signal.throwIfAborted()
+    if (mayWait) {
+      await this.#slots.acquire(1, signal)
+      try {
+        await this.#window.acquire(byteCount, signal)
+      } catch (error) {
+        this.#slots.release(1)
+        throw error
+      }
+    } else {
+      if (!this.#slots.tryAcquire(1)) return undefined
+      if (!this.#window.tryAcquire(byteCount)) {
+        this.#slots.release(1)
+        return undefined
+      }
+    }
+    const id = this.#newId()
+    const get = new PendingGet(ranges, {
+      signal,
+      wait: (promise) => this.#wait(promise),
+      taken: (count) => this.#window.release(count),
+      closed: (isComplete) => {
+        this.#slots.release(1)
+        this.#gets.delete(id)
+        if (!isComplete && this.#ended === undefined) this.#sender.send({ type: 'cancel', id })
+      },
+    })
+    if (this.#ended !== undefined) get.fail(this.#ended)
+    else {
+      this.#gets.set(id, get)
+      this.#sender.send({ type: 'get', id, items: [...ranges] })
+    }
+    return get
+  }
+
+  async has(
+    digests: readonly Digest[],
+    { signal }: { readonly signal: AbortSignal },
+  ): Promise<boolean[]> {
+    const present: boolean[] = []
+    for (let at = 0; at < digests.length; at += HAVE_ITEMS_MAX) {
+      const asked = digests.slice(at, at + HAVE_ITEMS_MAX)
+      const { bits } = await this.#askHave(asked, signal)
+      for (const index of asked.keys())
+        present.push((((bits[index >> 3] ?? 0) >> (index & 7)) & 1) === 1)
+    }
+    return present
+  }
+
+  async sizeOf(
+    digest: Digest,
+    { signal }: { readonly signal: AbortSignal },
+  ): Promise<number | undefined> {
+    const { bits, size } = await this.#askHave([digest], signal)
+    if (size !== undefined || bits[0] !== 1) return size
+    // A peer of an older version reports no sizes, but the chunk list of a big blob contains its size.
+    return (await this.chunkList(digest, { signal }))?.size
+  }
+
+  async #askHave(digests: Digest[], signal: AbortSignal): Promise<HaveReply> {
+    return this.#ask(
+      this.#haves,
+      (id) => ({ type: 'have', id, digests }),
+      signal,
+      (answer) => this.#wait(answer),
+    )
+  }
+
+  async chunkList(
+    digest: Digest,
+    { signal }: { readonly signal: AbortSignal },
+  ): Promise<ChunkList | undefined> {
+    if (!(await orAborted(this.#supports(FEATURE_CHUNKS), signal))) return undefined
+    const parts: Uint8Array[] = []
+    let offset = 0
+    for (let sizeBytes = 1; offset < sizeBytes;) {
+      const from = offset
+      const reply = await this.#ask(
+        this.#lists,
+        (id) => ({ type: 'chunks', id, digest, offset: from }),
+        signal,
+        // The peer may have to compute the list first.
+        (answer) =>
+          awaitWithTimeout(this.#clock, answer, CHUNK_LIST_TIMEOUT_MS, () =>
+            stalled(CHUNK_LIST_TIMEOUT_MS),
+          ),
+      )
+      if (reply.size === 0) return undefined
+      sizeBytes = reply.size
+      offset += reply.bytes.byteLength
+      if (reply.bytes.byteLength === 0 || offset > sizeBytes)
+        throw new SourceError('wrong', `sent a chunk list of ${offset} of ${sizeBytes} bytes`)
+      parts.push(reply.bytes)
+    }
+    return parseReceivedChunkList(digest, new Uint8Array(Buffer.concat(parts)))
+  }
+
+  async #ask<T>(
+    replies: PendingReplies<T>,
+    question: (id: number) => CasMessage,
+    signal: AbortSignal,
+    wait: (answer: Promise<T>) => Promise<T>,
+  ): Promise<T> {
+    await this.#slots.acquire(1, signal)
+    const id = this.#newId()
+    try {
+      if (this.#ended !== undefined) throw this.#ended
+      const answer = replies.expect(id, signal)
+      this.#sender.send(question(id))
+      return await wait(answer)
+    } finally {
+      replies.forget(id)
+      this.#slots.release(1)
+    }
+  }
+
+  /** Waits for a response. Fails after STALL_MS without any data, or TURN_MS with data only for other requests. */
+  async #wait<T>(promise: Promise<T>): Promise<T> {
+    const startedAtMs = this.#clock.nowMs()
+    let silence: SourceError | undefined
+    const late = (): SourceError => (silence = stalled(STALL_MS))
+    for (;;) {
+      try {
+        return await awaitWithTimeout(this.#clock, promise, STALL_MS, late)
+      } catch (error) {
+        const nowMs = this.#clock.nowMs()
+        const isServingOthers =
+          nowMs - this.#lastDataAtMs < STALL_MS && nowMs - startedAtMs < TURN_MS
+        if (error !== silence || !isServingOthers) throw error
+      }
+    }
+  }
+
+  #newId(): number {
+    this.#lastId = (this.#lastId + 1) % 0x1_0000_0000
+    return this.#lastId
+  }
+
+  onData(pieces: readonly DataPiece[]): void {
+    this.#lastDataAtMs = this.#clock.nowMs()
+    for (const piece of pieces) this.#gets.get(piece.id)?.onPiece(piece)
+  }
+
+  onNo(message: Extract<CasMessage, { type: 'no' }>): void {
+    for (const item of message.items) this.#gets.get(message.id)?.onNo(item, message.why)
+  }
+
+  onHaveReply(message: HaveReply): void {
+    this.#haves.settle(message.id, message)
+  }
+
+  onChunksReply(message: ChunksReply): void {
+    this.#lists.settle(message.id, message)
+  }
+
+  /** Throws if the peer breaks the protocol. */
+  onListingsReply({
+    id,
+    bytes,
+    isPacked,
+    isLast,
+  }: Extract<CasMessage, { type: 'listingsReply' }>): void {
+    const pieces = this.#listingPieces.get(id)
+    if (pieces === undefined) return
+    if (pieces.length * DATA_BYTES_MAX > LISTINGS_BYTES_MAX)
+      throw new Error(`listings came in more than ${pieces.length} pieces`)
+    this.#lastDataAtMs = this.#clock.nowMs()
+    pieces.push(isPacked ? decompressPiece(bytes, DATA_BYTES_MAX) : new Uint8Array(bytes))
+    if (!isLast) return
+    this.#listingPieces.delete(id)
+    this.#listings.settle(id, pieces)
+  }
+
+  /** Fails all open and future requests with `reason`, after the channel has closed. */
+  end(reason: SourceError): void {
+    this.#ended ??= reason
+    for (const get of this.#gets.values()) get.fail(reason)
+    this.#haves.fail(reason)
+    this.#lists.fail(reason)
+    this.#listings.fail(reason)
+  }
+}
+
+function stalled(limitMs: number): SourceError {
+  return new SourceError('stalled', `sent nothing for ${limitMs / 1000} s`)
+}
+
+/** Splits a range into slices. An empty range yields one slice, so that the blob's presence is still checked. */
+function* sliced(
+  { digest, size }: BlobRef,
+  { offsetBytes, lengthBytes = size - offsetBytes }: FetchRange,
+): Generator<Range> {
+  const endBytes = offsetBytes + lengthBytes
+  for (let offset = offsetBytes; offset < endBytes || offset === offsetBytes; offset += SLICE_BYTES)
+    yield { digest, size, offset, length: Math.min(SLICE_BYTES, endBytes - offset) }
+}
+
+function wholes(batch: readonly BlobRef[]): Range[] {
+  return batch.map(({ digest, size }) => ({ digest, size, offset: 0, length: size }))
+}

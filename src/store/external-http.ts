@@ -1,0 +1,90 @@
+/**
+ * Connects to servers outside of the mesh, such as those of sources and mirrors. As curl does, it uses the proxies that
+ * the environment names, trusts the certificate authorities that the machine trusts, follows redirects, and logs in with
+ * the user and the password of the URL.
+ */
+import type { LookupFunction } from 'node:net'
+import { createSecureContext, getCACertificates } from 'node:tls'
+import { Agent, Dispatcher, EnvHttpProxyAgent, interceptors } from 'undici'
+import { noProxyNetworks } from './no-proxy-networks.ts'
+
+/** The same limit as `fetch` has. */
+const REDIRECTIONS_MAX = 20
+
+const THIS_MACHINE = /^(?:localhost|127(?:\.\d+){3}|\[::1\])$/
+
+type OutwardOptions = Pick<
+  EnvHttpProxyAgent.Options,
+  'connections' | 'headersTimeout' | 'bodyTimeout'
+> & {
+  readonly connectMs: number
+  /** Finds the addresses of servers that are reached without a proxy. */
+  readonly lookup?: LookupFunction
+}
+
+/**
+ * Returns a dispatcher for `url` that follows no redirects; the caller must destroy it. Honours `http_proxy`,
+ * `https_proxy` and `no_proxy` in upper or lower case, except for localhost. The first call takes 0.1 s to load CAs.
+ */
+export function openAgent(url: string, options: OutwardOptions): Dispatcher {
+  const { connectMs, lookup, ...rest } = options
+  // Node's bundled CA list lacks corporate CAs.
+  const authorities = new Set([...getCACertificates('default'), ...getCACertificates('system')])
+  const tls = { secureContext: createSecureContext({ ca: [...authorities] }), timeout: connectMs }
+  const common = {
+    ...rest,
+    pipelining: 1,
+    connect: lookup === undefined ? tls : { ...tls, lookup },
+  }
+  const direct = new Agent(common)
+  if (THIS_MACHINE.test(new URL(url).hostname)) return direct
+  const proxied = new EnvHttpProxyAgent({ ...common, requestTls: tls, proxyTls: tls })
+  const isExempt = noProxyNetworks(variable('no_proxy') ?? '')
+  // undici falls back to http_proxy even if https_proxy was emptied on purpose.
+  const isHttpsDirect = variable('https_proxy') === ''
+  const dispatch: Dispatcher['dispatch'] = (request, handler) => {
+    const { protocol, hostname } = new URL(request.origin ?? url)
+    const isDirect = isExempt(hostname) || (protocol === 'https:' && isHttpsDirect)
+    return (isDirect ? direct : proxied).dispatch(request, handler)
+  }
+  return Object.assign(new Dispatcher(), {
+    dispatch,
+    close: async () => void (await Promise.all([direct.close(), proxied.close()])),
+    destroy: async (reason: Error | null = null) =>
+      void (await Promise.all([direct.destroy(reason), proxied.destroy(reason)])),
+  })
+}
+
+/** Reads an environment variable with the same precedence as undici. */
+const variable = (name: string): string | undefined =>
+  process.env[name] ?? process.env[name.toUpperCase()]
+
+/** Like `openAgent`, but follows redirects and sends the URL's credentials. */
+export function openRedirectingAgent(url: string, options: OutwardOptions): Dispatcher {
+  const agent = openAgent(url, options).compose(
+    interceptors.redirect({ maxRedirections: REDIRECTIONS_MAX }),
+  )
+  const authorization = authorizationIn(url)
+  if (authorization === undefined) return agent
+  // Add the header outside the redirect interceptor, which forwards it only to the same origin.
+  return agent.compose((dispatch) => (request, handler) => {
+    const headers = Object.assign({ authorization }, request.headers)
+    return dispatch({ ...request, headers }, handler)
+  })
+}
+
+/** Returns the Basic authorization header for a URL such as `https://user:password@mirror.lan/`. */
+function authorizationIn(url: string): string | undefined {
+  const { username, password } = new URL(url)
+  if (username === '' && password === '') return undefined
+  const text = `${decodeURIComponent(username)}:${decodeURIComponent(password)}`
+  return `Basic ${Buffer.from(text).toString('base64')}`
+}
+
+/** Masks a URL's password for display. */
+export function withoutPassword(url: string): string {
+  const shown = new URL(url)
+  if (shown.password === '') return url
+  shown.password = '***'
+  return shown.href
+}

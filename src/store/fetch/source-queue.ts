@@ -1,0 +1,182 @@
+/** Orders the sources of one fetch and records each one's result, for the error message if all fail. */
+import { MeshError } from '../../base/errors.ts'
+import { cidOf, type BlobRef, type Digest } from '../../wire/core/digest.ts'
+import { SourceError, type BlobSource } from '../blob-source.ts'
+import type { SourceHealth } from './source-health.ts'
+
+/** Maximum number of times a source that failed midway is retried once no other is left. */
+const RESUMES_MAX = 3
+/** Maximum number of sources listed in an error message. */
+const NAMED_MAX = 20
+
+export const SOURCE_LACKS_BLOB = 'does not have it'
+
+type Stage = () => Promise<readonly BlobSource[]>
+
+export class SourceQueue {
+  readonly #health: SourceHealth
+  readonly #stages: Stage[]
+  readonly #lastly: Stage | undefined
+  #isLastlyDue = true
+  readonly #results: Map<string, string>
+  #ready: BlobSource[] = []
+  /** Suspended sources, tried after all stages. */
+  #later: BlobSource[] = []
+  /** Sources that stopped midway, retried after `#later`. */
+  readonly #again: BlobSource[] = []
+  /** Banned sources, tried as a last resort since they may have been repaired. */
+  readonly #banned: BlobSource[] = []
+  readonly #resumes = new Map<string, number>()
+  /** Names of the sources that `next` has returned, including those with no result yet. */
+  readonly #named = new Set<string>()
+  #turn: Promise<unknown> = Promise.resolve()
+
+  /**
+   * Each stage is queried once the previous stage's sources are exhausted. `lastly` finds a relay, which is slow. It
+   * declines while a reachable source may have the blob, so it is queried again after each miss.
+   */
+  constructor(
+    deps: { readonly health: SourceHealth },
+    stages: readonly Stage[],
+    results: ReadonlyMap<string, string> = new Map(),
+    lastly?: Stage,
+  ) {
+    this.#health = deps.health
+    this.#stages = [...stages]
+    this.#lastly = lastly
+    this.#results = new Map(results)
+  }
+
+  /** Results of the sources that will not be retried. */
+  get results(): ReadonlyMap<string, string> {
+    const results = new Map(this.#results)
+    for (const { name } of this.#again) results.delete(name)
+    return results
+  }
+
+  /**
+   * Returns the next source to try; a source is repeated only to resume. Calls are serialized. Consumes no source once
+   * `isWanted` is false.
+   */
+  next(nowMs: () => number, isWanted: () => boolean = () => true): Promise<BlobSource | undefined> {
+    return this.#inTurn(async () => {
+      const trusted = await this.#take(nowMs, isWanted)
+      if (trusted !== undefined || !isWanted()) return trusted
+      return takeFirst(this.#banned, (source) => this.#isNew(source))
+    })
+  }
+
+  /** Like `next`, but skips banned sources. */
+  nextTrusted(
+    nowMs: () => number,
+    isWanted: () => boolean = () => true,
+  ): Promise<BlobSource | undefined> {
+    return this.#inTurn(() => this.#take(nowMs, isWanted))
+  }
+
+  #inTurn(take: () => Promise<BlobSource | undefined>): Promise<BlobSource | undefined> {
+    const taken = this.#turn.then(take)
+    this.#turn = taken.catch(() => undefined) // the caller gets the error through `taken`
+    return taken
+  }
+
+  async #take(nowMs: () => number, isWanted: () => boolean): Promise<BlobSource | undefined> {
+    const isOpen = (source: BlobSource): boolean => this.#isOpen(source, nowMs())
+    while (isWanted()) {
+      const source = takeFirst(this.#ready, isOpen)
+      if (source !== undefined) return source
+      const stage = this.#stages.shift() ?? this.#takeLastly()
+      if (stage === undefined)
+        return (
+          takeFirst(this.#later, isOpen) ??
+          takeFirst(this.#again, (again) => !this.#health.isBanned(again, nowMs()))
+        )
+      const { first, last } = this.#health.inOrder(await stage(), nowMs())
+      this.#ready = first
+      this.#later.push(...last)
+    }
+    return undefined
+  }
+
+  #takeLastly(): Stage | undefined {
+    const lastly = this.#isLastlyDue ? this.#lastly : undefined
+    this.#isLastlyDue = false
+    return lastly
+  }
+
+  #isOpen(source: BlobSource, nowMs: number): boolean {
+    if (!this.#health.isBanned(source, nowMs)) return this.#isNew(source)
+    this.#banned.push(source)
+    return false
+  }
+
+  #isNew(source: BlobSource): boolean {
+    if (this.#results.has(source.name) || this.#named.has(source.name)) return false
+    this.#named.add(source.name)
+    return true
+  }
+
+  /** Records a source's result. With `madeProgress`, the source may be retried for the rest of the blob. */
+  note(source: BlobSource, result: string, madeProgress = false): void {
+    this.#results.set(source.name, result)
+    if (result === SOURCE_LACKS_BLOB) this.#isLastlyDue = true
+    const resumes = this.#resumes.get(source.name) ?? 0
+    if (!madeProgress || resumes >= RESUMES_MAX) return
+    this.#resumes.set(source.name, resumes + 1)
+    this.#again.push(source)
+  }
+
+  /** Records a lost race. The source is retried once no other is left; RESUMES_MAX does not apply. */
+  outrun(source: BlobSource): void {
+    this.#results.set(source.name, 'was slower than another')
+    this.#again.push(source)
+  }
+
+  /** The best known rate among the remaining sources. */
+  get bestBytesPerS(): number {
+    const rates = this.#next.map((source) => this.#health.bytesPerS(source) ?? 0)
+    return Math.max(0, ...rates)
+  }
+
+  /** Whether any remaining source has an unknown rate. */
+  get hasUnknown(): boolean {
+    const isUnknown = (source: BlobSource): boolean => this.#health.bytesPerS(source) === undefined
+    return this.#stages.length > 0 || this.#next.some(isUnknown)
+  }
+
+  get #next(): readonly BlobSource[] {
+    return [...this.#ready, ...this.#later]
+  }
+
+  notAvailable({ digest, size }: BlobRef): MeshError {
+    return blobUnavailableError(digest, `${cidOf(digest)} (${size} bytes)`, this.#results)
+  }
+}
+
+/** Builds the error for a blob that no source delivered, listing each source's result. */
+export function blobUnavailableError(
+  digest: Digest,
+  what: string,
+  results: ReadonlyMap<string, string>,
+): MeshError {
+  const lines = [...results].slice(0, NAMED_MAX).map(([name, result]) => `  ${name}: ${result}`)
+  if (results.size > NAMED_MAX) lines.push(`  and ${results.size - NAMED_MAX} more`)
+  if (lines.length === 0) lines.push('  no source is known')
+  return new MeshError('MESH0501', [`no source gave ${what}`, ...lines].join('\n'), {
+    where: cidOf(digest),
+  })
+}
+
+/** Removes and returns the first matching item, discarding the items before it. */
+function takeFirst<T>(list: T[], isRight: (item: T) => boolean): T | undefined {
+  for (let item = list.shift(); item !== undefined; item = list.shift())
+    if (isRight(item)) return item
+  return undefined
+}
+
+export function asSourceError(error: unknown): SourceError {
+  if (error instanceof SourceError) return error
+  return new SourceError('failed', error instanceof Error ? error.message : String(error), {
+    cause: error,
+  })
+}

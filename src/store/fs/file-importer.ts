@@ -1,0 +1,169 @@
+/** Imports local files into the store. File workers hash them and set their mode and mtime; this module commits them. */
+import {
+  existsSync,
+  lstatSync,
+  opendirSync,
+  rmSync,
+  unlinkSync,
+  type BigIntStats,
+  type Stats,
+} from 'node:fs'
+import { rm } from 'node:fs/promises'
+import { join } from 'node:path'
+import { isDiskFull } from '../../base/errors.ts'
+import { ifAccessible } from '../../io/fs/if-accessible.ts'
+import { identityOf } from '../../files/ingest.ts'
+import { nextTurn } from '../../io/async/map-limited.ts'
+import { fileChangedError } from '../../files/file-errors.ts'
+import { fileEntry } from '../../files/walk.ts'
+import { inlineFileWorkers, runJob, type FileWorkers } from '../../files/threads/file-workers.ts'
+import type { ImportedFile, FileImportOptions } from '../../files/threads/write-jobs.ts'
+import { EMPTY_DIGEST, type BlobRef } from '../../wire/core/digest.ts'
+import type { Entry } from '../../wire/core/tree.ts'
+import { BLOB_MODE, FILE_TIME_SECONDS, UNTHREADED_BYTES_MAX } from './file-writer.ts'
+
+/** Directories with more entries are treated as large without being measured. */
+const FEW_FILES = 16
+/** Number of renames (about 2 ms) between yields to the event loop. */
+const COMMITS_PER_TURN = 64
+const EMPTY: BlobRef = { digest: EMPTY_DIGEST, size: 0 }
+
+export interface FileImporterDeps {
+  readonly workers: FileWorkers
+  readonly newTemporary: () => string
+  /** Returns whether the blob is stored and intact, and marks it as used. */
+  readonly has: (ref: BlobRef) => Promise<boolean>
+  /** Reserves disk space. Throws MESH0503 if the bytes do not fit. */
+  readonly reserve: (sizeBytes: number) => Promise<Disposable>
+  /** Frees disk space after a write hit a full disk despite its reservation. */
+  readonly makeRoom: (sizeBytes: number) => Promise<void>
+  /** Commits a finished file; the rename is synchronous. */
+  readonly commit: (path: string, ref: BlobRef) => Promise<void>
+}
+
+/** Returns the total size under `path`; Infinity for many files, or on an error, which the import will report. */
+function sizeBelow(path: string): number {
+  const open = [path]
+  let bytes = 0
+  try {
+    for (const each of open) {
+      const stat = lstatSync(each)
+      if (stat.isDirectory()) {
+        using directory = opendirSync(each)
+        for (let next = directory.readSync(); next !== null; next = directory.readSync())
+          if (open.push(join(each, next.name)) > FEW_FILES) return Infinity
+      } else bytes += stat.size
+    }
+    return bytes
+  } catch {
+    return Infinity
+  }
+}
+
+export class FileImporter {
+  readonly #deps: FileImporterDeps
+  readonly #here = inlineFileWorkers()
+
+  constructor(deps: FileImporterDeps) {
+    this.#deps = deps
+  }
+
+  /** Implements `BlobStore.putFile`. */
+  async file(path: string, { move }: { readonly move: boolean }): Promise<BlobRef> {
+    const { has, reserve, makeRoom } = this.#deps
+    if (!move) {
+      const { ref } = await runJob(this.#workersFor(path), 'hash-file', path)
+      if (await has(ref)) return ref
+    }
+    const stat = lstatSync(path, { throwIfNoEntry: false })
+    if (move && (await this.#dropIfEmpty(path, stat))) return EMPTY
+    const sizeBytes = stat?.size ?? 0
+    using reservation = await reserve(sizeBytes)
+    try {
+      return await this.#takeFile(path, move, reservation)
+    } catch (error) {
+      if (!isDiskFull(error)) throw error
+      await makeRoom(sizeBytes)
+      return this.#takeFile(path, move, reservation)
+    }
+  }
+
+  /** Fast path for empty files, such as stamps and most compiler logs: deletes the file if the empty blob is stored. */
+  async #dropIfEmpty(path: string, stat: Stats | BigIntStats | undefined): Promise<boolean> {
+    if (stat?.isFile() !== true || stat.size > 0 || !(await this.#deps.has(EMPTY))) return false
+    unlinkSync(path)
+    return true
+  }
+
+  async #takeFile(path: string, move: boolean, reservation: Disposable): Promise<BlobRef> {
+    const options = this.#options(move)
+    try {
+      const taken = await runJob(this.#workersFor(path), 'take-file', {
+        path,
+        ...options,
+      })
+      const committing = this.#commit(taken)
+      reservation[Symbol.dispose]()
+      await committing
+      if (move) removeIfThere(path)
+      return taken.ref
+    } finally {
+      removeIfThere(options.temporary)
+    }
+  }
+
+  /** Implements `BlobStore.putTree`. */
+  async tree(path: string): Promise<Entry> {
+    const stat = ifAccessible(() => lstatSync(path, { bigint: true }))
+    if (stat !== undefined && (await this.#dropIfEmpty(path, stat))) return fileEntry(EMPTY, stat)
+    const options = this.#options(true)
+    const job = this.#workersFor(path).start('take-tree', { path, ...options })
+    try {
+      for (let next = job.next(); ;) {
+        const step = await next
+        if (step.kind === 'result') return step.result
+        // Let the file worker hash the next files while these are committed.
+        next = job.next()
+        void Promise.allSettled([next])
+        await this.#commitAll(step.part)
+      }
+    } finally {
+      await job.stop()
+      if (existsSync(options.temporary)) await rm(options.temporary, { recursive: true })
+    }
+  }
+
+  #workersFor(path: string): Pick<FileWorkers, 'start'> {
+    const sizeBytes = sizeBelow(path)
+    const workers = sizeBytes <= UNTHREADED_BYTES_MAX ? this.#here : this.#deps.workers
+    return { start: (name, input) => workers.start(name, input, sizeBytes) }
+  }
+
+  async #commitAll(files: readonly ImportedFile[]): Promise<void> {
+    const sizeBytes = files.reduce((sum, { ref }) => sum + ref.size, 0)
+    using reservation = await this.#deps.reserve(sizeBytes)
+    const committing: Promise<void>[] = []
+    for (const file of files) {
+      committing.push(this.#commit(file))
+      if (committing.length % COMMITS_PER_TURN === 0) await nextTurn()
+    }
+    reservation[Symbol.dispose]()
+    await Promise.all(committing)
+  }
+
+  /** Throws MESH0207 if the file has changed since it was hashed. */
+  async #commit({ path, ref, identity }: ImportedFile): Promise<void> {
+    if (identityOf(lstatSync(path, { bigint: true })) !== identity) throw fileChangedError(path)
+    await this.#deps.commit(path, ref)
+  }
+
+  #options(move: boolean): FileImportOptions {
+    const temporary = this.#deps.newTemporary()
+    return { temporary, move, mode: BLOB_MODE, timeSeconds: FILE_TIME_SECONDS }
+  }
+}
+
+/** Checks for the file first, since creating an ENOENT error costs more than importing a file. */
+function removeIfThere(path: string): void {
+  if (lstatSync(path, { throwIfNoEntry: false }) !== undefined) rmSync(path, { force: true })
+}

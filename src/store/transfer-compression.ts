@@ -1,0 +1,63 @@
+/** Compresses data sent to other machines, unless it is incompressible. */
+import { promisify } from 'node:util'
+import { constants, zstdCompress, zstdCompressSync, zstdDecompressSync } from 'node:zlib'
+
+const FASTEST = { params: { [constants.ZSTD_c_compressionLevel]: 1 } }
+const compress = promisify(zstdCompress)
+
+/** Minimum size worth compressing. */
+const PACKED_BYTES_MIN = 1024
+/** Data that does not shrink below this ratio is sent uncompressed. */
+const SHARE_MAX = 0.9
+const HELD_BYTES_MAX = 64 * 1024 * 1024
+/** Number of pieces to skip after an incompressible one, since the rest of the blob is probably similar. */
+const TRIES_SAVED = 15
+
+export const zstd = (bytes: Uint8Array): Promise<Uint8Array> => compress(bytes, FASTEST)
+
+const isWorthIt = (result: Uint8Array, bytes: Uint8Array): boolean =>
+  result.byteLength < bytes.byteLength * SHARE_MAX
+
+/** Compresses whole blobs in memory, within a memory budget. */
+export class BlobCompressor {
+  #heldBytes = 0
+
+  /** Returns the compressed blob; undefined if it barely shrinks or the memory budget is used up. */
+  async pack(
+    sizeBytes: number,
+    read: () => Promise<Uint8Array | undefined>,
+  ): Promise<Uint8Array | undefined> {
+    if (this.#heldBytes + sizeBytes > HELD_BYTES_MAX) return undefined
+    this.#heldBytes += sizeBytes
+    try {
+      const bytes = await read()
+      if (bytes === undefined || bytes.byteLength < PACKED_BYTES_MIN) return undefined
+      const result = await zstd(bytes)
+      return isWorthIt(result, bytes) ? result : undefined
+    } finally {
+      this.#heldBytes -= sizeBytes
+    }
+  }
+}
+
+/** Compresses the pieces of a stream synchronously; each is too small to be worth a thread. */
+export class PieceCompressor {
+  #savedTries = 0
+
+  /** Returns the compressed piece, or undefined if it should be sent uncompressed. */
+  pack(bytes: Uint8Array): Uint8Array | undefined {
+    if (bytes.byteLength < PACKED_BYTES_MIN) return undefined
+    if (this.#savedTries > 0) {
+      this.#savedTries -= 1
+      return undefined
+    }
+    const result = zstdCompressSync(bytes, FASTEST)
+    if (isWorthIt(result, bytes)) return result
+    this.#savedTries = TRIES_SAVED
+    return undefined
+  }
+}
+
+/** Decompresses a piece. Throws if it is corrupt or exceeds `bytesMax`. */
+export const decompressPiece = (bytes: Uint8Array, bytesMax: number): Uint8Array =>
+  zstdDecompressSync(bytes, { maxOutputLength: bytesMax })

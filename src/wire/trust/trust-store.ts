@@ -1,0 +1,295 @@
+/**
+ * A node's trust state: the chain of CA keys, revocations and policies, built from signed statements that neighbours
+ * exchange (node/trust). Pure.
+ *
+ * Only statements of the current CA key are accepted; a new key reissues those that still apply. Earlier statements
+ * stay in force, so a revocation is never forgotten.
+ */
+import { MeshError } from '../../base/errors.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
+import { formatDuration } from '../../base/units.ts'
+import type { Fingerprint } from '../core/announcement.ts'
+import { sha256, type Digest } from '../core/digest.ts'
+import { SetDigest } from '../core/set-digest.ts'
+import { verifyCertificateSignature, type Certificate } from './certificate.ts'
+import { SKEW_MS, type JoinResponse } from './handshake.ts'
+import { shortId } from './short-id.ts'
+import {
+  isTrustFactSigned,
+  readTrustFact,
+  REVOCATIONS_MAX,
+  type Policy,
+  type Revocation,
+  type TrustFact,
+  type VmPolicy,
+} from './trust-fact.ts'
+
+/** Size of the cache of verified certificates; the oldest is evicted. */
+const CERTIFICATES_MAX = 10_000
+
+type Bytes = Uint8Array<ArrayBuffer>
+interface Known<F extends TrustFact> {
+  readonly digest: Digest
+  readonly fact: F
+}
+
+export class TrustStore {
+  /** The id of the mesh. */
+  readonly mesh: string
+  /** CA keys in order; the last is current. Each key's certificates are valid until `untilWallMs`. */
+  readonly #authorities = new Map<string, { untilWallMs: number }>()
+  #authority: string
+  readonly #revocations = new Map<string, Known<Revocation>>()
+  #policy: Known<Policy> | undefined
+  #vmPolicy: Known<VmPolicy> | undefined
+  /** All accepted statements, in order. */
+  readonly #facts = new Map<Digest, { readonly bytes: Bytes; readonly fact: TrustFact }>()
+  /** Fingerprint of the statements that are shared with neighbours. */
+  readonly #fingerprint = new SetDigest()
+  readonly #certificates = new BoundedMap<Digest, Certificate>(CERTIFICATES_MAX)
+  readonly #isGiven: (certificate: Certificate) => boolean
+  readonly #onAdmitted: (certificate: Certificate, bytes: Uint8Array) => void
+
+  /**
+   * `isGiven` lets the root, which alone knows what it issued, reject certificates forged with a replaced CA key.
+   * `onAdmitted` is called for each certificate that `admit` accepts.
+   */
+  constructor(
+    mesh: string,
+    isGiven: (certificate: Certificate) => boolean = () => true,
+    onAdmitted: (certificate: Certificate, bytes: Uint8Array) => void = () => undefined,
+  ) {
+    this.mesh = mesh
+    this.#isGiven = isGiven
+    this.#onAdmitted = onAdmitted
+    this.#authority = mesh
+    this.#authorities.set(mesh, { untilWallMs: Infinity })
+  }
+
+  /** The current CA key. */
+  get authority(): string {
+    return this.#authority
+  }
+  get policy(): Policy | undefined {
+    return this.#policy?.fact
+  }
+  get vmPolicy(): VmPolicy | undefined {
+    return this.#vmPolicy?.fact
+  }
+  get revocations(): readonly Revocation[] {
+    return [...this.#revocations.values()].map(({ fact }) => fact)
+  }
+  revocationOf(peerId: string): Revocation | undefined {
+    return this.#revocations.get(peerId)?.fact
+  }
+
+  /** Equal on two nodes that know the same statements. */
+  get fingerprint(): Fingerprint {
+    return this.#fingerprint.value
+  }
+  /** The statements to share with neighbours. */
+  get facts(): readonly Bytes[] {
+    return [...this.#facts.values()].flatMap(({ bytes, fact }) =>
+      this.#isTold(fact) ? [bytes] : [],
+    )
+  }
+  /** The statements to persist. Replaying them one by one restores this state. */
+  get kept(): readonly Bytes[] {
+    return [...this.#facts.values()].map(({ bytes }) => bytes)
+  }
+
+  /** The CA key rotations, for peers that know only the first key. */
+  get successions(): readonly Bytes[] {
+    return [...this.#facts.values()].flatMap(({ bytes, fact }) =>
+      fact.type === 'succession' ? [bytes] : [],
+    )
+  }
+
+  /**
+   * Adds valid statements and returns the new ones in order. Ignores malformed ones, those of other meshes or CA keys,
+   * and revocations beyond REVOCATIONS_MAX.
+   *
+   * Signatures cost ten times as much as decoding, so only relevant statements are verified. An honest peer never
+   * forwards a bad signature, so the first one ends the batch.
+   */
+  take(said: readonly Bytes[]): { readonly bytes: Bytes; readonly fact: TrustFact }[] {
+    const taken: { bytes: Bytes; fact: TrustFact }[] = []
+    let open = said.flatMap((bytes) => {
+      const digest = sha256(bytes)
+      const fact = this.#facts.has(digest) ? undefined : read(bytes)
+      return fact === undefined ? [] : [{ digest, bytes, fact }]
+    })
+    // Apply key rotations first, in chain order, since they determine which other statements are valid.
+    for (;;) {
+      const next = open.find(({ fact }) => fact.type === 'succession' && this.#counts(fact))
+      if (next === undefined) break
+      if (!isTrustFactSigned(next.fact, next.bytes)) return taken
+      open = open.filter((other) => other !== next)
+      this.#add(next)
+      taken.push(next)
+    }
+    for (const candidate of open) {
+      if (candidate.fact.type === 'succession' || !this.#counts(candidate.fact)) continue
+      if (!isTrustFactSigned(candidate.fact, candidate.bytes)) return taken
+      this.#add(candidate)
+      taken.push(candidate)
+    }
+    return taken
+  }
+
+  #counts({ mesh, issuer, ...fact }: TrustFact): boolean {
+    if (mesh !== this.mesh || issuer !== this.#authority) return false
+    if (fact.type === 'succession') return !this.#authorities.has(fact.next)
+    // The newer policy wins, as does the revocation that invalidates more results.
+    if (fact.type === 'policy' || fact.type === 'vm-policy') {
+      const before = fact.type === 'policy' ? this.policy : this.vmPolicy
+      return before?.issuer !== this.#authority || fact.atWallMs > before.atWallMs
+    }
+    const known = this.revocationOf(fact.holder)
+    if (known === undefined) return this.#revocations.size < REVOCATIONS_MAX
+    return known.issuer !== this.#authority || fact.sinceWallMs < known.sinceWallMs
+  }
+
+  /** Returns whether a statement is shared with neighbours: key rotations, and statements of the current CA key. */
+  #isTold({ type, issuer }: TrustFact): boolean {
+    return type === 'succession' || issuer === this.#authority
+  }
+
+  #add({ digest, bytes, fact }: { digest: Digest; bytes: Bytes; fact: TrustFact }): void {
+    switch (fact.type) {
+      case 'succession':
+        // Stop sharing the old key's statements, which the new key reissues. They stay in force here, across restarts too.
+        for (const [old, { fact: said }] of this.#facts)
+          if (said.type !== 'succession' && this.#isTold(said)) this.#fingerprint.exclude(old)
+        this.#authorities.set(fact.issuer, { untilWallMs: fact.untilWallMs })
+        this.#authorities.set(fact.next, { untilWallMs: Infinity })
+        this.#authority = fact.next
+        break
+      case 'revocation':
+        this.#drop(this.#revocations.get(fact.holder))
+        this.#revocations.set(fact.holder, { digest, fact })
+        break
+      case 'policy':
+        this.#drop(this.#policy)
+        this.#policy = { digest, fact }
+        break
+      case 'vm-policy':
+        this.#drop(this.#vmPolicy)
+        this.#vmPolicy = { digest, fact }
+        break
+    }
+    this.#facts.set(digest, { bytes, fact })
+    this.#fingerprint.include(digest)
+  }
+
+  /** Removes a superseded statement. */
+  #drop(old: Known<TrustFact> | undefined): void {
+    if (old === undefined) return
+    this.#facts.delete(old.digest)
+    if (this.#isTold(old.fact)) this.#fingerprint.exclude(old.digest)
+  }
+
+  /** Returns when a certificate or its CA key expires, whichever is first. */
+  endOf(certificate: Certificate): number {
+    return Math.min(certificate.notAfterWallMs, this.#authorityEnd(certificate) ?? 0)
+  }
+
+  /** Returns when the certificate's CA key expires; undefined if the issuer is not trusted. */
+  #authorityEnd(certificate: Certificate): number | undefined {
+    const { issuer } = certificate
+    return issuer === this.#authority || this.#isGiven(certificate)
+      ? this.#authorities.get(issuer)?.untilWallMs
+      : undefined
+  }
+
+  /** Validates a newly issued certificate. Throws like `admit`, and MESH0122 if it is not yet valid. */
+  judge(bytes: Uint8Array, peerId: string, nowWallMs: number): Certificate {
+    const certificate = this.admit(bytes, peerId, nowWallMs)
+    const { name, notBeforeWallMs } = certificate
+    if (nowWallMs < notBeforeWallMs - SKEW_MS)
+      throw new MeshError(
+        'MESH0122',
+        `the certificate of ${name} begins in ${formatDuration(notBeforeWallMs - nowWallMs)}: one of the clocks is wrong`,
+      )
+    return certificate
+  }
+
+  /**
+   * Validates a peer's certificate. A not-yet-valid one is accepted, since the CA's clock was ahead and the peer must
+   * connect to renew it. Throws MESH0112 (other mesh), MESH0113 (revoked), MESH0114 (expired) or MESH0210.
+   */
+  admit(bytes: Uint8Array, peerId: string, nowWallMs: number): Certificate {
+    // Check revocation first, so that a revoked peer cannot pose as a member of another mesh.
+    const revocation = this.revocationOf(peerId)
+    if (revocation !== undefined) throw revoked(revocation)
+    const certificate = this.#open(bytes)
+    const { mesh, holder, name, notAfterWallMs } = certificate
+    if (mesh !== this.mesh)
+      throw new MeshError(
+        'MESH0112',
+        `${name} belongs to the mesh ${shortId(mesh)}, this is ${shortId(this.mesh)}`,
+      )
+    if (holder !== peerId)
+      throw new MeshError('MESH0210', `the certificate of ${holder} is shown by ${peerId}`)
+    const until = this.#authorityEnd(certificate)
+    if (until === undefined || nowWallMs > until + SKEW_MS)
+      throw new MeshError(
+        'MESH0114',
+        `the certificate of ${name} is from a CA key that does not sign for this mesh ${until === undefined ? '' : 'any more'}`.trimEnd(),
+      )
+    if (nowWallMs > notAfterWallMs + SKEW_MS)
+      throw new MeshError(
+        'MESH0114',
+        `the certificate of ${name} ended ${formatDuration(nowWallMs - notAfterWallMs)} ago, at ${new Date(notAfterWallMs).toISOString()}`,
+      )
+    this.#onAdmitted(certificate, bytes)
+    return certificate
+  }
+
+  #open(bytes: Uint8Array): Certificate {
+    const digest = sha256(bytes)
+    const known = this.#certificates.get(digest)
+    if (known !== undefined) return known
+    const certificate = verifyCertificateSignature(bytes)
+    // Certificates of unknown issuers must not evict valid ones from the cache.
+    if (!this.#authorities.has(certificate.issuer)) return certificate
+    this.#certificates.set(digest, certificate)
+    return certificate
+  }
+}
+
+/** Decodes a statement; undefined if it is malformed or from a newer version. */
+function read(bytes: Uint8Array): TrustFact | undefined {
+  try {
+    return readTrustFact(bytes)
+  } catch (error) {
+    if (error instanceof MeshError && error.code === 'MESH0210') return undefined
+    throw error
+  }
+}
+
+/** Builds the revocation error, which is also sent to the revoked peer. */
+function revoked({ name, by, reason, atWallMs }: Revocation): MeshError {
+  const why = reason === '' ? '' : ` (${JSON.stringify(reason)})`
+  return new MeshError(
+    'MESH0113',
+    `${name} was revoked by ${by} on ${new Date(atWallMs).toISOString().slice(0, 16).replace('T', ' ')} UTC${why}`,
+    { hints: ['to let the machine in again: mesh-node join --new-key TOKEN'] },
+  )
+}
+
+/** Validates a join response and builds the initial trust state. Throws like `judge`, or like `admit` if `since` is `kept`. */
+export function verifyJoinResponse(
+  { certificate, successions }: Pick<JoinResponse, 'certificate' | 'successions'>,
+  holder: string,
+  wallMs: number,
+  since: 'now' | 'kept' = 'now',
+): { readonly book: TrustStore; readonly says: Certificate } {
+  const book = new TrustStore(verifyCertificateSignature(certificate).mesh)
+  book.take(successions)
+  const says =
+    since === 'now'
+      ? book.judge(certificate, holder, wallMs)
+      : book.admit(certificate, holder, wallMs)
+  return { book, says }
+}

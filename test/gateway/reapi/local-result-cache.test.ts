@@ -1,0 +1,78 @@
+/** When an entry of the node's memory cache of results is still valid. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { BYTES_AS_LATIN, UNICODE } from '../../../src/gateway/reapi/client-encoding.ts'
+import { LocalResultCache } from '../../../src/gateway/reapi/local-result-cache.ts'
+import { sha256 } from '../../../src/wire/core/digest.ts'
+import { ManualClock } from '../../node/manual-clock.ts'
+import { openStore } from './real-store.ts'
+
+const MESH = { text: UNICODE }
+const ANN = { ...MESH, user: 'ann' }
+
+test('reapi: a cached result is valid while the cache stamp is unchanged and its blobs are stored', async () => {
+  await using here = await openStore()
+  const clock = new ManualClock()
+  let machines: string | undefined = 'debian-12'
+  const known = new LocalResultCache({
+    clock,
+    store: here.store,
+    cacheStamp: () =>
+      machines === undefined ? Promise.reject(new Error('no root')) : Promise.resolve(machines),
+  })
+  const action = sha256('action')
+  const bytes = Buffer.from('result')
+  const ref = await here.store.put(Buffer.from('output'))
+  known.add(action, { bytes, refs: [ref] }, MESH)
+  const isKnown = async (text = UNICODE): Promise<boolean> => {
+    clock.step(10_000)
+    return (await known.find(action, { ...ANN, text })) !== undefined
+  }
+  assert.equal(await isKnown(), true)
+  // A client with another text encoding misses.
+  assert.equal(await isKnown(BYTES_AS_LATIN), false)
+  machines = 'debian-13'
+  assert.equal(await isKnown(), false)
+  machines = undefined
+  assert.equal(await isKnown(), false)
+  machines = 'debian-12'
+  await here.store.delete(ref.digest)
+  assert.equal(await isKnown(), false)
+})
+
+test('reapi: an uploaded result is visible only to its user, and the cache is bounded', async () => {
+  await using here = await openStore()
+  const known = new LocalResultCache({
+    clock: new ManualClock(),
+    store: here.store,
+    cacheStamp: () => Promise.resolve('debian-12'),
+  })
+  const first = sha256('first')
+  known.add(first, { bytes: Buffer.from('by ann'), refs: [] }, ANN)
+  assert.equal(await known.find(first, { ...ANN, user: 'bob' }), undefined)
+  assert.equal(String((await known.find(first, ANN))?.bytes), 'by ann')
+  const big = { bytes: Buffer.alloc(40 * 1024 * 1024), refs: [] }
+  known.add(sha256('second'), big, MESH)
+  assert.notEqual(await known.find(first, ANN), undefined)
+  known.add(sha256('third'), big, MESH)
+  assert.equal(await known.find(first, ANN), undefined)
+  assert.equal(await known.find(sha256('second'), ANN), undefined)
+  assert.notEqual(await known.find(sha256('third'), ANN), undefined)
+})
+
+test("reapi: adding a result does not wait for the root's stamp, but a hit requires it", async () => {
+  await using here = await openStore()
+  for (const isAnswered of [true, false]) {
+    const { promise, resolve, reject } = Promise.withResolvers<string>()
+    const known = new LocalResultCache({
+      clock: new ManualClock(),
+      store: here.store,
+      cacheStamp: () => promise,
+    })
+    known.add(sha256('action'), { bytes: Buffer.from('result'), refs: [] }, MESH)
+    const found = known.find(sha256('action'), MESH)
+    if (isAnswered) resolve('debian-12')
+    else reject(new Error('no root'))
+    assert.equal((await found) !== undefined, isAnswered)
+  }
+})
