@@ -87,6 +87,14 @@ function codecOf(field: DescField): string {
 const camelCase = (name: string): string =>
   name.toLowerCase().replaceAll(/_(\w)/g, (_, letter: string) => letter.toUpperCase())
 
+/** Formats an object literal, with as many properties on a line as fit. */
+function objectOf(properties: readonly string[]): string {
+  const text = properties.join(', ')
+  return text.length <= 90
+    ? `{ ${text} }`
+    : `{\n${`${text},`.replaceAll(/(.{1,120},) ?/g, '  $1\n')}}`
+}
+
 function declarationOf(registry: Registry, packageName: string, name: string): string {
   const type = registry.get(`${packageName}.${name}`)
   const constant = name
@@ -95,13 +103,13 @@ function declarationOf(registry: Registry, packageName: string, name: string): s
     .toUpperCase()
   if (type?.kind === 'enum') {
     const values = type.values.map((value) => `${camelCase(value.name)}: ${value.number}`)
-    return `export const ${constant} = { ${values.join(', ')} } as const`
+    return `export const ${constant} = ${objectOf(values)} as const`
   }
   if (type?.kind !== 'message') throw new Error(`the schemas have no ${packageName}.${name}`)
   const fields = type.fields.map(
     (field) => `${camelCase(field.name)}: pb.${codecOf(field)}(${field.number})`,
   )
-  return `export const ${constant} = { ${fields.join(', ')} }`
+  return `export const ${constant} = ${objectOf(fields)}`
 }
 
 const registry = compile(process.argv.slice(2))
@@ -116,4 +124,3 @@ for (const [file, packages] of Object.entries(OUTPUTS)) {
   ]
   writeFileSync(join(import.meta.dirname, '..', file), `${lines.join('\n')}\n`)
 }
-execFileSync('oxfmt', Object.keys(OUTPUTS))

@@ -191,7 +191,7 @@ const BANNED: readonly [RegExp, RegExp, string][] = [
   [/\bconsole\./, /^cli\//, 'log with the logger passed in'],
   [
     /\bprocess\.env\b/,
-    /^(?:cli\/|node\/config\/config-io\.ts$|store\/outward\.ts$)/,
+    /^(?:cli\/|node\/config\/config-io\.ts$|store\/external-http\.ts$)/,
     'make it a setting, or take the Env of node/config/config-io.ts',
   ],
   [

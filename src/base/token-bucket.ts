@@ -1,7 +1,6 @@
 /** Token-bucket rate limiting per key. A balance may go negative, so costs can be charged after the fact. */
 import { BoundedMap } from './bounded-map.ts'
 
-/** Maximum number of buckets; the least recently used is evicted. */
 const KEYS_MAX = 10_000
 
 export interface BucketOptions {

@@ -174,8 +174,6 @@ export class Worker {
     return this.#deps.records
   }
 
-  // ---- CPUs
-
   /** Limits the total CPUs of this node's builds, overriding their allotments. Undefined means no limit. */
   setSlots(slots: number | undefined): void {
     this.#slots = slots
@@ -217,8 +215,6 @@ export class Worker {
       build?.freeze(isPaused)
     }
   }
-
-  // ---- actual and desired state
 
   get running(): RunningAttempt[] {
     return [...this.#running.values()]
@@ -303,8 +299,6 @@ export class Worker {
   #changedSoon(): void {
     this.#telling ??= this.#deps.clock.setTimer(TELL_MS, () => this.#changed())
   }
-
-  // ---- one attempt
 
   #begin(lease: Lease): void {
     if (this.#running.has(lease.attempt) || this.#finished.has(lease.attempt)) return

@@ -19,7 +19,6 @@ export const PROVIDERS_PER_DIGEST_MAX = 8
 const PROVIDED_DIGESTS_MAX = 200_000
 /** Fraction of a full table that is evicted at once, to amortize the scan. */
 const GIVEN_UP_SHARE = 1 / 32
-/** Maximum number of peers; the least recently active is evicted. */
 const PEERS_MAX = 10_000
 
 /** The state of one peer's announcements. */

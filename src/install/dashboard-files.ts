@@ -1,6 +1,4 @@
-/**
- * The dashboard's script and style sheet, bundled from `src/web`. Packages ship them; a checkout builds them on demand.
- */
+/** The dashboard's script and style sheet, bundled from `src/web`. Packages ship them; a checkout builds them on demand. */
 import { execFile } from 'node:child_process'
 import { mkdtempDisposable, readFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'

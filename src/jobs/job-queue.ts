@@ -257,8 +257,6 @@ export class JobQueue {
     return pending
   }
 
-  // ---- submitting
-
   #partKind(): PartKind {
     if (this.#root === 'older') return 'single'
     const isFirst = this.#root === 'unknown' && this.#streams.isEmpty
@@ -356,8 +354,6 @@ export class JobQueue {
     if (some.some(({ job }) => job.signal.aborted)) this.#gather()
   }
 
-  // ---- event handling
-
   #hear({ id, accepted }: AcceptingRequest, event: Event): void {
     if (event.type === 'results') {
       const { results, direct = [] } = event
@@ -430,8 +426,6 @@ export class JobQueue {
       this.#deps.clock.setTimer(GATHER_MS, act)
     }
   }
-
-  // ---- cancelling
 
   /** Cancels aborted jobs, or the whole request if the client has aborted all of them and left. */
   #cancelAbandoned(): void {

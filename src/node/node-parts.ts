@@ -156,8 +156,6 @@ export async function openParts(ground: StartupContext): Promise<NodeParts> {
   }
 }
 
-// ---- identity
-
 interface Self {
   readonly version: string
   /** Random ID of this process run. */
@@ -251,8 +249,6 @@ async function openSelf(
     catalog,
   }
 }
-
-// ---- storage and network
 
 interface Stores {
   readonly workers: FileWorkers
@@ -351,8 +347,6 @@ async function allEnded<T extends readonly unknown[] | []>(
   return await Promise.all(opening)
 }
 
-// ---- builds
-
 /** Worker components that open concurrently with the other startup stages. */
 interface OpeningMachine {
   readonly executor: Promise<Executor>
@@ -416,8 +410,6 @@ async function openWork(
   const room = stack.use(new StoreSpaceMonitor(store, config.data))
   return { worker, ownNode: new OwnNode({ clock, log, worker, room }), room }
 }
-
-// ---- listeners
 
 async function openPorts(
   { clock, random, log, config }: StartupContext,

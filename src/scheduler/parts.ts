@@ -99,7 +99,6 @@ export function makeParts(options: SchedulerOptions) {
   const { selfId, hasParents, takesChildren, shares: { halfLifeMs } = {} } = options
   const ledger = new Ledger({ selfId, hasParents, takesChildren, halfLifeMs })
 
-  // ---- nodes
   const drains = new Drains(ledger)
   const slots = new NodeCpuOverrides(ledger)
   const quarantine = new Quarantine(ledger)
@@ -110,7 +109,6 @@ export function makeParts(options: SchedulerOptions) {
   const stores = new StoreNodes(ledger)
   const profiles = new NodeProfiles(ledger, ends)
 
-  // ---- queue
   const shares = new FairShares(ledger, options.shares)
   const scores = new FairShareScoreCache(shares)
   const forecast = new CapacityForecast(ledger, { scores, ends })
@@ -128,7 +126,6 @@ export function makeParts(options: SchedulerOptions) {
   const lookups = new PendingCacheLookups(ledger, scores)
   const criticalPaths = new CriticalPaths(ledger, queues)
 
-  // ---- tree
   const parent = new Parent(ledger)
   const relayTable = new RelayTable(ledger, parent)
   const leasesAhead = new LeasePrefetch(ledger)
@@ -144,7 +141,6 @@ export function makeParts(options: SchedulerOptions) {
   const report = new ParentReporter(ledger, { parent, relayTable, drains, leasesAhead })
   const waitingClasses = new WaitingClasses(ledger, { queues, parent })
 
-  // ---- work
   const programSearch = new ProgramSearch(ledger)
   const steps = new Steps(ledger, { userlands, lookups, builders, queues })
   const divergences = new Divergences(ledger)
@@ -234,7 +230,6 @@ export function makeParts(options: SchedulerOptions) {
     reach,
   })
 
-  // ---- plan
   const copies = new OutputReplication(ledger, { stores, requests, steps })
   const unbinding = new UserlandUnbinder(ledger, {
     userlands,
@@ -338,7 +333,6 @@ export function makeParts(options: SchedulerOptions) {
   })
   const sweep = new Sweep(ledger, { reach, waiting, unbinding, matcher, stragglers })
 
-  // ---- explain
   const views = new ClassViews(ledger, profiles)
   const order = new QueueOrder(ledger, { queues, reservations, allotments, scores, views, shares })
   const reasons = new WaitReasons(ledger, {

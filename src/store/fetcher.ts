@@ -95,10 +95,7 @@ interface BatchOptions extends FetchOptions {
 }
 
 export interface Fetcher {
-  /**
-   * Resolves when the blob is in the store. Throws MESH0501 naming each source with its answer, MESH0503
-   * for a full disk.
-   */
+  /** Resolves when the blob is in the store. Throws MESH0501 naming each source with its answer, MESH0503 for a full disk. */
   fetch(ref: BlobRef, options: FetchOptions): Promise<FetchedBytes>
   /** Fetches several blobs. If one fails, those already fetched are kept. */
   fetchAll(refs: readonly BlobRef[], options: FetchOptions): Promise<FetchedBytes>

@@ -53,7 +53,6 @@ function expecting(obtain: InputDownloader) {
     hasWritable: false,
     acquireWritable: () => assert.fail(),
     trim: async () => undefined,
-    copyOut: async () => undefined,
     distrust: () => undefined,
     [Symbol.asyncDispose]: async () => undefined,
   }

@@ -172,27 +172,6 @@ test('materialised: only unused trees are evicted at the size limit', async () =
   assert.equal(readFileSync(join(used.path, '0'), 'utf8'), '0')
 })
 
-test('materialised: copies for non-hermetic builds share no files with the store', async () => {
-  await using world = await setUp()
-  const entry = await directoryEntry(world, (path) => {
-    writeFileSync(join(path, 'file'), 'content')
-    writeFileSync(join(path, 'run'), 'content', { mode: 0o755 })
-    symlinkSync('/etc', join(path, 'link'))
-  })
-  await world.trees.copyOut(entry, join(world.path, 'copy'))
-  writeFileSync(join(world.path, 'copy/file'), 'scribble')
-  writeFileSync(join(world.path, 'copy/run'), 'scribble')
-  assert.equal(readlinkSync(join(world.path, 'copy/link')), '/etc')
-  assert.equal(statSync(join(world.path, 'copy/run')).mode & 0o777, 0o755)
-  assert.equal(
-    Buffer.from((await world.store.read(sha256('content'), 100)) ?? []).toString(),
-    'content',
-  )
-  await world.trees.copyOut({ kind: 'symlink', target: 'x' }, join(world.path, 'link'))
-  assert.equal(readlinkSync(join(world.path, 'link')), 'x')
-  await assert.rejects(world.trees.copyOut(entry, join(world.path, 'copy')), /EEXIST/)
-})
-
 test('materialised: a file is copied when its hard link limit is reached', async (t) => {
   await using world = await setUp()
   // Smaller files with equal bytes are copies anyway.
@@ -262,14 +241,13 @@ test('materialised: deep and wide trees are linked and copied completely', async
     for (let file = 0; file < 1100; file++) writeFileSync(join(path, `wide${file}`), `${file % 9}`)
   })
   const linked = await world.trees.acquire(entry)
-  await world.trees.copyOut(entry, join(world.path, 'copy'))
-  for (const path of [linked.path, join(world.path, 'copy')]) {
-    const again = await ingest(
+  assert.deepEqual(
+    await ingest(
       hashingSink(() => undefined),
-      path,
-    )
-    assert.deepEqual(again, entry)
-  }
+      linked.path,
+    ),
+    entry,
+  )
 })
 
 test('materialised: trees left by an earlier process are removed', async () => {

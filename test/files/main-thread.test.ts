@@ -119,7 +119,6 @@ test('files/workers: the main thread does not hash or write large files', async 
   const entry = await store.putTree(output)
   assert(entry.kind === 'dir')
   const laid = await trees.acquire(entry)
-  await trees.copyOut(entry, join(directory, 'copy'))
   for await (const piece of (await store.open(streamed.digest)) ?? assert.fail())
     assert.notEqual(piece.byteLength, 0)
   laid.release()

@@ -70,7 +70,7 @@ function bytesOf(size: number): Buffer {
   return bytes
 }
 
-withWorkers('a file has the digest of its bytes', async ({ path, workers }) => {
+withWorkers('hashing a file returns the digest of its bytes', async ({ path, workers }) => {
   for (const size of [0, 1, 65_536, 65_537, 512 * 1024, 1_300_000]) {
     const bytes = bytesOf(size)
     writeFileSync(join(path, 'f'), bytes)
@@ -79,7 +79,7 @@ withWorkers('a file has the digest of its bytes', async ({ path, workers }) => {
   }
 })
 
-withWorkers('errors keep their code and their place', async ({ path, workers }) => {
+withWorkers('errors keep their code and path', async ({ path, workers }) => {
   symlinkSync('/etc/passwd', join(path, 'link'))
   const cases = [
     ['absent', 'MESH0205'],
@@ -95,56 +95,59 @@ withWorkers('errors keep their code and their place', async ({ path, workers }) 
   await assert.rejects(job.next(), { code: 'EEXIST' })
 })
 
-withWorkers('ranges are hashed as they are, not beyond the end', async ({ path, workers }) => {
-  const bytes = bytesOf(1_300_000)
-  writeFileSync(join(path, 'f'), bytes)
-  const ranges = [
-    { offset: 0, length: 0 },
-    { offset: 5, length: 600_000 },
-    { offset: 1_299_999, length: 1 },
-    { offset: 1_299_999, length: 2 },
-    { offset: 2 ** 33, length: 1 },
-  ]
-  const digests = await runJob(workers, 'hash-ranges', { path: join(path, 'f'), ranges })
-  const expected = ranges.map(({ offset, length }) =>
-    offset + length > bytes.byteLength
-      ? undefined
-      : sha256(bytes.subarray(offset, offset + length)),
-  )
-  assert.deepEqual(digests, expected)
-})
-
-withWorkers('a file has the chunks of its bytes', async ({ path, workers }) => {
-  const bytes = bytesOf(5 * 1024 * 1024 + 17)
-  writeFileSync(join(path, 'f'), bytes)
-  const chunker = new Chunker()
-  chunker.add(bytes)
-  assert.deepEqual(await runJob(workers, 'chunk-file', join(path, 'f')), chunker.finish())
-})
-
 withWorkers(
-  'pieces become a file, with as many sent ahead as wanted',
+  'a byte range is hashed, but not past the end of the file',
   async ({ path, workers }) => {
-    const bytes = bytesOf(100_000)
-    const file = join(path, 'f')
-    const job = workers.start('write-file', { path: file, ...finish })
-    const steps = [job.next()]
-    for (const [at, isLast] of [
-      [0, false],
-      [1, false],
-      [2, true],
-    ] as const) {
-      const piece = new Uint8Array(bytes.subarray(at * 40_000, (at + 1) * 40_000))
-      steps.push(job.next({ buffer: piece.buffer, length: piece.byteLength, isLast }))
-    }
-    const last = (await Promise.all(steps)).at(-1)
-    assert.deepEqual(last, { kind: 'result', result: { digest: sha256(bytes), size: 100_000 } })
-    assert.deepEqual(readFileSync(file), bytes)
-    assert.deepEqual([statSync(file).mode & 0o777, statSync(file).mtimeMs], [0o444, 1000])
+    const bytes = bytesOf(1_300_000)
+    writeFileSync(join(path, 'f'), bytes)
+    const ranges = [
+      { offset: 0, length: 0 },
+      { offset: 5, length: 600_000 },
+      { offset: 1_299_999, length: 1 },
+      { offset: 1_299_999, length: 2 },
+      { offset: 2 ** 33, length: 1 },
+    ]
+    const digests = await runJob(workers, 'hash-ranges', { path: join(path, 'f'), ranges })
+    const expected = ranges.map(({ offset, length }) =>
+      offset + length > bytes.byteLength
+        ? undefined
+        : sha256(bytes.subarray(offset, offset + length)),
+    )
+    assert.deepEqual(digests, expected)
   },
 )
 
-withWorkers('a job that is stopped holds nothing', async ({ path, workers }) => {
+withWorkers(
+  'chunking a file gives the same chunks as chunking its bytes',
+  async ({ path, workers }) => {
+    const bytes = bytesOf(5 * 1024 * 1024 + 17)
+    writeFileSync(join(path, 'f'), bytes)
+    const chunker = new Chunker()
+    chunker.add(bytes)
+    assert.deepEqual(await runJob(workers, 'chunk-file', join(path, 'f')), chunker.finish())
+  },
+)
+
+withWorkers('queued pieces are written to a file in order', async ({ path, workers }) => {
+  const bytes = bytesOf(100_000)
+  const file = join(path, 'f')
+  const job = workers.start('write-file', { path: file, ...finish })
+  const steps = [job.next()]
+  for (const [at, isLast] of [
+    [0, false],
+    [1, false],
+    [2, true],
+  ] as const) {
+    const piece = new Uint8Array(bytes.subarray(at * 40_000, (at + 1) * 40_000))
+    steps.push(job.next({ buffer: piece.buffer, length: piece.byteLength, isLast }))
+  }
+  const last = (await Promise.all(steps)).at(-1)
+  assert.deepEqual(last, { kind: 'result', result: { digest: sha256(bytes), size: 100_000 } })
+  assert.deepEqual(readFileSync(file), bytes)
+  assert.deepEqual([statSync(file).mode & 0o777, statSync(file).mtimeMs], [0o444, 1000])
+})
+
+withWorkers('a stopped job releases its resources', async ({ path, workers }) => {
   const job = workers.start('write-file', { path: join(path, 'f'), ...finish })
   await job.next()
   const piece = job.next({ buffer: new ArrayBuffer(512 * 1024), length: 512 * 1024, isLast: false })
@@ -154,62 +157,69 @@ withWorkers('a job that is stopped holds nothing', async ({ path, workers }) => 
   await job.stop()
 })
 
-withWorkers('a directory is taken by moving what is only here', async ({ path, workers }) => {
-  const root = join(path, 'out')
-  mkdirSync(join(root, 'd'), { recursive: true })
-  writeFileSync(join(root, 'd/own'), 'own', { mode: 0o755 })
-  writeFileSync(join(root, 'd/big'), bytesOf(700_000), { mode: 0o600 })
-  writeFileSync(join(path, 'elsewhere'), 'shared')
-  linkSync(join(path, 'elsewhere'), join(root, 'shared'))
-  symlinkSync('d/own', join(root, 'link'))
-  const temporary = join(path, 'tmp')
-  const job = workers.start('take-tree', { path: root, temporary, move: true, ...finish })
-  const taken: ImportedFile[] = []
-  let step = await job.next()
-  for (; step.kind === 'part'; step = await job.next()) taken.push(...step.part)
-  for (const { path: file, ref } of taken) {
-    assert.equal(sha256(readFileSync(file)), ref.digest)
-    assert.deepEqual([statSync(file).mode & 0o777, statSync(file).mtimeMs], [0o444, 1000])
-  }
-  const places = new Map(taken.map(({ ref, path: file }) => [ref.digest, file]))
-  assert.equal(places.get(sha256('own')), join(root, 'd/own'))
-  // A hard-linked file is copied, because it could be modified through its other name.
-  assert.equal(places.get(sha256('shared')), join(temporary, '1'))
-  assert.equal(statSync(join(path, 'elsewhere')).mode & 0o200, 0o200)
-  assert(step.result.kind === 'dir')
-  const listing = readFileSync(places.get(step.result.digest) ?? '')
-  assert.deepEqual(
-    decodeTree(listing).map(({ name, entry }) => [name, entry.kind]),
-    [
-      ['d', 'dir'],
-      ['link', 'symlink'],
-      ['shared', 'file'],
-    ],
-  )
-})
-
-withWorkers('a full disk is told as such, also in the middle', async ({ path, workers }) => {
-  const disk = join(path, 'disk')
-  mkdirSync(disk)
-  const mounted = spawnSync('mount', ['-t', 'tmpfs', '-o', 'size=1m', 'none', disk])
-  if (mounted.status !== 0) return // needs root
-  try {
-    const job = workers.start('write-file', { path: join(disk, 'f'), ...finish })
-    await job.next()
-    const write = async (): Promise<never> => {
-      for (;;) await job.next({ buffer: new ArrayBuffer(400_000), length: 400_000, isLast: false })
+withWorkers(
+  'importing a directory moves the files that have no other link',
+  async ({ path, workers }) => {
+    const root = join(path, 'out')
+    mkdirSync(join(root, 'd'), { recursive: true })
+    writeFileSync(join(root, 'd/own'), 'own', { mode: 0o755 })
+    writeFileSync(join(root, 'd/big'), bytesOf(700_000), { mode: 0o600 })
+    writeFileSync(join(path, 'elsewhere'), 'shared')
+    linkSync(join(path, 'elsewhere'), join(root, 'shared'))
+    symlinkSync('d/own', join(root, 'link'))
+    const temporary = join(path, 'tmp')
+    const job = workers.start('take-tree', { path: root, temporary, move: true, ...finish })
+    const taken: ImportedFile[] = []
+    let step = await job.next()
+    for (; step.kind === 'part'; step = await job.next()) taken.push(...step.part)
+    for (const { path: file, ref } of taken) {
+      assert.equal(sha256(readFileSync(file)), ref.digest)
+      assert.deepEqual([statSync(file).mode & 0o777, statSync(file).mtimeMs], [0o444, 1000])
     }
-    await assert.rejects(write(), { code: 'ENOSPC' })
-    writeFileSync(join(path, 'f'), bytesOf(1_500_000))
-    const options = { path: join(path, 'f'), temporary: join(disk, 'g'), move: false, ...finish }
-    await assert.rejects(runJob(workers, 'take-file', options), { code: 'ENOSPC' })
-    assert.equal(existsSync(join(disk, 'g')), false)
-  } finally {
-    spawnSync('umount', ['-l', disk])
-  }
-})
+    const places = new Map(taken.map(({ ref, path: file }) => [ref.digest, file]))
+    assert.equal(places.get(sha256('own')), join(root, 'd/own'))
+    // A hard-linked file is copied, because it could be modified through its other name.
+    assert.equal(places.get(sha256('shared')), join(temporary, '1'))
+    assert.equal(statSync(join(path, 'elsewhere')).mode & 0o200, 0o200)
+    assert(step.result.kind === 'dir')
+    const listing = readFileSync(places.get(step.result.digest) ?? '')
+    assert.deepEqual(
+      decodeTree(listing).map(({ name, entry }) => [name, entry.kind]),
+      [
+        ['d', 'dir'],
+        ['link', 'symlink'],
+        ['shared', 'file'],
+      ],
+    )
+  },
+)
 
-withWorkers('directories are removed whatever is in them', async ({ path, workers }) => {
+withWorkers(
+  'a full disk is reported as such, also midway through a write',
+  async ({ path, workers }) => {
+    const disk = join(path, 'disk')
+    mkdirSync(disk)
+    const mounted = spawnSync('mount', ['-t', 'tmpfs', '-o', 'size=1m', 'none', disk])
+    if (mounted.status !== 0) return // needs root
+    try {
+      const job = workers.start('write-file', { path: join(disk, 'f'), ...finish })
+      await job.next()
+      const write = async (): Promise<never> => {
+        for (;;)
+          await job.next({ buffer: new ArrayBuffer(400_000), length: 400_000, isLast: false })
+      }
+      await assert.rejects(write(), { code: 'ENOSPC' })
+      writeFileSync(join(path, 'f'), bytesOf(1_500_000))
+      const options = { path: join(path, 'f'), temporary: join(disk, 'g'), move: false, ...finish }
+      await assert.rejects(runJob(workers, 'take-file', options), { code: 'ENOSPC' })
+      assert.equal(existsSync(join(disk, 'g')), false)
+    } finally {
+      spawnSync('umount', ['-l', disk])
+    }
+  },
+)
+
+withWorkers('directories are removed regardless of their contents', async ({ path, workers }) => {
   const top = join(path, 'top')
   mkdirSync(join(top, ...Array.from({ length: 40 }, () => 'deep')), { recursive: true })
   for (let at = 0; at < 200; at++) writeFileSync(join(top, `f${at}`), '')

@@ -81,10 +81,7 @@ export class AttemptDirectories implements AsyncDisposable {
       setImmediate(() => this.#clearWaiting())
   }
 
-  /**
-   * Removes or recycles the directory at `path`, whose size is `diskBytes` if known. All processes of the attempt must
-   * have exited.
-   */
+  /** Removes or recycles the directory at `path`, whose size is `diskBytes` if known. All processes of the attempt must have exited. */
   async clear(path: string, diskBytes = Number.POSITIVE_INFINITY): Promise<void> {
     const prepared = this.#inUse.get(path)
     this.#inUse.delete(path)

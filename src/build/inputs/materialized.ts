@@ -6,8 +6,8 @@
  * reuse trees, since a crash may have left them incomplete. A tree is also rebuilt after a day, when its blobs must be
  * re-hashed, and after the store has found corruption.
  */
-import { chmodSync, constants, mkdirSync, renameSync, utimesSync } from 'node:fs'
-import { chmod, copyFile, mkdir, rename, rmdir, symlink, utimes } from 'node:fs/promises'
+import { chmodSync, mkdirSync, renameSync, utimesSync } from 'node:fs'
+import { mkdir, rename, rmdir } from 'node:fs/promises'
 import { basename, dirname, join } from 'node:path'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
@@ -69,9 +69,6 @@ const FILE_TIME_SECONDS = 1
 /** The time in writable trees, 1980-01-02: zip archives cannot hold an earlier one. */
 const WRITABLE_TIME_SECONDS = 315_619_200
 
-/** Flags to copy to a new file, with a reflink if the file system supports it. */
-const CLONE = constants.COPYFILE_EXCL | constants.COPYFILE_FICLONE
-
 /** A file or directory. Symlinks cannot be mounted, so the executor creates them itself. */
 type MountableEntry = Exclude<Entry, { kind: 'symlink' }>
 
@@ -82,7 +79,7 @@ type DirEntry = Extract<Entry, { kind: 'dir' }>
  */
 type Linked = 'link' | 'object' | 'layer'
 /** How a tree is materialized. A `writable` tree has hard links to copies, and may be patched like a `layer`. */
-type How = Linked | 'writable' | 'copy'
+type How = Linked | 'writable'
 
 interface TreesOptions {
   readonly directory: string
@@ -110,8 +107,6 @@ export interface MaterializedTrees extends AsyncDisposable {
   trim(): Promise<void>
   /** Invalidates all cached trees. Call when the store finds a corrupt blob, which they may link to. */
   distrust(): void
-  /** Copies the entry to the new path `path`, for unsandboxed builds. On failure the caller cleans up. */
-  copyOut(entry: Entry, path: string): Promise<void>
 }
 
 /** Opens the tree cache in `directory` and empties it. Hard links require it to be on the store's file system. */
@@ -442,13 +437,12 @@ class Trees implements MaterializedTrees {
     const owner = how === 'writable' ? this.#writableBy : undefined
     const input: MaterializeInput = {
       directories,
-      how: how === 'copy' ? 'copy' : 'link',
       timeSeconds: owner === undefined ? FILE_TIME_SECONDS : WRITABLE_TIME_SECONDS,
       directoryMode: how === 'object' ? 0o555 : undefined,
       writable: owner && { ...owner, pool: this.#pool.open({ isBesideCore }) },
     }
     const listingBytes = directories.reduce((sum, { tree }) => sum + tree.byteLength, 0)
-    const isLinked = how !== 'writable' && how !== 'copy'
+    const isLinked = how !== 'writable'
     const isFew =
       listingBytes <= LINKED_HERE_BYTES_MAX &&
       (isLinked || (how === 'writable' && fileBytesOf(directories) <= COPIED_HERE_BYTES_MAX))
@@ -485,25 +479,6 @@ class Trees implements MaterializedTrees {
     const path = await this.#store.pathOf(file.digest, file.executable)
     if (path === undefined) throw missing(file)
     return path
-  }
-
-  async copyOut(entry: Entry, path: string): Promise<void> {
-    try {
-      switch (entry.kind) {
-        case 'dir':
-          await this.#lay(entry, path, 'copy')
-          return
-        case 'symlink':
-          await symlink(entry.target, path)
-          return
-        case 'file':
-          await copyFile(await this.#pathOf(entry), path, CLONE)
-          await chmod(path, entry.executable ? 0o755 : 0o644)
-          await utimes(path, FILE_TIME_SECONDS, FILE_TIME_SECONDS)
-      }
-    } catch (error) {
-      throw diskError(error, path)
-    }
   }
 
   #newTemporary(): string {

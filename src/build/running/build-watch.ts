@@ -1,7 +1,4 @@
-/**
- * Polls a running build for what raises no event: its disk usage, the size of its outputs, and whether it hit the
- * process limit.
- */
+/** Polls a running build for what raises no event: its disk usage, the size of its outputs, and whether it hit the process limit. */
 import type { Clock, Timer } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
 import { attemptStartCtimeMs, readDiskUse, type DiskUse } from './disk-use.ts'

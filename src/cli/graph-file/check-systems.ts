@@ -1,7 +1,4 @@
-/**
- * Checks that some machine can have the system that a derivation asks for: a job with a mistyped system would wait for
- * a day.
- */
+/** Checks that some machine can have the system that a derivation asks for: a job with a mistyped system would wait for a day. */
 import { hostsOf } from '../../wire/jobs/derivation.ts'
 import { isHostSystem, isKnownSystem, KNOWN_SYSTEMS } from '../../wire/core/systems.ts'
 import { errorAt, type ParsedFile, type Path } from './parsed-file.ts'

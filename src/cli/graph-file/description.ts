@@ -1,7 +1,4 @@
-/**
- * The strict schema of derivation files: `*.mesh.toml`, its JSON equivalent, and the output of `defineGraph`. See
- * docs/derivations.md.
- */
+/** The strict schema of derivation files: `*.mesh.toml`, its JSON equivalent, and the output of `defineGraph`. See docs/derivations.md. */
 import * as z from 'zod'
 import {
   ARGS_MAX,

@@ -1,6 +1,4 @@
-/**
- * Prints from time to time that outputs are being written, between the end of the last job and the end of the command.
- */
+/** Prints from time to time that outputs are being written, between the end of the last job and the end of the command. */
 import type { Clock, Timer } from '../../base/clock.ts'
 import { formatSize } from '../../base/units.ts'
 import type { ReadBlob } from '../../files/materialize.ts'

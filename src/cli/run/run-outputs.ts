@@ -27,10 +27,7 @@ interface Place {
   readonly to: string
 }
 
-/**
- * Materializes the outputs in a temporary directory, then moves each file into place. `outputs` are relative to `cwd`.
- * Throws MESH0209.
- */
+/** Materializes the outputs in a temporary directory, then moves each file into place. `outputs` are relative to `cwd`. Throws MESH0209. */
 export async function downloadRunOutputs(
   deps: Deps,
   { made, sent }: Pick<Place, 'made' | 'sent'>,

@@ -3,7 +3,6 @@ import { BoundedMap } from '../../base/bounded-map.ts'
 
 /** Minimum interval between repeats of a line. */
 const QUIET_MS = 60_000
-/** Maximum number of tracked lines; the oldest is evicted. */
 const LINES_MAX = 64
 
 export class NoticeThrottle {

@@ -169,9 +169,7 @@ export class Client implements Disposable {
     return this.stream(`/cas/${digest}?${query.join('&')}`, signal)
   }
 
-  /**
-   * Reports that the bytes received for a digest were wrong: the daemon hashes its copy, and drops it if it is damaged.
-   */
+  /** Reports that the bytes received for a digest were wrong: the daemon hashes its copy, and drops it if it is damaged. */
   async complain(digest: Digest): Promise<void> {
     const response = await this.#open(`/cas/${digest}`, { isFresh: true })
     response.destroy()

@@ -48,10 +48,7 @@ export async function findSocket(...where: Parameters<typeof connectToDaemon>): 
   return path
 }
 
-/**
- * Connects to the local daemon, waiting if it is starting. Throws MESH0101, or MESH0102 if access is denied. Tests
- * override `shared`.
- */
+/** Connects to the local daemon, waiting if it is starting. Throws MESH0101, or MESH0102 if access is denied. Tests override `shared`. */
 export async function connectToDaemon(
   context: Place,
   args: Pick<Arguments, 'text'>,

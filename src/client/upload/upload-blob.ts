@@ -1,7 +1,4 @@
-/**
- * Uploads one big blob to a node. After a lost connection the upload resumes where it stopped, in the same call or in
- * the next one.
- */
+/** Uploads one big blob to a node. After a lost connection the upload resumes where it stopped, in the same call or in the next one. */
 import { backoffMs } from '../../base/backoff.ts'
 import { sleep } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'

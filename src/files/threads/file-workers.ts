@@ -38,10 +38,7 @@ const INLINE_BYTES_MAX = 32 * 1024 * 1024
 const JOBS_MAX = 4096
 
 export interface RunningJob<N extends JobName> {
-  /**
-   * Starts or resumes the job, and returns its next part or result. Overlapping calls resolve in order. Rejects with
-   * the job's error.
-   */
+  /** Starts or resumes the job, and returns its next part or result. Overlapping calls resolve in order. Rejects with the job's error. */
   next(...sent: [] | [JobResumeValue<N>]): Promise<Step<N>>
   /** Aborts the job and waits until it has released its resources. Does nothing if it has ended. */
   stop(): Promise<void>

@@ -43,8 +43,6 @@ export interface DirectoryToMaterialize {
 
 export interface MaterializeInput {
   readonly directories: readonly DirectoryToMaterialize[]
-  /** `link`: read-only and shared with the store; `copy`: writable. */
-  readonly how: 'link' | 'copy'
   /** The mtime of all created entries. */
   readonly timeSeconds: number
   /** Defaults to 0o755. */
@@ -134,15 +132,13 @@ export function* materializeDirectoriesJob(input: MaterializeInput): Materialize
 class Placer {
   /** Replacement link sources for store files that reached the hard link limit, by store path. */
   readonly #copies = new Map<string, string>()
-  readonly #how: MaterializeInput['how']
   readonly #timeSeconds: number
   readonly #writable: Writable | undefined
   readonly pooled = { count: 0, bytes: 0 }
   #canShare = true
 
-  constructor({ how, timeSeconds, writable }: MaterializeInput) {
+  constructor({ timeSeconds, writable }: MaterializeInput) {
     this.#writable = writable
-    this.#how = how
     this.#timeSeconds = timeSeconds
   }
 
@@ -160,8 +156,7 @@ class Placer {
       const source = sources?.[at]
       if (source === undefined) throw new Error('a question of a job was not answered')
       try {
-        if (this.#how === 'copy') yield* this.#copy(source.path, placement)
-        else if (this.#writable === undefined) yield* this.#link(source, placement)
+        if (this.#writable === undefined) yield* this.#link(source, placement)
         else yield* this.#linkToPool(source, placement, this.#writable)
       } catch (error) {
         if (!mayMiss || !hasCode(error, 'ENOENT')) throw error

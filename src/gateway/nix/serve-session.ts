@@ -125,8 +125,6 @@ class Session {
     }
   }
 
-  // ---- objects
-
   async #queryValidPaths(): Promise<void> {
     await this.#reader.number() // lock: ignored, recently used paths are kept anyway
     await this.#reader.number() // substitute: ignored, paths are substituted on demand
@@ -202,8 +200,6 @@ class Session {
     })
     return found
   }
-
-  // ---- builds
 
   async #buildDerivation(): Promise<void> {
     const path = await this.#string()
@@ -310,8 +306,6 @@ class Session {
   get #wallS(): number {
     return Math.floor(this.#deps.clock.wallMs() / 1000)
   }
-
-  // ---- wire encoding
 
   async #string(): Promise<string> {
     const bytes = await this.#reader.string(Math.min(STRING_BYTES_MAX, this.#leftBytes))

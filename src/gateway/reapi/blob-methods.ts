@@ -27,10 +27,7 @@ const PIECE_BYTES_MAX = 1024 * 1024
 
 export interface Blobs {
   readonly store: BlobStore
-  /**
-   * Fetches a blob from any node; returns false if none has it. `isDue` bypasses a recently cached miss of the index.
-   * Throws MESH0501.
-   */
+  /** Fetches a blob from any node; returns false if none has it. `isDue` bypasses a recently cached miss of the index. Throws MESH0501. */
   obtain(
     digest: Digest,
     options: {
@@ -284,8 +281,6 @@ async function* directoriesBelow(
     }
   }
 }
-
-// ---- one blob as a stream
 
 async function* read(packingOf: PackingOf, call: Call): AsyncGenerator<readonly Uint8Array[]> {
   const request = await requestOf(call)

@@ -20,10 +20,7 @@ export async function diskSpace(path: string): Promise<DiskSpace> {
 /** Synchronous `diskSpace`, which is cheaper for frequent callers. */
 export const diskSpaceSync = (path: string): DiskSpace => spaceOf(statfsSync(path))
 
-/**
- * `frsize` is missing in older versions of Node, and 0 on some file systems: blocks are then counted in units of
- * `bsize`.
- */
+/** `frsize` is missing in older versions of Node, and 0 on some file systems: blocks are then counted in units of `bsize`. */
 export function spaceOf({
   blocks,
   bavail,

@@ -18,7 +18,6 @@ import type { AccessTokenSource } from './tokens.ts'
 
 /** How long requests wait after startup for this node to learn the token issuer. */
 const FIRST_MS = 5_000
-/** Maximum number of cached verified tokens; the oldest is evicted. */
 const TOKENS_MAX = 8_192
 
 interface Refusal {

@@ -6,7 +6,6 @@ import type { Digest } from '../../wire/core/digest.ts'
 import { isSelfSigned, type PeerRecord } from '../../wire/trust/peer-record.ts'
 import { isLoopback } from '../config/config-values.ts'
 
-/** Maximum number of peer records; the least recently used is evicted. */
 const PEERS_MAX = 10_000
 /** Maximum number of peers remembered to suppress repeated warnings. */
 const WARNED_MAX = 1_000

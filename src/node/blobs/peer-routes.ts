@@ -17,7 +17,6 @@ import type { Host } from '../links/libp2p-host.ts'
 import { isListening } from '../links/probe.ts'
 import type { BlobIndex } from './blob-index-client.ts'
 
-/** Maximum number of peers with cached routes; the oldest is evicted. */
 const ROUTES_MAX = 4_096
 /** How long the probe result of a blocked route is cached. `OPEN_MS` applies to other routes. */
 const BLOCKED_MS = 30_000

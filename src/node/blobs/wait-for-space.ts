@@ -7,10 +7,7 @@ import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 const WAIT_MS = 60_000
 const LOOK_MS = 1_000
 
-/**
- * Resolves when `sizeBytes` fit into the store; also when they never will, or after 60 s: storing the outputs then
- * reports the reason.
- */
+/** Resolves when `sizeBytes` fit into the store; also when they never will, or after 60 s: storing the outputs then reports the reason. */
 export async function waitForStoreSpace(
   {
     clock,

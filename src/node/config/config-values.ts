@@ -55,10 +55,7 @@ function parseMultiaddr(text: string): TcpAddress | undefined {
   return { host, port: Number(digits), peerId }
 }
 
-/**
- * Parses an address to listen at; port 0 means any free port. libp2p cannot listen at a multiaddr that contains a host
- * name.
- */
+/** Parses an address to listen at; port 0 means any free port. libp2p cannot listen at a multiaddr that contains a host name. */
 export function parseListenAddress(text: string): HostPort | undefined {
   const address = parseHostPort(text)
   return text.startsWith('/') && isIP(address?.host ?? '') === 0 ? undefined : address

@@ -206,8 +206,6 @@ class TreeCoordinator implements Coordinator {
     return this.#local.attach(link, childCallHandler(this))
   }
 
-  // ---- calls from the parent
-
   async #serveParent(
     any: Call,
     { signal, peerId: parentId }: { readonly signal: AbortSignal; readonly peerId: string },
@@ -259,8 +257,6 @@ class TreeCoordinator implements Coordinator {
     if (link === undefined) throw rootUnreachableError(this.#uplink.status())
     return link
   }
-
-  // ---- requests
 
   get waiting(): ReadonlyMap<string, RequestWire> {
     return this.#outgoing.waiting
@@ -358,8 +354,6 @@ class TreeCoordinator implements Coordinator {
   offer(results: readonly SignedResult[], child: string): Promise<void> {
     return this.#local.offer(results, child)
   }
-
-  // ---- API calls
 
   async answer(call: ApiCall): Promise<ApiResponse> {
     const id = idIn(call.path)
@@ -506,8 +500,6 @@ class TreeCoordinator implements Coordinator {
       }
     }
   }
-
-  // ---- blobs and results
 
   /** Queries the root's blob index, or this subtree's index while the parent is unreachable. */
   async locate(

@@ -21,10 +21,7 @@ const PLENTY = 10
 const PIECE_BYTES = 64 * 1024
 const CAUSES_MAX = 10
 
-/**
- * Deletes the spare file if the disk is full. To be called by the process that has the data directory, before it opens
- * anything there.
- */
+/** Deletes the spare file if the disk is full. To be called by the process that has the data directory, before it opens anything there. */
 export async function releaseSpareSpace(data: string, log: Logger): Promise<void> {
   const { freeBytes, totalBytes } = await diskSpace(data)
   if (freeBytes >= spareOf(totalBytes)) return

@@ -63,10 +63,7 @@ export interface Candidate extends AsyncDisposable {
   prepareRestart(): Promise<void>
 }
 
-/**
- * Enters the election. The caller must hold the data directory's lock. Throws MESH0104, MESH0112, MESH0117, MESH0211
- * and MESH0604.
- */
+/** Enters the election. The caller must hold the data directory's lock. Throws MESH0104, MESH0112, MESH0117, MESH0211 and MESH0604. */
 export async function openCandidate(deps: CandidateDeps, config: Config): Promise<Candidate> {
   const { clock, random, log } = deps
   const { data, ha } = config

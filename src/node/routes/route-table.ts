@@ -64,6 +64,7 @@ const withHead = (path: string, { response, ...doc }: Route): Record<string, Rou
 })
 
 /** The routes by OpenAPI tag, then by method and path. */
+// oxfmt-ignore
 export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Route>>>> = {
   Status: {
     'GET /api/status': get('look', 'Get the status of this node and the mesh', 'Status'),
@@ -113,19 +114,14 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
     'GET /api/requests/{id}/graph': get('read', 'Get the submitted graph', 'Graph', {
       query: z.object({ derivation: text('Return only the derivation with this name.') }),
     }),
-    'GET /api/requests/{id}/outlook': get(
-      'read',
-      'Show what a request still has to build',
-      'DryRun',
-      {
-        query: z.object({
-          if: z
-            .literal('hopeless')
-            .optional()
-            .describe('Return an empty result unless a derivation matches no node.'),
-        }),
-      },
-    ),
+    'GET /api/requests/{id}/outlook': get('read', 'Show what a request still has to build', 'DryRun', {
+      query: z.object({
+        if: z
+          .literal('hopeless')
+          .optional()
+          .describe('Return an empty result unless a derivation matches no node.'),
+      }),
+    }),
     'GET /api/requests/{id}/events': get('read', 'Follow a request until it ends', 'Event lines', {
       headers: z.object({
         Prefer: z
@@ -137,34 +133,13 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
       }),
     }),
     ...actions('request', 'RequestView'),
-    'POST /api/requests/{id}/return': post(
-      'steer',
-      'Have the root run jobs of a session',
-      'ReturnedJobs',
-      'Empty',
-    ),
+    'POST /api/requests/{id}/return': post('steer', 'Have the root run jobs of a session', 'ReturnedJobs', 'Empty'),
     'GET /api/requests/{id}/report': get('read', 'Get the last report of a build', 'BuildReport'),
-    'POST /api/requests/{id}/report': post(
-      'steer',
-      'Keep an open request open, or close it',
-      'ReportOrder',
-      'RequestView',
-    ),
-    'POST /api/requests/{id}/leave': post(
-      'steer',
-      'Report that the client will not download the outputs',
-      undefined,
-      'RequestView',
-    ),
-    'POST /api/requests/{id}/lost': post(
-      'steer',
-      'Report a lost output',
-      undefined,
-      'RequestView',
-      {
-        query: z.object({ derivation: z.string().describe('The derivation to build again.') }),
-      },
-    ),
+    'POST /api/requests/{id}/report': post('steer', 'Keep an open request open, or close it', 'ReportOrder', 'RequestView'),
+    'POST /api/requests/{id}/leave': post('steer', 'Report that the client will not download the outputs', undefined, 'RequestView'),
+    'POST /api/requests/{id}/lost': post('steer', 'Report a lost output', undefined, 'RequestView', {
+      query: z.object({ derivation: z.string().describe('The derivation to build again.') }),
+    }),
   },
   Jobs: {
     'GET /api/jobs': get('look', 'List jobs, newest request first', 'JobView[]', {
@@ -189,24 +164,13 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
     'GET /logs/{id}': get('read', 'Follow the log of a job as text', TEXT, {
       query: z.object({ attempt }),
     }),
-    'GET /api/jobs/{id}/shell': get(
-      'machine',
-      'Prepare a shell in the sandbox of a job',
-      'ShellReady lines',
-      {
-        description:
-          'The sandbox exists until the connection closes. `pid` is that of the client, and `argv` is a JSON array. The caller must be allowed to read the job.',
-        query: ShellQuery,
-      },
-    ),
+    'GET /api/jobs/{id}/shell': get('machine', 'Prepare a shell in the sandbox of a job', 'ShellReady lines', {
+      description:
+        'The sandbox exists until the connection closes. `pid` is that of the client, and `argv` is a JSON array. The caller must be allowed to read the job.',
+      query: ShellQuery,
+    }),
     ...actions('job', 'JobView'),
-    'POST /api/jobs/{id}/slots': post(
-      'steer',
-      'Set the CPUs of a job',
-      'JobSlotsOrder',
-      'JobView',
-      { audit: 'slots' },
-    ),
+    'POST /api/jobs/{id}/slots': post('steer', 'Set the CPUs of a job', 'JobSlotsOrder', 'JobView', { audit: 'slots' }),
     'GET /api/audits': get('look', 'List reproducibility checks and differing results', 'Audits'),
   },
   Nodes: {
@@ -216,35 +180,14 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
       audit: 'drain',
       description: 'The drain also applies to matching nodes that connect later.',
     }),
-    'POST /api/nodes/undrain': post('drain', 'End a drain', 'UndrainOrder', 'Undrained', {
-      audit: 'undrain',
-    }),
-    'POST /api/nodes/forget': post('drain', 'Forget offline nodes', 'ForgetOrder', 'Forgotten', {
-      audit: 'forget',
-    }),
-    'POST /api/nodes/check': post(
-      'drain',
-      'Find the data that only one node has',
-      'CheckOrder',
-      'CheckProgress',
-    ),
+    'POST /api/nodes/undrain': post('drain', 'End a drain', 'UndrainOrder', 'Undrained', { audit: 'undrain' }),
+    'POST /api/nodes/forget': post('drain', 'Forget offline nodes', 'ForgetOrder', 'Forgotten', { audit: 'forget' }),
+    'POST /api/nodes/check': post('drain', 'Find the data that only one node has', 'CheckOrder', 'CheckProgress'),
     'GET /api/slots': get('look', 'List CPU overrides', 'SlotsView'),
-    'POST /api/nodes/slots': post(
-      'slots',
-      'Set the CPUs that nodes offer',
-      'SlotsOrder',
-      'SlotsView',
-      { audit: 'slots' },
-    ),
-    'POST /api/local-builds': post(
-      'machine',
-      'Reserve CPUs for a build outside the mesh',
-      'LocalBuild',
-      'LocalShare lines',
-      {
-        description: 'Each line is the current share. Closing the connection releases the CPUs.',
-      },
-    ),
+    'POST /api/nodes/slots': post('slots', 'Set the CPUs that nodes offer', 'SlotsOrder', 'SlotsView', { audit: 'slots' }),
+    'POST /api/local-builds': post('machine', 'Reserve CPUs for a build outside the mesh', 'LocalBuild', 'LocalShare lines', {
+      description: 'Each line is the current share. Closing the connection releases the CPUs.',
+    }),
   },
   Blobs: {
     ...withHead(
@@ -281,59 +224,19 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
       description:
         'Each blob is preceded by its SHA-256 digest (32 bytes) and its size (u64, big-endian).',
     }),
-    'POST /api/blobs/missing': post(
-      'writeBlobs',
-      'Find the blobs that this node lacks',
-      'BlobRefs',
-      'Digests',
-    ),
-    'POST /api/blobs/announce': post(
-      'writeBlobs',
-      'Announce blobs to other nodes',
-      'BlobRefs',
-      'Digests',
-      {
-        description: 'The response lists those that this node has.',
-      },
-    ),
-    'POST /api/blobs/fetch': post(
-      'readBlobs',
-      'Fetch files and trees to this node',
-      'Entries',
-      'FetchAnswer',
-    ),
-    'POST /api/cache-hits': post(
-      'submit',
-      'Look up jobs at a keeper, and fetch their outputs',
-      'HitQuery',
-      'Hits',
-    ),
-    'POST /api/direct-jobs': post(
-      'submit',
-      'Run a job in a slot of its session',
-      'DirectJob',
-      'DirectOutcome',
-    ),
-    'POST /api/direct-jobs/release': post(
-      'submit',
-      'End the slots of a session',
-      'SlotRelease',
-      'SlotRelease',
-    ),
-    'GET /ac/{hex}': get(
-      'readResults',
-      'Get the signed action cache entry of an action',
-      'application/cbor',
-      {
-        others: { 400: 'The digest is malformed.', 404: 'The action cache has no entry.' },
-      },
-    ),
+    'POST /api/blobs/missing': post('writeBlobs', 'Find the blobs that this node lacks', 'BlobRefs', 'Digests'),
+    'POST /api/blobs/announce': post('writeBlobs', 'Announce blobs to other nodes', 'BlobRefs', 'Digests', {
+      description: 'The response lists those that this node has.',
+    }),
+    'POST /api/blobs/fetch': post('readBlobs', 'Fetch files and trees to this node', 'Entries', 'FetchAnswer'),
+    'POST /api/cache-hits': post('submit', 'Look up jobs at a keeper, and fetch their outputs', 'HitQuery', 'Hits'),
+    'POST /api/direct-jobs': post('submit', 'Run a job in a slot of its session', 'DirectJob', 'DirectOutcome'),
+    'POST /api/direct-jobs/release': post('submit', 'End the slots of a session', 'SlotRelease', 'SlotRelease'),
+    'GET /ac/{hex}': get('readResults', 'Get the signed action cache entry of an action', 'application/cbor', { others: { 400: 'The digest is malformed.', 404: 'The action cache has no entry.' } }),
   },
   Storage: {
     'GET /api/storage': get('look', 'Get the disk usage of this node', 'Storage'),
-    'POST /api/gc': post('tend', 'Collect garbage', 'GcRequest', 'GcReport', {
-      isBodyOptional: true,
-    }),
+    'POST /api/gc': post('tend', 'Collect garbage', 'GcRequest', 'GcReport', { isBodyOptional: true }),
     'GET /api/pins': get('look', 'List pins', 'Pin[]'),
     'POST /api/pins': post('tend', 'Pin a blob or a tree', 'PinRequest', 'Pin'),
     'POST /api/pins/remove': post('tend', 'Remove a pin', 'UnpinRequest', 'Pin'),
@@ -346,26 +249,14 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
       query: z.object({ system: text('Chooses among the pulled images of a reference.') }),
     }),
     // Clients repeat this call, so its handler writes to the audit log only when an image was pulled.
-    'POST /api/images/{id}/pull': post(
-      'submit',
-      'Pull an image from a registry',
-      'PullOrder',
-      'PullState',
-      {
-        description:
-          'The id is a reference. Repeat the call until the response has the image; until then it has the progress.',
-      },
-    ),
-    'POST /api/images/{id}': post(
-      'nameImages',
-      'Name a tree as an image',
-      'ImageOrder',
-      'ImageView',
-      {
-        audit: 'image put',
-        description: 'Only an operator can replace an image that another user named.',
-      },
-    ),
+    'POST /api/images/{id}/pull': post('submit', 'Pull an image from a registry', 'PullOrder', 'PullState', {
+      description:
+        'The id is a reference. Repeat the call until the response has the image; until then it has the progress.',
+    }),
+    'POST /api/images/{id}': post('nameImages', 'Name a tree as an image', 'ImageOrder', 'ImageView', {
+      audit: 'image put',
+      description: 'Only an operator can replace an image that another user named.',
+    }),
     'POST /api/images/{id}/remove': post('nameImages', 'Remove an image', undefined, 'ImageView', {
       audit: 'image rm',
       description: 'Only an operator can remove an image that another user named.',
@@ -373,24 +264,12 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
   },
   Members: {
     'GET /api/whoami': get('nothing', 'Get the name and the roles of the caller', 'WhoAmI'),
-    'POST /api/renewals': post(
-      'submit',
-      'Renew the certificate of a login',
-      'RenewalOrder',
-      'Renewed',
-      { audit: 'login renew', isSecret: true },
-    ),
+    'POST /api/renewals': post('submit', 'Renew the certificate of a login', 'RenewalOrder', 'Renewed', { audit: 'login renew', isSecret: true }),
     'POST /api/passes': post('machine', 'Create a bearer token', 'PassOrder', 'PassMade'),
-    'POST /api/sessions': post(
-      'nothing',
-      'Create a login code for a browser',
-      'Invitation',
-      'LoginCode',
-      {
-        description: 'A remote caller has to send a bearer token in the body.',
-        isBodyOptional: true,
-      },
-    ),
+    'POST /api/sessions': post('nothing', 'Create a login code for a browser', 'Invitation', 'LoginCode', {
+      description: 'A remote caller has to send a bearer token in the body.',
+      isBodyOptional: true,
+    }),
     'POST /login': post('public', 'Exchange a login code for a session cookie', TEXT, 'Empty'),
     'POST /logout': { summary: 'End the session of a browser', needs: 'public', status: 303 },
     'GET /api/tokens': get('members', 'List join tokens', 'TokenView[]'),
@@ -399,17 +278,10 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
       description: 'The token is encrypted for `key`, a public key of the caller.',
       query: TokenQuery,
     }),
-    'POST /api/tokens/{id}/revoke': post('members', 'Revoke a join token', undefined, 'TokenView', {
-      audit: 'token revoke',
-    }),
+    'POST /api/tokens/{id}/revoke': post('members', 'Revoke a join token', undefined, 'TokenView', { audit: 'token revoke' }),
     'GET /api/members': get('members', 'List members', 'MemberView[]'),
-    'POST /api/members/{id}/revoke': post('members', 'Revoke a member', 'RevokeOrder', 'Revoked', {
-      audit: 'revoke',
-      isBodyOptional: true,
-    }),
-    'GET /api/deeds': get('audit', 'Read the audit log, newest first', 'Deed[]', {
-      query: AuditQuery,
-    }),
+    'POST /api/members/{id}/revoke': post('members', 'Revoke a member', 'RevokeOrder', 'Revoked', { audit: 'revoke', isBodyOptional: true }),
+    'GET /api/deeds': get('audit', 'Read the audit log, newest first', 'Deed[]', { query: AuditQuery }),
     'GET /install/{machine}': get('public', 'Download mesh as a single file', BYTES),
   },
   Secrets: {
@@ -419,76 +291,26 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
       isSecret: true,
       description: 'Send this to the root itself: other nodes do not forward it.',
     }),
-    'POST /api/secrets/{id}/remove': post('secrets', 'Remove a secret', undefined, 'SecretView', {
-      audit: 'secret rm',
-    }),
+    'POST /api/secrets/{id}/remove': post('secrets', 'Remove a secret', undefined, 'SecretView', { audit: 'secret rm' }),
   },
   Power: {
     'GET /api/machines': get('look', 'List machines with power control', 'MachineView[]'),
     'GET /api/machines/{id}': get('look', 'Get a machine', 'MachineView'),
-    'POST /api/machines/{id}': post(
-      'machines',
-      'Add or change a machine',
-      'MachineOrder',
-      'MachineView',
-      { audit: 'machine add' },
-    ),
-    'POST /api/machines/{id}/remove': post(
-      'machines',
-      'Remove a machine',
-      undefined,
-      'MachineView',
-      { audit: 'machine rm' },
-    ),
-    'POST /api/machines/{id}/clear': post(
-      'machines',
-      'Mark a machine as repaired',
-      undefined,
-      'MachineView',
-      { audit: 'machine clear' },
-    ),
-    'POST /api/machines/{id}/boot': post(
-      'machines',
-      'Reboot into a boot entry',
-      'BootOrder',
-      'PowerView[]',
-      { audit: 'machine boot' },
-    ),
-    'POST /api/machines/{id}/provision': post(
-      'machines',
-      'Boot an image from the network',
-      'ProvisionOrder',
-      'PowerView[]',
-      { audit: 'machine provision' },
-    ),
+    'POST /api/machines/{id}': post('machines', 'Add or change a machine', 'MachineOrder', 'MachineView', { audit: 'machine add' }),
+    'POST /api/machines/{id}/remove': post('machines', 'Remove a machine', undefined, 'MachineView', { audit: 'machine rm' }),
+    'POST /api/machines/{id}/clear': post('machines', 'Mark a machine as repaired', undefined, 'MachineView', { audit: 'machine clear' }),
+    'POST /api/machines/{id}/boot': post('machines', 'Reboot into a boot entry', 'BootOrder', 'PowerView[]', { audit: 'machine boot' }),
+    'POST /api/machines/{id}/provision': post('machines', 'Boot an image from the network', 'ProvisionOrder', 'PowerView[]', { audit: 'machine provision' }),
     'GET /api/power': get('look', 'List power commands', 'PowerView[]'),
-    'POST /api/power': post('machines', 'Switch machines on or off', 'PowerOrder', 'PowerView[]', {
-      audit: 'power',
-    }),
+    'POST /api/power': post('machines', 'Switch machines on or off', 'PowerOrder', 'PowerView[]', { audit: 'power' }),
     'GET /api/autoscale': get('look', 'Get the autoscaling policy and the demand', 'ScaleView'),
-    'POST /api/autoscale': post(
-      'machines',
-      'Change the autoscaling policy',
-      'ScaleOrder',
-      'ScaleView',
-      { audit: 'autoscale' },
-    ),
+    'POST /api/autoscale': post('machines', 'Change the autoscaling policy', 'ScaleOrder', 'ScaleView', { audit: 'autoscale' }),
   },
   Roots: {
     'GET /api/roots': get('look', 'List the roots', 'RootsView'),
-    'POST /api/roots/{id}/lead': post('manageRoots', 'Let a root lead', undefined, 'RootsView', {
-      audit: 'root move',
-    }),
-    'POST /api/roots/{id}/remove': post('manageRoots', 'Remove a root', undefined, 'RootsView', {
-      audit: 'root rm',
-    }),
-    'POST /api/confirm-restore': post(
-      'manageRoots',
-      'Resume the tokens that a restore has suspended',
-      undefined,
-      'RootsView',
-      { audit: 'root confirm-restore' },
-    ),
+    'POST /api/roots/{id}/lead': post('manageRoots', 'Let a root lead', undefined, 'RootsView', { audit: 'root move' }),
+    'POST /api/roots/{id}/remove': post('manageRoots', 'Remove a root', undefined, 'RootsView', { audit: 'root rm' }),
+    'POST /api/confirm-restore': post('manageRoots', 'Resume the tokens that a restore has suspended', undefined, 'RootsView', { audit: 'root confirm-restore' }),
     'POST /api/backup': post('machine', 'Back the root up', undefined, BYTES, {
       description:
         "Only the daemon's own user may ask, since the response has the keys of the mesh.",
@@ -496,55 +318,18 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
   },
   'Named caches': {
     'GET /api/caches': get('look', 'List named caches', 'CacheView[]'),
-    'GET /api/caches/{id}': get(
-      'look',
-      'Get a cache with its traffic, writers and nodes',
-      'CacheDetail',
-      {
-        query: z.object({
-          span: Span.optional().describe('The period of the history; 1d by default.'),
-        }),
-      },
-    ),
-    'POST /api/caches/{id}': post('writeCaches', 'Create a cache', 'CacheOrder', 'CacheChanged', {
-      audit: 'cache create',
+    'GET /api/caches/{id}': get('look', 'Get a cache with its traffic, writers and nodes', 'CacheDetail', {
+      query: z.object({
+        span: Span.optional().describe('The period of the history; 1d by default.'),
+      }),
     }),
-    'POST /api/caches/{id}/set': post(
-      'writeCaches',
-      'Change the quota or age of a cache',
-      'CacheOrder',
-      'CacheChanged',
-      { audit: 'cache set' },
-    ),
-    'POST /api/caches/{id}/clear': post(
-      'writeCaches',
-      'Remove all entries, or those of a writer',
-      'ClearOrder',
-      'CacheChanged',
-      { audit: 'cache clear' },
-    ),
-    'POST /api/caches/{id}/remove': post(
-      'writeCaches',
-      'Remove a cache and its tokens',
-      undefined,
-      'CacheChanged',
-      { audit: 'cache rm' },
-    ),
+    'POST /api/caches/{id}': post('writeCaches', 'Create a cache', 'CacheOrder', 'CacheChanged', { audit: 'cache create' }),
+    'POST /api/caches/{id}/set': post('writeCaches', 'Change the quota or age of a cache', 'CacheOrder', 'CacheChanged', { audit: 'cache set' }),
+    'POST /api/caches/{id}/clear': post('writeCaches', 'Remove all entries, or those of a writer', 'ClearOrder', 'CacheChanged', { audit: 'cache clear' }),
+    'POST /api/caches/{id}/remove': post('writeCaches', 'Remove a cache and its tokens', undefined, 'CacheChanged', { audit: 'cache rm' }),
     'GET /api/cache-tokens': get('readCaches', 'List cache tokens', 'CacheTokenView[]'),
-    'POST /api/cache-tokens': post(
-      'readCaches',
-      'Register a cache token by its digest',
-      'CacheTokenOrder',
-      'CacheTokenChanged',
-      { audit: 'token pass' },
-    ),
-    'POST /api/cache-tokens/{id}/revoke': post(
-      'readCaches',
-      'Revoke a cache token',
-      undefined,
-      'CacheTokenChanged',
-      { audit: 'token revoke' },
-    ),
+    'POST /api/cache-tokens': post('readCaches', 'Register a cache token by its digest', 'CacheTokenOrder', 'CacheTokenChanged', { audit: 'token pass' }),
+    'POST /api/cache-tokens/{id}/revoke': post('readCaches', 'Revoke a cache token', undefined, 'CacheTokenChanged', { audit: 'token revoke' }),
   },
   'Nix and Guix': {
     'POST /api/nix/objects': post('submit', 'Locate store paths', 'PathsQuery', 'FoundObjects'),
@@ -552,12 +337,7 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
       description:
         'The response is a sequence of frames: a u8 kind (1 stdout, 2 stderr), a u32 length (little-endian) and the bytes.',
     }),
-    'PUT /nix/{file}': {
-      summary: 'Upload a file to the binary cache',
-      needs: 'submit',
-      body: '*/*',
-      status: 201,
-    },
+    'PUT /nix/{file}': { summary: 'Upload a file to the binary cache', needs: 'submit', body: '*/*', status: 201 },
     ...withHead('/nix/log/{name}', get('read', 'Get the log of a Nix build', TEXT)),
     ...withHead('/guix/log/{name}', get('read', 'Get the log of a Guix build', TEXT)),
   },
@@ -566,87 +346,23 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
     'GET /api/jobs/{id}/log-target': get('read', 'Locate the log of an attempt', 'LogTarget', {
       query: z.object({ attempt }),
     }),
-    'GET /api/jobs/{id}/shell-target': get(
-      'read',
-      'Get the action of a job for a shell',
-      'ShellTarget',
-      {
-        query: z.object({ attempt: z.int().min(0).default(0) }),
-      },
-    ),
-    'GET /api/cache-stamp': get(
-      'look',
-      'Get a stamp that changes with invalidations',
-      'CacheStamp',
-    ),
-    'POST /api/objects': post(
-      'look',
-      'Look up store objects by hash',
-      'ObjectsQuery',
-      'ObjectPlaces',
-    ),
-    'POST /api/object-places': post(
-      'submit',
-      'Report uploaded store objects',
-      'NewObjects',
-      'ObjectsTaken',
-    ),
+    'GET /api/jobs/{id}/shell-target': get('read', 'Get the action of a job for a shell', 'ShellTarget', {
+      query: z.object({ attempt: z.int().min(0).default(0) }),
+    }),
+    'GET /api/cache-stamp': get('look', 'Get a stamp that changes with invalidations', 'CacheStamp'),
+    'POST /api/objects': post('look', 'Look up store objects by hash', 'ObjectsQuery', 'ObjectPlaces'),
+    'POST /api/object-places': post('submit', 'Report uploaded store objects', 'NewObjects', 'ObjectsTaken'),
     'POST /api/cache-sync': post('look', 'Wait for the catalog of caches', 'SyncOrder', 'Synced'),
-    'POST /api/hand-over-plan': post(
-      'find',
-      'Ask for the successors of a node',
-      'PlanOrder',
-      'PackedAnswer',
-    ),
-    'POST /api/hand-over-offer': post(
-      'writeBlobs',
-      'Offer data to a successor',
-      'OfferOrder',
-      'PackedAnswer',
-    ),
-    'POST /api/bucket-turn': post(
-      'holdCaches',
-      'Report a bucket, and wait for outputs to save',
-      'BucketTurn',
-      'BucketWork',
-    ),
-    'POST /api/bucket-bring': post(
-      'holdCaches',
-      'Have outputs copied to a node with a bucket',
-      'BringOrder',
-      'Brought',
-    ),
+    'POST /api/hand-over-plan': post('find', 'Ask for the successors of a node', 'PlanOrder', 'PackedAnswer'),
+    'POST /api/hand-over-offer': post('writeBlobs', 'Offer data to a successor', 'OfferOrder', 'PackedAnswer'),
+    'POST /api/bucket-turn': post('holdCaches', 'Report a bucket, and wait for outputs to save', 'BucketTurn', 'BucketWork'),
+    'POST /api/bucket-bring': post('holdCaches', 'Have outputs copied to a node with a bucket', 'BringOrder', 'Brought'),
     'POST /api/cache-report': post('look', 'Report the use of caches', 'CacheReport', 'Empty'),
-    'POST /api/oidc-grants': post(
-      'look',
-      'Exchange an OIDC token for a grant',
-      'GrantOrder',
-      'GrantMade',
-    ),
-    'POST /api/power-work': post(
-      'power',
-      'Report and fetch power commands',
-      'PowerReport',
-      'PowerWork',
-    ),
-    'POST /api/releases': post(
-      'build',
-      'Fetch the secrets of an attempt',
-      'ReleaseOrder',
-      'ReleaseAnswer',
-    ),
-    'POST /api/slot-reports': post(
-      'build',
-      'Report the jobs of slots',
-      'SlotReport',
-      'SlotsReported',
-    ),
-    'POST /api/doubts': post(
-      'build',
-      'Invalidate results that this worker built',
-      'Doubt',
-      'Doubted',
-    ),
+    'POST /api/oidc-grants': post('look', 'Exchange an OIDC token for a grant', 'GrantOrder', 'GrantMade'),
+    'POST /api/power-work': post('power', 'Report and fetch power commands', 'PowerReport', 'PowerWork'),
+    'POST /api/releases': post('build', 'Fetch the secrets of an attempt', 'ReleaseOrder', 'ReleaseAnswer'),
+    'POST /api/slot-reports': post('build', 'Report the jobs of slots', 'SlotReport', 'SlotsReported'),
+    'POST /api/doubts': post('build', 'Invalidate results that this worker built', 'Doubt', 'Doubted'),
   },
 }
 

@@ -29,7 +29,6 @@ import {
   type PeerPermissions,
 } from './peer-permissions.ts'
 
-/** Maximum number of peers whose permissions are remembered; the oldest is evicted. */
 const PEERS_MAX = 16_384
 /** Rate limit for logging refusals, per address. */
 const REFUSALS = { perSecond: 0.1, burst: 100 }

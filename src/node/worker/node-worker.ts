@@ -246,8 +246,6 @@ export class NodeWorker implements AsyncDisposable {
     this.#onChange = listener
   }
 
-  // ---- current state
-
   /** The worker's part of a sync message. */
   get report(): Pick<
     SyncMessage,
@@ -290,8 +288,6 @@ export class NodeWorker implements AsyncDisposable {
   get takers(): LocalBuildCpus {
     return this.#takers
   }
-
-  // ---- desired state
 
   take(message: DesiredMessage): void {
     this.builds.take(message)
@@ -337,8 +333,6 @@ export class NodeWorker implements AsyncDisposable {
     this.#tools[Symbol.dispose]()
   }
 
-  // ---- changes
-
   #divide(): void {
     this.#slots.refresh()
     this.#onChange()
@@ -370,8 +364,6 @@ export class NodeWorker implements AsyncDisposable {
     }
     this.#vms.look()
   }
-
-  // ---- display
 
   /** Lines for the startup banner. */
   get summary(): string[] {

@@ -14,10 +14,7 @@ import type { NodeEntry } from '../state/node-entry.ts'
 import { compareRank } from '../queue/rank.ts'
 import { formatRoughDuration } from './duration-text.ts'
 
-/**
- * A job's position among jobs with the same requirement. These span several classes if some jobs avoid a node on which
- * they failed.
- */
+/** A job's position among jobs with the same requirement. These span several classes if some jobs avoid a node on which they failed. */
 export interface QueuePosition {
   readonly n: number
   readonly of: number

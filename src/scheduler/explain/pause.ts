@@ -1,7 +1,4 @@
-/**
- * A node pauses its newest builds when it has more builds than available CPUs. Finished builds wait while the node's
- * store is full.
- */
+/** A node pauses its newest builds when it has more builds than available CPUs. Finished builds wait while the node's store is full. */
 import { runnerOf, type Attempt } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 

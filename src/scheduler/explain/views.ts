@@ -267,10 +267,7 @@ function progressOfWhole(scheduler: ReadonlyScheduler, request: Request): Progre
   return { counts, outputs: outputsOf(request), serialMs, ranLocally, failures, replicas }
 }
 
-/**
- * Returns the API view of a request, without outputs for an open request. `ownerName` is this node's name, and times
- * use its clock.
- */
+/** Returns the API view of a request, without outputs for an open request. `ownerName` is this node's name, and times use its clock. */
 export function requestView(
   scheduler: ReadonlyScheduler,
   request: Request,

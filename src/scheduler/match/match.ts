@@ -1,7 +1,4 @@
-/**
- * Compares the requirement of a job with a node. Granting and explaining use the same list of checks, so they cannot
- * disagree.
- */
+/** Compares the requirement of a job with a node. Granting and explaining use the same list of checks, so they cannot disagree. */
 import { formatSize } from '../../base/units.ts'
 import { programOf, toolOf, type Environment, type Userland } from '../../wire/jobs/environment.ts'
 import { VM_FACT, vmFactOf, type MachineFact } from '../../wire/machines/machine-fact.ts'

@@ -1,7 +1,4 @@
-/**
- * Computes each node's effective state: its reported state, unless it is drained, ignores commands, is quarantined or
- * refuses all jobs.
- */
+/** Computes each node's effective state: its reported state, unless it is drained, ignores commands, is quarantined or refuses all jobs. */
 import type { NodeState } from '../../wire/api/api.ts'
 import type { Ledger } from '../state/ledger.ts'
 import { drainNote, type Drains } from './drains.ts'

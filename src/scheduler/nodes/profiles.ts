@@ -287,8 +287,6 @@ export class NodeProfiles {
     return kind
   }
 
-  // ---- matching requirements against profiles
-
   /** Returns how the node's environments match the requirement. Cached per profile. */
   fitOf(
     requirement: Requirement,

@@ -167,10 +167,7 @@ export class UserlandUnbinder {
   }
 }
 
-/**
- * Whether the step has outputs that were made with a userland of the system, or is being built with one. Lost outputs
- * do not count.
- */
+/** Whether the step has outputs that were made with a userland of the system, or is being built with one. Lost outputs do not count. */
 function holdsUserland(
   { derivation, outputs, rebuild, phase, job, isIndependent }: Step,
   system: string,

@@ -64,9 +64,7 @@ export class InputReachability {
     NO_WAYS_MAX,
   )
   readonly #absent = new BoundedMap<Digest, Absence>(NO_WAYS_MAX)
-  /**
-   * For each input, the nodes that could not fetch it although another node has it; a node is listed once for each try.
-   */
+  /** For each input, the nodes that could not fetch it although another node has it; a node is listed once for each try. */
   readonly #withheld = new BoundedMap<Digest, readonly string[]>(NO_WAYS_MAX)
   /** Jobs barred from some node because it cannot fetch their inputs. */
   readonly #cutJobs = new Set<Job>()

@@ -229,8 +229,6 @@ export class Queues {
     return false
   }
 
-  // ---- active classes
-
   activate(home: JobClass, state: 'fresh' | 'woken'): void {
     if (home.state !== 'fresh') home.state = state
     this.#active.add(home)
@@ -240,8 +238,6 @@ export class Queues {
     home.state = 'blocked'
     this.#active.delete(home)
   }
-
-  // ---- deferred jobs
 
   setAside(item: QueueItem, why: Deferral): void {
     item.home.setAside(item, why)
@@ -268,8 +264,6 @@ export class Queues {
       this.activate(item.home, 'fresh')
     }
   }
-
-  // ---- periodic checks
 
   /** Drops stale entries and repositions the rest, up to SWEPT_MAX per call. */
   sweep(): void {

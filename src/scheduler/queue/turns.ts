@@ -131,9 +131,7 @@ export class RequestClocks {
   }
 }
 
-/**
- * Negative when `a` goes before `b`; 0 for jobs of one request with one priority, and for requests with equal clocks.
- */
+/** Negative when `a` goes before `b`; 0 for jobs of one request with one priority, and for requests with equal clocks. */
 export function compareTurnPositions(a: TurnPosition, b: TurnPosition): number {
   return b.level - a.level || (a.turn === b.turn ? 0 : a.turn.usedMs - b.turn.usedMs)
 }

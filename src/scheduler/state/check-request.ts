@@ -1,6 +1,4 @@
-/**
- * Checks of a graph before its request is accepted. Clients check it too, but are not trusted.
- */
+/** Checks of a graph before its request is accepted. Clients check it too, but are not trusted. */
 import { MeshError } from '../../base/errors.ts'
 import { checkActionLimits } from '../../wire/jobs/action-limits.ts'
 import { BUILTIN_FETCH, dependenciesOf, type Graph } from '../../wire/jobs/derivation.ts'

@@ -1,7 +1,4 @@
-/**
- * Rules for sharing a job that uses secrets: its steps must name the same secrets and, by default, belong to the same
- * request.
- */
+/** Rules for sharing a job that uses secrets: its steps must name the same secrets and, by default, belong to the same request. */
 import type { Derivation } from '../../wire/jobs/derivation.ts'
 import type { Job, Step } from './model.ts'
 

@@ -5,7 +5,6 @@ import type { JournalRecord, NodeRef } from '../../wire/work/journal-records.ts'
 import { TRUST_FACTS_MAX } from '../../wire/trust/trust-fact.ts'
 import { DRAINS_MAX, SLOTS_OVERRIDES_MAX } from '../../wire/work/work-messages.ts'
 
-/** Maximum number of stored quarantines; the oldest is evicted. */
 const QUARANTINES_MAX = 10_000
 /** Maximum number of jobs with recorded node crashes; the oldest is evicted. */
 const KILLERS_MAX = 10_000

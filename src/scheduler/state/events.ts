@@ -1,6 +1,4 @@
-/**
- * The input and output of the scheduler: events, effects, and the desired state of a node.
- */
+/** The input and output of the scheduler: events, effects, and the desired state of a node. */
 import type { EncodedAction } from '../../wire/jobs/action.ts'
 import type { BuildReportRequest } from '../../wire/jobs/build-report.ts'
 import type { Digest } from '../../wire/core/digest.ts'

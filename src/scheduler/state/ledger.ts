@@ -118,8 +118,6 @@ export class Ledger {
     for (const { record } of this.members.stores) yield record
   }
 
-  // ---- journal records
-
   /** Applies a record to the state, queues it for the journal, and marks the objects that it changes. */
   fact(fact: JournalRecord): void {
     // Look the attempt up first: ending a job's last attempt may delete the job.
@@ -147,8 +145,6 @@ export class Ledger {
     job.phase = 'waiting'
     this.marks.jobs.add(job)
   }
-
-  // ---- effects
 
   get effects(): Effect[] {
     const effects = [...this.#effects]

@@ -1,7 +1,4 @@
-/**
- * Nodes below this node's children, and the child that each is reached by. Volatile: every child reports them again
- * when it connects.
- */
+/** Nodes below this node's children, and the child that each is reached by. Volatile: every child reports them again when it connects. */
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 
 /** Maximum total number of descendants tracked. */

@@ -91,9 +91,7 @@ export interface Step {
   height: number
   /** Volatile: estimated ms from its start to the end of its graph, on machines of speed 1. */
   criticalMs: number
-  /**
-   * `blocked`: waits for inputs. `open`: waits at `job`. `skipped`: something it needs has failed.
-   */
+  /** `blocked`: waits for inputs. `open`: waits at `job`. `skipped`: something it needs has failed. */
   phase: 'blocked' | 'open' | 'done' | 'failed' | 'skipped' | 'cancelled'
   /** How the step ended. Set only in open requests. */
   ending: StepEnding | undefined
@@ -326,10 +324,7 @@ export interface Attempt {
   missing: FinishedAttempt | undefined
 }
 
-/**
- * Whether the attempt was granted before this node restarted and is still unconfirmed. It may have run under another
- * parent since.
- */
+/** Whether the attempt was granted before this node restarted and is still unconfirmed. It may have run under another parent since. */
 export const isGrantedBeforeRestart = ({ waitedIn, confirmed }: Attempt): boolean =>
   waitedIn === undefined && !confirmed
 

@@ -44,7 +44,6 @@ import type { ReadonlyPagedMap } from './paged-map.ts'
 const NOTICES_MAX = 50
 /** Maximum number of store nodes recorded per step; later ones are ignored. */
 const STORES_MAX = 8
-/** Maximum number of tracked stopped slots; the oldest is evicted. */
 const STOPPED_SLOTS_MAX = 4_096
 
 export class State implements RunStatistics {

@@ -19,7 +19,6 @@ import {
   type Step,
 } from './model.ts'
 
-/** Maximum number of stored divergences; the oldest is evicted. */
 const DIVERGENCES_MAX = 1_000
 /** Maximum number of stored agreements. An evicted action is verified again on demand. */
 const AGREEMENTS_MAX = 10_000

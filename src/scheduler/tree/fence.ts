@@ -8,7 +8,6 @@
 import { BoundedMap } from '../../base/bounded-map.ts'
 import type { ParentProcess } from '../state/events.ts'
 
-/** Maximum number of parents whose current epoch is tracked. */
 const PARENTS_MAX = 64
 const PROCESSES_MAX = 256
 

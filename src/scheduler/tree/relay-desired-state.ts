@@ -74,10 +74,7 @@ export class RelayDesiredState {
     )
   }
 
-  /**
-   * Returns the lease duration to send to the node. Forwarded leases must expire before this node's own; locally
-   * granted ones need not.
-   */
+  /** Returns the lease duration to send to the node. Forwarded leases must expire before this node's own; locally granted ones need not. */
   leaseMsFor(node: NodeEntry): number {
     const { attempts, relayed } = node
     const isHead = !this.#parent.isConnected

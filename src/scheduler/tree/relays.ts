@@ -224,8 +224,6 @@ export class Relays {
     return this.#ledger.moment.nowMs + this.#parts.parent.leaseMsBelow() + LEASE_SLACK_MS
   }
 
-  // ---- reports from children
-
   /** Handles a child's report of a running attempt. Returns whether it is, or may be, a relayed lease. */
   heardRunning(node: NodeEntry, running: RunningAttempt): boolean {
     const relayed = this.#table.find(running.attempt) ?? this.#foreign(running.attempt, node)
@@ -355,8 +353,6 @@ export class Relays {
     }
     this.#parts.parent.tell()
   }
-
-  // ---- timers
 
   tick(): void {
     const { nowMs } = this.#ledger.moment

@@ -6,7 +6,6 @@ import type { Ledger } from '../state/ledger.ts'
 import type { Attempt, Job } from '../state/model.ts'
 import { isAudit, voteOfAttempt } from '../state/votes.ts'
 
-/** Maximum number of audit candidates; the oldest is evicted. */
 const CANDIDATES_MAX = 1_000
 
 export interface AuditCandidate {

@@ -99,8 +99,6 @@ export class BuildVerifier {
     return this.#parts.builders.couldAdd([...job.waiters], missing, { system, userland, builders })
   }
 
-  // ---- outcomes
-
   /** Records a validated result as a vote. */
   built(attempt: Attempt, finished: FinishedAttempt, result: ActionResult): void {
     const { job } = attempt

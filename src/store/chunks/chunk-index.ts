@@ -27,7 +27,6 @@ const CHUNKS_INDEXED_MAX = 2_000_000
 const LISTS_AT_ONCE = 2
 /** Maximum number of lists being computed or queued on demand; further requests get no list. */
 const LISTS_ASKED_MAX = 64
-/** Maximum number of blobs queued for background chunking; the oldest is dropped. */
 const LISTS_QUEUED_MAX = 1_000
 
 export interface ChunkIndex extends AsyncDisposable {

@@ -10,7 +10,6 @@ import type { BlobSource, SourceError } from '../blob-source.ts'
 const BAN_MS = 10 * 60_000
 const BAN_MS_MAX = 24 * 3600_000
 const BACKOFF = { firstMs: 1_000, maxMs: 60_000 }
-/** Maximum number of tracked sources; the least recently seen is evicted. */
 const SOURCES_MAX = 10_000
 /** Maximum delay before a hedged request, however slow the source usually is. */
 export const HEDGE_MS_MAX = 250

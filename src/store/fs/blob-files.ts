@@ -57,10 +57,7 @@ export class BlobFiles {
     return this.#deps.index.find(digest)
   }
 
-  /**
-   * Records that the blob is used now, and with `isHashed` that it was just hashed. `record` is the current record of
-   * the blob.
-   */
+  /** Records that the blob is used now, and with `isHashed` that it was just hashed. `record` is the current record of the blob. */
   use(digest: Digest, record: BlobRecord, { isHashed = false } = {}): void {
     const nowMs = this.#deps.useTimeMs()
     if (isHashed) this.#deps.index.set(digest, { ...record, usedAtMs: nowMs, checkedAtMs: nowMs })

@@ -5,7 +5,6 @@ import type { Digest } from '../../wire/core/digest.ts'
 /** Initial lifetime of an entry; doubles with each miss. */
 const ABSENT_MS = 5_000
 const ABSENT_MS_MAX = 60_000
-/** Maximum number of entries; the oldest is evicted. */
 const ABSENCES_MAX = 100_000
 
 export class NegativeCache {

@@ -41,10 +41,7 @@ export interface PartialBlob extends AsyncDisposable {
   read(offsetBytes: number, lengthBytes: number): Promise<Uint8Array | undefined>
   /** Copies missing chunks from stored blobs. Returns the number of bytes copied. */
   fillFromLocal(): Promise<number>
-  /**
-   * Verifies the complete blob and moves it into the store. A mismatch means a forged list: the data is discarded and
-   * MESH0502 thrown.
-   */
+  /** Verifies the complete blob and moves it into the store. A mismatch means a forged list: the data is discarded and MESH0502 thrown. */
   finish(): Promise<void>
   /** Calls the listener as each chunk becomes readable. */
   onChunk(listener: (chunk: number) => void): Disposable

@@ -1,7 +1,4 @@
-/**
- * Distinguishes public IP addresses from local and private ones. Source: the IANA registries of special-purpose
- * addresses (RFC 6890).
- */
+/** Distinguishes public IP addresses from local and private ones. Source: the IANA registries of special-purpose addresses (RFC 6890). */
 import { BlockList, isIP } from 'node:net'
 
 const SPECIAL = [

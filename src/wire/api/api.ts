@@ -702,10 +702,7 @@ export const BatchUploadResponse = z.object({
   /** Bytes received so far of an interrupted upload. */
   received: count.optional(),
 })
-/**
- * Blobs of at least this size are uploaded with a `content-range`, so that the upload can resume after a lost
- * connection.
- */
+/** Blobs of at least this size are uploaded with a `content-range`, so that the upload can resume after a lost connection. */
 export const RESUMABLE_UPLOAD_BYTES_MIN = 8 * 1024 * 1024
 
 /** RFC 9457 problem document. */

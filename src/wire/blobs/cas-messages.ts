@@ -69,10 +69,7 @@ const MESSAGES = {
       .min(1)
       .max(GET_ITEMS_MAX),
   }),
-  /**
-   * Refuses items. `failed`: the server could not read its store. `later` (swarm members only): wait until `bits`
-   * announces the chunks.
-   */
+  /** Refuses items. `failed`: the server could not read its store. `later` (swarm members only): wait until `bits` announces the chunks. */
   no: z.object({
     id: RequestNumber,
     items: z
@@ -115,10 +112,7 @@ const MESSAGES = {
     added: z.array(ChunkNumber).max(BITS_ADDED_MAX).optional(),
     bitmap: Bitmap.optional(),
   }),
-  /**
-   * Without `peers`, identifies the sender as a seed. With `peers`, reports a member's neighbours to a seed. Older
-   * nodes ignore both.
-   */
+  /** Without `peers`, identifies the sender as a seed. With `peers`, reports a member's neighbours to a seed. Older nodes ignore both. */
   neighbours: z.object({
     digest: DigestBytes,
     peers: z.array(z.string().max(128)).max(64).optional(),
@@ -224,10 +218,7 @@ export function encodeData(pieces: readonly DataPiece[]): Uint8Array {
 export const encodePackedData = (packed: Uint8Array): Uint8Array =>
   Buffer.concat([Buffer.of(PACKED_DATA_CODE), packed])
 
-/**
- * Decodes a frame; DATA payloads alias it. Returns undefined for unknown types. Throws MESH0210, which is fatal to the
- * channel.
- */
+/** Decodes a frame; DATA payloads alias it. Returns undefined for unknown types. Throws MESH0210, which is fatal to the channel. */
 export function decodeCasFrame(
   frame: Uint8Array,
 ):

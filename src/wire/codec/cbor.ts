@@ -40,10 +40,7 @@ export function decodeCbor(bytes: Uint8Array, what: string): unknown {
   }
 }
 
-/**
- * Throws MESH0210 for input that would be too costly to decode. Scans only the heads (RFC 8949, 3), and stops at a
- * malformed one.
- */
+/** Throws MESH0210 for input that would be too costly to decode. Scans only the heads (RFC 8949, 3), and stops at a malformed one. */
 function checkParts(bytes: Uint8Array, what: string): void {
   const buffer = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength)
   let parts = 0

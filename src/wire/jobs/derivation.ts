@@ -123,10 +123,7 @@ export const RunLimits = z.object({
   verify: z.int().min(1).max(VERIFY_MAX).optional(),
   /** Names of the secrets passed to the build. The root checks access. */
   credentials: z.array(CredentialName).max(CREDENTIALS_MAX).optional(),
-  /**
-   * If false, the job skips the cache and its result serves only its own request. Defaults to true unless it uses
-   * credentials.
-   */
+  /** If false, the job skips the cache and its result serves only its own request. Defaults to true unless it uses credentials. */
   cache: z.boolean().optional(),
 })
 export type RunLimits = z.infer<typeof RunLimits>

@@ -1,7 +1,4 @@
-/**
- * Log filters, applied by the node that has the log to save bandwidth. The start offset applies first, then the fields
- * in order.
- */
+/** Log filters, applied by the node that has the log to save bandwidth. The start offset applies first, then the fields in order. */
 import * as z from 'zod'
 import { text } from '../core/names.ts'
 

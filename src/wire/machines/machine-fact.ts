@@ -1,7 +1,4 @@
-/**
- * Machine properties that a node reports for display. They do not affect scheduling; `mac` links a node to its
- * power-managed machine.
- */
+/** Machine properties that a node reports for display. They do not affect scheduling; `mac` links a node to its power-managed machine. */
 import * as z from 'zod'
 import { text } from '../core/names.ts'
 

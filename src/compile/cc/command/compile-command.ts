@@ -40,10 +40,7 @@ export interface CompileCommand extends HeaderOptions {
   /** Whether all options match `PLAIN_OPTION` in options.ts. */
   readonly isPlain: boolean
   readonly hasDebugInfo: boolean
-  /**
-   * `fixed`: the command sets colours. `addable`: a colour option can be added. `recorded`: adding one would change the
-   * output.
-   */
+  /** `fixed`: the command sets colours. `addable`: a colour option can be added. `recorded`: adding one would change the output. */
   readonly colour: 'fixed' | 'addable' | 'recorded'
   /** Why this command line must be compiled locally, if it must. */
   readonly localReason: string | undefined

@@ -69,8 +69,6 @@ export class NodeCalls {
     return encodeCbor(answer)
   }
 
-  // ---- blobs
-
   /** Like `carry`, with a timeout based on the size of the blobs. */
   async move(peerId: string, call: CopyCommand, signal: AbortSignal): Promise<CallStatus> {
     using limit = deadline(
@@ -166,8 +164,6 @@ export class NodeCalls {
           ?.call({ method: 'appeared', digests }, CallStatus, { signal }),
       )
   }
-
-  // ---- power control through a named node
 
   async tellPower(name: string): Promise<void> {
     const { self, power, children } = this.#deps

@@ -70,9 +70,7 @@ export interface Watcher {
   onRequest(): void
 }
 
-/**
- * How long `learnPrograms` waits for nodes that have not reported which programs they have, and how often it checks.
- */
+/** How long `learnPrograms` waits for nodes that have not reported which programs they have, and how often it checks. */
 const PROGRAMS_MS = 2_000
 const PROGRAMS_LOOK_MS = 20
 
@@ -268,8 +266,6 @@ export class Driver {
     await this.synced()
   }
 
-  // ---- nodes
-
   attach(record: PeerRecord, version: NodeEntry['version'], boot: string, port: NodePort): void {
     this.#ports.set(record.peerId, port)
     this.apply({ type: 'node-up', record, version, boot })
@@ -346,8 +342,6 @@ export class Driver {
     return this.scheduler.desiredOf(peerId, this.#syncedSeq, seq, this.#deps.clock.nowMs())
   }
 
-  // ---- watchers
-
   watch(request: string, watcher: Watcher): Disposable {
     const watchers = this.#watchers.get(request) ?? new Set()
     this.#watchers.set(request, watchers)
@@ -380,8 +374,6 @@ export class Driver {
     this.#isStopped = true
     this.#timer.stop()
   }
-
-  // ---- effects
 
   #take(effects: readonly Effect[]): void {
     const batch = this.#batch

@@ -11,7 +11,6 @@ import {
 import type { TimelineBar, Timeline as TimelineView } from '../../../wire/work/timeline.ts'
 import type { State } from '../../../scheduler/state/state.ts'
 
-/** Maximum number of bars; the oldest is evicted. */
 const BARS_MAX = 20_000
 /** Time after the last query at which tracking stops. */
 const FOLLOWED_MS = 60_000

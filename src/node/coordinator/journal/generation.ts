@@ -48,10 +48,7 @@ export class GenerationWriter {
     return this.#batch.length >= WRITE_AT_ONCE
   }
 
-  /**
-   * Each batch is synced: LevelDB closes a full log file without a sync, and a later sync reaches only the newest log
-   * file.
-   */
+  /** Each batch is synced: LevelDB closes a full log file without a sync, and a later sync reaches only the newest log file. */
   async write(): Promise<void> {
     const batch = this.#batch
     this.#batch = []

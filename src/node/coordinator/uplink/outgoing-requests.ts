@@ -69,10 +69,7 @@ export class OutgoingRequests implements AsyncDisposable {
     return this.#offered.has(id)
   }
 
-  /**
-   * Forwards a request. Resolves with the coordinator's view of it, if any, or after a timeout with the request queued
-   * on disk.
-   */
+  /** Forwards a request. Resolves with the coordinator's view of it, if any, or after a timeout with the request queued on disk. */
   async send(request: RequestWire): Promise<string | undefined> {
     const { clock, log, outbox } = this.#deps
     this.#refused.delete(request.id)
