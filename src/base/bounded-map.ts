@@ -1,13 +1,13 @@
 /** The map behind mesh's in-memory caches and histories. */
 
-/** The eviction cursor is dropped after writes to this share of the capacity, since V8 keeps old tables alive for it. */
+/** Fraction of the capacity in writes after which the eviction iterator is dropped: it pins old V8 tables. */
 const CURSOR_SHARE = 1 / 8
 
 /** A Map with at most `sizeMax` entries. A new key evicts the oldest entry; reading does not change the order. */
 export class BoundedMap<K, V> extends Map<K, V> {
   readonly #sizeMax: number
   readonly #onEvict: ((key: K, value: V) => void) | undefined
-  /** A new iterator would skip all deleted slots again, which makes evictions quadratic. */
+  /** Iterator reused for evictions. A new one would skip all deleted slots again, which is quadratic. */
   #cursor: MapIterator<[K, V]> | undefined
   #cursorWrites = 0
 

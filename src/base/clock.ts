@@ -14,7 +14,6 @@ export interface Clock {
   setTimer(delayMs: number, fire: () => void): Timer
 }
 
-/** Returns a `Clock` backed by the real system time. */
 export function systemClock(): Clock {
   return {
     nowMs: () => Math.floor(performance.now()),
@@ -77,7 +76,7 @@ export function idleDeadline(
   const controller = new AbortController()
   let heardAtMs = clock.nowMs()
   let timer: Timer | undefined
-  // One timer serves any number of calls of `heard`.
+  // Re-arm only when the timer fires, so that reporting activity (`heard`) sets no new timer.
   const arm = (): void => {
     timer = setPeerTimeout(clock, heardAtMs + limitMs - clock.nowMs(), () => {
       if (clock.nowMs() - heardAtMs >= limitMs) controller.abort(reason())

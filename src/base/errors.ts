@@ -505,7 +505,6 @@ export function hasCode(error: unknown, ...codes: readonly string[]): boolean {
   return error instanceof Error && 'code' in error && codes.includes(String(error.code))
 }
 
-/** Whether a disk, or a quota on it, is full. */
 export const isDiskFull = (error: unknown): boolean => hasCode(error, 'ENOSPC', 'EDQUOT')
 
 /** Node's advice for an unknown CA. It is replaced, because users of mesh cannot set that flag. */
@@ -514,7 +513,6 @@ const ADVICE_OF_NODE =
 const ADVICE =
   ': its CA certificate has to be in /etc/ssl/certs, or in the file that SSL_CERT_FILE names for this process'
 
-/** Returns the message of any thrown value. */
 export function messageOf(error: unknown): string {
   if (error instanceof AggregateError) return error.errors.map(messageOf).join('; ')
   return error instanceof Error ? error.message.replace(ADVICE_OF_NODE, ADVICE) : String(error)

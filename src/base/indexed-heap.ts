@@ -127,12 +127,10 @@ export class Deadlines<K> {
     return this.#byKey.has(key)
   }
 
-  /** Returns the key's deadline, if it has one. */
   timeOf(key: K): number | undefined {
     return this.#byKey.get(key)?.atMs
   }
 
-  /** Sets or changes the key's deadline. */
   set(key: K, atMs: number): void {
     const known = this.#byKey.get(key)
     if (known !== undefined) {

@@ -1,6 +1,6 @@
 /** Measures an event rate over a sliding window. */
 
-/** Length of the window in seconds. */
+/** Length of the sliding window in seconds. */
 const SPAN_S = 10
 
 export class Rate {

@@ -90,11 +90,9 @@ export interface WorkerDeps extends LogArchiverDeps {
   readonly space?: () => { readonly freeBytes: number; readonly floorBytes: number }
   /** Resolves when the store has space for `sizeBytes`, or when waiting cannot help. */
   readonly untilRoom?: (sizeBytes: number, signal: AbortSignal) => Promise<void>
-  /** Returns the estimated relative speed of this machine. */
   readonly speed?: () => number
   /** Returns the digest of the host's files, if it is known and they have not changed since `wallMs`. */
   readonly hostFilesSince?: (wallMs: number) => Digest | undefined
-  /** Returns true if the host's userland still matches. */
   readonly hasUserland: (userland: Userland) => boolean
   readonly reportJobs: SendReport
   /** Called whenever `running` or `finished` have changed. */
@@ -124,7 +122,6 @@ type OnFinished = (finished: FinishedAttempt) => void
 
 export class Worker {
   readonly leased: LeasedSlots
-  /** When the disk was last found full. */
   #diskFullAtMs = Number.NEGATIVE_INFINITY
   readonly #deps: WorkerDeps
   readonly #options: WorkerOptions
@@ -284,7 +281,7 @@ export class Worker {
     await this.#directories[Symbol.asyncDispose]()
   }
 
-  /** Reports a delayed phase change immediately. */
+  /** Immediately sends any pending report of an attempt's phase change. */
   tellNow(): void {
     if (this.#telling !== undefined) this.#changed()
   }

@@ -96,8 +96,8 @@ export async function copyInputs(spec: BuildSpec): Promise<void> {
 }
 
 /**
- * Makes everything under `path` owned and readable by this process, without following symlinks. `ownerRuns` clears all
- * execute bits of files that their owner cannot execute, as Nix and Guix do.
+ * Makes everything under `path` owned and readable by this process, without following symlinks. With `ownerRuns`, files
+ * that their owner cannot execute lose all execute bits, as in Nix and Guix.
  */
 export async function takeOwnership(
   path: string,
@@ -112,7 +112,7 @@ export async function takeOwnership(
     try {
       stat = lstatSync(next.path)
     } catch (error) {
-      if (hasCode(error, 'ENAMETOOLONG')) continue // too long for a tree as well
+      if (hasCode(error, 'ENAMETOOLONG')) continue // Skip the path: it is also too long to be stored in a tree.
       throw error
     }
     if (stat.uid !== uid) lchownSync(next.path, uid, gid)

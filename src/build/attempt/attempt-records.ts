@@ -55,7 +55,6 @@ interface Held {
   readonly kind: 'file' | 'dir'
 }
 
-/** Pins blobs in the store, so that they are not evicted. */
 export interface BlobPinner {
   change(
     holder: string,
@@ -127,7 +126,6 @@ export class AttemptRecords {
     return this.#gone.get(attempt)
   }
 
-  /** Adds a record and pins its blobs. */
   add(record: AttemptRecord): void {
     this.#take(record)
     this.#deps.onAdded?.(record)
@@ -275,7 +273,7 @@ function parseLine(line: string): AttemptRecord | undefined {
   try {
     return AttemptRecord.safeParse(JSON.parse(line)).data
   } catch {
-    return undefined // torn by a crash; the caller counts it
+    return undefined // The line was truncated by a crash; the caller counts it as damaged.
   }
 }
 

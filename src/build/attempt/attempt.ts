@@ -38,7 +38,6 @@ export class Attempt {
   /** The credentials that the build was given, which are removed from messages about it. */
   credentials: BuildSpec['credentials']
   limits: Limits
-  /** Number of CPUs that the scheduler has allotted. */
   cpus: number
   measured: AttemptMeasurements | undefined
   /** Start time of the build. Log timestamps are relative to it. */
@@ -72,7 +71,7 @@ export class Attempt {
   get logPath(): string {
     return join(this.directory, 'log')
   }
-  /** Start time of the build phase, when read in the phase that follows it. */
+  /** Start time of the build phase. Valid only during the next phase. */
   get beganAtMs(): number {
     return this.#phaseSinceMs - (this.#phases.build ?? 0)
   }

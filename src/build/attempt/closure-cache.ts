@@ -9,7 +9,6 @@ const OBJECTS_MAX = 50_000
 
 export class ClosureCache {
   readonly #blobs: BlobStore
-  /** Cached closures, least recently used first. */
   readonly #closures = new Map<Digest, Closure>()
   #objectCount = 0
 

@@ -21,7 +21,7 @@ const LATER_MS = 100
 const SMALL_BYTES_MAX = 1024 * 1024
 /** Minimum age of a directory before reuse. ctime has ticks of up to 10 ms, and hides changes within a tick. */
 const SETTLED_MS = 25
-/** The subdirectories that can be reused. Every build changes `out`. */
+/** The subdirectories that can be reused: all but `out`, which every build changes. */
 const PREPARED: readonly string[] = WRITABLE_DIRECTORIES.filter((name) => name !== 'out')
 
 /** An empty writable directory and its ctime at creation. */
@@ -71,12 +71,12 @@ export class AttemptDirectories implements AsyncDisposable {
     const spare = isSealed
       ? this.#spares.take(({ settledAtMs }) => settledAtMs <= nowMs)
       : undefined
-    // An operator may have deleted the spare to free disk space.
+    // An operator may have deleted the spare directory to free disk space.
     const isMoved = spare !== undefined && existsSync(spare.path)
     if (isMoved) renameSync(spare.path, path)
     else mkdirSync(path, { mode: 0o711 })
     if (isSealed) this.#inUse.set(path, isMoved ? spare.prepared : [])
-    // Clean up while the process is awake anyway. This build will have started by the next event loop turn.
+    // Run the pending cleanup now to save a timer wake-up, but only after this build has started.
     if (this.#later !== undefined && nowMs - this.#clearedAtMs >= LATER_MS)
       setImmediate(() => this.#clearWaiting())
   }

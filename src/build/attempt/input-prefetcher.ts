@@ -64,7 +64,7 @@ export class InputPrefetcher {
 
   async #bring(lease: Lease): Promise<void> {
     const action = this.actionOf(lease)
-    // A slot's image only selects its environment. Each of its jobs brings its own.
+    // Skip slot leases: their image only selects the environment, and each direct job names its own image.
     if (SLOT_VARIABLE in action.env) return
     const { obtain, closures, trees, systems = [] } = this.#deps
     const { signal } = this.#ending

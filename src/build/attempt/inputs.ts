@@ -66,7 +66,7 @@ function byHolders(action: Action, { hints, peers }: Pick<Lease, 'hints' | 'peer
   }))
 }
 
-/** Downloads the action's inputs. Throws MissingInputs listing all unavailable ones, with the job's `name`. */
+/** Downloads the action's inputs. Throws `MissingInputs`, which lists all unavailable ones and the job's `name`. */
 export async function obtainInputs(
   obtain: InputDownloader,
   action: Action,

@@ -28,7 +28,6 @@ export interface JobContext {
     readonly mirrors: readonly string[]
     readonly proxies?: Readonly<Record<string, string>>
   }
-  /** Downloads the action's inputs into the store. */
   fetchInputs(): Promise<void>
   runBuilder(builder: Builder): Promise<AttemptEnd>
 }

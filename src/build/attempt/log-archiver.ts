@@ -24,7 +24,7 @@ import type { Attempt } from './attempt.ts'
 import type { FailedOutcome } from './outcomes.ts'
 import { isRemoteAction } from '../../wire/jobs/remote-action.ts'
 
-/** The end of the log that is sent with a failure. */
+/** Number of bytes from the end of the log that are sent with a failure. */
 const LOG_TAIL_BYTES = 8 * 1024
 const LOST = 'lost: its node was killed or restarted while it ran (MESH0505)'
 

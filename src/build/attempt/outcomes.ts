@@ -132,7 +132,7 @@ function cancelled({ reason }: AbortSignal): AttemptOutcome {
 const hidesKill = (end: BuildEnd, { from }: MemoryUse): boolean =>
   end.kind === 'exited' && from === 'cgroup'
 
-/** Returns true if neither a full disk nor a lack of memory could have caused this end. */
+/** Returns true if neither a full disk nor a lack of memory could have ended the build. */
 export function rulesOutExhaustion(end: BuildEnd): boolean {
   return (
     end.kind === 'cancelled' || end.kind === 'limit' || (end.kind === 'exited' && end.code === 0)

@@ -54,7 +54,7 @@ export async function storeObjects(
   const fixed = fixedOutput(derivation)
   const object = known.get(fixed?.path ?? '')
   if (fixed !== undefined && object !== undefined) {
-    // A flat hash does not cover the executable bit.
+    // Nix's flat hash mode covers only the file's content, not its executable bit.
     if (
       !fixed.algorithm.startsWith('r:') &&
       object.entry.kind === 'file' &&

@@ -36,7 +36,6 @@ export type GroupPaths = Readonly<Partial<Record<CgroupControl, CgroupLocation>>
 export class BuildGroup {
   readonly at: GroupPaths
   readonly #files: ControlFiles
-  /** The distinct paths of the build's cgroups. */
   readonly paths: readonly string[]
   #isFrozen = false
   #isRemoved = false

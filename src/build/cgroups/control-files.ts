@@ -28,7 +28,7 @@ export interface ControlFiles {
   read(path: string): string | undefined
   /** Opens a counter file for repeated reads. Returns undefined if it is missing or unreadable. */
   open(path: string): OpenCounters | undefined
-  /** Throws the kernel's error. */
+  /** Writes a cgroup file. Throws the system error if the kernel rejects the value. */
   write(path: string, text: string): void
   /** Creates a cgroup. Throws EEXIST if it exists. */
   make(path: string): void
@@ -38,7 +38,6 @@ export interface ControlFiles {
   groupsIn(path: string): string[]
 }
 
-/** The real cgroup file system. */
 export const kernelControlFiles: ControlFiles = {
   read: (path) => orUnknown(() => readFileSync(path, 'utf8')),
   open: openCounters,

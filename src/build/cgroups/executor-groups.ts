@@ -26,12 +26,11 @@ const PROCESSES_PER_CPU = 512
 const PROCESSES_MAX = { least: 2048, most: 8192 } as const
 /** Bounds of the memory that is withheld from builds, which is 1/16 of the total. */
 const RESERVE_BYTES = { least: 256 * 2 ** 20, most: 2 * 2 ** 30 } as const
-/** The reserve when the memory limit is enforced only by polling, which reacts late. */
+/** Memory withheld from builds when their limit is enforced only by polling, which reacts late. */
 const WATCHED_RESERVE_BYTES = 2 ** 30
 
 export interface ExecutorGroups {
   readonly places: ParentCgroups
-  /** Default process limit of a build. */
   readonly processesMax: number
   /** Enforces memory limits for builds whose cgroup cannot. */
   readonly memoryWatch: MemoryWatch
@@ -153,7 +152,7 @@ function limitProcesses(files: ControlFiles, { path }: CgroupLocation, max: numb
   try {
     files.write(join(path, 'pids.max'), `${max}`)
   } catch {
-    // Each build still has its own limit.
+    // The shared limit could not be set, but each build still has its own.
   }
 }
 

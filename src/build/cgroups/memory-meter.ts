@@ -13,7 +13,7 @@ import type { BuildGroup } from './build-group.ts'
 import type { MemoryWatch } from './memory-watch.ts'
 
 export interface MemoryUse {
-  /** The largest value that was read; 0 for a build that ended before the first reading. */
+  /** Highest sampled memory use; 0 if the build ended before the first sample. */
   readonly peakBytes: number
   readonly from: 'cgroup' | 'sampled'
   /** Whether a process of the build was killed for lack of memory. */
@@ -33,7 +33,6 @@ const SAMPLE_SHARE = 0.1
 export interface MemoryLimit {
   readonly watch: MemoryWatch
   readonly limitBytes: number | undefined
-  /** Called to kill the build when it exceeds the limit. */
   readonly onOver: () => void
 }
 

@@ -36,7 +36,6 @@ export class MemoryWatch {
     return bytes > Math.min(build.limitBytes, this.#maxBytes) / 2
   }
 
-  /** Stops tracking a build whose processes have exited. */
   forget(build: Watched): void {
     this.#held.delete(build)
   }

@@ -111,7 +111,7 @@ export function findParentCgroups(files: ControlFiles, owner: GroupOwner): Paren
   const unmounted = missing.filter((control) => reasonOf(control) === undefined)
   return {
     of,
-    // Controls with a common cause share one text, so that it can be deduplicated.
+    // Controls that are unavailable for the same reason get identical text, so that it can be deduplicated.
     reasons: missing.map(
       (control) => reasonOf(control) ?? `${unmounted.join(', ')}: no cgroups are mounted`,
     ),
@@ -133,7 +133,6 @@ export function pathsOf({ of }: ParentCgroups): string[] {
   return [...new Set(CGROUP_CONTROLS.flatMap((control) => of[control]?.path ?? []))]
 }
 
-/** Creates a cgroup unless it exists. */
 function makeGroup(files: ControlFiles, path: string): string {
   try {
     files.make(path)
@@ -172,7 +171,7 @@ function* basesOf(
   { own, isTop }: Hierarchy,
   owner: GroupOwner,
 ): Generator<string> {
-  // The daemon has already moved into the leaf, and has restarted its executor.
+  // A restarted executor: the daemon has already moved into its leaf cgroup.
   if (basename(own) === LEAF) {
     yield dirname(own)
     return
@@ -239,7 +238,7 @@ function giveControllers(files: ControlFiles, path: string): void {
     try {
       files.write(join(path, 'cgroup.subtree_control'), `+${name}`)
     } catch (error) {
-      // The cgroup is not ours. The trial cgroup will show which controllers are available anyway.
+      // The cgroup is not delegated to us. A later probe finds which controllers are available anyway.
       if (!hasCode(error, ...REFUSED)) throw error
     }
   }

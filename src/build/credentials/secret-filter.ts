@@ -36,7 +36,6 @@ export class SecretFilter {
     return this.#give({ isAll: false })
   }
 
-  /** Flushes the bytes that are held back. */
   release(): Buffer {
     return this.#give({ isAll: true })
   }

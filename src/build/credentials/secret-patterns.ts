@@ -3,7 +3,7 @@
  * at the end of a secret are left out: `$(cat FILE)` drops them.
  */
 
-/** Shorter lines reveal little, and would match everywhere. */
+/** Minimum length of a secret's line that is masked by itself. Shorter lines would match everywhere. */
 const LINE_BYTES_MIN = 8
 /** base64(1) breaks its output into lines of 76 characters. */
 const FULL_LINE = /.{76}(?=.)/g

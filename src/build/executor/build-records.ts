@@ -37,7 +37,7 @@ export function writeBuildRecord(
   },
 ): void {
   const process = liveStatOf(build.pid)
-  if (process === undefined) return // already exited
+  if (process === undefined) return // The process has already exited.
   const record: BuildRecord = { ...build, boot: bootId(), startTicks: process.startTicks }
   mkdirSync(directoryOf(dataDirectory), { recursive: true, mode: 0o700 })
   writeFileSync(pathOf(dataDirectory, build.attempt), JSON.stringify(record), { mode: 0o600 })

@@ -33,7 +33,7 @@ export interface SandboxChoice {
   readonly method: SandboxMethod
   /** Whether builds run under the seccomp filter (sandbox/mesh-filter.c). */
   readonly isFiltered?: boolean | undefined
-  /** Why each stronger method was not taken, one line each with its exact error. */
+  /** Why each stronger sandbox method is unavailable, one line each with its exact error. */
   readonly reasons: readonly string[]
   /** The program that creates the sandbox; empty for `none`. */
   readonly program: string
@@ -51,7 +51,6 @@ export interface BuildInput {
 
 export interface BuildLimits {
   readonly timeoutMs: number
-  /** Longest time without output. */
   readonly maxSilentMs: number
   /** Maximum size of the log file, including record headers. */
   readonly maxLogBytes: number
@@ -86,13 +85,12 @@ export interface ImageRoot {
   readonly emulator?: Emulator | undefined
 }
 
-/** The virtual machine of a build. */
 export interface GuestSpec {
   readonly system: string
   readonly isRoot: boolean
   readonly kernel:
     | { readonly kind: 'tree'; readonly digest: Digest; readonly path: string }
-    /** The worker's own kernel must still have this digest, where one is given. */
+    /** Boots the worker's host kernel, which must match `digest` if that is set. */
     | { readonly kind: 'own'; readonly digest: Digest | undefined }
   /** The memory that the scheduler has reserved for the build. */
   readonly reservedBytes?: number | undefined
@@ -126,9 +124,9 @@ export interface BuildSpec {
   readonly image?: ImageRoot | undefined
   /** Runs the build in a VM, whose root the other fields describe. Supported only by vm/vm-executor.ts. */
   readonly guest?: GuestSpec | undefined
-  /** Whether the builder is QEMU's launcher. It gets no jobserver, and at a limit a STOP_FILE and a grace period. */
+  /** Whether the command launches QEMU. If so, it has no jobserver and is stopped gracefully through STOP_FILE. */
   readonly isLauncher?: boolean | undefined
-  /** A directory of this host that /build/out starts with, copy-on-write. It needs a sandbox that has images. */
+  /** Host directory with the initial content of /build/out, mounted copy-on-write. Requires image support. */
   readonly overlay?: string | undefined
   /** With image layers, sends all writes outside /build/out to a tmpfs, which counts as the build's memory. */
   readonly isInMemory?: boolean | undefined
@@ -138,7 +136,7 @@ export interface BuildSpec {
   readonly limits: BuildLimits
   /** Number of CPUs the build should use, if any. Written to `control/jobs`, which the build sees as JOBS_FILE. */
   readonly jobs?: number | undefined
-  /** False saves the trial run that finds out which make the build has. */
+  /** Whether the build may run make. If false, the probe for make's version is skipped. */
   readonly mayRunMake?: boolean | undefined
   /** Upper bound on the build's CPUs when it borrows idle ones from other builds. Absent: no borrowing. */
   readonly jobsMost?: number | undefined
@@ -154,7 +152,7 @@ export interface BuildSpec {
   readonly credentials?: readonly { readonly name: string; readonly value: string }[] | undefined
 }
 
-/** Where a build reads how many processors it should use: a decimal number and a line feed, replaced as a whole. */
+/** File from which a build reads its CPU count: a decimal number and a line feed, replaced atomically. */
 export const JOBS_FILE = '/build/control/jobs'
 /** Directory of a build's credential files. As in systemd, the variable of the same name points to it. */
 export const CREDENTIALS_DIRECTORY = '/build/credentials'
@@ -172,12 +170,12 @@ type LimitName = (typeof LIMIT_NAMES)[number]
 export type BuildEnd =
   | { readonly kind: 'exited'; readonly code: number }
   | { readonly kind: 'signalled'; readonly signal: string }
-  /** `value` is set for limits that the daemon did not choose itself. */
+  /** The build exceeded a limit. `value` is that limit, if the daemon did not choose it. */
   | {
       readonly kind: 'limit'
       readonly limit: LimitName
       readonly value?: number | undefined
-      /** The line that ended the build, where the limit is `fatal`. */
+      /** For the `fatal` limit, the output line for which the build was killed. */
       readonly line?: string | undefined
     }
   | { readonly kind: 'cancelled' }
@@ -190,7 +188,6 @@ export type BuildEnd =
 export interface BuildOutcome {
   readonly end: BuildEnd
   readonly usage: Usage
-  /** Size of the spool file. */
   readonly logBytes: number
   /** Total memory use of the build's processes. Absent if the build did not start. */
   readonly memory?: MemoryUse | undefined
@@ -281,7 +278,7 @@ const Spec: z.ZodType<BuildSpec> = z
     'an image and the isolation "image" belong together',
   )
 
-/** Compiled at its first use: the plain schema takes 0.15 ms for each build. */
+/** The `Spec` schema, compiled on first use. Uncompiled, it takes 0.15 ms per build. */
 let compiledSpec: typeof Spec | undefined
 
 /** Validates a spec before it is sent, so that a bad one cannot take down other builds. Returns the error. */

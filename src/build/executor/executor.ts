@@ -36,7 +36,7 @@ export interface Build {
   setJobs(jobs: number, options?: { readonly isHard: boolean }): void
   /** Pauses or resumes the build, together with its timeouts. */
   freeze(isFrozen: boolean): void
-  /** Called when the spool file grew to `sizeBytes`. */
+  /** Registers a listener that is called with the new size whenever the log file grows. */
   onLog(listener: (sizeBytes: number) => void): void
 }
 

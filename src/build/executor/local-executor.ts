@@ -61,7 +61,7 @@ export async function openLocalExecutor(
 
 class LocalExecutor implements Executor {
   readonly #ground: BuildRuntime
-  /** Closes `#ground`, then the spawner. */
+  /** Closes the build runtime, then the spawner. */
   readonly #parts: AsyncDisposable
   readonly #builds = new Map<string, RunningBuild>()
   #isClosing = false

@@ -13,10 +13,10 @@ import { allProcesses, bootId, liveStatOf } from '../../proc/process-stat.ts'
 import { killLeftovers } from './leftovers.ts'
 import { killProcess } from '../../proc/signal-processes.ts'
 
-/** Rounds of killing, 10 ms apart. */
+/** Maximum number of tries, 10 ms apart, to kill a build's processes. */
 const ROUNDS_MAX = 200
 
-/** Ends the processes of all attempts of a data directory, before its executor starts. Returns how many are left. */
+/** Kills leftover processes of all attempts, before the executor starts. Returns the number of survivors. */
 export async function endAllOrphans(clock: Clock, dataDirectory: string): Promise<number> {
   let left = 0
   for (const record of readBuildRecords(dataDirectory))
@@ -24,7 +24,7 @@ export async function endAllOrphans(clock: Clock, dataDirectory: string): Promis
   return left + (await killLeftovers(clock, dataDirectory, 'below'))
 }
 
-/** Ends the processes of one attempt. Returns how many are left. */
+/** Kills the leftover processes of one attempt. Returns the number of survivors. */
 export async function endOrphans(
   clock: Clock,
   dataDirectory: string,

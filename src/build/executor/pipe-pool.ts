@@ -17,7 +17,7 @@ const BATCH = 64
 
 export interface Pipe {
   readonly reader: Socket
-  /** A descriptor for the child; the caller closes its own after the start. */
+  /** The pipe's write end, for the child process. The caller closes its copy after spawning. */
   readonly writer: number
 }
 

@@ -40,7 +40,6 @@ const STDERR_CHARS_MAX = 2000
 interface ExecutorPlace {
   readonly directory: string
   readonly forbid: ForbiddenSandboxMethods
-  /** Path of the program that the executor process runs. */
   readonly program: string | undefined
 }
 

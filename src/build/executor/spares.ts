@@ -10,7 +10,7 @@ export class SparePool<Part> implements AsyncDisposable {
   readonly #clock: Clock
   readonly #discard: (part: Part) => Promise<void>
   readonly #onError: (error: unknown) => void
-  /** Oldest first. */
+  /** The pooled resources, oldest first. */
   #kept: { readonly part: Part; isSeen: boolean }[] = []
   readonly #discarding = new Set<Promise<void>>()
   #timer: Timer | undefined

@@ -47,7 +47,6 @@ export function acceptanceChecks(
   options: {
     readonly paths: readonly string[]
     readonly node: string
-    /** Timeout of each check. */
     readonly limitMs?: number
   },
 ): AcceptanceChecks {

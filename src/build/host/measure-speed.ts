@@ -6,10 +6,10 @@ import { extname, join } from 'node:path'
 import { Worker } from 'node:worker_threads'
 import { onDemand } from '../../base/on-demand.ts'
 
-/** Work units per window at speed 1. Arbitrary, but fixed: speeds are compared across node versions. */
+/** Work units that the reference machine completes per measurement. Must not change between mesh versions. */
 const REFERENCE_PIECES = 500
 
-/** Measures once in a process. Resolves to a positive number; rejects when the thread cannot be started. */
+/** Returns the relative CPU speed, measured once per process. Rejects if the benchmark thread cannot start. */
 export const measureSpeed: () => Promise<number> = onDemand(measure).get
 
 async function measure(): Promise<number> {

@@ -14,7 +14,7 @@ export const OPERATOR_OUTPUT_BYTES_MAX = 4 * 1024
 export async function runOperatorProgram(
   executor: Executor,
   options: {
-    /** Names the run among the builds of the executor. */
+    /** Attempt ID under which the executor runs the program. */
     readonly attempt: string
     readonly path: string
     readonly env: Readonly<Record<string, string>>

@@ -9,7 +9,7 @@ const WINDOWS = 26
 const WINDOW_MS = 3
 /** Steps per work unit. A unit takes a few µs, so a window holds several hundred. */
 const STEPS = 2_048
-/** 256 KiB: larger than the L1 cache, smaller than L2. */
+/** Length of the benchmark's array. At 256 KiB it exceeds the L1 cache and fits in L2. */
 const CELLS = 32 * 1024
 
 const clock = systemClock()

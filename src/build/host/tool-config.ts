@@ -23,7 +23,7 @@ const PARTS: Readonly<Record<string, RegExp>> = {
 const PHP = '/etc/php'
 const OF_PHP = /^(?:cli|mods-available)$/
 
-/** Paths of the settings that this machine has and this process may read. */
+/** Returns the paths of the tool configuration files that exist here and are readable. */
 export function toolConfigPaths(): string[] {
   const paths = readdirOrEmptySync('/etc').filter((name) =>
     IN_ETC.some((names) => names.test(name)),

@@ -14,7 +14,6 @@ const BESIDE_CORE = 'beside-core'
 
 export interface CopyPoolDeps {
   readonly clock: Clock
-  /** A path that does not exist yet. */
   readonly newPath: () => string
   readonly remove: (path: string) => void
 }
@@ -30,8 +29,8 @@ export class CopyPool {
   }
 
   /**
-   * Returns the directory for new copies. Trees that reuse another tree's core (tree-cores.ts) get a separate one, so
-   * that no copy shares an inode with an identical file in the core.
+   * Returns the directory for new copies. A tree that reuses a large subdirectory of another tree (tree-cores.ts) gets
+   * a separate one, so that no copy shares an inode with an identical file in that subdirectory.
    */
   open({ isBesideCore }: { readonly isBesideCore: boolean }): string {
     const nowMs = this.#deps.clock.nowMs()

@@ -3,7 +3,7 @@ import { EqualFiles } from '../../files/equal-files.ts'
 import type { FileEntry } from '../../files/threads/materialize-job.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 
-/** Limits on copies of duplicate files, well below those at which `EqualFiles` stops requiring copies. */
+/** Limits on the copies of identical files in a patched tree, well below the limits for a newly built tree. */
 const TWIN_COPIES_MAX = { count: 4_096, bytes: 16 * 1024 * 1024 }
 
 export class DuplicateFileTracker {
@@ -26,7 +26,7 @@ export class DuplicateFileTracker {
     this.#equal.remove(single)
   }
 
-  /** Whether a patched tree is sure to have every copy that a new tree would have. */
+  /** Whether the patched tree is sure to give identical files separate inodes wherever a newly built tree would. */
   get isExact(): boolean {
     const { count, bytes } = this.#copies
     return count <= TWIN_COPIES_MAX.count && bytes <= TWIN_COPIES_MAX.bytes

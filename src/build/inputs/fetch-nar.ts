@@ -35,7 +35,7 @@ export async function fetchNar(
       try {
         return await fetchFrom(store, other, signal)
       } catch {
-        signal.throwIfAborted() // try the next cache
+        signal.throwIfAborted()
       }
     }
     throw error

@@ -42,7 +42,7 @@ import { DuplicateFileTracker } from './duplicate-files.ts'
 /** Limits of the tree cache: total entries, and total bytes that their hard links keep on disk. */
 const KEPT_ENTRIES_MAX = 2_000_000
 const KEPT_BYTES_MAX = 64 * 1024 ** 3
-/** How long a tree is used for new builds. Its files were hashed when the tree was made, or up to a day before. */
+/** Maximum age at which a cached tree is reused. Its files were last hashed up to a day before its creation. */
 const TREE_BELIEVED_MS = 24 * 60 * 60_000
 /** Number of path lookups (about 1 ms) before yielding to the event loop. */
 const PATHS_PER_TURN = 256
@@ -66,7 +66,7 @@ const PATCHABLE_ENTRIES_MAX = 5_000
 const CHANGES_MAX = 512
 /** Fixed mtime, as in the store, so that a build cannot see when its inputs arrived. */
 const FILE_TIME_SECONDS = 1
-/** The time in writable trees, 1980-01-02: zip archives cannot hold an earlier one. */
+/** The mtime of files in writable trees, 1980-01-02: zip archives cannot hold an earlier one. */
 const WRITABLE_TIME_SECONDS = 315_619_200
 
 /** A file or directory. Symlinks cannot be mounted, so the executor creates them itself. */
@@ -74,8 +74,8 @@ type MountableEntry = Exclude<Entry, { kind: 'symlink' }>
 
 type DirEntry = Extract<Entry, { kind: 'dir' }>
 /**
- * `object` is `link` with the directory modes of a Nix store. `layer` is `link` for a tree that is seldom needed twice, and
- * may be patched into a similar one.
+ * Kinds of hard-linked tree: `link` is the default, `object` has the directory modes of a Nix store, and `layer` is
+ * seldom needed twice, so it may be patched into a similar tree.
  */
 type Linked = 'link' | 'object' | 'layer'
 /** How a tree is materialized. A `writable` tree has hard links to copies, and may be patched like a `layer`. */
@@ -85,7 +85,7 @@ interface TreesOptions {
   readonly directory: string
   readonly entriesMax?: number
   readonly bytesMax?: number
-  /** The identity of builds, on a machine whose sandbox can mount overlays. */
+  /** The user that builds run as, who owns writable trees. Set only if the sandbox can mount overlays. */
   readonly writableBy?: { readonly uid: number; readonly gid: number } | undefined
 }
 
@@ -136,7 +136,7 @@ interface KeptTree {
   useCount: number
 }
 
-/** A tree that is no longer kept, and the core that a new tree takes from it. */
+/** A tree removed from the cache, and its large subdirectory that is moved into a new tree. */
 interface Donor {
   readonly tree: KeptTree
   readonly core: Subtree
@@ -161,7 +161,7 @@ class Trees implements MaterializedTrees {
   readonly #pool: CopyPool
   /** Cached trees by `keyOf`, least recently used first. */
   readonly #kept = new Map<string, KeptTree>()
-  /** The trees that have a core, oldest first. */
+  /** Cached trees with a large subdirectory that a new tree could reuse, oldest first. */
   readonly #withCores = new Map<string, KeptTree>()
   /** Trees that only one build has used, in the order of their release. */
   readonly #patchable = new BoundedMap<string, Patchable>(PATCHABLE_MAX)
@@ -279,7 +279,7 @@ class Trees implements MaterializedTrees {
         madeAtMs: (patched ?? donor?.tree)?.madeAtMs ?? nowMs,
         useCount: 0,
       }
-      // The files in a donor's core are unknown to `equal`.
+      // Files in a subdirectory taken from another tree were not checked for duplicates.
       if (
         mayPatch &&
         donor === undefined &&
@@ -356,7 +356,7 @@ class Trees implements MaterializedTrees {
     return found.toSorted((a, b) => sizeOfPatch(a.patch) - sizeOfPatch(b.patch))
   }
 
-  /** An unused tree with a core that `entry` has at the same path. The caller discards it. */
+  /** Takes an unused tree that shares a large subdirectory with `entry`, at the same path. The caller discards it. */
   async #takeDonor(entry: DirEntry): Promise<Donor | undefined> {
     const sinceMs = this.#clock.nowMs() - TREE_BELIEVED_MS
     const unused = [...this.#withCores]

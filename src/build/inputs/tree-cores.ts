@@ -5,7 +5,7 @@
 import { dirname } from 'node:path'
 import type { Digest } from '../../wire/core/digest.ts'
 
-/** Minimum number of entries in a core. Fewer can be linked in milliseconds. */
+/** Minimum number of entries for a subdirectory to be worth reusing. Fewer can be linked in milliseconds. */
 const CORE_ENTRIES_MIN = 1_000
 
 export interface Subtree {
@@ -20,8 +20,8 @@ export const isCoreOf = (tree: { readonly entryCount: number }, { entryCount }: 
   entryCount >= CORE_ENTRIES_MIN && entryCount * 2 > tree.entryCount
 
 /**
- * Returns the cores of a tree, outermost first. `directories` lists parents before children, with counts of their
- * direct entries; this function makes the counts cumulative.
+ * Returns the directories that hold over half of a tree's entries, outermost first. `directories` lists parents before
+ * children, with counts of their direct entries; this function makes the counts cumulative.
  */
 export function coresOf(directories: readonly Subtree[]): Subtree[] {
   const [top, ...below] = directories

@@ -19,7 +19,7 @@ import {
 } from '../../wire/core/tree.ts'
 
 const LISTINGS_MAX = 256
-/** About 1,000 names. A tree in which a larger directory differs is not patched. */
+/** Maximum listing size (about 1,000 names) of a changed directory. Above it, the tree is not patched. */
 const LISTING_BYTES_MAX = 80 * 1024
 
 type Listing = ReadonlyMap<string, Entry>
@@ -30,7 +30,7 @@ interface Change {
   readonly entry: Entry
 }
 
-/** Both lists have parents before their children. */
+/** The entries to remove from and add to a tree. Both lists have parents before their children. */
 export interface Patch {
   readonly removed: Change[]
   readonly added: Change[]

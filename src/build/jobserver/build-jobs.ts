@@ -165,7 +165,6 @@ async function discard({
   await rm(directory, { recursive: true, force: true })
 }
 
-/** The parts of a `JobControl` that are needed to start the process of a build. */
 export type StartControl = Pick<JobControl, 'directory' | 'env' | 'inherited'>
 
 /** The jobserver and CPU monitoring of one build, from before its start until all its processes have exited. */
@@ -198,7 +197,6 @@ export class JobControl {
     this.inherited = parts.inherited
   }
 
-  /** The control directory, on the host. */
   get directory(): string {
     return this.#served.directory
   }

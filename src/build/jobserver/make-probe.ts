@@ -4,7 +4,6 @@ import type { BuildSpec } from '../executor/executor-protocol.ts'
 import { BUILD_PATH } from '../../wire/jobs/action.ts'
 import { makeStyleOf, type MakeStyle } from '../../jobserver/make-style.ts'
 
-/** Maximum number of environments whose probe result is cached. */
 const KNOWN_MAX = 256
 const PROBE_MS = 10_000
 const PROBE_LOG_BYTES = 64 * 1024
@@ -44,7 +43,7 @@ export class MakeProbe {
   }
 }
 
-/** Returns the probe's spec. It is also the cache key, so it has only the fields that decide which make is found. */
+/** Returns the build spec that probes for make. As the cache key, it has only fields that affect which is found. */
 function trialOf(spec: BuildSpec): Omit<BuildSpec, 'attempt' | 'directory'> {
   const path = spec.env['PATH'] ?? BUILD_PATH
   const searched = path.split(':').filter((directory) => directory.startsWith('/build/'))

@@ -19,7 +19,6 @@ type Namespace = (typeof NAMESPACES)[number]
 export interface Abilities {
   readonly namespaces: Readonly<Record<Namespace, Ability>>
   readonly chroot: Ability
-  /** Whether overlayfs can be mounted as root, and in a user namespace. */
   readonly overlay: { readonly asRoot: Ability; readonly inUserNamespace: Ability }
 }
 

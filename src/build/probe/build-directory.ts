@@ -33,7 +33,7 @@ export async function probeBuildDirectory(data: string): Promise<Ability> {
   try {
     const { code, why } = await tryProgram('/bin/sh', ['-c', TRIAL, 'sh', own])
     if (code === 0) return passedExecProbe(dirname(own))
-    // A trial that could not be started, or took too long, says nothing about the file system.
+    // A probe that could not be started, or timed out, says nothing about the file system.
     if (code !== NOT_EXECUTABLE) return { ok: true, why: `not tried: ${why}` }
     // The shell prints the file name before the reason.
     return {

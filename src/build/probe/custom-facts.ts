@@ -19,7 +19,6 @@ import {
 import { SEARCH_PATH } from '../../io/fs/tool-path.ts'
 import { oneLine } from './machine-property.ts'
 
-/** Maximum number of facts from all programs together. */
 export const CUSTOM_FACTS_MAX = 32
 const FACT_VALUE_CHARS_MAX = 256
 /** Features that only the built-in probes may report. */

@@ -20,7 +20,6 @@ export interface QemuFormat {
   readonly programs: readonly string[]
 }
 
-/** QEMU's architecture name for each system. */
 const QEMU_NAMES: Readonly<Record<string, string>> = {
   'x86_64-linux': 'x86_64',
   'i686-linux': 'i386',
@@ -81,7 +80,7 @@ export function registrationOf(
   return `:mesh-${system}:M::${format.magic}:${format.mask}:${emulator.path}:${emulator.flags}`
 }
 
-/** The emulator of a system that is installed, if any. */
+/** Returns the path of the installed qemu-user emulator for `system`, if any. */
 export function findEmulator(system: string, searchPath?: string): string | undefined {
   for (const name of QEMU_FORMATS.get(system)?.programs ?? []) {
     const path = findTool(name, searchPath)
@@ -90,7 +89,6 @@ export function findEmulator(system: string, searchPath?: string): string | unde
   return undefined
 }
 
-/** One binfmt_misc registration of the machine. */
 export interface BinfmtEntry {
   readonly name: string
   readonly interpreter: string

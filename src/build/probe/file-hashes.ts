@@ -8,7 +8,7 @@ import { DigestHex, Hasher, type Digest } from '../../wire/core/digest.ts'
 
 const CACHE_ENTRIES_MAX = 4096
 
-/** Several files are read at once, each through a buffer of this size. */
+/** Read buffer size for each of the files that are hashed concurrently. */
 const PIECE_BYTES = 256 * 1024
 
 const CacheFile = z.object({

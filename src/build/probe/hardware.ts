@@ -16,7 +16,6 @@ export interface Processor {
   readonly flags: MachineProperty<readonly string[]>
 }
 
-/** Reads the CPU's model and flags. Tests override `root`. */
 export function readProcessor(root = '/'): Processor {
   const text = ifAccessible(() => readFileSync(join(root, 'proc/cpuinfo'), 'utf8'))
   const wordsOf = (key: string): string | undefined =>

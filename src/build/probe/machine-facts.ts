@@ -25,7 +25,6 @@ import {
 } from './systems.ts'
 import { readUserland, type Platform } from './userland.ts'
 
-/** The machine facts that determine which builds a node can run. */
 export interface OfferFacts {
   readonly kernel: { readonly system: string; readonly release: string }
   /** The system that `cc` compiles for. Defaults to the kernel's if it cannot be detected. */

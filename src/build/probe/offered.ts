@@ -49,7 +49,7 @@ export function offeredResourcesOf(options: {
   readonly isSecure: boolean
   /** The notice that explains a missing sandbox. */
   readonly noWalls?: string | undefined
-  /** The guests of the machine's own system come first. */
+  /** VM support for each guest system, the machine's own system first. */
   readonly vms?: readonly VmOffer[] | undefined
 }): OfferedResources {
   const { facts, declared, custom, isSecure, noWalls, vms = [] } = options

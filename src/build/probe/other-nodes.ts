@@ -49,6 +49,6 @@ function directoryOf([, program = '', options = '']: readonly string[]): string 
   try {
     return Options.safeParse(JSON.parse(options)).data?.directory
   } catch {
-    return undefined // a program of this name that is not ours
+    return undefined // An unrelated program with the same name as mesh's spawner.
   }
 }

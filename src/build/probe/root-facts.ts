@@ -23,7 +23,6 @@ export interface RootFacts {
   readonly tools: readonly string[]
 }
 
-/** Common build tools to search for. */
 const WANTED_TOOLS = 'cc gcc clang c++ ld as ar make cmake ninja python3 perl node go rustc java'
 const SCRIPT = `PATH=/usr/local/bin:/usr/bin:/bin
 for tool in ${WANTED_TOOLS}; do command -v "$tool" >/dev/null && echo "$tool"; done

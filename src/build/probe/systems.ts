@@ -19,7 +19,7 @@ import {
 import { ELF_KINDS, makeTrialProgram, TRIAL_EXIT, type ElfKind } from './trial-program.ts'
 import { tryProgram, type ProgramTrialResult } from './try-program.ts'
 
-/** A system whose programs this machine really ran. */
+/** A system (such as `aarch64-linux`) whose test program ran on this machine. */
 export interface RunnableSystem {
   readonly system: string
   /** `native`: the machine's own; `compat`: 32-bit programs under a 64-bit kernel; `emulated`: by qemu-user. */
@@ -30,11 +30,10 @@ export interface RunnableSystem {
    */
   readonly registration?: string
   readonly interpreter?: string
-  /** How this was verified. */
+  /** Description of the probe that showed that the system's programs run. */
   readonly why: string
 }
 
-/** A system whose programs did not run, and why. */
 export interface UnrunnableSystem {
   readonly system: string
   readonly why: string
@@ -82,7 +81,7 @@ export async function probeSystems(
   return (await probeAllSystems(options)).runnable
 }
 
-/** Tries each system that there is a trial program for. Native ones first. */
+/** Probes every system that has a test program. Native systems are listed first. */
 export async function probeAllSystems(options: ProbeSystemsOptions = {}): Promise<SystemsProbe> {
   const registered = readBinfmtEntries(options.root)
   const directory = mkdtempSync(join(options.directory ?? tmpdir(), 'mesh-systems-'))
@@ -124,7 +123,7 @@ const isRunnable = (answer: RunnableSystem | UnrunnableSystem): answer is Runnab
 
 interface Trial {
   readonly system: string
-  /** A root directory with nothing but a program of the system. */
+  /** A root directory that contains only the system's test program. */
   readonly root: string
   /** The binfmt_misc registration that matches the test program. */
   readonly entry: BinfmtEntry | undefined

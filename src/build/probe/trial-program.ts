@@ -9,7 +9,7 @@
 export interface ElfKind {
   readonly bits: 32 | 64
   readonly isBigEndian: boolean
-  /** `e_machine`. */
+  /** The ELF header's `e_machine` value. */
   readonly machine: number
   readonly flags: number
   /** The machine code in hex, in memory order. */

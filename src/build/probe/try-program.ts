@@ -20,7 +20,7 @@ export interface ProgramTrialResult {
   readonly why: string
 }
 
-/** Never rejects. */
+/** Runs a probe program with a timeout, and returns how it ended. Never rejects. */
 export async function tryProgram(
   ...trial: Parameters<typeof tryOnce>
 ): Promise<ProgramTrialResult> {
@@ -31,13 +31,13 @@ export async function tryProgram(
       const why = oneLine(`${trial[0]}: ${messageOf(error)}`, WHY_CHARS_MAX)
       if (tries === BUSY_TRIES_MAX || !hasCode(error, 'ETXTBSY'))
         return { code: undefined, stdout: '', why }
-      // The program was just written, and a process that was being started meanwhile has it open for a moment.
+      // ETXTBSY: a concurrently forked process briefly holds the newly written program open.
       await sleep(systemClock(), BUSY_MS)
     }
   }
 }
 
-/** Rejects where the program cannot even be started. */
+/** Runs the program once. Rejects if it cannot be started. */
 function tryOnce(
   command: string,
   args: readonly string[],

@@ -49,7 +49,7 @@ export function readUserland(root = '/'): Userland {
   }
 }
 
-/** ID and VERSION_ID (os-release(5)). */
+/** Parses ID and VERSION_ID from an os-release(5) file. */
 export function parseOsRelease(text: string): { readonly id: string; readonly version: string } {
   const values = new Map<string, string>()
   for (const line of text.split('\n')) {
@@ -94,7 +94,7 @@ function witnessOf(root: string): Witness | undefined {
   return undefined
 }
 
-/** Images without a shell still have a C library, if their programs are not static. */
+/** Detects the system from the C library, which even an image without a shell usually has. */
 function libcOf(root: string): Witness | undefined {
   const directories = [...LIBRARY_DIRECTORIES]
   // Add Debian's multiarch subdirectories.

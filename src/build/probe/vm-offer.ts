@@ -8,7 +8,7 @@ export interface VmOffer {
   readonly system: string
   /** Absent if no VM of this system can run. */
   readonly vm?: Environment['vm']
-  /** The reason for the offer: the trial that was made, or the part that is missing. */
+  /** Why VMs are or are not available: the test boot's result, or the missing prerequisite. */
   readonly why: string
   /** Whether a test boot failed, even if a slower fallback worked. */
   readonly hasFailed?: boolean

@@ -19,11 +19,14 @@ export interface VmPrerequisites {
   readonly kernel: OwnKernel | undefined
   /** Describes the missing prerequisites; undefined if all are installed. */
   readonly lack: string | undefined
-  /** Changes when a package replaces one of the parts. */
+  /** Fingerprint of the installed VM prerequisites; changes when a package replaces one. */
   readonly stamp: string
 }
 
-/** Finds the parts for each guest system, the machine's own first. Kernels come from `kernelRoots`, or from `/` if that is empty. */
+/**
+ * Finds the VM prerequisites for each guest system, the machine's own first. Kernels come from `kernelRoots`, or from
+ * `/` if that is empty.
+ */
 export async function findVmPrerequisites(
   kernelRoots: readonly string[],
 ): Promise<VmPrerequisites[]> {

@@ -28,7 +28,7 @@ interface BuildMeterDeps {
   readonly dataDirectory?: string | undefined
 }
 
-/** `reached` is a limit that was found to be exceeded only at the end. */
+/** A build's final resource use. `reached` is a limit that was found exceeded only after the build ended. */
 type Measured = Pick<BuildOutcome, 'memory' | 'diskBytes'> & {
   readonly reached?: BuildEnd | undefined
 }

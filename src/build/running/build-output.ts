@@ -33,9 +33,7 @@ interface OutputDeps {
 }
 
 export interface OutputListener {
-  /** Called whenever the build writes output. */
   readonly onOutput: () => void
-  /** Called with the log's new size. */
   readonly onGrowth: (sizeBytes: number) => void
   /** Called if the build must be killed because its log is full or cannot be written. */
   readonly onEnd: (end: BuildEnd) => void
@@ -78,7 +76,7 @@ export class BuildOutput implements AsyncDisposable {
     this.#censors = { stdout: censor('stdout'), stderr: censor('stderr') }
   }
 
-  /** Makes the spool at `path`. The times of its records count from this call. */
+  /** Creates the log file at `path`. Its timestamps are relative to this call. */
   static async open(
     deps: OutputDeps,
     { path, sizeBytesMax }: { readonly path: string; readonly sizeBytesMax: number },
@@ -92,12 +90,10 @@ export class BuildOutput implements AsyncDisposable {
     return new BuildOutput(deps, spool, sizeBytesMax, listener)
   }
 
-  /** Size of the log file. */
   get sizeBytes(): number {
     return this.#spool.sizeBytes
   }
 
-  /** The end of what the build wrote on stderr. */
   get stderrTail(): string {
     return this.#stderrTail
   }
@@ -185,7 +181,7 @@ export class BuildOutput implements AsyncDisposable {
 
   /** Waits for an idle event loop turn, by which time all write notifications for the read bytes have arrived. */
   async #gather(): Promise<void> {
-    // This only ends the current turn, which reads no further events.
+    // The first wait only finishes the current event loop turn, without polling for I/O.
     await nextTurn()
     for (let turn = 0, seen = -1; turn < GATHER_TURNS_MAX && seen !== this.#newsCount; turn += 1) {
       if (this.#order.sizeBytes >= UNWRITTEN_BYTES_MAX) return
@@ -211,7 +207,7 @@ export class BuildOutput implements AsyncDisposable {
     await this.#write(certain)
   }
 
-  /** Never rejects. */
+  /** Appends output to the log. Never rejects. */
   async #write(pieces: readonly OutputPiece[]): Promise<void> {
     if (this.#isFull || this.#hasFailed || pieces.length === 0) return
     const { onEnd } = this.#listener

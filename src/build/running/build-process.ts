@@ -43,7 +43,6 @@ export interface StartOptions {
 
 /** Starts the process of one build and logs its output. */
 export interface BuildLaunch extends AsyncDisposable {
-  /** Size of the log. */
   readonly sizeBytes: number
   readonly stderrTail: string
   limit(sizeBytesMax: number): void

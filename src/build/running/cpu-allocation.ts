@@ -17,7 +17,7 @@ export class BuildCpuAllocation {
   readonly #directory: string
   #jobs: number
   #isHard: boolean
-  /** The count last written to the jobs file. */
+  /** The CPU count last written to `control/jobs`, which the build reads. */
   #told: number | undefined
   #group: BuildGroup | undefined
   #control: JobControl | undefined
@@ -66,7 +66,7 @@ export class BuildCpuAllocation {
     this.#control?.begun(pid, { note, cpuMs: () => this.#group?.cpuMs })
   }
 
-  /** Changes the CPU count. The cgroup is updated at once, and the build by `tell`. */
+  /** Changes the CPU count in the cgroup. The build learns of it only when `tell` is called. */
   set(jobs: number, isHard = this.#isHard): void {
     if (jobs === this.#jobs && isHard === this.#isHard) return
     this.#jobs = jobs

@@ -15,7 +15,6 @@ const LINKED_MAX = 100_000
 const ENTRY_BYTES = 256
 
 export interface DiskUse {
-  /** Disk space used by all of the build's directories. */
   readonly bytes: number
   /** Apparent size of the outputs. Holes in sparse files count, because they are stored and sent as bytes. */
   readonly outputBytes: number

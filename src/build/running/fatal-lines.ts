@@ -5,7 +5,6 @@ import { LogDecoder, type LogStream } from '../../wire/logs/log-record.ts'
 const READ_BYTES = 256 * 1024
 /** Maximum buffered length of an incomplete line. */
 const LINE_BYTES_MAX = 4_096
-/** Maximum reported length of the matching line. */
 const LINE_CHARS_MAX = 300
 
 export class FatalLineScanner {

@@ -12,14 +12,14 @@ import { spawnPiped } from '../../io/process/spawn-piped.ts'
 export interface HostFilesScan {
   /** Hash of the name, type, mode, size and times of every file. */
   readonly digest: Digest
-  /** The latest change of any file or directory. */
+  /** Time of the latest change to any watched file or directory. */
   readonly newestWallMs: number
   /** Number of unwatched directories, whose changes only the next scan finds. */
   readonly unwatchedCount: number
 }
 
 export interface WatcherListener {
-  /** Called at most once between two scans. A scan that is under way may have missed the change. */
+  /** Reports a changed file, at most once between two scans. A scan in progress may have missed the change. */
   changed(path: string): void
   scanned(scan: HostFilesScan): void
   /** Called if the watcher process exits unexpectedly. */

@@ -26,7 +26,7 @@ export class OutputOrder {
   readonly #pending = { stdout: new Pending(), stderr: new Pending() }
   #writes: OutputStream[] = []
 
-  /** Bytes that were pushed and not taken. */
+  /** Number of buffered bytes. */
   get sizeBytes(): number {
     return this.#pending.stdout.sizeBytes + this.#pending.stderr.sizeBytes
   }
@@ -107,7 +107,7 @@ function interleave(
     const { endBytes: start } = shares[stream]
     add(stream, start, shares[stream].next())
   }
-  // The kernel reports a write after its bytes can be read: lines without a write are the newest.
+  // Write notifications arrive after the data, so lines that have no notification yet are the newest.
   for (const stream of STREAMS) add(stream, shares[stream].endBytes, shares[stream].text.byteLength)
   return spans.map(({ stream, start, end }) => ({
     stream,
@@ -125,7 +125,7 @@ class Shares {
   /** End offset of the lines assigned to writes so far. */
   endBytes = 0
 
-  /** `isCut` says that an unfinished line follows the text. Returns how many of the writes belong to that line. */
+  /** Sets the text to distribute. If an unfinished line follows (`isCut`), returns its number of writes. */
   fill(text: Buffer, { isCut }: { readonly isCut: boolean }): number {
     this.text = text
     for (let at = 0; at < text.byteLength; at = endOfLine(text, at)) this.#lineCount += 1

@@ -51,7 +51,7 @@ export function unsandboxedBuildOf(
 export const programOf = ({ builder, env, cwd }: UnsandboxedBuild): string =>
   findProgram(builder, { path: env['PATH'] ?? buildPath(), cwd })
 
-/** Wraps the builder in the `GATE` script; undefined if impossible. Throws ENOENT or EACCES for a bad builder. */
+/** Wraps the builder in a script that waits to join its cgroups; undefined if impossible. Throws ENOENT or EACCES. */
 export function gatedCommand(
   build: UnsandboxedBuild,
 ): { readonly command: string; readonly args: readonly string[] } | undefined {

@@ -37,7 +37,7 @@ import type { HostLayout } from '../sandbox/sandbox-layout.ts'
 import type { SparePool } from '../executor/spares.ts'
 import type { Spawner } from '../spawner/spawner.ts'
 
-/** A launcher that was asked to stop is killed after this time. */
+/** Grace period after which a VM launcher that was asked to stop is killed. */
 const STOP_MS = 30_000
 
 export interface BuildDeps {
@@ -47,7 +47,6 @@ export interface BuildDeps {
   readonly layout: HostLayout
   /** Returns the running spawner. Absent if this process starts builds itself. */
   readonly spawner?: (() => Spawner) | undefined
-  /** Absent if builds get no jobserver. */
   readonly jobs?: BuildJobservers
   /** Absent if builds need no measuring or limits. */
   readonly groups?: ExecutorGroups
@@ -57,7 +56,7 @@ export interface BuildDeps {
 }
 
 export class RunningBuild {
-  /** Never rejects. */
+  /** Resolves when the build has ended. Never rejects. */
   readonly outcome: Promise<BuildOutcome>
   readonly #deps: BuildDeps
   readonly #spec: BuildSpec
@@ -71,7 +70,7 @@ export class RunningBuild {
   #meter: BuildMeter | undefined
   /** Set while the build's first process runs. */
   #signals: BuildSignals | undefined
-  /** The last requested state, which may be set before the process starts. */
+  /** Whether the build should be paused. May be set before its process starts. */
   #isFrozen = false
   #killedBy: BuildEnd | undefined
   #stopping: Timer | undefined

@@ -13,7 +13,7 @@ import type { HostLayout } from '../sandbox/sandbox-layout.ts'
 import { SEARCH_PATH } from '../../io/fs/tool-path.ts'
 import { waitForProcessEnd, type BuildProcess } from './build-process.ts'
 
-/** Maximum length of a report. A valid one is never longer. */
+/** Maximum length of the sandbox's exit report. */
 const REPORT_CHARS_MAX = 64 * 1024
 /**
  * Script that delays bubblewrap and unshare until they are in the build's cgroups; otherwise early forks would have no

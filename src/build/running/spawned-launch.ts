@@ -92,7 +92,6 @@ export async function startSpawned(
   spec: BuildSpec,
   options: StartOptions & {
     readonly layout: HostLayout
-    /** Pipes for stdout and stderr. */
     readonly outputs: readonly string[]
   },
 ): Promise<BuildProcess> {
@@ -137,7 +136,7 @@ export async function startSpawned(
   }
 }
 
-/** Returns true if a user namespace must precede the PID namespace: without root, or to map the owner of layers. */
+/** Returns true if a user namespace must be created first: when not root, or to map the owner of image layers. */
 const needsMonitor = ({ image }: BuildSpec, { uid }: HostLayout): boolean =>
   uid === process.geteuid?.() || (image?.layers.length ?? 0) > 0
 

@@ -29,5 +29,5 @@ export const HELPER: CProgram = {
   ],
 }
 
-/** Returns the helper's path: the packaged binary, or one that is compiled into `directory` if needed. */
+/** Returns the sandbox helper's path: the packaged binary, or one compiled into `directory` if needed. */
 export const helperProgram = (directory: string): Promise<string> => findProgram(HELPER, directory)

@@ -58,7 +58,6 @@ export function shellScript(argv: readonly string[]): string {
 export interface SandboxReport {
   /** Undefined if the sandbox exited without reporting a result. */
   readonly end: BuildEnd | undefined
-  /** Whether the builder was started. */
   readonly begun: boolean
   readonly cpuMs: number
   readonly maxRssBytes: number

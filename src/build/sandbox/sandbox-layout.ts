@@ -47,12 +47,12 @@ export interface HostLayout {
   readonly gid: number
 }
 
-/** The identity of builds in their sandbox. */
+/** The uid and gid that a build sees inside its sandbox. */
 export const INNER_ID = 1000
 /** Candidate host IDs for builds when the daemon is root, best first: an otherwise unused ID, then `nobody`. */
 const OUTER_IDS = [0x35000000, 65534] as const
 
-/** The groups of builds of Nix and Guix in their sandbox. */
+/** The gid that Nix and Guix builds see inside their sandbox. */
 export const STORE_GROUPS: Readonly<Record<StoreDirectory, number>> = {
   '/nix/store': 100,
   '/gnu/store': INNER_ID,
@@ -105,7 +105,6 @@ const STORE_ETC: Readonly<Record<StoreDirectory, Readonly<Record<string, string>
 }
 /** Name of the directory with a build's jobs file and jobserver. Without a jobserver it is in the attempt directory. */
 export const CONTROL_DIRECTORY = 'control'
-/** Directories of an attempt that its build may write. */
 export const WRITABLE_DIRECTORIES = ['work', 'out', 'home', 'tmp'] as const
 /** Subdirectory of an attempt that receives the build's writes to its image. */
 export const IMAGE_CHANGES_DIRECTORY = 'changes'
@@ -125,7 +124,7 @@ export function readHostLayout(directory: string): HostLayout {
   const tools = toolMounts()
   const devices = DEVICES.map((name) => deviceAt(`/dev/${name}`))
   const network: SandboxMount[] = []
-  // No build can change these, not even one in an image.
+  // Mount the network configuration files read-only, even in an image.
   for (const path of NETWORK) network.push(...hostTarget(path, 'file'))
   return { root, tools, etc: made, storeEtc, devices, network, ...buildUserIds() }
 }
@@ -152,7 +151,7 @@ function writeEtc(
   return Object.entries(files).map(([name, content]) => {
     const from = join(directory, place, name)
     if (ifAccessible(() => readFileSync(from, 'utf8')) !== content) {
-      // By rename: a build that is starting may read the old file.
+      // Replace the file atomically, because a starting build may be reading it.
       const draft = join(directory, `etc-${process.pid}`)
       writeFileSync(draft, content)
       chmodSync(draft, 0o644) // the umask may have removed bits
@@ -193,7 +192,7 @@ export function commonMountsOf(layout: HostLayout, spec: BuildSpec): SandboxMoun
   return linksLast(places)
 }
 
-/** The directories and inputs of one build, in order. */
+/** Returns the mounts of one build's own directories and inputs, in order. */
 export function perBuildMountsOf(
   layout: HostLayout,
   spec: BuildSpec,
@@ -220,7 +219,7 @@ const linksLast = (places: readonly SandboxMount[]): SandboxMount[] => [
   ...places.filter((place) => place.kind === 'link'),
 ]
 
-/** For a build in memory, new-root.c makes the directories in the tmpfs that it mounts at `root`. */
+/** Returns the writable mounts. For an in-memory build, new-root.c creates them in the tmpfs at `root`. */
 function writablePlaces(
   { root }: HostLayout,
   { cwd, directory, store, isInMemory = false }: BuildSpec,

@@ -4,7 +4,7 @@ import type { SandboxMount } from './sandbox-layout.ts'
 export interface SandboxCommand {
   readonly command: string
   readonly args: readonly string[]
-  /** Written to descriptor 3, which is then closed for writing. */
+  /** Text sent to the sandbox on descriptor 3, which is then closed for writing. */
   readonly input: string
   /** Files to write to the attempt directory first. If `fd` is set, the file is passed on that descriptor. */
   readonly files: readonly {

@@ -31,7 +31,6 @@ if (: > /usr/.mesh) 2>/dev/null || (: > /.mesh) 2>/dev/null; then exit 3; fi
 echo yes > /build/out/out || exit 5
 if chmod 4755 /build/out/out 2>/dev/null; then exit ${UNFILTERED_EXIT}; fi`
 
-/** Where the sandbox keeps its own files below the data directory. */
 export const sandboxDirectory = (dataDirectory: string): string => join(dataDirectory, 'sandbox')
 
 /** Creates the sandbox directory, accessible only to this user. */
@@ -68,7 +67,7 @@ export async function probeSandbox(
       const choice = { method, program, reasons }
       const trial = { ...deps, sandbox: choice }
       const trials = [tryOut(trial, directory), problemOfImages(trial, directory)] as const
-      // Both trials have to end before the next method is tried, also where one fails.
+      // Wait for both probe builds, even if one fails, before trying the next sandbox method.
       await Promise.allSettled(trials)
       const [isFiltered, imageProblem] = await Promise.all(trials)
       return { ...choice, isFiltered, imageProblem }

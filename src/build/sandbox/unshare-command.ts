@@ -23,7 +23,7 @@ export function unshareCommand(
   const asRoot = layout.uid !== process.geteuid?.()
   const inputs = new Set(spec.inputs.map((input) => input.path))
   const mounts = places.filter((place) => place.kind !== 'link')
-  // Inputs come second: some lie in /build/work, which the first round mounts.
+  // Mount the inputs last, because some are inside /build/work, which must be mounted first.
   const rounds = [
     mounts.filter(({ at }) => !inputs.has(at)),
     mounts.filter(({ at }) => inputs.has(at)),
@@ -81,7 +81,7 @@ export function unshareCommand(
     '/bin/sh',
     join(spec.directory, 'setup.sh'),
   ]
-  // Entering a user namespace clears the parent-death signal, so it is set in between.
+  // Set the parent-death signal after entering the user namespace, which clears it.
   const [command = program, ...args] = [
     ...(asRoot ? [] : [program, '--user', '--map-root-user', '--']),
     'setpriv',

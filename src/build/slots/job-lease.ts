@@ -13,9 +13,9 @@ export interface SentJob {
   readonly derivation: Derivation
   /** Nodes that probably have the inputs. */
   readonly peers: readonly PeerRecord[]
-  /** Takes the job out of the queue. */
+  /** Aborted to remove the job from the queue. */
   readonly dropped: AbortSignal
-  /** Kills the job once it runs. */
+  /** Aborted to kill the job if it is running. */
   readonly cancelled: AbortSignal
 }
 
@@ -30,7 +30,7 @@ export function slotLeaseOf(lease: Lease, decode: (lease: Lease) => Action): Slo
   try {
     const { env, vm, fingerprint } = decode(lease)
     const json = env[SLOT_VARIABLE]
-    // An older root forwards this variable even if a user set it. That must not let a job escape its VM.
+    // An older root lets users set the variable that marks a slot. That must not let a job escape its VM.
     if (json === undefined || vm !== undefined || lease.credentials !== undefined) return undefined
     return { lease, fingerprint, terms: SlotTerms.parse(JSON.parse(json)) }
   } catch {

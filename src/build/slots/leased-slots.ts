@@ -1,4 +1,4 @@
-/** All slots of a worker. A job runs only in a slot whose lease names its node, user, session and shape. */
+/** All slots of a worker. A job runs only in a slot leased for its node, user, session and requirements. */
 import type { Logger } from 'pino'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import type { Derivation } from '../../wire/jobs/derivation.ts'
@@ -11,7 +11,7 @@ import { SlotPool } from './slot-pool.ts'
 import { SlotReporter, type SendReport } from './slot-reporter.ts'
 import { Slot, type SlotDeps } from './slot.ts'
 
-/** A job may overtake the lease of its slot, and waits this long for it. */
+/** How long a job that arrives before its slot's lease waits for that lease. */
 const LEASE_WAIT_MS = 1_000
 
 /** The origin of a direct job. The node `holder` must be authenticated, and vouches for `user`. */
@@ -106,7 +106,7 @@ export class LeasedSlots implements Disposable {
     await Promise.all(slots.map(({ reported }) => reported))
   }
 
-  /** Recalls the slots whose leases are over, and those beyond `cpus`: idle ones first, then the newest. */
+  /** Winds down slots whose leases have expired, and slots beyond `cpus`: idle ones first, then the newest. */
   trim(cpus: number): void {
     const open = [...this.#slots].filter((slot) => slot.checkLease())
     let left = cpus
@@ -116,7 +116,7 @@ export class LeasedSlots implements Disposable {
     }
   }
 
-  /** Recalls all slots, and those that are leased later. */
+  /** Winds down all slots, including any leased later: each ends after its current job. */
   drain(): void {
     this.#isDraining = true
     for (const slot of this.#slots) slot.recall('the node is stopping')

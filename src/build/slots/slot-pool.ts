@@ -1,4 +1,4 @@
-/** The slots that one session has on this worker for one shape, and the queue that they share. */
+/** One session's slots on this worker for jobs with equal requirements, and the queue that they share. */
 import type { Clock } from '../../base/clock.ts'
 import type { SlotJob } from '../../wire/work/slot-leases.ts'
 import type { SentJob } from './job-lease.ts'
@@ -42,7 +42,7 @@ export class SlotPool {
     for (const start of this.#queue) {
       const slot = this.slots.values().find((each) => each.isIdle && each.checkLease())
       if (slot === undefined && this.slots.size > 0) return
-      // The check may have recalled a slot, which dispatches too.
+      // The lease check may have re-entered `dispatch`, which may have dequeued this job already.
       if (this.#queue.has(start)) start(slot)
     }
   }

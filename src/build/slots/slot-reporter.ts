@@ -13,14 +13,14 @@ const PROMPT_REPORTS = { perSecond: 0.25, burst: 32 }
 const ANSWER_MS_MAX = 5_000
 /** A finished job is dropped after this time without an answer: its client has the result, and only the cache loses it. */
 const UNREPORTED_MS_MAX = 60_000
-/** With this many unreported jobs no further one starts. */
+/** Maximum number of unreported jobs. At this limit no new job starts. */
 const UNREPORTED_MAX = 8_192
 /** Maximum number of finished jobs, and of running jobs, in one report. */
 const FINISHED_MAX = 256
 const RUNNING_MAX = 768
 
 type Answer = z.infer<typeof SlotReportResponse>
-/** Throws if the root does not take the report. */
+/** Sends job statuses to the root. Throws if the root does not accept the report. */
 export type SendReport = (jobs: SlotJob[]) => Promise<Answer>
 
 interface SlotReporterDeps {
@@ -78,7 +78,7 @@ export class SlotReporter implements Disposable {
     this.#timer ??= this.#deps.clock.setTimer(this.#pauseMs, () => void this.#report())
   }
 
-  /** Sends the finished jobs without the usual pause. */
+  /** Reports the finished jobs now, without the batching delay. */
   flush(): void {
     if (this.#unreported.length === 0 || this.#hasFailed || this.#isClosed) return
     if (this.#isSending) this.#isUrgent = true

@@ -18,7 +18,7 @@ import { outcomeOfError } from '../attempt/outcomes.ts'
 import { jobLeaseOf, type SentJob, type SlotLease } from './job-lease.ts'
 import type { SlotReporter } from './slot-reporter.ts'
 
-/** A slot is returned after this time without a job. Its holder may have to connect before the first one. */
+/** Idle time after which a slot is released. The client's node may need time to connect before the first job. */
 const SLOT_IDLE_MS = 1_500
 const FIRST_JOB_MS = 5_000
 /** A cancelled slot waits this long for the answer to its last report. */
@@ -26,7 +26,7 @@ const LAST_REPORT_MS = 1_000
 
 export interface StartedJob {
   readonly attempt: Attempt
-  /** Never rejects. */
+  /** Resolves when the job has ended. Never rejects. */
   readonly finished: Promise<FinishedAttempt>
 }
 
@@ -34,7 +34,6 @@ export interface SlotDeps {
   readonly clock: Clock
   readonly reporter: SlotReporter
   readonly start: (lease: Lease) => StartedJob
-  /** Returns true if the host's userland still matches. */
   readonly hasUserland: (userland: Userland) => boolean
   readonly onIdle: () => void
   readonly onRecalled: () => void
@@ -85,7 +84,7 @@ export class Slot {
     this.#leaseUntilMs = Math.max(this.#leaseUntilMs, sentAtMs + LEASE_MS)
   }
 
-  /** Whether a job may start now. Recalls the slot otherwise. */
+  /** Returns whether the lease still allows a job to start. If not, winds down the slot. */
   checkLease(): boolean {
     const { clock, reporter, hasUserland } = this.#deps
     const { userland } = this.attempt.lease
@@ -97,7 +96,7 @@ export class Slot {
     return !this.#isRecalled
   }
 
-  /** No further job starts, and the slot ends after its current one. */
+  /** Stops accepting jobs. The slot ends after its current job. */
   recall(reason: string): void {
     if (this.#isRecalled) return
     this.#isRecalled = true
@@ -135,7 +134,7 @@ export class Slot {
     return { ...report, finished }
   }
 
-  /** Resolves when the slot is recalled and its jobs are reported. */
+  /** Resolves when the slot has ended and all its jobs are reported. */
   async outcome(): Promise<AttemptOutcome> {
     const { clock, reporter } = this.#deps
     const { signal } = this.attempt
@@ -161,6 +160,6 @@ export class Slot {
   }
 }
 
-/** The next job would probably end the same way, so the root should choose a node again. */
+/** Returns true if the outcome is due to this node, so that the root should lease the slot elsewhere. */
 const concernsNode = (outcome: AttemptOutcome): boolean =>
   outcome.kind === 'infrastructure' || (outcome.kind === 'refused' && outcome.scope === 'all')

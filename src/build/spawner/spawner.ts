@@ -22,7 +22,6 @@ export interface SpawnedLog {
   readonly onBroken: (code: string) => void
 }
 
-/** How the first process of a build ended. */
 export interface SpawnedEnd {
   readonly code: number | null
   readonly signal?: number
@@ -31,7 +30,7 @@ export interface SpawnedEnd {
   readonly problem?: string
 }
 
-/** One build of the spawner, from the first record of its log to the last. */
+/** The daemon's handle to one build that the spawner runs. It lives until the build's log is complete. */
 export class SpawnedBuild {
   readonly #name: string
   readonly #log: SpawnedLog | undefined
@@ -43,7 +42,6 @@ export class SpawnedBuild {
   #sizeBytesMax: number
   #isClosed = false
   isStarted = false
-  /** Size of the log. */
   sizeBytes = 0
 
   constructor(
@@ -143,7 +141,7 @@ export class SpawnedBuild {
 
 export class Spawner implements AsyncDisposable {
   readonly #ended: Promise<void>
-  /** Undefined where the process could not be started. */
+  /** The command channel to the spawner; undefined if the spawner could not be started. */
   readonly #channel: Duplex | undefined
   readonly #builds = new Map<string, SpawnedBuild>()
   readonly #fifos: ((errno: number) => void)[] = []

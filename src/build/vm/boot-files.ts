@@ -9,7 +9,7 @@ import { Hasher, type Digest } from '../../wire/core/digest.ts'
 import { BadKernelError, type KernelFiles } from './kernel-files.ts'
 import { loadOrder, moduleIndex, readModules, readUnpacked } from './kernel-modules.ts'
 
-/** These limits apply to the modules that a guest loads at boot. */
+/** Limits on the kernel modules that a guest loads at boot. */
 const BOOT_MODULES_MAX = 64
 const BOOT_MODULE_BYTES_MAX = 64 * 1024 * 1024
 /** Modules to load at boot, unless built in. ext4 needs crc32c at mount time, without declaring the dependency. */
@@ -26,8 +26,8 @@ const BOOT_MODULES = [
 export const BOOT_FILES = { kernel: 'kernel', initrd: 'initrd', index: 'module-index' } as const
 
 /**
- * `init` is the path of mesh-init. Returns the digest of the kernel, which covers its file, its drivers and the list of all
- * its modules. Throws BadKernelError.
+ * Writes a guest's kernel and initramfs; `init` is the path of mesh-init. Returns a digest of the kernel, its drivers
+ * and its module list. Throws BadKernelError.
  */
 export async function writeBootFiles(
   directory: string,

@@ -17,7 +17,7 @@ const DISK_BYTES_MAX = 4096 * GIB
 const DISK_FACTOR = 1.15
 const DISK_MARGIN_BYTES = 64 * MIB
 
-/** The memory of a guest with QEMU, its launcher, and their page tables. */
+/** Returns the host memory that a guest needs, including QEMU, its launcher and their page tables. */
 export const hostBytesOf = ({ memoryBytes }: GuestSize): number =>
   Math.ceil(memoryBytes * (1 + 1 / 64)) + 384 * MIB
 /** Host disk use per byte of output. Outputs briefly exist twice: in the guest's disk, and unpacked. */

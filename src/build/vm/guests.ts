@@ -56,7 +56,6 @@ export interface BootKernel {
   readonly root: string
 }
 
-/** How the guests of one system are run. */
 export interface GuestHost extends Hypervisor {
   readonly ownKernel: BootKernel | undefined
 }
@@ -111,7 +110,7 @@ export class Guests implements AsyncDisposable {
     return { root, held: await this.#kernels.take(`${guest.system} ${key}`, make, signal) }
   }
 
-  /** Throws BadKernelError and LaunchFailed. */
+  /** Prepares the sandboxed QEMU run for a VM build. Throws `BadKernelError` or `LaunchFailed`. */
   async launcherOf(
     host: GuestHost,
     spec: BuildSpec,

@@ -9,7 +9,7 @@ import { BadKernelError, resolveIn } from './kernel-files.ts'
 
 const MODULES_MAX = 20_000
 const FILE_BYTES_MAX = 128 * 1024 * 1024
-/** For comparison, distributions have 2 MiB lists, about 3,000 relevant aliases, and under 1 GiB of modules. */
+/** Limits on untrusted modules. Distributions have 2 MiB lists, about 3,000 aliases, and under 1 GiB of modules. */
 const LIST_BYTES_MAX = 4 * 1024 * 1024
 const ALIASES_MAX = 50_000
 const ALL_MODULES_BYTES_MAX = 4 * 1024 * 1024 * 1024
@@ -162,7 +162,7 @@ export function loadOrder(
   return ordered
 }
 
-/** The file by which guest/modules.c loads modules on demand. */
+/** Returns the content of the index that guest/modules.c uses to load modules on demand. */
 export function moduleIndex(modules: KernelModules): string {
   const lines = [...modules].flatMap(([name, { path, depends, aliases }]) => [
     ['module', name, path, ...depends].join(' '),

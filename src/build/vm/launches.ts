@@ -70,7 +70,7 @@ export async function takeReport(directory: string): Promise<string> {
   return read?.buffer.toString('utf8', 0, read.bytesRead) ?? ''
 }
 
-/** Runs a launcher without a job. Throws LaunchFailed. */
+/** Runs QEMU's launcher for a preparatory step, such as taking a snapshot. Throws `LaunchFailed`. */
 export async function runLauncher(
   sandbox: Isolator,
   spec: BuildSpec,
@@ -96,6 +96,5 @@ export async function runBuildToOutcome(
   return outcome
 }
 
-/** Reads the log in an attempt directory; empty if there is none. */
 export const readAttemptLog = (directory: string): Promise<Uint8Array> =>
   readFile(join(directory, 'log')).catch(() => new Uint8Array())

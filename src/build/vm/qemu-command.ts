@@ -25,12 +25,11 @@ const PORT = 'jobs'
 /** How this machine runs the guests of one system. */
 export interface Hypervisor {
   readonly guest: GuestSystem
-  /** Paths of the programs. */
   readonly qemu: string
   readonly mke2fs: string
   readonly launcher: string
   readonly init: string
-  /** Changes with QEMU, which cannot load the snapshots of another version. */
+  /** Fingerprint of the installed QEMU, which cannot load another version's snapshots. */
   readonly stamp: string
   readonly isAccelerated: boolean
   /** The CPUs that QEMU is restricted to; empty for all. */
@@ -65,7 +64,7 @@ export const checkCommand = (hypervisor: Hypervisor, shape: GuestSize): string[]
     '-S',
   ])
 
-/** Boots a guest, and saves it when it is ready for a job. */
+/** Returns the command that boots a guest and snapshots it once it is ready for a job. */
 export function bootCommand(hypervisor: Hypervisor, shape: GuestSize): string[] {
   const options = { ...bootOptions(hypervisor, shape), save: '/build/out/memory' }
   const save = [...send('stop'), ...send('migrate', { uri: 'exec:cat >/build/out/state' })]
@@ -170,7 +169,7 @@ function machineOf(
   ]
 }
 
-/** The command line of the kernel comes last: the launcher may add to it. */
+/** Returns QEMU's kernel arguments. The kernel command line is last, so that the launcher can append to it. */
 function kernelOf(hypervisor: Hypervisor): string[] {
   const options = [
     hypervisor.guest.kernelOptions,

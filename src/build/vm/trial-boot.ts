@@ -25,13 +25,13 @@ const SMALLEST = { cpus: 1, memoryBytes: 512 * 1024 * 1024 }
 interface TrialDeps {
   readonly guests: Guests
   readonly sandbox: Isolator
-  /** Where programs are compiled. */
+  /** Directory into which the VM launcher and the guest's init are compiled. */
   readonly directory: string
   /** Whether builds in the sandbox may use KVM. */
   readonly kvm: Ability
 }
 
-/** The result of a test boot. The caller must dispose of the kernel of `host`. */
+/** The result of a test boot. The caller must dispose of the kernel reference that `host` holds. */
 export interface Trial extends Pick<VmOffer, 'why' | 'hasFailed'> {
   readonly host: GuestHost | undefined
 }

@@ -23,7 +23,6 @@ export class VmExecutor implements Isolator, AsyncDisposable {
   readonly #executor: VmExecutorDeps['executor']
   readonly #data: string
   readonly #guests: Guests
-  /** VM configurations by guest system. */
   readonly #hosts = new Map<string, GuestHost>()
 
   private constructor({ executor, capacity }: VmExecutorDeps, data: string) {
@@ -33,7 +32,7 @@ export class VmExecutor implements Isolator, AsyncDisposable {
     this.#guests = new Guests({ sandbox: executor, layout, capacity }, join(data, 'vm'))
   }
 
-  /** `data` is the directory of the executor. Runs no guests before `offer`. Snapshots of an earlier process are removed. */
+  /** Opens the executor and removes old snapshots from `data`. VMs stay disabled until `offer` is called. */
   static async open(deps: VmExecutorDeps, data: string): Promise<VmExecutor> {
     await VmExecutor.clear(data)
     await mkdir(join(data, 'vm'), { mode: 0o711 })
@@ -73,7 +72,7 @@ export class VmExecutor implements Isolator, AsyncDisposable {
     return await this.#guests.launcherOf(host, spec, { isShell: true, signal })
   }
 
-  /** To be called when no build and no trial runs. */
+  /** Releases the VM files. No build or test boot may be running. */
   async [Symbol.asyncDispose](): Promise<void> {
     for (const system of this.#hosts.keys()) this.#forget(system)
     await this.#guests[Symbol.asyncDispose]()

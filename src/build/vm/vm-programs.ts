@@ -1,4 +1,4 @@
-/** The two programs in C that virtual machines need. */
+/** The C programs that VMs need: QEMU's launcher on the host, and the guest's init. */
 import type { CProgram } from '../../install/c-program.ts'
 import { COMMON_SOURCES } from '../sandbox/helper-program.ts'
 

@@ -68,7 +68,7 @@ async function ownOrigin(client: Client, args: Arguments): Promise<string | unde
   const socket = await findSocket(client.context, args)
   const file = await findNodeFile(dirname(socket))
   if (file?.socket === socket) return parseOrigin(file.http)
-  // A user of the shared socket may not read the data directory.
+  // Query the node for its ID, because this user may not be able to read its data directory.
   const { peerId } = await client.json(Status, '/api/status')
   const nodes = await client.json(z.array(NodeView), '/api/nodes')
   return parseOrigin(

@@ -31,7 +31,7 @@ export async function setup(context: Context, args: Arguments): Promise<number> 
       : `add these lines to ${settings.file}`
   const token = `${TOKEN_VARIABLE} is not set. Set it first: export ${TOKEN_VARIABLE}=$(mesh token pass --cache ${name}${mayWrite ? ' --write' : ''})`
   const notes = [
-    // A script that evaluates the lines in each run needs no instructions.
+    // Print instructions only on a terminal, not to a script that evaluates the settings.
     ...(context.stdout.isTty ? [place, ...settings.notes] : []),
     ...(origin === undefined || context.env[TOKEN_VARIABLE] ? [] : [token]),
   ]

@@ -21,7 +21,6 @@ export interface Settings {
   /** The file to add the lines to; null if the lines are POSIX shell commands. */
   readonly file: string | null
   readonly lines: readonly string[]
-  /** Advice that is printed beside the lines. */
   readonly notes: readonly string[]
 }
 

@@ -36,7 +36,6 @@ import { viewOptions } from '../views/query-views.ts'
 interface Verb {
   readonly operands: readonly string[]
   readonly options: readonly string[]
-  /** Runs the subcommand with the arguments that follow it. */
   readonly run: CommandRun
 }
 

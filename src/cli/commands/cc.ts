@@ -12,7 +12,6 @@ import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { isLauncher } from '../../compile/cc/launchers.ts'
 
-/** Matches the compiler wrappers ccache and sccache. */
 const CACHE = /(?:^|\/)s?ccache$/
 const STATS_ROWS_MAX = 10
 

@@ -23,7 +23,6 @@ interface Drawn {
     readonly name: string
     readonly system: string
     readonly outputs: readonly string[]
-    /** Display names of the derivation's images. */
     readonly images: readonly string[]
     readonly edges: readonly { readonly derivation: string; readonly output: string }[]
   }[]
@@ -48,7 +47,6 @@ export async function graph(context: Context, args: Arguments): Promise<number> 
   return 0
 }
 
-/** Matches a request id or id prefix. */
 const REQUEST = /^r-[a-z0-9]{1,32}$/
 
 async function ofFile(context: Context, args: Arguments): Promise<Drawn> {

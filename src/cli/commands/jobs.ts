@@ -22,7 +22,7 @@ import { boost, cancel, hold, release, retry } from './operator-actions.ts'
 const JOB_STATES = [...JobState.options, 'held', 'cached']
 const REQUEST_STATES = [...RequestView.shape.state.options, 'held']
 
-/** `mesh jobs VERB JOB` is `mesh VERB JOB`. */
+/** Subcommands of `mesh jobs` that are aliases: `mesh jobs VERB JOB` runs `mesh VERB JOB`. */
 const VERBS: Readonly<Record<string, (context: Context, args: Arguments) => Promise<number>>> = {
   show,
   boost,

@@ -82,7 +82,7 @@ export async function nodes(context: Context, args: Arguments): Promise<number> 
   return 0
 }
 
-/** Exits with 1 if data would be lost with the node. */
+/** Checks whether removing the node would lose data, and exits with 1 if so. */
 async function check(context: Context, args: Arguments, name: string): Promise<number> {
   using client = await openClient(context, args)
   const order: NodeCheckRequest = { name, handsOver: args.flag('hand-over') }

@@ -56,7 +56,7 @@ async function untilEnded(
   for (;;) {
     const all = await client.json(z.array(PowerView), '/api/power')
     const ours = all.filter(({ id }) => ids.has(id)).toReversed()
-    // Removing a machine also removes its commands.
+    // A power command disappears if its machine is removed.
     const gone = given.find(({ id }) => !ours.some((one) => one.id === id))
     if (gone !== undefined)
       throw new MeshError(

@@ -29,7 +29,7 @@ export async function report(context: Context, args: Arguments): Promise<number>
     // The report omits the request's outputs, which stay in the mesh.
     request: { ...request, outputs: {} },
     jobs,
-    // The graph of a build is large, has no edges, and cannot be compared with an earlier one.
+    // Omit the graph of an open request (make, Bazel): it is large, has no edges, and cannot be compared.
     ...(isBuild(request)
       ? { needs: [], reasons: [], build }
       : await ofGraph(client, request, jobs)),

@@ -11,7 +11,7 @@ import { viewOptions } from '../views/query-views.ts'
 
 const MOVE_MS_MAX = 30_000
 const LOOK_MS = 100
-/** Delay before repeating the request. It exceeds the time a former leader keeps listing itself before it reads etcd. */
+/** Delay before retrying a leadership transfer. Longer than a former leader may still report itself as leader. */
 const REPEAT_MS = 1_000
 /** Errors expected during a leader change: a lost or stopping node, an ended term, slow etcd, or a closed link. */
 const CHANGING = ['MESH0101', 'MESH0108', 'MESH0116', 'MESH0117', 'MESH0120', 'MESH0505'] as const

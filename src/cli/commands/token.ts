@@ -38,7 +38,7 @@ const ROLES_DEFAULT: readonly Role[] = ['worker', 'store', 'client']
 /** Roles of an ephemeral machine, which may disappear at any time and so stores nothing for others. */
 const EPHEMERAL_ROLES: readonly Role[] = ['worker']
 const EPHEMERAL_MS_DEFAULT = 3600_000
-/** Bounds of `--forget-after`. Less would let a brief outage end a membership; after more, nodes are forgotten anyway. */
+/** Bounds of `--forget-after`: above a brief outage, and at most the time after which any node is forgotten. */
 const EPHEMERAL_MS_MIN = 60_000
 const EPHEMERAL_MS_MAX = 14 * 24 * 3600_000
 

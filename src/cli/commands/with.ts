@@ -82,7 +82,7 @@ function routeOf({ cwd, env }: Context, args: Arguments): Record<string, string 
   )
 }
 
-/** Signals the resident process to close the request, and waits briefly. After a timeout it is still closed later. */
+/** Signals the resident client process to close the request, and waits briefly for that. */
 async function closeByResident({ clock }: Context, log: BuildLog): Promise<void> {
   const untilMs = clock.nowMs() + CLOSE_MS_MAX
   log.add({ ended: 'command' })

@@ -7,7 +7,7 @@ import {
 } from '../../client/invocation/command.ts'
 
 export interface CompletionChoices {
-  /** Literal words, and upper-case placeholders such as `JOB`. */
+  /** Completion candidates: literal words, and upper-case placeholders such as `JOB`. */
   readonly choices: readonly string[]
   /** The description of each choice that is a command or an option. */
   readonly texts?: ReadonlyMap<string, string>
@@ -22,7 +22,7 @@ export interface CommandTable {
   readonly synonyms: Readonly<Record<string, string>>
 }
 
-/** `words` follow `mesh`; the last one is being typed, and may be empty. */
+/** Returns the completions of the last, possibly empty, word. `words` are the arguments after `mesh`. */
 export function completionChoicesOf(
   { commands, synonyms }: CommandTable,
   words: readonly string[],

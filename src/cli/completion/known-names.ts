@@ -6,7 +6,6 @@ import { jobStateWord, requestStateWord } from '../views/query-views.ts'
 
 export type CompletionItem = readonly [word: string, text: string]
 
-/** Maximum number of ids offered for completion. */
 const LIMIT = 100
 
 const namesAt =

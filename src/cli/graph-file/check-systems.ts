@@ -1,10 +1,10 @@
-/** Checks that some machine can have the system that a derivation asks for: a job with a mistyped system would wait for a day. */
+/** Rejects derivations whose `system` no machine can have. A job with a mistyped system would wait for a day. */
 import { hostsOf } from '../../wire/jobs/derivation.ts'
 import { isHostSystem, isKnownSystem, KNOWN_SYSTEMS } from '../../wire/core/systems.ts'
 import { errorAt, type ParsedFile, type Path } from './parsed-file.ts'
 import type { Plan } from './plan.ts'
 
-/** Checks a plan that is otherwise valid. Throws MESH0203. */
+/** Throws MESH0203 if a derivation names an unknown system. The plan must be otherwise valid. */
 export function checkSystems(located: ParsedFile, { derivations }: Plan): void {
   for (const derivation of derivations) {
     const { name, system, hosts, variants } = derivation

@@ -162,7 +162,7 @@ export type Input = z.infer<typeof Input>
 
 const args = z.array(text(ARG_BYTES_MAX)).max(ARGS_MAX)
 const env = z.record(VariableName, text(ARG_BYTES_MAX))
-/** An input name that is a file name. Only placed inputs may use names that are not a valid `InputName`. */
+/** An input name that is a file name. Only inputs exposed at `./NAME` may use names outside `InputName`. */
 const PlacedName = z
   .string()
   .regex(
@@ -277,7 +277,6 @@ export const sourceDerivation = (name: string): string => SOURCE_PREFIX + name
 
 export const GraphDescription = strict({
   $schema: z.string().optional(),
-  /** Version of the format. */
   mesh: z.literal(1),
   defaults: strict({ ...common, timeout: duration.optional() }).optional(),
   sources: z

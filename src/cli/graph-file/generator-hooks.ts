@@ -1,4 +1,4 @@
-/** Hooks that resolve and load the modules of a generator while it runs. */
+/** Node module hooks that resolve and load the imports of a TypeScript or JavaScript graph file. */
 import { Console } from 'node:console'
 import { existsSync, readFileSync } from 'node:fs'
 import { registerHooks, stripTypeScriptTypes } from 'node:module'

@@ -26,7 +26,7 @@ export function hintsOf({ derivations }: Plan): string[] {
             `${name}: the variable ${key} has $${used} as it is written, since nothing expands variables in env: write /build/${outputs.includes(used) ? 'out' : 'in'}/${used}`,
           )
       }
-    // A placed input's name appears in `args`, so this finds only makefiles that are not placed.
+    // Find a makefile input that is not exposed in the working directory; if it were, `args` would name it.
     const makefile = Object.keys(inputs).find((one) => MAKEFILE.test(one) && !args.includes(one))
     if (
       makefile !== undefined &&

@@ -45,7 +45,6 @@ export function planLayers(
     : [layer(need, path)]
 }
 
-/** A derivation's isolation settings as written; omitted settings are undefined. */
 export interface IsolationSettings {
   readonly isolation: IsolationNeed | undefined
   readonly sealed: boolean | undefined

@@ -4,14 +4,14 @@ import type { Outline } from '../../formats/outline.ts'
 import { errorAt, type ParsedFile } from './parsed-file.ts'
 import { outlineOf } from './size-limits.ts'
 
-/** Matches any token except a string. */
+/** Matches any JSON token except a string. */
 const TOKEN = /[{}[\]:,]|(?:-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?|true|false|null)(?![\w.])/y
 /** Matches the next special character in a string. Matching a whole long string would overflow the stack. */
 // oxlint-disable-next-line no-control-regex
 const IN_STRING = /["\\\u0000-\u001f]/g
 const BLANK = /[ \t\r\n]*/y
 
-/** Throws MESH0201, MESH0210. */
+/** Parses JSON, keeping source positions. Throws MESH0201 or MESH0210. */
 export function parseJsonText(name: string, text: string): ParsedFile {
   const file = { name, positions: outlineOf(name, text, 'json'), lines: text.split(/\r?\n/) }
   return { ...file, value: new Parser(file, text).document() }

@@ -11,7 +11,7 @@ import { checkCounts } from './size-limits.ts'
 
 const VALUE_LENGTH_MAX = 60
 
-/** Throws MESH0202, MESH0203, MESH0210 and MESH0211. */
+/** Validates a parsed derivation file against the schema. Throws MESH0202, MESH0203, MESH0210 or MESH0211. */
 export function parseDescription(located: ParsedFile): GraphDescription {
   checkCounts(located)
   refusePrototypeKeys(located)

@@ -7,7 +7,6 @@
 import type { Derivation } from '../../wire/jobs/derivation.ts'
 
 export interface PlacedInput {
-  /** The input's file name in the working directory. */
   readonly name: string
   /** The environment variable that holds the input's path. */
   readonly variable: string
@@ -19,8 +18,8 @@ export interface PlacedInput {
 export const HIDDEN_INPUT_PREFIX = 'mesh_input_'
 
 /**
- * `$1` to `$3` are kind, name and variable of an input; after `--` comes the builder with its arguments. When a kept
- * directory is run again, its copies stay as they are, and its links are made anew.
+ * Script that links or copies inputs into the working directory. Arguments: each input's kind, name and variable, then
+ * `--` and the builder's command. A rerun keeps existing copies and recreates the links.
  */
 const SCRIPT = `mesh_path=$PATH; PATH=$PATH:/usr/bin:/bin
 while [ "$1" != -- ]; do

@@ -55,7 +55,7 @@ export interface PlanOptions {
   readonly system: string
 }
 
-/** Throws MESH0203, MESH0204, MESH0206, MESH0208. */
+/** Resolves a derivation file to the derivations to submit. Throws MESH0203, MESH0204, MESH0206 or MESH0208. */
 export function planGraph(
   located: ParsedFile,
   description: GraphDescription,

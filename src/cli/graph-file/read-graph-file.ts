@@ -14,7 +14,6 @@ const MODULE_EXTENSIONS = ['.ts', '.mts', '.cts', '.js', '.mjs', '.cjs']
 
 export interface GraphFile {
   readonly located: ParsedFile
-  /** Display name of the graph. */
   readonly name: string
   /** Base directory for relative paths in the file. */
   readonly directory: string

@@ -3,7 +3,7 @@ import { TomlSyntaxError, tomlValue } from '../../formats/toml-value.ts'
 import { errorAt, type ParsedFile } from './parsed-file.ts'
 import { outlineOf } from './size-limits.ts'
 
-/** Throws MESH0201, MESH0210. */
+/** Parses TOML, keeping source positions. Throws MESH0201 or MESH0210. */
 export function parseToml(name: string, text: string): ParsedFile {
   const positions = outlineOf(name, text, 'toml')
   const lines = text.split(/\r?\n/)

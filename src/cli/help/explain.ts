@@ -52,7 +52,6 @@ export async function explain(context: Context, args: Arguments): Promise<number
   return 0
 }
 
-/** Generates docs/errors.md. */
 export function errorsMarkdown(): string {
   const sections = codes().map(
     (code) =>

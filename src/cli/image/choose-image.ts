@@ -8,7 +8,6 @@ const LISTED_MAX = 20
 export interface WantedImage {
   /** The name under which the image will be stored. */
   readonly reference: string
-  /** The system that the user requested, if any. */
   readonly system: string | undefined
   /** The system to prefer if the user requested none. */
   readonly defaultSystem: string

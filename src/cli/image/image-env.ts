@@ -14,7 +14,7 @@ export function envOfLayers(layers: readonly Pick<ImageView, 'env'>[]): Env {
   const env: Env = Object.fromEntries(
     layers.toReversed().flatMap((layer) => Object.entries(layer.env ?? {})),
   )
-  // Builds have LC_ALL=C, which would override the locale of the image. Empty counts as unset.
+  // Builds default to LC_ALL=C, which would override the image's locale. An empty LC_ALL counts as unset.
   const hasLocale = Object.keys(env).some((name) => name === 'LANG' || name.startsWith('LC_'))
   return hasLocale ? { LC_ALL: '', ...env } : env
 }

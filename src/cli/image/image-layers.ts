@@ -4,7 +4,7 @@ import type { Derivation } from '../../wire/jobs/derivation.ts'
 import type { ImageView } from '../../wire/images/images.ts'
 import { envOfLayers, withImageEnv } from './image-env.ts'
 
-/** With `takesSystem`, the derivation adopts the images' system. Throws MESH0002 if the systems conflict. */
+/** Adds image layers to a derivation, and with `takesSystem` their system. Throws MESH0002 if systems conflict. */
 export function withImageLayers(
   derivation: Derivation,
   images: readonly ImageView[],

@@ -43,7 +43,6 @@ interface Way {
   readonly context: Context
 }
 
-/** Names an image and waits for it to be replicated. */
 export async function nameImage(way: Way, name: string, image: Named): Promise<ImageView> {
   const { client, context } = way
   const status = await client.json(Status, '/api/status')

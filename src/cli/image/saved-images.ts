@@ -25,7 +25,7 @@ const DockerManifest = listOf(
   z.object({ Config: z.string(), RepoTags: listOf(z.string()), Layers: listOf(z.string()) }),
 )
 
-/** Paths that contain the digest of their file. Other names of layers are ids, or digests of something else. */
+/** Matches paths that contain their file's digest. Other layer names cannot be used for verification. */
 const BLOB_PATH = /^blobs\/(sha256|sha512)\/([0-9a-f]+)$/
 const CONFIG_PATH = /^(?:sha256:)?([0-9a-f]{64})(?:\.json)?$/
 

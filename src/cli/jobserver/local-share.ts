@@ -98,7 +98,7 @@ function connect(
       response.once('error', (error) => lost.resolve(messageOf(error)))
       response.once('close', () => {
         lost.resolve(CLOSED)
-        // Has no effect if a share was already received.
+        // The rejection has no effect if the daemon has already sent a CPU share.
         reject(refusalOf(response.statusCode ?? 500, text))
       })
     })
@@ -119,6 +119,6 @@ function parseJson(text: string): unknown {
   try {
     return JSON.parse(text)
   } catch {
-    return undefined // not a problem document
+    return undefined // The body is not a JSON error response.
   }
 }

@@ -246,7 +246,7 @@ export function heartbeatLine(
 const finished = ({ counts }: RequestView): number =>
   counts.built + counts.cached + counts.failed + counts.cancelled
 
-/** `+` marks a total that still grows. */
+/** Formats finished and total job counts. `+` marks a total that is still growing. */
 const fractionOf = (request: RequestView): string =>
   `${finished(request)}/${request.counts.total}${request.isOpen === true ? '+' : ''}`
 
@@ -266,7 +266,6 @@ export interface RegionOptions {
   /** Terminal height, if known. The region must be shorter, or it could not be redrawn. */
   readonly height?: number | undefined
   readonly nowWallMs: number
-  /** Whether keyboard shortcuts are enabled. */
   readonly hasKeys: boolean
   /** The action of Ctrl-C. Defaults to `cancel`. */
   readonly onInterrupt?: 'cancel' | 'leave'

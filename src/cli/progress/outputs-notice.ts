@@ -4,7 +4,7 @@ import { formatSize } from '../../base/units.ts'
 import type { ReadBlob } from '../../files/materialize.ts'
 import type { Progress } from './progress.ts'
 
-/** Interval between notices, and the delay before the first. */
+/** Interval between "writing outputs" progress messages, and the delay before the first. */
 export const NOTICE_MS = 10_000
 
 export class OutputsNotice implements Disposable {

@@ -75,11 +75,9 @@ export function openProgress(
   }
 }
 
-/** Returns whether the progress mode is `quiet`, which prints only the final failures. */
 export const isQuiet = ({ env }: Pick<Context, 'env'>, args: Arguments): boolean =>
   (args.text('progress') ?? env['MESH_PROGRESS']) === 'quiet'
 
-/** Returns whether the progress mode prints human-readable text. */
 export const hasTextProgress = ({ env }: Pick<Context, 'env'>, args: Arguments): boolean =>
   !['quiet', 'json'].includes(args.text('progress') ?? env['MESH_PROGRESS'] ?? '')
 
@@ -191,7 +189,7 @@ class TtyProgress implements Progress {
   }
 
   event(event: Event): void {
-    // The region shows jobs that were accepted or started. Cancelled jobs are counted at the end: there may be hundreds.
+    // Print no line for accepted or started jobs (shown live), or for cancelled ones (counted at the end).
     const lines = this.#state
       .apply(event)
       .filter(({ kind }) => !['started', 'accepted', 'cancelled'].includes(kind))

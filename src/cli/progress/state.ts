@@ -59,7 +59,7 @@ export class ProgressState {
         return []
       case 'notice':
         if (event.root === undefined) return this.#notice(event.text)
-        // The root may be lost more than once.
+        // Report every reconnection, since the root may go offline more than once.
         if (event.root === 'back') return this.#rootIsBack(event.text)
         this.#rootLost = event.text
         return this.#notice(event.text)

@@ -24,7 +24,7 @@ export interface RunDeps {
   readonly output: CommandOutput
   /** Prints a message from mesh to stderr. */
   readonly say: (text: string) => void
-  /** Like `say`, but only if stderr is a terminal. */
+  /** Prints a message from mesh to stderr, but only if that is a terminal. */
   readonly notice: (text: string) => void
 }
 
@@ -66,7 +66,7 @@ export async function followRun(
       isWithdrawn = true
       await client.send(RequestView, 'POST', `/api/requests/${id}/cancel`)
     }
-    // This is shown to scripts too, since the job fails only after the wait limit.
+    // Print the reason even without a terminal, since the job fails only after its wait timeout.
     else say(`waiting: ${why.text}`)
   }
   const request = await followRequest(client, id, {

@@ -29,7 +29,6 @@ export class CommandOutput {
   readonly #shownBytes = { stdout: 0, stderr: 0 }
   /** Whether stdout ends without a newline. */
   isMidLine = false
-  /** The most recent stderr output. */
   stderrTail = ''
   #place = beginOf(undefined)
   #stop = new AbortController()
@@ -80,7 +79,7 @@ export class CommandOutput {
       ...{ job, offsetBytes, ...of },
       ...options,
     })) {
-      // Notes from mesh do not advance the offset: the last may mark an unreadable part that is reread at the end.
+      // mesh's own log lines do not advance the offset: one may mark an unreadable part that is reread at the end.
       if (stream === 'mesh') {
         const note = Buffer.from(bytes).toString().trimEnd()
         if (isLostLogNote(note)) loss = note

@@ -19,7 +19,7 @@ interface Deps {
 
 /** One path to merge into the working directory. */
 interface Place {
-  /** The entry after the command ran. It is materialized at `from`. */
+  /** The file or directory as the command left it, already downloaded to `from`. */
   readonly made: Entry
   readonly from: string
   /** The entry that was uploaded as input, if any. */

@@ -41,6 +41,6 @@ function parseJson(line: string): unknown {
   try {
     return JSON.parse(line)
   } catch {
-    return undefined // not a derivation list
+    return undefined
   }
 }

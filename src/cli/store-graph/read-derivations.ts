@@ -62,7 +62,6 @@ interface Opened {
   readonly path: string
   readonly text: string
   readonly derivation: StoreDerivation
-  /** Number of input derivations visited so far. */
   seen: number
 }
 

@@ -143,7 +143,7 @@ export async function storeGraph(
   return { graph, laterCount }
 }
 
-/** Returns the targets of a part: the derivations that the user wants, and those that later parts depend on. */
+/** Returns the targets of one batch of a split graph: derivations that the user or a later batch needs. */
 function neededLater(
   known: ReadonlyMap<string, Known>,
   {

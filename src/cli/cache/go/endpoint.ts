@@ -32,7 +32,7 @@ export interface Endpoint extends Disposable {
 export const givenUrl = ({ env }: Place, args: Arguments): string =>
   args.text('url') ?? env['MESH_CACHE_URL'] ?? ''
 
-/** Throws MESH0002, or the errors of `findSocket` if no URL is given. */
+/** Opens a client for the named cache. Throws MESH0002, or the errors of `findSocket` if no URL is given. */
 export async function openEndpoint(context: Place, args: Arguments): Promise<Endpoint> {
   const base = `${CACHE_PATH}${cacheNameOf(args.operand(0))}/`
   const token = context.env[TOKEN_VARIABLE]?.trim() ?? ''

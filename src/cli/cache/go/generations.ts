@@ -18,22 +18,22 @@ import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
 import { isAlive } from '../../../io/process/is-alive.ts'
 
 const BLOCK_BYTES = 4096
-/** A file with one byte for each block in a generation: appends are atomic, and one `stat` gives the sum. */
+/** File that tracks a cache generation's size, one byte per disk block: appends are atomic, and `stat` is the sum. */
 const TALLY = 'blocks'
 const RUNS = 'runs'
-/** How long a run in another container is assumed alive, since its pid cannot be checked. */
+/** How long a process in another container is assumed alive, since its pid cannot be checked. */
 const FOREIGN_RUN_MS = 24 * 3600_000
 const REGISTRATIONS_MAX = 5
 const GENERATION = /^g([1-9]\d{0,14})$/
 
 export interface Run extends Disposable {
-  /** Directory of the run's generation, which is kept while the run is alive. */
+  /** Directory of the cache generation that this process uses. It is not removed while the process runs. */
   readonly current: string
   /** Directory of the previous generation. It may be missing or be removed at any time. */
   readonly previous: string
   /** Directory for unfinished files. It is cleaned up after the run, even after `kill -9`. */
   readonly scratch: string
-  /** Counts a file that is added to `current`. */
+  /** Adds a file's size to the total of the current cache generation. */
   count(sizeBytes: number): void
 }
 

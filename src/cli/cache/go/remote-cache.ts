@@ -31,7 +31,6 @@ const Explained = z.object({ detail: z.string() })
 interface Deps {
   readonly clock: Clock
   readonly open: () => Promise<Endpoint>
-  /** Prints a warning for the user. */
   readonly tell: (text: string) => void
 }
 
@@ -69,7 +68,7 @@ export class RemoteCache {
       const { status, headers, pieces } = answer
       if (status === 404 && headers['mesh-miss'] === undefined) return void (await textOf(answer))
       if (status !== 200) throw await refusalOf(answer)
-      // A proxy that compresses marks the tag as weak.
+      // A compressing proxy marks the ETag as weak.
       const digest = /^(?:W\/)?"(.*)"$/.exec(headers.etag ?? '')?.[1] ?? 'given in an etag'
       return store({ digest, size: Number(headers['content-length'] ?? 0), pieces })
     })
@@ -129,7 +128,7 @@ export class RemoteCache {
         if (answer.status === 413)
           return this.#leaveOut(`${formatSize(object.size)}: ${refusal.message}`)
         if (![403, 503, 507].includes(answer.status)) throw refusal
-        // Reading may still work.
+        // Disable only uploads: downloads may still work.
         if (this.#takesUploads) this.#deps.tell(`the cache takes no uploads: ${refusal.message}`)
         this.#endUploads()
       })
@@ -216,7 +215,7 @@ function jsonOf(text: string): unknown {
   try {
     return JSON.parse(text)
   } catch {
-    return undefined // such as a proxy's HTML page; schema validation then fails
+    return undefined // Not JSON, such as a proxy's HTML page. Schema validation then fails.
   }
 }
 

@@ -80,7 +80,7 @@ export async function capture(context: Context, args: Arguments): Promise<number
   return EXIT.ok
 }
 
-/** Throws MESH0207 for a file that cannot be read. */
+/** Adds the selected files to the upload as an image tree. Throws MESH0207 for an unreadable file. */
 async function pack(upload: Upload, picked: FileSelection, progress: FileProgress): Promise<Entry> {
   const empty = encodeTree([])
   const emptyRef = refOfBytes(empty)

@@ -95,7 +95,7 @@ export async function queryCompiler(
     const answer = (await ask(`-print-prog-name=${name}`))?.trim() ?? ''
     if (answer === '') continue
     programs.push(answer)
-    // The passes have plugins and data beside them.
+    // gcc's internal programs, such as cc1, need the plugins and data in their directory.
     if (/\/gcc[^/]*\//.test(answer)) trees.push(dirname(answer))
   }
   for (const name of FILES) {
@@ -135,7 +135,6 @@ function configurationsIn(version: string): string[] {
   )
 }
 
-/** Extracts the include directories from the output of `-E -v`. */
 function includeDirectories(text: string): string[] {
   const [, list = ''] =
     /#include <\.\.\.> search starts here:\n([\s\S]*?)End of search list\./.exec(text) ?? []
