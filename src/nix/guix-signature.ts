@@ -66,6 +66,6 @@ export function signerOfText(text: string): string | undefined {
     )
     return scalars.create(point.toAffine().x) === scalarOf(r) ? key.toLowerCase() : undefined
   } catch {
-    return undefined // the key is not on the curve, or r or s is invalid
+    return undefined // The key is not on the curve, or the signature's `r` or `s` is invalid.
   }
 }

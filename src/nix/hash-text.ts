@@ -1,7 +1,6 @@
 /** Hashes as Nix and Guix write them: `sha256:<base 32 or hex>`, `sha256-<base 64>`, or the digits alone. */
 import { decodeNix32 } from './nix32.ts'
 
-/** Digest size in bytes for each algorithm. */
 const SIZES = { md5: 16, sha1: 20, sha256: 32, sha512: 64 } as const
 type HashAlgorithm = keyof typeof SIZES
 

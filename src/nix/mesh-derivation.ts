@@ -73,7 +73,7 @@ export function meshDerivation(
     readonly recipe: Entry
     readonly inputs: Readonly<Record<string, InputRef>>
     readonly run: RunLimits
-    /** Path of the derivation. */
+    /** Path of the `.drv` file. */
     readonly where: string
   },
 ): Derivation {

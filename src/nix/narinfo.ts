@@ -13,7 +13,7 @@ const INFO_BYTES_MAX = 1024 * 1024
 export interface NarInfo {
   readonly path: string
   readonly nar: NarSum
-  /** Full paths, in the order in which they are signed. */
+  /** Full store paths that the object references, in the order in which they are signed. */
   readonly references: readonly string[]
   /** URL of the NAR, relative to the cache. */
   readonly url: string
@@ -145,7 +145,7 @@ export function signText(text: string, secretKey: string): string {
   return `${name}:${sign(null, Buffer.from(text), key).toString('base64')}`
 }
 
-/** Whether the object has a valid signature from one of the keys. */
+/** Returns whether the store object has a valid signature from one of the keys. */
 export function isSigned(
   info: Pick<NarInfo, 'path' | 'nar' | 'references' | 'signatures'>,
   publicKeys: readonly string[],

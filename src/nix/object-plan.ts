@@ -15,7 +15,7 @@ export type FoundObject =
       /** Referenced store paths that the closure does not contain. */
       readonly needs: readonly string[]
     }
-  /** In a binary cache; `info.url` is absolute. */
+  /** A store object found in a binary cache; `info.url` is absolute. */
   | { readonly kind: 'cache'; readonly path: string; readonly info: NarInfo }
 
 export type FindObjects = (paths: readonly string[]) => Promise<ReadonlyMap<string, FoundObject>>

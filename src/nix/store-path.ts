@@ -14,7 +14,7 @@ const BASE_NAME = /^[0-9a-df-np-sv-z]{32}-[0-9a-zA-Z+\-._?=]+$/
 
 export interface StorePath {
   readonly store: StoreDirectory
-  /** `HASH-NAME`. */
+  /** The store path's last component, `HASH-NAME`. */
   readonly base: string
 }
 
@@ -29,7 +29,6 @@ export function parseStorePath(path: string): StorePath | undefined {
 export const isBaseName = (base: string): boolean =>
   base.length <= HASH_CHARS + 1 + NAME_CHARS_MAX && BASE_NAME.test(base)
 
-/** Returns the `HASH-NAME` part of a store path. */
 export const baseOf = (path: string): string => path.slice(path.lastIndexOf('/') + 1)
 /** Returns the `NAME` part of `HASH-NAME`. */
 export const nameOf = (base: string): string => base.slice(HASH_CHARS + 1)

@@ -277,7 +277,7 @@ function keepInStep(
     size > 0 &&
     !store.isListed(digest) &&
     local.providersOf(digest).every((peer) => peer === signer.peerId)
-  // The index of blobs lacks small ones, so only a builder without keepers and bucket knows that an output is lost.
+  // The blob index omits small blobs, so an output is known lost only to its builder, if no keeper or bucket exists.
   actions.isLost = ({ builder, outputs }) =>
     builder.peerId === signer.peerId &&
     !catalog.hasOtherIndex &&
@@ -425,7 +425,7 @@ function daemonOf(
       await worker?.reload(next)
     },
     async drain(signal) {
-      // Jobs still end during the refresh, so the hand-over comes after it.
+      // Jobs may finish while the list of roots is refreshed, so hand over this node's data afterwards.
       if (roots !== undefined) await roots.refresh()
       await Promise.all([planned.drain(signal), power.finish()])
     },

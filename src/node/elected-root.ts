@@ -98,12 +98,12 @@ export async function startElectedRoot(
     FIRST_ELECTION_MS,
   )
   await Promise.race([isDecided, election.won, failed.then((error) => Promise.reject(error))])
-  // The standby is closed with `waiting`, also if the election is won while it opens.
+  // Disposing `waiting` closes the standby's listeners, even if the election is won while they are opening.
   const opening =
     leader === undefined ? openStandby({ clock, log, directory, candidate }, config) : undefined
   if (opening !== undefined) waiting.defer(async () => (await opening)[Symbol.asyncDispose]())
   const first = opening === undefined ? await leading : undefined
-  // A root that has lost its first term at once waits here for its restart.
+  // A root that loses leadership right after winning waits here until the process restarts.
   const ready =
     first?.ready ?? (await opening)?.ready ?? (await new Promise<never>(() => undefined))
   const closing = stack.move()

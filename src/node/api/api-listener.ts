@@ -58,7 +58,6 @@ export interface ApiBackendDeps extends HitDeps {
   readonly coordinator: Coordinator
   readonly local: LocalCoordinator
   readonly store: FsBlobStore
-  /** Path of the store, for display. */
   readonly storeDirectory: string
   readonly chunks: ChunkIndex
   readonly actions: ActionCache
@@ -131,7 +130,7 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
     node: config.name,
     directory: parts.storeDirectory,
   }
-  /** Watchable routes that this node serves itself. */
+  /** The routes that this node answers itself when a dashboard watches them through `/api/live`. */
   const own = new Map<string, (by: Caller) => unknown>([
     ['/api/status', status],
     ['/api/mirrors', mirrors],
@@ -222,7 +221,7 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
       await accept(id, body, from)
     },
     direct: (by) => ({
-      // Node shutdown does not cancel the job: its client may wait for it at another endpoint.
+      // Node shutdown does not cancel the job: its client may wait for the result at another endpoint.
       run: (job, signal) => parts.direct.run(job, principalOf(by).user, signal),
       release: (session) => parts.direct.release(session, principalOf(by).user),
     }),
@@ -273,7 +272,7 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
       const body = JSON.stringify({ ...uploads, node: self().peerId } satisfies NewObjects)
       const path = '/api/object-places'
       const answer = await coordinator.answer({ verb: 'POST', path, body, by, hops: 0 })
-      // A coordinator of an earlier version lacks the route, and then only this node finds the objects.
+      // An older coordinator lacks this route; the uploaded store objects are then known only to this node.
       return parseWith(
         NewObjectsResponse,
         answer.status === 404 ? {} : parseApiResponse(answer),

@@ -69,7 +69,7 @@ export interface ApiBackend {
   accept(id: string, body: unknown, from: IncomingApiRequest): Promise<void>
   /** Returns the cache hits whose outputs this node could fetch. Throws MESH0505 if no keeper is connected. */
   hits(query: HitQuery, by: Caller, signal: AbortSignal): Promise<Hits>
-  /** Returns a port that sends the user's direct jobs to the user's slots on workers. */
+  /** Returns the interface through which the caller's direct jobs are sent to slots on workers. */
   direct(by: Caller): DirectPort
   /** Creates a code that logs a browser in as the caller. */
   invite(
@@ -80,7 +80,7 @@ export interface ApiBackend {
   pass(by: Caller, body: unknown): Promise<{ readonly pass: string }>
   /** Streams the request's events as JSON lines. `isBrief` omits job events. */
   events(id: string, by: Caller, signal: AbortSignal, isBrief?: boolean): AsyncIterable<string>
-  /** Server-sent events: see live/live.ts. */
+  /** Streams changes of API results as server-sent events; see live/live.ts. */
   live(
     paths: readonly string[],
     by: Caller,
@@ -97,7 +97,7 @@ export interface ApiBackend {
       readonly size: number | undefined
       readonly isTree: boolean
       readonly within?: Digest | undefined
-      /** Whether the blob is about to be announced. A node below a relay would get no notification of that. */
+      /** Whether the blob should exist by now, so that a cached lookup miss is ignored. */
       readonly isDue?: boolean
     },
     signal: AbortSignal,
@@ -126,7 +126,7 @@ export interface IncomingApiRequest {
   readonly by: ListenerName
 }
 
-/** An incoming request whose body has not been read. */
+/** An incoming HTTP request whose body has not been read. */
 interface Arrived extends IncomingApiRequest {
   readonly request: IncomingMessage
 }

@@ -30,7 +30,6 @@ async function lookUp({ remoteAddress, remotePort, localPort }: Ends): Promise<b
 /** Headers that indicate a proxy, regardless of the requested host. */
 const FORWARDED = ['forwarded', 'via', 'x-forwarded-for', 'x-forwarded-host', 'x-real-ip'] as const
 
-/** Returns whether the request came through a proxy. */
 export const isForwarded = ({ headers }: { readonly headers: IncomingHttpHeaders }): boolean =>
   FORWARDED.some((name) => headers[name] !== undefined)
 

@@ -20,7 +20,6 @@ export interface MetricsSource {
       }
     | undefined
   tally(): JobTally
-  /** Returns the reasons why jobs are waiting. */
   waiting(): TopSnapshot['waiting']
   store(): { readonly count: number; readonly bytes: number; readonly diskFreeBytes: number }
   /** Returns the bytes transferred, and the number of corrupt blobs received. */
@@ -46,7 +45,7 @@ export interface MetricsSource {
   bucket(): BucketState | undefined
   copies(): ReplicationStatus
   copyCounts(): ReadonlyMap<CopyReason, CopyCounts>
-  /** Returns the named caches; empty except at the root. */
+  /** Returns the named caches; empty on all nodes but the root. */
   caches(): readonly CacheView[]
   cacheTraffic(): Promise<ReadonlyMap<string, ReadonlyMap<Tool, Traffic>>>
 }

@@ -33,7 +33,7 @@ export function objectSources(
     },
     announce: ({ digest, size }) => blobs.index.announcer.add(digest, size, 'root'),
     sizeAtEndpoints: async (digest) => (await endpointLinks.callAll({ kind: 'size', digest }))[0],
-    // A laptop must not download every path that Nix asks about.
+    // Defer fetches except on endpoints: a laptop must not download every store path that Nix queries.
     mayFetchLater: async (ref, signal) =>
       !isEndpoint && (await isMissing(ref)) && (await blobs.isHeld(ref, signal)),
   }

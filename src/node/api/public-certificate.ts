@@ -12,9 +12,7 @@ const READ_MS = 1_000
 const EXPIRY_WARNING_MS = 7 * 24 * 3600_000
 
 export interface LoadedCertificate {
-  /** PEM-encoded private key. */
   readonly key: string
-  /** PEM-encoded certificate chain. */
   readonly certificate: string
   /** Base64 SHA-256 of the public key, for curl's --pinnedpubkey. */
   readonly pin: string

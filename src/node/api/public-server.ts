@@ -37,9 +37,8 @@ export interface PublicServerDeps {
   readonly binaryCache?:
     | ((request: IncomingMessage, response: ServerResponse) => Promise<void>)
     | undefined
-  /** Handles HTTP/2 connections. */
   readonly http2?: (socket: Socket) => void
-  /** Returns whether it has taken the socket as a bulk connection. */
+  /** Offers the socket to the blob transfer server. Returns whether that server took it. */
   readonly bulk?: ((socket: Socket, protocol: string) => boolean) | undefined
   readonly metrics: () => Promise<string>
   readonly isMember?: (request: IncomingMessage) => boolean

@@ -25,7 +25,7 @@ import type { OutputTrees } from './output-trees.ts'
 
 const NO_CALL = { verb: 'POST', path: '/reapi', body: '' } as const
 
-/** Placeholder for proxied connections, which do not track a client; their invocations end by idle timeout. */
+/** Stand-in connection for calls through a proxy. It never closes, so Bazel invocations end by idle timeout. */
 const PROXY: Connection = { destroyed: false, once: () => undefined }
 
 interface ReapiParts extends Pick<ApiBackendDeps, 'self' | 'signal'> {
@@ -34,7 +34,7 @@ interface ReapiParts extends Pick<ApiBackendDeps, 'self' | 'signal'> {
   readonly endpointLinks: EndpointLinks
 }
 
-/** Returns a stamp that changes whenever this node's cached results may have become stale. */
+/** Returns a version string that changes whenever this node's cached results may have become stale. */
 async function cacheStampOf(backend: ApiBackend): Promise<string> {
   const by = backend.askerOf(
     { request: { headers: {} }, by: 'own' },
@@ -45,7 +45,7 @@ async function cacheStampOf(backend: ApiBackend): Promise<string> {
   const answer = await ask('/api/cache-stamp')
   if (answer.status !== 404)
     return parseWith(CacheStamp, parseApiResponse(answer), 'cache stamp').stamp
-  // An older root has no stamp, so derive one from its nodes' userlands.
+  // An older root sends no cache version, so derive the version from its nodes' userlands.
   const nodes = parseWith(z.array(NodeView), parseApiResponse(await ask('/api/nodes')), 'nodes')
   const bases = nodes.flatMap(({ environments }) => environments.map(({ base }) => base))
   return [...new Set(bases)].toSorted().join()

@@ -24,7 +24,6 @@ export interface StorageDeps {
   readonly store: FsBlobStore
   readonly bucket?: Pick<BucketSaver, 'state' | 'pins' | 'unpin'> | undefined
   readonly node: string
-  /** Path of the store, for display. */
   readonly directory: string
   /** Fetches a blob or a whole tree into the store. Returns undefined if no node has it. Throws MESH0501. */
   obtain(

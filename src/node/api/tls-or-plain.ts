@@ -66,7 +66,6 @@ export async function openListener(
     readonly clock: Clock
     readonly log: Logger
     readonly listener: RequestListener
-    /** Handles HTTP/2 connections. */
     readonly http2?: ((socket: Socket) => void) | undefined
     /** Returns true to take over a TLS connection before its handshake, based on its ALPN protocol. */
     readonly bulk?: ((socket: Socket, protocol: string) => boolean) | undefined
@@ -109,7 +108,6 @@ export async function openListener(
     }
   }
   const sockets = new Set<Socket>()
-  /** Connection count per remote address. */
   const counts = new Map<string, number>()
   const server = createServer({ noDelay: true }, (socket) => {
     const network = networkOf(socket.remoteAddress ?? '')

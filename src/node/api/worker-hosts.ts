@@ -19,7 +19,7 @@ export function trackWorkerHostDigests(
   const refresh = async (): Promise<void> => {
     dueMs = Number.POSITIVE_INFINITY
     const answer = CacheStamp.safeParse(await askStamp().catch(() => undefined)).data
-    // For an older root, use its stamp, which covers its workers. Ignore a stand-in root, which knows only some.
+    // An older root sends only a cache version. Ignore a temporary coordinator, which knows only some workers.
     if (answer !== undefined && answer.invalidations !== null)
       known = answer.hosts === undefined ? [answer.stamp] : (answer.hosts ?? known)
     dueMs = clock.nowMs() + FRESH_MS

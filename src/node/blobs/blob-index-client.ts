@@ -15,7 +15,7 @@ import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import type { BlobLocations, LocateBlobsRequest } from '../../wire/work/work-messages.ts'
 
-/** Both methods throw when the index cannot be reached. */
+/** Access to the index of which node has which blob. Both methods throw if the index is unreachable. */
 export interface BlobIndex {
   locate(question: LocateBlobsRequest, signal: AbortSignal): Promise<BlobLocations>
   announce(announcement: Announcement, signal: AbortSignal): Promise<AnnouncementAck>

@@ -50,7 +50,7 @@ import { createOfferHandlers } from './offer-handlers.ts'
 
 const ENTRIES_AT_ONCE = 8
 
-/** Ends a pull whose holders are all blocked, so that the coordinator can try another store node. */
+/** A relay that always fails, so that the coordinator tries another store node when no holder is reachable. */
 const FAIL_WITHOUT_ROUTE: FetchRelay = {
   found: [],
   async find(others) {
@@ -295,7 +295,7 @@ export class Blobs implements AsyncDisposable {
       readonly size: number | undefined
       readonly isTree?: boolean
       readonly within?: Digest | undefined
-      /** The caller knows that the blob exists by now, so an earlier miss does not count. */
+      /** Whether the blob should exist by now, so that a cached lookup miss is ignored. */
       readonly isDue?: boolean | undefined
     },
     signal: AbortSignal,
@@ -436,7 +436,7 @@ export class Blobs implements AsyncDisposable {
     return found
   }
 
-  /** Returns the sources for reading from these nodes, best first. */
+  /** Returns the blob sources for reading from `peers`, best first. */
   sourcesOf(peers: readonly PeerRecord[]): BlobSource[] {
     return this.#peers.of(peers)
   }

@@ -26,9 +26,9 @@ const FOUR_DIGIT_YEAR = 2050
 export function createSelfSignedCertificate(
   keys: { readonly privateKey: KeyObject; readonly publicKey: KeyObject },
   says: {
-    /** At most 64 characters. */
+    /** The certificate's common name, at most 64 characters. */
     readonly name: string
-    /** 1 to 19 bytes. */
+    /** The certificate's serial number, 1 to 19 bytes. */
     readonly serial: Uint8Array
     readonly notBeforeWallMs: number
     readonly notAfterWallMs: number
@@ -58,7 +58,7 @@ function bitString(bytes: Uint8Array): Buffer {
 }
 
 function time(wallMs: number): Buffer {
-  // Example: 20261122181500Z
+  // Format the time like 20261122181500Z.
   const text = `${new Date(wallMs).toISOString().slice(0, 19).replaceAll(/[-T:]/g, '')}Z`
   return Number(text.slice(0, 4)) < FOUR_DIGIT_YEAR
     ? element(TAG.utcTime, Buffer.from(text.slice(2)))

@@ -25,7 +25,7 @@ export class CopyBacklog implements ReplicationGoal {
     this.#copy = copy
   }
 
-  /** Returns true if the goal should run. After a failure, new entries wait for the retry. */
+  /** Queues entries for upload. Returns whether to start uploading; after a failure, they wait for the retry. */
   add(entries: readonly Entry[]): boolean {
     for (const entry of entries.filter(hasBytes))
       this.#waiting.setNewest(entry.digest, { entry, failureCount: 0 })

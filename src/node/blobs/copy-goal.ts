@@ -5,7 +5,7 @@ import type { FailedCopy } from './copy-routes.ts'
 /** How long background copies are delayed so that they can be batched. */
 export const COPY_BATCH_DELAY_MS = 1_000
 
-/** The copies that a goal still lacks. See `ReplicationStatus` for the fields. */
+/** Summary of the blob copies that are still missing. See `ReplicationStatus` for the fields. */
 export interface Shortfall {
   readonly waiting: number
   readonly unavailable?: number
@@ -14,9 +14,9 @@ export interface Shortfall {
 
 export interface ReplicationGoal {
   readonly reason: CopyReason
-  /** The delay before each run. */
+  /** Delay before each call of `repair`, which batches changes. */
   readonly gatherMs?: number | undefined
-  /** The longest time between two runs; an hour by default. */
+  /** Maximum interval between calls of `repair`; an hour by default. */
   readonly roundMs?: number | undefined
   /** Compares the present state with the wanted one, and copies the difference. Returns false to be retried. */
   repair(signal: AbortSignal): Promise<boolean>
@@ -24,7 +24,7 @@ export interface ReplicationGoal {
 }
 
 export interface GoalHandle extends AsyncDisposable {
-  /** Schedules a run of the goal. Call this when the desired state has changed. */
+  /** Schedules a call of `ReplicationGoal.repair`. Call this when the set of wanted copies has changed. */
   wake(): void
 }
 

@@ -1,4 +1,4 @@
-/** The replicator's bounded queue: it decides which transfers run, by the priority of their reasons. */
+/** A bounded priority queue for the blob transfers that replication starts. */
 import assert from 'node:assert/strict'
 import { addAbortListener } from 'node:events'
 import { MeshError } from '../../base/errors.ts'

@@ -15,7 +15,7 @@ export const MISSING_LOCALLY = 'this node does not have all of its blobs'
 export interface FailedCopy {
   readonly entry: Entry
   readonly problem: string
-  /** A download failed at its sources, not at this node. */
+  /** Whether the download failed because of its sources rather than this node. */
   readonly isNotGiven?: boolean
 }
 
@@ -54,7 +54,7 @@ export function pushRoute(
   }
 }
 
-/** Downloads from these nodes, or else from any other. A lost blob fails only the entries that contain it. */
+/** Downloads from `peers`, or else from any holder. A lost blob fails only the entries that contain it. */
 export function pullRoute(blobs: Pick<Blobs, 'obtain'>, peers: readonly PeerRecord[]): CopyRoute {
   const route: CopyRoute = async (entries, signal) => {
     try {

@@ -10,7 +10,6 @@ import type { Call, CheckEntriesResponse, CallStatus } from '../../wire/work/wor
 /** How long blobs are retained if the coordinator does not renew its request. */
 const KEEP_MS = 2 * 3600_000
 
-/** The store methods needed to retain and verify blobs. */
 export type RetentionStore = Pick<FsBlobStore, 'open' | 'read' | 'suspect' | 'leases' | 'pins'>
 
 /** Updates the set of blobs retained for the coordinator whose peer ID is `owner`. */

@@ -22,7 +22,7 @@ const ROUTES_MAX = 4_096
 const BLOCKED_MS = 30_000
 const OPEN_MS = 600_000
 const CONTACT_MS = 5_000
-/** A peer of version 0.1 reports a failed call-back only after its dial has timed out. */
+/** Time to wait for a peer to dial back. A version 0.1 peer reports a failure only after its dial times out. */
 const CALL_BACK_MS = 1_000
 
 export interface PeerRoutesDeps {
@@ -49,7 +49,7 @@ interface Route {
   readonly atMs: number
   http?: Probe
   libp2p?: Probe
-  /** A call-back that is under way or has failed. */
+  /** The pending or failed request for the peer to dial this node. */
   callBack?: { readonly ended: Promise<unknown>; readonly decided: Promise<unknown> } | undefined
 }
 
@@ -109,7 +109,7 @@ export class PeerRoutes {
     }
   }
 
-  /** Dials a peer that asked for a call-back. Throws MESH0120 as soon as the route seems blocked. */
+  /** Dials a peer that cannot dial this node. Throws MESH0120 as soon as the route seems blocked. */
   async answer(peer: PeerRecord): Promise<void> {
     const isBlocked = await this.#isDialBlocked(peer)
     // The connection stays, and the peer opens its own channel on it.

@@ -28,7 +28,6 @@ interface Peer extends SwarmPeer {
   readonly linked: BlobSource
 }
 
-/** The first source whose route is not blocked. */
 export async function firstReachableSource(
   sources: readonly BlobSource[],
 ): Promise<BlobSource | undefined> {

@@ -15,9 +15,9 @@ import {
 import { NO_STORE, MISSING_LOCALLY, pullRoute, type FailedCopy } from './copy-routes.ts'
 import type { Replicator } from './replicator.ts'
 
-/** Pinned trees are walked at this interval, and when pins or store nodes have changed. */
+/** Interval between completeness checks of pinned trees. Changes of pins or store nodes also trigger a check. */
 const WALK_MS = 24 * 3600_000
-/** The root places images itself, under labels of this form. */
+/** Pattern of the labels of image pins, whose replication the root manages. */
 const IMAGE_LABEL = /^image \S+ for \S+$/
 
 interface PinGoalDeps {

@@ -48,11 +48,11 @@ const ROUND_MS = 3600_000
 export interface CopyRequest {
   readonly reason: CopyReason
   readonly entries: readonly Entry[]
-  /** By default the entries go from this node to another store node. */
+  /** How to copy the entries. By default they are uploaded from this node to another store node. */
   readonly route?: CopyRoute
 }
 
-/** Numbers of files and directories. */
+/** Replication statistics, counted in files and directories. */
 export interface CopyCounts {
   queued: number
   copied: number
@@ -85,7 +85,7 @@ export class Replicator implements Disposable {
     this.#nodesChanged = new Alarm(deps.clock)
   }
 
-  /** Tries once, and returns the entries that have not arrived. Never rejects. */
+  /** Tries once to copy the entries, and returns those that failed. Never rejects. */
   async copy(want: CopyRequest, signal: AbortSignal): Promise<FailedCopy[]> {
     const { reason, entries, route = this.#deps.toStore } = want
     const counts = this.#counts.get(reason) ?? { queued: 0, copied: 0, failed: 0 }
@@ -160,7 +160,7 @@ export class Replicator implements Disposable {
     return opened
   }
 
-  /** Runs the goal now, when it is woken, when nodes change, after a failure, and once in each round. */
+  /** Calls `goal.repair` now, and again on `wake`, on node changes, after a failure, and periodically. */
   watch(goal: ReplicationGoal): GoalHandle {
     const { clock } = this.#deps
     const ended = new AbortController()
@@ -238,7 +238,7 @@ export class Replicator implements Disposable {
           problem,
         } = sumOfShortfalls((byReason.get(reason) ?? []).map(([, shortfall]) => shortfall))
         return {
-          // A goal's shortfall includes the entries that it has queued.
+          // `waiting` already includes queued entries, so take the maximum instead of the sum.
           waiting: Math.max(waiting, this.#counts.get(reason)?.queued ?? 0),
           unavailable,
           problems: problem === undefined ? [] : [this.#describe(reason, problem)],

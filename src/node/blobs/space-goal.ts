@@ -64,7 +64,7 @@ export class SpaceGoal implements ReplicationGoal, AsyncDisposable {
     this.#missing = []
   }
 
-  /** Returns the reason if no entry was moved. */
+  /** Moves one batch of entries to store nodes. Returns the reason if no entry could be moved. */
   async #moveSome(signal: AbortSignal): Promise<string | undefined> {
     const { log, store, replicator } = this.#deps
     const kept = await store.keptForOthers(ENTRIES_AT_ONCE)

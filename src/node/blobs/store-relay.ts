@@ -27,7 +27,7 @@ interface StoreRelayDeps {
 }
 
 interface Copy {
-  /** Sources that can be asked while the copy is under way. */
+  /** Sources that can serve blobs while the copy to the store node is still running. */
   readonly early: readonly BlobSource[]
   /** The sources of the store node that has got all entries; empty if none has. */
   readonly done: Promise<readonly BlobSource[]>
@@ -83,7 +83,7 @@ export class StoreRelay implements FetchRelay, Disposable {
       }
       blocked.push(store.peerId)
     }
-    // The coordinator takes the first store node that has not failed, which is the chosen one.
+    // The coordinator copies to the first store node not listed as failed, so this list makes it pick `chosen`.
     const done = this.#copyAll(chosen === undefined ? failed : [...failed, ...blocked])
     done.catch(() => {
       this.#copy = undefined
@@ -134,7 +134,7 @@ export class StoreRelay implements FetchRelay, Disposable {
     const source: BlobSource = {
       ...whole,
       async fetch(ref, range) {
-        // Only the swarm reads a partial blob.
+        // Wait for the whole copy of a chunked blob: only swarm transfers can read a partial blob.
         return (isChunked(ref.size) ? whole : await holding([ref], range.signal)).fetch(ref, range)
       },
       async sizeOf(digest, { signal }) {

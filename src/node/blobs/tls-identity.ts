@@ -19,9 +19,7 @@ const RENEW_MS = 730 * DAY_MS
 const SERIAL_BYTES = 8
 
 export interface TlsIdentity {
-  /** Private key in PEM format. */
   readonly key: string
-  /** Certificate in PEM format. */
   readonly certificate: string
   /** sha256 of the certificate's DER. */
   readonly digest: Digest
@@ -67,7 +65,7 @@ function parse(pem: string, wallMs: number): TlsIdentity | undefined {
     if (!isCurrent || !certificate.checkPrivateKey(key)) return undefined
     return identityOf(key.export({ format: 'pem', type: 'pkcs8' }).toString(), certificate)
   } catch {
-    return undefined // any OpenSSL error means that the file is unusable
+    return undefined // Any OpenSSL error means that the file is unusable.
   }
 }
 

@@ -3,7 +3,7 @@ import { sleep, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 
-/** Long enough to move some GiB to a store node. */
+/** Maximum wait for free space; long enough to move several GiB to a store node. */
 const WAIT_MS = 60_000
 const LOOK_MS = 1_000
 

@@ -44,13 +44,13 @@ export interface BucketSaverDeps {
   readonly blobs: Pick<Blobs, 'fromBucket'>
   readonly caches: LazyCaches
   readonly self: { readonly name: string; readonly peerId: string }
-  /** Sends a command to the root in this node's name. */
+  /** Sends an API request to the root as this node. */
   readonly ask: (path: string, body: string) => Promise<unknown>
 }
 
 /** The contents of the bucket, according to a fresh listing. */
 export interface BucketContents {
-  /** The bucket has all entries of this node's caches, with their values. */
+  /** Whether the bucket has all entries of this node's caches, with their values. */
   readonly hasCaches: boolean
   /** The outputs on this node that cached results refer to, saved or not. */
   readonly outputs: readonly ContentRef[]
@@ -60,7 +60,7 @@ export interface BucketContents {
 
 interface Unsaved {
   readonly outputs: readonly ContentRef[]
-  /** No other node will save the entries of caches. */
+  /** Whether no other node is left to save the cache entries to the bucket. */
   readonly isLastKeeper: boolean
 }
 
@@ -74,7 +74,7 @@ export class BucketSaver implements AsyncDisposable {
   readonly #caches: CacheSaver
   readonly #root: RootLink
   #running: Promise<unknown> | undefined
-  /** Why the last round failed. */
+  /** The error of the last bucket maintenance run, if it failed. */
   #failure: unknown
   #areCachesBehind = false
   #hasRestored = false
@@ -141,7 +141,7 @@ export class BucketSaver implements AsyncDisposable {
     })
   }
 
-  /** Like `state`, but also counts the cache entries written since the last round. */
+  /** Returns the bucket's state, counting also the cache entries written since the last maintenance run. */
   async currentState(): Promise<BucketState> {
     const replica = await (await this.#deps.caches.ifOpen())?.indexed()
     this.#areCachesBehind =

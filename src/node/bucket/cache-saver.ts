@@ -25,7 +25,7 @@ interface CacheSaverDeps extends Pick<OpenBucket, 'index' | 'objects'> {
 
 export class CacheSaver {
   readonly #deps: CacheSaverDeps
-  /** Name of the progress mark. It includes the URL, so that switching buckets saves everything again. */
+  /** Key of the stored change log position. It includes the URL, so switching buckets saves everything again. */
   readonly #saved: string
 
   constructor(deps: CacheSaverDeps) {
@@ -37,7 +37,7 @@ export class CacheSaver {
     return table.head > table.markOf(this.#saved)
   }
 
-  /** Starts over, after the bucket has lost packs. Entries that it still has are skipped. */
+  /** Saves the change log again from its start, after the bucket has lost packs. Surviving entries are skipped. */
   rewind({ table }: OpenReplica): Promise<void> {
     return table.setMark(this.#saved, 0)
   }

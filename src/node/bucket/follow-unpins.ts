@@ -6,7 +6,7 @@ import type { BucketView } from '../../store/bucket/bucket-view.ts'
 import type { Pin, Pins } from '../../store/retention/pins.ts'
 import { pinIdOf } from '../../wire/caches/bucket-format.ts'
 
-/** Applies tombstones to `older`, the pins that predate the listing. A newer pin may have been made after the unpin. */
+/** Removes the pins in `older` that have a tombstone in the bucket. Pins newer than the listing must stay. */
 export function followUnpins(
   {
     view,

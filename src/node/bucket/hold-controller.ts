@@ -194,7 +194,7 @@ export class HoldController {
       (listed) => listed.digest === digest && listed.hold?.reason !== 'image',
     )
     for (const { key, hold } of holds) {
-      // Holds sort before tombstones, so a listing that lacks the hold has the tombstone.
+      // Write the tombstone first. Hold keys are listed first, so a listing without the hold includes the tombstone.
       if (hold !== undefined) await this.#putTombstone(hold, signal)
       await this.#deps.objects.delete(key, signal)
       this.#deleted.add(key)

@@ -32,7 +32,7 @@ export interface OpenBucket {
   /** The local store, falling back to the bucket. */
   readonly served: BlobStore
   readonly presigner: Presigner
-  /** The endpoint is on loopback, so presigned URLs are of no use on other machines. */
+  /** Whether the S3 server is on loopback, which makes presigned URLs useless on other machines. */
   readonly isLocal: boolean
   readonly alarm: Alarm
 }

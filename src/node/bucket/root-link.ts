@@ -42,7 +42,7 @@ export class RootLink {
   savesCaches = false
   /** Whether the root is too old to support buckets. */
   isRootOld = false
-  /** The `losses` of the last report that the root has answered. */
+  /** The bucket's data loss counter, as sent in the last report that the root acknowledged. */
   reportedLosses = 0
   readonly #deps: RootLinkDeps
   readonly #alarm: Alarm
@@ -65,7 +65,7 @@ export class RootLink {
     this.#alarm.ring()
   }
 
-  /** Runs until the signal aborts. Never rejects. */
+  /** Reports to the root and polls for work until the signal aborts. Never rejects. */
   async run(): Promise<void> {
     const { clock, log, signal } = this.#deps
     while (!signal.aborted)

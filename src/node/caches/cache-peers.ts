@@ -20,7 +20,7 @@ import type { Host } from '../links/libp2p-host.ts'
 import { CacheLink } from './cache-link.ts'
 
 const REDIAL = { firstMs: 200, maxMs: 10_000 }
-/** A client waits this long for the first connections of this node. */
+/** Maximum time that a cache client waits for this node's first connections to its peers. */
 const FIRST_DIAL_MS = 2_000
 const HAS_MS = 3_000
 

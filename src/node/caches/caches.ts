@@ -58,7 +58,7 @@ export interface CachesDeps
   /** The roles of a connected node; undefined once it is revoked. */
   readonly standingOf: (peerId: string) => PeerPermissions | undefined
   readonly self: () => PeerRecord
-  /** Sends a command to the root in this node's name. */
+  /** Sends an API request to the root as this node. */
   readonly ask: (path: string, body: string) => Promise<unknown>
 }
 
@@ -111,12 +111,12 @@ export class Caches implements AsyncDisposable {
     return unread.slice(0, CONTACTS_MAX)
   }
 
-  /** Waits briefly for the other replicas. True if one has all entries of this node. */
+  /** Waits briefly for replication. Returns true if another replica has all of this node's entries. */
   async confirmWrites(): Promise<boolean> {
     return (await (await this.#replica.ifOpen())?.replication.untilReplicated()) ?? false
   }
 
-  /** Brings links and replica in line with the catalog. */
+  /** Updates the peer connections and the local index replica to match the root's cache catalog. */
   async apply(): Promise<void> {
     const { catalog } = this.#deps
     const { self, current } = catalog

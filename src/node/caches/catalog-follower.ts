@@ -54,12 +54,12 @@ interface FollowerDeps {
   readonly log: Logger
   /** The trust state. Undefined on a node that joined without a certificate and trusts its parent. */
   readonly book: TrustStore | undefined
-  /** Sends a command to the root in this node's name. */
+  /** Sends an API request to the root as this node. */
   readonly ask: (path: string, body: string) => Promise<unknown>
 }
 
 export class CatalogFollower implements AsyncDisposable {
-  /** Whether a newer catalog than the one on disk has arrived. A root makes one at each start. */
+  /** Whether the root has sent a catalog newer than the copy on disk. Every root restart issues a new catalog. */
   hasSynced = false
   readonly #deps: FollowerDeps
   readonly #file: string
@@ -203,7 +203,7 @@ export class CatalogFollower implements AsyncDisposable {
   async take(signed: Uint8Array): Promise<void> {
     const catalog = indexed(signed, this.openSigned(CATALOG, signed))
     if (catalog.version <= (this.#current?.version ?? 0) || this.#lifetime.signal.aborted) return
-    // A single node without a cache writes no file.
+    // A standalone node without caches does not write the catalog to disk.
     const isKept = [catalog, this.#current].some(
       (one) => one && (one.byId.size + one.tokens.size > 0 || one.nodes.size > 1),
     )

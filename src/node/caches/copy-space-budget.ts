@@ -44,7 +44,7 @@ export class CopySpaceBudget {
     )
   }
 
-  /** Holds space for a batch until its disposal. `add` returns false for bytes that do not fit below the level. */
+  /** Reserves disk space until disposed. `add` returns false if the bytes would push usage above `level`. */
   claim(): Disposable & { add(sizeBytes: number, level: keyof typeof LEVELS): boolean } {
     let bytes = 0
     return {

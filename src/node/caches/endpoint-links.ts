@@ -8,7 +8,7 @@ import { hasPermission } from '../../wire/trust/roles.ts'
 import type { PeerPermissions } from '../trust/peer-permissions.ts'
 import type { CachePeer } from './cache-peers.ts'
 
-/** A caller waits this long for a silent endpoint. */
+/** Maximum time that a caller waits for an unresponsive endpoint. */
 const WAIT_MS = 2_000
 /** Call timeout. On timeout the link is closed, and the full state is sent again on the next link. */
 const ANSWER_MS = 10_000
@@ -77,7 +77,7 @@ export class EndpointLinks {
       return await peer.link.call({ method: 'endpoint', call }, EndpointResponse, ANSWER_MS)
     } catch (error) {
       if (hasCode(error, 'MESH0210', 'MESH0603', 'MESH0604')) this.#unable.add(peer)
-      // The failed call may have been a logout. Reconnecting sends it again.
+      // The failed call may have been a browser logout, so close the link: reconnecting resends all logins.
       else peer.link.close()
       return undefined
     }

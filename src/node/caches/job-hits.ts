@@ -49,7 +49,7 @@ export async function fetchHits(
   return { outputs: hits.map((hit) => (hit && isWhole(hit) ? hit.outputs : null)) }
 }
 
-/** Returns the entries that are still incomplete. */
+/** Fetches the outputs from other cache nodes, and returns the outputs that are still incomplete. */
 async function fetchOutputs(
   { caches, store, blobs }: HitDeps,
   wanted: readonly Entry[],

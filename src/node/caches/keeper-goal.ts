@@ -13,7 +13,7 @@ import { sumOfShortfalls, type Shortfall, type GoalHandle } from '../blobs/copy-
 import type { Replicator } from '../blobs/replicator.ts'
 
 const BATCH = 256
-/** Maximum number of gaps tracked; further failures extend the last gap. */
+/** Maximum number of change log ranges awaiting a retry; further failures extend the last range. */
 const GAPS_MAX = 256
 /** How long blobs without a source are retried. Retries continue while any cache node is offline. */
 const UNAVAILABLE_MS = 3600_000
@@ -21,7 +21,7 @@ const FIRST_AUDIT_MS = 600_000
 const AUDIT_MS = 24 * 3600_000
 
 export interface CopyPass {
-  /** Only a `new` pass marks local blobs as recently used, since a new change may record a use on another node. */
+  /** Why the entries are copied. Only `new` marks local blobs as recently used, as another node may have used them. */
   readonly kind: 'new' | 'retry' | 'audit'
   /** The time since the first failure. */
   readonly failedForMs: number
@@ -46,7 +46,7 @@ interface KeeperGoalDeps {
   readonly table: Pick<EntryTable, 'head' | 'changes' | 'changesAtMost' | 'markOf' | 'setMark'>
   readonly isKeeper: () => boolean
   readonly isPeerOffline: () => boolean
-  /** Called when the position or the shortfall has changed. */
+  /** Called when the change log position or the number of missing blobs has changed. */
   readonly onChange: () => void
 }
 
@@ -56,7 +56,7 @@ interface Gap {
   readonly sinceMs: number
   shortfall: Shortfall
   failureCount: number
-  /** Earliest retry time. Uses half the backoff, so that the gap is due when the replicator next runs the goal. */
+  /** Earliest retry time of this log range. Set to half the backoff, so that it has passed by the next repair run. */
   dueAtMs: number
 }
 
@@ -100,7 +100,7 @@ export class KeeperGoal implements AsyncDisposable {
     return sumOfShortfalls(this.#gaps.map(({ shortfall }) => shortfall))
   }
 
-  /** This node has the blobs of the entries up to this position, except those that no connected node has. */
+  /** Change log position up to which this node has all blobs, except blobs that no connected node has. */
   get copiedUpTo(): number {
     return Math.min(
       this.#position,
@@ -112,7 +112,7 @@ export class KeeperGoal implements AsyncDisposable {
     if (this.#deps.isKeeper()) this.#following.wake()
   }
 
-  /** Starts an audit immediately. Call this when the store has dropped corrupt blobs. */
+  /** Rechecks the whole change log for missing blobs now. Call this when the store has dropped corrupt blobs. */
   auditNow(): void {
     this.#auditAtMs = 0
     this.#repairing.wake()
@@ -141,14 +141,14 @@ export class KeeperGoal implements AsyncDisposable {
     return true
   }
 
-  /** Returns the position after the batch. */
+  /** Fetches the blobs for one batch of change log entries, and returns the log position after the batch. */
   async #tryBatch(after: number, kind: CopyPass['kind'], signal: AbortSignal): Promise<number> {
     const { clock, table } = this.#deps
     const { entries, upTo } = await table.changes(after, BATCH)
     const shortfall = await this.#kind.fetch(entries, { kind, failedForMs: 0 }, signal)
     signal.throwIfAborted()
     const { waiting, unavailable = 0 } = shortfall
-    // Audits create no gaps: they also see blobs that every node has evicted. The next audit retries failures.
+    // A full recheck also sees blobs that every node has evicted, so its failures wait for the next recheck.
     if (kind === 'audit' || waiting + unavailable === 0) return upTo
     const last = this.#gaps.length < GAPS_MAX ? undefined : this.#gaps.pop()
     this.#gaps.push({
@@ -167,7 +167,7 @@ export class KeeperGoal implements AsyncDisposable {
     const { clock, isKeeper, replicator } = this.#deps
     const haveNodesChanged = this.#changeCount !== replicator.changeCount
     this.#changeCount = replicator.changeCount
-    // A new gap wakes this goal, but must not cut short the backoff of older gaps.
+    // A newly failed log range triggers this run, but must not shorten the backoff of older ranges.
     for (const gap of this.#gaps.toReversed())
       if (haveNodesChanged || clock.nowMs() >= gap.dueAtMs) await this.#retry(gap, signal)
     if (clock.nowMs() >= this.#auditAtMs) {

@@ -19,7 +19,7 @@ import {
 } from '../../wire/caches/cache-messages.ts'
 import type { CachePeer } from './cache-peers.ts'
 
-/** For this long after its start, a new leader holds lookups until a keeper has connected. */
+/** Time after startup during which a new leader delays cache lookups until a keeper has connected. */
 const FIRST_KEEPER_MS = 10_000
 /** A lookup waits this long for a keeper that is still reading its bucket. */
 export const REPLICA_LOAD_WAIT_MS = 3_000
@@ -27,7 +27,6 @@ const ANSWER_MS = REPLICA_LOAD_WAIT_MS + 2_000
 /** Short timeout for the lookup that precedes a write, since the journal waits for the write. */
 const BEFORE_WRITE_MS = 500
 
-/** The node's links to other replicas. */
 export interface ReplicaLinks {
   /** Whether the catalog is not known yet, or lists other replicas of which none is connected. */
   isAlone(): boolean
@@ -47,7 +46,7 @@ interface LookupDeps {
 export class KeeperLookups implements RemoteReplicas {
   /** Must be signalled when `isAlone` may have changed. */
   readonly changed: Alarm
-  /** Set once the node's network is up. */
+  /** Connections to other cache replicas; undefined until the node's network is up. */
   links: ReplicaLinks | undefined
   readonly #deps: LookupDeps
   /** Whether this is a root whose index was complete at startup, so that keepers need not be queried. */

@@ -15,12 +15,12 @@ import {
 } from './keeper-blob-fetcher.ts'
 
 export interface Keeper extends AsyncDisposable {
-  /** This node has the blobs of the entries up to this position of its log, except those that no connected node has. */
+  /** Change log position up to which this node has all blobs, except blobs that no connected node has. */
   readonly position: number
   /** Why values of named caches were not copied. */
   readonly problem: string | undefined
   onCatalog(): void
-  /** Waits for the values of the present entries of named caches. */
+  /** Waits up to `limitMs` until this node has the values of all current named cache entries. */
   untilCopied(limitMs: number): Promise<void>
 }
 

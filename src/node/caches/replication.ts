@@ -23,7 +23,7 @@ import type { Keeper } from './open-keeper.ts'
 /** Maximum duration of a long poll for changes. The response doubles as a keep-alive. */
 const POLL_MS = 20_000
 const ANSWER_MS = POLL_MS + 10_000
-/** A write waits this long for the other replicas. A keeper waits as long for the values before it confirms. */
+/** Maximum time that a write waits for replicas to confirm, and that a keeper waits for values before confirming. */
 const CONFIRM_MS = 500
 const RETRY_MS = 1_000
 /** Batching delay for changes that no write is waiting on, to avoid one message per job. */
@@ -104,7 +104,7 @@ export class Replication {
   async #pull({ node, link }: CachePeer): Promise<void> {
     const { table, scope, replica, copier, catalog, onChange, onCaughtUp } = this.#deps
     const { peerId } = node.record
-    // A root without an index has read only the built-in caches, and starts over when it gets one.
+    // A root without a full index replicates only the built-in caches, and rereads the log once it gets an index.
     const isBuiltInOnly = catalog.self?.hasIndex !== true
     const mark = isBuiltInOnly ? `built-in ${peerId}` : peerId
     const [after, log] = [table.markOf(mark), table.markOf(`log ${mark}`)]

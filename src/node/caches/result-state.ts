@@ -8,7 +8,7 @@ import { encodeObject } from '../../wire/codec/cbor.ts'
 import { DigestBytes, isDigest, type Digest } from '../../wire/core/digest.ts'
 import type { Document } from '../state/documents.ts'
 
-/** Maximum number of result replacements recorded here. Older ones survive on the keeper that confirmed them. */
+/** Maximum number of replaced cache results recorded in the root's state. Keepers retain the older records. */
 const REPLACED_MAX = 1_000
 
 const Stored = z.object({
@@ -31,7 +31,7 @@ export class ResultState {
   /** Loads the state from `document`, which only the root has. Throws MESH0104 and MESH0109. */
   constructor(document: Document | undefined) {
     this.#document = document
-    // An earlier format has only a digest of the withdrawals, whose results were deleted at once.
+    // The old format stored only a digest, since invalidated results were deleted immediately.
     if (document === undefined || isDigest(Buffer.from(document.read() ?? []).toString())) return
     const texts = {
       holds: 'the withdrawals of results',

@@ -45,7 +45,7 @@ export class CacheSweeper {
     this.#alarm.ring()
   }
 
-  /** Runs until the signal aborts. Never rejects. */
+  /** Sweeps repeatedly until the signal aborts. Never rejects. */
   async run(signal: AbortSignal): Promise<void> {
     const warn = (error: unknown): void => {
       if (!signal.aborted) this.#deps.log.warn({ err: error }, 'caches were not swept')

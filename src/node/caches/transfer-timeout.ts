@@ -5,9 +5,9 @@ import { orAborted } from '../../base/or-aborted.ts'
 import { formatDuration } from '../../base/units.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 
-/** ccache gives up after 10 s. */
+/** Minimum transfer timeout; below the 10 s after which ccache gives up. */
 const WAIT_MS_MIN = 4_000
-/** Gradle and Turborepo give up after 30 s. */
+/** Maximum transfer timeout; below the 30 s after which Gradle and Turborepo give up. */
 export const TRANSFER_WAIT_MS_MAX = 25_000
 const BYTES_PER_MS = 10_000
 

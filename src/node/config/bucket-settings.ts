@@ -52,7 +52,6 @@ function keyOf(settings: BucketSettings, env: Env): BucketConfig['key'] | undefi
   return { accessKeyId, secretAccessKey, ...(sessionToken ? { sessionToken } : {}) }
 }
 
-/** Returns the bucket configuration, or undefined if no bucket is configured. */
 export function bucketConfigOf(settings: BucketSettings, env: Env): BucketConfig | undefined {
   const [, name, path = ''] = BUCKET_URL.exec(settings.url ?? '') ?? []
   const key = keyOf(settings, env)

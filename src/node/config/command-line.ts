@@ -143,7 +143,6 @@ export function flagHelp(): string[] {
   ]
 }
 
-/** Formats a flag and its description as one line of help. */
 export const helpLine = (written: string, text: string): string =>
   `  ${written.padEnd(22)}  ${text}`
 

@@ -12,7 +12,7 @@ export class ConfigFile {
   readonly #lines: readonly string[]
   readonly #outline: Outline
 
-  /** Throws MESH0201. */
+  /** Parses the TOML text. Throws MESH0201 for a syntax error. */
   constructor(path: string, text: string) {
     this.path = path
     this.#lines = text.split(/\r?\n/)

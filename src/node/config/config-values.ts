@@ -4,7 +4,7 @@ import { isAbsolute } from 'node:path'
 import { PeerId } from '../../wire/core/names.ts'
 
 export interface HostPort {
-  /** A name or an address, IPv6 without brackets. */
+  /** Host name or IP address; IPv6 without brackets. */
   readonly host: string
   readonly port: number
 }

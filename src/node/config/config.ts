@@ -26,9 +26,9 @@ export interface Config {
   /** Absolute path of the node's data directory. */
   readonly data: string
   readonly name: string
-  /** Multiaddrs; empty for a node that only dials out. */
+  /** Multiaddrs to listen on; empty for a node that only dials out. */
   readonly listen: readonly string[]
-  /** Absent for a node that serves no HTTP over TCP. */
+  /** Address of the HTTP server; absent if the node serves no HTTP over TCP. */
   readonly http?: HostPort
   /** This machine's proxy environment variables. */
   readonly proxies: Readonly<Record<string, string>>
@@ -36,11 +36,11 @@ export interface Config {
   readonly httpOpen: boolean
   /** The origin at which browsers reach the HTTP port through a reverse proxy. */
   readonly httpUrl: string | undefined
-  /** Undefined for a node that serves caches and remote execution only to its own machine. */
+  /** Settings for serving caches and remote execution to other machines; undefined if disabled. */
   readonly endpoint: EndpointConfig | undefined
   /** High-availability settings, for roots that share their state in etcd. */
   readonly ha: HaConfig
-  /** Multiaddrs in the order of preference; empty for the root of a mesh. */
+  /** Multiaddrs of the parent nodes, in order of preference; empty for the root. */
   readonly parents: readonly string[]
   readonly roles: readonly Role[]
   /** Number of CPUs for builds. Defaults to all CPUs available to the process. */
@@ -74,7 +74,7 @@ export interface Config {
   readonly sharedSocket: string | undefined
   /** `host` disables the sandbox even if it is available, so builds are not hermetic. `vm` allows only VMs. */
   readonly isolation: 'auto' | 'host' | 'vm'
-  /** `kernelRoots` are the directories with the node's own kernels; empty for the machine itself. */
+  /** VM isolation settings. `kernelRoots` lists directories to search for guest kernels; empty means the host's. */
   readonly vm: { readonly isWanted: boolean; readonly kernelRoots: readonly string[] }
   /** Absolute paths of health check programs that run before an attempt starts. */
   readonly checks: readonly string[]
@@ -98,7 +98,7 @@ export interface Config {
   readonly shares: ShareConfig
   /** The trust policy that a root publishes to its mesh. */
   readonly trust: TrustConfig
-  /** The mesh-wide settings that were given explicitly. A root applies `MeshSettings`, which decides what they change. */
+  /** The mesh-wide settings that this node's configuration sets explicitly. A root passes them to `MeshSettings`. */
   readonly meshWide: SettingValues
   readonly log: { readonly level: Settings['log']['level']; readonly format: 'json' | 'pretty' }
   readonly drainDeadlineMs: number

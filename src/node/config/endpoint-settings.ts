@@ -19,7 +19,6 @@ export interface EndpointConfig {
   readonly allowsPlain: boolean
 }
 
-/** Returns the endpoint configuration, or undefined if the node is not an endpoint. */
 export function endpointConfigOf(
   settings: z.infer<typeof EndpointSettings>,
 ): EndpointConfig | undefined {

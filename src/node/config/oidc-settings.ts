@@ -70,7 +70,7 @@ const patternsOf = (claims: z.infer<typeof Rule>['claims']): OidcRule['claims'] 
     Object.entries(claims).map(([claim, patterns]) => [claim, [patterns].flat().map(String)]),
   )
 
-/** A rule that may not match every repository of a CI service, unless it grants no permissions. */
+/** Schema that rejects a rule which grants permissions to every repository of a public CI service. */
 const ClosedRule = Rule.superRefine(({ name, issuer, claims, read, write, submit }, context) => {
   const claim = missingClaimOf(issuer, patternsOf(claims))
   if (claim === undefined || (!submit && read.length + write.length === 0)) return

@@ -100,7 +100,7 @@ export const INITIAL_POLICY_STATE: PolicyState = {
   memoryBytes: undefined,
 }
 
-/** Minimum time after a change before the CPU level may rise. `LOWER_DELAY_MS` applies to lowering it. */
+/** Minimum time after a change before builds may get more CPUs. `LOWER_DELAY_MS` applies to reductions. */
 export const RAISE_DELAY_MS = 5000
 export const LOWER_DELAY_MS = 2500
 /** CPU usage by other processes at which the machine becomes busy. It stays busy down to `QUIET_SHARE`. */

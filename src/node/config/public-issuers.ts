@@ -6,10 +6,10 @@ const ID_CLAIMS: ReadonlyMap<string, string> = new Map([
   ['https://gitlab.com', 'project_id'],
 ])
 
-/** Any repository can have any value of these claims. A claim that is not listed counts as a restriction. */
+/** Pattern of the claims that any repository can set freely. All other claims count as restrictions. */
 const CHOSEN =
   /^(?:iss|aud|(?:base_|head_)?ref|ref_\w+|\w*sha|environment\w*|deployment_tier|event_name|pipeline_source|workflow|run_number|run_attempt|runner_environment|\w+_visibility|user_access_level|repo_property_.*)$/
-/** These claims begin with the name of the repository's owner. */
+/** Pattern of the claims whose values begin with the name of the repository's owner. */
 const OWNED = /^(?:sub|repository|(?:job_)?workflow_ref|project_path|namespace_path)$/
 const ANY_OWNER = /^(?:repo:|project_path:)?\*(?:[/:*]|$)/
 

@@ -63,7 +63,7 @@ export const RegistrySettings = z.strictObject({
 })
 
 export interface RegistryConfig {
-  /** Prefixes of `HOST/REPOSITORY`. */
+  /** `HOST/REPOSITORY` prefixes from which images may be pulled. */
   readonly allow: readonly string[] | 'any'
   /** Origins of the registries that may have private addresses. */
   readonly internal: readonly string[]

@@ -27,7 +27,7 @@ interface ShownSetting extends SettingSpec {
 }
 
 export interface Resolution {
-  /** Undefined when there are problems. */
+  /** The resolved configuration; undefined if any setting is invalid. */
   readonly config: Config | undefined
   readonly settings: readonly ShownSetting[]
   readonly file: string | undefined
@@ -139,7 +139,7 @@ function withHome(value: unknown, home: string): unknown {
 }
 
 interface Override {
-  /** `--flag` or `VARIABLE`. */
+  /** Origin of the override: a `--flag` or an environment variable's name. */
   readonly source: string
   readonly text: string
   readonly value: unknown

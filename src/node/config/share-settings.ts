@@ -46,7 +46,6 @@ export const ShareSettings = z.strictObject({
 })
 export type ShareSettings = z.infer<typeof ShareSettings>
 
-/** Fair-share settings in the form that the scheduler uses. */
 export interface ShareConfig {
   readonly halfLifeMs: number
   readonly groups: readonly {

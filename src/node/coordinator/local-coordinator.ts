@@ -107,7 +107,6 @@ export interface LocalCoordinatorDeps {
   readonly self: () => PeerRecord
   /** Called when a child reports finished jobs. */
   readonly onWork: (peerId: string, jobCount: number) => void
-  /** Exporter for the traces of finished requests. */
   readonly traces?: TraceExport | undefined
   readonly power: LocalPowerControl
   readonly answerHandOver: (call: HandOverCall) => Promise<HandOverResponse>
@@ -117,7 +116,6 @@ export interface LocalCoordinatorDeps {
   readonly takesChildren: boolean
   /** Fraction of finished jobs to rebuild on idle nodes, from 0 to 1. */
   readonly auditShare: number
-  /** Options for sharing capacity among users. */
   readonly shares: ShareOptions
   readonly members: Members
   readonly membersApi: MembersApi
@@ -182,7 +180,7 @@ class LocalCoordinator implements Coordinator {
   readonly #api: CoordinatorApi
   readonly #survey: SubtreeSurvey
   readonly #askers: MemberRateLimits
-  /** Undefined except at the root. */
+  /** Removes departed ephemeral members; undefined except at the root. */
   readonly #ephemeral: EphemeralMembers | undefined
   readonly #lifetime = new AbortController()
   #parent: ParentPort | undefined
@@ -261,7 +259,7 @@ class LocalCoordinator implements Coordinator {
       policy: () => this.#rules.policy,
       onAccepted: (request, submitted) => {
         this.#locator.addSources(submitted)
-        // Most requests end while their client is still waiting, so leave copying those sources to the next heartbeat.
+        // Most requests end while the client is still connected, so delay replicating their sources until the next heartbeat.
         if (!request.takesCopy) this.#sources.want(request)
       },
     })

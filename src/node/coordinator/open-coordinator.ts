@@ -39,9 +39,8 @@ export interface OpenCoordinatorDeps extends Omit<
 > {
   readonly log: Logger
   readonly host: Host
-  /** The seed of the node's private key. */
   readonly seed: Uint8Array
-  /** Set only at the leader of a mesh with several roots. */
+  /** The group of replicated roots; set only at the leader of a mesh with several roots. */
   readonly roots: Roots | undefined
   /** Called on connecting to a parent, since the coordinator may have changed. */
   readonly onParent: () => void
@@ -59,9 +58,9 @@ export interface OpenedCoordinator {
   readonly links: Links
   readonly traces: TraceExport | undefined
   readonly teller: RootListBroadcaster | undefined
-  /** Set only if the node has parents. */
+  /** Locates the current leader among the roots; set only if the node has parents. */
   readonly finder?: Pick<RootFinder, 'knowsSeveralRoots'>
-  /** Undefined except at the root. */
+  /** The API of named caches; undefined except at the root. */
   readonly cachesApi: CachesApi | undefined
 }
 

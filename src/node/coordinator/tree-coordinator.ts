@@ -460,7 +460,7 @@ class TreeCoordinator implements Coordinator {
       const link = this.#uplink.link()
       if (request !== undefined) {
         const view = this.#view(request)
-        // Send the notice both in the request view and as an event. Clients read either, and show duplicates once.
+        // Report the root's outage both in the request view and as an event. Clients read either, and drop duplicates.
         const notices = absence.tell(view.notices.join('; '))
         const at = new Date(clock.wallMs()).toISOString()
         if (notices.length > 0)

@@ -18,13 +18,13 @@ import { HandOverPass, markCheckUnsafe, type HandOverPassDeps } from './pass.ts'
 import type { HandOverPassOptions } from './successors.ts'
 
 const PLAN_MS = 10_000
-/** Delay before retrying an incomplete pass. */
+/** Delay before retrying an incomplete hand-over of data. */
 const AGAIN_MS = 500
-/** Maximum number of passes without progress before the hand-over gives up. */
+/** Maximum number of hand-over attempts without progress before giving up. */
 const FAILED_PASSES_MAX = 4
-/** Maximum number of successful passes. Passes repeat because new data may arrive during each. */
+/** Maximum number of successful hand-over passes. Passes repeat because new data may arrive during each. */
 const SAFE_PASSES_MAX = 3
-/** Maximum time that a call waits for a check, which then continues in the background. */
+/** Maximum time that a call waits for `mesh nodes check`, which then continues in the background. */
 const ANSWER_MS = 8_000
 const NO_PLAN: HandOverPlan = { successors: [], outputs: [], sources: [], images: [], isCut: false }
 
@@ -43,7 +43,7 @@ interface Passed {
 export class HandOver {
   readonly #deps: HandOverDeps
   readonly #taker: OfferReceiver
-  /** Running checks, keyed by whether they also copy data. */
+  /** Running scans for data that only this node has, keyed by whether they also copy that data. */
   readonly #checks = new Map<boolean, Promise<Passed>>()
   #isLeaving = false
   #last: Passed | undefined

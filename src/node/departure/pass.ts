@@ -190,7 +190,7 @@ export class HandOverPass {
     await this.#place([...batch.values()], nodes)
   }
 
-  /** Returns the blobs that only this node has afterwards, and counts them. */
+  /** Offers the blobs to the successors. Counts and returns the blobs that still exist only on this node. */
   async #place(refs: readonly BlobRef[], nodes: readonly Successor[]): Promise<BlobRef[]> {
     const unsaved = refs.filter((ref) => this.#bucket?.has(ref) !== true)
     // A node with the bucket has a newer listing of it than its successors.

@@ -19,7 +19,7 @@ import type { OfferReceiverDeps } from './offer-receiver.ts'
 
 export interface SuccessorsDeps extends Pick<OfferReceiverDeps, 'store' | 'blobs' | 'replicator'> {
   readonly self: () => PeerRecord
-  /** Sends a command to the root with this node's identity. */
+  /** Sends an API request to the root as this node. */
   readonly ask: (path: string, body: string) => Promise<unknown>
 }
 
@@ -36,7 +36,7 @@ export class Successors {
   readonly #deps: SuccessorsDeps
   readonly #options: HandOverPassOptions
   readonly #failed = new Set<Successor>()
-  /** Successors that are too old for offers, or behind such a relay. Only a successful upload confirms their copies. */
+  /** Successors that lack the hand-over protocol, or whose relay does. Only a successful upload confirms their copies. */
   readonly #old = new Set<Successor>()
   readonly #takesNoUploads = new Set<Successor>()
 
@@ -45,7 +45,7 @@ export class Successors {
     this.#options = options
   }
 
-  /** Sends an offer through the root. Returns the data that the node lacks, or undefined on failure. */
+  /** Offers data to a successor through the root. Returns the data that the successor lacks, or undefined on failure. */
   async offer(to: Successor, offer: Offer): Promise<HandOverOfferResponse | undefined> {
     const { ask, self } = this.#deps
     const { signal } = this.#options
@@ -76,7 +76,7 @@ export class Successors {
     }
   }
 
-  /** Returns the blobs that none of the nodes has afterwards. */
+  /** Offers the blobs to the successors, and returns the blobs that no successor has afterwards. */
   async place(
     refs: readonly BlobRef[],
     nodes: readonly Successor[],

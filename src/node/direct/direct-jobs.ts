@@ -1,4 +1,4 @@
-/** Direct jobs on a node: sends its clients' jobs to workers, runs other nodes' jobs, and forwards job streams. */
+/** Direct jobs on a node: sends its clients' jobs to workers, runs other nodes' jobs, and relays job connections. */
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { orAborted } from '../../base/or-aborted.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
@@ -35,7 +35,7 @@ export interface DirectJobs {
 interface DirectDeps extends JobRoutesDeps, Pick<JobServerDeps, 'isRevoked'> {
   readonly store: BlobStore
   readonly self: () => PeerRecord
-  /** Undefined on a node without a worker. */
+  /** The local worker's slots; undefined on a node without a worker. */
   readonly slots: JobServerDeps['slots'] | undefined
 }
 
@@ -59,7 +59,6 @@ export async function openDirectJobs(
 class Holder implements DirectJobs {
   readonly #deps: DirectDeps
   readonly #routes: JobRoutes
-  /** Open worker links by peer id. */
   readonly #links = new Map<string, WorkerLink>()
   readonly #opening = new Map<string, Promise<WorkerLink | undefined>>()
   readonly #redialAtMs = new BoundedMap<string, number>(WORKER_LINKS_MAX)

@@ -1,4 +1,4 @@
-/** Opens and accepts the channels of job streams: on a connection that either node dials, or through a store node. */
+/** Opens and accepts the streams that carry direct jobs: dialed by either node, or tunneled through a store node. */
 import type { Logger } from 'pino'
 import { setPeerTimeout, type Clock } from '../../base/clock.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'

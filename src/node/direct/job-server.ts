@@ -1,4 +1,4 @@
-/** The worker's end of a job stream. */
+/** The worker's end of a stream of direct jobs. */
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
@@ -13,7 +13,7 @@ import { InlineBlobs, storeInlineBlobs } from './inline-blobs.ts'
 import { MessageStream } from './message-stream.ts'
 import { workerResponseOf } from './outcomes.ts'
 
-/** Maximum total size of one stream's unanswered jobs; further jobs are bounced. */
+/** Maximum total size of the unanswered jobs on one stream; further jobs are returned to the sender. */
 const HELD_BYTES_MAX = 64 * 1024 * 1024
 
 export interface JobServerDeps {

@@ -1,4 +1,4 @@
-/** The sending end of a job stream, on the client's node. */
+/** The sending end of a stream of direct jobs, on the client's node. */
 import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'

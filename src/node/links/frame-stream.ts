@@ -23,7 +23,7 @@ const COPY_BYTES_MAX = 64 * 1024
 const READ_HIGH_WATER_BYTES = 1024 * 1024
 /** Overhead counted for each buffered frame, so that empty frames are bounded too. */
 const FRAME_OVERHEAD_BYTES = 64
-/** The first allocation for a body, whatever length is announced. */
+/** Initial buffer size for a frame's body, regardless of the length that the peer announces. */
 const BODY_FIRST_BYTES = 256 * 1024
 /** Send buffer limit, in multiples of the maximum frame size. Exceeding it closes the channel. */
 const UNSENT_FRAMES_MAX = 16
@@ -87,7 +87,7 @@ class FrameStream implements FrameChannel {
   #framesBytes = 0
   #reader: ((frame: Uint8Array | undefined) => void) | undefined
   #isResuming = false
-  /** Whether a frame was delivered in the peer's current turn, so that the next frame must wait. */
+  /** Whether a frame was already delivered in this peer's time slice, so that the next frame must wait. */
   #hasHadTurn = false
 
   constructor(
@@ -162,7 +162,7 @@ class FrameStream implements FrameChannel {
 
   readonly #onMessage = ({ data }: StreamMessageEvent): void => {
     for (const chunk of data instanceof Uint8Array ? [data] : data) if (!this.#parse(chunk)) return
-    // resume() grants the peer a window after this listener returns, even if it paused in between.
+    // Do not pause during resume(): it grants the peer a flow control window after this listener returns regardless.
     if (this.#framesBytes >= READ_HIGH_WATER_BYTES && !this.#isResuming) this.#pause()
     this.#deliver()
   }
@@ -222,7 +222,7 @@ class FrameStream implements FrameChannel {
   #deliver(): void {
     const reader = this.#reader
     if (reader === undefined) return
-    // Wait for the peer's next turn, unless only the end of the stream is left to deliver.
+    // Wait for the peer's next time slice, unless only the end of the stream is left to deliver.
     if (this.#hasHadTurn && (this.#isOpen || this.#framesBytes > 0)) return
     if (this.#framesReversed.length === 0) {
       if (this.#frames.length === 0) this.#resume()

@@ -22,7 +22,6 @@ import { withJoinedWrites } from './fewer-packets.ts'
 /** The remote end of a connection, authenticated by Noise. */
 export interface RemoteEnd {
   readonly peerId: string
-  /** The connection's remote multiaddr. */
   readonly address: string
 }
 

@@ -9,7 +9,7 @@ import { TokenBuckets } from '../../base/token-bucket.ts'
 
 /** Handshake rate limit per address. The burst allows for many nodes behind one NAT. */
 const HANDSHAKES = { perSecond: 10, burst: 200 }
-/** Refund rate limit per peer. A peer that reconnects more often is charged even if it is accepted. */
+/** Limit on how often one peer's successful handshakes are exempted from the handshake rate limit. */
 const RETURNS = { perSecond: 0.2, burst: 16 }
 export const PENDING_HANDSHAKES_MAX = 200
 /** Time after which an unfinished handshake may be dropped for a new connection, if `PENDING_HANDSHAKES_MAX` is reached. */
@@ -37,7 +37,7 @@ export class HandshakeLimiter<C extends object> {
     return true
   }
 
-  /** Records that the peer was accepted, and refunds its handshake. */
+  /** Records that the peer was accepted, so that its handshake does not count against the rate limit. */
   welcomed(connection: C, peerId: string, nowMs: number): void {
     const arrival = this.#open.get(connection)
     if (arrival !== undefined && this.#returns.take(peerId, nowMs) === 0)

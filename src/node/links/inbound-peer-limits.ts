@@ -20,7 +20,7 @@ import { PacedMuxer, type PacedMuxerDeps } from './paced-muxer.ts'
 
 /** How long a rate-limited connection is held before a second admission check. This slows peers that dial in a loop. */
 const HELD_MS = 2_000
-/** Maximum number of held connections; further ones are rejected immediately. */
+/** Maximum number of connections delayed by the rate limit; further ones are rejected immediately. */
 export const HELD_CONNECTIONS_MAX = 1_000
 /** Maximum number of inbound connections per peer. The oldest, which may be silently dead, is closed. */
 const CONNECTIONS_PER_PEER_MAX = 8

@@ -78,7 +78,7 @@ export interface Host extends AsyncDisposable {
 export interface HostOptions {
   /** 32-byte seed of the Ed25519 key that is the node's identity. */
   readonly privateKeySeed: Uint8Array
-  /** Multiaddrs; empty for a node that only dials. */
+  /** Multiaddrs to listen on; empty for a node that only dials. */
   readonly listen: readonly string[]
   /** Authorizes every inbound and outbound connection before any stream is opened. */
   readonly greeter: HandshakeHandler
@@ -195,7 +195,7 @@ export async function openHost(deps: HostDeps, options: HostOptions): Promise<Ho
     lostAddresses,
     isWelcome: options.isWelcome ?? (() => true),
   })
-  // libp2p goes on without IPv6, whatever the reason, when IPv4 works.
+  // libp2p silently ignores a failed IPv6 listener if IPv4 works, so check that all listeners started.
   if (listeners.length < listen.length)
     log.warn(
       { wanted: listen.map(String), addresses: host.listenAddresses() },

@@ -30,7 +30,7 @@ import type { Host } from './libp2p-host.ts'
 import { openPeerLink, type LinkHandlers, type PeerLink } from './peer-link.ts'
 
 export const PROTOCOLS = [WORK_PROTOCOL, CAS_PROTOCOL, LOG_PROTOCOL, CACHE_PROTOCOL, JOB_PROTOCOL]
-/** Streams that one peer may open of each protocol. */
+/** Maximum number of streams that one peer may open per protocol. */
 const WORK_STREAMS_MAX = 4
 const BULK_STREAMS_MAX = 64
 /** Rate limit for a child's reconnects, since each one changes the mesh's node list and is logged. */

@@ -15,7 +15,7 @@ export class ParentDialSchedule {
   #at = 0
   #rounds = 0
 
-  /** `count` is how many parents there are. */
+  /** `count` is the number of configured parents. */
   constructor(count: number) {
     this.#count = count
   }

@@ -17,9 +17,7 @@ export interface ParentStatus {
   readonly connected: boolean
   /** Why the last try failed or the last link ended; null while connected, and before the first try. */
   readonly error: string | null
-  /** The error's code, if any. */
   readonly code: ErrorCode | null
-  /** Suggested fixes for the error. */
   readonly hints: readonly string[]
 }
 

@@ -19,12 +19,12 @@ import {
   type SyncMessage,
 } from '../../wire/work/work-messages.ts'
 
-/** How long the peer may take to say hello. */
+/** Timeout for receiving the peer's hello message. */
 const HELLO_MS_MAX = 10_000
 /** Idle time is counted in timer ticks of this length, so that a suspended process does not time out its peer. */
 const SILENCE_STEP_MS = 5_000
 const SILENCE_STEPS_MAX = 6
-/** Maximum number of idle ticks for `isHeard`. A live peer sends a message on every heartbeat. */
+/** Maximum number of silent timer ticks for which the peer still counts as alive. Live peers send heartbeats. */
 const HEARD_STEPS_MAX = 1
 /** Maximum number of pending outgoing calls; further calls fail as busy. */
 const CALLS_MAX = 1024

@@ -10,14 +10,14 @@ import { TokenBuckets } from '../../base/token-bucket.ts'
 
 /** Maximum pause for a peer. Must stay well below 30 s, after which an idle link counts as dead and leases end. */
 const PAUSE_MS_MAX = 5_000
-/** Maximum wall time charged beyond a turn's CPU time, so that no peer is charged for a stalled machine. */
+/** Maximum wall time charged beyond an event loop turn's CPU time, so that no peer pays for a stalled machine. */
 const WAITED_MS_MAX = 50
 
 export interface TimeSharesDeps {
   readonly clock: Clock
-  /** High-resolution clock, since most turns take less than a millisecond. */
+  /** High-resolution clock, since most event loop turns take less than a millisecond. */
   readonly exactMs: () => number
-  /** Returns this thread's CPU time, which is too coarse to measure a short turn. */
+  /** Returns this thread's CPU time, which is too coarse to measure a short event loop turn. */
   readonly threadMs: () => number
 }
 
@@ -78,7 +78,7 @@ export class TimeShares {
       this.begin(key)
       callback()
     }
-    // The cost of the current turn is known only after it ends.
+    // The cost of the current event loop turn is known only after it ends.
     setImmediate(() => {
       const waitMs = this.waitMs(key)
       if (waitMs === 0) turn()

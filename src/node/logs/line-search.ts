@@ -26,7 +26,7 @@ interface Waiting {
 
 export class LineSearches {
   readonly #clock: Clock
-  /** The reader of each running search. */
+  /** Name of the user of each running search. */
   readonly #running: string[] = []
   /** Queued searches, oldest first. */
   readonly #waiting: Waiting[] = []

@@ -35,7 +35,7 @@ const RETRY_MS = 150
 const PATIENCE_MS = 90_000
 /** Time to keep retrying after the attempt ends, while its outcome and log propagate. */
 const PATIENCE_ENDED_MS = 2_000
-/** A read that lasted this long is assumed to have reached the log. */
+/** Duration after which a failed read is assumed to have been connected to the log, which resets the retry timeout. */
 const FRESH_MS = 5_000
 const FRAME_BYTES = 128 * 1024
 /** Rate limit on log bytes sent to one node: a whole log as a burst, then enough for a few readers. */
@@ -125,7 +125,7 @@ export class Logs {
       }
       const patienceMs = patienceFor(target, options)
       const nowMs = clock.nowMs()
-      // A build may have been silent for long before the connection was lost.
+      // Restart the retry timeout after a long read: the build may just have been silent until the connection broke.
       if (nowMs - askedAtMs > FRESH_MS) missedSinceMs = nowMs
       missedSinceMs ??= nowMs
       if (nowMs - missedSinceMs > patienceMs) {

@@ -16,7 +16,7 @@ export interface DriverDeps {
   readonly signal: AbortSignal
   /** Search path for programs. */
   readonly path: string
-  /** The directory of the operator's own scripts. */
+  /** Directory of the operator's power control scripts. */
   readonly scripts: string
 }
 

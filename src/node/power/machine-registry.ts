@@ -60,7 +60,7 @@ export class MachineRegistry {
   readonly #openedAtMs: number
   #scale: ScalePolicy
 
-  /** Throws MESH0104, MESH0109. */
+  /** Loads the registry from `document`. Throws MESH0104 and MESH0109. */
   constructor(deps: MachineRegistryDeps, document: Document) {
     const { machines, commands, scale } = readPrivateObject(StoredMachines, document, {
       holds: 'the machines that are switched',

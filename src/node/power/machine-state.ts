@@ -4,7 +4,7 @@ import type { OfflineState } from '../../scheduler/state/events.ts'
 import { formatRoughDuration } from '../../scheduler/explain/duration-text.ts'
 import type { MachineFact } from '../../wire/machines/machine-fact.ts'
 
-/** Name of the machine fact that lists MAC addresses, separated by spaces. */
+/** Name of the machine property that lists MAC addresses, separated by spaces. */
 export const MACS_FACT = 'mac'
 
 interface Named {

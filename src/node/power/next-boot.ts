@@ -27,7 +27,7 @@ const GRUB_DIRECTORIES = ['/boot/grub', '/boot/grub2']
 const READ_ONLY = new Set(['btrfs', 'zfs', 'xfs', 'squash4', 'iso9660'])
 
 export interface NextBootOptions {
-  /** Where GRUB may have its files. */
+  /** Directories to search for GRUB's files. */
   readonly grub?: readonly string[]
 }
 

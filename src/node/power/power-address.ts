@@ -14,7 +14,7 @@ export type PowerAddress =
       readonly agent: string
       readonly host: string
       readonly port: number | undefined
-      /** Further parameters of the agent. */
+      /** Additional parameters of the fence agent. */
       readonly options: Readonly<Record<string, string>>
     }
   /** `name` must be in the node's script directory, so only the node's operator decides which programs can run. */
@@ -23,7 +23,7 @@ export type PowerAddress =
 const HOST = String.raw`[A-Za-z0-9](?:[A-Za-z0-9.-]*[A-Za-z0-9])?|\[[0-9a-fA-F:.]+\]`
 const LOOPBACK = /^(?:localhost|127(?:\.\d+){3}|\[::1\])$/
 const IPMI_PORT = 623
-/** The discard port. A sleeping network card inspects packets to any port. */
+/** Wake-on-LAN port: the discard port, though a sleeping network card inspects packets to any port. */
 const WOL_PORT = 9
 
 type Read = (text: string) => PowerAddress | undefined

@@ -42,7 +42,7 @@ export interface PowerControllerDeps {
   readonly ask: (path: string, body: string) => Promise<unknown>
   /** Search path for programs. */
   readonly path: string
-  /** The directory of the operator's own scripts. */
+  /** Directory of the operator's power control scripts. */
   readonly scripts: string
 }
 
@@ -119,7 +119,7 @@ export class PowerController implements AsyncDisposable {
     await this.#asking
   }
 
-  /** Kills running programs. Their effect is checked after the node's next start. */
+  /** Kills running power control programs. Their effect is checked after the node's next start. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#isFinishing = true
     this.#again?.cancel()

@@ -61,7 +61,7 @@ export const virshDriver: Opened<'virsh'> = ({ uri, domain }, _target, deps) => 
     off: 'destroy',
     shutdown: 'shutdown',
     interrupt: 'inject-nmi',
-    // A no-op: the domain's definition sets the boot order.
+    // A no-op: the libvirt domain's definition sets the boot order.
     network: 'domstate',
   } as const
   return {

@@ -44,7 +44,7 @@ export function redfishService(
   const { origin, hostname, port } = new URL(url)
   const authorization = `Basic ${Buffer.from(`${user}:${password}`).toString('base64')}`
   const exchange = async (place: URL, method: string, order?: object): Promise<Answer> => {
-    // Redirects and the links in answers must not lead the password to another host.
+    // Never send the password to another host, even if a redirect or a link in a response points there.
     if (place.origin !== origin)
       throw new MeshError('MESH0604', `${origin} refers to another origin: ${place.href}`, {
         hints: [`if that is the controller: --power redfish:${place.origin}`],

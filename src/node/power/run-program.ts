@@ -13,7 +13,6 @@ export interface ProgramInvocation {
   readonly program: string
   readonly args: readonly string[]
   readonly env?: Readonly<Record<string, string>>
-  /** Text written to standard input. */
   readonly input?: string
   /** Called with each chunk of stdout and stderr. */
   readonly onOutput?: (text: string) => void

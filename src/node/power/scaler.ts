@@ -39,7 +39,7 @@ export class Scaler {
   readonly #idleSinceMs = new Map<string, number>()
   readonly #wantedSinceMs = new Map<string, number>()
 
-  /** Returns a decision for each machine. */
+  /** Decides for each machine whether to power it on, power it off or leave it. */
   look(
     machines: readonly ScalableMachine[],
     pressures: readonly QueuePressure[],
@@ -123,7 +123,7 @@ export class Scaler {
 
 interface Want {
   readonly why: string
-  /** Whether the need is certain, rather than based on an estimate that may soon change. */
+  /** Whether the machine is certainly needed, rather than by an estimate that may soon change. */
   readonly isSure: boolean
 }
 
@@ -160,7 +160,7 @@ function wantedOf(
           : `${pressure.name} and ${plural(pressure.count - 1, 'other')}`
       const until = startMs === undefined ? 'for long' : `for about ${formatRoughDuration(startMs)}`
       wanted.set(sleeper.name, {
-        // No machine that is on, or will be, could do the jobs.
+        // The machine is certainly needed if no running or booting machine could run the jobs.
         isSure: isOnly,
         why: isOnly
           ? `no machine that is on could build ${which}`
@@ -188,7 +188,7 @@ function neverFewer(
     const present = count.get(kind) ?? 0
     if (present >= awake || wanted.size >= WOKEN_MAX) continue
     count.set(kind, present + 1)
-    // Not certain, since a node may only be briefly disconnected.
+    // The machine may turn out not to be needed, since another node may only be briefly disconnected.
     wanted.set(sleeper.name, { isSure: false, why: staysOn(awake, kind) })
   }
   return wanted

@@ -13,7 +13,7 @@ export function loadAddon(directory = import.meta.dirname): Addon {
   try {
     process.dlopen(addon, join(directory, `addon-${process.arch}.node`))
   } catch {
-    // The file is absent, or is for another C library.
+    // The addon is missing, or was built for another C library.
   }
   return addon.exports
 }

@@ -16,13 +16,12 @@ const KEY_FILE = 'key'
 const NEXT_FILE = 'key.next'
 
 export interface Identity {
-  /** 32 bytes: the private key. */
+  /** The 32-byte seed of the Ed25519 private key. */
   readonly seed: Uint8Array
   readonly signer: Signer
   readonly peerId: string
 }
 
-/** Returns the directory that holds the node's keys and certificates. */
 export const identityDirectory = (dataDirectory: string): string => join(dataDirectory, 'identity')
 
 /**

@@ -26,7 +26,7 @@ export async function createLogger(
     destination,
   }: {
     readonly env: Env
-    /** Defaults to stderr. */
+    /** Destination of the log; defaults to stderr. */
     readonly destination?: DestinationStream
   },
 ): Promise<Logger> {

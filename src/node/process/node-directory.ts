@@ -162,7 +162,7 @@ function parseHolder(text: string): Holder | undefined {
   try {
     return Holder.safeParse(JSON.parse(text)).data
   } catch {
-    return undefined // empty or truncated: the writer crashed or has not finished
+    return undefined // The lock file is empty or truncated: its writer crashed or has not finished.
   }
 }
 

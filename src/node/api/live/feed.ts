@@ -86,7 +86,7 @@ export class QueryFeed {
     }
   }
 
-  /** Polls immediately. */
+  /** Polls the query now instead of waiting for the next interval. */
   lookAgain(): void {
     this.#pause?.abort()
   }

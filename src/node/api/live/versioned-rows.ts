@@ -14,7 +14,6 @@ export interface RowDelta {
 export class VersionedRows {
   /** Sequence number of the last change; initially 0. */
   seq = 0
-  /** Approximate total size of the rows. */
   sizeBytes = 0
   /** Rows by key, most recently changed last. */
   readonly #rows = new Map<string, { readonly seq: number; readonly json: string }>()

@@ -83,7 +83,7 @@ export class WebAccess {
     }
   }
 
-  /** Authenticates the caller for `subject`. Throws MESH0603, and the errors of `Principals.judge`. */
+  /** Authenticates the caller, whose signature must cover `subject`. Throws MESH0603 or as `Principals.judge`. */
   askerOf({ headers }: Shown, subject: Digest, purpose: ProofPurpose): Caller {
     const shown = this.#shownIn(headers)
     // Verify the proof on every call, so that revoking a member also ends their logins.
@@ -128,7 +128,7 @@ export class WebAccess {
     })
   }
 
-  /** Returns the caller for follow-up queries. A command's proof does not cover those, so clients send a second. */
+  /** Returns the caller for the reads that follow a command. The client signs these reads separately. */
   reading({ headers }: Shown, by: Caller): Caller {
     const text = headers[READ_PROOF_HEADER]
     if (by.proof === undefined || typeof text !== 'string') return by

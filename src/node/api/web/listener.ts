@@ -80,7 +80,6 @@ export class WebListener {
   readonly #deps: WebListenerDeps
   readonly #questions = new TokenBuckets(QUESTIONS)
   readonly #greetings = new TokenBuckets(GREETINGS)
-  /** Loads the dashboard's assets on first use. */
   readonly #loadAssets = onDemand(loadAssets).get
   #downloadCount = 0
 

@@ -36,7 +36,6 @@ if (code === '' || /^L\\d+$/.test(code)) {
 }
 `
 
-/** The favicon: three connected nodes. */
 export const ICON = `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 32 32"><rect width="32" height="32" rx="7" fill="#2f6fde"/><path d="M16 9 8.5 22h15z" fill="none" stroke="#fff" stroke-width="2"/><g fill="#fff"><circle cx="16" cy="9" r="3.4"/><circle cx="8.5" cy="22" r="3.4"/><circle cx="23.5" cy="22" r="3.4"/></g></svg>
 `
 

@@ -140,7 +140,7 @@ export class BrowserSessions {
     if (sharedSecret !== undefined) await this.#deps.shared?.end(sharedSecret)
   }
 
-  /** Resolves when all changes so far are on disk. */
+  /** Resolves when all session changes so far are on disk. */
   async written(): Promise<void> {
     await this.#writing
     await this.#deps.shared?.written()

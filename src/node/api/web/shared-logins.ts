@@ -86,7 +86,7 @@ export class SharedLogins {
     return (this.#caughtUp ??= this.#completed.until(() => this.#isComplete, CATCH_UP_MS))
   }
 
-  /** Returns the secret for the browser, once the connected endpoints have the login. */
+  /** Stores a login, and returns the browser's secret once the connected endpoints have the login too. */
   async add(use: Use, proof: Uint8Array, lifeMs: number): Promise<string> {
     const { clock, random } = this.#deps
     const secret = Buffer.from(random.bytes(32)).toString('base64url')

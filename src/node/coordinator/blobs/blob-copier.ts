@@ -31,7 +31,7 @@ export class BlobCopier {
     this.#deps = deps
   }
 
-  /** Returns a route to the first store node that can get all entries. `from` lists holders besides the indexed ones. */
+  /** Returns a function that copies entries to the first store node able to get them. `from` adds unindexed holders. */
   routeTo(stores: () => readonly PeerRecord[], from: readonly string[] = []): CopyRoute {
     return async (entries, signal) => {
       const providers = this.holdersOf(entries, from)
@@ -65,7 +65,6 @@ export class BlobCopier {
 export interface BlobCopyResult {
   /** Bytes transferred; undefined if every attempt failed. */
   readonly bytes: number | undefined
-  /** Error messages of the failed attempts. */
   readonly problems: readonly string[]
 }
 

@@ -34,7 +34,7 @@ const WAIT_MS = 4_000
 const GATHER_MS = 1_000
 const SILENT_MS = 30_000
 const FORGET_MS = 3600_000
-/** Minimum time that the bucket keeps images whose names were lost in a restore; longer while it is unconfirmed. */
+/** Minimum time that the bucket keeps images whose names a backup restore lost; longer until the restore is confirmed. */
 const LOST_IMAGES_MS = 30 * 24 * 3600_000
 const NODES_MAX = 64
 

@@ -12,7 +12,7 @@ const WAITING_MAX = 100_000
 const RECENT_MAX = 100_000
 /** Time after which a cache hit queues its outputs again, which protects them from garbage collection. */
 const RECENT_MS = 3600_000
-/** Fraction of the bucket that may be rewritten before cache hits requeue their outputs: packs age by writes. */
+/** Fraction of the bucket's quota after whose writing a cache hit saves its outputs again, since writes evict old packs. */
 const RECENT_SHARE = 1 / 32
 
 export interface QueuedOutput {

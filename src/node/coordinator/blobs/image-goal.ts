@@ -35,7 +35,6 @@ export interface ImageReplicationGoalDeps {
   readonly log: Logger
   readonly images: Pick<Images, 'list'>
   readonly selfId: string
-  /** Returns the connected store nodes. */
   readonly stores: () => readonly PeerRecord[]
   readonly recordOf: (peerId: string) => PeerRecord | undefined
   /** Called when a peer is known to have an image. */

@@ -16,13 +16,13 @@ import type { Digest } from '../../../wire/core/digest.ts'
 import { blobOf, type Entry } from '../../../wire/core/tree.ts'
 import { KEEP_CHANGES_MAX, type Call, type CallStatus } from '../../../wire/work/work-messages.ts'
 
-/** Interval at which the sets are recomputed. Nodes keep blobs used in the last hour regardless. */
+/** Interval at which each node's set of blobs to keep is recomputed. Blobs used in the last hour are always kept. */
 const REFRESH_MS = 20_000
-/** Renewal interval of an unchanged set. */
+/** Interval at which a node's unchanged set of leased blobs is renewed. */
 const RENEW_MS = 600_000
-/** Time after which a node drops a set that has not been renewed. */
+/** Time after which a node releases leased blobs whose lease has not been renewed. */
 const LET_GO_MS = 2 * 3_600_000
-/** Maximum number of entries in all sets; the lowest-priority entries beyond it are unprotected. */
+/** Maximum number of blobs and trees leased across all nodes; beyond it, the least urgent may be evicted. */
 const ENTRIES_MAX = 65_536
 /** Maximum number of nodes that lease one entry. */
 const KEEPERS_MAX = 2
@@ -43,12 +43,12 @@ export interface LeaseSetsDeps {
   readonly call: (peerId: string, keep: Keep, signal: AbortSignal) => Promise<CallStatus>
 }
 
-/** The lease set that a node last acknowledged. */
+/** The set of leased blobs that a node last acknowledged. */
 interface Sent {
   readonly kept: Map<Digest, Kept>
   readonly set: SetDigest
   renewedAtMs: number
-  /** Whether the node's set is unknown, so that the next refresh must replace it in full. */
+  /** Whether the node's set of leased blobs is unknown, so that the next refresh must replace it in full. */
   isLost?: boolean
 }
 
@@ -75,7 +75,7 @@ export class LeaseSets {
       })
   }
 
-  /** Sends each node the changes to its lease set. */
+  /** Sends each node the changes to the set of blobs that it must keep. */
   async refresh(signal: AbortSignal): Promise<void> {
     this.#refreshedAtMs = this.#deps.clock.nowMs()
     const wanted = await this.#wanted()

@@ -313,7 +313,7 @@ export class LocalBlobIndex {
     return this.#recordsOf(this.#swarms.others(digest, asker, nowMs))
   }
 
-  /** Requests an echo (as an empty pull) or a call-back (as an empty push), in a form that version 0.1 supports. */
+  /** Asks a peer to answer a ping (sent as an empty pull) or to dial back (an empty push), as version 0.1 expects. */
   async #contact(
     { peerId, wish }: NonNullable<LocateBlobsRequest['contact']>,
     asker: string,

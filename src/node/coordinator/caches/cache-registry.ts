@@ -91,14 +91,14 @@ export class CacheRegistry {
     const state = stored ?? { v: 1, version: 0, caches: [], tokens: [], nodes: [] }
     // Nodes may know a later version than a file that was restored from a backup.
     this.#state = { ...state, version: Math.max(state.version + 1, clock.wallMs()) }
-    // The first gap also covers a data directory that was copied back, and a restriction that could not be stored.
+    // The first version range also covers a manually restored data directory and a revocation that was never stored.
     this.#gaps = [
       { fromWallMs: state.version, toWallMs: this.#state.version - 1 },
       ...(lost ? [lost] : []),
     ]
   }
 
-  /** Whether a node's catalog of this version may have restrictions that this state lacks. */
+  /** Returns whether a catalog of this version may contain revocations or cache clears that the root has lost. */
   lacks(version: number): boolean {
     return this.#state.caches.length > 0 && this.#gaps.some((gap) => isInRestoreGap(gap, version))
   }
@@ -168,7 +168,7 @@ export class CacheRegistry {
   }
 }
 
-/** Returns the state with the restrictions of `later` applied. Skips caches and tokens created or cleared since. */
+/** Applies the revocations and clears of catalog `later` to the state. Skips caches and tokens created or cleared since. */
 function restrictedBy(
   later: Catalog,
   { caches, tokens }: CacheState,

@@ -162,7 +162,7 @@ class CachesApi implements AsyncDisposable {
     this.#history.beat()
   }
 
-  /** Chooses the keepers now, and returns the nodes of the catalog. */
+  /** Chooses the keepers now, and returns all nodes that serve caches. */
   async place(): Promise<CacheState['nodes']> {
     // The write may hang if etcd was stopped before this node.
     using limit = deadline(this.#deps.clock, PLACE_MS, () => new Error('the write is slow'))
@@ -256,8 +256,8 @@ class CachesApi implements AsyncDisposable {
   }
 
   /**
-   * Resolves a writer's name. Throws MESH0601 if it is unknown and MESH0602 if it is ambiguous, since the intended
-   * entries would not be cleared. Node reports lag, so a writer need not have known entries.
+   * Resolves the name of a user or token that wrote to the cache. Throws MESH0601 if it is unknown and MESH0602 if it
+   * is ambiguous. Node reports lag, so the writer need not have known entries.
    */
   #writerNamed(cache: StoredCache, by: string): string {
     const writers = (this.#views.holdingOf(cache)?.writers ?? []).map(({ writer }) => writer)
@@ -351,7 +351,7 @@ class CachesApi implements AsyncDisposable {
 
   async grant(call: UserCall): Promise<{ grant: string }> {
     const { token } = parseWith(OidcGrantRequest, bodyOf(call), 'OIDC token')
-    // Read the header first: the rules may change while the token is verified.
+    // Read the catalog header first: the OIDC rules may change while the token is verified.
     const { head } = this.#feed
     const grant = { ...head, ...(await (await this.#grants.get()).grant(token)) }
     return { grant: Buffer.from(signObject(GRANT, grant, this.#deps.signer)).toString('base64') }

@@ -141,7 +141,7 @@ export class CatalogFeed {
     return this.#eagerCalls.take('', this.#deps.clock.nowMs()) === 0 ? EAGER_MS : IDLE_MS
   }
 
-  /** Returns whether this node should trigger placement now. Mass connections wait for the periodic placement. */
+  /** Returns whether this node's poll should trigger choosing keepers now. Mass connections wait for the periodic run. */
   #isNews(
     record: PeerRecord,
     endpoint: EndpointUrls | undefined,
@@ -159,7 +159,7 @@ export class CatalogFeed {
     if (asker !== undefined) asker.replica = replica
   }
 
-  /** Removes a cleared writer from the stored reports, which nodes only update after deleting its entries. */
+  /** Removes a user whose entries were cleared from the stored usage reports, which nodes update only later. */
   forgetWriter(cache: string, name: string): void {
     for (const { replica } of this.#askers.values())
       for (const holding of replica?.holdings.filter((one) => one.cache === cache) ?? []) {

@@ -22,7 +22,6 @@ export interface CacheNodeCandidate {
   /** Whether the node's roles and tags allow it to hold caches. */
   readonly mayHold: boolean
   readonly isRoot: boolean
-  /** When the node connected. */
   readonly sinceWallMs?: number
   readonly hasBucket?: boolean
   /** Whether other machines can dial the node. */

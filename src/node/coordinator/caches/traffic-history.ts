@@ -89,7 +89,7 @@ export class TrafficHistory {
       const last = steps.at(-1)
       if (last !== undefined && last.at >= at) return last
       const step: Step = { at, tools: [], users: [], bytes: last?.bytes }
-      // The history keeps one extra step, which holds the size at the beginning of the span.
+      // Keep one extra interval, which records the cache's size at the start of the displayed period.
       spans[span] = [...steps.slice(-count), step]
       return step
     })

@@ -106,7 +106,7 @@ export interface Coordinator extends AsyncDisposable {
   beat(): void
 }
 
-/** Handles every call from a child except `below`, which concerns the link itself. */
+/** Handles every RPC from a child except `below` (its list of descendants), which the link handles. */
 export type ChildCallHandler = (
   call: Exclude<ChildCall, { method: 'below' }>,
   from: Parameters<LinkHandlers['onCall']>[1],

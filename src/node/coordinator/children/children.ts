@@ -120,7 +120,7 @@ export class Children {
     return hop?.call(down, answer, { signal })
   }
 
-  /** Links to the children that can represent a subtree. */
+  /** Links to the children that can answer queries about their descendants. */
   get subtrees(): PeerLink[] {
     return [...this.#children.values()].flatMap(({ link }) =>
       link.remote.features.includes(FEATURE_TREE) ? [link] : [],

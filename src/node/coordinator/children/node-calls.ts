@@ -69,7 +69,7 @@ export class NodeCalls {
     return encodeCbor(answer)
   }
 
-  /** Like `carry`, with a timeout based on the size of the blobs. */
+  /** Tells a node to pull or push blobs, with a timeout based on their size. */
   async move(peerId: string, call: CopyCommand, signal: AbortSignal): Promise<CallStatus> {
     using limit = deadline(
       this.#deps.clock,
@@ -107,7 +107,7 @@ export class NodeCalls {
     signal: AbortSignal,
   ): Promise<CallStatus> {
     if (this.#isSelf(peerId)) return keepBlobs(this.#deps.store.leases, peerId, keep)
-    // Report success for a node that does not support lease sets; it keeps blobs on a best-effort basis.
+    // Report success for a node too old to support blob leases; it keeps blobs on a best-effort basis.
     const taken = { ok: true, bytes: 0, message: '' }
     if (!this.#mayKnow(peerId, FEATURE_KEEP)) return taken
     return (await this.#deps.children().call(peerId, keep, CallStatus, signal)) ?? taken
@@ -120,7 +120,7 @@ export class NodeCalls {
   ): Promise<CallStatus> {
     const { clock, store } = this.#deps
     if (this.#isSelf(peerId)) return syncImagePins({ clock, pins: store.pins }, hold)
-    // An older node keeps the images through its lease set instead.
+    // An older node cannot pin images; blob leases protect its images instead.
     if (!this.#mayKnow(peerId, FEATURE_IMAGES)) return { ok: true, bytes: 0, message: '' }
     const answer = await this.#deps.children().call(peerId, hold, CallStatus, signal)
     return answer ?? { ok: false, bytes: 0, message: 'it is not connected' }

@@ -27,7 +27,7 @@ const SURVEY_MS_MIN = 500
 const LEVEL_MS = 700
 const ASKED_AT_ONCE = 64
 
-/** The paths that a parent may query. */
+/** The API paths at which a parent may query this node's subtree. */
 const NODES_PATH = '/api/nodes'
 const WHY_PATH = '/api/why'
 
@@ -35,7 +35,7 @@ interface SurveyDeps {
   readonly clock: Clock
   readonly driver: Driver
   readonly self: () => PeerRecord
-  /** Returns the links to children that can represent a subtree. */
+  /** Returns the links to the children that can answer queries about their descendants. */
   readonly subtrees: () => readonly PeerLink[]
   /** Returns the reason why a previously connected node is now refused. */
   readonly refusalOf: (peerId: string) => string | undefined

@@ -11,7 +11,7 @@ import { encodeObject } from '../../../wire/codec/cbor.ts'
 import type { DirectUpdate, SlotPool } from '../../../wire/jobs/direct.ts'
 import { PeerRecord } from '../../../wire/trust/peer-record.ts'
 
-/** Minimum delay between updates, per pool. The list of pools is sent in full, so a long one is sent less often. */
+/** Minimum delay between updates, for each slot pool. All pools are resent each time, so more pools mean fewer updates. */
 const MS_PER_POOL = 5
 
 const encodedRecords = new WeakMap<PeerRecord, string>()

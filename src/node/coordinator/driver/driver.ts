@@ -53,7 +53,7 @@ const JOURNAL_RETRY_MS = 1_000
 const COMPACT_LENGTH_MIN = 10_000
 /** Minimum journal length for background compaction, which also requires two thirds of it to be obsolete. */
 const COMPACT_RUNNING_LENGTH_MIN = 100_000
-/** Maximum number of pages archived at a time. Each takes a few milliseconds. */
+/** Maximum number of pages of finished jobs compressed at a time. Each page takes a few milliseconds. */
 const ARCHIVED_PAGES_MAX = 8
 
 /** The channel that sends a node its desired state. */
@@ -63,7 +63,6 @@ export interface NodePort {
 }
 
 export interface Watcher {
-  /** Called when a step changes. */
   onStep(step: Step): void
   /** Called, possibly repeatedly, once the end of an open request's step is on disk. */
   onEnded?(step: Step, ending: StepEnding): void
@@ -123,7 +122,7 @@ interface Batch {
   readonly commits: Commit[]
   /** Steps of open requests that this batch ends. */
   readonly endings: (readonly [Step, StepEnding])[]
-  /** The commits that go into the action cache, which excludes late results. */
+  /** The results to store in the action cache; excludes results that were reported too late. */
   readonly stored: Commit[]
   /** Callbacks to run once the batch is on disk. */
   readonly waiting: (() => void)[]
@@ -427,7 +426,7 @@ export class Driver {
     this.#isFlushing = false
   }
 
-  /** Compresses some finished jobs. Called after each write, and at each heartbeat for pages that queries have restored. */
+  /** Compresses some finished jobs in memory. Called after each write, and each heartbeat for jobs that queries unpacked. */
   archive(): void {
     this.scheduler.state.archive.shrink(compressInMemory, ARCHIVED_PAGES_MAX)
   }

@@ -1,4 +1,4 @@
-/** Compresses the pages of the scheduler's archive. The bytes never leave the process, so their format is V8's. */
+/** Compresses the scheduler's finished jobs in memory. The bytes never leave the process, so V8's format is safe. */
 import { deserialize, serialize } from 'node:v8'
 import { constants, zstdCompressSync, zstdDecompressSync } from 'node:zlib'
 

@@ -1,4 +1,4 @@
-/** The brief event stream of an open request: all job results so far, then each new result. */
+/** The results-only event stream of an open request: all job results so far, then each new result. */
 import { attemptsOf, jobState, requestView } from '../../../scheduler/explain/views.ts'
 import {
   runnerOf,

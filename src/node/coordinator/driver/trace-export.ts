@@ -23,7 +23,6 @@ const TOLD_MAX = 1_000
 /** Maximum number of spans per message; collectors reject messages over a few megabytes. */
 const SPANS_MAX = 2_000
 const TIMEOUT_MS = 10_000
-/** Delay before each retry. */
 const PAUSES_MS = [1_000, 5_000, 30_000] as const
 
 /** Maximum size of a collector's response. */

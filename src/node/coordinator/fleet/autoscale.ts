@@ -40,7 +40,7 @@ export class Autoscale {
   readonly #deps: AutoscaleDeps
   readonly #localTimeOf = localTimeIn()
   readonly #scaler = new Scaler()
-  /** Machines whose outputs are being copied elsewhere. `#checked` holds the results. */
+  /** Machines whose outputs are being copied elsewhere before a power-off. `#checked` holds the results. */
   readonly #saving = new Set<string>()
   readonly #checked = new Map<
     string,

@@ -45,7 +45,7 @@ interface DeparturesDeps {
   readonly roots: Pick<RootsApi, 'view'>
   readonly hasParents: boolean
   readonly providersOf: (digest: Digest) => readonly string[]
-  /** Recomputes the cache keepers, and returns the nodes of the catalog. */
+  /** Chooses the keepers again, and returns all nodes that serve caches. */
   readonly placeCaches: () => Promise<readonly CacheNode[]>
   readonly onStoreLeaving: () => void
   readonly signal: AbortSignal
@@ -131,7 +131,7 @@ export class Departures {
     return { outputs, sources, images, isCut }
   }
 
-  /** Forwards an offer to a successor. Throws MESH0603 if it is not permitted, or MESH0505 if the successor leaves. */
+  /** Forwards a stopping node's data offer to a successor. Throws MESH0603 if forbidden, MESH0505 if the successor stops. */
   async offer(call: UserCall): Promise<EncodedHandOverResponse> {
     const { calls, self, placeCaches } = this.#deps
     const { node, to, offer: text } = parseWith(HandOverOfferRequest, bodyOf(call), 'offer')
@@ -163,7 +163,7 @@ export class Departures {
     this.#checkRoot()
     const { name, handsOver = false } = parseWith(NodeCheckRequest, bodyOf(call), 'node to check')
     const root = roots.view().roots.find((one) => one.name === name)
-    // The state of a standby is in etcd, and it serves no blobs.
+    // A standby root is safe to remove: its state is in etcd, and it serves no blobs.
     if (root?.state === 'standby')
       return {
         check: {

@@ -87,7 +87,7 @@ export class ImageApi {
     const stored = imageNameOf(known)
     const { isNew = false, ...order } = parseWith(PutImageRequest, bodyOf(call), 'image')
     const before = images.find(stored)
-    // The new image would replace or shadow a pulled image.
+    // The new image would replace or shadow an image pulled from a registry.
     const pulled = before ?? images.list().find((one) => isPulledAs(one, known))
     if (pulled?.pulled !== undefined) mayChange(pulled, call)
     if (isNew && before !== undefined && before.digest !== order.digest)

@@ -71,7 +71,7 @@ export class MachineController {
     throw new MeshError('MESH0120', 'machines are switched by the root, which is unreachable')
   }
 
-  /** Queues a power command for each machine. Must be called within `alone`. Throws MESH0601 and MESH0604. */
+  /** Queues a power command for each machine. The caller must hold the `alone` lock. Throws MESH0601 and MESH0604. */
   async order(
     { action, ...order }: Omit<PowerRequest, 'action'> & { readonly action: PowerAction },
     by: string,

@@ -201,7 +201,7 @@ export class MembersApi {
     }
   }
 
-  /** Returns whether the peer is a member, including revoked members not yet forgotten. */
+  /** Returns whether the peer is a member; revoked members count until `mesh nodes forget` removes them. */
   has(peerId: string): boolean {
     const { registrar } = this.#deps.trust
     return registrar?.members.some(({ holder }) => holder === peerId) === true

@@ -56,7 +56,6 @@ export class PowerApi {
     return this.#keeper.beat()
   }
 
-  /** Called when jobs start waiting for a node. */
   jobsWait(): void {
     this.#keeper.jobsWait()
   }

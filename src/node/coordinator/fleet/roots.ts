@@ -13,7 +13,7 @@ import type { Members } from '../../trust/open-members.ts'
 const TELL_MS = 10_000
 const FLUSH_MS = 1_000
 
-/** The numbers and flags behind the metrics and the readiness of a root on etcd. */
+/** State of an etcd-backed root, as used for its metrics and its readiness check. */
 export interface RootsHealth {
   readonly states: readonly RootsView['roots'][number]['state'][]
   readonly isLeader: boolean
@@ -23,9 +23,9 @@ export interface RootsHealth {
   readonly isCompactionRefused: boolean
 }
 
-/** Roots that share their state in etcd. */
+/** The group of roots that share their state in etcd and elect a leader. */
 export interface Roots {
-  /** The grant that a new root receives in exchange for its join token. */
+  /** The credentials that a new standby root receives in exchange for its join token. */
   readonly standby: StandbyGrant
   /** Returns the current roots; the same object until the list changes. */
   list(): RootList
@@ -62,7 +62,7 @@ export function rootsApiOf(
   const { restoration } = members.trust
   const view = (): RootsView => {
     const { problems, ...rest } = engine.view()
-    // Other nodes list their warnings in their own status.
+    // Add membership warnings only after a restore; other nodes report their warnings in their own status.
     return { ...rest, problems: [...problems, ...(restoration ? members.warnings() : [])] }
   }
   return {

@@ -76,7 +76,7 @@ function isNeeded(fact: JournalRecord, state: Known): boolean {
     case 'noticed':
     case 'added':
     case 'closed':
-    // An id may be used again, and the records of both requests are then kept.
+    // A request id may be reused after eviction; the records of both requests are then kept.
     case 'evicted':
       return state.requests.has(fact.request)
   }

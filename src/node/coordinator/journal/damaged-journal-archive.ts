@@ -42,7 +42,7 @@ export class DamagedJournalArchive {
     await rename(draft, this.#opening)
   }
 
-  /** Removes the links; to be called if the database is undamaged, or was not opened. */
+  /** Removes the hard links to the journal's files. Call this if the database is undamaged or was never opened. */
   async drop(): Promise<void> {
     await rm(this.#opening, { recursive: true, force: true })
   }

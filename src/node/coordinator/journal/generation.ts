@@ -1,4 +1,4 @@
-/** The key layout of journal records in the database, and the writing of their next generation. */
+/** The journal's LevelDB key layout, and the writer of a new generation (the copy that a compaction produces). */
 import type { Database } from '../../../store/open-level.ts'
 import { RecordTally } from './tally.ts'
 
@@ -43,7 +43,6 @@ export class GenerationWriter {
     this.#batch.push({ type: 'put', key: keyOf(this.number, this.tally.last), value })
   }
 
-  /** Whether the pending batch is large enough to write. */
   get isFull(): boolean {
     return this.#batch.length >= WRITE_AT_ONCE
   }

@@ -97,7 +97,7 @@ class LevelJournal implements Journal {
   /** Errors from LevelDB tables that could not be read. */
   readonly #failures: string[] = []
   problems: () => string[] = () => []
-  /** The last queued write. */
+  /** Tail of the promise chain that serializes journal writes. */
   #turn: Promise<void> = Promise.resolve()
   readonly #lifetime = new AbortController()
   #compaction: Promise<void> | undefined
@@ -140,7 +140,7 @@ class LevelJournal implements Journal {
       const [key] = (await this.#tryTo(() => db.keys(range).all())) ?? []
       return key === undefined ? undefined : generationOf(key)
     }
-    // If the meta key's generation is empty and another is not, the key's update was lost in a damaged block.
+    // If the recorded generation has no records but another has, the update of the meta key was lost to corruption.
     this.#generation =
       named > 0 && (await firstFrom(named)) === named
         ? named
@@ -288,7 +288,7 @@ class LevelJournal implements Journal {
     await this.#writeMark()
   }
 
-  /** Updates the mark file. Never throws: a stale mark covers fewer records, but never reports a false loss. */
+  /** Updates the high-water mark file. Never throws: a stale mark covers fewer records, but reports no false loss. */
   async #writeMark(): Promise<void> {
     const { last, count, crc } = this.#tally
     try {
@@ -307,7 +307,7 @@ class LevelJournal implements Journal {
     return compaction
   }
 
-  /** Writes the next generation. Only records up to sequence number `judged` are filtered by `isNeeded`. */
+  /** Writes a compacted copy of the journal. Only records up to sequence number `judged` are filtered by `isNeeded`. */
   async #compact(
     isNeeded: (fact: JournalRecord) => boolean,
     more: Iterable<JournalRecord>,

@@ -6,7 +6,7 @@
 import { constants, open, type FileHandle } from 'node:fs/promises'
 import { crc32 } from 'node:zlib'
 
-/** All lines have this length, so that each overwrites the previous one completely. */
+/** Fixed length of the file's only line, so that each write fully overwrites the previous one. */
 const LINE_BYTES = 80
 
 export interface HighWaterMark {
@@ -21,7 +21,7 @@ export interface HighWaterMark {
 
 export class HighWaterMarkFile implements AsyncDisposable {
   readonly #file: FileHandle
-  /** The mark that the file had when it was opened. Undefined for a journal that an older version wrote. */
+  /** The high-water mark read when the file was opened; undefined for a journal that an older version wrote. */
   readonly found: HighWaterMark | undefined
 
   private constructor(file: FileHandle, found: HighWaterMark | undefined) {

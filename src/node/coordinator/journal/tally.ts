@@ -28,7 +28,7 @@ export class RecordTally {
   /** Returns the detected loss, or undefined if the journal is complete. Call after the last record. */
   judge({ isReported }: { readonly isReported: boolean }): JournalLoss | undefined {
     const mark = this.#mark
-    // Without a mark, gaps do not indicate a loss: an older version skipped the numbers of failed writes.
+    // Without a high-water mark, gaps are no sign of loss: older versions skipped the numbers of failed writes.
     if (mark === undefined && !isReported) return undefined
     const innocent = mark === undefined ? 0 : mark.last - mark.count
     const missing = Math.max(this.last, mark?.last ?? 0) - innocent - this.count

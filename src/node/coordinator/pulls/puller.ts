@@ -90,7 +90,7 @@ export class Puller {
 
     const image = await resolveImage(repository, { ...reference, system })
     const origin = { digest: image.digest, config: image.id }
-    // Reuse is safe: the config covers all layer digests, and the registry has just authorized this login.
+    // Reuse is safe: the image config lists all layer digests, and the registry has just authorized this login.
     const equal = await this.#complete(wanted, (one) => one.pulled.config === image.id)
     if (equal === undefined) return this.#download(wanted, image, running)
     if (equal !== known || known.pulled.digest !== image.digest)

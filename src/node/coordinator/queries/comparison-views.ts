@@ -10,8 +10,8 @@ import { DIVERGED_LISTED_MAX, type Audits, type JobDiff } from '../../../wire/jo
 import type { NameResolver } from './name-resolver.ts'
 
 /**
- * Returns the compared builds of a job. A divergence outlives its request, and can then only be found by job id. Throws
- * MESH0601 if the job was built only once, and MESH0602 for an ambiguous id.
+ * Returns the compared builds of a job. Differing builds are remembered after their request is evicted, and are then
+ * found only by job id. Throws MESH0601 if the job was built only once, and MESH0602 for an ambiguous id.
  */
 export function jobDiff(scheduler: Scheduler, find: NameResolver, id: string): JobDiff {
   const { divergences } = scheduler.state.comparisons

@@ -75,7 +75,6 @@ export const EMPTY_DRY_RUN: DryRun = {
   estimateMs: null,
 }
 
-/** Performs a dry run of a request's unfinished derivations. */
 export function dryRunRemaining(
   scheduler: Scheduler,
   request: Request,

@@ -35,7 +35,7 @@ export class BuilderRules {
       const { tags } = book.admit(certificate, peerId, clock.wallMs())
       return isTrustedBuilder(this.policy, tags)
     } catch {
-      return false // the certificate is revoked or expired
+      return false // The node's certificate is revoked or expired.
     }
   }
 

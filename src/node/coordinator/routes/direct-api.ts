@@ -67,7 +67,7 @@ export async function handleSlotReport(
   }
 }
 
-/** Returns the session update for a part. Only the first has state: later ones could race with the event stream. */
+/** Returns the response to a submitted part. Only the first includes session state, to avoid racing the event stream. */
 export async function sessionUpdateForPart(
   driver: Driver,
   request: Request,

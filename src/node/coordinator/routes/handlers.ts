@@ -162,7 +162,7 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
     driver.timeline.view(query.get('after') ?? '', driver.moment()),
   'GET /api/history': ({ driver }, { query }) => driver.history.view(query.get('minutes')),
 
-  // Nodes.
+  // Routes for nodes.
   'GET /api/nodes': ({ survey, signal }) => survey.nodes({ depth: 0, signal }),
   'GET /api/drains': ({ operator }) => operator.drains(),
   'POST /api/nodes/drain': ({ operator }, { call }) => operator.drain(call),
@@ -172,7 +172,7 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
   'GET /api/slots': ({ slots }) => slots.view(),
   'POST /api/nodes/slots': ({ slots }, { call }) => slots.ofNodes(call),
 
-  // Requests.
+  // Routes for requests.
   async 'POST /api/dry-run'({ driver, actions }, { call }) {
     const { graph } = parseWith(Submission, bodyOf(call), 'submission')
     checkGraph(graph)
@@ -239,7 +239,7 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
     return viewOf(parts, request)
   },
 
-  // Jobs.
+  // Routes for jobs.
   'GET /api/jobs': (parts, { query, call }) =>
     listJobs(listsOf(parts), query).map((view) => parts.rules.seenJob(view, call.principal)),
   'GET /api/jobs/{id}'({ driver, names, rules }, { id, call }): JobView {
@@ -288,7 +288,7 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
   'POST /api/images/{id}': ({ images }, { id, call }) => images.put(id, call),
   'POST /api/images/{id}/remove': ({ images }, { id, call }) => images.remove(id, call),
 
-  // Members.
+  // Routes for members and join tokens.
   'GET /api/tokens': ({ members }) => members.tokens(),
   'POST /api/tokens': ({ members }, { call }) => members.createToken(call),
   'POST /api/tokens/{id}/revoke': ({ members }, { id, call }) => members.revokeToken(id, call),
@@ -299,7 +299,7 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
   'GET /api/deeds': ({ audit }, { query }) =>
     audit.read(parseWith(AuditQuery, Object.fromEntries(query), 'question for the audit log')),
 
-  // Secrets.
+  // Routes for secrets.
   'GET /api/secrets': ({ secretsApi }) => secretsApi.list(),
   'POST /api/secrets/{id}': ({ secretsApi }, { id, call }) => secretsApi.set(id, call),
   'POST /api/secrets/{id}/remove': ({ secretsApi }, { id }) => secretsApi.remove(id),

@@ -52,7 +52,7 @@ export async function forwardNodeCommands({
       order: { selector, cpus: null, forMs: null, reason: '' },
     })),
   ]
-  // An accepted removal needs no local change: the command soon disappears from the parent's desired state.
+  // If the parent accepts the end of a drain or CPU override, its next desired state clears the local copy.
   for (const word of ended)
     if ((await isTaken(word)) === false) await yieldTo(word.of, word.order.selector)
   const given: Word[] = [

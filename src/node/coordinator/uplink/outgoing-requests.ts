@@ -202,7 +202,7 @@ export class OutgoingRequests implements AsyncDisposable {
       try {
         if (isReached()) this.#offered.add(request.id)
         const owner = await handOver(request, { via: undefined, hops: 0, signal: limit.signal })
-        // A build has thousands of parts.
+        // Log parts at debug level, since a build has thousands of them.
         const level = request.partOf === undefined ? 'info' : 'debug'
         log[level]({ request: request.id, owner: owner.name }, 'request was handed over')
         shown = owner.request

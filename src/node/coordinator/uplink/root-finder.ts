@@ -24,7 +24,7 @@ const HANDSHAKE_GAP_MS = 2_000
 
 const Known = RootList.extend({
   peerId: PeerId,
-  /** The configured parent address from which the list was learned. */
+  /** The configured parent address from which the list of roots was learned. */
   parent: z.string(),
 })
 type Known = z.infer<typeof Known>
@@ -115,7 +115,7 @@ export class RootFinder implements Disposable {
     if (known === undefined) return
     for (const { name, places } of known.roots)
       for (const address of places.flatMap(multiaddrOf))
-        // The loop ends by throwing when aborted.
+        // `#watch` ends by throwing when aborted, so ignore its rejection.
         this.#watch(known, { name, address }, signal).catch(() => undefined)
   }
 
@@ -147,7 +147,7 @@ export class RootFinder implements Disposable {
     const link = this.#uplink?.link()
     const term = await termAt(address, known.peerId)
     signal.throwIfAborted()
-    // A root that is starting will answer in a moment.
+    // Back off only for a root that is not merely starting up: a starting root will respond in a moment.
     if (link !== this.#uplink?.link() || (link === undefined && term === undefined)) return
     if (term === undefined || term <= (link === undefined ? (this.#found?.term ?? 0) : known.term))
       return sleep(clock, HANDSHAKE_GAP_MS, signal)

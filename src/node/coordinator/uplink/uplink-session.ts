@@ -140,7 +140,7 @@ export class UplinkSession {
     const now = wordsOf(message)
     if (isSameState(now, said) && new Set(now.outcomes).isSubsetOf(new Set(said.outcomes)))
       return now.running === said.running ? 'none' : 'progress'
-    // Further changes until the message is due need no comparison.
+    // A message is now pending, so skip comparing later changes with the last message sent.
     this.#said = undefined
     return 'urgent'
   }
@@ -182,7 +182,7 @@ export class UplinkSession {
     const way = ancestors.map(({ peerId }) => peerId).join()
     const isOtherWay = way !== this.#way
     this.#way = way
-    // Another node must break this cycle. Pass the ancestors on so that it notices, but accept no work.
+    // Another node must break this cycle of parents. Forward the ancestor list so that it notices, but accept no work.
     const orders =
       at === -1 ? message : { ...message, ancestors, grants: [], drains: [], slotOrders: [] }
     const sentAtMs = this.#sentAt(message.ackSeq, nowMs)

@@ -21,7 +21,6 @@ const LINKS_MAX = 8
 
 type File = Extract<Entry, { kind: 'file' }>
 
-/** A file on this node. */
 export interface StoredFile {
   readonly path: string
   readonly sizeBytes: number

@@ -32,7 +32,7 @@ export interface BootServerOptions {
   /** This node's IPv4 address on the network to serve. */
   readonly address: string
   readonly port: number
-  /** The directory with iPXE. */
+  /** Directory that contains the iPXE binaries. */
   readonly loaders: string
 }
 
@@ -63,7 +63,7 @@ export class BootServer implements AsyncDisposable {
     this.#options = options
   }
 
-  /** Resolves when the machine has fetched everything. Throws MESH0604 where the ports are taken. */
+  /** Serves boot files until the machine has fetched them all. Throws MESH0604 if the ports are in use. */
   async serve(machine: BootMachine, signal: AbortSignal): Promise<void> {
     const fetched = Promise.withResolvers<void>()
     const onAbort = (): void => fetched.resolve()

@@ -78,7 +78,7 @@ export class TftpServer implements Disposable {
       const told = Buffer.concat([Buffer.from([0, CODE.options]), words])
       if (!(await this.#deliver(socket, told, 0))) return
     }
-    // The last block is a short one, if need be an empty one.
+    // TFTP ends a transfer with a short block, which may be empty.
     for (let block = 1, at = 0; at <= file.byteLength; block += 1, at += blockBytes) {
       const data = packet(CODE.data, block & 0xffff, file.subarray(at, at + blockBytes))
       if (!(await this.#deliver(socket, data, block & 0xffff))) return
