@@ -36,7 +36,7 @@ import type { Freshness } from './work/freshness.ts'
 /** Grace period after a restart for nodes to report their running attempts. */
 export const RECOVERY_MS = 30_000
 
-/** Cumulative counters of the matcher's work. */
+/** Cumulative counters of the work spent on matching jobs to nodes. */
 export interface MatchingCost {
   /** Number of placement decisions, successful or not. */
   readonly choices: number
@@ -113,7 +113,6 @@ export class Scheduler {
   get quarantine(): Quarantine {
     return this.#parts.quarantine
   }
-  /** Fair-share accounting of users' CPU usage. */
   get shares(): FairShares {
     return this.#parts.shares
   }
@@ -133,7 +132,6 @@ export class Scheduler {
   get refusals(): Refusals {
     return this.#parts.refusals
   }
-  /** Finds out which nodes have a program. */
   get programSearch(): ProgramSearch {
     return this.#parts.programSearch
   }
@@ -170,7 +168,7 @@ export class Scheduler {
     ledger.fact({ type: 'epoch', epoch: Math.max(this.state.epoch + 1, Math.floor(moment.wallMs)) })
     for (const part of this.#recovering) part.recover()
     for (const jobs of this.state.openJobs.values()) for (const job of jobs) this.#recoverJob(job)
-    // A crash may have come between a pin and the joins of its dependents, or before a request was closed.
+    // A crash may have come after a step got its result but before its dependents were queued or its request closed.
     for (const request of this.state.requests.values()) {
       if (request.state !== 'active') continue
       request.rootBytesBefore = moment.ownBlobBytes
@@ -225,7 +223,7 @@ export class Scheduler {
     parts.allotments.plan()
     parts.copies.plan()
     settling.settle()
-    // With a single user no scores are computed, so drain the charge marks here or they would accumulate.
+    // With a single user no scores are computed, so apply pending CPU charges here or they would accumulate.
     parts.shares.catchUp()
     parts.waitingClasses.announce()
     return ledger.effects
@@ -340,7 +338,6 @@ export class Scheduler {
     return this.#parts.stores.fewestCopiesOf(request)
   }
 
-  /** Describes where a requested step's outputs are stored. */
   placesOf(step: Step): string | undefined {
     return this.#parts.copies.describe(step)
   }

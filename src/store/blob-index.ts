@@ -38,7 +38,7 @@ const RECENT_MAX = 4_096
 /** A range of digests to scan; the whole index by default. */
 export interface ScanRange {
   readonly firstByte?: number
-  /** Exclusive lower bound. */
+  /** The scan starts after this digest. */
   readonly after?: Digest
 }
 
@@ -64,7 +64,7 @@ export class BlobIndex {
   #writing: Promise<number> | undefined
   #isDraining = false
   #stats: StoreStats
-  /** Totals as of the last written batch. */
+  /** The store's size and count totals as of the last batch written to the database. */
   #written: StoreStats
   #lastUseMs: number
 
@@ -82,7 +82,7 @@ export class BlobIndex {
     return this.#stats
   }
 
-  /** The latest time of use or check of any record. */
+  /** The latest time at which any blob was used or verified. */
   get lastUseMs(): number {
     return this.#lastUseMs
   }

@@ -55,7 +55,7 @@ export interface BlobSource {
     refs: readonly BlobRef[],
     options: BatchQuery,
   ): AsyncIterable<{ readonly ref: BlobRef; readonly bytes: Uint8Array }>
-  /** Checks a local index for whether all blobs are missing, so that an instant empty batch cannot beat slower sources. */
+  /** Whether a local index shows that the source has none of the blobs, so that it need not be queried. */
   lacksAll?(refs: readonly BlobRef[]): boolean
   /** Returns the blob's size as the source reports it; undefined if the blob is missing or its size unknown. */
   sizeOf?(digest: Digest, options: { readonly signal: AbortSignal }): Promise<number | undefined>

@@ -41,14 +41,13 @@ export interface StoreStats {
 }
 
 export interface StoredBlob extends BlobRef {
-  /** Milliseconds since the epoch; written in batches, so up to a minute old after a crash. */
+  /** Time of last use, in Unix ms. Written in batches, so up to a minute old after a crash. */
   readonly usedAtWallMs: number
 }
 
 export interface BlobStore extends AsyncDisposable {
-  /** Checks only the index, so it is cheap but does not notice files deleted externally. */
+  /** Whether the blob is stored. Checks only the index, so it does not notice files deleted externally. */
   has(digest: Digest): Promise<boolean>
-  /** Returns the blob's size from the index. */
   sizeOf(digest: Digest): Promise<number | undefined>
   /** Returns the refs that the store lacks, without duplicates. */
   missing(refs: readonly BlobRef[]): Promise<BlobRef[]>

@@ -39,9 +39,9 @@ import type { ListingSender } from './trees/listing-sender.ts'
 
 /** Maximum number of queued control frames; beyond it the peer is disconnected. */
 const CONTROL_FRAMES_MAX = 1024
-/** Maximum number of the peer's offers fetched concurrently; more are refused. */
+/** Maximum number of the peer's blob upload offers handled concurrently; more are refused. */
 const OFFERS_MAX = 32
-/** Liveness timeout while an offer is pending. There is no total timeout, since the fetch may take hours. */
+/** Liveness timeout while the peer fetches offered blobs. There is no total timeout, since that may take hours. */
 const LIFE_MS = 15_000
 
 /** Maximum number of concurrent chunk list requests; more get an empty response. */
@@ -56,7 +56,7 @@ interface OfferOptions {
 }
 
 export interface CasLink extends SwarmLink {
-  /** Whether the peer announced the feature; false when the link ended before its hello. */
+  /** Whether the peer announced the feature; false if the link closed before the handshake. */
   supports(feature: string): Promise<boolean>
   /** Asks the peer to fetch blobs from this node, and resolves once it has them all. Throws SourceError. */
   offer(refs: readonly BlobRef[], options: OfferOptions): Promise<void>
@@ -105,7 +105,7 @@ class Link implements CasLink {
   readonly closed: Promise<void>
   readonly #asker: CasRequester
   readonly #bulk: BulkPeer | undefined
-  /** Each bulk connection carries a link of its own, for blobs that do not travel in chunks. */
+  /** The nested link on each bulk (TLS) connection, used for blobs that are not transferred in chunks. */
   readonly #overBulk = new WeakMap<BulkConnection, CasLink>()
   readonly #channel: FrameChannel
   readonly #clock: Clock

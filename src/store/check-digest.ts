@@ -41,7 +41,7 @@ export class SizeGuard {
   }
 }
 
-/** Ends a source that will not be read. */
+/** Closes a byte stream that will not be read. */
 export async function releaseSource(source: Uint8Array | AsyncIterable<Uint8Array>): Promise<void> {
   if (!(source instanceof Uint8Array)) await source[Symbol.asyncIterator]().return?.()
 }

@@ -8,7 +8,7 @@ import { createSecureContext, getCACertificates } from 'node:tls'
 import { Agent, Dispatcher, EnvHttpProxyAgent, interceptors } from 'undici'
 import { noProxyNetworks } from './no-proxy-networks.ts'
 
-/** The same limit as `fetch` has. */
+/** Maximum number of redirects, as in the global `fetch`. */
 const REDIRECTIONS_MAX = 20
 
 const THIS_MACHINE = /^(?:localhost|127(?:\.\d+){3}|\[::1\])$/
@@ -81,7 +81,6 @@ function authorizationIn(url: string): string | undefined {
   return `Basic ${Buffer.from(text).toString('base64')}`
 }
 
-/** Masks a URL's password for display. */
 export function withoutPassword(url: string): string {
   const shown = new URL(url)
   if (shown.password === '') return url

@@ -37,11 +37,11 @@ import { ReceivedListings } from './trees/received-listings.ts'
 import { RecentTrees } from './trees/recent-trees.ts'
 import { TreeWalk, type Directory, type FileWithPath } from './trees/tree-walk.ts'
 
-/** A request takes one slot per MiB, so that small requests can also saturate a high-latency link. */
+/** Concurrency permits. A request takes one per MiB, so small requests can also fill a high-latency link. */
 const SLOTS = REQUESTS_AT_ONCE
 const SLOT_BYTES = 1024 * 1024
 const SLOTS_PER_REQUEST_MAX = 4
-/** A blob counts as at least this size: more batches of tiny blobs would only queue up at both stores. */
+/** Minimum size that a blob counts as for the concurrency limit; more tiny blobs would only queue at the stores. */
 const BLOB_BYTES_MIN = 4096
 /** Timeout for locating peers, after which the fetch proceeds without them. */
 const LOCATE_MS = 2_000
@@ -68,9 +68,9 @@ export interface FetchMeter {
 
 /** Fetches blobs through an intermediate node. */
 export interface FetchRelay {
-  /** Relays that have delivered; they are tried first from then on. */
+  /** Intermediate nodes that have delivered a blob; they are tried first from then on. */
   readonly found: readonly BlobSource[]
-  /** Finds a relay. Called when none of `others`, which may have the blob, has responded. */
+  /** Finds an intermediate node. Called when none of `others`, which may have the blob, has responded. */
   find(others: readonly BlobSource[]): Promise<readonly BlobSource[]>
 }
 
@@ -90,7 +90,7 @@ interface FetchOptions {
 export type CopyLocal = (files: readonly FileWithPath[], signal: AbortSignal) => Promise<void>
 
 interface BatchOptions extends FetchOptions {
-  /** Set if the blobs are directories: peers then add the listings below them. */
+  /** Collects the subdirectory listings that peers add; set only when fetching directories. */
   readonly listings?: ReceivedListings
 }
 
@@ -185,7 +185,7 @@ class StoreFetcher implements Fetcher {
         () => true,
         () => false,
       )
-      if (isDone) continue // recheck: the blob may already be evicted
+      if (isDone) continue // Check the store again: the blob may already be evicted.
     }
   }
 
@@ -197,7 +197,7 @@ class StoreFetcher implements Fetcher {
   #fly(digest: Digest, work: Promise<FetchedBytes>): Promise<FetchedBytes> {
     const flight = work.finally(() => this.#flights.delete(digest))
     this.#flights.set(digest, flight)
-    flight.catch(() => undefined) // the initiator handles the error
+    flight.catch(() => undefined) // Avoid an unhandled rejection; the caller that started the fetch handles the error.
     return flight
   }
 
@@ -258,7 +258,7 @@ class StoreFetcher implements Fetcher {
     let mirrorBytes = 0
     const { end, localBytes } = await swarms.fetch(ref, found.list, {
       stages: [
-        // The peer that sent the list is reachable, and may be a store node that just fetched the blob on our behalf.
+        // The chunk list's sender is reachable, and may be a store node that just fetched the blob on our behalf.
         async () => [
           ...(found.source.kind === 'peer' ? [found.source] : []),
           ...(options.hints ?? []),
@@ -307,7 +307,7 @@ class StoreFetcher implements Fetcher {
   }
 
   #noteWrong(trail: SourceQueue, source: BlobSource, digest: Digest, error: unknown): void {
-    // An honest source may have a damaged disk.
+    // Report the corrupt blob to its source, which may have a damaged disk.
     void source.complain?.(digest)
     trail.note(source, `sent wrong bytes: ${messageOf(error)}`)
     this.#health.note(source, 'wrong', this.#deps.clock.nowMs())
@@ -581,7 +581,7 @@ class StoreFetcher implements Fetcher {
           `the directory ${cidOf(ref.digest, 'object')} was fetched ${REFETCHES_MAX} more times, and the store lost it each time before it could be read`,
           { hints: ['see what fills the store: mesh du'] },
         )
-      await this.fetch(ref, options) // evicted since it was fetched
+      await this.fetch(ref, options) // The listing was evicted since it was fetched.
     }
   }
 
@@ -634,7 +634,7 @@ class StoreFetcher implements Fetcher {
   }
 }
 
-/** Without a known peer the source may be a public mirror, which gets few requests at a time. */
+/** Returns the concurrency permits to take; more without a known peer, as the source may be a public mirror. */
 function slotsFor(refs: readonly BlobRef[], { hints = [] }: FetchOptions): number {
   if (!hints.some(({ kind }) => kind === 'peer')) return SLOTS_PER_REQUEST_MAX
   const byteCount = refs.reduce((sum, { size }) => sum + Math.max(size, BLOB_BYTES_MIN), 0)

@@ -48,9 +48,8 @@ const LOOKUPS_PER_TURN = 1_000
 const STREAM_BYTES = 64 * 1024 * 1024
 const IF_THERE = { throwIfNoEntry: false } as const
 
-/** Breakdown of the store's disk usage. */
 export interface StoreUsage {
-  /** Usage by class. Each blob counts toward the first class that it matches. */
+  /** Disk usage by retention class (pinned, leased, recent, idle). A blob counts toward its first match. */
   readonly classes: Readonly<Record<BlobClass, BlobTotals>>
   readonly executables: BlobTotals
   readonly partial: BlobTotals
@@ -66,7 +65,7 @@ export interface FsBlobStore extends BlobStore {
   /** Reserves space for a chunked download, part of which may already be on disk. */
   reserveParts(ref: BlobRef): Promise<Disposable>
   space(): Space
-  /** Subscribes to changes in the state of `space`. */
+  /** Subscribes to the store becoming full, or no longer full. */
   onSpace(listener: (space: Space) => void | Promise<void>): Disposable
   /** Called when garbage collection has not freed enough; writes that do not fit wait for the listener. */
   onShortage(listener: () => Promise<void>): Disposable

@@ -191,7 +191,7 @@ async function sendBlob(
   const places =
     presigner && (await presigner.ofBlob(digest, { offsetBytes: start, lengthBytes: end - start }))
   if (places !== undefined) return sendPlaces(response, places)
-  // Larger blobs are transferred in chunks.
+  // Compress only blobs below the chunking threshold; larger blobs are transferred in chunks.
   const isPacked = range === undefined && unpacks(request) && sizeBytes <= CHUNKED_BYTES_MIN
   const isSmall = range === undefined && sizeBytes <= WHOLE_BYTES_MAX
   const whole = isSmall ? await store.read(digest, sizeBytes) : undefined
@@ -262,7 +262,7 @@ async function sendResult(
     return
   }
   const bytes = encodeSignedResult(found)
-  // A result may be replaced by a newer one of the same action.
+  // Not immutable: a cached result may be replaced by a newer result of the same action.
   response.writeHead(200, {
     'cache-control': 'no-cache',
     'content-type': 'application/cbor',

@@ -114,7 +114,7 @@ class Http implements HttpSource {
                 : pinnedConnector(deps, options.access),
           })
     this.#layouts = options.kind === 'peer' ? [flat] : [sharded, flat]
-    // A mirror has no batches: it may be a plain directory.
+    // Only peers support batch requests; a mirror may be a static file server.
     if (options.kind === 'peer') {
       this.#direct = new DirectReads(deps.clock)
       this.fetchMany = (refs, query) => this.#fetchMany(refs, query)
@@ -154,7 +154,7 @@ class Http implements HttpSource {
   }
 
   async complain(digest: Digest): Promise<void> {
-    // The node finds damage in its bucket only by reading the blob itself.
+    // Stop using presigned URLs: the peer detects corruption in its bucket only by reading the blob itself.
     this.#direct?.avoid()
     const path = `${this.#base}${this.#layouts[0]?.(digest)}`
     const headers = { 'cache-control': 'no-cache' }
@@ -380,7 +380,6 @@ class Http implements HttpSource {
     }
   }
 
-  /** Reads a whole body of at most `bytesMax`. */
   async #collect(
     body: AsyncIterable<Uint8Array>,
     signal: AbortSignal,

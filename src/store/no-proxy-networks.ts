@@ -3,7 +3,7 @@ import { BlockList, isIP } from 'node:net'
 
 const familyOf = (address: string): 'ipv4' | 'ipv6' => (isIP(address) === 6 ? 'ipv6' : 'ipv4')
 
-/** Returns a test for the hostname of a URL. Other and malformed entries are skipped. */
+/** Returns a test of whether a host is in one of the listed CIDR ranges. Other entries are ignored. */
 export function noProxyNetworks(noProxy: string): (hostname: string) => boolean {
   const networks = new BlockList()
   for (const entry of noProxy.split(/[,\s]/)) {

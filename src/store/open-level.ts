@@ -32,10 +32,7 @@ export const CACHE_DB_OPTIONS = {
   writeBufferBytes: 1024 * 1024,
 }
 
-/**
- * Opens or makes a database. Throws MESH0105 when another process has it open, MESH0109 when it is damaged,
- * MESH0503 when the disk is full.
- */
+/** Opens or creates a database. Throws MESH0105 if it is locked, MESH0109 if corrupt, MESH0503 on a full disk. */
 export async function openLevel(place: LevelOptions): Promise<Database> {
   const { directory } = place
   // LevelDB would create an empty database and remove the files of the old one.
@@ -121,7 +118,6 @@ export async function syncLogs(db: Database): Promise<void> {
   }
 }
 
-/** Whether an error at opening or reading a database means that its files are damaged. */
 export function isCorruptionError(error: unknown): boolean {
   if (hasCode(error, 'MESH0109', 'LEVEL_CORRUPTION')) return true
   // A file is missing, or shorter than its index says.

@@ -6,7 +6,7 @@ import type { BlobReader, BlobStore } from './blob-store.ts'
 
 type Store = Pick<BlobStore, 'open'>
 
-/** Throws MESH0501 if the blob is missing. */
+/** Opens a blob for reading. Throws MESH0501 if the blob is missing. */
 async function openBlob(store: Store, { digest }: BlobRef): Promise<BlobReader> {
   const reader = await store.open(digest)
   if (reader !== undefined) return reader
@@ -28,7 +28,7 @@ export async function pipeBlob(
   await pipeBlobReader(await openBlob(store, ref), take)
 }
 
-/** Calls `BlobReader.pour`, or iterates if the reader lacks that method. */
+/** Passes the reader's bytes to a callback, reusing buffers if the reader supports that. */
 export async function pipeBlobReader(
   reader: BlobReader,
   take: (bytes: Uint8Array) => Promise<void>,

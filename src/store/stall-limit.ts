@@ -23,7 +23,7 @@ export async function* withStallLimit<T>(
       yield next.value
     }
   } finally {
-    if (!isEnded) iterator.return?.().catch(() => undefined) // the error would only report the abort
+    if (!isEnded) iterator.return?.().catch(() => undefined) // Ignore the error, which would only report the abort.
   }
 }
 
@@ -42,6 +42,6 @@ export async function awaitWithTimeout<T>(
     return await Promise.race([promise, limit])
   } finally {
     timer?.cancel()
-    promise.catch(() => undefined) // may reject after the timeout
+    promise.catch(() => undefined) // Avoid an unhandled rejection after the timeout.
   }
 }

@@ -19,7 +19,7 @@ const QUIET_MS = 5_000
 type Body = AsyncIterable<Uint8Array>
 
 interface Target {
-  /** The digest, for an upload that any client may continue. */
+  /** The upload's id: the blob's digest if any client may resume the upload. */
   readonly id: string
   readonly ref: BlobRef
   readonly store: Pick<BlobStore, 'put'>
@@ -30,7 +30,7 @@ interface Upload extends Target {
   readonly stream: PassThrough
   readonly stored: Promise<unknown>
   receivedBytes: number
-  /** The request that delivers bytes now. */
+  /** The body of the request that is currently sending the blob's bytes. */
   sender: Body | undefined
   /** Ends the upload if its client does not come back. */
   timer: Timer | undefined
@@ -88,7 +88,7 @@ export class Uploads implements Disposable {
     return 0
   }
 
-  /** Like `receive`, for an upload of one client. The request replaces an earlier one, and may repeat some of its bytes. */
+  /** Receives an upload that belongs to one client. The request replaces an earlier one, and may repeat its bytes. */
   async receiveNamed(target: Target, body: Body, startBytes: number): Promise<void> {
     const { id, ref } = target
     const upload = this.#uploads.get(id) ?? (startBytes === 0 ? this.#begin(target) : undefined)

@@ -10,7 +10,7 @@ export function auditNoteText(note: string): string {
   try {
     body = note.startsWith('{') ? JSON.parse(note) : undefined
   } catch {
-    return note // truncated JSON, or free text
+    return note // The note is truncated JSON or free text.
   }
   if (typeof body !== 'object' || body === null) return note
   return Object.entries(body)

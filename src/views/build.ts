@@ -6,7 +6,7 @@ import { shortName } from './short-name.ts'
 
 export const isBuild = ({ isOpen }: Pick<RequestView, 'isOpen'>): boolean => isOpen !== undefined
 
-/** One part of a bar or a chart. */
+/** The count of one kind of job outcome, shown as a segment of a bar or chart. */
 export interface Outcome {
   readonly kind: string
   readonly label: string

@@ -1,4 +1,4 @@
-/** The traffic of a named cache as rates and words, for `mesh cache` and the dashboard. */
+/** Formats the traffic statistics of a named cache for `mesh cache` and the dashboard. */
 import type { CacheNodeView, Series, Span, Traffic } from '../wire/caches/caches.ts'
 
 export const SPAN_TEXTS: Readonly<Record<Span, string>> = {

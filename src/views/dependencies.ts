@@ -7,7 +7,6 @@ interface Named extends WithInputs<Input> {
   readonly name: string
 }
 
-/** Maps each derivation's name to the names of its dependencies. */
 export function dependencyMapOf({
   derivations,
 }: {

@@ -9,7 +9,6 @@ export interface Report {
   readonly needs: readonly (readonly [name: string, needed: readonly string[]])[]
   /** For each job, why it missed the cache. */
   readonly reasons: readonly (readonly [name: string, reason: string])[]
-  /** The report from the build's client. */
   readonly build?: BuildReport | undefined
 }
 

@@ -14,7 +14,7 @@ export type DependencyMap = ReadonlyMap<string, readonly string[]>
 
 /** One attempt, or the time that a job waited for its first one. */
 export interface Span {
-  /** The name of the node that ran the attempt, or WAITING. */
+  /** The timeline row group: the name of the node that ran the attempt, or WAITING. */
   readonly group: string
   readonly job: JobView
   readonly attempt: AttemptView | undefined

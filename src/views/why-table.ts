@@ -2,7 +2,7 @@
 import { plural } from '../base/units.ts'
 import type { RequirementVerdict, WhyResponse } from '../wire/api/api.ts'
 
-/** With more nodes than this, those that are alike share a column. */
+/** Maximum number of nodes with their own columns; beyond it, similar nodes share a column. */
 const NODES_APART_MAX = 12
 /** Maximum length of a name in a column title. */
 const TITLE_MAX = 32
@@ -46,7 +46,7 @@ function columnsOf({ nodes, groups, nodeCount = nodes.length }: WhyResponse): Co
   return nodes.map((node) => ({ title: titleOf(node, nodes), verdicts: node.verdicts }))
 }
 
-/** Two nodes may have one name: then the end of the peer id tells them apart. */
+/** Returns a node's column title, adding the end of its peer id if two nodes have the same name. */
 function titleOf(node: WhyResponse['nodes'][number], nodes: WhyResponse['nodes']): string {
   const isUnique = nodes.every((other) => other === node || other.node !== node.node)
   return isUnique || node.peerId === undefined

@@ -167,7 +167,7 @@ class Stream {
     })
   }
 
-  /** Marks the entry as most recently used. */
+  /** Returns the cached state of an API path, and marks it as most recently used. */
   #find(path: string): Known {
     const known = this.#known.get(path) ?? new Known()
     this.#known.delete(path)

@@ -21,15 +21,15 @@ import { runMs } from '../queue/run-time.ts'
 const HOLD_FACTOR = 0.98
 /** Maximum time that a job is held for a faster node. Also capped by its run time on the declined node. */
 export const HOLD_MS_MAX = 600_000
-/** Minimum interval between checks of a held job. */
+/** Minimum interval between checks of a job that waits for a faster node. */
 const HOLD_STEP_MS = 250
-/** Number of busy nodes checked per kind, in order of when they become free. */
+/** Number of busy nodes checked per kind of machine, in order of when they become free. */
 const BUSY_LOOKED_AT = 16
 /** Maximum wait for a node that has the inputs. Also capped by NEAR_PART of the transfer time. */
 export const LOCALITY_WAIT_MS_MAX = 2_000
 const NEAR_PART = 0.2
 const NEAR_MS_MIN = 50
-/** The free node that may be declined. */
+/** A free node that a job may decline in order to wait for a better node. */
 interface Free {
   readonly speed: number
   readonly transferMs: number
@@ -58,7 +58,7 @@ export class DelayScheduling {
     return this.#hold(item, free, barred) ?? this.#waitForInputs(item, free, barred)
   }
 
-  /** Returns a hold for a faster busy node; undefined if none is worthwhile or the job has waited long enough. */
+  /** Defers the job for a faster busy node; undefined if none is worthwhile or the job has waited long enough. */
   #hold(item: QueueItem, free: Free, barred: ReadonlySet<string>): Deferral | undefined {
     const { home } = item
     const { nowMs } = this.#ledger.moment
@@ -107,7 +107,7 @@ export class DelayScheduling {
     }
   }
 
-  /** Returns the kind's nodes that should be free soonest, if the kind is fast enough to wait for. */
+  /** Returns the busy nodes of this machine kind that should be free soonest, if they are worth waiting for. */
   #busyOf(kind: NodeKind, item: QueueItem, free: Free, barred: ReadonlySet<string>): IndexedNode[] {
     const speed = this.#speedOn(kind, item)
     if (speed <= free.speed) return []
@@ -125,7 +125,7 @@ export class DelayScheduling {
     return this.#parts.profiles.speedOf(home.requirement, kind, emulationSpeed)
   }
 
-  /** Returns a hold for a busy node that has the job's inputs, while the wait is worthwhile. */
+  /** Defers the job for a busy node that has the job's inputs, while the wait is worthwhile. */
   #waitForInputs(item: QueueItem, free: Free, barred: ReadonlySet<string>): Deferral | undefined {
     const { inputs, home } = item
     if (inputs === undefined || free.transferMs === 0) return undefined

@@ -15,7 +15,7 @@ export interface CpuHolder {
   readonly min: number
   readonly max: number
   readonly cpus: number
-  /** The CPU count that the claim protects; equal to `min` without a claim. */
+  /** Number of CPUs that other jobs cannot take away; `min` unless the job is big or has a user-set count. */
   readonly floor: number
   readonly claim: CpuClaim['why'] | undefined
   /** Set if this is a big job of the local coordinator. */
@@ -36,7 +36,7 @@ export class CpuHolders {
     return false
   }
 
-  /** Returns the node's resizable attempts, with the floor of each. */
+  /** Returns the node's resizable attempts, each with its guaranteed CPU count. */
   on(node: NodeEntry): CpuHolder[] {
     const holders = [...this.#malleable(node)]
     if (holders.length === 0) return holders
@@ -84,7 +84,7 @@ export class CpuHolders {
   }
 }
 
-/** Comparator: user-set CPU counts first, then big jobs by critical path, then attempts without a claim. */
+/** Comparator for CPU precedence: user-set counts, then big jobs by critical path, then all other attempts. */
 export function byClaim(a: CpuHolder, b: CpuHolder): number {
   const rankOfClaim = ({ claim }: CpuHolder): number =>
     claim === 'person' ? 2 : claim === 'big' ? 1 : 0

@@ -72,7 +72,7 @@ export class Matcher {
     }
   }
 
-  /** Handles a node becoming unavailable: rechecks jobs held for it, and classes with an avoid list. */
+  /** Rechecks the jobs that waited for a now unavailable node, and the classes that avoid some nodes. */
   #gone(node: NodeEntry): void {
     const { queues, forecast } = this.#parts
     for (const item of forecast.promisedTo(node)) {

@@ -19,7 +19,7 @@ const PAUSE_MS_MAX = 30_000
 export class ParentCpuOffers {
   readonly #ledger: Ledger
   readonly #parent: Parent
-  /** The end of the hold and the backoff that follows it, by requirement key. */
+  /** By requirement key: until when freed CPUs are kept for the parent, and the backoff that follows. */
   readonly #offers = new Map<string, { readonly untilMs: number; readonly pauseMs: number }>()
 
   constructor(ledger: Ledger, parent: Parent) {
@@ -27,7 +27,7 @@ export class ParentCpuOffers {
     this.#parent = parent
   }
 
-  /** Records that CPUs were freed for the class, starts the hold, and notifies the parent. */
+  /** Records that CPUs were freed for an ancestor's job class, keeps them free, and notifies the parent. */
   made({ key }: Requirement): void {
     const { nowMs } = this.#ledger.moment
     const { classes } = this.#parent

@@ -46,7 +46,7 @@ const AHEAD_JOB_MS_MAX = 3_000
 const AHEAD_WAIT_MS = 250
 /** Minimum interval between checks of a job blocked by a reservation. */
 const STEP_MS = 250
-/** Maximum number of stale index candidates to skip; after that the job waits for the sweep. */
+/** Maximum number of stale node index entries to skip; the job then waits for the periodic recheck. */
 const STALE_MAX = 8
 
 /** A node that could start the job now. */
@@ -59,7 +59,7 @@ interface Candidate {
   readonly forMs: number
   readonly strength: number
   readonly share: number
-  /** Final tie-breaker: the lowest kind id wins, then the lowest index position. */
+  /** Id of the node's machine kind. The lowest id breaks a tie, and then the lowest index position. */
   readonly kindId: number
   readonly place: number
 }
@@ -196,7 +196,7 @@ export class Placement {
       if (later === undefined || !fits(later, need) || !fits(capacity, need)) continue
       if (barred.has(node.peerId) || !profiles.fitOf(home.requirement, seat).isNow) continue
       if (!isLong && (node.ahead?.waitMs ?? 0) > AHEAD_WAIT_MS) continue
-      // Skip nodes with slots: only a job in the scheduler's queue can trigger a slot recall.
+      // Skip nodes with slots: a slot is reclaimed only for a job that is still in the scheduler's queue.
       if (node.attempts.values().some(({ job }) => job.slot !== undefined)) continue
       const { forMs, ...rest } = this.#candidateOf(item, seat, {
         share: freeCpuFractionOf(later, capacity),

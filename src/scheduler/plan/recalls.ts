@@ -117,7 +117,7 @@ export class SlotRecalls {
     this.#parts.shares.suppose(to.first.user, sign * slot.cpus)
   }
 
-  /** Groups the waiting jobs into contenders, in grant order. O(waiting jobs). */
+  /** Groups the waiting jobs by class and by client or request, in grant order. O(waiting jobs). */
   #contenders(): Contender[] {
     const { queues, sessions, scores } = this.#parts
     const all: Contender[] = []
@@ -137,7 +137,7 @@ export class SlotRecalls {
     return all.toSorted((a, b) => compareItems(a.first, b.first, scores.score))
   }
 
-  /** Recalls one slot from each holder in turn, for as long as the contender outranks that holder. */
+  /** Recalls one slot from each slot holder in turn, for as long as the waiting jobs in `to` outrank that holder. */
   #serve(to: Contender, holders: Set<SlotDemand>, pendingCount: number): void {
     const { first, party } = to
     const ownCpus = cpusOf(party)

@@ -81,7 +81,7 @@ export class Reservations {
     this.#ledger.marks.room.add(reservation.node)
   }
 
-  /** Releases the reservations of empty classes. */
+  /** Releases the nodes reserved for job classes that are now empty. */
   settle(): void {
     for (const home of this.#byClass.keys()) if (home.isEmpty) this.classGone(home)
   }

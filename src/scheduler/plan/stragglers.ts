@@ -129,7 +129,7 @@ export class Stragglers {
     const { node } = best.seat
     const environment = environmentFor(requirement, node)
     if (environment === undefined || environment.isolation === 'host') return
-    // Only the same action gives the same result.
+    // A duplicate must run the same action as the original, or its result could differ.
     const fingerprint = fingerprintFor(requirement.isFetch, environment, requirement.tools)
     const isImage = environment.isolation === 'image'
     if (!isImage && userlandOfJob(requirement, environment) === null) return

@@ -1,4 +1,4 @@
-/** Periodically rechecks all nodes and jobs, as a safety net for changes that were not marked. */
+/** Periodically rechecks all nodes and jobs, in case incremental matching missed a change. */
 import type { Ledger } from '../state/ledger.ts'
 import type { InputReachability } from '../queue/input-reachability.ts'
 import type { WaitingJobs } from './waiting.ts'

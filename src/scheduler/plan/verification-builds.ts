@@ -14,7 +14,7 @@ import { offerFor } from '../nodes/offers.ts'
 import { acceptsLeases, requiredResourcesOf, type IndexedNode } from '../nodes/kinds.ts'
 import { barredNodesOf, buildersOf } from '../state/votes.ts'
 
-/** Interval between checks of running jobs that need more builders. */
+/** Interval between checks of running jobs that need more verification builds. */
 const LOOK_MS = 1_000
 /** Maximum number of jobs checked per interval. */
 const LOOKED_AT_MAX = 16
@@ -38,7 +38,7 @@ interface Parts {
 export class VerificationBuilds {
   readonly #ledger: Ledger
   readonly #parts: Parts
-  /** Running jobs that need more builders. */
+  /** Running jobs that need more verification builds. */
   readonly #eager = new Set<Job>()
   #lookAtMs = 0
 

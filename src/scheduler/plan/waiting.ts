@@ -159,7 +159,7 @@ export class WaitingJobs {
     }
     this.#delayed.delete(job)
     if (job.waiters.size > 1) this.#partDiverged(job)
-    // A running job with the same key may have become compatible since the two were split.
+    // The job's steps may by now be able to share a running job with the same key.
     for (const step of [...job.waiters])
       if (this.#parts.steps.runningJobFor(step, job.key) !== undefined) this.#part(step)
     const asked = this.#sift(job)
@@ -173,7 +173,7 @@ export class WaitingJobs {
     for (const step of job.waiters) this.#ledger.show(step)
   }
 
-  /** Splits off waiters whose userland is no longer compatible with the others'. */
+  /** Moves waiters to another job if their userland is no longer compatible with the other waiters'. */
   #partDiverged(job: Job): void {
     // The userland is bound per request, so comparing one step of each request suffices.
     const staying = new Map<Step['request'], Step>()

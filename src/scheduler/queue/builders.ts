@@ -56,7 +56,7 @@ export class BuilderAvailability {
     )
   }
 
-  /** Whether an offline machine in a subtree matches. `accepts` gets the relay's entry with only that environment. */
+  /** Whether an offline machine below a relay matches. `accepts` can filter each machine's environment. */
   #mayComeBack(requirement: Requirement, accepts = (_lost: NodeEntry) => true): boolean {
     const { cpusMin, memoryBytes, diskBytes } = requirement
     for (const node of this.#ledger.nodes.values()) {
@@ -77,7 +77,7 @@ export class BuilderAvailability {
     count: number,
     made: {
       readonly system: string
-      /** Null for an image build, which does not depend on the node's userland. */
+      /** The userland of the earlier builds; null for an image build, which does not depend on the node's userland. */
       readonly userland: Userland | null
       readonly builders: ReadonlySet<string>
     },
@@ -104,7 +104,7 @@ export class BuilderAvailability {
       count,
       (seat) => seat.node.bundle !== undefined || accepts(seat),
     )
-    // A subtree may have as many machines as are needed.
+    // Assume that a relay has enough machines below it.
     return found.length >= count || found.some(({ node }) => node.bundle !== undefined)
   }
 

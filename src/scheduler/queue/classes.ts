@@ -30,11 +30,9 @@ export interface BigInputs {
   readonly atMs: number
 }
 
-/** The queue entry of a waiting job. */
 export interface QueueItem extends HeapMember {
   readonly job: Job
   readonly rank: Rank
-  /** The position of the job among the jobs of its user. */
   readonly standing: TurnPosition
   /** The job's estimate as of queueing or the latest placement attempt. */
   estimate: Estimate
@@ -83,14 +81,12 @@ class Account {
   /** For each request, one queue per priority level. */
   readonly #byTurn = new Map<RequestClock, readonly Line[]>()
   size = 0
-  /** The user's next job to start. */
   first: QueueItem | undefined
 
   constructor(user: string) {
     this.user = user
   }
 
-  /** The waiting jobs of the user, in no particular order. */
   *items(): Generator<QueueItem> {
     for (const lines of this.#byTurn.values()) for (const { heap } of lines) yield* heap.members
   }
@@ -214,7 +210,7 @@ export class JobClass {
     this.noteWaiters(item.job)
   }
 
-  /** Updates `fickle` after the job's waiters may have changed. */
+  /** Updates the set of jobs to re-evaluate if the class becomes unsatisfiable. Call when waiters change. */
   noteWaiters(job: Job): void {
     let isFickle = job.waiters.size > 1
     for (const { request } of job.waiters) isFickle ||= request.wire.noWait
@@ -273,14 +269,13 @@ export class JobClass {
   }
 }
 
-/** Negative if `a` starts before `b`. Compares users by fair share, a user's requests by turn, and then rank. */
+/** Negative if `a` starts before `b`. Compares users' fair shares, then requests' virtual clocks, then rank. */
 export function compareItems(a: QueueItem, b: QueueItem, score: UserScoreFn): number {
   const byTurn =
     a.user === b.user ? compareTurnPositions(a.standing, b.standing) : score(a.user) - score(b.user)
   return byTurn || compareRank(a.rank, b.rank)
 }
 
-/** Whether the class can defer another job. */
 export function canDeferMore(home: JobClass): boolean {
   return home.aside.size < ASIDE_MAX
 }

@@ -36,7 +36,7 @@ export class CriticalPaths {
       if (request.state === 'active') this.#measure(request)
   }
 
-  /** To be called when a request begins, or begins again, before its steps are queued. */
+  /** Computes the critical paths of a new or restarted request. Call before its steps are queued. */
   begun(request: Request): void {
     this.#measure(request)
   }
@@ -46,7 +46,7 @@ export class CriticalPaths {
     this.#measure(request, steps)
   }
 
-  /** Schedules a recomputation if the step's duration, normalized to speed 1, was far from `expectedMs`. */
+  /** Schedules a recomputation if the step's duration, adjusted for node speed, was far from `expectedMs`. */
   ended(step: Step, durationMs: number, expectedMs: number): void {
     const ratio = durationMs / Math.max(1, expectedMs)
     if (ratio < SURPRISE_FACTOR && ratio > 1 / SURPRISE_FACTOR) return

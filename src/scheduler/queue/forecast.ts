@@ -59,11 +59,11 @@ export class CapacityForecast {
     }: { readonly item: QueueItem; readonly latestMs?: number },
   ): number {
     const uses = this.#usesOf(node)
-    // Promises only reduce capacity, so most nodes can be ruled out before considering them.
+    // Most nodes are too late even without the capacity promised to other jobs, so check that first.
     const soonestMs = this.#whenFits(need, freeCapacityOf(node), uses)
     if (soonestMs > latestMs) return Number.POSITIVE_INFINITY
     const { score } = this.#parts.scores
-    // Compute the capacity free at `latestMs`, minus the promises still in effect then.
+    // Compute the capacity free at `latestMs`, minus the capacity then still promised to other jobs.
     const room = { ...freeCapacityOf(node) }
     for (const use of uses) {
       if (use.endMs > latestMs) break
@@ -81,7 +81,7 @@ export class CapacityForecast {
       : Number.POSITIVE_INFINITY
   }
 
-  /** Like `readyMs`, but counts all promises and assumes a typical duration for unmeasured jobs. */
+  /** Like `readyMs`, but counts all promised capacity and assumes a typical duration for unmeasured jobs. */
   guessReadyMs(node: NodeEntry, need: ResourceAmounts): number {
     const promises = [...(this.#promises.get(node)?.values() ?? [])]
     return this.#readyBeside(promises, node, need, this.#parts.ends.usesOf(node, true))
@@ -132,7 +132,6 @@ export class CapacityForecast {
     return this.#promises.get(node)?.size ?? 0
   }
 
-  /** Returns the jobs that were promised capacity on the node. */
   promisedTo(node: NodeEntry): QueueItem[] {
     return [...(this.#promises.get(node)?.keys() ?? [])]
   }

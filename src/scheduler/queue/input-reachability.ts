@@ -36,7 +36,6 @@ export interface InputObstacle {
   readonly input: string
   /** Peer ids of the nodes that have the input. */
   readonly holders: readonly string[]
-  /** The step that produced the input, if any. */
   readonly producer: Step | undefined
 }
 
@@ -95,12 +94,11 @@ export class InputReachability {
     return undefined
   }
 
-  /** Returns the job's input blobs across all its variants. */
+  /** Returns the job's input blobs for all systems that it can run on. */
   inputsOf(job: Job): readonly Input[] {
     return inputsOf(job, undefined)
   }
 
-  /** Returns the nodes known to have the input, online or not. */
   holdersOf(job: Job, input: Input): ReadonlySet<string> {
     return this.#holdersOf(job, input).holders
   }

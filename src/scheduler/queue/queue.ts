@@ -46,7 +46,6 @@ export class Queues {
   /** Lower bound on the wait deadlines of all queued jobs. */
   #soonestEndMs = Number.POSITIVE_INFINITY
   readonly #turns = new RequestClocks()
-  /** Number of classes created so far. */
   classesMade = 0
   #swept: Iterator<QueueItem> | undefined
 
@@ -88,7 +87,7 @@ export class Queues {
         before.standing.level === standing.level &&
         compareRank(before.rank, rank) === 0
       ) {
-        // The position is unchanged, but the waiters may have changed.
+        // The job keeps its queue position, but its waiters may have changed.
         before.home.noteWaiters(job)
         this.#limit(before)
         return
@@ -244,7 +243,6 @@ export class Queues {
     this.#asides.set(item, why.untilMs)
   }
 
-  /** Returns a deferred job to its class's queue. */
   putBack(item: QueueItem): void {
     if (!item.home.aside.has(item)) return
     this.#forgetAside(item)
@@ -308,7 +306,6 @@ export class Queues {
 
 const isWaiting = ({ phase, waiters }: Job): boolean => phase === 'waiting' && waiters.size > 0
 
-/** Returns the earliest wait deadline among the job's waiters. */
 function waitEndMs(job: Job): number {
   let endMs = Number.POSITIVE_INFINITY
   for (const step of job.waiters)

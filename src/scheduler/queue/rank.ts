@@ -37,7 +37,6 @@ export function rankOf(job: Job, { durationMs }: Pick<Estimate, 'durationMs'>): 
   return { urgency, criticalMs, durationMs, height, seq, index }
 }
 
-/** Negative when `a` goes before `b`. */
 export function compareRank(a: Rank, b: Rank): number {
   return (
     b.urgency - a.urgency ||

@@ -52,7 +52,6 @@ export class FairShares {
   readonly #ledger: Ledger
   readonly #groups: readonly Group[]
   readonly #fallback: Group
-  /** Cached group of each user. */
   readonly #known = new BoundedMap<string, Group>(GROUPS_KNOWN_MAX)
   /** CPUs in use by each user, in millionths. */
   readonly #running = new Map<string, number>()
@@ -87,7 +86,7 @@ export class FairShares {
     this.catchUp()
     const group = this.#groupOf(user)
     const own = this.#cpusOf(user)
-    // With one group no groups are compared, and the plain number is easier to read.
+    // With a single group, return the user's own score, which is easier to read than a combined score.
     if (this.#groups.length === 1) return own
     const running = group.running / MILLIONTHS
     const cpus = (this.#usedBy(group) / this.#halfLifeMs + running) / group.weight

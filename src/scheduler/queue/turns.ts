@@ -14,15 +14,15 @@ const MINUTE_MS = 60_000
 /** The minimum cost of a job, also for a job of unknown duration. */
 const COST_MS_MIN = 100
 
-/** An entry in a heap that is ordered by the clocks of requests. */
+/** A heap entry that must be repositioned when its request's virtual clock advances. */
 export interface RequestClockListener {
-  /** Called when the clock of the request has advanced. */
+  /** Called when the request's virtual clock has advanced. */
   ticked(): void
 }
 
 /** A busy period: an interval during which a user continuously has waiting jobs. */
 interface Period {
-  /** The period's virtual time: roughly the average of its requests' clocks. */
+  /** Virtual time of the user's busy period: roughly the average of the requests' virtual clocks. */
   nowMs: number
   requestCount: number
   /** Counts of waiting jobs, by priority. */
@@ -33,7 +33,7 @@ export interface RequestClock {
   readonly request: Request
   period: Period | undefined
   usedMs: number
-  /** Count of the waiting jobs of the request. */
+  /** Number of the request's waiting jobs. */
   count: number
   readonly places: Set<RequestClockListener>
 }
@@ -90,7 +90,7 @@ export class RequestClocks {
     return Math.min(highest, priority + minutes)
   }
 
-  /** To be called when a job begins to wait. */
+  /** Counts a job that has entered the queue. */
   joined({ turn, priority }: TurnPosition): void {
     const { user } = turn.request.wire
     let period = this.#periods.get(user)
@@ -106,7 +106,7 @@ export class RequestClocks {
     period.counts.set(priority, (period.counts.get(priority) ?? 0) + 1)
   }
 
-  /** To be called when the job no longer waits. */
+  /** Stops counting a job that has left the queue. */
   left({ turn, priority }: TurnPosition): void {
     turn.count -= 1
     const { period } = turn

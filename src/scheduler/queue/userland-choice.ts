@@ -24,7 +24,6 @@ import { toolsOf } from '../match/tools.ts'
 const REQUIREMENTS_MAX = 64
 const TOOLS_MAX = 64
 
-/** The tools and requirements of a request's steps for one system. */
 interface Needs {
   readonly tools: Set<string>
   /** Distinct requirements, keyed by the derivation fields that determine them. */

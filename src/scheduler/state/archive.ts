@@ -107,7 +107,6 @@ export function* readSteps(
 
 export class Archive {
   readonly #indexes: Indexes
-  /** Archived pages, oldest first. */
   readonly #pages = new Set<StepPage>()
   /** The finished steps that are not archived yet, the oldest first. */
   readonly #candidates = new Map<Request, Step[]>()
@@ -117,7 +116,6 @@ export class Archive {
     this.#indexes = indexes
   }
 
-  /** Registers a finished step as a candidate for archiving. */
   offer(step: Step): void {
     if (!step.isIndependent) return
     const steps = this.#candidates.get(step.request) ?? []

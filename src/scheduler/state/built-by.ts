@@ -22,7 +22,7 @@ export function builtBy(
   { votes }: Job,
   result: Pick<ActionResult, 'action'> & {
     readonly builder: Pick<ActionResult['builder'], 'peerId'>
-    /** Omitted if the result is not from the action cache. */
+    /** When the cached result's build ended; omitted if the result is not from the action cache. */
     readonly endedAtWallMs?: number
   },
   { agreed, cached, wallMs }: { agreed: number; cached: boolean; wallMs: number },

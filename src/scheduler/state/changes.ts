@@ -13,7 +13,7 @@ interface Change {
 
 const NOTHING: Change = { steps: [], jobs: [] }
 
-/** Call after the record is applied. O(1), except for records that affect a whole request. */
+/** Returns what an already applied record changed. O(1), except for records that affect a whole request. */
 export function changeCausedBy(fact: JournalRecord, state: State): Change {
   switch (fact.type) {
     case 'accepted':

@@ -25,7 +25,6 @@ export function acceptsCachedResult(job: Job): boolean {
   return !job.rebuild && !job.isPrivate
 }
 
-/** Whether the result of the job goes into the action cache. */
 export function isCacheable(job: Job): boolean {
   if (job.keepsCached) return false
   if (!job.isPrivate) return true

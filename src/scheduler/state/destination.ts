@@ -17,7 +17,7 @@ export const PARTS_MAX = DERIVATIONS_MAX
 
 export type PartDestination =
   | { readonly kind: 'new'; readonly id: string }
-  /** `graph` has only the derivations that the request lacks. */
+  /** The part joins an open request. `graph` has only the derivations that the request lacks. */
   | { readonly kind: 'open'; readonly request: Request; readonly graph: Graph }
   /** The request was cancelled, so the part is dropped. */
   | { readonly kind: 'cancelled'; readonly request: Request }
@@ -37,7 +37,7 @@ export function destinationOf(state: State, part: RequestWire, partOf: string): 
 
 const hasActions = ({ graph }: RequestWire): boolean => graph.derivations.some(isRemoteAction)
 
-/** Whether both belong to one Bazel invocation, whose actions a load balancer may spread over several nodes. */
+/** Whether request and part are from one Bazel invocation, which a load balancer may spread over nodes. */
 const isSameInvocation = (request: RequestWire, part: RequestWire): boolean =>
   request.graph.name === part.graph.name &&
   request.priority === part.priority &&

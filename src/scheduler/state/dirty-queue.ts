@@ -19,7 +19,6 @@ export class DirtyQueue<T extends object> {
     else this.#others.add(marked)
   }
 
-  /** Removes and returns the oldest element, or undefined if the queue is empty. */
   take(): T | undefined {
     const first = this.#first
     this.#first = undefined

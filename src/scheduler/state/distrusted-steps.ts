@@ -109,7 +109,7 @@ function takersOf(requests: Iterable<Request>): ReadonlyMap<string, readonly Ste
     for (const step of steps.values())
       for (const input of isAudit(step) ? [] : inputsOf(step.derivation)) {
         const blob = input.kind === 'entry' ? blobOf(input.entry) : undefined
-        // An empty file is no evidence: all nodes have it.
+        // An empty file does not spread distrust, since every node can produce it.
         if (blob === undefined || blob.size === 0) continue
         const others = takers.get(blob.digest)
         if (others === undefined) takers.set(blob.digest, [step])

@@ -42,7 +42,7 @@ const UNIQUE_ENDING = /-[2-9a-hjkmnp-tv-z]{10}$/
 
 export interface Outcome {
   readonly kind: OutcomeKind
-  /** Duration normalized to speed 1. */
+  /** Duration, scaled to a node of relative speed 1. */
   readonly durationMs: number
   /** Peak memory, or 0 if not measured. For a `memory` outcome, the amount that proved insufficient. */
   readonly memoryBytes: number
@@ -52,9 +52,9 @@ export interface Outcome {
 }
 
 export interface Estimate {
-  /** Median duration at speed 1; at least 1. */
+  /** Median duration on a node of relative speed 1; at least 1 ms. */
   readonly durationMs: number
-  /** 90th percentile of the duration at speed 1. */
+  /** 90th percentile of the duration on a node of relative speed 1. */
   readonly durationP90Ms: number
   /** Memory to reserve; 0 if unknown. */
   readonly memoryBytes: number
@@ -66,13 +66,13 @@ export interface Estimate {
 }
 
 interface Ring {
-  /** Oldest first. */
+  /** Outcomes of recent runs, oldest first. */
   readonly outcomes: Outcome[]
   /** Summary of `outcomes`, computed lazily. */
   estimate: Estimate | undefined
 }
 
-/** A derivation's keys and its cached estimate, which is read several times per grant. */
+/** The keys of a derivation's run history, and its cached estimate, which is read several times per grant. */
 interface Keys {
   readonly exact: string
   readonly name: string
@@ -81,10 +81,9 @@ interface Keys {
   version: number
 }
 
-/** A derivation's keys for native and for emulated runs. */
 interface KeysOfRuns {
   readonly native: Keys
-  /** Computed lazily. */
+  /** History keys for emulated runs, computed lazily. */
   emulated: Keys | undefined
 }
 
@@ -119,7 +118,6 @@ export class Estimates {
     }
   }
 
-  /** Returns the derivation's emulated speed relative to native. */
   emulationSpeedOf(derivation: Derivation): number {
     return this.of(derivation).durationMs / this.of(derivation, true).durationMs
   }

@@ -35,7 +35,6 @@ export interface Moment {
 export interface BlobCheckResponses {
   /** For each digest, the peer ids of the nodes that have the complete blob. */
   readonly held: ReadonlyMap<Digest, readonly string[]>
-  /** Peer ids of the nodes that answered. */
   readonly answered: ReadonlySet<string>
 }
 
@@ -75,7 +74,6 @@ export type Event =
   | { type: 'found'; results: readonly ActionResult[] }
   /** A child reports its descendants. */
   | { type: 'below'; peerId: string; below: SubtreeMembersReport }
-  /** The connection to the parent was established. */
   | ({ type: 'uplink-up' } & ParentProcess)
   /** The connection to the parent ended. `isRing` means that it was closed because it formed a cycle. */
   | { type: 'uplink-down'; isRing: boolean }
@@ -111,17 +109,16 @@ export type OperatorAction =
   /** Cancels one derivation. Whole requests use the `cancel` event instead. */
   | { readonly kind: 'cancel'; readonly target: OperatorActionTarget }
   | { readonly kind: 'retry'; readonly target: OperatorActionTarget; readonly rebind: boolean }
-  /** The caller has validated the selector. */
+  /** Stops the selected nodes from accepting new jobs. The caller has validated the selector. */
   | { readonly kind: 'drain'; readonly order: DrainRequest }
   | { readonly kind: 'undrain'; readonly selector: string }
   /** Overrides nodes' CPU counts. The caller has validated the selector. */
   | { readonly kind: 'slots'; readonly order: NodeSlotsRequest }
-  /** The parent has received the changes made here while it was unreachable, and now controls the selector. */
+  /** Hands a drain or CPU override back to the parent, which has received the changes made while it was offline. */
   | { readonly kind: 'yield'; readonly of: 'drains' | 'slots'; readonly selector: string }
   /** Overrides one derivation's CPU count; null removes the override. */
   | { readonly kind: 'size'; readonly target: OperatorActionTarget; readonly cpus: number | null }
 
-/** A node as it was when it was last connected. */
 export interface LastSeenNode extends Pick<NodeEntry, 'record' | 'environments' | 'capacity'> {
   readonly seenWallMs: number
   readonly ephemeralMs?: number | undefined
@@ -135,7 +132,6 @@ export type Effect =
   | { type: 'commit'; peerId: string; result: ActionResult; signed: SignedResult }
   /** The node has the outputs of an uncommitted result, which is either private or awaiting verification. */
   | { type: 'found'; peerId: string; result: ActionResult }
-  /** The desired state of the node changed. */
   | { type: 'desired'; peerId: string }
   /** The state reported to the parent has changed. */
   | { type: 'uplink' }
@@ -147,7 +143,6 @@ export type Effect =
   /** Query whether the peers have complete copies of the entries; respond with `checked`. */
   | { type: 'check'; attempt: string; asks: readonly BlobCheckQuery[] }
 
-/** A transfer of outputs to a store node. */
 export interface OutputCopy {
   readonly id: string
   readonly entries: readonly Entry[]
@@ -169,7 +164,7 @@ export interface Grant extends EncodedAction {
   readonly limits: Limits
   readonly name: string
   readonly urls: readonly string[]
-  /** Scheduling terms; set only if the node is a relay. */
+  /** Parameters that a relay needs to schedule the lease; unset for other nodes. */
   readonly terms: Lease['terms']
   readonly features: readonly string[]
   /** Maximum CPUs that the job can use; undefined if it has no waiters any more. */
@@ -204,7 +199,7 @@ export interface DesiredNodeState {
   readonly drains: readonly DrainWire[]
   /** Operator overrides of the CPU count of the node or its descendants. */
   readonly slots: Pick<DesiredMessage, 'slots' | 'slotOrders'>
-  /** Attempts in the node's subtree that have first call on their machine's CPUs. */
+  /** Attempts in the node's subtree that take precedence for their machine's CPUs. */
   readonly claims: NonNullable<DesiredMessage['claims']>
 }
 

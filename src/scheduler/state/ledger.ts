@@ -1,4 +1,4 @@
-/** State shared by all scheduler components: durable state, nodes, time, and the current event's effects and marks. */
+/** State shared by all scheduler components: durable state, nodes, time, and the event's effects and dirty sets. */
 import type { JournalRecord } from '../../wire/work/journal-records.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { changeCausedBy } from './changes.ts'
@@ -10,7 +10,7 @@ import type { NodeEntry } from './node-entry.ts'
 import { State } from './state.ts'
 import { ToolSearchRegistry } from './searches.ts'
 
-/** Effects that components request explicitly, rather than through journal records or marks. */
+/** Effects that components request explicitly, rather than through journal records or dirty sets. */
 type Errand = Extract<Effect, { type: 'lookup' | 'commit' | 'found' | 'copy' | 'check' }>
 
 export interface LedgerOptions {
@@ -35,7 +35,6 @@ export class Ledger {
   readonly members = new Members()
   readonly marks = new DirtyMarks()
   readonly searches = new ToolSearchRegistry()
-  /** Peer id of the node that runs this scheduler. */
   readonly selfId: string
   readonly hasParents: boolean
   readonly takesChildren: boolean
@@ -134,13 +133,11 @@ export class Ledger {
     for (const job of jobs) this.marks.job(job)
   }
 
-  /** Adds a free-form notice for the request's users. */
   notice(request: Request, text: string): void {
     const shown = text.slice(0, 4096).toWellFormed()
     this.fact({ type: 'noticed', request: request.wire.id, text: shown })
   }
 
-  /** Moves the job to the `waiting` phase and marks it for queueing. */
   enqueue(job: Job): void {
     job.phase = 'waiting'
     this.marks.jobs.add(job)

@@ -47,7 +47,6 @@ export function makeRequest(wire: RequestWire, seq: number): Request {
 export const sessionOf = ({ session, entry }: RequestWire): SessionRef | undefined =>
   session === undefined ? undefined : { id: session, holder: entry.peerId }
 
-/** Creates an open request with no parts yet. */
 export function makeOpenRequest(wire: RequestWire, seq: number): Request {
   const graph = { ...wire.graph, derivations: [], wanted: [] }
   return withoutSteps({ ...wire, graph, keepGoing: true }, seq, makeOpenRequestState())

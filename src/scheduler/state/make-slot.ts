@@ -1,6 +1,6 @@
 /**
- * A slot as a job. Its only waiter is a step that its request does not list, so shares and priorities apply to the slot
- * and no count includes it. A slot has one attempt: it is journaled with its grant, and forgotten at its end.
+ * Represents a slot as a job with one hidden step, so that fair shares and priorities apply to the slot but no job
+ * count includes it. The job has one attempt, is journaled when granted, and is deleted when it ends.
  */
 import assert from 'node:assert/strict'
 import {
@@ -16,7 +16,7 @@ import { makeJob } from './make-job.ts'
 import { makeStep } from './make-request.ts'
 import type { Job, Step } from './model.ts'
 
-/** Returns the step's slot shape as client and worker compute it, without the feature added by `trust.builders`. */
+/** Returns the digest of the kind of slot that the step needs. Ignores `trust.builders`, as clients and workers do. */
 export function shapeOfStep({ derivation, isIndependent }: Step): Digest | undefined {
   if (!isIndependent) return undefined
   const { needs } = derivation
@@ -44,7 +44,7 @@ export function slotDerivation(like: Step): Derivation {
   }
 }
 
-/** Within a request, slots with a lower `index` are granted first. */
+/** Creates the job that represents a slot. Within a request, slots with a lower `index` are granted first. */
 export function makeSlot(
   id: string,
   like: Step,

@@ -30,7 +30,7 @@ export class DirtyMarks {
   /** Number of cached results that users have replaced since this node started. */
   replacedCount = 0
 
-  /** Marks a node whose attempts or resources have changed. */
+  /** Marks a node as dirty after its attempts or resources have changed. */
   node(node: NodeEntry): void {
     this.standing.add(node)
     this.room.add(node)

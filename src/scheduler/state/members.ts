@@ -14,9 +14,8 @@ export interface Member {
   readonly via: string
 }
 
-/** A child's report of the nodes below it. */
 export interface SubtreeMembersReport {
-  /** The report replaces all earlier ones of the child. */
+  /** Whether the report replaces all of the child's earlier reports. */
   readonly isWhole: boolean
   readonly added: readonly { readonly record: PeerRecord; readonly parent: string }[]
   readonly gone: readonly string[]

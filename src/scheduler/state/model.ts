@@ -34,7 +34,6 @@ export interface Hold {
   readonly atWall: number
 }
 
-/** A user's override of a job's CPU count. */
 export interface JobCpuOverride {
   readonly cpus: number
   readonly by: string
@@ -59,7 +58,7 @@ export interface SessionRef {
 
 /** The state of a job that holds CPUs of a worker for a session: see make-slot.ts. */
 interface Slot {
-  /** One of the steps that the slot is for. */
+  /** A sample step with the requirements of the jobs that the slot will run. */
   readonly like: Step
   /** Attempts in the slot whose end has not been reported. */
   readonly running: Set<Attempt>
@@ -89,7 +88,7 @@ export interface Step {
   isDurable: boolean
   /** Number of steps on the longest path from here to a requested output; higher goes first. */
   height: number
-  /** Volatile: estimated ms from its start to the end of its graph, on machines of speed 1. */
+  /** Volatile: estimated ms from the step's start to the end of its graph, on machines of relative speed 1. */
   criticalMs: number
   /** `blocked`: waits for inputs. `open`: waits at `job`. `skipped`: something it needs has failed. */
   phase: 'blocked' | 'open' | 'done' | 'failed' | 'skipped' | 'cancelled'
@@ -144,7 +143,7 @@ export interface OpenRequestState {
   readonly partIds: string[]
   /** The client's latest build report. Volatile while the request is open. */
   report: BuildReport | undefined
-  /** Steps that are blocked or open. */
+  /** Steps that are waiting for their inputs or for their job. */
   readonly unfinished: Set<Step>
   readonly failed: Set<Step>
   readonly sums: Record<StepEnding['kind'] | 'serialMs' | 'ranLocally', number>
@@ -153,15 +152,15 @@ export interface OpenRequestState {
 export interface Request {
   /** The request as submitted. For an open request its graph is empty; use `graphOf`. */
   readonly wire: RequestWire
-  /** Undefined for a request that was submitted whole. */
+  /** State of an open request; undefined for a request that was submitted whole. */
   readonly inParts: OpenRequestState | undefined
-  /** Order of acceptance. */
+  /** Sequence number that orders requests by when they were accepted. */
   readonly seq: number
   readonly steps: PagedMap<Step>
   /** Memory used by the steps, in units of a typical derivation; see `weightOf`. */
   weight: number
   state: 'active' | 'done' | 'failed' | 'cancelled'
-  /** Number of steps that are blocked or open. */
+  /** Number of steps that are waiting for their inputs or for their job. */
   unsettledCount: number
   failedCount: number
   cancelledCount: number
@@ -199,11 +198,10 @@ export interface Job {
   readonly credentials: readonly string[]
   /** Whether the job belongs to a single request and bypasses the action cache. */
   readonly isPrivate: boolean
-  /** Set if the job represents a slot. */
   slot: Slot | undefined
   /** Volatile: the kind of slot that the job needs, while it waits for its client to send it to one. */
   shape: Digest | undefined
-  /** Volatile: the cache has a result, which a report from a slot does not replace. */
+  /** Volatile: whether the action cache already has a result, which a direct job's result must not replace. */
   keepsCached: boolean
   /** Steps that are waiting for this job's result. */
   readonly waiters: Set<Step>
@@ -222,7 +220,7 @@ export interface Job {
   passedOver: readonly ActionResult[]
   /** Minimum memory for a retry after an out-of-memory failure; 0 if there was none. */
   memoryFloorBytes: number
-  /** Volatile: not granted before this time. */
+  /** Volatile: earliest time at which the job may be granted to a node. */
   notBeforeMs: number
   /** Volatile: when the job began waiting. */
   waitingSinceMs: number
@@ -243,7 +241,6 @@ interface Charge {
   readonly part: number
 }
 
-/** A node's refusal to start a job. */
 export interface Refusal {
   readonly node: string
   readonly reason: string
@@ -252,7 +249,6 @@ export interface Refusal {
 
 /** The start time and duration estimate used to predict an attempt's end. */
 export interface AttemptTiming {
-  /** Start time on the monotonic clock. */
   readonly begunMs: number
   readonly estimate: Estimate | undefined
   readonly askedAtMs: number
@@ -333,7 +329,7 @@ export const NO_PEER_IDS: ReadonlySet<string> = new Set()
 /** A shared empty map; the default for `Job.refusedBy`. */
 export const NO_REFUSALS: ReadonlyMap<string, Refusal> = new Map()
 
-/** Returns the machine that runs the attempt, or the lease holder if that is unknown. */
+/** Returns the machine that runs the attempt or, if that is unknown, the node that holds its lease. */
 export function runnerOf(attempt: Attempt): NodeRef {
   return attempt.runner ?? attempt.node
 }
@@ -370,7 +366,7 @@ export function holdOf(job: Job): Hold | undefined {
   return found
 }
 
-/** Whether the cause counts against neither the job nor the node. */
+/** Whether an attempt lost for this cause counts as a failure of neither the job nor the node. */
 export function isBlamelessLoss(cause: LostCause | undefined): boolean {
   return cause === 'refused' || cause === 'drained' || cause === 'revoked'
 }
@@ -417,7 +413,7 @@ export function runsOf({ earlier, job }: Step): readonly Job[] {
 export interface WaitReason {
   readonly class: WaitClass
   readonly text: string
-  /** A short form for lists. */
+  /** A short form of the wait reason, for job lists. */
   readonly brief?: string
 }
 

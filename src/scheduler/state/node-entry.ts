@@ -57,15 +57,15 @@ export interface NodeEntry {
   facts?: readonly MachineFact[] | undefined
   /** The reported state of the host files that builds can read, if any. */
   hostFiles?: HostFilesWire | undefined
-  /** Reserved by live attempts. */
+  /** Resources reserved by the node's live attempts. */
   readonly allocated: { cpus: number; memoryBytes: number; diskBytes: number }
   /** Free CPUs reserved for running attempts that have fewer than they claim. */
   keptCpus: number
   /** Capacity reserved for a large waiting job. */
   keptRoom: Resources | undefined
-  /** Attempts that hold a reservation here. */
+  /** Attempts that have resources reserved on the node. */
   readonly attempts: Set<Attempt>
-  /** Relative to the reference machine. */
+  /** The node's speed relative to the reference machine. */
   speed: number
   /** Set for a relay: the jobs that its subtree can accept. A relay has no free capacity of its own. */
   bundle: SubtreeOffer | undefined
@@ -126,13 +126,13 @@ export interface RelayedLease {
   leaseUntilMs: number
   confirmed: boolean
   sentSeq: number
-  /** The node has lost the connection to the machine, and another node may report the attempt. */
+  /** Whether the child has lost contact with the machine, so that another node may report the attempt. */
   isAway: boolean
-  /** The CPU claim that an ancestor sent for this attempt. */
+  /** The attempt's precedence for CPUs, as sent by an ancestor. */
   claim: CpuClaim | undefined
 }
 
-/** An attempt's first call on CPUs, because a user set its count or because it delays its request. */
+/** An attempt's precedence for CPUs, because a user set its CPU count or because it delays its request. */
 export interface CpuClaim {
   readonly cpus: number
   readonly why: 'person' | 'big'

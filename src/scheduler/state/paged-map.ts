@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 
 export abstract class Page {
-  /** Replaces the page by its values in all maps. */
+  /** Unpacks this archived page, and puts its values back into all maps that refer to it. */
   abstract restore(): void
 }
 
@@ -29,7 +29,7 @@ export class PagedMap<V> {
     return entry instanceof Page ? this.#restored(key, entry) : entry
   }
 
-  /** Restores all pages. Frequent callers use `loaded` or `readSteps`. */
+  /** Yields all values, unpacking every archived page. Hot paths should use `loaded` or `readSteps`. */
   *values(): Generator<V> {
     for (const [, value] of this) yield value
   }

@@ -1,4 +1,4 @@
-/** Updates job estimates and user usage from journal records, and snapshots both for journal compaction. */
+/** Updates job estimates and users' CPU usage from journal records, and snapshots both for journal compaction. */
 import { BUILTIN_FETCH } from '../../wire/jobs/derivation.ts'
 import {
   STATISTICS_PER_RECORD_MAX,
@@ -107,12 +107,11 @@ export function memoryLimitOf({ job, memoryBytes }: Attempt): {
   return isDeclared ? { memoryLimitBytes: memoryBytes } : {}
 }
 
-/** Limits a speed that was reported or computed to a usable range. */
 export function clampSpeed(speed: number): number {
   return Number.isNaN(speed) ? 1 : Math.min(SPEED_MAX, Math.max(SPEED_MIN, speed))
 }
 
-/** Loads one record of a snapshot. */
+/** Loads one journal record of a snapshot of job estimates and CPU usage. */
 export function restore({ estimates, usage }: RunStatistics, fact: Learnt): void {
   if (fact.isFirst) {
     estimates.clear()

@@ -11,7 +11,7 @@ export class ToolSearchRegistry {
     for (const search of searches) this.#byAlias.setNewest(aliasOf(search), search)
   }
 
-  /** Returns the lookups for those of `tools` that are known aliases. */
+  /** Returns the program name and PATH for each of `tools` that is a known alias. */
   of(tools: Iterable<string>): ToolSearch[] {
     return [...tools].flatMap((tool) => this.#byAlias.get(tool) ?? [])
   }

@@ -475,7 +475,7 @@ export class State implements RunStatistics {
     this.#tables.beginAnew(request, steps, { isPartial: true })
   }
 
-  /** Removes a revoked node's votes from open jobs and from recorded agreements. */
+  /** Removes a revoked node's votes from unfinished jobs and from the history of verified results. */
   #disown({ node, sinceWall }: Extract<JournalRecord, { type: 'revoked' }>): void {
     const counts = (vote: VoteWire): boolean =>
       vote.node.peerId !== node.peerId || (vote.atWall ?? Infinity) < sinceWall

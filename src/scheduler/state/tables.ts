@@ -73,7 +73,6 @@ export class Tables {
     if (held?.size === 0) this.leases.delete(attempt.node.peerId)
   }
 
-  /** Moves the request from the active set to the history. */
   finish(request: Request): void {
     const history = this.historyOf(request)
     this.active.delete(request)
@@ -132,7 +131,7 @@ export class Tables {
     const job = step.job
     if (job === undefined) return
     job.waiters.delete(step)
-    // The remaining waiters may ask for fewer votes. Without waiters the number stays, for the history.
+    // The remaining waiters may need fewer verification builds. With no waiters, keep the count for display.
     const wantsAsMany = (waiter: Step): boolean => votesWantedBy(waiter) === job.votesWanted
     if (job.waiters.size > 0 && wantsAsMany(step) && !job.waiters.values().some(wantsAsMany))
       job.votesWanted = Math.max(...[...job.waiters].map(votesWantedBy))
@@ -168,7 +167,7 @@ export class Tables {
   close(job: Job): void {
     job.phase = 'closed'
     const open = this.openJobs.get(job.key)
-    // A set that becomes empty allocates a new table.
+    // Delete the whole set instead of emptying it, which would make V8 allocate a new table.
     if (open?.size === 1 && open.has(job)) this.openJobs.delete(job.key)
     else open?.delete(job)
     if (job.shownBy.size === 0) this.#forget(job)

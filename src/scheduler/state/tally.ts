@@ -18,7 +18,7 @@ export function makeOpenRequestState(): OpenRequestState {
   }
 }
 
-/** To be called for a new step, and after each change of a step's phase. */
+/** Updates the request's step counts. Call for a new step, and after each change of a step's phase. */
 export function tally(inParts: OpenRequestState, step: Step): void {
   const before = step.ending
   if (before !== undefined) {

@@ -17,7 +17,7 @@ const CHARGE_MS_MAX = 4096 * 30 * 24 * 3600 * 1000
 export const HALF_LIFE_MS_DEFAULT = 4 * 3600 * 1000
 
 interface Entry {
-  /** Decayed CPU ms as of `atMs` on the decay clock. */
+  /** CPU ms used, with exponential decay applied up to `atMs`. */
   usedMs: number
   atMs: number
 }
@@ -75,7 +75,6 @@ export class UsageTable {
     this.#lastWall = undefined
   }
 
-  /** Loads one user's entry from a snapshot taken at `wallMs`. */
   restore(user: string, usedMs: number, wallMs: number): void {
     this.#advance(wallMs)
     this.#users.set(user, { usedMs: Math.min(usedMs, CHARGE_MS_MAX), atMs: this.#clockMs })

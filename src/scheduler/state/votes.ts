@@ -20,7 +20,7 @@ import {
 } from './model.ts'
 
 const DIVERGENCES_MAX = 1_000
-/** Maximum number of stored agreements. An evicted action is verified again on demand. */
+/** Maximum number of actions remembered as verified. An evicted action is verified again on demand. */
 const AGREEMENTS_MAX = 10_000
 /** Maximum number of stored audits. An evicted action may be audited again. */
 const AUDITED_MAX = 10_000
@@ -56,7 +56,6 @@ function sameVote(a: VoteWire, b: VoteWire): boolean {
   return sameOutputs(a.outputs, b.outputs)
 }
 
-/** Returns the sorted names of the outputs that differ between `a` and `b`. */
 export function differingOutputs(
   a: Readonly<Record<string, Entry>>,
   b: Readonly<Record<string, Entry>>,
@@ -108,7 +107,7 @@ export class VerificationHistory {
   /** Audit records by action digest, oldest first. */
   readonly audited = new BoundedMap<Digest, AuditedRecord>(AUDITED_MAX)
 
-  /** Removes the votes that `counts` rejects, and drops agreements left with fewer than two. */
+  /** Removes the votes that `counts` rejects. An action left with fewer than two is no longer verified. */
   disown(counts: (vote: VoteWire) => boolean): void {
     for (const [action, votes] of this.agreements) {
       const left = votes.filter(counts)
@@ -121,7 +120,7 @@ export class VerificationHistory {
     switch (fact.type) {
       case 'diverged':
         this.divergences.setNewest(fact.job, fact)
-        // A differing vote contradicts earlier agreements.
+        // A differing result means that the action no longer counts as verified.
         for (const { action } of fact.votes) this.agreements.delete(action)
         return
       case 'verified':

@@ -14,7 +14,7 @@ import type { NodeEntry } from '../state/node-entry.ts'
 
 /** Longest job duration for which prefetching is used. No lease is queued behind a job that has run this long. */
 const SHORT_MS = 2_000
-/** Number of recent jobs used to predict the duration of the next ones. */
+/** Number of recent jobs used to predict the duration of upcoming jobs. */
 const RECENT = 4
 /** Target amount of queued work per CPU; at least one lease. */
 const AHEAD_MS = 250
@@ -41,7 +41,7 @@ export class LeasePrefetch {
     if (this.#durationsMs.length > RECENT) this.#durationsMs.shift()
   }
 
-  /** Returns the local worker's prefetch offer, given the `cpus` available to the parent's jobs. */
+  /** Returns how many leases the local worker offers to queue, given the `cpus` available to the parent's jobs. */
   offered({ relayed }: NodeEntry, cpus: number): LeasePrefetchOffer | undefined {
     if (this.#durationsMs.length < RECENT) return undefined
     const usualMs = Math.max(1, ...this.#durationsMs)

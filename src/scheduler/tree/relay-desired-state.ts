@@ -36,7 +36,7 @@ export class RelayDesiredState {
   }
 
   limitsFor(node: NodeEntry): { attempt: string; limits: Lease['limits'] }[] {
-    // The root does not see that a node below a relay is drained. Only slots obey a recall.
+    // Recall the slots of a drained node here, since the root does not see drains below a relay.
     const recall =
       node.state === 'draining' || node.state === 'quarantined' ? { isRecalled: true } : {}
     return [...node.relayed.values()].flatMap(({ id, limits, confirmed, finished }) =>
@@ -58,7 +58,7 @@ export class RelayDesiredState {
     return relayed === undefined ? undefined : relayed.fate === 'acknowledged'
   }
 
-  /** Returns the ancestors' CPU claims for the leases forwarded to the node. */
+  /** Returns which of the leases forwarded to the node take precedence for CPUs, as decided by ancestors. */
   claimsFor(node: NodeEntry): { attempt: string; cpus: number; why: CpuClaim['why'] }[] {
     return [...node.relayed.values()].flatMap(({ id, claim, finished }) =>
       claim === undefined || finished !== undefined ? [] : [{ attempt: id, ...claim }],

@@ -9,7 +9,6 @@ import { NO_RESERVED_RESOURCES } from './relayed.ts'
 export class RelayTable {
   readonly #ledger: Ledger
   readonly #parent: Parent
-  /** Leases by attempt id. */
   readonly #relayed = new Map<string, RelayedLease>()
 
   constructor(ledger: Ledger, parent: Parent) {
@@ -37,7 +36,6 @@ export class RelayTable {
     this.#relayed.set(relayed.id, relayed)
   }
 
-  /** Releases the lease and removes it from the table. */
   forget(relayed: RelayedLease): void {
     this.release(relayed)
     this.#relayed.delete(relayed.id)
@@ -77,7 +75,6 @@ export class RelayTable {
     this.#ledger.marks.node(node)
   }
 
-  /** Changes the lease's CPU count. */
   allot(relayed: RelayedLease, wanted: number): void {
     const { node, reserved } = relayed
     if (node === undefined || reserved === NO_RESERVED_RESOURCES) return

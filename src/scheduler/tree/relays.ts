@@ -75,7 +75,7 @@ export class Relays {
 
   down(isRing: boolean): void {
     this.#parts.parent.disconnected()
-    // Inherited overrides survive a disconnect, unless the link was a cycle, in which case they were our own.
+    // Keep the parent's overrides after a disconnect, unless the link was a cycle and they came from this node.
     if (isRing) {
       this.#parts.drains.setInherited([])
       this.#parts.slots.setInherited([])
@@ -128,7 +128,7 @@ export class Relays {
     this.#table.tell(relayed)
   }
 
-  /** Replaces the CPU claims of all relayed leases. */
+  /** Replaces the CPU precedence of all relayed leases with the parent's latest list. */
   #claim(claims: NonNullable<DesiredMessage['claims']>): void {
     const wanted = new Map(claims.map(({ attempt, ...claim }) => [attempt, claim]))
     for (const relayed of this.#table.all) {
@@ -180,7 +180,6 @@ export class Relays {
         })
   }
 
-  /** Whether any node other than the local worker is connected. */
   get #hasNodesBelow(): boolean {
     const { nodes, selfId } = this.#ledger
     return nodes.values().some(({ peerId, connected }) => connected && peerId !== selfId)
@@ -330,7 +329,7 @@ export class Relays {
         (relayed.sentSeq > 0 && relayed.sentSeq <= node.heardSeq)
       if (!wasTold) continue
       if (this.#ledger.moment.nowMs < node.recoveringUntilMs) {
-        // A node lists all attempts that its own machine runs: if this attempt still runs, it does so further below.
+        // The node did not list the attempt as running on its own machine, so free the resources reserved there.
         this.#table.free(relayed)
         continue
       }

@@ -198,7 +198,7 @@ function slotsOf(node: NodeEntry): number {
   return Math.max(0, capacityForWaitingJobs(node).cpus)
 }
 
-/** Returns one offer per environment for the class, because the granting node chooses the environment. */
+/** Returns the capacity for the job class per environment, because the granting node chooses the environment. */
 function offersOfClass(
   ledger: Ledger,
   { key, requirement }: { readonly key: string; readonly requirement: Requirement },

@@ -31,7 +31,6 @@ export class AuditCandidates {
     return this.#candidates.size
   }
 
-  /** Returns up to `count` candidates, newest first. */
   newest(count: number): AuditCandidate[] {
     return [...this.#candidates.values()].slice(-count).toReversed()
   }
@@ -47,7 +46,7 @@ export class AuditCandidates {
     const vote = voteOfAttempt(attempt, user?.outputs)
     if (attempt === undefined || vote === undefined || user === undefined || isAudit(user)) return
     const { audited, agreements } = this.#ledger.state.comparisons
-    // An action is compared only once.
+    // Skip actions that were already audited or verified.
     if (audited.has(vote.action) || agreements.has(vote.action)) return
     if (!isDrawn(attempt, this.share)) return
     this.remember({ job, vote, tries: 0 })

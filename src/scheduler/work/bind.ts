@@ -5,7 +5,6 @@ import type { Ledger } from '../state/ledger.ts'
 import type { Step } from '../state/model.ts'
 import { fitsBinding, mergeUserlands, sameUserland } from '../match/userlands.ts'
 
-/** Binds the steps' requests to `userland` for `system`. */
 export function bindUserland(
   ledger: Ledger,
   steps: Iterable<Step>,

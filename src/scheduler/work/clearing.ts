@@ -61,7 +61,7 @@ export class DirectJobClearance {
       this.#ledger.marks.jobs.add(job)
   }
 
-  /** Clearing is not journaled, so every job that could have been cleared counts as cleared. */
+  /** After a restart, assumes that clients may be running all eligible jobs in slots; permission is not journaled. */
   recover(): void {
     const { state, marks } = this.#ledger
     const { sessions } = this.#parts
@@ -176,7 +176,7 @@ export class DirectJobClearance {
     if (cleared.delete(job)) for (const step of job.waiters) this.#ledger.show(step)
   }
 
-  /** Recalls the slots that may have the job. True until each has ended or is known to run another job. */
+  /** Recalls the slots that may be running the job. Returns true until each has ended or reported another job. */
   #isFenced(job: Job, demand: SlotDemand): boolean {
     if (!mustRunOnce(job)) return false
     this.#withhold(job, demand)

@@ -15,7 +15,7 @@ import { fingerprintOfUserland } from '../match/userlands.ts'
 import type { Ledger } from '../state/ledger.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
-/** `scanning` and `returning`: the answer depends on a worker that is scanning its files, or has not reconnected yet. */
+/** Whether a cached result is valid. `scanning`, `returning`: unknown until a worker scans its files or reconnects. */
 export type FreshnessVerdict = 'fresh' | 'stale' | 'scanning' | 'returning'
 
 interface Workers {
@@ -23,11 +23,11 @@ interface Workers {
   /** VM kernels of all workers, including offline ones. */
   readonly kernels: ReadonlySet<Digest>
   readonly isScanning: boolean
-  /** Whether some worker reports no host files, or there is none, so that unlabelled results cannot be ruled out. */
+  /** Whether there is no worker, or one reports no host files, so results without a host digest may be valid. */
   readonly isPartial: boolean
-  /** No worker is connected, and some that are offline have reported no state since this node started. */
+  /** Whether no worker is connected, and some offline workers have not reported since this node started. */
   readonly isUnknown: boolean
-  /** This node has just restarted, and some workers are not back yet. */
+  /** Whether this node has just restarted, and some workers have not reconnected yet. */
   readonly isReturning: boolean
 }
 
@@ -53,7 +53,7 @@ export class Freshness {
     )
   }
 
-  /** The workers' digests, with which other nodes check freshness locally; null until workers have reported. */
+  /** Digests of the workers' host files, for other nodes to validate cached results; null until reported. */
   get hosts(): string[] | null {
     return this.#workers().isUnknown ? null : this.#hosts()
   }
@@ -79,7 +79,7 @@ export class Freshness {
       .some((kernel) => digestWith(kernel) === action)
   }
 
-  /** Like `judge`, but gives a yes or no for callers that cannot wait. */
+  /** Whether the cached result is still valid. Unlike `judge`, decides at once, for callers that cannot wait. */
   isFresh(result: ActionResult): boolean {
     const verdict = this.judge(result)
     return verdict === 'fresh' || (verdict === 'returning' && this.#workers().isUnknown)
@@ -96,7 +96,7 @@ export class Freshness {
       const isUnchanged = own.sinceWallMs < endedAtWallMs - usage.wallMs
       return hostFiles === undefined && isUnchanged ? 'fresh' : 'stale'
     }
-    // A relay that builds reports for its whole subtree.
+    // A relay that also builds reports the host files of its whole subtree.
     const isUnreported = own === undefined || own.isPartial === true
     if (hostFiles === undefined && isUnreported && workers.isPartial) return 'fresh'
     if (workers.isScanning) return 'scanning'

@@ -26,7 +26,7 @@ interface Setting {
 export class Grants {
   readonly #ledger: Ledger
   readonly #occupancy: Occupancy
-  /** Cached from the last grant, since a node with several free CPUs usually gets several jobs of one class. */
+  /** Userland and fingerprint of the last grant; cached because a node often gets several jobs of one class. */
   #setting: Setting | undefined
 
   constructor(ledger: Ledger, occupancy: Occupancy) {

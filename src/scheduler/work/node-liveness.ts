@@ -171,7 +171,6 @@ export class NodeLiveness {
       this.#parts.occupancy.reserve(node, attempt)
   }
 
-  /** Handles a child's report of its descendants. */
   below(peerId: string, below: SubtreeMembersReport): void {
     this.#ledger.members.take(peerId, below)
     const records = below.added.map(({ record }) => record)
@@ -383,7 +382,7 @@ export class NodeLiveness {
   }
 }
 
-/** Whether the report changes where, or whether, a client reaches the slot. */
+/** Whether the worker's report changes the address at which clients reach the slot, or its availability. */
 function changesPool(
   slot: Attempt,
   node: NodeEntry,

@@ -15,7 +15,7 @@ import { SharedReports } from './shared-reports.ts'
 const UNKNOWN_NODES = ''
 
 interface Activity {
-  /** When the last part or report came. */
+  /** When the client last sent a part or a build report. */
   readonly heardMs: number
   /** Since when the request has had neither a message nor an unfinished job; undefined while it has such a job. */
   idleSinceMs: number | undefined
@@ -37,7 +37,7 @@ export class OpenRequests {
     return this.#deadlines.nextMs
   }
 
-  /** Restarts each client's timeout after a restart. */
+  /** Resets each client's timeout after the coordinator restarts. */
   recover(): void {
     for (const request of this.#ledger.state.active)
       if (request.inParts?.isOpen === true) this.heard(request, UNKNOWN_NODES)
@@ -101,7 +101,7 @@ export class OpenRequests {
       }
       const silence = formatDuration(OPEN_REQUEST_ABANDONED_MS)
       this.#ledger.notice(request, `its client sent nothing for ${silence}; its jobs were stopped`)
-      // Not `cancelled`: a client that was only suspended may go on in a new request.
+      // Close as `failed` rather than `cancelled`, so that a client that was only suspended can open a new request.
       this.#requests.close(request, 'failed')
     }
   }

@@ -73,7 +73,6 @@ export class OutOfMemoryRetry {
   }
 }
 
-/** Returns the amount of memory that proved insufficient for the attempt. */
 function shortOf(attempt: Attempt, { measured, usage }: Told): number {
   return memoryAtOomBytes(attempt, measured?.memoryBytes ?? usage?.maxRssBytes ?? 0)
 }

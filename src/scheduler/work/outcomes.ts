@@ -52,7 +52,6 @@ export class Outcomes {
       this.finish(node, finished, undefined)
   }
 
-  /** Handles a node's report that an attempt has ended. */
   finish(node: NodeEntry, finished: FinishedAttempt, result: ActionResult | undefined): void {
     const attempt = this.#ledger.state.attempts.get(finished.attempt)
     if (attempt === undefined) return

@@ -36,7 +36,6 @@ export class PoisonJobs {
     })
   }
 
-  /** Returns the recent node crashes that count against the job. */
   deathsOf(key: Digest): readonly NodeCrash[] {
     const { wallMs } = this.#ledger.moment
     const deaths = this.#ledger.state.nodeFacts.deaths.get(key) ?? []

@@ -17,7 +17,7 @@ type Failed = Extract<AttemptOutcome, { kind: 'failed' }>
 
 /** How long a request or a failed attempt waits for the nodes' responses. */
 const ANSWER_MS = 2_000
-/** How long a query stays active, so that reconnecting nodes get it too. */
+/** How long a query for a program stays active, so that reconnecting nodes get it too. */
 const ASKED_MS = 10_000
 /** Messages of shells and `env` for a missing program, each with the name of the program. */
 const NOT_FOUND: readonly RegExp[] = [
@@ -53,7 +53,7 @@ export class ProgramSearch {
         this.#ledger.searches.add(toolSearchesOfSteps(request.steps.values()))
   }
 
-  /** Programs that nodes should look for now. */
+  /** Names of the programs that nodes should currently search for. */
   get asked(): IterableIterator<string> {
     const { nowMs } = this.#ledger.moment
     for (const [program, untilMs] of this.#asked) if (untilMs <= nowMs) this.#asked.delete(program)
@@ -84,7 +84,7 @@ export class ProgramSearch {
     if (programs.length > 0 && !this.isKnown(programs)) this.ask(programs)
   }
 
-  /** Dequeues the prepared steps whose queries have been answered or have timed out. */
+  /** Dequeues the new steps whose program queries have been answered or have timed out. */
   takeReady(): (readonly Step[])[] {
     const ready: (readonly Step[])[] = []
     for (const [steps, untilMs] of this.#preparing) {
@@ -114,7 +114,7 @@ export class ProgramSearch {
     }
     this.#held.delete(attempt)
     const where = this.#whereIs(program, attempt)
-    // For a missing builder, `where` already says everything.
+    // If the build command itself is missing, the list of nodes that have it is the whole message.
     const message = failure.code === 'MESH0406' ? where : `${failure.message}: ${where}`
     return { ...failure, message: message.slice(0, 4096).toWellFormed() }
   }

@@ -39,7 +39,7 @@ export class CachedResults {
   readonly #ledger: Ledger
   readonly #parts: Parts
   readonly #held = new Map<string, Held>()
-  /** `Freshness.version` when the held lookups were last evaluated. */
+  /** `Freshness.version` when the postponed cache lookups were last evaluated. */
   #version = 0
   nextDeadlineMs = Number.POSITIVE_INFINITY
 
@@ -77,7 +77,7 @@ export class CachedResults {
     this.#use(job, fresh)
   }
 
-  /** Re-evaluates the held lookups if a worker has reported or a deadline has passed. */
+  /** Re-evaluates the postponed cache lookups if a worker has reported or a deadline has passed. */
   resume(): void {
     if (this.#held.size === 0) return
     const { version } = this.#parts.freshness

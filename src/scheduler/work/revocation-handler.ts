@@ -96,7 +96,7 @@ export class RevocationHandler {
     const note = `revoked by ${revoked.by}`
     attendance.nodeDown(peerId, note)
     if (entry !== undefined) {
-      // `nodeDown` does not set the note if the node was already offline.
+      // Set the node's status note here, since `nodeDown` skips nodes that are already offline.
       entry.note = note
       // Do not count the disconnect as a crash of the nodes to which it forwarded leases.
       entry.leftOrderly = true

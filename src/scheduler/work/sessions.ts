@@ -21,7 +21,7 @@ export interface Session extends SessionRef {
   readonly early: BoundedMap<string, { readonly slot: Attempt; readonly reported: ReportedJob }>
   /** Number of jobs that the client was waiting for at its last part. The root's count lags behind it. */
   jobCount: number
-  /** Incremented when the session's slot pools may have changed. */
+  /** Incremented when the set of workers with slots for this session may have changed. */
   poolsVersion: number
 }
 
@@ -31,14 +31,14 @@ export interface SlotDemand {
   readonly request: Request
   readonly shape: Digest
   readonly derivation: Derivation
-  /** The most recently cleared step, used as the template for new slots. */
+  /** The step most recently allowed to run as a direct job; the template for new slots. */
   like: Step
   /** Jobs that the client may send to a slot and no worker has reported yet, with their clearing times; oldest first. */
   readonly cleared: Map<Job, number>
   readonly running: Set<Job>
   /** Jobs being moved to the scheduler's queue, each with the slots that may still run it. */
   readonly fenced: Map<Job, Set<Attempt>>
-  /** Slots in the queue. */
+  /** Slots that are queued and not granted yet. */
   readonly waiting: Set<Job>
   /** Slots that take jobs, each with the time of its grant; the oldest first. */
   readonly serving: Map<Attempt, number>
@@ -60,9 +60,9 @@ export const slotsOf = ({ serving, leaving }: SlotDemand): Attempt[] => [
 ]
 
 export class Sessions {
-  /** Demands whose jobs or slots have changed. */
+  /** Groups of direct jobs whose jobs or slots have changed. */
   readonly marked = new DirtyQueue<SlotDemand>()
-  /** The demand of each slot, and of each job that its client may start. */
+  /** The `SlotDemand` that each slot, and each job that its client may start, belongs to. */
   readonly demandOf = new Map<Job, SlotDemand>()
   readonly #all = new Map<string, Session>()
   readonly #byRequest = new Map<Request, Set<Session>>()

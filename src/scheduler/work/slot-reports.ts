@@ -79,13 +79,13 @@ export class SlotReports {
     this.#ledger.ask({ type: 'commit', peerId, result, signed: finished.outcome.result })
   }
 
-  /** Whether a report must wait for the step's cache lookup. Run-once actions recovered at a restart never wait. */
+  /** Whether a report must wait for the step's cache lookup. Jobs with side effects never wait after a restart. */
   #isEarly({ phase, job }: Step): boolean {
     if (job?.phase !== 'lookup') return phase === 'blocked'
     return !mustRunOnce(job) || !this.#parts.sessions.demandOf.has(job)
   }
 
-  /** Records a job's early reports once its lookup ends. After a hit, only a result is used, and it is not cached. */
+  /** Records reports that arrived during the job's cache lookup. After a hit, only a result is used, uncached. */
   resume(job: Job, { isHit } = { isHit: false }): void {
     for (const step of job.waiters) {
       const { name } = step.derivation

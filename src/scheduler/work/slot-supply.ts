@@ -74,7 +74,7 @@ export class SlotSupply {
     return fleetVersion + hostFilesVersion
   }
 
-  /** Whether slots can currently be granted for the demand's jobs. */
+  /** Whether slots can currently be granted for this group of direct jobs. */
   isServed({ like, durableUntilMs, serving, request }: SlotDemand): boolean {
     if (request.inParts?.isOpen !== true || this.#ledger.moment.nowMs < durableUntilMs) return false
     const version = this.#fleetVersion
@@ -124,7 +124,7 @@ export class SlotSupply {
     this.#parts.sessions.marked.add(demand)
   }
 
-  /** Updates the slot's demand after the slot's job has changed. */
+  /** Updates the `SlotDemand` of a slot whose scheduling state has changed. */
   look(job: Job): void {
     const { sessions, refusals, queues } = this.#parts
     const demand = sessions.demandOf.get(job)
@@ -164,7 +164,7 @@ export class SlotSupply {
     this.startsNothing(demand, slot)
   }
 
-  /** Records that the slot will start no more jobs, which releases the jobs fenced on it. */
+  /** Records that the slot will start no more jobs, so that jobs it might have started can be queued safely. */
   startsNothing({ session, fenced }: SlotDemand, slot: Attempt): void {
     for (const jobs of [fenced, ...session.demands.values().map((other) => other.fenced)])
       for (const [job, slots] of jobs)

@@ -33,7 +33,6 @@ export class Submissions {
     this.#parts = parts
   }
 
-  /** Returns why the request cannot be admitted, or undefined if it can. */
   whyFull(wire: Pick<RequestWire, 'user' | 'graph'>): string | undefined {
     return admissionRefusalOf(this.#ledger.state.active, wire)
   }
@@ -116,7 +115,7 @@ export class Submissions {
     this.#parts.reach.refresh()
   }
 
-  /** Opens the steps of requests once it is known which nodes have the programs that they declare. */
+  /** Starts scheduling new steps once it is known which nodes have the programs that they declare. */
   resume(): void {
     for (const steps of this.#parts.programSearch.takeReady())
       for (const step of steps) this.#parts.steps.open(step)

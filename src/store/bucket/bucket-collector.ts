@@ -61,13 +61,13 @@ export async function freeBucketSpace(
   }
 }
 
-/** Deletes all doomed packs that are not held. `marked` lists packs doomed since the view's last refresh. */
+/** Deletes the packs marked for deletion that no hold protects. `marked` lists marks made since the last listing. */
 export async function sweep(
   { view }: CollectorDeps,
   marked: readonly string[],
   signal: AbortSignal,
 ): Promise<void> {
-  // Use only marks that existed before the holds are listed.
+  // Use only deletion marks that existed before the holds are listed.
   const doomed = [...view.doomed, ...marked]
   await view.refresh(signal)
   const free = doomed.filter((pack) => isSweepable(view, pack))

@@ -6,7 +6,7 @@ import { QUOTA_BYTES_DEFAULT, type BucketWork } from '../../wire/blobs/bucket.ts
 const OVERSHOOT_MAX = 1.1
 
 export class BucketQuota {
-  /** This node's setting. */
+  /** The bucket quota configured on this node. */
   readonly ownBytes: number
   #bytes: number
   #comparison: 'pending' | 'done' | 'unsupported' = 'pending'

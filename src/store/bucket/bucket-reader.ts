@@ -25,13 +25,13 @@ interface ReaderDeps {
   readonly objects: ObjectStore
   readonly index: PackIndex
   readonly view: Pick<BucketView, 'noteDamage' | 'unreadable'>
-  /** Called when `failure` was set by a read. */
+  /** Called when a failed read has suspended reads from the bucket. */
   readonly onFailure: () => void
   /** Aborts when the node stops. */
   readonly signal: AbortSignal
 }
 
-/** The part of one piece that a read needs. */
+/** A byte range within a pack that holds part of the requested blob. */
 export type Extent = ObjectRange & { readonly pack: string; readonly number: number }
 
 export class BucketReader {
@@ -129,7 +129,7 @@ export class BucketReader {
     throw new MeshError('MESH0501', `${extent.key} is no longer in ${objects.url}`)
   }
 
-  /** Undefined if the pack is gone or unreadable. */
+  /** Reads a small blob from its pack; undefined if the pack is gone or unreadable. */
   async #bytesOf({ pack, offsetBytes, blobBytes }: PieceLocation): Promise<Uint8Array | undefined> {
     const number = Math.floor(offsetBytes / BLOCK_BYTES)
     const at = offsetBytes % BLOCK_BYTES

@@ -28,7 +28,7 @@ const DAMAGED_MAX = 10_000
 export interface ListedHold {
   readonly key: string
   readonly digest: Digest
-  /** Undefined if the hold's object is corrupt or unreadable. */
+  /** The parsed hold; undefined if its object is corrupt or unreadable. */
   readonly hold: Hold | undefined
 }
 
@@ -39,14 +39,14 @@ interface ViewDeps {
   readonly index: PackIndex
 }
 
-/** A single task refreshes the view and writes to the bucket; any number of others read. */
+/** A cached listing of a bucket. One task refreshes it and writes to the bucket; any number of others read. */
 export class BucketView implements BucketContents {
   packs = new Map<string, number>()
   doomed: ReadonlySet<string> = new Set()
   held: ReadonlySet<string> = new Set()
   hasUnreadHold = false
   holds: ReadonlyMap<string, ListedHold> = new Map()
-  /** The start of the last complete refresh. */
+  /** When the last complete listing of the bucket began. */
   refreshedAtMs: number | undefined
   /** The keys of damaged objects, with the time at which each was found. */
   readonly damaged = new BoundedMap<string, number>(DAMAGED_MAX)
@@ -54,7 +54,7 @@ export class BucketView implements BucketContents {
   readonly undeletable: ObjectFaults
   /** Removed pins by tombstone key, oldest first. */
   tombstones = new Map<string, string>()
-  /** Packs that are gone although this node saw no collector's mark on them. The writing task empties the set. */
+  /** Packs that disappeared without this node seeing a deletion mark. The bucket's writer empties the set. */
   readonly vanished = new Set<string>()
   readonly #deps: ViewDeps
 
@@ -68,7 +68,7 @@ export class BucketView implements BucketContents {
     return this.packs.size + this.doomed.size + this.holds.size
   }
 
-  /** Returns whether a pack exists, is intact and is not doomed, so that a hold may reference it. */
+  /** Whether a pack exists, is intact and is not marked for deletion, so that a hold may reference it. */
   isSound(pack: string): boolean {
     const isFaulty = this.damaged.has(packKey(pack)) || this.unreadable.has(packKey(pack))
     return this.packs.has(pack) && !this.doomed.has(pack) && !isFaulty
@@ -93,8 +93,8 @@ export class BucketView implements BucketContents {
   }
 
   /**
-   * Lists the bucket, and reads the records that are new. Marks sort before packs, and a mark is deleted after its pack:
-   * so a pack that is listed without a mark had none when the listing began.
+   * Lists the bucket and reads new records. Deletion marks sort before packs and are deleted after them, so a pack
+   * listed without a mark had none when the listing began.
    */
   async refresh(signal: AbortSignal): Promise<void> {
     const { clock, objects } = this.#deps
@@ -152,7 +152,7 @@ export class BucketView implements BucketContents {
       .toReversed()
     for (let at = 0; at < fresh.length; at += READS_AT_ONCE)
       await this.#readHeads(fresh.slice(at, at + READS_AT_ONCE), signal)
-    // Thousands of packs may be archived, so retries go on only while they succeed.
+    // Thousands of packs may be unreadable in cold storage, so stop retrying once retries fail.
     const failed = [...this.unreadable.failures.keys()]
       .map(parseKey)
       .flatMap((name) => (name?.kind === 'pack' ? name.pack : []))

@@ -50,7 +50,6 @@ interface WriterDeps extends CollectorDeps {
 type Counts = (pack: string) => boolean
 
 export class BucketWriter {
-  /** Number of packs written since startup. */
   packCount = 0
   writtenBytes = 0
   /** The last blob that was skipped as too large. */
@@ -68,7 +67,7 @@ export class BucketWriter {
     return (pack) => packs.has(pack) && !view.unreadable.has(packKey(pack))
   }
 
-  /** Writes the blobs that are missing or soon to be collected, then the entries. Returns the unreadable blobs. */
+  /** Writes blobs that are missing or soon to be collected, then the cache entries. Returns unreadable blobs. */
   async save(
     refs: readonly BlobRef[],
     entries: readonly CacheEntry[],

@@ -14,7 +14,7 @@ export interface BucketContents {
   readonly doomed: ReadonlySet<string>
   /** Packs referenced by a hold, which protects them from collection. */
   readonly held: ReadonlySet<string>
-  /** Whether some hold is unreadable, and so might reference any pack of class `held`. */
+  /** Whether some hold is unreadable, and so might reference any pack written for a pin or image. */
   readonly hasUnreadHold: boolean
 }
 

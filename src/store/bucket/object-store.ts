@@ -8,7 +8,7 @@
 export interface ObjectRange {
   readonly key: string
   readonly offsetBytes: number
-  /** At least 1. */
+  /** Length of the range; at least 1. */
   readonly lengthBytes: number
 }
 
@@ -20,7 +20,6 @@ export interface ListedObject {
 export interface ObjectStore {
   /** `s3://NAME/PREFIX`, for display. */
   readonly url: string
-  /** Number of requests since startup. */
   readonly requestCount: number
   /** Lists all objects in key order. */
   list(signal: AbortSignal): AsyncIterable<ListedObject>

@@ -1,10 +1,10 @@
 /**
- * A node's index of the packs in a bucket, in Level. It is a cache of their heads, and is made anew from them.
+ * A node's index of the packs in a bucket, in Level. It caches the packs' headers, and can be rebuilt from them.
  *
  * | row | value |
  * |---|---|
  * | `p` pack | the position of the pack in the order of indexing |
- * | `h` position | the name of the pack, and its head |
+ * | `h` position | the name of the pack, and its header |
  * | `b` digest number | the copies of a piece |
  * | `e` cache key | the last saved state of an entry of a named cache |
  */
@@ -29,7 +29,7 @@ const COPIES_MAX = 8
 const ROWS_PER_TURN = 1_000
 
 const PieceLocation = z.object({ pack: z.string(), offsetBytes: z.int(), blobBytes: z.int() })
-/** The location of a piece, and the size of its whole blob. */
+/** Where in a pack one piece of a blob is stored, and the size of the whole blob. */
 export type PieceLocation = z.infer<typeof PieceLocation>
 const Copies = z.array(PieceLocation)
 const SavedEntry = z.object({ pack: z.string(), writtenAtWallMs: z.int(), usedAtWallMs: z.int() })
@@ -56,7 +56,7 @@ export function openPackIndex(
   })
 }
 
-/** Callers must serialize changes. */
+/** Maps blobs and cache entries to the packs that contain them. Callers must serialize changes. */
 class PackIndex implements AsyncDisposable {
   readonly #rows: RowStore
   readonly #packs: Map<string, number>
@@ -65,7 +65,7 @@ class PackIndex implements AsyncDisposable {
   constructor(rows: RowStore, packs: Map<string, number>, wallMs: number) {
     this.#rows = rows
     this.#packs = packs
-    // Start from the wall clock, so that positions are not reused after the index is lost.
+    // Start from the wall clock, so that pack sequence numbers are not reused after the index is lost.
     this.#position = packs.values().reduce((max, at) => Math.max(max, at), wallMs * 1000)
   }
 
@@ -135,7 +135,7 @@ class PackIndex implements AsyncDisposable {
     this.#packs.delete(pack)
   }
 
-  /** Forgets a damaged copy. Unlike the other changes, this one may be made at any time. */
+  /** Removes a damaged copy of a blob piece from the index. Safe to call concurrently with other changes. */
   removeCopy(digest: Digest, number: number, pack: string): Promise<void> {
     return this.#rows.transact((rows) => setCopies(rows, pieceRow(digest, number), pack, []))
   }

@@ -19,7 +19,7 @@ interface PresignerDeps {
   readonly isHere: (digest: Digest) => boolean
 }
 
-/** Both methods return undefined if this node should send the bytes itself. */
+/** Presigns bucket URLs for blobs. Its methods return undefined if this node should send the bytes itself. */
 export class Presigner {
   readonly #deps: PresignerDeps
 

@@ -24,7 +24,6 @@ const ENTITIES: Readonly<Record<string, string>> = {
   '#39': "'",
 }
 
-/** Returns the text of the first XML element named `name`. */
 export function xmlElementText(xml: string, name: string): string | undefined {
   const text = new RegExp(`<${name}>([^<]*)</${name}>`).exec(xml)?.[1]
   return text?.replaceAll(/&(#?\w+);/g, (all, entity: string) =>

@@ -40,7 +40,7 @@ export interface S3Location {
   readonly url: string
   /** The URL of the bucket itself, with a slash at its end. */
   readonly base: string
-  /** Empty, or with a slash at its end. Its characters need no escaping in URLs and XML. */
+  /** Prefix of all object keys: empty, or ending in a slash. Needs no escaping in URLs and XML. */
   readonly prefix: string
   readonly region: string
 }
@@ -163,7 +163,7 @@ export class S3Store implements ObjectStore, AsyncDisposable {
       }
   }
 
-  /** A slow failure is not retried: the caller has waited long enough. */
+  /** Waits before a retry, or throws. A request that failed slowly is not retried. */
   async #pauseOrThrow(
     error: unknown,
     { failureCount, sinceMs }: { readonly failureCount: number; readonly sinceMs: number },
@@ -193,7 +193,7 @@ export class S3Store implements ObjectStore, AsyncDisposable {
       return firstBytes(body, range.lengthBytes)
     const answer = await this.#textOf(body)
     if (statusCode === 416) return Readable.from([])
-    // An absent bucket is a 404 too.
+    // Check the error code, since a missing bucket also gives a 404.
     if (statusCode === 404 && xmlElementText(answer, 'Code') === 'NoSuchKey') return undefined
     throw s3Error(this.#place, { method: 'GET', statusCode, answer })
   }

@@ -4,7 +4,7 @@ import type { BulkThread, PostCommand } from './bulk-thread.ts'
 import type { Range } from './frames.ts'
 import type { ChunkRequest, Event, ConnectionSetup, Progress, RequestEnd } from './messages.ts'
 
-/** Decides which ranges a peer gets. */
+/** Decides which byte ranges of blobs a peer may download. */
 export interface RangeServer {
   /** Returns the path of the file to serve the range from, or undefined to refuse. Never rejects. */
   fileOf(peerId: string, range: Range): Promise<string | undefined>
@@ -24,7 +24,7 @@ export class BulkConnection implements FrameChannel {
   readonly #closed = Promise.withResolvers<void>()
   readonly #downloads = new Map<number, Download>()
   readonly #sending: PromiseWithResolvers<void>[] = []
-  /** The thread bounds this queue. */
+  /** Received messages that have not been read yet. The bulk thread bounds their number. */
   readonly #received: Uint8Array[] = []
   #wakeReceiver: (() => void) | undefined
   #lastRequest = 0

@@ -61,7 +61,7 @@ export class BulkPeers {
     return peer
   }
 
-  /** Adopts a paused socket with a buffered ClientHello. Returns false unless `protocol` has a known ticket. */
+  /** Takes over a paused socket with a buffered ClientHello. Returns false unless its ALPN name has a known ticket. */
   accept(socket: Socket, protocol: string): boolean {
     const peer = this.#byProtocol.get(protocol)
     void peer?.accept(socket, protocol)
@@ -75,7 +75,7 @@ export class BulkPeer {
   readonly #own: { readonly ticket: string; readonly onEnd: () => void }
   readonly #certificate = Promise.withResolvers<Digest | undefined>()
   readonly #all = new Set<BulkConnection>()
-  /** Dialled connections come first, because only they receive into a reused buffer. */
+  /** Established connections. Outgoing ones come first, because only they receive into a reused buffer. */
   #ready: BulkConnection[] = []
   #attempt:
     | { readonly atMs: number; readonly wait: PromiseWithResolvers<void>; readonly timer: Timer }
@@ -96,7 +96,7 @@ export class BulkPeer {
     return this.#ready[0]
   }
 
-  /** Resolves to undefined if there is no connection in time. */
+  /** Returns a bulk connection to the peer, or undefined if none is established in time. */
   async connect(): Promise<BulkConnection | undefined> {
     if (this.current !== undefined || this.#isEnded) return this.current
     if (this.#deps.clock.nowMs() - (this.#attempt?.atMs ?? -RETRY_MS) >= RETRY_MS)

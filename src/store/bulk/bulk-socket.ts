@@ -15,9 +15,8 @@ const HANDSHAKE_MS = 10_000
 /** A connection that has received nothing and sent nothing for this long is closed. */
 const IDLE_MS = 30_000
 const TICK_MS = 1_000
-/** Idle ticks after which a connection with open requests closes, so another route is tried before the swarm gives up. */
+/** Silent timer ticks before a connection with open requests closes, early enough to try another route. */
 const SILENT_TICKS_MAX = 4
-/** Interval between progress reports. */
 const REPORT_MS = 100
 const RATE_WINDOW_MS = 500
 /** Maximum number of messages queued for the main thread before the socket is paused. */
@@ -65,7 +64,7 @@ export class BulkSocket {
     this.#timer = deps.clock.setTimer(TICK_MS, () => this.#tick())
   }
 
-  /** The rate on the wire, while requests are open. */
+  /** Network throughput of this connection, measured while requests are open. */
   get bytesPerS(): number {
     return this.#receiver.isBusy ? this.#rate.bytesPerS : 0
   }
@@ -87,7 +86,7 @@ export class BulkSocket {
         onread: { buffer: readBuffer, callback },
       })
     }
-    // The types of Node do not describe a TCP handle.
+    // Node's type definitions lack the `handle` option.
     const adopted: object = { handle: opening.handle }
     const raw = new Socket(adopted).on('error', (error) => this.#close(error.message))
     raw.unshift(opening.hello)
@@ -164,7 +163,7 @@ export class BulkSocket {
         if ((this.#unconsumedCount += 1) === UNCONSUMED_MAX) this.#socket.pause()
         return this.#deps.emit({ type: 'message', frame: new Uint8Array(body) })
       default:
-      // `wait` only shows that the peer is alive. Other types belong to newer versions.
+      // A `wait` frame is only a keep-alive. Unknown frame types come from newer versions, and are ignored.
     }
   }
 
@@ -184,7 +183,7 @@ export class BulkSocket {
     if (this.#receiver.isBusy && (this.#silentTicks += 1) >= SILENT_TICKS_MAX)
       return this.#close('the peer does not answer its requests')
     const limitMs = this.#state === 'open' ? IDLE_MS : HANDSHAKE_MS
-    // The store may have to hash a large blob before it grants a range.
+    // Send a keep-alive, since the store may have to hash a large blob before it serves a range.
     if (this.#sender.isBusy && !this.#isSending) this.#socket.write(frameOf(FRAME.wait, 0))
     else if (exactMs() - this.#activeAtMs >= limitMs)
       return this.#close(`the connection was silent for ${limitMs / 1000} s`)

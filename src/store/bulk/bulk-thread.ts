@@ -32,7 +32,7 @@ export class BulkThread implements AsyncDisposable {
   #idle: Timer | undefined
   #lastId = 0
 
-  /** The identity is this node's TLS key and certificate, as PEM. */
+  /** `key` and `certificate` are this node's TLS credentials, as PEM. */
   constructor(
     clock: Clock,
     { key, certificate }: { readonly key: string; readonly certificate: string },
@@ -46,7 +46,7 @@ export class BulkThread implements AsyncDisposable {
     if (this.#running === undefined) this.#whenIdle(this.#start().worker)
   }
 
-  /** Registers a connection or a hash. Its last event is `closed` or `hashed`. */
+  /** Registers a connection or file hash with the thread. Its last event is `closed` or `hashed`. */
   use(onEvent: (event: Event) => void): PostCommand {
     const { worker, users } = this.#running ?? this.#start()
     const id = (this.#lastId += 1)

@@ -8,7 +8,7 @@ import { messageOf } from '../../base/errors.ts'
 import { BulkSocket } from './bulk-socket.ts'
 import type { Command, Event, ConnectionSetup } from './messages.ts'
 
-/** Hashing yields to the sockets after each buffer. */
+/** Read buffer for hashing. The thread serves its sockets after each full buffer. */
 const hashBuffer = Buffer.allocUnsafeSlow(1024 * 1024)
 
 const clock = systemClock()
@@ -49,7 +49,7 @@ class FileHash {
     this.#isScheduled = true
   }
 
-  /** The digest is empty if the file could not be read. */
+  /** Finishes hashing and passes the digest to `onEnd`; it is empty if the file could not be read. */
   end(isWanted: boolean, onEnd: (digest: string) => void): void {
     this.#onEnd = onEnd
     this.advance(isWanted ? this.#endBytes : this.#atBytes)

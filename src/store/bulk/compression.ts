@@ -11,7 +11,7 @@ const HEADROOM = 2
 const SHARE_MAX = 0.9
 const COUNTED_SHARE_MIN = 1 / 3
 const PIECES_SKIPPED_MAX = 32
-/** The compressor's rate is that of its last few pieces, so one slow piece does not turn it off for long. */
+/** Window for measuring the compressor's rate; short, so that one slow piece does not disable it for long. */
 const WINDOW_MS = 20
 const FASTEST = { [constants.ZSTD_c_compressionLevel]: 1 }
 
@@ -31,7 +31,7 @@ export class RateMeter {
     this.#ms = this.#ms * kept + ms
   }
 
-  /** 0 before the first measurement. */
+  /** The average throughput; 0 before the first measurement. */
   get bytesPerS(): number {
     return this.#ms === 0 ? 0 : (1000 * this.#bytes) / this.#ms
   }

@@ -11,12 +11,12 @@ export const FRAME = {
   data: 2,
   /** Like `data`, but compressed with zstd. */
   compressed: 3,
-  /** The rest of the range will not come. */
+  /** The sender will not send the rest of the requested range. */
   refusal: 4,
   cancel: 5,
   /** Keep-alive while the sender is still locating a range. */
   wait: 6,
-  /** A frame of `/mesh/cas/1`. */
+  /** Carries one message of the blob protocol, `/mesh/cas/1`. */
   message: 7,
 } as const
 
@@ -36,7 +36,6 @@ export interface RangeRequest extends Range {
   readonly bytesPerS: number
 }
 
-/** Writes the header into the first HEAD_BYTES of `frame`. */
 export function writeFrameHeader(frame: Buffer, type: number, request: number): Buffer {
   frame.writeUInt8(type, 0)
   frame.writeUInt32BE(request, 1)
@@ -55,7 +54,7 @@ export function encodeGet({ digest, offset, length, bytesPerS }: RangeRequest): 
   return body
 }
 
-/** Throws MESH0210. */
+/** Decodes the body of a `get` frame. Throws MESH0210 if it is malformed. */
 export function decodeGet(body: Buffer): RangeRequest {
   if (body.byteLength !== GET_BYTES)
     throw new MeshError('MESH0210', `a request has ${body.byteLength} bytes, not ${GET_BYTES}`)
@@ -76,12 +75,12 @@ export class FrameReader {
   #body: Buffer | undefined
   #filled = 0
 
-  /** A body is valid until `onFrame` returns. */
+  /** The `body` passed to `onFrame` is valid only during that call. */
   constructor(onFrame: (type: number, request: number, body: Buffer) => void) {
     this.#onFrame = onFrame
   }
 
-  /** Throws MESH0210. */
+  /** Consumes bytes and calls `onFrame` for each complete frame. Throws MESH0210 for an invalid frame. */
   add(bytes: Buffer, end = bytes.byteLength): void {
     for (let at = 0; ; this.#filled = 0) {
       const target = this.#body ?? this.#head

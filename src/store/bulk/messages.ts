@@ -20,7 +20,7 @@ export type ConnectionSetup = { readonly certificate: Digest; readonly protocol:
 export type ConnectionCommand =
   | ({ readonly type: 'get'; readonly request: number } & ChunkRequest)
   | { readonly type: 'cancel'; readonly request: number }
-  /** Response to `asked`: the file to serve the range from, or undefined to refuse. */
+  /** Response to a peer's range request: the file to serve the range from, or undefined to refuse. */
   | { readonly type: 'grant'; readonly request: number; readonly path: string | undefined }
   | { readonly type: 'send'; readonly frame: Uint8Array }
   /** The main thread has consumed one `message`. */
@@ -30,7 +30,7 @@ export type ConnectionCommand =
 export type Command = { readonly id: number } & (
   | ConnectionCommand
   | { readonly type: 'open'; readonly opening: ConnectionSetup }
-  /** The file is final up to `endBytes`. */
+  /** Hash the file up to `endBytes`; those bytes will not change any more. */
   | { readonly type: 'hash'; readonly file: number; readonly endBytes: number }
   /** Ends a hash. If `isWanted`, the remaining bytes are hashed first. */
   | { readonly type: 'endHash'; readonly isWanted: boolean }
@@ -51,7 +51,7 @@ export type ConnectionEvent =
   | { readonly type: 'ready' }
   | { readonly type: 'asked'; readonly request: number; readonly range: Range }
   | { readonly type: 'served'; readonly range: Range }
-  /** After `end`, the thread no longer uses the file. */
+  /** Progress of a chunk download. Once `end` is set, the thread no longer uses the file. */
   | ({
       readonly type: 'progress'
       readonly request: number

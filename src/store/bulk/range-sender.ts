@@ -40,7 +40,7 @@ export class RangeSender {
     return this.#answers.size > 0
   }
 
-  /** Throws MESH0210. */
+  /** Queues a peer's range request. Throws MESH0210 for a protocol violation. */
   add(request: number, get: RangeRequest): void {
     if (this.#answers.size >= REQUESTS_MAX || this.#answers.has(request))
       throw new MeshError(
@@ -72,7 +72,7 @@ export class RangeSender {
     }
   }
 
-  /** A request counts as open until the main thread has answered, which bounds the work that a peer can cause there. */
+  /** Cancels a request. It counts towards the peer's limit until the main thread responds, to bound work there. */
   cancel(request: number): void {
     const answer = this.#answers.get(request)
     if (answer === undefined) return
@@ -111,7 +111,7 @@ export class RangeSender {
   }
 }
 
-/** Returns 0 where the file does not have the bytes, or cannot be read. */
+/** Reads the range's next bytes into `buffer` and returns their count; 0 if the file is short or unreadable. */
 function readPiece({ get, file, sentBytes }: Answer, buffer: Buffer): number {
   const length = Math.min(DATA_BYTES_MAX, get.length - sentBytes)
   try {

@@ -15,7 +15,7 @@ import { quotaCostOf } from './entry-rules.ts'
 
 export type BuiltInKind = 'results' | 'paths'
 
-/** A result takes about 1 KiB, and a path a third of that. */
+/** Maximum number of action cache entries. Each takes about 1 KiB, and a Nix or Guix path a third of that. */
 const CACHED_RESULTS_MAX = 1_000_000
 const OBJECTS_MAX = 2_000_000
 /** Largest batch signed on the main thread. Waking other threads costs as much as a few signatures. */
@@ -78,7 +78,7 @@ export function blobsReferencedBy({ cache, blob, group, inline }: CacheEntry): {
       const { path, closure } = decodeObject(IndexedPath, inline, 'indexed store path')
       return { blobs: [{ kind: path.endsWith('.drv') ? 'file' : 'dir', ...closure }] }
     }
-    // An entry without a group is the list of withdrawn results, which references no blobs.
+    // The only entry without a `group` is the list of invalidated results, which references no blobs.
     if (group === undefined) return { blobs: [] }
     const { outputs, log, builder } = decodeUnverifiedResult(decodeSignedResult(inline))
     const blobs = Object.values(outputs).flatMap((output): ReferencedBlob[] =>

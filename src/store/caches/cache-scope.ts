@@ -1,4 +1,4 @@
-/** Derives from the catalog which caches a node holds entries of. */
+/** Determines which caches a node stores entries of, from the root's catalog of caches. */
 import { memoizeLast } from '../../base/memoize-last.ts'
 import type { CatalogCache, CatalogNode } from '../../wire/caches/cache-catalog.ts'
 import { builtInCachesOf, type BuiltInCaches } from './built-in.ts'

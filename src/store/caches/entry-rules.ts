@@ -5,10 +5,9 @@
 import type { CatalogCache } from '../../wire/caches/cache-catalog.ts'
 import type { CacheEntry } from '../../wire/caches/cache-messages.ts'
 
-/** Each value is a file, which takes whole blocks of the disk. This also bounds the number of entries in a quota. */
+/** Disk block size. Values count as whole blocks against a quota, which also bounds the number of entries. */
 const BLOCK_BYTES = 4096
 
-/** Returns the number of bytes that a value counts against the quota. */
 export const quotaCostOf = (sizeBytes: number): number =>
   Math.max(1, Math.ceil(sizeBytes / BLOCK_BYTES)) * BLOCK_BYTES
 

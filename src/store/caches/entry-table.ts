@@ -25,7 +25,7 @@ import { quotaCostOf, isLive, mergeCacheEntries } from './entry-rules.ts'
 import { unpackDigests, digestToRowKey, RowStore, type Rows } from './row-store.ts'
 
 const NUMBER_BYTES = 8
-/** Large, because keys are random and each flush makes Level compact its first levels. */
+/** Size of Level's write buffer. Large, because keys are random and each flush triggers a compaction. */
 const WRITE_BUFFER_BYTES = 8 * 1024 * 1024
 const BATCH = 1_000
 /** A cache over its quota is trimmed to this share of it, so that not every write evicts. */
@@ -36,7 +36,7 @@ const ID = 'mid'
 const REFILLING = 'mrefilling'
 /** Key of the row with the log position up to which a cache's entries are invalid. */
 const voidRow = (cache: string): string => `mvoid${cache}`
-/** A job has a result for each environment that built it. */
+/** Maximum number of cached results per job; there is one for each environment that built it. */
 const ACTIONS_PER_JOB_MAX = 8
 const CLOCK = 'clock'
 /** Maximum advance of the expiry clock per `followClock` call. */
@@ -44,7 +44,7 @@ const CLOCK_STEP_MS = 3600_000
 
 const digestAtEnd = (row: string): Digest => digestFromBytes(Buffer.from(row.slice(-32), 'latin1'))
 
-/** Doubles that are not negative sort as their big-endian bytes do. */
+/** Encodes non-negative numbers as big-endian doubles, whose bytes sort in numeric order. */
 function numbers(...values: readonly number[]): Buffer {
   const bytes = Buffer.allocUnsafe(values.length * NUMBER_BYTES)
   for (const [at, value] of values.entries()) bytes.writeDoubleBE(value, at * NUMBER_BYTES)
@@ -84,7 +84,7 @@ class EntryTable implements AsyncDisposable {
   readonly #rows: RowStore
   /** An id that changes each time the table is opened. */
   readonly session: number
-  /** Id of the change log: the first session that wrote to it. */
+  /** Id of the change log: the value of `session` when the log was first written. */
   readonly id: number
   readonly #voidUpTo = new Map<string, number>()
   /** Cache ids last returned by `caches`, plus those written since. */
@@ -100,7 +100,7 @@ class EntryTable implements AsyncDisposable {
     this.id = numberIn(rows.get(ID)) || this.session
   }
 
-  /** The position of the last change. */
+  /** Position of the latest entry in the change log. */
   get head(): number {
     return numberIn(this.#rows.get(HEAD))
   }
@@ -148,7 +148,7 @@ class EntryTable implements AsyncDisposable {
     this.#voidUpTo.clear()
   }
 
-  /** True from `invalidate` until `endRefill`, also across restarts. */
+  /** Whether invalidated caches are being replicated again: from `invalidate` to `endRefill`, across restarts. */
   get isRefilling(): boolean {
     return this.#rows.get(REFILLING) !== undefined
   }
@@ -176,7 +176,7 @@ class EntryTable implements AsyncDisposable {
         const before = known ?? (bytes && entryIn(bytes))
         if (before !== undefined) unlist(rows, before, numberIn(bytes))
         this.#list(rows, row, told)
-        // Most changes only update the last use, which affects neither totals nor groups.
+        // Most changes only update the last-use time, which affects neither the totals nor the group index.
         if (before !== undefined && isCountedAlike(before, told)) continue
         if (before !== undefined) count(rows, before, -1)
         count(rows, told, 1)
@@ -287,7 +287,6 @@ class EntryTable implements AsyncDisposable {
     }
   }
 
-  /** Yields all entries of a cache in batches. */
   async *entriesOf(cache: string): AsyncGenerator<CacheEntry[]> {
     for (let after: string | undefined; ;) {
       const some = await this.#rows.range({ prefix: `e${cache}`, after, countMax: BATCH })
@@ -353,7 +352,7 @@ class EntryTable implements AsyncDisposable {
 
 export type { EntryTable }
 
-/** Signatures are verified only in a conflict, which is rare: a forged entry neither displaces nor blocks a real one. */
+/** Whether a received entry replaces the stored one. Verifies signatures only on conflict; a forgery never wins. */
 function replaces(told: CacheEntry, known: CacheEntry, cache: CatalogCache): boolean {
   const isLater = mergeCacheEntries(known, told) === told
   if (!isBuiltIn(cache) || isSameWrite(told, known)) return isLater

@@ -14,10 +14,10 @@ import type { DatedValue, SignedEntries } from './signed-entries.ts'
 const BATCH = 256
 
 export interface OldFormat {
-  /** The first character of the rows that have values. */
+  /** One-character key prefix of the old database's rows that hold values to migrate. */
   readonly prefix: string
   rowsFor(query: EntryQuery, rows: Pick<RowStore, 'get'>): string[]
-  /** Throws MESH0210 for a damaged row. */
+  /** Decodes a row of the old database. Throws MESH0210 if it is corrupt. */
   valueIn(bytes: Uint8Array): DatedValue
 }
 

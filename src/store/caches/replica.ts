@@ -74,7 +74,7 @@ export class Replica implements AsyncDisposable {
     return entry
   }
 
-  /** Never rejects: a lost last-use update only causes earlier eviction. */
+  /** Writes the batched last-use times. Never rejects: a lost update only causes earlier eviction. */
   async #writeUses(): Promise<void> {
     const used = [...this.#uses.values()]
     this.#uses = new Map()
@@ -119,7 +119,7 @@ export class Replica implements AsyncDisposable {
     if (entries.some(({ inline }) => inline === undefined)) this.onChange()
   }
 
-  /** Jobs wait for the write of their results, and should not wait for 10,000 evictions. */
+  /** Evicts without blocking the write, so that a job that stores its result does not wait for 10,000 evictions. */
   #trimInBackground(cache: CatalogCache): void {
     if (this.#trimming.has(cache.id)) return
     this.#trimming.add(cache.id)

@@ -3,10 +3,10 @@ import { digestFromBytes, type Digest } from '../../wire/core/digest.ts'
 import { LevelReopener } from '../level-reopener.ts'
 import { markCacheCorrupt, isCorruptionError, syncLogs, type Database } from '../open-level.ts'
 
-/** Keys are Latin-1 text, one character for each byte. */
+/** The rows as seen within a transaction. Keys are Latin-1 text, one character for each byte. */
 export interface Rows {
   get(key: string): Uint8Array | undefined
-  /** Undefined removes the row. */
+  /** Writes a row, or deletes it if `value` is undefined. */
   set(key: string, value: Uint8Array | undefined): void
 }
 
@@ -96,7 +96,6 @@ export class RowStore implements AsyncDisposable {
       })
   }
 
-  /** Syncs committed changes to disk. */
   sync(): Promise<void> {
     return syncLogs(this.#db)
   }

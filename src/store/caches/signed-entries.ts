@@ -34,7 +34,7 @@ export type DatedValue = InlineValue & { readonly writtenAtWallMs: number }
 export interface RemoteReplicas {
   /** Queries other replicas; the entries are unverified. With `mayWait`, a newly started node waits for a replica. */
   find(cache: string, query: EntryQuery, how: { readonly mayWait: boolean }): Promise<CacheEntry[]>
-  /** Returns false if other replicas exist and none has confirmed the writes so far. */
+  /** Waits for another replica to confirm the writes so far. Returns false if replicas exist and none did. */
   confirmWrites(): Promise<boolean>
 }
 

@@ -12,7 +12,7 @@ export interface Range extends BlobRef {
   readonly offset: number
   readonly length: number
 }
-/** `item` is an index into the ranges. */
+/** An event of a GET response. `item` is an index into the requested ranges. */
 export type ItemEvent =
   | {
       readonly kind: 'bytes'
@@ -114,7 +114,7 @@ export class PendingGet {
     this.close()
   }
 
-  /** Releases the request's share of the window, and cancels it at the peer if incomplete. Idempotent. */
+  /** Frees the request's flow-control capacity, and cancels it at the peer if incomplete. Idempotent. */
   close(): void {
     if (this.#isClosed) return
     this.#isClosed = true

@@ -1,7 +1,7 @@
 /** A peer as a source whose connection is chosen, or opened, for each request. */
 import type { BlobSource } from '../blob-source.ts'
 
-/** `open` gets the number of blob bytes that the request asks for. */
+/** Creates a source that calls `open` for each request, with the number of blob bytes requested. */
 export function lazySource(
   name: string,
   open: (signal: AbortSignal, byteCount: number) => Promise<BlobSource>,

@@ -10,7 +10,7 @@ export class PendingReplies<T> {
   expect(id: number, signal: AbortSignal): Promise<T> {
     const reply = new Promise<T>((resolve, reject) => this.#waiting.set(id, { resolve, reject }))
     const answer = orAborted(reply, signal)
-    answer.catch(() => undefined) // the caller may fail before it awaits
+    answer.catch(() => undefined) // Avoid an unhandled rejection if the caller fails before it awaits the response.
     return answer
   }
   forget(id: number): void {

@@ -65,7 +65,7 @@ export class CasRequester implements BlobSource {
   readonly #haves = new PendingReplies<HaveReply>()
   readonly #lists = new PendingReplies<ChunksReply>()
   readonly #listings = new PendingReplies<readonly Uint8Array[]>()
-  /** Pieces received so far for each unfinished listings response. */
+  /** Data received so far for each unfinished request for directory listings. */
   readonly #listingPieces = new Map<number, Uint8Array[]>()
   #lastId = 0
   #lastDataAtMs = 0
@@ -75,7 +75,7 @@ export class CasRequester implements BlobSource {
     deps: { readonly clock: Clock; readonly sender: Sender },
     options: {
       readonly name: string
-      /** Whether the peer announced a feature; settles with its hello, or the end of the channel. */
+      /** Whether the peer announced a feature; resolves after the handshake, or when the channel closes. */
       readonly supports: (feature: string) => Promise<boolean>
     },
   ) {
@@ -155,7 +155,7 @@ export class CasRequester implements BlobSource {
 
   async *#wholeBlobs(refs: readonly BlobRef[], signal: AbortSignal): AsyncGenerator<BatchBlob> {
     const begun: Uint8Array[] = []
-    // Keep each fetcher batch in one request. If split, its tail would queue behind all other batches and finish late.
+    // Send each batch as one request. If split, its tail would queue behind all other batches and finish late.
     for await (const { batch, event } of this.#inOrder(splitIntoBatches(refs), wholes, signal)) {
       if (event.kind === 'no') continue
       begun.push(event.bytes)
@@ -179,7 +179,7 @@ export class CasRequester implements BlobSource {
       for (;;) {
         while (next.done !== true && open.length < AHEAD_MAX) {
           const get = await this.#start(rangesOf(next.value), signal, open.length === 0)
-          if (get === undefined) break // window full until an open request is read
+          if (get === undefined) break // The flow-control window is full until an earlier response is read.
           open.push({ get, batch: next.value })
           next = rest.next()
         }
@@ -199,7 +199,7 @@ export class CasRequester implements BlobSource {
     }
   }
 
-  /** Sends a GET once the window allows. Unless `mayWait`, returns undefined if the window is full. */
+  /** Sends a GET once flow control allows. Unless `mayWait`, returns undefined instead of waiting. */
   async #start(
     ranges: readonly Range[],
     signal: AbortSignal,
@@ -287,7 +287,7 @@ export class CasRequester implements BlobSource {
         this.#lists,
         (id) => ({ type: 'chunks', id, digest, offset: from }),
         signal,
-        // The peer may have to compute the list first.
+        // The peer may have to compute the chunk list first.
         (answer) =>
           awaitWithTimeout(this.#clock, answer, CHUNK_LIST_TIMEOUT_MS, () =>
             stalled(CHUNK_LIST_TIMEOUT_MS),
@@ -361,7 +361,7 @@ export class CasRequester implements BlobSource {
     this.#lists.settle(message.id, message)
   }
 
-  /** Throws if the peer breaks the protocol. */
+  /** Handles part of a response with directory listings. Throws if the peer breaks the protocol. */
   onListingsReply({
     id,
     bytes,

@@ -32,9 +32,9 @@ interface OpenGet {
   readonly kind: 'get'
   readonly message: GetMessage
   nextItem: number
-  /** Bytes of `nextItem` sent so far. */
+  /** Number of bytes of the current blob range sent so far. */
   sentBytes: number
-  /** The open reader of `nextItem`, if it spans several frames. */
+  /** The open reader of the current blob range, if the range spans several frames. */
   reading: Reading | undefined
 }
 interface Reading {
@@ -144,7 +144,7 @@ export class CasResponder {
     const [turn] = this.#lanes
     const request = turn?.[1][0]
     if (turn === undefined || request === undefined) return []
-    // Move the lane to the back of the queue before any await.
+    // Move these requests to the back of the round-robin queue before any await.
     const [key, lane] = turn
     this.#lanes.delete(key)
     this.#lanes.set(key, lane)
@@ -204,7 +204,7 @@ export class CasResponder {
     })
   }
 
-  /** Returns at most one DATA frame for the request, and one NO frame per refusal reason. */
+  /** Returns at most one DATA frame for the request, and one refusal frame per reason. */
   async #serve(request: OpenGet): Promise<Uint8Array[]> {
     const { id, items } = request.message
     const pieces: DataPiece[] = []

@@ -6,7 +6,7 @@ import type { BulkConnection } from '../bulk/bulk-connection.ts'
 
 export type SwarmMessage = Extract<CasMessage, { type: 'join' | 'bits' | 'neighbours' | 'leave' }>
 
-/** The part of a CAS link that swarms use. */
+/** The part of a blob protocol connection that swarms use. */
 export interface SwarmLink {
   /** The authenticated peer at the other end. */
   readonly peerId: string

@@ -22,7 +22,7 @@ import type { BlobStore } from '../blob-store.ts'
 import { ByteWindow } from '../byte-window.ts'
 import { openChunkTable, type ChunkLocation, type ChunkTable } from './chunk-table.ts'
 
-/** About 0.5 TiB of blobs, and 250 MB on disk. */
+/** Maximum number of indexed chunks: about 0.5 TiB of blobs, and 250 MB of index on disk. */
 const CHUNKS_INDEXED_MAX = 2_000_000
 const LISTS_AT_ONCE = 2
 /** Maximum number of lists being computed or queued on demand; further requests get no list. */
@@ -42,7 +42,6 @@ export interface ChunkIndex extends AsyncDisposable {
   keep(list: ChunkList): Promise<void>
   /** Queues a new blob for background indexing. */
   add(ref: BlobRef): void
-  /** Total number of chunks in all stored lists. */
   readonly chunkCount: number
 }
 
@@ -182,7 +181,7 @@ class StoreChunkIndex implements ChunkIndex {
     this.#background ??= this.#makeQueued()
   }
 
-  /** Computes queued lists one at a time, which leaves a slot free for on-demand requests. */
+  /** Computes queued chunk lists one at a time, which leaves capacity for on-demand requests. */
   async #makeQueued(): Promise<void> {
     for (const blob of this.#queued.keys()) {
       this.#queued.delete(blob)

@@ -15,7 +15,6 @@ import { openCache, type Database } from '../open-level.ts'
 /** Number of chunk locations per write batch, which takes a few milliseconds. */
 const BATCH_CHUNKS = 1_000
 
-/** The location of a chunk within a stored blob. */
 export interface ChunkLocation {
   readonly blob: Digest
   readonly offset: number
@@ -39,7 +38,7 @@ export class ChunkTable {
   readonly #healer: LevelReopener
   readonly #chunksMax: number
   #chunkCount = 0
-  /** Lists are numbered in insertion order, in [firstSequence, nextSequence). */
+  /** Sequence number of the oldest stored chunk list; lists are numbered in insertion order. */
   #firstSequence = 0
   #nextSequence = 0
   #last: Promise<unknown> = Promise.resolve()
@@ -50,7 +49,7 @@ export class ChunkTable {
     this.#chunksMax = chunksMax
   }
 
-  /** Reads a few bytes for each list that is stored. */
+  /** Loads the table, reading only a few bytes per stored chunk list. */
   static async load(db: Database, chunksMax: number): Promise<ChunkTable> {
     const table = new ChunkTable(db, chunksMax)
     let isFirst = true
@@ -73,7 +72,7 @@ export class ChunkTable {
     return this.#find(keyOf('l', blob))
   }
 
-  /** Returns undefined while the database is being reopened. */
+  /** Reads a row; undefined if it is missing or the database is being reopened. */
   #find(key: Uint8Array): Uint8Array | undefined {
     return this.#db.status === 'open' ? this.#db.getSync(key) : undefined
   }
@@ -177,7 +176,7 @@ function chunksIn(encoded: Uint8Array | undefined): readonly Chunk[] {
   }
 }
 
-/** `l` + blob → list; `c` + chunk → place; `o` + sequence number → blob and the number of its chunks. */
+/** Builds a row key. `l` + blob → chunk list; `c` + chunk → location; `o` + sequence → blob and chunk count. */
 const keyOf = (kind: 'l' | 'c', digest: Digest): Uint8Array =>
   Buffer.concat([Buffer.from(kind), digestBytes(digest)])
 const ORDER_END = Buffer.from('p')

@@ -4,7 +4,7 @@ import { mapLimited } from '../../io/async/map-limited.ts'
 
 /** Maximum number of entries per batch. */
 const TOGETHER_MAX = 512
-/** Concurrency of the fallback. */
+/** Number of concurrent fetches when entries are retried individually. */
 const AT_ONCE = 8
 
 /**

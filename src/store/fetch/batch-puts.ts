@@ -21,13 +21,13 @@ export class BatchPuts {
     return this.#running.size
   }
 
-  /** Resolves when the next blob may be added. A blob that is being stored already is left out. */
+  /** Starts storing a blob, unless that is already in progress. Resolves when the next blob may be added. */
   async add(ref: BlobRef, bytes: Uint8Array): Promise<void> {
     if (!this.#running.has(ref.digest)) this.#running.set(ref.digest, this.#put(ref, bytes))
     if (this.#running.size >= AT_ONCE) await this.settle()
   }
 
-  /** Never rejects. */
+  /** Waits for all pending writes. Never rejects. */
   async settle(): Promise<void> {
     await Promise.all(this.#running.values())
   }

@@ -4,7 +4,6 @@ import { BATCH_ITEMS_MAX } from '../blob-source.ts'
 
 const BATCH_BYTES = 4 * 1024 * 1024
 
-/** Splits refs into non-empty batches, preserving order. */
 export function splitIntoBatches(refs: readonly BlobRef[]): BlobRef[][] {
   const all: BlobRef[][] = []
   let byteCount = Infinity

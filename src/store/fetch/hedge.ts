@@ -52,7 +52,6 @@ export async function hedgedFetch<T>(
   let isAtEnd = false
   let wantsNext = true
   let isOver = false
-  /** When to send the next hedged request. */
   let hedgeAtMs = Infinity
   let blocked: Promise<Outcome<T>> | undefined
   try {
@@ -65,7 +64,7 @@ export async function hedgedFetch<T>(
             () => !isOver,
           )
           .then((source) => ({ kind: 'candidate', source }))
-        candidate.catch(() => undefined) // not awaited once another source has won
+        candidate.catch(() => undefined) // Avoid an unhandled rejection: this request is not awaited once another source has won.
       }
       const waits = [...running.values()].map(({ outcome }) => outcome)
       if (candidate !== undefined) waits.push(candidate)
@@ -230,7 +229,6 @@ async function* measured<T>(
   }
 }
 
-/** Returns the size of a streamed piece or of a batch item. */
 function byteCountOf(item: unknown): number {
   if (item instanceof Uint8Array) return item.byteLength
   return typeof item === 'object' && item !== null && 'bytes' in item ? byteCountOf(item.bytes) : 0

@@ -15,7 +15,7 @@ const SOURCES_MAX = 10_000
 export const HEDGE_MS_MAX = 250
 /** Minimum delay before a hedged request. Less would double the load on every hiccup. */
 const HEDGE_MS_MIN = 25
-/** Number of consecutive lost races after which a source is suspended. */
+/** Number of consecutive losses to a hedged request after which a source is suspended. */
 const OUTRUN_MAX = 3
 /** Weight of the newest sample in the moving averages. */
 const NEWEST_SHARE = 0.3
@@ -51,13 +51,11 @@ interface Health {
   reason: string
 }
 
-/** A source's statistics, for display. */
 export interface SourceReport {
   readonly state: 'ok' | 'suspended' | 'untried'
   /** The error of the last request, if it failed. */
   readonly reason: string | undefined
   readonly suspendedMs: number
-  /** Average time to first byte. */
   readonly firstByteMs: number | undefined
   readonly bytesPerS: number | undefined
   /** Number of blob requests. */

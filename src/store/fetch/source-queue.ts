@@ -20,9 +20,9 @@ export class SourceQueue {
   #isLastlyDue = true
   readonly #results: Map<string, string>
   #ready: BlobSource[] = []
-  /** Suspended sources, tried after all stages. */
+  /** Sources in backoff after a failure; tried after all healthy sources. */
   #later: BlobSource[] = []
-  /** Sources that stopped midway, retried after `#later`. */
+  /** Sources that stopped midway; retried after the sources in backoff. */
   readonly #again: BlobSource[] = []
   /** Banned sources, tried as a last resort since they may have been repaired. */
   readonly #banned: BlobSource[] = []
@@ -32,8 +32,8 @@ export class SourceQueue {
   #turn: Promise<unknown> = Promise.resolve()
 
   /**
-   * Each stage is queried once the previous stage's sources are exhausted. `lastly` finds a relay, which is slow. It
-   * declines while a reachable source may have the blob, so it is queried again after each miss.
+   * Each stage finds more sources once the earlier ones are exhausted. `lastly` finds a slow intermediate node; it
+   * declines while a reachable source may have the blob, so it is called again after each miss.
    */
   constructor(
     deps: { readonly health: SourceHealth },
@@ -76,7 +76,7 @@ export class SourceQueue {
 
   #inTurn(take: () => Promise<BlobSource | undefined>): Promise<BlobSource | undefined> {
     const taken = this.#turn.then(take)
-    this.#turn = taken.catch(() => undefined) // the caller gets the error through `taken`
+    this.#turn = taken.catch(() => undefined) // Avoid an unhandled rejection; the caller gets the error through `taken`.
     return taken
   }
 
@@ -126,7 +126,7 @@ export class SourceQueue {
     this.#again.push(source)
   }
 
-  /** Records a lost race. The source is retried once no other is left; RESUMES_MAX does not apply. */
+  /** Records that a hedged request beat the source. It is retried last; RESUMES_MAX does not apply. */
   outrun(source: BlobSource): void {
     this.#results.set(source.name, 'was slower than another')
     this.#again.push(source)

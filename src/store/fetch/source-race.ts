@@ -54,7 +54,7 @@ export async function* streamFromSources(
   }
 }
 
-/** An active source. Its offset never exceeds the race's, so the output has no gaps. */
+/** A download from one source. It never starts beyond the bytes already output, so the output has no gaps. */
 interface Lane {
   readonly begun: StartedResponse<Uint8Array>
   readonly iterator: AsyncIterator<Uint8Array>
@@ -141,7 +141,7 @@ class Race {
       (source, signal) => source.fetch(this.#ref, { offsetBytes: atBytes, signal }),
       { signal: this.#signal },
     ).then((begun): Outcome => ({ kind: 'begun', begun, atBytes }))
-    opening.catch(() => undefined) // may reject unawaited after the reader has stopped
+    opening.catch(() => undefined) // Avoid an unhandled rejection if the reader has stopped.
     return opening
   }
 
@@ -255,7 +255,7 @@ class Race {
   #leave(lane: Lane): void {
     this.#lanes = this.#lanes.filter((other) => other !== lane)
     lane.begun.close()
-    void lane.iterator.return?.().catch(() => undefined) // the error would only report the abort
+    void lane.iterator.return?.().catch(() => undefined) // Ignore the error, which would only report the abort.
   }
 
   /** Handles the end of a source's stream. If the blob is incomplete, another source resumes. */

@@ -28,7 +28,7 @@ const DISCARDS_PER_TURN = 64
 
 export interface BlobRemoval {
   readonly digests: readonly Digest[]
-  /** `moved`: another node has the blobs now. */
+  /** Why the blobs were removed; `moved` means that another node stores them now. */
   readonly reason: 'evicted' | 'moved' | 'deleted' | 'damaged'
   /** The period in which corrupt bytes may have been used: from the last successful check to the last use. */
   readonly doubt?: Invalidation
@@ -57,7 +57,7 @@ export class BlobFiles {
     return this.#deps.index.find(digest)
   }
 
-  /** Records that the blob is used now, and with `isHashed` that it was just hashed. `record` is the current record of the blob. */
+  /** Updates the blob's last-use time and, with `isHashed`, its last-verified time. `record` must be current. */
   use(digest: Digest, record: BlobRecord, { isHashed = false } = {}): void {
     const nowMs = this.#deps.useTimeMs()
     if (isHashed) this.#deps.index.set(digest, { ...record, usedAtMs: nowMs, checkedAtMs: nowMs })
@@ -178,7 +178,7 @@ export class BlobFiles {
   }
 }
 
-/** Use times approximate the wall clock, and are accurate only to USED_RESOLUTION_MS. */
+/** Returns the period in which corrupt bytes may have been used. Accurate only to USED_RESOLUTION_MS. */
 const doubtOf = ({ checkedAtMs, usedAtMs }: BlobRecord): Invalidation => ({
   sinceWallMs: checkedAtMs,
   untilWallMs: usedAtMs + USED_RESOLUTION_MS,

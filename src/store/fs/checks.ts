@@ -20,10 +20,10 @@ import { verifyFile, type ReadThrottle } from './verify.ts'
 /** How long a blob counts as undamaged after it was hashed. */
 const BELIEVED_MS = 24 * 60 * 60_000
 const FRESH_MS = 2_000
-/** A hashing job is closed once it reaches this many files or BYTES_PER_JOB. */
+/** Maximum number of files per hashing task; BYTES_PER_JOB also applies. */
 const FILES_PER_JOB = 128
 const BYTES_PER_JOB = 16 * 1024 * 1024
-/** How many jobs one call may run at once: more would keep other callers from the threads. */
+/** Maximum number of concurrent hashing tasks per call, so that other callers get threads too. */
 const JOBS_AT_ONCE = 4
 
 export interface BlobVerifierDeps {

@@ -68,7 +68,6 @@ export class FileImporter {
     this.#deps = deps
   }
 
-  /** Implements `BlobStore.putFile`. */
   async file(path: string, { move }: { readonly move: boolean }): Promise<BlobRef> {
     const { has, reserve, makeRoom } = this.#deps
     if (!move) {
@@ -112,7 +111,6 @@ export class FileImporter {
     }
   }
 
-  /** Implements `BlobStore.putTree`. */
   async tree(path: string): Promise<Entry> {
     const stat = ifAccessible(() => lstatSync(path, { bigint: true }))
     if (stat !== undefined && (await this.#dropIfEmpty(path, stat))) return fileEntry(EMPTY, stat)

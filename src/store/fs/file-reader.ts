@@ -56,13 +56,13 @@ export class FileReader implements BlobReader {
     let at = 0
     const nextBuffer = async (byteCount: number): Promise<Buffer> => {
       await taking[at]
-      // Pieces never grow, so the first allocation is large enough.
+      // Later reads are never larger, so the first allocation is large enough.
       const buffer = (buffers[at] ??= Buffer.allocUnsafeSlow(byteCount))
       return buffer.subarray(0, byteCount)
     }
     for await (const bytes of this.#pieces(nextBuffer)) {
       const taken = take(bytes)
-      taken.catch(() => undefined) // awaited when the buffer is reused, or at the end
+      taken.catch(() => undefined) // Avoid an unhandled rejection; this is awaited when the buffer is reused, or at the end.
       taking[at] = taken
       at = (at + 1) % BUFFERS
     }
@@ -92,7 +92,7 @@ export class FileReader implements BlobReader {
     }
   }
 
-  /** Reads the whole pieces that the range touches. */
+  /** Yields the range after reading and checksumming every fixed-size piece of the file that it overlaps. */
   async *#verified(
     file: number,
     { checksums, onDamage }: NonNullable<FileReaderOptions['pieces']>,

@@ -73,7 +73,7 @@ export async function* readWhole(path: string): AsyncGenerator<Uint8Array> {
 
 export async function syncFile(path: string): Promise<void> {
   const file = openNow(path)
-  if (file === undefined) return // deleted meanwhile
+  if (file === undefined) return // The file was deleted in the meantime.
   try {
     await new Promise<void>((resolve, reject) => {
       fdatasync(file, (error) => (error === null ? resolve() : reject(error)))

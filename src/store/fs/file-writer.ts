@@ -19,7 +19,7 @@ export const BLOB_MODE = 0o444
  * are that small, and a thread that has to be started for one costs a hundred times as much.
  */
 export const UNTHREADED_BYTES_MAX = PIECE_BYTES
-/** Maximum number of pieces queued for a file worker. */
+/** Maximum number of buffers queued for a file worker thread. */
 const PIECES_AHEAD = 3
 
 export function writeSmall(
@@ -61,7 +61,7 @@ export async function writeStream(
   }
 }
 
-/** Fills buffers and gives them to the job that writes the file. */
+/** Fills buffers and passes them to the worker thread that writes the file. */
 class Writing {
   readonly #workers: FileWorkers
   readonly #path: string
@@ -148,7 +148,7 @@ class Writing {
 
   #expect(step: Promise<Step<'write-file'>>): void {
     this.#steps.push(step)
-    // Avoid an unhandled rejection; the step may be awaited much later.
+    // Avoid an unhandled rejection; this write may be awaited much later.
     void Promise.allSettled([step])
   }
 }

@@ -63,7 +63,7 @@ export class FsLayout {
     } catch (error) {
       if (!hasCode(error, 'ENOENT')) throw error
       mkdirSync(dirname(path), { recursive: true })
-      chmodSync(dirname(path), 0o755) // builds and web servers of other users read here
+      chmodSync(dirname(path), 0o755) // Builds and web servers that run as other users must be able to read this directory.
       renameSync(temporary, path)
     }
   }
@@ -116,7 +116,6 @@ export function writeCheckpoint(directory: string, checkpoint: Checkpoint): Prom
   return replaceFileAsync(join(directory, 'checkpoint.json'), `${JSON.stringify(checkpoint)}\n`)
 }
 
-/** Lists a directory; returns an empty list if it does not exist. */
 export async function readdirOrEmpty(directory: string): Promise<string[]> {
   try {
     return await readdir(directory)
@@ -139,6 +138,6 @@ function parseJson(text: string): unknown {
   try {
     return JSON.parse(text)
   } catch {
-    return undefined // treated as missing, so all blobs are verified
+    return undefined // Treat an invalid checkpoint as missing, so that all blobs are verified.
   }
 }

@@ -49,7 +49,7 @@ export async function rebuildIndex(
 }
 
 async function* blobsOnDisk(layout: FsLayout, log: Logger): AsyncGenerator<Digest> {
-  // A new store has none of the 256 directories.
+  // List the digest prefix directories that exist; a new store has none of the 256.
   const prefixes = new Set(await readdirOrEmpty(layout.blobs))
   for (let firstByte = 0; firstByte < 256; firstByte++) {
     const directory = layout.prefix(firstByte)

@@ -146,7 +146,7 @@ async function assemble(
     isRecovered = true
   }
   const recovered = recover().catch((error: unknown) => {
-    // The next start tries again.
+    // Recovery is retried at the next start.
     isRecovered = false
     if (!lifetime.signal.aborted) log.error({ err: error }, 'recovery failed')
   })

@@ -22,7 +22,7 @@ import type { StoreParts } from './store-parts.ts'
 const SMALL_BYTES = 64 * 1024
 /** Blobs up to this size are verified in memory; streaming would use as much. */
 const IN_MEMORY_BYTES = 2 * PIECE_BYTES
-/** The first read of a larger blob could time out while it is hashed, so only its last bytes wait for the result. */
+/** Largest blob that is hashed before it is sent. Larger ones could time out, so only their last bytes wait. */
 const HASHED_FIRST_BYTES = 1024 ** 3
 /** Size of the LRU cache of piece checksums, which take 8 KiB per GiB of blob. */
 const CHECKSUMMED_BLOBS_MAX = 10_000
@@ -31,7 +31,7 @@ type Parts = Pick<StoreParts, 'clock' | 'layout' | 'files' | 'checks' | 'workers
 
 export class VerifiedReads {
   readonly #parts: Parts
-  /** Checksums depend only on the digest, so they stay valid if the file is replaced. */
+  /** CRC-32s of each blob's pieces. They depend only on the content, so they survive a replacement of the file. */
   readonly #checksums = new BoundedMap<Digest, Uint32Array>(CHECKSUMMED_BLOBS_MAX)
   readonly #hashing = new Map<Digest, Promise<CheckedFile | undefined>>()
 
@@ -106,7 +106,6 @@ export class VerifiedReads {
   }
 }
 
-/** Hashes on the thread pool of libuv. */
 const sha256InPool = async (bytes: Uint8Array<ArrayBuffer>): Promise<string> =>
   Buffer.from(await subtle.digest('SHA-256', bytes)).toString('hex')
 

@@ -251,7 +251,7 @@ class StorePullThrough implements PullThrough {
         begun.resolve()
       }),
     }
-    pull.done.catch(() => undefined) // waiters get the error
+    pull.done.catch(() => undefined) // Avoid an unhandled rejection; waiting readers get the error.
     this.#pulls.set(ref.digest, pull)
     return pull
   }
@@ -299,7 +299,7 @@ class StorePullThrough implements PullThrough {
         if (spool === undefined) {
           spool = new Spool(join(this.#directory, String(++this.#spoolCount)))
           await spool.append(bytes)
-          onSpool(spool) // wakes the waiting readers
+          onSpool(spool) // Wake the readers that wait for the download to start.
         } else await spool.append(bytes)
       }
       await spool?.flush()
@@ -308,7 +308,7 @@ class StorePullThrough implements PullThrough {
         throw new MeshError('MESH0502', `what was sent as ${ref.digest} is something else`)
       }
       this.#credit(givers)
-      room[Symbol.dispose]() // the store accounts for the blob from here
+      room[Symbol.dispose]() // Release the disk reservation: the store now accounts for the blob.
       await this.#deps.store.putFile(spool.path, { move: true })
       spool.accept()
     } catch (error) {
@@ -335,7 +335,7 @@ class StorePullThrough implements PullThrough {
     })
   }
 
-  /** Credits the source that finished the download. */
+  /** Records a success in the health statistics of the source that finished the download. */
   #credit(givers: ReadonlySet<BlobSource>): void {
     const last = [...givers].at(-1)
     if (last !== undefined) this.#deps.health.noteHit(last)

@@ -40,12 +40,11 @@ export class Spool {
     this.#unwrittenBytes += bytes.byteLength
     if (this.#writing === undefined) {
       this.#writing = this.#write()
-      this.#writing.catch(() => undefined) // a later append or flush throws the error
+      this.#writing.catch(() => undefined) // Avoid an unhandled rejection; a later append or flush throws the error.
     }
     if (this.#unwrittenBytes >= UNWRITTEN_BYTES_MAX) await this.#writing
   }
 
-  /** Resolves once all appended bytes are written. */
   async flush(): Promise<void> {
     await this.#writing
   }

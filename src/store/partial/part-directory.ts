@@ -170,14 +170,14 @@ function pathsOf(directory: string, digest: Digest): PartPaths {
   return { directory, data: `${path}.data`, map: `${path}.map` }
 }
 
-/** Removes both files. If this is interrupted, the next start removes the other. */
+/** Removes a partial blob's data and map files. If interrupted, the next start removes the remaining file. */
 async function removeFiles(directory: string, digest: Digest): Promise<void> {
   const { data, map } = pathsOf(directory, digest)
   await rm(data, { force: true })
   await rm(map, { force: true })
 }
 
-/** Returns the digests that have both files. Removes crash leftovers, but not foreign files. */
+/** Returns the digests that have both a data and a map file. Removes crash leftovers, but not unrelated files. */
 async function tidy(log: PartDeps['log'], directory: string): Promise<Digest[]> {
   const names = new Set(await readdir(directory))
   const whole: Digest[] = []

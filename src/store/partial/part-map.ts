@@ -27,7 +27,7 @@ const PartMap = z.object({
 })
 export type PartMap = z.infer<typeof PartMap>
 
-/** Returns undefined if the map is missing or corrupt. */
+/** Reads the record of which chunks were written; undefined if the file is missing or corrupt. */
 export async function readPartMap(path: string): Promise<PartMap | undefined> {
   try {
     return decodeObject(PartMap, await readFile(path), path)
@@ -56,7 +56,7 @@ export class PartMapWriter {
     this.#current = options.current
   }
 
-  /** Schedules a write of the map after `byteCount` new bytes of data. */
+  /** Schedules saving the bitmap of written chunks, after `byteCount` new bytes of data. */
   touch(byteCount: number): void {
     this.#staleBytes += byteCount
     if (this.#staleBytes >= STALE_BYTES_MAX) this.#writeLater()

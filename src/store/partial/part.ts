@@ -64,7 +64,7 @@ export async function openPart(
       const claimed = [...list.chunks.keys()].filter((chunk) => hasBit(map.bits, chunk))
       for (const chunk of await rightOf(deps.workers, paths.data, list, claimed))
         setBit(bits, chunk)
-    } else await promisify(ftruncate)(file, 0) // a different list has different offsets
+    } else await promisify(ftruncate)(file, 0) // Discard the old data: a different chunk list has different offsets.
     await promisify(ftruncate)(file, list.size)
     return new PartialBlobFile(deps, { list, listDigest, paths, file, bits })
   } catch (error) {
@@ -208,7 +208,7 @@ export class PartialBlobFile implements PartialBlob {
   }
 
   #note(chunk: number): void {
-    if (this.has(chunk)) return // duplicate from a second source
+    if (this.has(chunk)) return // Ignore a duplicate chunk from a second source.
     const { length } = this.#chunk(chunk)
     setBit(this.#bits, chunk)
     this.#missingCount--

@@ -51,6 +51,6 @@ export interface ReceiveOptions {
   readonly first: number
   readonly count: number
   readonly signal: AbortSignal
-  /** Called before the listeners of `onChunk`. */
+  /** Reports download progress; called before the `onChunk` listeners. */
   readonly onProgress: (progress: Progress) => void
 }

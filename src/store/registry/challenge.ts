@@ -14,7 +14,7 @@ const PARAMETER = /\b(\w+)\s*=\s*(?:"([^"]*)"|([^\s,]*))/g
 export function challengeOf(header: string, repository: string): Challenge | undefined {
   const [, rest] = /(?:^|,)\s*bearer\s(.*)/i.exec(header) ?? []
   if (rest === undefined) return /(?:^|,)\s*basic\b/i.test(header) ? { scheme: 'basic' } : undefined
-  // The first of two equal names counts: the second belongs to a later challenge.
+  // Keep the first of two parameters with the same name: the second belongs to a later challenge.
   const parameters = new Map(
     [...rest.matchAll(PARAMETER)]
       .map(([, name = '', quoted, plain = '']) => [name.toLowerCase(), quoted ?? plain] as const)

@@ -22,7 +22,7 @@ const REDIRECT_STATUSES = [301, 302, 303, 307, 308]
 export interface GuardedHttpDeps {
   /** Whether an origin such as `http://registry.lan:5000` is allowed to have a private address. */
   readonly isListed: (origin: string) => boolean
-  /** The default is the resolver of the machine. */
+  /** DNS resolver; defaults to the system's. */
   readonly resolve?: (host: string) => Promise<LookupAddress[]>
 }
 
@@ -33,7 +33,7 @@ export interface HttpRequest {
   readonly headers: Readonly<Record<string, string>>
   /** Authorization header; dropped on cross-origin redirects. */
   readonly authorization: string | undefined
-  /** The signal also ends the body of the response. */
+  /** Aborts the request, including its response body. */
   readonly signal: AbortSignal
 }
 
@@ -47,14 +47,14 @@ export interface HttpResponse extends Pick<
 
 export class GuardedHttp implements AsyncDisposable {
   readonly #deps: GuardedHttpDeps
-  /** Each listed origin has an agent, and all others share one. */
+  /** HTTP agents: one per origin on the operator's allowlist, and one shared by all other origins. */
   readonly #agents = new Map<string | undefined, Dispatcher>()
 
   constructor(deps: GuardedHttpDeps) {
     this.#deps = deps
   }
 
-  /** Throws MESH0610 for a server that is not allowed, MESH0508 for bad redirects, and the errors of connections. */
+  /** Sends a request. Throws MESH0610 for a forbidden server, MESH0508 for bad redirects, and connection errors. */
   async request(first: URL, request: HttpRequest): Promise<HttpResponse> {
     const { method, signal } = request
     let { authorization } = request

@@ -42,13 +42,13 @@ const TRANSIENT_CODES = [
   'ERR_HTTP2_SESSION_ERROR',
 ]
 
-/** undici has the status with which a proxy refused a tunnel only in its message. */
+/** Whether a retry may help. For a proxy's refusal of a tunnel, undici gives the status only in the message. */
 function isTransientError(error: unknown): boolean {
   const status = /^Proxy response \((\d+)\)/.exec(messageOf(error))?.[1]
   return hasCode(error, ...TRANSIENT_CODES) || TRANSIENT_STATUSES.includes(Number(status))
 }
 
-/** Without these a registry hides OCI manifests, and converts Docker's to an old form with another digest. */
+/** Accept header for manifests. Without it, registries hide OCI manifests and convert Docker's, changing digests. */
 const ACCEPT_MANIFESTS = {
   accept: [
     'application/vnd.oci.image.index.v1+json',
@@ -77,9 +77,9 @@ export interface RepositoryDeps {
 }
 
 export interface RepositoryLocation {
-  /** For example `https://ghcr.io`. */
+  /** The registry's origin, e.g. `https://ghcr.io`. */
   readonly origin: string
-  /** For example `library/debian`. */
+  /** The repository's name, e.g. `library/debian`. */
   readonly name: string
   /** `USER:PASSWORD`, which is sent only when the registry asks, to the registry or to its token service. */
   readonly login: Uint8Array | undefined
@@ -87,14 +87,14 @@ export interface RepositoryLocation {
 
 type Asked = Pick<HttpRequest, 'method' | 'headers'>
 
-/** The methods throw MESH0508, MESH0608, MESH0609 and MESH0610. */
+/** A client for one OCI repository. Its methods throw MESH0508, MESH0608, MESH0609 and MESH0610. */
 export class Repository {
   readonly #deps: RepositoryDeps
   readonly #place: RepositoryLocation
   readonly #signal: AbortSignal
   #authorization: string | undefined
 
-  /** The signal ends all requests, and the bodies that were not read to their end. */
+  /** `signal` aborts all requests and their unread response bodies. */
   constructor(deps: RepositoryDeps, place: RepositoryLocation, signal: AbortSignal) {
     this.#deps = deps
     this.#place = place

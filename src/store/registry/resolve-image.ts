@@ -34,7 +34,7 @@ export async function resolveImage(
   const otherPlatforms = new Set<string>()
   let documentCount = 1
   const source: ContentSource = {
-    // Called only for other platforms, which should not be downloaded.
+    // Called only for manifests of other platforms, which should not be downloaded.
     has({ platform }) {
       if (platform) otherPlatforms.add(platformText(platform))
       return false

@@ -18,21 +18,21 @@ import { blobOf } from '../../wire/core/tree.ts'
 import type { FsBlobStore } from '../fs-blob-store.ts'
 import { readerOf } from '../read-blob.ts'
 
-/** The tree is made in the memory of a daemon, so these are below the limits of `mesh image put`. */
+/** Maximum number of entries in a pulled image. Lower than for `mesh image put`, as the daemon holds them in memory. */
 const PULLED_ENTRIES_MAX = 1_000_000
 const PULLED_PATH_BYTES_MAX = 128 * 1024 * 1024
-/** Blobs that are stored at once share a write of the index. */
+/** Number of blobs stored concurrently, so that they share one index write. */
 const PUTS_AT_ONCE = 8
-/** Larger blobs are stored as streams. */
+/** Largest blob that is stored from memory; larger blobs are streamed. */
 const WHOLE_BYTES_MAX = 256 * 1024
 
 export interface StoreImageDeps {
   readonly store: Pick<FsBlobStore, 'put' | 'open' | 'reserve' | 'leases'>
-  /** A directory on the disk of the store. */
+  /** A temporary directory on the store's disk. */
   readonly temporary: string
 }
 
-/** The store keeps the tree until this is disposed of. */
+/** A pulled image, whose tree is protected from eviction until this object is disposed. */
 export interface StoredImage extends Disposable {
   readonly described: ImageDescription & Pick<PutImageRequest, 'env'>
   readonly warnings: readonly string[]

@@ -37,7 +37,7 @@ export interface CachedResult {
   readonly result: ActionResult
 }
 
-/** Undefined on a node without a certificate. */
+/** Lookup of revoked nodes; undefined on a node without a certificate. */
 export type Revocations = Pick<TrustStore, 'revocations' | 'revocationOf'> | undefined
 
 /** Returns false if the result was built after its builder's revocation took effect. */
@@ -48,7 +48,7 @@ export function isTrusted(book: Revocations, result: ActionResult): boolean {
 
 interface ActionCacheDeps extends SignedEntriesDeps {
   readonly book: Revocations
-  /** The root's durable copy of withdrawals and recent replacements, which other replicas may miss. */
+  /** The root's durable record of invalidated and recently replaced results, which other replicas may miss. */
   readonly state: {
     readonly withdrawals: Withdrawal[]
     readonly replaced: ReadonlyMap<Digest, number>
@@ -57,7 +57,7 @@ interface ActionCacheDeps extends SignedEntriesDeps {
   }
 }
 
-/** Every lookup also reads the withdrawals, which keeps them from being evicted before the results. */
+/** Builds a lookup of the jobs' results. It also reads the invalidation list, so that the list is not evicted first. */
 export const queryOfJobs = (jobKeys: readonly Digest[]): EntryQuery => ({
   keys: [WITHDRAWALS_KEY],
   groups: jobKeys,
@@ -78,7 +78,7 @@ export class ActionCache {
     )
   }
 
-  /** Changes at each revocation and withdrawal. Clients then drop the results that they have cached. */
+  /** A digest that changes whenever results are revoked or invalidated, so that clients drop their cached results. */
   get invalidations(): Digest {
     const { book, state } = this.#deps
     const revoked = (book?.revocations ?? []).map(
@@ -168,7 +168,7 @@ export class ActionCache {
     )
   }
 
-  /** Merges the withdrawals of the durable state and the replicated entry. Either may lack some after a fail-over. */
+  /** Merges the durable and the replicated list of invalidated results. Either may be incomplete after a fail-over. */
   async publishWithdrawals(added: readonly Withdrawal[] = []): Promise<void> {
     const { state } = this.#deps
     const found = await this.entries.find({ keys: [WITHDRAWALS_KEY] }, { mayWait: false })

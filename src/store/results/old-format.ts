@@ -17,7 +17,7 @@ export const OLD_RESULTS: OldFormat = {
     if (signed.owner === undefined)
       throw new MeshError('MESH0210', 'the result has no countersignature')
     const { action, jobKey, endedAtWallMs } = decodeUnverifiedResult(signed)
-    // The builder's clock may be ahead, and later results of another root have to win.
+    // Backdate the entry: the builder's clock may be ahead, and later results of another root must win.
     const writtenAtWallMs = Math.max(0, endedAtWallMs - SKEW_MS)
     return { key: action, group: jobKey, inline: new Uint8Array(bytes), writtenAtWallMs }
   },

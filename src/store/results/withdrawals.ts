@@ -10,13 +10,13 @@ import type { ActionResult } from '../../wire/jobs/result.ts'
 import { WallMs } from '../../wire/trust/certificate.ts'
 
 const WITHDRAWALS_MAX = 128
-/** The key of the entry that carries the marks to the other replicas. */
+/** Key of the cache entry that replicates the list of result invalidations. */
 export const WITHDRAWALS_KEY = sha256('withdrawals')
 
 const Withdrawal = Invalidation.extend({
-  /** Null stands for all builders. */
+  /** The node whose results are invalid; null for all nodes. */
   builder: text(256).nullable(),
-  /** Entries that were written at this time or later are not affected. */
+  /** Time of the invalidation; results written at or after it stay valid. */
   atWallMs: WallMs,
 })
 export type Withdrawal = z.infer<typeof Withdrawal>
@@ -42,7 +42,7 @@ const covers = (wide: Withdrawal, mark: Withdrawal): boolean =>
   wide.sinceWallMs <= mark.sinceWallMs &&
   wide.untilWallMs >= mark.untilWallMs
 
-/** Adds marks; returns `known` itself if it covers them. At the limit two marks are merged, which only costs cache hits. */
+/** Adds invalidations; returns `known` itself if it covers them. At the limit, merges two, which only costs hits. */
 export function mergeWithdrawals(known: Withdrawal[], more: readonly Withdrawal[]): Withdrawal[] {
   return more.reduce(
     (marks, mark) => (marks.some((wide) => covers(wide, mark)) ? marks : bounded([...marks, mark])),
@@ -50,7 +50,7 @@ export function mergeWithdrawals(known: Withdrawal[], more: readonly Withdrawal[
   )
 }
 
-/** Marks of one builder are joined first, so that no worker can invalidate the results of others. */
+/** Shortens the list to its limit. Merges within one builder first, so no worker can invalidate others' results. */
 function bounded(marks: Withdrawal[]): Withdrawal[] {
   if (marks.length <= WITHDRAWALS_MAX) return marks
   const [most = []] = [...Map.groupBy(marks, ({ builder }) => builder).values()].toSorted(

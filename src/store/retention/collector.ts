@@ -69,12 +69,12 @@ export class Collector {
     this.#recentMs = options.recentMs
   }
 
-  /** Must be called for every new pin and lease. */
+  /** Protects a new pin or lease from a running collection. Must be called for each one. */
   added(as: 'pinned' | 'leased', entry: RetainedEntry): void {
     if (this.#marking !== undefined) this.#added.push({ entry, as })
   }
 
-  /** Callers must serialize calls. */
+  /** Runs one garbage collection. Callers must serialize calls. */
   async collect(request: GcRequest, signal: AbortSignal): Promise<GcReport> {
     const { index, log, useTimeMs } = this.#deps
     const rules = { nowMs: useTimeMs(), recentMs: this.#recentMs, takesRecent: request.takesRecent }

@@ -23,7 +23,7 @@ export interface BlobTotals {
 }
 
 export interface GcRules {
-  /** Current time on the last-use clock. */
+  /** Current time, on the clock that timestamps blob uses. */
   readonly nowMs: number
   readonly recentMs: number
   /** Whether recent blobs may be evicted too, because the disk is full. */
@@ -56,7 +56,7 @@ export function bucketOf(usedAtMs: number, nowMs: number): number {
   return Math.floor(usedAtMs / stepMs) * stepMs
 }
 
-/** Blob totals by class and by time of last use. */
+/** Blob totals by retention class and by time of last use. */
 export class GcHistogram {
   readonly amounts: Record<BlobClass, BlobTotals> = {
     pinned: NONE,
@@ -64,7 +64,7 @@ export class GcHistogram {
     recent: NONE,
     idle: NONE,
   }
-  /** Evictable blobs by last-use bucket. */
+  /** Totals of evictable blobs, by rounded time of last use. */
   readonly ages = new Map<number, BlobTotals>()
   readonly rules: GcRules
 
@@ -83,11 +83,11 @@ export class GcHistogram {
 
 export interface GcPlan {
   readonly rules: GcRules
-  /** Planned eviction. The count is an estimate if only part of a bucket is evicted. */
+  /** Totals of the blobs to evict. The count is an estimate if only part of a histogram bucket is evicted. */
   readonly evict: BlobTotals
-  /** Cutoff time: all evictable blobs in earlier buckets are evicted. */
+  /** Cutoff time: all evictable blobs last used before it are evicted. */
   readonly allBeforeMs: number
-  /** Bytes to evict from the bucket at the cutoff. */
+  /** Bytes to evict from the histogram bucket at the cutoff time. */
   readonly partBytes: number
   readonly classes: Readonly<Record<BlobClass, BlobTotals>>
   /** Requested bytes that cannot be freed. */

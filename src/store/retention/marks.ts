@@ -6,7 +6,7 @@ import { decodeTree, type Tree } from '../../wire/core/tree.ts'
 import type { RetainedEntry } from './retained-entry.ts'
 
 const SLOTS_MIN = 1 << 12
-/** Limits the table to 512 MiB. */
+/** Maximum number of hash table slots, which limits the table to 512 MiB. */
 const SLOTS_MAX = 1 << 26
 
 /**
@@ -57,13 +57,13 @@ export class Marks {
   }
 }
 
-/** Never 0, which stands for a free slot. */
+/** Returns the digest's 8-byte prefix as a number; never 0, which marks an empty hash table slot. */
 const fingerprintOf = (digest: Digest): bigint => BigInt(`0x${digest.slice(0, 16)}`) || 1n
 
 /** Reads a stored blob without updating its last use. */
 export type ReadBlob = (digest: Digest, bytesMax: number) => Promise<Uint8Array | undefined>
 
-/** Marks a kept entry with all that it contains. Walks each tree once. */
+/** Marks pinned or leased entries and all their contents as live. Walks each tree once. */
 export class Marker {
   readonly marks = new Marks()
   readonly #walked = new Marks()
@@ -100,7 +100,7 @@ export class Marker {
     try {
       return bytes === undefined ? [] : decodeTree(bytes)
     } catch {
-      return [] // a pin may name anything as a directory
+      return [] // A blob that was pinned as a directory may not be a valid listing.
     }
   }
 }

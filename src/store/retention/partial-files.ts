@@ -19,7 +19,7 @@ export class PartialFiles {
     this.#directory = options.directory
   }
 
-  /** The bytes of these files that no reservation covers. */
+  /** Bytes of partial downloads that no disk reservation covers. */
   get unreservedBytes(): number {
     let sum = 0
     for (const [name, bytes] of this.#bytes) sum += this.#reserved.get(name) ?? bytes

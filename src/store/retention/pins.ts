@@ -17,7 +17,7 @@ export const Pin = RetainedEntry.extend({
   label: z.string().max(LABEL_LENGTH_MAX),
   /** Creation time in ISO format. Also distinguishes successive pins of one digest. */
   atWall: z.string().max(40),
-  /** The timestamp in the bucket's hold record, if that was written for another pin of this digest. */
+  /** Timestamp in the bucket's record that protects this digest, if that record was written for another pin. */
   holdAtWall: z.string().max(40).optional(),
   /** Whether the pin is hidden from members. */
   isPrivate: z.boolean().optional(),
@@ -42,7 +42,7 @@ export class Pins {
       const digest = name.slice(0, -SUFFIX.length)
       if (name.endsWith(SUFFIX) && isDigest(digest))
         this.#pins.set(digest, readPin(join(this.#directory, name), digest, deps.log))
-      else if (name.endsWith('.new')) rmSync(join(this.#directory, name)) // left by a crash while pinning
+      else if (name.endsWith('.new')) rmSync(join(this.#directory, name)) // Remove a temporary file left by a crash while pinning.
     }
   }
 

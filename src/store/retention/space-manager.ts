@@ -97,7 +97,6 @@ export class SpaceManager implements AsyncDisposable {
     }
   }
 
-  /** Records stored bytes, and triggers a check if space is low. */
   wrote(bytes: number): void {
     const { clock, meter } = this.#deps
     meter.wrote(bytes)

@@ -14,10 +14,10 @@ const HIGH_WATER = 0.9
 const LOW_WATER = 0.8
 /** To leave the `full` state, usage must fall below this fraction of the quota. */
 const QUOTA_RELIEF = 0.85
-/** To leave the `full` state, free space must exceed this multiple of the floor. Also the eviction target. */
+/** Multiple of the minimum free disk space that eviction aims for, and that ends the `full` state. */
 const FLOOR_RELIEF = 1.1
 
-/** Default floor: the larger of 5% and 10 GiB, but at most a quarter of the disk. */
+/** Default minimum of free disk space: the larger of 5% and 10 GiB, but at most a quarter of the disk. */
 const FLOOR_SHARE = 0.05
 const FLOOR_BYTES = 10 * 1024 ** 3
 const FLOOR_SHARE_MAX = 0.25

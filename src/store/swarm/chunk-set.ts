@@ -56,7 +56,6 @@ export class ChunkSet {
     return true
   }
 
-  /** Yields the chunks in ascending order. */
   *[Symbol.iterator](): Generator<number> {
     for (let chunk = 0; chunk < this.size; chunk++) if (this.has(chunk)) yield chunk
   }

@@ -25,7 +25,7 @@ export class PeerCandidates {
       this.#known.set(id, { state: 'idle', retryAtMs: 0, refusals: 0 })
   }
 
-  /** Schedules a retry for a peer that was full, did not respond, or left. */
+  /** Schedules a retry for a peer that had too many neighbours, did not respond, or left. */
   refused(id: string, nowMs: number): void {
     const one = this.#known.get(id)
     if (one === undefined) return

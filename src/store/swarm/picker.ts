@@ -20,7 +20,7 @@ const RUN_BYTES_MIN = 1024 * 1024
 const RUN_BYTES_MAX = 4 * 1024 * 1024
 /** With this few chunks left, each is also requested from a second neighbour, and the slower request is cancelled. */
 const ENDGAME_CHUNKS = 8
-/** Before the endgame, an idle neighbour duplicates a request only after it has been pending this long. */
+/** Unless few chunks are left, a request is duplicated to an idle neighbour only after pending this long. */
 const SLOW_MS = 2_000
 const ASKS_PER_CHUNK_MAX = 2
 /** A neighbour that sends nothing for this long is backed off. */
@@ -50,7 +50,7 @@ interface Ask {
   readonly first: number
   readonly count: number
   readonly startedAtMs: number
-  /** The supplier's `reportCount` at the time of the request. */
+  /** Number of chunks that the neighbour had announced when the request was sent. */
   readonly reportCount: number
 }
 interface Supplier {
@@ -82,7 +82,7 @@ export class Picker {
   /** Per chunk, the number of pending requests, and of members that have it. */
   readonly #asked: Uint8Array
   readonly #holders: Uint16Array
-  /** Missing chunks with no request at the start of the step; narrows the search for each neighbour. */
+  /** Missing chunks that had no pending request when `step` began; narrows the search for each neighbour. */
   #unasked: number[] = []
   readonly #effects: ChunkRequestEffect[] = []
   #lastAsk = 0
@@ -158,7 +158,7 @@ export class Picker {
   got(chunk: number, from: string): void {
     const giver = this.#suppliers.get(from)
     if (giver !== undefined) giver.failures = 0
-    if ((this.#asked[chunk] ?? 0) <= 1) return // no duplicate request to cancel
+    if ((this.#asked[chunk] ?? 0) <= 1) return // There is no duplicate request to cancel.
     for (const [id, supplier] of this.#suppliers)
       for (const [number, ask] of supplier.asks) {
         const holdsIt = chunk >= ask.first && chunk < ask.first + ask.count
@@ -177,7 +177,7 @@ export class Picker {
     if (outcome === 'failed') this.#noteFailure(id, supplier, nowMs, 'failed')
     if (outcome !== 'refused') return
     if (supplier.kind === 'source') this.#drop(id, 'does not have it')
-    // Reports travel on another connection than refusals, so a report may be newer than this refusal.
+    // Ignore a possibly stale refusal: chunk announcements use another connection, and one may be newer.
     if (supplier.reportCount !== ask.reportCount) return
     for (const chunk of this.#missingOf(ask)) this.#unlearn(supplier, chunk)
   }
@@ -215,7 +215,7 @@ export class Picker {
     for (const { asks, progressAtMs, quietUntilMs } of this.#suppliers.values()) {
       if (quietUntilMs > nowMs) due(quietUntilMs)
       if (asks.size > 0) due(progressAtMs + STALL_MS)
-      // At that time the request may be duplicated to another supplier.
+      // A request that is pending this long may be duplicated to another neighbour.
       for (const { startedAtMs } of asks.values())
         if (startedAtMs + SLOW_MS > nowMs) due(startedAtMs + SLOW_MS)
     }
@@ -283,7 +283,7 @@ export class Picker {
     return undefined
   }
 
-  /** Picks a run that starts at the supplier's rarest wanted chunk. */
+  /** Picks a range of adjacent chunks that starts at the rarest wanted chunk that the supplier has. */
   #rarest(supplier: Supplier, onlyOrphans: boolean): ChunkRun | undefined {
     const salt = Math.floor(randomFraction(this.#random) * 2 ** 24)
     let best: number | undefined

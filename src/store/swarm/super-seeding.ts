@@ -49,7 +49,7 @@ export class SuperSeeding {
   readonly #random: Random
   readonly #lengths: readonly number[]
   readonly #sizeBytes: number
-  /** Minimum offer, sized for a large swarm since more nodes may still join. */
+  /** Minimum number of bytes offered to a neighbour; sized for a large swarm, since more nodes may still join. */
   readonly #unitBytes: number
   readonly #viewers = new Map<string, Viewer>()
   /** Per chunk, the number of neighbours that have it or were offered it. */
@@ -106,7 +106,7 @@ export class SuperSeeding {
 
   /** Returns a neighbour's connected component; undefined if that includes an unknown or older node. */
   #groupOf(viewer: Viewer): Viewer[] | undefined {
-    // The set grows while it is read.
+    // Breadth-first search: set iteration also visits elements added during the loop.
     const group = new Set([viewer])
     for (const { neighbours } of group) {
       if (neighbours === undefined) return undefined

@@ -33,7 +33,7 @@ export type SwarmEffect =
 interface Member {
   /** Chunks that the member has announced. */
   readonly has: ChunkSet
-  /** Number of `#gained` entries announced to the member; undefined before the first announcement. */
+  /** Number of received chunks announced to the member so far; undefined before the first announcement. */
   toldCount: number | undefined
   toldAtMs: number
 }
@@ -45,7 +45,7 @@ export class SwarmCore {
   readonly #reveals: SuperSeeding | undefined
   readonly #acquaintances = new PeerCandidates()
   readonly #members = new Map<string, Member>()
-  /** `leave` effects for the next step. */
+  /** Pending notifications to peers that were removed from the swarm. */
   readonly #left: SwarmEffect[] = []
   /** Received chunks, in arrival order. */
   readonly #gained: number[] = []
@@ -65,7 +65,6 @@ export class SwarmCore {
     return this.#members.size
   }
 
-  /** Number of chunks received so far. */
   get gainedCount(): number {
     return this.#gained.length
   }
@@ -74,7 +73,7 @@ export class SwarmCore {
     return this.#reveals !== undefined
   }
 
-  /** Records with whom a member exchanges chunks, apart from seeds. */
+  /** Records the peers, other than seeds, with which a member exchanges chunks. */
   setNeighbours(id: string, peers: readonly string[]): void {
     this.#reveals?.setNeighbours(id, peers)
   }
@@ -99,7 +98,7 @@ export class SwarmCore {
     this.#acquaintances.forbid(id)
   }
 
-  /** Adds a member; returns false if full. `toldCount` is the `gainedCount` already announced in the join. */
+  /** Adds a member; returns false if full. `toldCount` is how many received chunks the join message announced. */
   addMember(id: string, has: ChunkSet, toldCount: number | undefined, nowMs: number): boolean {
     // Both peers may have joined each other simultaneously.
     this.remove(id, nowMs)
@@ -197,7 +196,7 @@ export class SwarmCore {
     return this.have.has(chunk) && (this.#reveals?.mayGive(id, chunk) ?? true)
   }
 
-  /** Schedules a full announcement to every member. */
+  /** Schedules sending every member the full set of local chunks. */
   tellAll(): void {
     for (const member of this.#members.values()) member.toldCount = undefined
   }
@@ -265,7 +264,7 @@ export class SwarmCore {
     }
     if (toldCount === this.#gained.length) return undefined
     const added = toldCount === undefined ? undefined : this.#gained.slice(toldCount)
-    // A number takes up to five bytes, a bitmap an eighth of a byte per chunk.
+    // Send the shorter form: a chunk index takes up to five bytes, a bitmap one bit per chunk.
     return added === undefined || added.length > this.have.size / 32
       ? { bitmap: this.have.toBytes() }
       : { added }

@@ -84,7 +84,7 @@ export class SwarmFetch implements SwarmDownloader {
   /** Whether the sequential fallback is running. It may first resend known bytes, which do not count as progress. */
   #isInOrder = false
   readonly #outcomes = new Map<BlobSource, ChunkRequestOutcome>()
-  /** Number of pending joins, peer lookups and stages that may still yield a supplier. */
+  /** Number of pending joins and lookups that may still find a source of chunks. */
   #pendingCount = 0
   #isOpening = false
   #progressAtMs: number
@@ -174,7 +174,7 @@ export class SwarmFetch implements SwarmDownloader {
       void this.#open()
   }
 
-  /** Tracks work that may yield a new supplier. */
+  /** Tracks a join or lookup that may find a new source of chunks. */
   async #pending(work: Promise<unknown>): Promise<void> {
     this.#pendingCount++
     await work.finally(() => this.#pendingCount--)
@@ -245,7 +245,7 @@ export class SwarmFetch implements SwarmDownloader {
     return [...first, ...last].filter((source) => !health.isBanned(source, nowMs))
   }
 
-  /** Activates reserve sources up to the limit, and returns how many. */
+  /** Starts using known but unused sources, up to the limit, and returns how many. */
   #takeIn(): number {
     let taken = 0
     while (this.#sources.size < SOURCES_MAX) {
@@ -332,7 +332,7 @@ export class SwarmFetch implements SwarmDownloader {
     this.#swarm.step()
   }
 
-  /** Fetches a run over the first working route to the neighbour. Throws only errors that are fatal to the fetch. */
+  /** Fetches adjacent chunks over the first working route to the neighbour. Throws only errors fatal to the fetch. */
   async #fetchRun(to: string, run: ChunkRun, signal: AbortSignal): Promise<ChunkRequestOutcome> {
     const { health } = this.#deps
     let outcome: ChunkRequestOutcome = 'refused'
@@ -382,7 +382,7 @@ export class SwarmFetch implements SwarmDownloader {
         if (chunkCount > 0 && next < first + count) this.#swarm.step()
       },
     })
-    // The link opens another bulk connection, or carries the bytes itself.
+    // After a failure, the peer link opens another bulk connection or transfers the bytes itself.
     if (end.kind === 'failed' && !signal.aborted)
       return this.#fetchFrom(source, to, { first, count }, signal)
     if ('message' in end)
@@ -508,7 +508,7 @@ export class SwarmFetch implements SwarmDownloader {
       for await (const [chunk, content] of chunks) {
         await this.#writeRoom.acquire(1, signal)
         const write = this.#write(chunk, content, from, signal)
-        write.catch(() => undefined) // awaited below
+        write.catch(() => undefined) // Avoid an unhandled rejection; the write is awaited below.
         writes.push(write)
       }
     } catch (error) {

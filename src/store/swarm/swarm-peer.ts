@@ -9,13 +9,12 @@ export interface SwarmPeer {
   readonly hasAll: boolean
   /** Routes to the peer, cheapest first. */
   readonly sources: readonly BlobSource[]
-  /** Throws SourceError. */
+  /** Opens a blob protocol connection to the peer. Throws SourceError. */
   link(signal: AbortSignal): Promise<CasLink>
 }
 
 export interface SwarmPeers {
   readonly peerOf: (source: BlobSource) => SwarmPeer | undefined
-  /** Finds the peers that have the blob or are downloading it. */
   readonly findPeers: (
     ref: BlobRef,
     options: { readonly signal: AbortSignal },

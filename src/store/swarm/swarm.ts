@@ -18,13 +18,13 @@ type Seeking = Extract<SwarmEffect, { type: 'ask' | 'cancel' | 'drop' | 'join' }
 /** The download side of a swarm, implemented in swarm-fetch.ts. */
 export interface SwarmDownloader {
   carry(effect: Seeking): void
-  /** Called after each step to check for completion or failure. */
+  /** Called after each update of the swarm's state, to check for completion or failure. */
   look(): void
 }
 
 interface Joining {
   readonly link: SwarmLink
-  /** The core's `gainedCount` when the join was sent. */
+  /** Number of chunks that had been received when the join message was sent. */
   readonly toldCount: number
   readonly timer: Timer
 }
@@ -35,7 +35,6 @@ export class Swarm {
   readonly #listDigest: Digest
   readonly #clock: Clock
   readonly #onIdle: (swarm: Swarm) => void
-  /** Member links by peer id. */
   readonly #links = new Map<string, SwarmLink>()
   readonly #joining = new Map<string, Joining>()
   /** The members that are seeds, each with the list of neighbours that it was sent last. */
@@ -190,7 +189,7 @@ export class Swarm {
     for (const chunk of this.#endingIn(offset, length)) this.core.asked(peerId, chunk)
   }
 
-  /** A chunk counts as sent with its last byte. */
+  /** Records that a byte range was sent to the peer. A chunk counts as sent with its last byte. */
   sent(peerId: string, offset: number, length: number): void {
     if (!this.core.hasMember(peerId)) return
     for (const chunk of this.#endingIn(offset, length))
@@ -213,7 +212,7 @@ export class Swarm {
     this.step()
   }
 
-  /** Runs the core's due effects and schedules the next step. */
+  /** Executes the due effects of the swarm's state machine, and schedules its next run. */
   step(): void {
     if (this.#isStepping || this.#isEnded) return
     this.#isStepping = true

@@ -29,7 +29,6 @@ export interface SwarmsDeps extends SwarmFetchDeps {
   readonly log: Logger
   readonly store: Pick<BlobStore, 'sizeOf' | 'pathOf'>
   readonly partials: PartialBlobs
-  /** Returns a stored blob's chunk list. */
   readonly listOf: (digest: Digest) => Promise<ChunkList | undefined>
   /** Counts the bytes that go to peers without being read through the store. */
   readonly onServed: (byteCount: number) => void
@@ -44,7 +43,7 @@ export interface SwarmFetchResult {
 export class Swarms implements SwarmHandler, RangeServer, Disposable {
   readonly #deps: SwarmsDeps
   readonly #swarms = new Map<Digest, Swarm>()
-  /** Seed swarms being set up in response to a join. */
+  /** Swarms being set up to seed a stored blob, because a peer asked to join. */
   readonly #entering = new Map<Digest, Promise<Swarm | undefined>>()
   readonly #listeners = new Set<(list: ChunkList) => void>()
 

@@ -13,7 +13,7 @@ import type { Digest } from '../../wire/core/digest.ts'
 import type { BlobStore } from '../blob-store.ts'
 import { treeOrNone } from './tree-or-none.ts'
 
-/** Maximum bytes read for one response, including bases. */
+/** Maximum bytes read for one response, including the trees that the receiver already has. */
 const READ_BYTES_MAX = 8 * LISTINGS_BYTES_MAX
 /** Fixed cost of a lookup, counted toward READ_BYTES_MAX. */
 const LOOKUP_BYTES = 512
@@ -33,7 +33,7 @@ export class ListingSender {
   readonly #cache = new Map<Digest, Subdirectories>()
   #cachedCount = 0
 
-  /** `store` must be local: a base that this node lacks is not worth a download. */
+  /** `store` must be local: a tree that only serves to compute a difference is not worth a download. */
   constructor(store: Pick<BlobStore, 'read'>, onSent: (byteCount: number) => void) {
     this.#store = store
     this.#onSent = onSent

@@ -17,7 +17,7 @@ export class ReceivedListings {
     return this.#expectedSizes.get(digest) === size
   }
 
-  /** Ignores wrong bytes, which the store refuses and reports. */
+  /** Records a received directory listing. Ignores corrupt bytes, which the store rejects and reports. */
   add(sender: string, { ref, bytes }: BatchBlob): void {
     const tree = sha256(bytes) === ref.digest ? treeOrNone(bytes) : undefined
     if (tree === undefined) return

@@ -1,4 +1,4 @@
-/** Trees whose listings this node had lately. A request names them as bases, and the sender omits their directories. */
+/** Recently fetched trees. Requests name them, so that the sender can omit the directories that they contain. */
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { BASES_MAX } from '../../wire/blobs/cas-messages.ts'
 import type { Digest } from '../../wire/core/digest.ts'
@@ -8,9 +8,9 @@ const SENDERS_MAX = 256
 
 export class RecentTrees {
   readonly #latest = new BoundedMap<Digest, true>(PER_LIST_MAX)
-  /** Kept separately, so that many small jobs cannot evict a tree that is expensive to resend. */
+  /** Recent large trees; kept separately, so that many small jobs cannot evict a tree that is costly to resend. */
   readonly #large = new BoundedMap<Digest, true>(PER_LIST_MAX)
-  /** Kept per sender, since a base helps only if the sender has it and other users' jobs must not evict it. */
+  /** Recent trees per sender: a tree helps only if the sender has it, and other users' jobs must not evict it. */
   readonly #bySender = new BoundedMap<string, BoundedMap<Digest, true>>(SENDERS_MAX)
 
   add(

@@ -36,7 +36,7 @@ export class TreeWalk {
   bytes = 0
   readonly #complete: CompleteTrees | undefined
   readonly #version: number
-  // Tracked separately from files, since a file can have the same digest as a directory.
+  // Directories seen so far; separate from files, since a file can have the same digest as a directory.
   readonly #directories = new Set<Digest>()
   readonly #files = new Map<Digest, Place>()
   readonly #entered: Directory[] = []

@@ -2,7 +2,7 @@
 
 export interface Run {
   readonly text: string
-  /** Space-separated; empty for plain text. */
+  /** Space-separated CSS classes; empty for plain text. */
   readonly classes: string
 }
 

@@ -1,7 +1,7 @@
 /** Stores a large log as raw bytes with an index of line offsets. Lines are decoded on demand. */
 import { withoutEscapes } from './ansi.ts'
 
-/** As in wire/logs/log-record.ts: u8 stream, u32 milliseconds, u32 length, bytes. */
+/** Size of a log record's header: u8 stream, u32 milliseconds, u32 length (see wire/logs/log-record.ts). */
 const HEAD_BYTES = 9
 const STREAMS = ['', 'stdout', 'stderr', 'mesh'] as const
 const BLOCK_BYTES = 1024 * 1024
@@ -51,7 +51,7 @@ export class LogLines {
   readonly #text = new TextDecoder()
   /** Buffered bytes of an incomplete record. */
   #rest = new Uint8Array(0)
-  /** Id of the stream whose last line is unterminated, or 0. */
+  /** Id of the output stream (such as stdout) whose last line is unterminated, or 0. */
   #open = 0
 
   get count(): number {

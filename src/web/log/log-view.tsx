@@ -12,7 +12,7 @@ import { runsOf } from './ansi.ts'
 import { errorsIn, findIgnoringCase } from './find.ts'
 import { LogLines, type LogLine } from './log-lines.ts'
 
-/** The style sheet gives lines this height. */
+/** Height of a log line; must match the style sheet. */
 const LINE_PX = 20
 const AROUND = 30
 /** Browsers limit element heights to a few million pixels. For taller logs, the scroll position is scaled. */

@@ -39,7 +39,7 @@ export function Cache({ name, query }: { readonly name: string; readonly query: 
   const { answers, problem } = useLive<{ cache: CacheDetail }>({
     cache: `/api/caches/${encodeURIComponent(name)}?span=${span}`,
   })
-  // The page stays while another span loads, so that the button keeps the focus.
+  // Keep showing the old data while another time range loads, so that the button keeps the focus.
   const last = useRef<CacheDetail | undefined>(undefined)
   const cache = (last.current = answers.cache ?? last.current)
   if (cache === undefined || problem?.status === 404)
