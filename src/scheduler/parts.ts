@@ -92,7 +92,6 @@ export interface SchedulerOptions {
   readonly shares?: ShareOptions
 }
 
-// All scheduler components, by name.
 export type SchedulerParts = ReturnType<typeof makeParts>
 
 export function makeParts(options: SchedulerOptions) {

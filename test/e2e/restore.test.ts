@@ -43,7 +43,7 @@ for (const [title, rootPrograms, workerPrograms] of [
   ['a root gets its running worker of an older release back', PROGRAMS, released],
   ['a root of an older release gets its running worker back', released, PROGRAMS],
 ] as const)
-  test(`restore: ${title}`, { timeout: 120_000 }, async (t) => {
+  test(`restore: after a restore from backup, ${title}`, { timeout: 120_000 }, async (t) => {
     await using mesh = await openMesh(t)
     const options = { name: 'root', role: 'root', listen: tcp(await freePort()) }
     const start = (): Promise<Daemon> => mesh.start({ ...options, programs: rootPrograms })

@@ -1,4 +1,4 @@
-/** Every route and gRPC method, as a stranger, as another member, and as the user whose request it is. */
+/** Calls every route and gRPC method as a non-member, as another member, and as the request's submitter. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { MemberRoute } from '../../src/client/remote/member-route.ts'
@@ -28,7 +28,7 @@ const SERVICES = [
 ]
 
 test(
-  'rights: a request is closed to strangers and other members at every listener',
+  "rights: every listener denies non-members and other members access to a user's request",
   { timeout: 120_000 },
   async (t) => {
     const root = await startNode(t, 'root', { roles: 'root,store,worker' })

@@ -1,4 +1,4 @@
-/** Secrets at a root that builds by itself. */
+/** Tests secrets on a root that is also the worker. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { run } from '../../scripts/cluster.ts'

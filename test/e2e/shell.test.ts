@@ -106,7 +106,7 @@ test(
 )
 
 test(
-  'shell: a terminal is handed to the shell and given back',
+  "shell: the shell takes over the user's terminal and restores it on exit",
   { skip: lacks('script', 'cc'), timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)

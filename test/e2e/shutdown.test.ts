@@ -84,41 +84,45 @@ for (const [what, sealed, command] of [
     (mark: string) => `trap "" TERM INT HUP; (setsid sleep ${mark} &); sleep ${mark}`,
   ],
 ] as const)
-  test(`shutdown: ${what} is handed back at the deadline`, { timeout: 60_000 }, async (t) => {
-    const { mesh, desk, start } = await smallMesh(t)
-    const gate = join(mesh.directory, 'gate')
-    const mark = uniqueSleep()
-    // The job must not block on the second node. A sandboxed build cannot see the gate file, so it checks the node name.
-    const script = sealed
-      ? `if [ "$MESH_NODE" = one ]; then ${command(mark)}; fi; echo > $out`
-      : `if [ ! -e ${gate} ]; then ${command(mark)}; fi; echo > $out`
-    desk.write('task.mesh.toml', graph(script, sealed))
-    const walls = sealed ? [] : ['--isolation', 'host']
-    const one = await start('one', '--drain-deadline', '2s', ...walls)
-    const submitting = desk.follow('submit', 'task.mesh.toml', '--json')
-    const job = await desk.untilJob('task', 'building')
-    await until('the process', async () =>
-      (await processesWith(mark)).length > 0 ? true : undefined,
-    )
-    await start('two', ...walls)
-    writeFileSync(gate, '')
-    process.kill(one.pid, 'SIGTERM')
-    await untilGone(one)
-    const ended = await submitting.ended
-    assert.equal(ended.code, 0, ended.stderr)
-    assert.equal(submitted(ended).jobs.built, 1)
-    const [first, second] = (await desk.job('task')).attempts
-    assert.deepEqual([first?.node, first?.state, second?.node], ['one', 'lost', 'two'])
-    assert.match(first?.error ?? '', /one stopped and handed it back/)
-    assert.match(logOf(mesh, 'one'), /drain waits for builds/)
-    assert.match(logOf(mesh, 'one'), /"msg":"stopped"|stopped/)
-    assert.deepEqual(await processesWith(mark), [])
-    assert.deepEqual(attemptsIn(one), [])
-    assert(!existsSync(join(one.directory, 'node.json')))
-    // The attempt's log is still available and ends with the real reason.
-    const log = await desk.mesh('logs', `${job.id}#1`)
-    assert.match(log.stdout, /mesh: handed back: the node is stopping \(MESH0108\)\n$/)
-  })
+  test(
+    `shutdown: ${what} is returned to the scheduler at the drain deadline`,
+    { timeout: 60_000 },
+    async (t) => {
+      const { mesh, desk, start } = await smallMesh(t)
+      const gate = join(mesh.directory, 'gate')
+      const mark = uniqueSleep()
+      // The job must not block on the second node. A sandboxed build cannot see the gate file, so it checks the node name.
+      const script = sealed
+        ? `if [ "$MESH_NODE" = one ]; then ${command(mark)}; fi; echo > $out`
+        : `if [ ! -e ${gate} ]; then ${command(mark)}; fi; echo > $out`
+      desk.write('task.mesh.toml', graph(script, sealed))
+      const walls = sealed ? [] : ['--isolation', 'host']
+      const one = await start('one', '--drain-deadline', '2s', ...walls)
+      const submitting = desk.follow('submit', 'task.mesh.toml', '--json')
+      const job = await desk.untilJob('task', 'building')
+      await until('the process', async () =>
+        (await processesWith(mark)).length > 0 ? true : undefined,
+      )
+      await start('two', ...walls)
+      writeFileSync(gate, '')
+      process.kill(one.pid, 'SIGTERM')
+      await untilGone(one)
+      const ended = await submitting.ended
+      assert.equal(ended.code, 0, ended.stderr)
+      assert.equal(submitted(ended).jobs.built, 1)
+      const [first, second] = (await desk.job('task')).attempts
+      assert.deepEqual([first?.node, first?.state, second?.node], ['one', 'lost', 'two'])
+      assert.match(first?.error ?? '', /one stopped and handed it back/)
+      assert.match(logOf(mesh, 'one'), /drain waits for builds/)
+      assert.match(logOf(mesh, 'one'), /"msg":"stopped"|stopped/)
+      assert.deepEqual(await processesWith(mark), [])
+      assert.deepEqual(attemptsIn(one), [])
+      assert(!existsSync(join(one.directory, 'node.json')))
+      // The attempt's log is still available and ends with the real reason.
+      const log = await desk.mesh('logs', `${job.id}#1`)
+      assert.match(log.stdout, /mesh: handed back: the node is stopping \(MESH0108\)\n$/)
+    },
+  )
 
 test(
   'shutdown: waits for a build that finishes before the deadline',
@@ -189,64 +193,72 @@ test(
   },
 )
 
-test('shutdown: a second signal does not wait', { timeout: 60_000 }, async (t) => {
-  const { mesh, desk, start } = await smallMesh(t)
-  const mark = uniqueSleep()
-  desk.write('task.mesh.toml', graph(`sleep ${mark}`, false))
-  const one = await start('one', '--drain-deadline', '1h', '--isolation', 'host')
-  const submitting = desk.follow('submit', 'task.mesh.toml', '--detach', '--json')
-  assert.equal((await submitting.ended).code, 0)
-  await desk.untilJob('task', 'building')
-  process.kill(one.pid, 'SIGTERM')
-  await until('the notice', async () =>
-    /drain waits for builds/.test(logOf(mesh, 'one')) ? true : undefined,
-  )
-  process.kill(one.pid, 'SIGTERM')
-  await untilGone(one)
-  assert.deepEqual(await processesWith(mark), [])
-  assert.deepEqual(attemptsIn(one), [])
-  await until('the job to wait again', async () =>
-    (await desk.job('task')).state === 'waiting' ? true : undefined,
-  )
-})
-
-test('shutdown: kill -9 while it drains leaves nothing running', { timeout: 60_000 }, async (t) => {
-  const { mesh, desk, start } = await smallMesh(t)
-  const mark = uniqueSleep()
-  desk.write(
-    'task.mesh.toml',
-    graph(`echo begun; trap "" TERM; (setsid sleep ${mark} &); sleep ${mark}`, false),
-  )
-  const one = await start('one', '--drain-deadline', '1h', '--isolation', 'host')
-  const submitting = desk.follow('submit', 'task.mesh.toml', '--detach', '--json')
-  assert.equal((await submitting.ended).code, 0)
-  const job = await desk.untilJob('task', 'building')
-  await until('its first line', async () =>
-    (await desk.mesh('logs', job.id)).stdout === 'begun\n' ? true : undefined,
-  )
-  process.kill(one.pid, 'SIGTERM')
-  await until('the notice', async () =>
-    /drain waits for builds/.test(logOf(mesh, 'one')) ? true : undefined,
-  )
-  await one.kill()
-  await until('no process', async () =>
-    (await processesWith(mark)).length === 0 ? true : undefined,
-  )
-  // After a restart, the log has the build's output and its outcome.
-  const again = await start('one', '--isolation', 'host')
-  assert.deepEqual(
-    attemptsIn(again).filter((id) => id === job.attempts[0]?.id),
-    [],
-  )
-  const log = await desk.mesh('logs', `${job.id}#1`)
-  assert.equal(
-    log.stdout,
-    'begun\nmesh: lost: its node was killed or restarted while it ran (MESH0505)\n',
-  )
-})
+test(
+  'shutdown: a second signal stops the node without waiting for builds',
+  { timeout: 60_000 },
+  async (t) => {
+    const { mesh, desk, start } = await smallMesh(t)
+    const mark = uniqueSleep()
+    desk.write('task.mesh.toml', graph(`sleep ${mark}`, false))
+    const one = await start('one', '--drain-deadline', '1h', '--isolation', 'host')
+    const submitting = desk.follow('submit', 'task.mesh.toml', '--detach', '--json')
+    assert.equal((await submitting.ended).code, 0)
+    await desk.untilJob('task', 'building')
+    process.kill(one.pid, 'SIGTERM')
+    await until('the notice', async () =>
+      /drain waits for builds/.test(logOf(mesh, 'one')) ? true : undefined,
+    )
+    process.kill(one.pid, 'SIGTERM')
+    await untilGone(one)
+    assert.deepEqual(await processesWith(mark), [])
+    assert.deepEqual(attemptsIn(one), [])
+    await until('the job to wait again', async () =>
+      (await desk.job('task')).state === 'waiting' ? true : undefined,
+    )
+  },
+)
 
 test(
-  'shutdown: an attempt that is downloading a source is handed back',
+  'shutdown: kill -9 of a draining node leaves no process running',
+  { timeout: 60_000 },
+  async (t) => {
+    const { mesh, desk, start } = await smallMesh(t)
+    const mark = uniqueSleep()
+    desk.write(
+      'task.mesh.toml',
+      graph(`echo begun; trap "" TERM; (setsid sleep ${mark} &); sleep ${mark}`, false),
+    )
+    const one = await start('one', '--drain-deadline', '1h', '--isolation', 'host')
+    const submitting = desk.follow('submit', 'task.mesh.toml', '--detach', '--json')
+    assert.equal((await submitting.ended).code, 0)
+    const job = await desk.untilJob('task', 'building')
+    await until('its first line', async () =>
+      (await desk.mesh('logs', job.id)).stdout === 'begun\n' ? true : undefined,
+    )
+    process.kill(one.pid, 'SIGTERM')
+    await until('the notice', async () =>
+      /drain waits for builds/.test(logOf(mesh, 'one')) ? true : undefined,
+    )
+    await one.kill()
+    await until('no process', async () =>
+      (await processesWith(mark)).length === 0 ? true : undefined,
+    )
+    // After a restart, the log has the build's output and its outcome.
+    const again = await start('one', '--isolation', 'host')
+    assert.deepEqual(
+      attemptsIn(again).filter((id) => id === job.attempts[0]?.id),
+      [],
+    )
+    const log = await desk.mesh('logs', `${job.id}#1`)
+    assert.equal(
+      log.stdout,
+      'begun\nmesh: lost: its node was killed or restarted while it ran (MESH0505)\n',
+    )
+  },
+)
+
+test(
+  'shutdown: an attempt that is downloading a source is returned to the scheduler',
   { timeout: 60_000 },
   async (t) => {
     const { desk, start } = await smallMesh(t)

@@ -1,4 +1,4 @@
-/** A submitter that is killed once it is no longer needed, and requests that were made while the root was away. */
+/** Tests requests whose submitting node is killed, and requests submitted while the root is offline. */
 import assert from 'node:assert/strict'
 import { existsSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'

@@ -27,7 +27,7 @@ test('examples: text/graph.mesh.toml has twelve derivations that end in a report
   assert.deepEqual(plan.wanted, ['report'])
 })
 
-test('examples: leveldb/graph.ts has 41 units and ends in the output of a program', async () => {
+test('examples: leveldb/graph.ts compiles 41 source files, and its final output comes from running a program', async () => {
   const plan = await planOf('leveldb/graph.ts')
   const units = plan.derivations.filter(({ name }) => /^(?:leveldb|snappy)\b/.test(name))
   assert.equal(units.length, 41)

@@ -18,7 +18,7 @@ function unitsOf(gyp: string): string[] {
     .toSorted()
 }
 
-test('leveldb example: the units are those of leveldb.gyp and snappy.gyp', () => {
+test('leveldb example: the compiled source files match those in leveldb.gyp and snappy.gyp', () => {
   const compiled = steps
     .flatMap((step) => Object.values(step.inputs))
     .flatMap((input) => ('file' in input ? [input.file] : []))

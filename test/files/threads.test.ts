@@ -43,7 +43,7 @@ interface World {
 /** The same test with threads and without. */
 function withWorkers(what: string, run: (world: World) => Promise<void>): void {
   for (const kind of ['threads', 'inline'] as const)
-    test(`files/threads: ${kind}: ${what}`, async () => {
+    test(`files/threads: file operations (${kind}) leak no descriptors: ${what}`, async () => {
       const path = mkdtempSync(join(tmpdir(), 'mesh-'))
       await using workers =
         kind === 'inline' ? inlineFileWorkers() : openFileWorkers({ clock, log })

@@ -1,4 +1,4 @@
-/** The positions that the outline finds are those of a full TOML parser, and it stops at its limits. */
+/** Tests that the source position scanner agrees with a full TOML parser, and stops at its limits. */
 import assert from 'node:assert/strict'
 import { globSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -124,7 +124,7 @@ test('outline: scanning terminates on arbitrary text', () => {
   )
 })
 
-test('outline: keys are counted once, however they are written, and not in strings', () => {
+test('outline: each key is counted once in any notation, and text inside strings is not counted', () => {
   const text = `d.a.x = 1
 note = """
 [d.no]

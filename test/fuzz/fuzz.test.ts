@@ -1,4 +1,4 @@
-/** A quick, seeded share of the fuzzing: the same inputs in each run. `npm run fuzz` tries millions of new ones. */
+/** A short, seeded fuzzing run with the same inputs each time. `npm run fuzz` tries millions of new inputs. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { open } from './fuzz.ts'

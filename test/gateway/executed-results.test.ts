@@ -1,4 +1,4 @@
-/** When an executed result in a named cache is still a hit. */
+/** Tests when a remotely executed action's result in a named cache is still a cache hit. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { pino } from 'pino'

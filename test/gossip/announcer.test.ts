@@ -85,7 +85,7 @@ function numbered(at: number): Digest {
   return hex
 }
 
-test('announcer: announces roots and big blobs, not the small parts of trees', async () => {
+test('announcer: announces tree roots and large blobs, but not the small blobs inside trees', async () => {
   using world = new World()
   const [root, big, small] = [sha256('root'), sha256('big'), sha256('small')]
   world.announcer.add(root, 100, 'root')
@@ -120,7 +120,7 @@ test('announcer: blobs added close together are announced in one message', async
   )
 })
 
-test('announcer: with a full set, a reconnect costs one message and an emptied index 16 paced ones', async () => {
+test('announcer: with the maximum number of blobs, a reconnect takes one message, and refilling an empty index 16 rate-limited messages', async () => {
   using world = new World()
   const count = ANNOUNCED_MAX + 20_000
   for (let at = 0; at < count; at++) world.announcer.add(numbered(at), BIG, 'part')
@@ -217,7 +217,7 @@ test('announcer: a new parent gets all announcements, and the old one gets no mo
   assert(world.has('q', sha256('other')) && !world.has('q', root) && world.has('p', root))
 })
 
-test('announcer: each record is at its three index nodes, and moves when they change', async () => {
+test('announcer: each blob is announced to its three index nodes, and reannounced when those nodes change', async () => {
   using world = new World()
   const nodes = Array.from({ length: 10 }, (_, at) => `index-${at}`)
   const digests = Array.from({ length: 200 }, (_, at) => sha256(`${at}`))

@@ -279,7 +279,7 @@ test('finder: reconnecting to the index clears the cached misses', async () => {
   assert.deepEqual(await world.locate([ref('a')]), [['x']])
 })
 
-test('finder: a large lookup watches only digests that were missed before', async () => {
+test('finder: a large lookup subscribes to notifications only for digests that were missing before', async () => {
   using world = new World()
   const many = Array.from({ length: 100 }, (_, at) => ref(`m${at}`))
   await world.locate(many)

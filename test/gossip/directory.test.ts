@@ -1,4 +1,4 @@
-/** Rendezvous hashing: an even share for each index node, and little that moves. */
+/** Tests that rendezvous hashing spreads records evenly, and moves few of them when index nodes change. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { singleIndex } from '../../src/gossip/directory.ts'

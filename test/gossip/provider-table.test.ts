@@ -77,7 +77,7 @@ test('provider-table: one renewal extends all records of a peer', () => {
   assert.equal(table.announce('x', { from: to, added: [], gone: [], to }, late), null)
 })
 
-test('provider-table: a delta applies only to its base fingerprint, and only once', () => {
+test('provider-table: an incremental announcement applies only once, and only to the blob set it was computed from', () => {
   const table = new ProviderTable()
   const [one, two] = [fingerprint(a), fingerprint(b)]
   const change = { from: one, added: [b], gone: [a], to: two }

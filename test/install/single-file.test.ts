@@ -1,4 +1,4 @@
-/** mesh as one file, made while its installation changes. */
+/** Tests building the single-file executable while the installation changes. */
 import assert from 'node:assert/strict'
 import { mkdirSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'

@@ -1,4 +1,4 @@
-/** The lock of a directory: one holder, by any path, and none after its process has ended. */
+/** Tests that a directory lock has one holder, whichever path is used, and is released when its process exits. */
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'

@@ -90,7 +90,7 @@ test('session: without a route to any slot, all jobs go back to the root', async
   assert.deepEqual(returned, ['b', 'a'])
 })
 
-test('session: jobs cleared by the root overtake those awaiting a cache lookup, and are sent once', async () => {
+test('session: jobs that the root has approved to run overtake those awaiting a cache lookup, and are sent once', async () => {
   const { sent, session, add, clear, end } = open(false, 'w1')
   for (const name of 'xyz') add(name)
   clear('a', 'b', 'c')

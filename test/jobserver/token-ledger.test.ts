@@ -191,7 +191,7 @@ test('ledger: closing a build frees its own and its borrowed tokens at once', ()
   assert.equal(world.placed('lender'), 7)
 })
 
-test('ledger: a raised grant is filled only as another build returns tokens', () => {
+test('ledger: a build whose token limit is raised gets the extra tokens only as another build returns them', () => {
   const world = new World()
   world.open('a', 5, 5, 20)
   world.open('b', 1, 7, 20)

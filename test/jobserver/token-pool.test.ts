@@ -1,4 +1,4 @@
-/** Tokens in real FIFOs: given, taken back while jobs wait for them, lent, clamped, refunded. */
+/** Tests granting, reclaiming and lending jobserver tokens through real FIFOs. */
 import assert from 'node:assert/strict'
 import { execFile, spawn, type ChildProcess } from 'node:child_process'
 import { mkdtemp, rm } from 'node:fs/promises'
@@ -61,7 +61,7 @@ class Pools implements AsyncDisposable {
   }
 }
 
-test("pool: a build's FIFO reflects each change of its grant at once", async () => {
+test("pool: a build's FIFO reflects each change of its token limit at once", async () => {
   await using pools = await Pools.open()
   const fifo = await pools.fifo('a')
   pools.pool.open('a', fifo, { tokens: 3 })

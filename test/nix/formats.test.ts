@@ -1,4 +1,4 @@
-/** Texts of Nix and Guix, read and written byte for byte. */
+/** Tests that the text formats of Nix and Guix are parsed and printed byte for byte. */
 import assert from 'node:assert/strict'
 import { readdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'

@@ -1,4 +1,4 @@
-/** Inputs that look nearly right, and would make a node sign or serve something else than it has read. */
+/** Tests subtly malformed inputs that could make a node sign or serve data different from what it read. */
 import assert from 'node:assert/strict'
 import { Readable } from 'node:stream'
 import { test } from 'node:test'

@@ -88,7 +88,7 @@ for (const [kind, open] of [
   ['stream', streamChannels],
   ['memory', () => Promise.resolve(memoryChannels({ frameBytesMax: MIB }))],
 ] as const) {
-  suite(`frame-channel ${kind}`, () => {
+  suite(`frame-channel ${kind}: delivery, backpressure and closing`, () => {
     test(`frame-channel ${kind}: frames of every size arrive whole and in order, in both directions`, async () => {
       const [left, right] = await open()
       const sizes = [0, 1, 3, 64 * 1024 - 5, 64 * 1024 - 4, 64 * 1024, 0, 300_000, MIB, 7, 0]

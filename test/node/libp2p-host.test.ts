@@ -232,7 +232,7 @@ test('libp2p-host: 40 nodes of one address connect at once', async () => {
   await Promise.all(nodes.map((node) => node[Symbol.asyncDispose]()))
 })
 
-test('libp2p-host: an aborted open throws the reason', async () => {
+test('libp2p-host: opening a channel rejects with the abort reason when aborted', async () => {
   const stop = new AbortController()
   const opening = dialer.open({ addresses: ['/ip4/192.0.2.1/tcp/9'] }, PROTOCOL, {
     ...open,

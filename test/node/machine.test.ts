@@ -150,7 +150,7 @@ test('machine: several requests during a probe cause only one more probe', async
   assert.deepEqual(node.count(), { probes: 3, changes: 2 })
 })
 
-test('machine: a failed probe keeps the previous offer', async () => {
+test('machine: after a failed probe, the node keeps offering its previous resources', async () => {
   await using node = await open()
   node.fail(new Error('out of processes'))
   await node.machine.look()

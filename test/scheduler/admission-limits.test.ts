@@ -1,4 +1,4 @@
-/** Unfinished requests are bounded in number and weight, and no member has more than half of either. */
+/** Tests the limits on the number and size of unfinished requests, of which one member may use half. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import {
@@ -49,7 +49,7 @@ test('admission-limits: a member may use half of the job limit, across all its r
   )
 })
 
-test("admission-limits: the size of arguments, variables, inputs and variants adds to a request's weight", () => {
+test("admission-limits: arguments, variables, inputs and variants count towards a request's size", () => {
   const text = 'x'.repeat(40 * 1024)
   const plain = derivation('a')
   const heavy = [
@@ -64,7 +64,7 @@ test("admission-limits: the size of arguments, variables, inputs and variants ad
     assert.equal(weightOf(requestWire('r', [plain, each]).graph), 1 + 11, JSON.stringify(each))
 })
 
-test('admission-limits: finished requests are evicted when their total weight exceeds the limit', () => {
+test('admission-limits: finished requests are evicted when their total size exceeds the limit', () => {
   const world = new World()
   const text = 'x'.repeat(100 * 1024)
   const big = (name: string) =>

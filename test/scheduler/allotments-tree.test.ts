@@ -159,7 +159,7 @@ function upOf(name: string): Event {
 
 const wide = (name: string) => derivation(name, { cpus: 1, cpusMax: 8 })
 
-test('allotments: a leaf daemon follows the allotments of its parent', () => {
+test('allotments: a leaf node applies the per-job CPU counts that its parent sets', () => {
   const world = new World()
   // The daemon has only its own worker, so the parent sees the real machine.
   const leaf = new Middle(world, 'leaf', { leaf: 8 })

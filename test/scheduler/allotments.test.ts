@@ -77,7 +77,7 @@ test('allotments: no attempt shrinks for a job that could not run on the node an
   assert.equal(allotted(world, 'wide'), 8)
 })
 
-test("allotments: an attempt's allotment changes at most once a second", () => {
+test("allotments: an attempt's CPU count changes at most once a second", () => {
   const world = new World()
   const node = world.node('n1', { cpus: 8 })
   world.submit('r', [wide('wide', 1, 8)])

@@ -87,7 +87,7 @@ const EVENTS: Record<string, (scene: Build) => void> = {
     world.apply({ type: 'revoked', node: slot.node, by: 'op', sinceWall: 0, rebuild: true }),
 }
 for (const [title, happen] of Object.entries(EVENTS))
-  test(`${title} has the same effect on archived jobs`, () => {
+  test(`${title} affects archived jobs exactly as it affects other jobs`, () => {
     const [plain, archived] = [build(), build()]
     archived.archive()
     happen(plain)
@@ -96,7 +96,7 @@ for (const [title, happen] of Object.entries(EVENTS))
     assert.deepEqual(archived.list(), plain.list())
   })
 
-test('a forgotten build leaves nothing in the archive', () => {
+test('an evicted build leaves no jobs in the archive', () => {
   const { world, state, archive } = build()
   const request = world.request('ann')
   archive()

@@ -117,7 +117,7 @@ test('credentials: a private job survives a coordinator restart, and its lost ou
   assert.equal(world.step('r', 'upload').rewinds, 1)
 })
 
-test("credentials: a verified private job's agreement is not reused by other requests", () => {
+test('credentials: the reproducibility check of a job with credentials is not reused by other requests', () => {
   const world = new World()
   for (const name of ['n1', 'n2', 'n3', 'n4']) world.node(name)
   for (const [at, request] of ['r1', 'r2'].entries()) {

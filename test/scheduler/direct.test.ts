@@ -57,7 +57,7 @@ function obey(node: WorldNode, ms: number): number {
   return count
 }
 
-test('after a cache miss, a job is cleared to run and gets a slot, and its result is counted and cached', () => {
+test('after a cache miss, a direct job is allowed to run and gets a slot, and its result is counted and cached', () => {
   const { world, node, slot } = begin()
   assert.deepEqual(updateOf(world)?.cleared, ['a'])
   assert.deepEqual(
@@ -76,7 +76,7 @@ test('after a cache miss, a job is cleared to run and gets a slot, and its resul
   assert.equal(viewOf(world, 'bob').counts.cached, 1)
 })
 
-test('a session gets no more slots than its client has jobs, in the shape that the client knows', () => {
+test('a session gets no more slots than its client has jobs, sized as the client expects', () => {
   const world = new World()
   const features = [`tag:${BUILDER_TAG}`]
   const node = world.node('w', {
@@ -106,19 +106,19 @@ test('a report counts only from the worker of the slot, with the right key, acti
   )
 })
 
-test('a derivation cannot pass as a slot', () => {
+test('a submitted derivation cannot impersonate a slot', () => {
   const { graph } = requestWire('r', [{ ...a, env: { [SLOT_VARIABLE]: '{}' } }])
   assert.throws(() => checkGraph(graph), /reserved/)
 })
 
-test('a failed job fails its step, and a broken one is retried under a lease of its own', () => {
+test('a build failure in a slot fails the step, and an infrastructure failure is retried under an ordinary lease', () => {
   const { world, node, slot } = begin([a, b])
   report(node, slotJob(slot, a, failed), slotJob(slot, b, broken))
   obey(node, 1_500)
   assert.deepEqual([world.step('ann', 'a').failure?.code, buildsOn(node)], ['MESH0401', ['b']])
 })
 
-test('a job that is reported before its part counts as built, and replaces no cached result', () => {
+test('a job that a worker reports before its submission arrives counts as built, and replaces no cached result', () => {
   for (const isCached of [false, true]) {
     const { world, node, slot } = begin()
     if (isCached) {
@@ -133,7 +133,7 @@ test('a job that is reported before its part counts as built, and replaces no ca
   }
 })
 
-test('a returned action waits for the slots that may have it, also through a restart', () => {
+test('a job that the client returns to the root waits for the slots that may be running it, even across a restart', () => {
   const { world, node, slot } = begin()
   giveBack(world, 'ann', 'a')
   world.restart()
@@ -144,7 +144,7 @@ test('a returned action waits for the slots that may have it, also through a res
   assert.deepEqual(node.names, ['a'])
 })
 
-test('a returned action does not wait for a recalled slot that runs another job', () => {
+test('a job that the client returns to the root does not wait for a slot whose last job is a different one', () => {
   const { world, node, slot } = begin([a], 4)
   addPart(world, 'ann', [b], { sessionJobs: 1 })
   giveBack(world, 'ann', 'a')
@@ -222,7 +222,7 @@ test('no new slot starts while an action that the root withdrew may be in transi
   assert.deepEqual([...node.names, ...other.names].toSorted(), ['a', 'b'])
 })
 
-test('hold withholds a job, cancel stops it, and a cancelled request loses its slots', () => {
+test('a held direct job is not sent to a slot, a cancelled job stops, and a cancelled request loses its slots', () => {
   const { world, node, slot } = begin()
   const target = { request: requestId('ann'), derivation: 'a' }
   world.apply({ type: 'lever', lever: { kind: 'hold', target, reason: '' }, by: 'op' })
@@ -253,7 +253,7 @@ test('a valid result that is reported just after a cancel is cached, once', () =
   assert.deepEqual([viewOf(world).counts.cancelled, viewOf(world, 'bob').counts.cached], [2, 1])
 })
 
-test('a drain recalls slots, and the waiting jobs say why and keep their time limit', () => {
+test("a drain revokes a node's slots, and the waiting jobs report the reason and keep their time limit", () => {
   const { world, node } = begin()
   addPart(world, 'bob', [b], { waitLimitMs: 5_000 })
   world.apply({
@@ -283,7 +283,7 @@ test('with noWait a job that no node can run fails at once', () => {
 })
 
 for (const user of ['bob', 'ann'])
-  test(`a second build of ${user} gets an equal share, and then no slot is recalled`, () => {
+  test(`a second build by ${user} gets an equal share of the slots, after which no more slots are revoked`, () => {
     const { world, node } = begin(many('a'), 9)
     assert.equal(obey(node, 5_000), 0)
     addPart(world, 'second', many('b'), { user })
@@ -300,7 +300,7 @@ test('two users take turns on one CPU', () => {
   for (const { usedCpuMs } of world.scheduler.shares.view()) assert(usedCpuMs > 12_000)
 })
 
-test('a higher priority takes the slots of the same user, and a lower one takes none', () => {
+test("a higher-priority build takes slots from the same user's other build, and a lower-priority build takes none", () => {
   const { world, node } = begin(many('a'), 4)
   addPart(world, 'low', many('b'), { user: 'ann', priority: 10 })
   assert.equal(obey(node, 5_000), 0)

@@ -34,7 +34,7 @@ test("distrust: a revoked node's vote is discarded, and another node builds the 
   assert.deepEqual(voters(world, 'r', 'a'), ['good', 'late'])
 })
 
-test('distrust: an agreement that included a revoked node is verified again', () => {
+test("distrust: a job whose matching results included a revoked node's is verified again", () => {
   for (const isFirst of [true, false]) {
     const world = new World()
     const [bad, good] = [world.node('bad'), world.node('good')]

@@ -148,7 +148,7 @@ test('environments: a non-hermetic job gets the strongest isolation, and a herme
   )
 })
 
-test('environments: hosts of different systems run different variants, and both attempts are recorded', () => {
+test('environments: nodes of different systems run different variants of a derivation, and both attempts are recorded', () => {
   const world = new World()
   const variants = [
     { host: LINUX, args: ['--cross'] },

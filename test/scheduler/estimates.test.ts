@@ -75,7 +75,7 @@ test('estimates: longer runs never make an estimate shorter', () => {
   )
 })
 
-test('estimates: lookup falls back from the recipe to its name, to all jobs, to the default', () => {
+test('estimates: lookup falls back from the exact derivation to its name, then to all jobs, then to the default', () => {
   const estimates = new Estimates()
   const exact = derivation('compile', { args: ['-O2'] })
   assert.deepEqual(estimates.of(exact).durationMs, DEFAULT_JOB_DURATION_MS)
@@ -94,7 +94,7 @@ test('estimates: lookup falls back from the recipe to its name, to all jobs, to 
   assert.equal(estimates.of(changedSource).durationMs, 5_000)
 })
 
-test('estimates: an estimate depends on the recipe but not on input contents', () => {
+test("estimates: an estimate depends on the derivation's definition but not on the contents of its inputs", () => {
   const estimates = new Estimates()
   estimates.learn([derivation('a', { sources: ['one'] })], ran(1_000))
   assert.equal(estimates.of(derivation('a', { sources: ['two'] })).durationMs, 1_000)

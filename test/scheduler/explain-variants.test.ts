@@ -415,7 +415,7 @@ test('why: subtree responses are merged, and unresponsive subtrees are named', (
   assert.deepEqual(still.parts, [{ by: 'lab', asOf: part.asOf, count: 1 }])
 })
 
-test('why: a reservation is reported for its job and for the jobs that it delays', () => {
+test('why: a node reserved for a large job is reported for that job and for the jobs that it delays', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 4 })
   teach(

@@ -35,7 +35,7 @@ test('lease-prefetch: a busy worker gets as many extra short jobs as it offers t
   assert.deepEqual(grantedTo(world, ['c', 'd', 'e'], 100), ['free', 'busy', undefined])
 })
 
-test('lease-prefetch: a long job is not leased ahead', () => {
+test('lease-prefetch: a long job is not queued on a busy worker', () => {
   const world = new World()
   const busy = world.node('busy', { cpus: 1 })
   busy.ahead = { cpus: 2, waitMs: 50 }
@@ -43,7 +43,7 @@ test('lease-prefetch: a long job is not leased ahead', () => {
   assert.deepEqual(grantedTo(world, ['a', 'b'], 5_000), ['busy', undefined])
 })
 
-test("lease-prefetch: a job is not leased ahead if it exceeds the worker's total CPUs or free memory", () => {
+test("lease-prefetch: a job is not queued on a busy worker if it exceeds the worker's total CPUs or free memory", () => {
   const world = new World()
   const busy = world.node('busy', { cpus: 1, memoryBytes: 4 * GIB })
   busy.ahead = { cpus: 8, waitMs: 50 }

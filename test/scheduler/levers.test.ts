@@ -341,7 +341,7 @@ test('retry: rebinding restarts a request on another userland when its own is go
   assertReplays(world, 'r')
 })
 
-test('retry: rebinding cancels attempts that use the old userland', () => {
+test('retry: retrying a request on another userland cancels the attempts that use the old userland', () => {
   const world = new World()
   const old = world.node('n1', { cpus: 1, environments: [environment({ base: 'a' })] })
   world.submit('r', [derivation('a'), derivation('b')])

@@ -5,7 +5,7 @@ import { NodeProfiles } from '../../src/scheduler/nodes/profiles.ts'
 import { derivation, type DerivationOptions } from './samples.ts'
 import { World } from './world.ts'
 
-test('matcher: when every wake-up is lost, the sweep starts the job within five seconds', (context) => {
+test('matcher: if all change notifications are lost, a periodic scan starts the job within five seconds', (context) => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   world.submit('r', [derivation('a'), derivation('b'), derivation('c')])

@@ -132,7 +132,7 @@ test('memory: the job of a cancelled request is not retried', () => {
   assert.equal(world.grantCount, 1)
 })
 
-test('memory: a learned requirement applies only to its recipe, and appears in the wait reason', () => {
+test('memory: a learned memory requirement applies only to the same derivation, and appears in the wait reason', () => {
   const world = new World()
   const large = world.node('large', { memoryBytes: 64 * GIB })
   const recipe = (...args: readonly string[]) => [derivation('run-sh', { args })]

@@ -252,7 +252,7 @@ test('estimates: job names that differ only in their unique suffix share an esti
   assert.equal(estimates.of(job(derivedId('other.o', 'edited', 10))).sampleCount, 0)
 })
 
-test('open request: endpoints share the request of an invocation, and the last one closes it', () => {
+test('open request: endpoints share one request per build tool invocation, and the last endpoint closes it', () => {
   const world = new World()
   const send = (
     node: string,

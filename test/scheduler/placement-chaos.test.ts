@@ -180,7 +180,7 @@ class Chaos {
   }
 }
 
-test('placement: 2 random farms finish all jobs and never leave a runnable job waiting', () => {
+test('placement: 2 random clusters finish all jobs and never leave a runnable job waiting', () => {
   const seen: Seen = { held: 0, reserved: 0, second: 0, lost: 0 }
   for (let seed = 1; seed <= 2; seed += 1) new Chaos(seed, seen).run()
   // Guard against a vacuous pass.

@@ -45,7 +45,7 @@ test('refusals: a node that refuses one job takes others', () => {
   assert.deepEqual(node.names, ['b'])
 })
 
-test('refusals: a node that refuses a name gets no other job with that name', () => {
+test('refusals: a node that refuses a derivation name gets no other job with that name', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a', { args: ['x'] })])
@@ -58,7 +58,7 @@ test('refusals: a node that refuses a name gets no other job with that name', ()
   assert.equal(node.names.filter((name) => name === 'a').length, 2)
 })
 
-test('refusals: a name refusal also applies to jobs that are already queued', () => {
+test("refusals: a node's refusal of a derivation name also applies to jobs that are already queued", () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   world.submit('r', [derivation('a', { args: ['x'] })])

@@ -34,7 +34,7 @@ function threeLevels(): Tree {
 const granted = ({ facts }: TreeNode): number =>
   facts.filter(({ type }) => type === 'granted').length
 
-test('relays: a lease goes down two levels unchanged, and its result and acknowledgement end to end', () => {
+test('relays: a lease passes unchanged through two levels, and its result is acknowledged end to end', () => {
   const { world, root, middle, leaf } = threeLevels()
   root.submit('r', [derivation('a')])
   assert.deepEqual(leaf.names, ['a'])

@@ -11,7 +11,7 @@ import type { Clock, Timer } from '../../base/clock.ts'
 import type { Env } from '../config/config-io.ts'
 
 const NOTIFY_MS_MAX = 10_000
-/** Delay of the next message to the watchdog after one that failed. */
+/** Delay before a failed watchdog ping is retried. */
 const PING_AGAIN_MS = 1000
 /** Interval at which a starting daemon extends systemd's start timeout by `START_MORE_MS`. */
 const START_SIGN_MS = 10_000
@@ -43,7 +43,7 @@ export function createServiceManager(
   let timer: Timer | undefined
   let isStopped = false
 
-  /** Whether the service manager accepted the message. */
+  /** Sends one notification, and returns whether systemd accepted it. */
   const send = async (assignments: readonly string[]): Promise<boolean> => {
     try {
       await run('systemd-notify', [`--pid=${pid}`, ...assignments], {

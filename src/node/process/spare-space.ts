@@ -16,7 +16,7 @@ const SPARE_FILE = 'spare'
  */
 const SPARE_BYTES = 32 * 1024 * 1024
 const SPARE_SHARE = 0.01
-/** The spare file is only written if the free space is at least this many times larger. */
+/** Minimum ratio of free disk space to the reserve file's size for that file to be written. */
 const PLENTY = 10
 const PIECE_BYTES = 64 * 1024
 const CAUSES_MAX = 10

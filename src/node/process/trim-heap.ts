@@ -9,9 +9,9 @@ import type { Clock } from '../../base/clock.ts'
 import { loadAddon, type Addon } from './addon.ts'
 
 const CHECK_MS = 10_000
-/** A daemon whose event loop is busy for more than this share of the time will soon need the pages again. */
+/** Maximum event loop utilization at which the heap is trimmed; a busier daemon soon needs the pages again. */
 const BUSY_SHARE_MAX = 0.01
-/** V8's heap is collected when it has grown by this much, unless it is so large that the pause would be felt. */
+/** Growth of V8's heap that triggers a GC, unless the heap is so large that the pause would be noticeable. */
 const GROWTH_BYTES_MIN = 32 * 1024 * 1024
 const COLLECTED_BYTES_MAX = 256 * 1024 * 1024
 
@@ -28,7 +28,7 @@ export function trimHeapWhenIdle(clock: Clock, heap: Heap = ownHeap()): void {
   })
 }
 
-/** The heap of this process. The addon is loaded at the first trim. */
+/** Returns the controls for this process's heap. The native addon is loaded at the first trim. */
 export function ownHeap(): Heap {
   let addon: Addon | undefined
   let leastBytes = heapBytes()

@@ -19,7 +19,7 @@ export interface Daemon {
   readonly ready: NodeFile
   /** Human-readable description of how this node runs builds. */
   readonly summary: readonly string[]
-  /** The daemon started as a root that waits for the leader to fail. */
+  /** Whether the daemon started as a standby root, which waits for the leader to fail. */
   readonly isStandby?: boolean
   /** Resolves with the reason if the daemon cannot go on. */
   readonly failed?: Promise<unknown>

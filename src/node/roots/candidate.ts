@@ -35,10 +35,10 @@ import { FOUNDER_KEY, readRoots, UNREAD_ROOTS, type RootsState } from './roots-s
 import { sharedFiles } from './shared-identity.ts'
 import type { Term } from './term.ts'
 
-/** The first start waits this long for etcd. Later ones wait for as long as it takes. */
+/** Timeout for reaching etcd at the first start. Later starts wait indefinitely. */
 const FIRST_READ_MS = 10_000
 const RETRY_MS = 200
-/** The position is written to the data directory at most this often within a term. */
+/** Minimum interval between writes of the last seen state version to the data directory, within one term. */
 const REMEMBER_MS = 5_000
 const KEY_CHARS_MIN = 32
 
@@ -55,7 +55,7 @@ export interface Candidate extends AsyncDisposable {
   readonly election: Election
   /** Finishes migrating local state to etcd. Call this after winning a term. */
   settle(term: Term): Promise<void>
-  /** Records a restore if this root has won on an older state than it had seen. */
+  /** Records a rollback if this root won the election on an older state than it had seen before. */
   noteLoss(documents: Documents): Promise<void>
   /** Detaches the data directory from etcd. */
   leave(): Promise<void>

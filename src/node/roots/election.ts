@@ -36,7 +36,7 @@ const LEADER_TICK_MS = 400
 const HAND_OVER_MS = 5_000
 /** How long the election is reserved for the designated successor. */
 const NEXT_SECONDS = 3
-/** A root that has handed over counts as restarting for this long. On a busy machine that outlasts its own lease. */
+/** How long a former leader counts as restarting after a handover. On a busy machine this outlasts its etcd lease. */
 const RESTART_SECONDS = 20
 /** How long etcd must fail before it is reported, since brief failures are normal during etcd's own elections. */
 const UNTOLD_MS = 2_000
@@ -55,7 +55,7 @@ interface ElectionOptions {
   readonly leaseSeconds: number
   /** Whether this root may win while etcd is empty, and then seed it with its local state. */
   readonly mayFound: boolean
-  /** The latest position that an earlier process of this root has seen. */
+  /** The latest state version that an earlier process of this root has seen. */
   readonly seen?: Position | undefined
   /** Whether to accept rolled-back state found at startup. Set if a user or service manager started the process. */
   readonly mayGoBack?: boolean
@@ -64,13 +64,13 @@ interface ElectionOptions {
 export class Election implements AsyncDisposable {
   /** The election state as last read from etcd. */
   state: RootsState
-  /** Signalled after each read. */
+  /** Signalled after each read of the election state from etcd. */
   readonly changed: Alarm
   /** Resolves with the one term that this process can win. */
   readonly won: Promise<Term>
   /** Resolves with the reason why this root cannot go on. */
   readonly failed: Promise<unknown>
-  /** The position of the rolled-back state on which this root won, if any. */
+  /** The version of the rolled-back state on which this root won the election, if any. */
   wentBackTo: Position | undefined
   readonly #deps: ElectionDeps
   #options: ElectionOptions
@@ -79,7 +79,7 @@ export class Election implements AsyncDisposable {
   readonly #running: Promise<unknown>
   #term: Term | undefined
   #seen: Position
-  /** The list of roots at position `#seen`. */
+  /** The list of roots in the latest state version that this root has seen. */
   #known: readonly KnownRoot[] = []
   #mayGoBack: boolean
   #behindSinceMs: number | undefined
@@ -101,13 +101,13 @@ export class Election implements AsyncDisposable {
     this.failed = this.#running.then((error) => error ?? new Promise(() => undefined))
   }
 
-  /** The latest position that this root has read or written. */
+  /** The latest state version that this root has read or written. */
   get seen(): Position {
     const written = this.#term?.position
     return written !== undefined && isBehind(this.#seen, written) ? written : this.#seen
   }
 
-  /** The last read found an older state than this root had seen. */
+  /** Whether the last read from etcd returned an older state than this root had seen before. */
   get isBehind(): boolean {
     return this.#behindSinceMs !== undefined
   }
@@ -167,7 +167,7 @@ export class Election implements AsyncDisposable {
     const { space } = this.#deps
     const { self } = this.#options
     await this.#renew()
-    // Take the position before reading, so that a concurrent write does not make the response look stale.
+    // Note the state version before reading, so that a concurrent write does not make the response look stale.
     const before = this.#term?.position ?? this.#seen
     const state = await readRoots(space)
     this.#observe(state, before)

@@ -35,7 +35,7 @@ function generationIn(state: StateRows, name: string): string {
   return heads.toArray().toSorted().at(-1)?.slice(start.length) ?? '0'
 }
 
-/** Returns the next generation name. Keeps the first number: older roots write their term there, which must be higher. */
+/** Names the log's next compacted copy. Keeps the first number: older roots put their term there, which must be higher. */
 function successorOf(generation: string): string {
   const [first = 0, second = 0] = generation.split('-').map((part) => Number.parseInt(part, 16))
   return `${hex(first)}-${hex(second + 1)}`
@@ -77,7 +77,7 @@ export function readEtcdLog(state: StateRows, name: string): LogContent {
 }
 
 export class EtcdLog {
-  /** The number and the size of the durable values. */
+  /** Number of durable values in the log. `sizeBytes` is their total size. */
   length: number
   sizeBytes: number
   readonly #term: Term
@@ -86,7 +86,7 @@ export class EtcdLog {
   #partCount: number
   #last: Promise<unknown> = Promise.resolve()
 
-  /** Throws MESH0109. */
+  /** Loads the log `name` from the leader's copy of the state. Throws MESH0109 if the log is damaged. */
   constructor(term: Term, name: string) {
     const { generation, partCount, values } = readEtcdLog(term.rows, name)
     this.#term = term
@@ -97,7 +97,7 @@ export class EtcdLog {
     this.sizeBytes = sizeOf(values)
   }
 
-  /** All durable values, from the term's copy of the state. */
+  /** Returns all durable values, from the leader's in-memory copy of the state. */
   values(): Uint8Array[] {
     return readEtcdLog(this.#term.rows, this.#name).values.slice(0, this.length)
   }
@@ -125,7 +125,7 @@ export class EtcdLog {
       if (isKept(value)) kept.push(value)
     }
     const first = kept.concat(more)
-    // An earlier leader may have left parts of an unfinished generation.
+    // Delete any keys that an earlier leader left from an unfinished compaction.
     await this.#term.write([
       { delete: `${name}/part/${generation}`, end: prefixEndOf(`${name}/part/`) },
     ])
@@ -147,7 +147,7 @@ export class EtcdLog {
     )
   }
 
-  /** Returns the number of the next part. */
+  /** Writes the values to etcd in numbered chunks, and returns the next chunk's number. */
   async #writeBatch(
     generation: string,
     first: number,

@@ -22,11 +22,11 @@ const Marker = EtcdLocation.extend({
   instance: z.string(),
   /** Whether this root has never seen its state in etcd, and so may seed it. */
   mayFound: z.boolean(),
-  /** The root has joined by a token with these roles, which replace the default ones. */
+  /** The roles in the token with which this root joined; they replace the default roles. */
   roles: z.array(Role).max(ROLES.length).optional(),
   /** The name that the root has joined with, which replaces the host name. */
   name: NodeName.optional(),
-  /** The latest position of the state that this root has seen, up to a few seconds ago. */
+  /** The latest state version that this root has seen; may lag by a few seconds. */
   seen: Position.optional(),
   /** Whether the process re-executed itself after its term, so that no operator has approved the state it finds. */
   isRestarting: z.boolean().optional(),

@@ -11,7 +11,7 @@ const TARGETS = {
   modifiedAt: [proto.COMPARE_COMPARE_TARGET.mod, proto.COMPARE.modRevision],
 } as const
 
-/** The key was created, or last modified, at this revision; 0 means that it is absent. */
+/** A transaction condition: the key was created or last modified at this revision. 0 means that it is absent. */
 export type Condition = readonly [key: string, field: keyof typeof TARGETS, revision: number]
 
 export const compareOf = (prefix: string, [key, field, revision]: Condition): Uint8Array =>

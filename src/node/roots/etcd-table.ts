@@ -43,7 +43,7 @@ export class EtcdTable implements Table {
     this.rows = rowsOf(log.values())
   }
 
-  /** Throws MESH0116 and MESH0117. */
+  /** Writes the row changes to etcd. Throws MESH0116 if leadership is lost, and MESH0117 if etcd fails. */
   async write(changes: RowChanges): Promise<void> {
     applyChanges(this.rows, changes)
     if (this.#waiting === undefined) {

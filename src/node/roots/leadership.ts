@@ -52,7 +52,7 @@ export function rootsView(election: Election): RootsView {
   return { engine: 'etcd', roots, problems }
 }
 
-/** The health as a standby sees it. */
+/** Returns the root's health from the election state alone, as a standby reports it. */
 export const healthOf = (election: Election): RootsHealth => ({
   states: rootsView(election).roots.map(({ state }) => state),
   problem: election.problem,
@@ -98,7 +98,7 @@ export class Leadership implements Roots {
 
   async refresh(): Promise<void> {
     const { changed } = this.#candidate.election
-    // The first read may have begun before this call.
+    // Wait for two reads of etcd, since the first may have begun before this call.
     for (let reads = 0; reads < 2; reads++) await changed.wait(READ_MS, this.#term.lost)
   }
 
@@ -177,7 +177,7 @@ export class Leadership implements Roots {
   async compactHistory(): Promise<void> {
     const { election } = this.#candidate
     const { lost } = this.#term
-    // The first call removes nothing, and shows at once whether etcd allows it.
+    // Start at revision 1: that compaction removes nothing, but shows at once whether etcd permits compaction.
     for (let revision = 1; !lost.aborted;) {
       await this.#compact(revision)
       revision = election.state.revision

@@ -7,7 +7,7 @@ import { Worker } from 'node:worker_threads'
 import type { Logger } from 'pino'
 import type { EtcdClient } from './etcd-client.ts'
 
-/** A main thread that is blocked for longer counts as hung, and the leader is replaced. */
+/** Maximum time that the main thread may block before it counts as hung and the leader is replaced. */
 const LEADER_STALL_MS_MAX = 60_000
 
 export interface GuardData extends Pick<EtcdClient, 'urls' | 'access'> {

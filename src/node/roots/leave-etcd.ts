@@ -17,10 +17,10 @@ import { writeLocalState } from './local-state.ts'
 import { FOUNDER_KEY, POSITION_KEY, REMOVED_ROOTS_KEY, ROOTS_PREFIX } from './roots-state.ts'
 import { ETCD_LOG_NAMES } from './term.ts'
 
-/** Roots that were killed are listed until their leases expire. */
+/** Time to wait for the other roots to disappear: a killed root stays listed until its etcd lease expires. */
 const ALONE_MS = 2_000
 
-/** Returns the name of the root. Throws MESH0105, MESH0117, and MESH0604 while another root runs. */
+/** Migrates the state and returns the root's name. Throws MESH0105, MESH0117, or MESH0604 if another root runs. */
 export async function leaveEtcd(
   deps: { readonly clock: Clock; readonly random: Random; readonly log: Logger },
   config: Config,

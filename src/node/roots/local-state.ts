@@ -61,7 +61,7 @@ export async function withLocalSnapshot(
   const state = localState(data)
   await using _ = await state.openMembers()
   await using journal = await state.openJournal()
-  // A replay finds and repairs damage.
+  // Replay the journal only to detect and repair damage.
   await Array.fromAsync(journal.replay(), () => undefined)
   await use(await state.snapshot())
 }

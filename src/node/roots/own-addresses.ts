@@ -7,7 +7,7 @@ import type { Config } from '../config/config.ts'
 import { parseListenAddress } from '../config/config-values.ts'
 import { openOwnHosts } from '../links/own-hosts.ts'
 
-/** Throws MESH0104. */
+/** Returns the addresses that this root advertises. Throws MESH0104 for unusable settings. */
 export function rootAddressesOf(clock: Clock, { listen, http, ha }: Config): RootAddress[] {
   const addresses = listen
     .flatMap((address) => parseListenAddress(address) ?? [])

@@ -5,11 +5,11 @@
 import * as z from 'zod'
 
 export const Position = z.object({
-  /** The instance that brought the state into etcd; empty before that. Positions of two founders are unrelated. */
+  /** ID of the root that first wrote the state to etcd, or empty. Versions with different founders are not comparable. */
   founder: z.string(),
   /** Term counter. It increases by one, so a root that wins on rolled-back state does not overtake the leader. */
   term: z.int().min(0),
-  /** The number by which members know this term. */
+  /** The term number that is announced to members. */
   announced: z.int().min(0),
   /** The number of writes in this term. */
   count: z.int().min(0),

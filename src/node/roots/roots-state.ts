@@ -44,20 +44,19 @@ export interface RootsState {
   readonly revision: number
   readonly leader: (Row & { readonly name: string }) | undefined
   readonly next: string | undefined
-  /** The revision that created the key `next`; 0 if it is absent. */
+  /** The etcd revision that created the key naming the designated next leader; 0 if that key is absent. */
   readonly nextAt: number
   readonly founder: string | undefined
   readonly position: Position
-  /** The revision at which the position was written; 0 if no leader has written one. */
+  /** The etcd revision at which the state version was last written; 0 if no leader has written it. */
   readonly positionAt: number
   readonly removed: readonly string[]
   readonly known: readonly KnownRoot[]
   readonly live: ReadonlySet<string>
-  /** The live roots that have handed over. They cannot win before they have started again. */
+  /** Names of the live roots that have handed over leadership. They cannot be elected until they have restarted. */
   readonly restarting: ReadonlySet<string>
 }
 
-/** The state before the first read. */
 export const UNREAD_ROOTS: RootsState = {
   revision: 0,
   leader: undefined,

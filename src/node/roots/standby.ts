@@ -30,7 +30,7 @@ interface StandbyDeps {
   readonly candidate: Candidate
 }
 
-/** Throws MESH0103 and MESH0104. */
+/** Opens a standby's socket and HTTP port. Throws MESH0103 and MESH0104 if it cannot listen. */
 export async function openStandby(
   deps: StandbyDeps,
   config: Config,

@@ -102,7 +102,7 @@ export class Term {
     return this.#position
   }
 
-  /** Reads the state. To be called once, before any write. Throws MESH0116, and what `readState` throws. */
+  /** Loads the state from etcd. Call once, before any write. Throws MESH0116 and the errors of `readState`. */
   async begin(): Promise<void> {
     this.#rows = await readState(this.#deps.space)
     // This write fails if etcd was rolled back during the read.
@@ -142,7 +142,7 @@ export class Term {
       await this.#reconcile()
       signal.throwIfAborted()
       const last = [...(await changes()), { delete: LEADER_KEY }]
-      // Advance the position, so that this root recognizes any snapshot from its own term as outdated.
+      // Advance the state version, so that this root recognizes any etcd snapshot from its own term as outdated.
       const next = this.#positionAfter(last)
       if (!last.some((one) => 'delete' in one && one.delete === POSITION_KEY))
         last.push(positionChange(next))
@@ -224,7 +224,7 @@ export class Term {
       for (const key of rows.keys()) if (key >= change.delete && key < change.end) rows.delete(key)
   }
 
-  /** Compares etcd with this term, and repairs it. Returns true if the write of `tried` has taken effect. */
+  /** Repairs etcd if it differs from the leader's state. Returns true if the write of version `tried` took effect. */
   async #reconcile(tried?: Position): Promise<boolean> {
     const state = await readRoots(this.#deps.space)
     const hasBegun = this.#position.term === this.#ordinal
@@ -243,7 +243,7 @@ export class Term {
     return isWritten
   }
 
-  /** Restores the state after a rollback. The position is advanced last, so no standby takes over a partial repair. */
+  /** Restores the state after an etcd rollback. The version is written last, so no standby adopts a partial repair. */
   async #repair(found: RootsState): Promise<void> {
     const { log, space, known } = this.#deps
     const lease = this.#deps.lease()
@@ -255,7 +255,7 @@ export class Term {
     const own = { value: Buffer.from(this.#name), lease }
     this.#leaderAt = found.leader?.createdAt ?? 0
     this.#positionAt = found.positionAt
-    // The key is created anew, which fences off any root that has won on the older state.
+    // Recreate the leader key, which fences off any root that was elected on the rolled-back state.
     await step([{ delete: LEADER_KEY }, { put: NEXT_LEADER_KEY, ...own }])
     this.#leaderAt = 0
     await step([{ put: LEADER_KEY, ...own }, { delete: NEXT_LEADER_KEY }])
@@ -282,7 +282,7 @@ const changedMeanwhile = (): MeshError =>
     'the state in etcd was replaced, and the leader has not written its own back yet',
   )
 
-/** Diffs two states, ordered so that the logs are readable after any prefix: parts, then heads, then the founder. */
+/** Returns the writes that turn `stored` into `wanted`, ordered so that an interruption leaves the logs readable. */
 function changesBetween(stored: StateRows, wanted: StateRows): Change[] {
   const rankOf = (key: string): number => (key === FOUNDER_KEY ? 2 : Number(key.includes('/head/')))
   const puts = [...wanted]

@@ -16,7 +16,7 @@ export const LogQuery = z.object({
   attempt: z.union([whole, AttemptId]).default('0'),
   offset: whole.default('0'),
   follow: z.string().optional(),
-  /** Comma-separated stream names. */
+  /** Comma-separated names of the output streams to include, such as stdout. */
   stream: z.string().max(100).optional(),
   since: whole.optional(),
   tail: whole.optional(),

@@ -17,7 +17,6 @@ export interface Journal extends AsyncDisposable {
   append(facts: readonly JournalRecord[]): Promise<void>
   /** Keeps only the records that pass `isNeeded`, followed by `more` and then any records appended meanwhile. */
   compact(isNeeded: (fact: JournalRecord) => boolean, more?: Iterable<JournalRecord>): Promise<void>
-  /** Number of records now in the journal. */
   readonly length: number
   /** Whether the journal's size in bytes calls for a compaction. */
   readonly isLarge?: boolean
@@ -37,7 +36,7 @@ export interface Table extends AsyncDisposable {
 
 /** A root's complete state, for a backup or a migration between Level and etcd. */
 export interface Snapshot {
-  /** The documents, and the files with the root's keys. */
+  /** Contents of the small state files and of the root's key files, by name. */
   readonly files: ReadonlyMap<string, Uint8Array>
   readonly members: ReadonlyMap<string, Uint8Array>
   /** Encoded journal records, which can be iterated only once. */
@@ -48,7 +47,7 @@ export interface DurableState {
   readonly documents: Documents
   /** Opens the table of members and join tokens. Throws MESH0105 if it is in use, MESH0109 if it is damaged. */
   openMembers(): Promise<Table>
-  /** Throws MESH0105, MESH0106 and MESH0109. */
+  /** Opens the journal. Throws MESH0105 if it is in use, MESH0106 if it is too new, MESH0109 if it is damaged. */
   openJournal(): Promise<Journal>
   /** Takes a snapshot. The members table and the journal must be open. */
   snapshot(): Promise<Snapshot>

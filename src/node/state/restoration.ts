@@ -18,7 +18,7 @@ export class Restoration {
   readonly #document: Document
   #stored: z.infer<typeof Stored> | undefined
 
-  /** Throws MESH0104 and MESH0109. */
+  /** Loads the record of the last restore from `document`. Throws MESH0104 and MESH0109. */
   constructor(document: Document) {
     this.#document = document
     this.#stored = readPrivateObject(Stored, document, {

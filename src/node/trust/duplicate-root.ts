@@ -29,7 +29,6 @@ interface Deps {
 }
 
 interface Self {
-  /** The node's identity directory. */
   readonly identity: string
   readonly peerId: string
 }

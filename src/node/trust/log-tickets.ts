@@ -89,7 +89,7 @@ export class LogTickets {
     if (book !== undefined && certificate !== null)
       return book.admit(certificate, issuer, nowWallMs).roles
     if (issuer === signer.peerId) return ['root']
-    // A node outside any mesh knows only its direct peers, so it trusts the peer that forwarded the ticket.
+    // A node outside any mesh knows only its direct peers, so it trusts the peer that forwarded the log access ticket.
     return standingOf(book === undefined ? from : issuer)?.roles ?? []
   }
 }

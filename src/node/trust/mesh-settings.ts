@@ -76,7 +76,7 @@ export class MeshSettings {
   #last: Promise<void> = Promise.resolve()
   #waitingCount = 0
 
-  /** Throws MESH0104, MESH0106 and MESH0109. */
+  /** Loads the stored settings. Throws MESH0104, MESH0106 and MESH0109. */
   constructor(deps: SettingsDeps, data: string) {
     const stored = readPrivateObject(Stored, deps.document, {
       holds: 'the settings of the mesh',
@@ -107,7 +107,7 @@ export class MeshSettings {
   ): Promise<void> {
     const { log, book, roots } = this.#deps
     const isFirst = this.#stored === undefined
-    // An older version of this root has signed the policies, from this root's configuration.
+    // After an upgrade, the signed policies came from this root's own configuration.
     const isUpgrade = isFirst && roots === undefined && !isRestored
     this.#own = await ownSettings(
       { data: this.#data, meshWide },
@@ -167,7 +167,7 @@ export class MeshSettings {
       await document.write(() => encodeObject(Stored, { v: 1, json: JSON.stringify(values) }))
       this.#stored = values
     }
-    // A restriction is applied even if it cannot be stored now.
+    // Apply stricter settings even if they cannot be stored now.
     await Promise.all([
       this.#isStored || store(),
       changed.length > 0 && this.#onChange(this.#config),

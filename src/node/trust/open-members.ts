@@ -40,7 +40,7 @@ export interface Members extends AsyncDisposable {
   readonly principals: Principals
   readonly tickets: LogTickets
   readonly rules: LinkRules
-  /** Set only on the root, like `machines` and `settings`. */
+  /** The secret store. Set only on the root, like `machines` and `settings`. */
   readonly secrets: SecretStore | undefined
   readonly machines: MachineRegistry | undefined
   readonly settings: MeshSettings | undefined
@@ -59,7 +59,7 @@ export async function openMembers(
     readonly log: Logger
     readonly signer: Signer
     readonly state: DurableState
-    /** Set only on the leader of several roots. */
+    /** The root cluster; set only on the leader of several roots. */
     readonly roots?:
       | { readonly standby: StandbyGrant; list(): RootList; settings(): readonly RootSettings[] }
       | undefined

@@ -47,7 +47,7 @@ const TOLD: ReadonlySet<ErrorCode> = new Set([
 export interface PeerAuthorizerDeps {
   readonly clock: Clock
   readonly log: Logger
-  /** Undefined for a node that belongs to no mesh. */
+  /** The mesh's CA keys, revocations and policies; undefined if the node belongs to no mesh. */
   readonly book: TrustStore | undefined
   readonly certificate: () => Uint8Array<ArrayBuffer> | undefined
   /** Applies statements signed by the CA. */

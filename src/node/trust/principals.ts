@@ -85,7 +85,7 @@ export class Principals {
       roles: roles.filter((role) => SHARED_ROLES.includes(role)),
     }
   }
-  /** This node itself. */
+  /** The principal for calls that this node makes on its own behalf. */
   get node(): Principal {
     const { roles, tags, certificate } = this.#deps.own()
     return {

@@ -57,7 +57,6 @@ export interface RegistrarDeps {
   readonly proclaim: (facts: readonly Uint8Array<ArrayBuffer>[]) => Promise<void>
 }
 
-/** A member's peer ID and name. */
 type Named = { readonly holder: string; readonly name: string }
 
 type PolicySettings = Pick<Policy, 'builders' | 'agree' | 'openLogs'> & {
@@ -257,7 +256,7 @@ export class Registrar {
     // `put` updates memory synchronously, so a concurrent join sees the token as used.
     await register.put({
       ...(hadIt ? {} : { tokens: [{ ...token, uses, useCount: token.useCount + 1 }] }),
-      // A standby drops the key that it has joined with.
+      // Register no member for a standby root: it discards the key with which it joined.
       ...(token.isStandby ? {} : { member }),
       removedMembers: [...earlier, ...this.#forgotten(nowWallMs, holder)],
     })
@@ -433,13 +432,13 @@ export class Registrar {
       before.openLogs === policy.openLogs &&
       before.builders.join() === policy.builders.join()
     if (isSame) return
-    // A root that has only imported the CA key must not outdate the policy that its members still have.
+    // A root restored from the CA key alone must not override its members' policy with an empty one.
     const isPlaceholder = before === undefined && policy.builders.length === 0 && policy.agree === 1
     const atWallMs = Math.max(isPlaceholder ? 0 : clock.wallMs(), (before?.atWallMs ?? 0) + 1)
     await proclaim([this.#sign({ ...this.#head(), type: 'policy', atWallMs, ...policy })])
   }
 
-  /** A mesh that has never had a VM policy gets no empty one, since older members cannot keep it. */
+  /** Publishes the VM policy. An empty first policy is skipped, since older members cannot store it. */
   async #setVmPolicy({ members, tags }: Pick<VmPolicy, 'members' | 'tags'>): Promise<void> {
     const { book, clock, proclaim } = this.#deps
     const before = book.vmPolicy

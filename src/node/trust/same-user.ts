@@ -7,7 +7,7 @@ const LOCAL_FIELD = 1
 const UID_FIELD = 7
 const TABLES = ['/proc/net/tcp', '/proc/net/tcp6']
 
-/** True where the port at the other end belongs to this process's user, or to root. */
+/** Returns whether the peer's socket belongs to this process's user or to root. */
 export async function isSameUser(
   multiaddr: string,
   options: { readonly uid: number; readonly tables?: readonly string[] },

@@ -5,7 +5,7 @@ import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 /** Throws MESH0603 if `user` is another member. */
 export function checkSenderIsNode(record: PeerRecord, user: string): void {
   if (user === record.name) return
-  // The name of a node without a certificate is below that of the node that admitted it.
+  // A node without a certificate is named `PARENT/NAME`, after the node that admitted it.
   if (record.certificate === undefined && user.endsWith(`/${record.name}`)) return
   throw new MeshError('MESH0603', `${user} speaks for the node ${record.name}`)
 }

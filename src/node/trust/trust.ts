@@ -52,7 +52,6 @@ export interface TrustDeps {
 }
 
 export interface TrustOptions {
-  /** The node's identity directory. */
   readonly identity: string
   /** The node's name, unless its certificate has another. */
   readonly name: string
@@ -61,7 +60,7 @@ export interface TrustOptions {
   readonly certificateMs: number
 }
 
-/** Throws MESH0104 and MESH0109 for damaged files, MESH0105 when another process has the register open. */
+/** Loads the trust state. Throws MESH0104 or MESH0109 for damaged files, MESH0105 if another process has them open. */
 export async function openTrust(deps: TrustDeps, options: TrustOptions): Promise<Trust> {
   const { identity, hasParents } = options
   const membership = await readMembership(identity)
@@ -196,11 +195,11 @@ export class Trust implements AsyncDisposable {
   get book(): TrustStore | undefined {
     return this.#book
   }
-  /** Defined only on the root. */
+  /** The issuer of certificates and join tokens; defined only on the root. */
   get registrar(): Registrar | undefined {
     return this.#registrar
   }
-  /** Defined only on the root. */
+  /** The record of the last restore from backup; defined only on the root. */
   get restoration(): Restoration | undefined {
     return this.#restoration
   }
@@ -213,7 +212,6 @@ export class Trust implements AsyncDisposable {
   get certificate(): Certificate | undefined {
     return this.#certificate?.says
   }
-  /** This node's name in the mesh. */
   get name(): string {
     return this.certificate?.name ?? this.#options.name
   }

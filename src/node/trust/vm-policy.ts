@@ -38,7 +38,7 @@ export function certifiedTags(
   return [name, `${name}/local`, `${name}/shared`].includes(user) ? tags : undefined
 }
 
-/** Confines each derivation of the request, except downloads, which run no program. */
+/** Makes each derivation of the request run in a VM, except downloads, which run no program. */
 export function confineToVms(request: RequestWire): RequestWire {
   const derivations = request.graph.derivations.map((derivation) =>
     derivation.builder === BUILTIN_FETCH

@@ -20,7 +20,7 @@ export interface HashedToolsDeps {
 export class HashedTools implements Disposable {
   readonly #deps: HashedToolsDeps
   #tools: ReadonlyMap<string, Digest | null> = new Map()
-  /** PATH searches, keyed by alias. */
+  /** Lookups of programs in a custom PATH, keyed by the alias that identifies each lookup. */
   readonly #searches = new Map<string, ToolSearch>()
   readonly #searchedNames = new Set<string>()
   /** Watchers by directory. An unsandboxed build's PATH may include directories that nothing else watches. */
@@ -40,7 +40,7 @@ export class HashedTools implements Disposable {
     return this.#tools
   }
 
-  /** Hashes the programs that are not known yet. `searches` explain the aliases among them. Never rejects. */
+  /** Hashes programs not yet known. `searches` describe the names that need a custom PATH. Never rejects. */
   add(names: readonly string[], searches: readonly ToolSearch[] = []): Promise<void> {
     return this.#queue(() => {
       const learnt = searches.flatMap((search) => this.#learn(search))
@@ -80,12 +80,12 @@ export class HashedTools implements Disposable {
       const digest = await this.#deps.host.probeTool(search?.name ?? tool, search?.path)
       if (digest !== this.#tools.get(tool)) this.#tools = new Map(this.#tools).set(tool, digest)
     } catch (error) {
-      // The package may be being replaced at this moment. The scheduler names the program again in later messages.
+      // The program's package may be mid-upgrade. Hashing is retried when the scheduler next requests the program.
       this.#deps.log.warn({ err: error, tool }, 'program could not be hashed')
     }
   }
 
-  /** Registers a search, and returns its alias if it is new. */
+  /** Registers a program lookup in a custom PATH. Returns the lookup's alias if it is new. */
   #learn(search: ToolSearch): string[] {
     const alias = aliasOf(search)
     if (this.#searches.has(alias) || this.#searches.size >= TOOLS_MAX) return []

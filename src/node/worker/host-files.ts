@@ -39,7 +39,7 @@ export class HostFiles implements Disposable {
   #watcher: FileWatcher | undefined
   /** The last scan during which no file changed, and the time since which the files have had that state. */
   #last: (HostFilesScan & { readonly sinceWallMs: number }) | undefined
-  /** When the state became unknown; undefined while `#last` is current. */
+  /** Time since which the state of the host's files is unknown; undefined while the last scan is current. */
   #unknownSinceMs: number | undefined
   /** A path that has changed since the last scan started, if any. */
   #changed: string | undefined

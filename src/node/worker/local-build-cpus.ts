@@ -12,7 +12,7 @@ const TAKERS_MAX = 64
 export interface LocalBuildOptions {
   /** Maximum number of CPUs that the build can use. */
   readonly cpus: number
-  /** Root of the build's process tree, whose CPU time the policy excludes from foreign load. */
+  /** Root of the build's process tree, whose CPU time is not counted as load from other programs. */
   readonly pid?: number | undefined
   /** Called with each new share until the `CpuReservation` is disposed of. */
   readonly onShare?: (cpus: number) => void

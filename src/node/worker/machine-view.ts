@@ -17,7 +17,7 @@ export function describeMachine(options: {
   readonly custom: CustomFacts
   /** MAC addresses of the machine's network cards. */
   readonly macs: readonly string[]
-  /** Undefined where the operator has not asked for virtual machines. */
+  /** Results of the VM test boots; undefined if the operator has not enabled VMs. */
   readonly vms?: readonly VmOffer[] | undefined
 }): MachineFact[] {
   const { facts, offered, custom, macs, vms } = options

@@ -72,7 +72,7 @@ export interface MachineOptions {
   readonly declared: DeclaredResources
   /** Programs of the operator that print facts about the machine. */
   readonly factPaths: readonly string[]
-  /** The operator has asked for virtual machines. */
+  /** Whether the operator has enabled virtual machines. */
   readonly wantsVms?: boolean
 }
 
@@ -100,7 +100,7 @@ export class Machine implements Disposable {
   #custom: CustomFacts
   #offered: OfferedResources
   #vms: readonly VmOffer[] = []
-  /** Cached facts, which are read for each message to the parent. */
+  /** Cached machine properties, which are read for each message to the parent. */
   #shown: readonly MachineFact[]
   #diskBytes: number
   #nodesAtMs = -Infinity
@@ -188,7 +188,7 @@ export class Machine implements Disposable {
     return this.#userland.probeTool(name, path)
   }
 
-  /** Updates the offer with the VM test results so far. */
+  /** Updates the environments that this machine offers with the VM test results so far. */
   offerVms(vms: readonly VmOffer[]): void {
     this.#vms = vms
     this.#tellChanges()
@@ -300,7 +300,7 @@ export class Machine implements Disposable {
     this.#arm()
   }
 
-  /** Recomputes the offer and logs the differences. Returns whether there were any. */
+  /** Recomputes the resources that this machine offers, and logs changes. Returns whether there were any. */
   #tellChanges(): boolean {
     const before = this.#offered
     this.#offered = this.#offer()

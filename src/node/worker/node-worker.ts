@@ -302,7 +302,7 @@ export class NodeWorker implements AsyncDisposable {
     await this.#machine.declare(machineOptions(config))
   }
 
-  /** To be called at each heartbeat. */
+  /** Runs the periodic checks. Call at each heartbeat. */
   beat(): void {
     this.#machine.lookAtDisk()
     this.#machine.lookAtNodes()
@@ -436,7 +436,7 @@ function withToolsAndImages(
 
 function tellLimits({ sandbox, controls }: Executor, log: Logger): void {
   for (const reason of sandbox.reasons) log.info({ reason }, 'a stronger sandbox was not taken')
-  // One cause often prevents several controls.
+  // Several resource limits are often unavailable for the same reason, so report each reason once.
   for (const reason of new Set(controls.reasons))
     log.info(
       {

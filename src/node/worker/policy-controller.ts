@@ -59,7 +59,7 @@ export class PolicyController implements Disposable {
     this.#deps = deps
     this.#localTimeOf = deps.localTimeOf ?? localTimeIn()
     this.#settings = settings
-    // With no reading yet, load-based policies start at their minimum.
+    // With no load sample yet, load-based policies start at their minimum.
     this.#decision = this.#step()
   }
 
@@ -79,7 +79,7 @@ export class PolicyController implements Disposable {
 
   /** Replaces the policy settings, e.g. after a configuration reload. */
   setPolicy(settings: PolicySettings): void {
-    // Discard the reading, since the new policy may need other sensors.
+    // Discard the last load sample, since the new policy may need other sensors.
     if (settings.name !== this.#settings.name) this.#reading = EMPTY_READING
     this.#settings = settings
     this.#edge = undefined

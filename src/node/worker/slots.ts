@@ -51,7 +51,7 @@ export class Slots {
     return { ...note, cpus: this.#left, reason: reason.slice(0, 512).toWellFormed() }
   }
 
-  /** To be called after each new decision of the policy, and when a build of the mesh begins or ends. */
+  /** Redistributes the CPUs. Call after each policy decision, and when a mesh build starts or ends. */
   refresh(): void {
     const { keeper, takers, worker } = this.#deps
     takers.setPool(this.#whole, Math.min(worker.buildCount, keeper.decision.cpus))

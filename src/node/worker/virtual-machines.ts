@@ -57,7 +57,7 @@ export class VirtualMachines implements Isolator, AsyncDisposable {
     return (this.#executor ?? this.#deps.executor).start(spec)
   }
 
-  /** Throws MESH0604. */
+  /** Returns a launcher for an interactive shell in the job's VM. Throws MESH0604. */
   async shellOf(spec: BuildSpec, signal: AbortSignal): Promise<Launcher> {
     try {
       if (this.#executor === undefined) throw new Error('this node was started without --vm')
@@ -75,7 +75,7 @@ export class VirtualMachines implements Isolator, AsyncDisposable {
     const { clock, log } = this.#deps
     if (this.#lifetime.signal.aborted) return
     if (this.#looking !== undefined || clock.nowMs() - this.#lookedAtMs < LOOK_MS) return
-    // A node without virtual machines only removes the snapshots of an earlier start, once.
+    // With VMs disabled, run only once, to remove VM snapshots left by an earlier run.
     this.#lookedAtMs = this.isWanted ? clock.nowMs() : Infinity
     this.#looking = (this.isWanted ? this.#look() : VmExecutor.clear(this.#config.data))
       .catch((error: unknown) => {

@@ -28,7 +28,7 @@ export interface ClassView {
   readonly misfit: Misfit | undefined
   /** The wait reason if some nodes match but none is ready. */
   readonly absence: WaitReason | undefined
-  /** Short summary of the node counts; see `briefOf`. */
+  /** Summary of the node counts, such as `1/35 building, 3/4 offline could build this`. */
   readonly brief: string
   /** The message to show when all ready matching nodes are busy. */
   readonly busyText: string
@@ -85,7 +85,7 @@ export class ClassViews {
     return view
   }
 
-  /** Returns the nodes that could ever satisfy the requirement. Cached until a node profile changes. */
+  /** Returns the nodes that could ever satisfy the requirement. Cached until a node's capabilities change. */
   #possibleFor(requirement: Requirement): Pick<ClassView, 'possible' | 'misfit'> {
     const { nodes } = this.#ledger
     const profiles = this.#profiles
@@ -100,7 +100,7 @@ export class ClassViews {
     for (const node of nodes.values()) {
       if (!isWorker(node)) continue
       const seat = profiles.seatOf(node)
-      // Use the profile's cached result to rule nodes out before the full check.
+      // Before the full check, rule the node out with the result cached for nodes with the same environments.
       if (seat !== undefined && !profiles.fitOf(requirement, seat).isPossible) continue
       if (mayEverStart(requirement, node)) possible.push(node)
     }

@@ -13,7 +13,7 @@ function isUsual({ requirement, want, ok, permanent }: RequirementVerdict): bool
     case 'not refused here':
       return ok
     case 'cpus':
-      // The row `state` shows that a node is busy.
+      // Hide the default CPU requirement: the `state` row already shows that a node is busy.
       return want === '>= 1' && (ok || !permanent)
     default:
       return false

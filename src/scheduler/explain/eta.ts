@@ -10,7 +10,7 @@ interface Room {
 }
 
 export interface EtaNode {
-  /** Relative to the reference machine. */
+  /** The node's speed relative to the reference machine. */
   readonly speed: number
   readonly free: Room
   readonly capacity: Room

@@ -17,7 +17,7 @@ export interface WhyContext extends Pick<FixContext, 'step' | 'away'> {
   readonly onlyNode: string | undefined
 }
 
-/** Adds the relays' `parts` to `why`. A relay's own row comes from its part and must not be in `why`. */
+/** Merges the relays' responses into `why`. A relay's own row comes from its response and must not be in `why`. */
 export function mergeWhy(
   why: WhyResponse,
   parts: readonly WhyPart[],

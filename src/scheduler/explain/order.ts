@@ -228,7 +228,6 @@ export class QueueOrder {
   }
 }
 
-/** Returns the lower-ranked item. */
 function later(a: QueueItem | undefined, b: QueueItem | undefined): QueueItem | undefined {
   if (a === undefined || b === undefined) return a ?? b
   return compareRank(a.rank, b.rank) > 0 ? a : b

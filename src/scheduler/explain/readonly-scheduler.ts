@@ -10,7 +10,6 @@ import type { Explainer } from './explainer.ts'
 
 export interface ReadonlyScheduler {
   readonly state: State
-  /** Nodes by peer id. */
   readonly nodes: ReadonlyMap<string, NodeEntry>
   readonly drains: Drains
   readonly quarantine: Quarantine

@@ -10,7 +10,6 @@ import type { Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { Requirement } from '../state/requirement.ts'
 
-/** Inputs to `rowOf` that are not part of `NodeEntry`. */
 export interface RowContext {
   readonly nowMs: number
   /** Why the node cannot fetch one of the job's inputs. */

@@ -84,7 +84,7 @@ export function estimateStart(
   return { inMs: expectedStart({ need, nodes, ahead }), ...samples.told }
 }
 
-/** Returns the node's free and total resources. For a relay, infers them from its offers and our attempts on it. */
+/** Returns the node's free and total resources. For a relay, infers them from its reported capacity and attempts. */
 function roomIn(node: NodeEntry, requirement: Requirement): Pick<EtaNode, 'free' | 'capacity'> {
   if (node.bundle === undefined) return { free: freeCapacityOf(node), capacity: node.capacity }
   const count =

@@ -18,7 +18,7 @@ export interface PlacementConstraints {
   readonly vm?: KernelNeed | undefined
 }
 
-/** A value that matches no machine-specific variant, used to look up the default image. */
+/** A placeholder machine type that matches no machine-specific image, used to look up the default image. */
 const ANY_MACHINE = ''
 
 /** Returns the derivation's systems with their image use, sorted; empty if it never uses an image. */

@@ -276,7 +276,7 @@ function checkUserland(requirement: Requirement, environment: Environment, check
     const isNeeded = programs.includes(tool)
     const isLacking = isNeeded && digest === null
     const ok = digest !== undefined && !isLacking
-    // An aliased program is also listed under its plain name; skip that duplicate once it is probed.
+    // A program found through a custom PATH is also listed under its plain name; skip that duplicate once probed.
     if (ok && !isNeeded && tools.some((other) => other !== tool && programNameOf(other) === tool))
       continue
     check(
@@ -311,7 +311,7 @@ function checkUserland(requirement: Requirement, environment: Environment, check
 
 interface Amount {
   readonly capacity: number
-  /** The machine's total, before policy limits. */
+  /** The machine's total amount of the resource, before policy limits. */
   readonly whole: number
   readonly free: number
   /** Why `capacity` is less than `whole`. */
@@ -404,7 +404,7 @@ export interface EnvironmentFit {
   readonly isPossible: boolean
   /** Whether all environment checks pass now. */
   readonly isNow: boolean
-  /** The job would run in an emulated environment. */
+  /** Whether the job would run in an emulated environment. */
   readonly isEmulated: boolean
 }
 

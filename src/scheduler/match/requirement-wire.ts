@@ -23,7 +23,7 @@ export function requirementToWire({
   programs: all,
   ...parts
 }: Requirement): RequirementWire {
-  // Omit aliases, which an older relay would treat as missing programs. The granting node checks each offer itself.
+  // Omit programs with a custom PATH, which an older relay would treat as missing. The granting node checks them.
   const programs = all.filter((program) => programNameOf(program) === program)
   return {
     hosts: [...parts.hosts],

@@ -8,7 +8,7 @@ type Key = (typeof KEYS)[number]
 /** The prefix of all peer ids, which distinguishes them from node names. */
 const PEER_HEAD = '12D3KooW'
 
-/** A node is selected if all terms hold. */
+/** A list of terms, all of which a node must match. */
 export type Selector = readonly { readonly key: Key; readonly pattern: string }[]
 
 /** The fields of a node that terms refer to. */

@@ -32,13 +32,13 @@ export function toolsOf(derivation: DerivationToolFields): string[] {
   return [...tools].slice(0, TOOLS_MAX).toSorted()
 }
 
-/** Returns the names or aliases of the programs that the node must have, sorted. */
+/** Returns the programs that the node must have, sorted. An alias stands for a lookup in a custom PATH. */
 export function declaredToolsOf(derivation: DerivationToolFields): string[] {
   const searches = declaredSearches(derivation)
   return [...new Set(searches.map(toolNameOf))].toSorted()
 }
 
-/** Returns the builder's name or alias, or undefined if it is not a host program. */
+/** Returns the builder's name (an alias if it uses a custom PATH), or undefined if it is not a host program. */
 export function builderOf(derivation: DerivationToolFields): string | undefined {
   const search = builderSearch(derivation)
   return search && toolNameOf(search)

@@ -34,7 +34,7 @@ export class CapacityIndex<T> {
     return this.#members.length - this.#freePlaces.length
   }
 
-  /** The largest total CPU count of any member, or -1 if the index is empty. */
+  /** The largest total CPU count of any indexed node, or -1 if the index is empty. */
   get largestCpus(): number {
     return this.#value(1, CAPACITY)
   }
@@ -52,7 +52,7 @@ export class CapacityIndex<T> {
     this.#freePlaces.push(place)
   }
 
-  /** Updates a member's resources. `free` is undefined while the node accepts no jobs. */
+  /** Updates an indexed node's resources. `free` is undefined while the node accepts no jobs. */
   set(place: number, free: ResourceAmounts | undefined, capacity: ResourceAmounts): void {
     const room = free ?? CLOSED
     const share = free === undefined ? undefined : freeCpuFractionOf(free, capacity)
@@ -107,7 +107,7 @@ export class CapacityIndex<T> {
     return best
   }
 
-  /** Returns up to `count` members whose total capacity covers `need`. */
+  /** Returns up to `count` indexed nodes whose total capacity covers `need`. */
   some(need: ResourceAmounts, count: number, accepts?: (member: T) => boolean): T[] {
     const found: T[] = []
     const visit = (at: number, firstPlace: number, width: number): void => {
@@ -126,7 +126,7 @@ export class CapacityIndex<T> {
     return found
   }
 
-  /** Returns the largest total memory among members with enough CPUs and disk for `need`. */
+  /** Returns the largest total memory among nodes with enough CPUs and disk for `need`. */
   largestMemory(need: Omit<ResourceAmounts, 'memoryBytes'>): number {
     let most = 0
     const visit = (at: number, width: number): void => {
@@ -162,7 +162,7 @@ export class CapacityIndex<T> {
     )
   }
 
-  /** Recomputes an inner row from its children. Returns whether it changed. */
+  /** Recomputes an inner segment tree row from its children. Returns whether the row changed. */
   #sum(at: number): boolean {
     let isChanged = false
     for (let column = 0; column < COLUMNS; column += 1) {

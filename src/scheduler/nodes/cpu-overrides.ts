@@ -20,7 +20,7 @@ import {
 } from './node-overrides.ts'
 import type { NodeOverride } from '../state/durable-node-state.ts'
 
-/** The author recorded when an override expires. */
+/** The user name recorded as having ended an override when it expires. */
 const BY_TIME = 'its time'
 
 type Cpus = NodeOverride & { readonly cpus: number }
@@ -46,7 +46,7 @@ export class NodeCpuOverrides {
     this.#rebuild()
   }
 
-  /** The caller has validated the selector. */
+  /** Sets or clears the CPU override of the selected nodes. The caller has validated the selector. */
   order({ selector, cpus, forMs, reason }: NodeSlotsRequest, by: string): void {
     const { wallMs } = this.#ledger.moment
     const before = this.#orders.own.find((order) => order.selector === selector)

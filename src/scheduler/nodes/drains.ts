@@ -48,7 +48,7 @@ export class Drains {
     this.#rebuild()
   }
 
-  /** The caller has validated the selector. */
+  /** Starts draining the selected nodes. The caller has validated the selector. */
   drain({ selector, reason, deadlineMs }: DrainRequest, by: string): void {
     const { wallMs } = this.#ledger.moment
     const before = this.#orders.own.find((drain) => drain.selector === selector)

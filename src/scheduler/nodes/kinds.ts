@@ -15,7 +15,7 @@ export interface NodeKind {
   readonly id: number
   readonly key: string
   readonly profile: NodeProfile
-  /** The midpoint of the kind's speed band. */
+  /** Speed assumed for all nodes of this group: the midpoint of their speed range. */
   readonly speed: number
   /** A score that grows with CPUs, memory and features. Placement prefers the weakest sufficient kind. */
   readonly strength: number
@@ -29,7 +29,7 @@ export interface NodeProfile {
   readonly key: string
   readonly kinds: Map<string, NodeKind>
   readonly fits: Map<string, EnvironmentFit>
-  /** The latest grant to a node of this profile, used to detect that a larger waiting job was passed over. */
+  /** The latest lease granted to any of these nodes, used to detect that a larger waiting job was skipped. */
   lastGrant: LastGrant | undefined
 }
 
@@ -58,7 +58,7 @@ export interface IndexedNode extends HeapMember {
   /** Free capacity including CPUs for leases queued on the node; undefined if it accepts no queued leases. */
   later: ResourceAmounts | undefined
   environments: readonly Environment[]
-  /** The speed of the node when its kind was chosen. */
+  /** The node's speed when it was last assigned to a group of similar nodes. */
   speed: number
   /** Cached result of the latest requirement check on this node. */
   checked: Checked | undefined
@@ -71,7 +71,7 @@ export interface IndexedNode extends HeapMember {
 
 const ANY_ROOM: ResourceAmounts = { cpus: 0, memoryBytes: 0, diskBytes: 0 }
 
-/** Returns an arbitrary node of the profile; they all have the same environments. */
+/** Returns an arbitrary node from a group of nodes with identical environments. */
 export function anyNodeOfProfile(profile: NodeProfile): IndexedNode | undefined {
   for (const { rooms } of profile.kinds.values())
     for (const seat of rooms.some(ANY_ROOM, 1)) return seat
@@ -116,7 +116,7 @@ export function speedBandOf({ speed }: NodeEntry): number {
   return Math.round(Math.log(clean(speed)) / Math.log(SPEED_BAND))
 }
 
-/** Returns the speed at the band's midpoint. */
+/** Returns the midpoint of the speed range with index `band`. */
 export function speedOfBand(band: number): number {
   return SPEED_BAND ** band
 }

@@ -6,7 +6,7 @@ import type { Estimate } from '../state/estimates.ts'
 import { clampSpeed } from '../state/run-statistics.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
-/** The weight of one observation of a job that always takes the same time. */
+/** Weight of one job's duration in a node's speed estimate, if that job's durations never vary. */
 const WEIGHT = 0.2
 /** How strongly the variance of a job's durations lowers an observation's weight. */
 const SPREAD_WEIGHT = 16
@@ -16,15 +16,15 @@ const P90_DEVIATIONS = 1.2816
 const STEP_MAX = Math.log(1.2)
 /** Maximum factor between a node's corrected speed and its own benchmark. */
 const CORRECTION_MAX = 4
-/** Decay applied to the correction at each observation, so that all speeds cannot drift together. */
+/** Decay of a node's speed correction at each finished job, so that all speeds cannot drift together. */
 const RETAINED = 0.98
 /** Minimum number of samples before a job's estimate is used to correct speeds. */
 const SAMPLES_MIN = 3
 /** Number of samples at which a job's estimate gets full weight. */
 const SAMPLES_TRUSTED = 16
-/** Smaller corrections are ignored as noise, so that identical machines keep equal speeds. */
+/** Minimum speed correction; smaller ones are ignored as noise, so that identical machines keep equal speeds. */
 const CHANCE = Math.log(1.25)
-/** Shorter runs are ignored, because start-up time dominates them. */
+/** Minimum job duration for correcting a node's speed; start-up time dominates shorter runs. */
 const DURATION_MS_MIN = 200
 
 interface Known {

@@ -89,7 +89,7 @@ export class Occupancy {
     const { min, max } = cpuRangeOf(attempt.job)
     if (min === max && attempt.allotted === min) return
     if (node.bundle !== undefined) {
-      // In a subtree the worker's own parent decides the count; only record it here.
+      // Below a relay, the worker's own parent decides the CPU count; only record it here.
       this.allot(node, attempt, Math.min(max, Math.max(min, cpus)))
       return
     }

@@ -42,7 +42,7 @@ export class NodeProfiles {
   readonly #possible = new Map<string, boolean>()
   /** Nodes whose disks stay full until an operator frees space. */
   readonly #stuck = new Set<NodeEntry>()
-  /** The result of the next `takeNews`. */
+  /** Nodes changed since the last `takeNews`, each mapped to whether it may now accept more jobs. */
   #news = new Map<NodeEntry, boolean>()
   #profileCount = 0
   #goneVisitCount = 0
@@ -168,7 +168,7 @@ export class NodeProfiles {
     const free = capacityForWaitingJobs(node)
     const need = node.keptRoom
     if (need === undefined) return free
-    // Capacity beyond what the big job needs stays available to other jobs.
+    // Capacity beyond the amount reserved for a large waiting job stays available to other jobs.
     if (free.cpus <= need.cpus) return undefined
     return {
       cpus: free.cpus - need.cpus,
@@ -309,13 +309,13 @@ export class NodeProfiles {
     return seat === undefined ? undefined : this.fitOf(requirement, seat)
   }
 
-  /** Returns the kind's speed for the requirement, scaled by `emulationSpeed` if it would be emulated. */
+  /** Returns the node group's speed for the requirement, scaled by `emulationSpeed` if the job would be emulated. */
   speedOf(requirement: Requirement, kind: NodeKind, emulationSpeed: number): number {
     const isEmulated = this.fitOfProfile(requirement, kind.profile)?.isEmulated === true
     return isEmulated ? kind.speed * emulationSpeed : kind.speed
   }
 
-  /** Returns the node kinds whose environments match, regardless of free capacity. */
+  /** Returns the groups of similar nodes whose environments match, regardless of free capacity. */
   kindsFor(requirement: Requirement): NodeKind[] {
     const kinds: NodeKind[] = []
     for (const profile of this.#profiles.values())
@@ -389,7 +389,7 @@ export class NodeProfiles {
   }
 }
 
-/** Whether the properties that determine the node's kind are unchanged since it was indexed. */
+/** Whether the properties by which the node was grouped are unchanged since it was indexed. */
 function isAsSeated({ node, environments, capacity, speed, bundle }: IndexedNode): boolean {
   return (
     environments === node.environments &&

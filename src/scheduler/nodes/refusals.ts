@@ -53,7 +53,7 @@ export class Refusals {
         this.#keep({ ...kept, scope: scopeOfJob(job) })
         break
       case 'name': {
-        // The lease had the name of the first waiter; other steps of the job may have other names.
+        // The refused lease carried the first waiter's derivation name; the job's other steps may have other names.
         const [first] = job.waiters
         if (first !== undefined) this.#keep({ ...kept, scope: scopeOfName(first.derivation.name) })
         this.#keep({ ...kept, scope: scopeOfJob(job) })

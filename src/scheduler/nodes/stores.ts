@@ -40,7 +40,6 @@ export class StoreNodes {
     this.losses += this.#away.takeDue(this.#ledger.moment.nowMs).length
   }
 
-  /** Handles a node connecting. */
   cameUp(record: PeerRecord): void {
     this.arrivals += 1
     const isLost = this.#away.has(record.peerId) && !isStore(record)
@@ -48,7 +47,6 @@ export class StoreNodes {
     if (isLost) this.losses += 1
   }
 
-  /** Handles a node disconnecting. */
   wentDown(record: PeerRecord): void {
     if (isStore(record))
       this.#away.set(record.peerId, this.#ledger.moment.nowMs + STORE_OFFLINE_GRACE_MS)

@@ -48,7 +48,7 @@ interface Parts {
 export class CpuAllotments {
   readonly #ledger: Ledger
   readonly #parts: Parts
-  /** Nodes with nonzero `keptCpus`. */
+  /** Nodes on which free CPUs are reserved for a running attempt. */
   readonly #keeping = new Set<NodeEntry>()
   /** The time at which each node is next checked. */
   readonly #due = new Map<NodeEntry, number>()
@@ -152,7 +152,7 @@ export class CpuAllotments {
     return allotments
   }
 
-  /** Returns the CPU claims to send to a relay for the attempts in its subtree. */
+  /** Returns the CPU counts to which attempts below a relay have priority, to be sent to that relay. */
   claimsBelow(node: NodeEntry): { attempt: string; cpus: number; why: CpuClaim['why'] }[] {
     if (node.bundle === undefined) return []
     const claims = this.#parts.relayOrders.claimsFor(node)
@@ -221,7 +221,7 @@ export class CpuAllotments {
       .filter((holder) => this.#readyAtMs(holder) <= this.#ledger.moment.nowMs)
   }
 
-  /** Gives attempts with a claim the free CPUs, plus the surplus of attempts that must yield to them. */
+  /** Gives attempts with CPU priority the free CPUs, plus the surplus of attempts that must yield to them. */
   #serveClaims(node: NodeEntry): void {
     if (!node.connected || node.ackSeq === 0) return
     const { nowMs } = this.#ledger.moment
@@ -229,7 +229,7 @@ export class CpuAllotments {
     for (const holder of this.#parts.holders.on(node))
       if (holder.cpus > holder.max && this.#readyAtMs(holder) <= nowMs)
         this.#set(node, holder.of, holder.max)
-    // No attempt is shrunk below its floor, so this list cannot grow during the loop.
+    // No attempt is shrunk below its guaranteed CPU count, so this list cannot grow during the loop.
     const short = this.#parts.holders.on(node).filter(({ cpus, floor }) => cpus < floor)
     for (const { of: taker } of short.toSorted(byClaim)) {
       // Reload, since the previous iteration may have changed the allotments.
@@ -271,7 +271,7 @@ export class CpuAllotments {
     this.#ledger.marks.room.add(node)
   }
 
-  /** Whether `giver` must yield its surplus CPUs to the attempt with the claim. */
+  /** Whether `giver` must yield its surplus CPUs to the other attempt, which has priority for CPUs. */
   #givesTo(giver: CpuHolder, { claim, big }: CpuHolder): boolean {
     if (giver.claim === 'person') return false
     if (claim === 'person') return true
@@ -315,7 +315,7 @@ export class CpuAllotments {
     return !least.isAbove
   }
 
-  /** Takes `cpus` from the givers, each down to `leastOf`: those without a claim first, then by largest surplus. */
+  /** Takes `cpus` CPUs from attempts, each down to `leastOf`: those without priority first, then by largest surplus. */
   #shrink(
     node: NodeEntry,
     givers: readonly CpuHolder[],

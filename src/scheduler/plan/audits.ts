@@ -76,7 +76,6 @@ export class Audits {
   get share(): number {
     return this.#parts.auditCandidates.share
   }
-  /** Number of finished jobs awaiting an audit. */
   get candidateCount(): number {
     return this.#parts.auditCandidates.size
   }

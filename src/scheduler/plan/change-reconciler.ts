@@ -40,7 +40,7 @@ export class ChangeReconciler {
     this.#parts = parts
   }
 
-  /** Processes marked items until none remain. */
+  /** Processes the nodes, jobs and requests marked as changed, until none remain. */
   settle(): void {
     const { marks } = this.#ledger
     const { standing, relays, waiting } = this.#parts

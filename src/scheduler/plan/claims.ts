@@ -20,14 +20,14 @@ import { cpusOf } from '../tree/subtree-offer.ts'
 
 /** Minimum remaining critical path that justifies taking CPUs from other jobs. */
 const BIG_MS_MIN = 60_000
-/** Fraction of a machine's CPUs that its big jobs can claim together. */
+/** Fraction of a machine's CPUs that long jobs on the critical path can claim together. */
 export const BIG_JOB_CPU_FRACTION = 0.75
 /** An attempt's estimate is discarded once it has run for this multiple of its p90 duration. */
 const OVERDUE_FACTOR = 2
 /** Fair-share differences up to this many CPUs are ignored, so that a CPU does not bounce between two users. */
 const SHARE_SLACK_CPUS = 1
 
-/** The properties of a big running job that waiting jobs are compared against. */
+/** A long running job on its request's critical path, as compared with waiting jobs. */
 export interface BigJob {
   /** Expected length of the job's remaining critical path. */
   readonly pathMs: number
@@ -51,7 +51,7 @@ export class CpuClaims {
     this.#parts = parts
   }
 
-  /** Returns the attempt as a `BigJob`, or undefined if it is not big or its duration is unknown. */
+  /** Describes the attempt if it is a long job on the critical path; undefined otherwise or without an estimate. */
   bigOf(attempt: Attempt, node: NodeEntry): BigJob | undefined {
     const { job } = attempt
     const { min, max } = cpuRangeOf(job)
@@ -99,7 +99,7 @@ export class CpuClaims {
     return Math.max(1, this.#counted.cpus)
   }
 
-  /** Whether the waiting job must yield CPUs to the big job. */
+  /** Whether the waiting job must yield CPUs to the running critical-path job. */
   standsBack(item: Pick<QueueItem, 'rank' | 'user'>, big: BigJob): boolean {
     const { rank, user } = item
     if (rank.urgency > big.urgency || rank.criticalMs >= big.pathMs) return false
@@ -112,7 +112,7 @@ export class CpuClaims {
     return user === other || score(other) >= score(user) - SHARE_SLACK_CPUS
   }
 
-  /** Returns the claim to send to a relay, which applies it on the attempt's machine. */
+  /** Returns the attempt's priority claim on CPUs, for a relay to apply on the attempt's machine. */
   claimBelow(attempt: Attempt, node: NodeEntry): CpuClaim | undefined {
     const { asked, max } = cpuRangeOf(attempt.job)
     if (asked !== undefined) return { cpus: asked, why: 'person' }

@@ -9,7 +9,7 @@ import type { CpuClaims } from './claims.ts'
 import type { CpuHolder } from './holders.ts'
 import type { ParentCpuOffers } from './parent-cpu-offers.ts'
 
-/** Maximum number of classes that `dispute` checks; beyond that it assumes that the claim is contested. */
+/** Maximum number of job classes that `dispute` checks; beyond it, the CPUs are assumed to be contested. */
 const DISPUTES_MAX = 256
 /** Maximum number of classes checked against a node in one pass. */
 const CLASSES_PER_NODE = 64
@@ -55,7 +55,7 @@ export class CpuContenders {
       yield { requirement, isAbove: true, first: undefined }
   }
 
-  /** Whether a waiting job could use the node's free CPUs and need not yield to the holder's claim. */
+  /** Whether a waiting job could use the node's free CPUs and need not yield them to the running attempt. */
   dispute(node: NodeEntry, holder: CpuHolder): boolean {
     // An attempt below its minimum CPUs regains them before another job starts.
     if (holder.claim === 'person' || holder.cpus < holder.min) return false
@@ -70,10 +70,10 @@ export class CpuContenders {
     return false
   }
 
-  /** Whether the waiting class must yield CPUs to the holder's claim. */
+  /** Whether the waiting job class must yield CPUs to the running attempt. */
   standsBack({ first, isAbove }: ContendingClass, { claim, big }: CpuHolder): boolean {
     if (claim === undefined) return false
-    // For a relayed claim, the granting node has already compared it with its own queue.
+    // A CPU claim received from an ancestor has already been weighed against that ancestor's queue.
     if (claim === 'person' || big === undefined) return true
     // A local class has no first job only if all its jobs are deliberately held for other nodes.
     return first === undefined ? !isAbove : this.#parts.claims.standsBack(first, big)

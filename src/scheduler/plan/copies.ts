@@ -45,7 +45,6 @@ interface Care {
   readonly untilMs: number
   /** Failed copies by the target store's peer id; bounded by the number of nodes. */
   readonly failed: Map<string, Failed>
-  /** The message of the last failure. */
   problem: string
 }
 

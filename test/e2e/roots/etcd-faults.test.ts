@@ -19,7 +19,7 @@ const setSecret = (root: Daemon, name: string) =>
   order(root, `secrets/${name}`, { tag: 'ci', value: 'YQ==', users: [] })
 
 test(
-  'roots: a restore of etcd and a fail-over lose no write and no restriction',
+  'roots: no write or access restriction is lost by an etcd restore followed by a fail-over',
   options,
   async (t) => {
     await using mesh = await openMesh(t)
@@ -63,7 +63,7 @@ test(
     ])
 
     await t.test(
-      'a removed root stays out under another name, and after a restore of a backup',
+      'a removed root cannot rejoin, even under another name or after a backup is restored',
       async () => {
         cpSync(join(r2.directory, 'identity'), join(mesh.directory, 'identity-of-r2'), {
           recursive: true,

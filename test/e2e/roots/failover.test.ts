@@ -1,4 +1,4 @@
-/** A mesh moves to three members of etcd, loses its leader in each way, and moves back. */
+/** Migrates a mesh's state to a three-member etcd cluster, fails its leader in various ways, and migrates back. */
 import assert from 'node:assert/strict'
 import { existsSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -21,7 +21,7 @@ const options = { timeout: 400_000, skip: lacks('etcd', 'etcdctl', 'openssl') }
 /** A busy test machine must not end a term by itself. */
 const LEASE = ['--etcd-lease', '6s']
 
-test('roots: a mesh outlives its leader', options, async (t) => {
+test('roots: a mesh keeps working after its leading root fails', options, async (t) => {
   await using mesh = await openMesh(t)
   await using etcd = await startEtcd(mesh.directory)
   const roots = new SeveralRoots(mesh)

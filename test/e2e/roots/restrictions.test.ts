@@ -17,7 +17,7 @@ import { printed, SeveralRoots } from './several-roots.ts'
 const timeout = 240_000
 
 test(
-  'restore: the handling of an incident is not undone',
+  'restore: restoring an older backup does not undo revocations or cache clears',
   { timeout, skip: lacks('an S3 server') },
   async (t) => {
     await using server = await startS3Server()

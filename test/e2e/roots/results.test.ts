@@ -1,4 +1,4 @@
-/** The action cache outlives a move, a fail-over and a restore of the root. Outputs are random, so a rebuild shows. */
+/** Tests that the action cache survives a leader change, fail-over and restore. Random outputs reveal rebuilds. */
 import assert from 'node:assert/strict'
 import { existsSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
@@ -19,7 +19,7 @@ const draw = (desk: Desk, name: string, ...flags: string[]) =>
   printed(desk, 'run', ...flags, '--', 'sh', '-c', `echo ${name}; od -N16 -x /dev/urandom`)
 
 test(
-  'results: a new leader has all hits, and a replaced result does not return at fail-back',
+  'results: a new leader has all cached results, and a replaced result stays replaced when the old leader returns',
   { timeout: 240_000, skip: lacks('etcd') },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -47,7 +47,7 @@ test(
 )
 
 test(
-  'results: a backup and the bucket bring back the hits, also those made after the backup',
+  'results: a backup plus the bucket restore all cached results, including those newer than the backup',
   { timeout: 240_000, skip: lacks('an S3 server') },
   async (t) => {
     await using server = await startS3Server()
@@ -107,7 +107,7 @@ test(
 )
 
 test(
-  'results: the cache of a released root migrates, and reaches a keeper that is upgraded later',
+  'results: the action cache of a previous release is migrated, and replicated to a keeper that is upgraded later',
   { timeout: 240_000 },
   async (t) => {
     await using mesh = await openMesh(t)

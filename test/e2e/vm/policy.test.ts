@@ -1,4 +1,4 @@
-/** The policy that confines jobs to virtual machines. No worker here has any, so a confined job has no node. */
+/** Tests the policy that confines jobs to VMs. No worker here supports VMs, so a confined job matches no node. */
 import assert from 'node:assert/strict'
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'

@@ -1,4 +1,4 @@
-/** Builds in virtual machines, all from the snapshot of one boot. test/clients/vm.ts has those that take longer. */
+/** Tests builds in VMs that are restored from one boot snapshot. The slower tests are in test/clients/vm.ts. */
 import assert from 'node:assert/strict'
 import { readdirSync, symlinkSync } from 'node:fs'
 import { join } from 'node:path'

@@ -10,7 +10,7 @@ import { openStore } from './real-store.ts'
 const MESH = { text: UNICODE }
 const ANN = { ...MESH, user: 'ann' }
 
-test('reapi: a cached result is valid while the cache stamp is unchanged and its blobs are stored', async () => {
+test("reapi: a cached result is valid while the root's cache version is unchanged and its blobs are stored", async () => {
   await using here = await openStore()
   const clock = new ManualClock()
   let machines: string | undefined = 'debian-12'
@@ -60,7 +60,7 @@ test('reapi: an uploaded result is visible only to its user, and the cache is bo
   assert.notEqual(await known.find(sha256('third'), ANN), undefined)
 })
 
-test("reapi: adding a result does not wait for the root's stamp, but a hit requires it", async () => {
+test("reapi: storing a result does not wait for the root's cache version, but a cache hit does", async () => {
   await using here = await openStore()
   for (const isAnswered of [true, false]) {
     const { promise, resolve, reject } = Promise.withResolvers<string>()

@@ -1,4 +1,4 @@
-/** Batches of blobs as clients send them: in pieces of any length, and with mistakes. */
+/** Tests blob batch uploads that arrive in arbitrary chunks or are malformed. */
 import assert from 'node:assert/strict'
 import { Readable } from 'node:stream'
 import { test } from 'node:test'

@@ -175,7 +175,7 @@ test('login: a root that does not match the token receives no secret', async (t)
   )
 })
 
-test('login: silent or foreign addresses in a token are skipped', async (t) => {
+test('login: addresses in a join token that do not respond or belong to another server are skipped', async (t) => {
   const root = await startNode(t, 'root')
   const token = decodeJoinToken(await tokenFrom(t, root, ['client']))
   const silent = createServer()

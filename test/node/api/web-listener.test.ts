@@ -289,7 +289,7 @@ test('web-listener: errors behind a misconfigured reverse proxy name the setting
   assert.match(await textOf(socket), /^HTTP\/1\.1 505 .*proxy_http_version 1\.1/s)
 })
 
-test('web-listener: the bearer file authenticates the local user and is regenerated at each start', async (t) => {
+test('web-listener: the bearer token file authenticates the local user and is regenerated at each start', async (t) => {
   const port = await openPort(t)
   const path = bearerPath(port.directory)
   assert.equal((await stat(path)).mode & 0o777, 0o600)

@@ -164,7 +164,7 @@ test('own-record: sequence numbers increase even if the clock is set back', asyn
   assert.equal((await open())(FACTS).proof?.seq, clock.wall)
 })
 
-test('peer-book: only the newest self-signed record of a node is used', () => {
+test('peer-registry: only the newest self-signed record of a node is used', () => {
   const lines: string[] = []
   const book = new PeerRegistry(
     {
@@ -191,7 +191,7 @@ test('peer-book: only the newest self-signed record of a node is used', () => {
   assert.equal(lines.length, 1)
 })
 
-test('peer-book: a node that was restored from a backup is found at its new address', async () => {
+test('peer-registry: a node that was restored from a backup is found at its new address', async () => {
   await using place = await temporary()
   const nowWallMs = Date.UTC(2026, 0, 1)
   const clock = new WallClock(nowWallMs)
@@ -211,7 +211,7 @@ test('peer-book: a node that was restored from a backup is found at its new addr
   assert.equal(await startAt('http://127.0.0.1:3'), 'http://127.0.0.1:3')
 })
 
-test('peer-book: loopback addresses are used only on the same machine', () => {
+test('peer-registry: loopback addresses are used only on the same machine', () => {
   const find = (facts: Partial<UnsignedPeerRecord>, here: string) => {
     const found = new PeerRegistry({ clock: new WallClock(1_000), log }, { loopback: here }).find(
       signRecord({ ...FACTS, ...facts }, 1, NODE),

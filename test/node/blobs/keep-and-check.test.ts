@@ -65,7 +65,7 @@ async function open(t: TestContext): Promise<Place> {
   }
 }
 
-test('check-blobs: a complete tree is reported as held, and a missing blob is not', async (t) => {
+test('check-blobs: a complete tree is reported as present, and a missing blob is not', async (t) => {
   const { tree, check, suspected } = await open(t)
   assert(tree.kind === 'dir')
   const absent: Entry = { kind: 'file', digest: sha256('absent'), size: 6, executable: false }
@@ -73,7 +73,7 @@ test('check-blobs: a complete tree is reported as held, and a missing blob is no
   assert.deepEqual(suspected, [absent.digest])
 })
 
-test('check-blobs: a tree with a missing, corrupt or truncated file is not held, and the store is notified', async (t) => {
+test('check-blobs: a tree with a missing, corrupt or truncated file is reported as absent, and the store is notified', async (t) => {
   for (const harm of ['gone', 'damaged', 'short'] as const) {
     const { tree, inner, check, pathOf, suspected } = await open(t)
     const path = await pathOf(inner)
@@ -87,7 +87,7 @@ test('check-blobs: a tree with a missing, corrupt or truncated file is not held,
   }
 })
 
-test('check-blobs: an entry with the wrong size is not held', async (t) => {
+test('check-blobs: an entry with the wrong size is reported as absent', async (t) => {
   const { inner, check } = await open(t)
   assert.deepEqual(await check({ kind: 'file', digest: inner, size: 3, executable: false }), [])
 })

@@ -113,7 +113,7 @@ test('space-goal: no blob is deleted before a store node has accepted it', async
   assert.equal(scene.store.stats().count, 19)
 })
 
-test('untilRoom: waits for disk space to be freed, unless the size exceeds the quota', async () => {
+test('waitForStoreSpace: waits for disk space to be freed, unless the size exceeds the quota', async () => {
   await using scene = await setUp([])
   await waitForStoreSpace(scene, 2 * QUOTA_BYTES, never)
   let hasRoom = false

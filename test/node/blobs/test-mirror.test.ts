@@ -68,7 +68,7 @@ test('test-mirror: a mesh node passes, tested with a local or an explicitly name
   assert.deepEqual([absent.ok, absent.problems], [false, ['does not have the blob']])
 })
 
-test('test-mirror: a 403 from a private bucket is a note, or a problem if a blob was named', async (context) => {
+test('test-mirror: a 403 from a private bucket is only a notice, but fails the test if the user named a blob', async (context) => {
   const closed: RequestListener = (_, response) => void response.writeHead(403).end()
   const { ok, notes } = await tryOut(context, closed)
   assert.equal(ok, true)

@@ -1,4 +1,4 @@
-/** How a cache keeper processes its change log: gaps, restarts and audits. */
+/** Tests how a keeper fetches the blobs of new cache entries: retries, restarts and periodic rechecks. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { KeeperGoal } from '../../../src/node/caches/keeper-goal.ts'
@@ -6,7 +6,7 @@ import { sha256 } from '../../../src/wire/core/digest.ts'
 import { StepClock, turnOver } from '../../store/support.ts'
 import { replicatorOn } from '../../support/replicator.ts'
 
-test('keeper-goal: a failed copy blocks no other and is retried after a restart, and an audit repairs a later loss', async () => {
+test('keeper-goal: a failed blob copy blocks no other and is retried after a restart, and a recheck restores a lost blob', async () => {
   const clock = new StepClock()
   using replicator = replicatorOn(clock)
   const all = Array.from({ length: 600 }, (_, size) => ({

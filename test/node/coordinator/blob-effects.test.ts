@@ -132,14 +132,17 @@ for (const [what, { prepare, isLost }] of Object.entries<{
   readonly prepare: (bench: Bench) => void
   readonly isLost: boolean
 }>({
-  'what none of those has who should is lost': { prepare() {}, isLost: true },
-  'who is away may have it': { prepare: ({ connected }) => connected.delete('w1'), isLost: false },
-  'who is busy may have it': {
+  'a blob that all its listed holders lack is lost': { prepare() {}, isLost: true },
+  'a blob with an offline holder is not lost': {
+    prepare: ({ connected }) => connected.delete('w1'),
+    isLost: false,
+  },
+  'a blob with a busy holder is not lost': {
     prepare: ({ held }) => held.set('w2', new MeshError('MESH0303', 'busy')),
     isLost: false,
   },
 }))
-  test(`blob-effects: ${what}`, async () => {
+  test(`blob-effects: after a failed copy, ${what}`, async () => {
     const bench = new Bench()
     prepare(bench)
     bench.refuse()

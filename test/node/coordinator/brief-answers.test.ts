@@ -8,7 +8,7 @@ import { Bench } from '../owner-bench.ts'
 
 const idOf = (bench: Bench): string => [...bench.owner.scheduler.state.requests.keys()].at(-1) ?? ''
 
-test('a brief event stream has the request and its end, but no job events', async () => {
+test('an event stream in brief mode has the request and end events, but no job events', async () => {
   await using bench = await Bench.open()
   await bench.submit('two', [derivation('a'), derivation('b', { args: ['b'] })])
   const id = idOf(bench)
@@ -25,7 +25,7 @@ test('a brief event stream has the request and its end, but no job events', asyn
   assert.deepEqual(await typesOf(true), ['request', 'end'])
 })
 
-test('with if=hopeless, the outlook is computed only if a derivation matches no node', async () => {
+test("with if=hopeless, a request's dry run is computed only if some derivation matches no node", async () => {
   await using bench = await Bench.open()
   bench.node('w1')
   const outlook = async (query: string): Promise<unknown> => {

@@ -35,7 +35,7 @@ function attachWorker(driver: Driver, peerId: string): void {
   })
 }
 
-test("the response to the first part has its slot, whose jobs only that slot's worker may report", async () => {
+test("the response to a session's first part includes a slot, and only that slot's worker may report its jobs", async () => {
   await using bench = await Bench.open()
   const driver = bench.owner
   const [peerId, other] = [peerOf('w'), peerOf('other')]

@@ -66,7 +66,7 @@ const digestOf = (text: string): Digest => {
   return entry.digest
 }
 
-test('lease-sets: the order is inputs of running jobs, inputs of ready jobs, outputs of active requests, under-replicated outputs', () => {
+test("lease-sets: blobs are retained in priority order: running jobs' inputs, ready jobs' inputs, active requests' outputs, under-replicated outputs", () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   world.submit('done', [derivation('old', { sources: ['source of old'] })])
@@ -113,7 +113,7 @@ test("lease-sets: a waiting job's inputs stay pinned until it is done", async ()
   assert.deepEqual(mesh.kept('dev'), [])
 })
 
-test('lease-sets: an unchanged set needs only renewals, and expires two hours after the last', async () => {
+test('lease-sets: an unchanged set of retained blobs is only renewed, and expires two hours after the last renewal', async () => {
   const mesh = new Mesh()
   mesh.start('dev')
   mesh.provide(digestOf('s'), 'dev')
@@ -129,7 +129,7 @@ test('lease-sets: an unchanged set needs only renewals, and expires two hours af
   assert.deepEqual(mesh.kept('dev'), [], 'an owner that is gone keeps nothing')
 })
 
-test('lease-sets: a node that was restarted gets the whole set', async () => {
+test('lease-sets: a restarted node is sent its whole set of blobs to retain', async () => {
   const mesh = new Mesh()
   mesh.start('dev')
   mesh.provide(digestOf('s'), 'dev')
@@ -142,7 +142,7 @@ test('lease-sets: a node that was restarted gets the whole set', async () => {
   assert.deepEqual(mesh.kept('dev'), [digestOf('s'), digestOf('t')].toSorted())
 })
 
-test('lease-sets: an unreachable node gets its set once it is reachable', async () => {
+test('lease-sets: an unreachable node is sent its set of blobs to retain once it is reachable', async () => {
   const mesh = new Mesh()
   mesh.start('dev')
   mesh.provide(digestOf('s'), 'dev')
@@ -155,7 +155,7 @@ test('lease-sets: an unreachable node gets its set once it is reachable', async 
   assert.deepEqual(mesh.kept('dev'), [digestOf('s')])
 })
 
-test('lease-sets: a large set is sent in bounded messages, and each entry to at most two nodes', async () => {
+test('lease-sets: a large set of blobs to retain is sent in bounded messages, and each blob to at most two nodes', async () => {
   const mesh = new Mesh()
   for (const name of ['n1', 'n2', 'n3']) mesh.start(name)
   const texts = Array.from({ length: KEEP_CHANGES_MAX + 100 }, (_, at) => `s${at}`)
@@ -174,7 +174,7 @@ test('lease-sets: a large set is sent in bounded messages, and each entry to at 
   assert.equal(mesh.calls, 6, 'each: a beginning and two parts')
 })
 
-test('lease-sets: nodes converge on their sets after any losses, restarts and changes', async () => {
+test('lease-sets: nodes end up retaining the right blobs after any lost messages, restarts and changes', async () => {
   const step = fc.record({
     what: fc.constantFrom('submit', 'cancel', 'restart', 'cut', 'heal', 'time', 'move'),
     at: fc.nat(5),

@@ -74,7 +74,7 @@ test('direct jobs send inputs and small outputs inline, and are reported to the 
   )
 })
 
-test('nothing is run or stored for another node, user, session or shape, or for a revoked member', async () => {
+test('a slot runs and stores nothing for another node, user, session or resource requirement, or for a revoked member', async () => {
   await using scene = await openScene()
   const inputs = await inputsWith(scene, 'unwanted')
   const jobWith = (name: string, more: Partial<Derivation> = {}): OutgoingJob =>
@@ -118,7 +118,7 @@ test('without the root a slot serves jobs until its lease expires, and reports t
   assert.deepEqual(finishedIn(scene), ['early built', 'late built'])
 })
 
-test('a recall, fewer CPUs, a changed userland and a drain each end a slot after its current job', async () => {
+test('a slot ends after its current job if the root recalls it, CPUs are reduced, the userland changes or the node drains', async () => {
   await using scene = await openScene()
   const link = scene.connect()
   const causes: ((attempt: string) => void)[] = [
@@ -142,7 +142,7 @@ test('a recall, fewer CPUs, a changed userland and a drain each end a slot after
   }
 })
 
-test('a long job has a live log, keeps its lease, and can be killed by the client, a report response or the scheduler', async () => {
+test("a long job streams its log, keeps its lease, and can be killed by the client, the root's reply to a report, or the scheduler", async () => {
   await using scene = await openScene()
   const link = scene.connect()
   const slot = scene.grant()
@@ -176,7 +176,7 @@ test('a long job has a live log, keeps its lease, and can be killed by the clien
   await assertBounces(scene, job('after'))
 })
 
-test('a broken stream drops queued jobs and finishes running ones; a failure is reported at once', async () => {
+test('a broken client connection drops queued jobs and lets running jobs finish; a failure is reported at once', async () => {
   await using scene = await openScene()
   const link = scene.connect()
   scene.grant()

@@ -19,7 +19,7 @@ import { hello } from '../hosts.ts'
 import { ManualClock } from '../manual-clock.ts'
 import { job } from './samples.ts'
 
-test('a compile sends new listings and sources inline, but no system headers and no blob twice', async () => {
+test('a compile job sends new trees and sources inline, but no system headers and no blob twice', async () => {
   const store = openMemoryBlobStore()
   const file = async (text: string): Promise<Entry> => ({
     kind: 'file',
@@ -60,7 +60,7 @@ test('a compile sends new listings and sources inline, but no system headers and
   assert.deepEqual(await carried('#one'), [])
 })
 
-test('an idle stream stays open, and a worker that is silent during a job is lost after 7 s', async () => {
+test('an idle connection to a worker stays open, and a worker that is silent during a job counts as lost after 7 s', async () => {
   const clock = new ManualClock()
   const { record } = hello(OWNER.peerId, 'laptop')
   const store = openMemoryBlobStore()

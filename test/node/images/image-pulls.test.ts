@@ -180,7 +180,7 @@ test('image-pulls: a name without a host starts no pull', async () => {
   })
 })
 
-test('image-pulls: registries.allow and registries.secrets match whole parts of a name', () => {
+test('image-pulls: registries.allow and registries.secrets match only whole path segments of an image name', () => {
   const settings = RegistrySettings.parse({
     allow: ['registry.test/acme', 'docker.io/library'],
     secrets: ['registry.test=all', 'registry.test/acme/app=app'],

@@ -46,7 +46,7 @@ const BAD: readonly (readonly [text: string, message: RegExp, where: string])[] 
   ],
 ]
 for (const [text, message, where] of BAD)
-  test(`image-settings: ${message.source} is reported with its line`, () => {
+  test(`image-settings: the error "${message.source}" is reported with its line`, () => {
     const { config, problems } = read(`[[worker.image]]\n${text}\n`)
     assert.equal(config, undefined)
     assert.match(problems[0]?.message ?? '', message)

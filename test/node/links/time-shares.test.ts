@@ -21,7 +21,7 @@ function open(weightOf?: (key: string) => number) {
   return { clock, shares, work, stand }
 }
 
-test("time-shares: a peer is charged for its turn's microtasks, but not for later turns", async () => {
+test('time-shares: a peer is charged for the microtasks of its event loop turn, but not for later turns', async () => {
   const { shares, work } = open()
   shares.begin('a')
   work(40)

@@ -110,7 +110,7 @@ test('policy controller: a manual CPU limit overrides the policy until it expire
   assert.equal(kept.cpus, 16, 'it was over when it was heard of')
 })
 
-test('policy controller: time windows apply on schedule, and the note shows when they end', async () => {
+test('policy controller: time windows apply on schedule, and the status shows when they end', async () => {
   using kept = new Kept({
     ...DEDICATED,
     // The clock begins on Thursday, 1 January 1970, at midnight.

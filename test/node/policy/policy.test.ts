@@ -114,7 +114,7 @@ test('policy: a user with an unknown idle time counts as active', () => {
   assert.deepEqual([cpus, reason], [2, 'ann is logged in (tty2)'])
 })
 
-test('policy: unknown presence offers the minimum and reports why', () => {
+test('policy: if user activity is unknown, the minimum of CPUs is offered and the reason is reported', () => {
   const { cpus, cause, reason } = new Looked(settings()).see({
     presence: { kind: 'unknown' },
     missing: ['no logind', 'no console'],

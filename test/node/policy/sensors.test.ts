@@ -120,7 +120,7 @@ test('presence: malformed session files and terminal names are ignored', async (
 const stat = (busy: number): string =>
   `cpu  ${busy} 0 0 900 50 0 0 70 30 0\ncpu0 1 1\ncpu1 1 1\nintr 1\n`
 
-test("foreign cpu: is the machine's CPU use minus that of our own processes", () => {
+test("other CPU load: equals the machine's CPU use minus that of mesh's own processes", () => {
   using machine = new FakeMachine()
   const foreign = new ForeignCpu(new MachineFiles(machine.root))
   const missing: string[] = []
@@ -154,7 +154,7 @@ test("foreign cpu: is the machine's CPU use minus that of our own processes", ()
 })
 
 test(
-  'foreign cpu: the CPU time of our descendants includes exited ones',
+  "other CPU load: mesh's own CPU time includes its exited child processes",
   { skip: process.platform === 'linux' ? false : 'needs /proc of Linux' },
   async () => {
     const before = processTreeUsage(process.pid)

@@ -46,12 +46,12 @@ class Machine {
   }
 }
 
-test('slots: the worker has no local limit if the whole machine is offered', () => {
+test('slots: the worker enforces no CPU limit if the whole machine is offered to builds', () => {
   const machine = new Machine()
   assert.deepEqual([machine.slots.offered.cpus, machine.told], [8, undefined])
 })
 
-test("slots: the policy's share is offered and enforced by the worker", () => {
+test('slots: the CPUs that the policy allows are advertised, and the worker enforces that limit', () => {
   const machine = new Machine()
   machine.decide({ cpus: 2, memoryBytes: 512, cause: 'owner' })
   assert.deepEqual(machine.slots.offered, { cpus: 2, memoryBytes: 512, diskBytes: 1024 })
@@ -62,7 +62,7 @@ test("slots: the policy's share is offered and enforced by the worker", () => {
   assert.equal(machine.told, undefined)
 })
 
-test("slots: a local build reduces both the offer and the worker's limit", () => {
+test("slots: a local build reduces both the advertised CPUs and the worker's CPU limit", () => {
   const machine = new Machine()
   machine.buildCount = 2
   machine.slots.refresh()

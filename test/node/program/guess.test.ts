@@ -98,14 +98,14 @@ test('guess-env: the TOML output is a valid configuration with the detected valu
   assert((config.memoryBytes ?? 0) > 2 ** 20)
 })
 
-test('guess-env: text has all sections', async () => {
+test('guess-env: the text output has all sections', async () => {
   const text = await guess()
   for (const title of ['machine', 'programs that run here', 'what works', 'what it offers'])
     assert.match(text, new RegExp(`^${title}$`, 'm'))
   assert.match(text, /^ {2}cpus +\d+ +probed: /m)
 })
 
-test('guess-env: --root inspects a root file system without a shell but does not enter it (T92)', async () => {
+test('guess-env: --root inspects a root file system that has no shell, without running programs in it', async () => {
   await using root = await makeRoot({
     'usr/bin/env': { program: 'i686-linux' },
     'etc/os-release': 'ID=centos\nVERSION_ID="6"\n',
@@ -140,7 +140,7 @@ test('guess-env: reports a root file system whose shell fails', async () => {
   assert.deepEqual(found.tools, [])
 })
 
-test('guess-env: the root of this machine can be entered', async (t) => {
+test("guess-env: programs can be run inside this machine's own root file system", async (t) => {
   const found = JSON.parse(await guess('--root', '/', '--json'))
   if (found.entered.ok !== true && /unshare|chroot/.test(found.entered.why)) {
     t.skip(`this machine lets nobody change the root: ${found.entered.why}`)

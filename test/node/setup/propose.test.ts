@@ -196,7 +196,7 @@ const ROWS: readonly Row[] = [
 ]
 
 for (const row of ROWS)
-  test(`propose: ${row.name}`, () => {
+  test(`propose: the proposed settings suit ${row.name}`, () => {
     const proposals = propose(row.machine, row.measured, row.answers ?? ALONE)
     const bySetting = new Map(proposals.map((proposal) => [proposal.setting, proposal]))
     const values = Object.fromEntries(

@@ -28,7 +28,7 @@ const bytes = (text: string): Uint8Array => Buffer.from(text)
 const textsOf = (rows: ReadonlyMap<string, Uint8Array>) =>
   Object.fromEntries([...rows].map(([key, value]) => [key, Buffer.from(value).toString()]))
 
-suite('durable state', () => {
+suite('durable state: the Level and etcd storage engines', () => {
   const stack = new AsyncDisposableStack()
   const { path } = stack.use(temporaryDirectory())
   let etcd: Etcd
@@ -201,7 +201,7 @@ suite('durable state', () => {
   )
 
   test(
-    'etcd: a root that has handed over counts as restarting after its own lease has ended',
+    'etcd: a root that has handed over leadership is listed as restarting even after its etcd lease ends',
     options,
     async () => {
       {
@@ -213,15 +213,19 @@ suite('durable state', () => {
     },
   )
 
-  test('etcd: a former leader cannot hand over, and its successor stays', options, async () => {
-    await using former = await electOn(etcd.urls, '/deposed')
-    await etcd.control('del', '/deposed/roots/leader')
-    await using next = await electOn(etcd.urls, '/deposed', 'other')
-    await assert.rejects(former.election.handOver('third'), { code: 'MESH0116' })
-    assert(former.term.lost.aborted)
-    assert.doesNotMatch(await stored('/deposed/roots/'), /third|restarting/)
-    await next.term.write([{ put: 'proof', value: bytes('of the term') }])
-  })
+  test(
+    'etcd: a former leader cannot transfer leadership, and the current leader stays in place',
+    options,
+    async () => {
+      await using former = await electOn(etcd.urls, '/deposed')
+      await etcd.control('del', '/deposed/roots/leader')
+      await using next = await electOn(etcd.urls, '/deposed', 'other')
+      await assert.rejects(former.election.handOver('third'), { code: 'MESH0116' })
+      assert(former.term.lost.aborted)
+      assert.doesNotMatch(await stored('/deposed/roots/'), /third|restarting/)
+      await next.term.write([{ put: 'proof', value: bytes('of the term') }])
+    },
+  )
 
   test(
     'etcd: a leader keeps its term while its main thread is busy for longer than its lease',

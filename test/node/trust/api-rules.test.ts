@@ -182,7 +182,7 @@ test("api-rules: with open logs, clients may read each other's logs but not cont
     assert.deepEqual(await allowed(bench, key, 'bob'), rolesFor('steerOthers'), key)
 })
 
-test('api-rules: comparisons that outlive their request require permission to read all requests', async () => {
+test('api-rules: reading the reproducibility results of an evicted request requires permission to read all requests', async () => {
   await using bench = await openBench()
   const vote = (attempt: string, name: string, text: string) => ({
     attempt,

@@ -54,7 +54,7 @@ test('mesh settings: a restored root keeps the settings that its configuration o
   assert.deepEqual([config.trust.policy.vm?.members, config.registries.allow], [[], []])
 })
 
-test('mesh settings: the policy of an older version stays after a restore, and follows the file after an upgrade', async (t) => {
+test('mesh settings: a trust policy from an older version survives a restore, but follows the configuration after an upgrade', async (t) => {
   for (const isRestored of [true, false]) {
     const { start, registrar, book } = await meshOf(t)
     await registrar.setPolicy(POLICY)

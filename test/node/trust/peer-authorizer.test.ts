@@ -248,7 +248,7 @@ test('handshake: on a protocol mismatch, both sides name the node to upgrade', a
   )
 })
 
-test('handshake: a welcome from a node of another mesh is rejected', async () => {
+test('handshake: a successful handshake response from a node of another mesh is rejected', async () => {
   const member = memberOf()
   const other = new Node(ROOT, 'root', {
     certificate: certify({ mesh: SECOND.peerId, holder: ROOT.peerId, name: 'root' }, SECOND),

@@ -98,7 +98,7 @@ test('principals: socket callers are users of the node, and the shared socket gr
   })
 })
 
-test('principals: the root derives the user and roles from the signed proof', () => {
+test("principals: the root derives the user and roles from the caller's signed credential", () => {
   const [root, ann] = [rootOf(), memberOf()]
   const proof = ann.principals.prove({ principal: ann.principals.shared }, SUBJECT)
   assert.deepEqual(root.judge({ proof }), {
@@ -179,7 +179,7 @@ test('principals: the certificate must belong to the signer and be valid', () =>
   assert.throws(() => root.judge({ proof: signed({}) }), { code: 'MESH0113' })
 })
 
-test('principals: an unrestricted proof covers all calls, a query proof only queries', () => {
+test('principals: an unrestricted signature authorizes all calls, and a read-only signature only queries', () => {
   const [root, ann] = [rootOf(), memberOf()]
   const { local } = ann.principals
   const pass = ann.principals.prove({ principal: local }, null, 30 * 60_000)

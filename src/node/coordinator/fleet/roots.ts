@@ -62,7 +62,7 @@ export function rootsApiOf(
   const { restoration } = members.trust
   const view = (): RootsView => {
     const { problems, ...rest } = engine.view()
-    // Add membership warnings only after a restore; other nodes report their warnings in their own status.
+    // Only a root has `restoration`; other nodes report membership warnings in their own status.
     return { ...rest, problems: [...problems, ...(restoration ? members.warnings() : [])] }
   }
   return {

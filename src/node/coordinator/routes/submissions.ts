@@ -86,7 +86,7 @@ export class Submissions {
     )
     if (request === undefined) return undefined
     const { wire, inParts } = request
-    // Check every part: the session may hold slots granted before the trust policy ruled out direct jobs.
+    // Recall any slots that the session got before the trust policy ruled out direct jobs.
     if (asked.session !== undefined && (isConfined || (policy()?.agree ?? 1) > 1))
       driver.apply({ type: 'recall', request: wire.id })
     // The audit log has one line for a request, however many parts it has.

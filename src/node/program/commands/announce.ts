@@ -17,7 +17,6 @@ export function announceReady(
   }: {
     readonly log: Logger
     readonly err: (text: string) => void
-    /** Terminal width, if known. */
     readonly columns?: number | undefined
   },
 ): void {

@@ -22,7 +22,7 @@ export interface LoadedConfig {
 /** A subcommand that parses its own flags and has its own help, so its name must precede all flags. */
 export interface CustomFlagsCommand extends Described {
   readonly reads: 'its own line'
-  /** `argv` begins with the command. */
+  /** Runs the subcommand and returns the exit code. `argv[0]` is the subcommand's name. */
   readonly run: (argv: readonly string[], system: NodeSystem) => Promise<number>
 }
 

@@ -42,7 +42,7 @@ const HELP = [
   '',
 ].join('\n')
 
-/** `argv` begins with the command. */
+/** Runs `mesh-node restore` and returns the exit code. `argv[0]` is the subcommand's name. */
 export async function restore(argv: readonly string[], system: NodeSystem): Promise<number> {
   const line = readCommandLine(argv.slice(1), OWN)
   if (line.flags.has('help')) {

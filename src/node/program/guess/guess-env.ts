@@ -30,7 +30,7 @@ import { machineToml, rootToml } from './guess-toml.ts'
 
 export type GuessSystem = Pick<NodeSystem, 'env' | 'io' | 'clock' | 'out' | 'columns' | 'err'>
 
-/** `argv` begins with the command. Resolves to the exit code. Throws MESH0002 and the errors of the configuration. */
+/** Runs `guess-env` (`argv[0]`) and returns the exit code. Throws MESH0002 and configuration errors. */
 export async function guessEnv(argv: readonly string[], system: GuessSystem): Promise<number> {
   const { line, root, form } = parseGuessEnvArgs(argv)
   if (line.flags.has('help')) {

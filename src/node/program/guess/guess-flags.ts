@@ -33,7 +33,7 @@ const OF_DAEMON = [
   'help',
 ]
 
-/** `argv` begins with the command. Throws MESH0002 and MESH0104. */
+/** Parses `argv`, whose first element is the subcommand's name. Throws MESH0002 and MESH0104. */
 export function parseGuessEnvArgs(argv: readonly string[]): GuessEnvArgs {
   const line = readCommandLine(argv.slice(1), OWN)
   const { own } = line

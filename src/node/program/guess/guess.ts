@@ -6,7 +6,7 @@ import type { VmOffer } from '../../../build/probe/vm-offer.ts'
 
 export interface MachineProbeReport {
   readonly facts: MachineFacts
-  /** Configured features, fact programs and kernel directories. */
+  /** Configured features, programs that report machine properties, and guest kernel directories. */
   readonly declared: Pick<DeclaredResources, 'features'> & {
     readonly factPaths: readonly string[]
     readonly kernelRoots: readonly string[]

@@ -11,7 +11,7 @@ import { formatJoinResult, joinNode } from './join-node.ts'
 
 const TOKEN_BYTES_MAX = 4096
 
-/** `argv` begins with the command. Resolves to the exit code. */
+/** Runs `mesh-node join` and returns the exit code. `argv[0]` is the subcommand's name. */
 export async function joinCommand(argv: readonly string[], system: NodeSystem): Promise<number> {
   const asked = parseJoinArgs(argv)
   if (asked === undefined) {

@@ -31,7 +31,7 @@ export interface Machine {
   readonly systems: readonly string[]
 }
 
-/** The duration of a no-op build. */
+/** The measured duration of a no-op build. */
 interface Start {
   readonly isolation: Isolation
   /** Median duration; absent if the build failed. */
@@ -60,7 +60,6 @@ export interface MachineMeasurements {
   readonly starts: readonly Start[]
 }
 
-/** Which mesh the node is to be part of. */
 export type MeshChoice =
   | { readonly kind: 'alone' }
   | { readonly kind: 'new' }

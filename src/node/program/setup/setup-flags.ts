@@ -31,7 +31,7 @@ export interface SetupArgs {
   readonly line: CommandLine
 }
 
-/** `argv` begins with the command. Throws MESH0002 and MESH0104. */
+/** Parses `argv`, whose first element is the subcommand's name. Throws MESH0002 and MESH0104. */
 export function parseSetupArgs(command: SetupCommand, argv: readonly string[]): SetupArgs {
   const own = OWN_FLAGS[command]
   const words = argv.slice(1)

@@ -9,7 +9,7 @@ import { parseSetupArgs, type SetupCommand, type SetupArgs } from './setup-flags
 import { setupHelp } from './setup-help.ts'
 import type { SetupSystem } from './setup-system.ts'
 
-/** `argv` begins with the command. Resolves to the exit code. */
+/** Runs a setup subcommand and returns the exit code. `argv[0]` is the subcommand's name. */
 export async function runSetup(
   command: SetupCommand,
   argv: readonly string[],

@@ -7,7 +7,7 @@
 import { statOf } from '../../../proc/process-stat.ts'
 import { statsOfTree } from '../../../proc/process-tree.ts'
 
-/** Maximum number of processes inspected; any others count as foreign load. */
+/** Maximum number of processes inspected; the rest count as load from other programs. */
 const PROCESSES_MAX = 4096
 
 export interface Usage {

@@ -51,7 +51,6 @@ export function readSessions(files: MachineFiles): Session[] | undefined {
   return sessions
 }
 
-/** Parses `KEY=value` lines. */
 export function parseAssignments(text: string): Map<string, string> {
   const values = new Map<string, string>()
   for (const line of text.split('\n')) {

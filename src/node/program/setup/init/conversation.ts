@@ -10,7 +10,6 @@ import { indented } from './settings-toml.ts'
 
 export type WizardOutcome =
   | { readonly kind: 'write'; readonly draft: Draft; readonly isWithUnit: boolean }
-  /** The user answered no. */
   | { readonly kind: 'declined' }
   /** Interrupted by ^C, ^D or a signal. */
   | { readonly kind: 'ended' }

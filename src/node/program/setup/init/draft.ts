@@ -117,7 +117,6 @@ export function choicesOf(draft: Draft): Proposal[] {
   return [...said, ...proposals]
 }
 
-/** Whether builds run on the node. */
 export function isWorker(draft: Draft): boolean {
   const roles =
     draft.said.get('node.roles')?.value ??

@@ -15,11 +15,9 @@ type Taken = Draft | { readonly problem: string }
 
 export interface Question {
   readonly title: string
-  /** The possible answers, one per line. */
   readonly choices: readonly string[]
   /** The default answer. */
   readonly proposed: string
-  /** The reason for the default answer. */
   readonly reason: string
   take(answer: string): Taken
 }

@@ -11,7 +11,7 @@ import { diskSpace } from '../../../../io/fs/disk-space.ts'
 import type { Disk, Machine } from '../machine.ts'
 import { findWorkstationSigns } from './workstation-signs.ts'
 
-/** `directory` is the data directory, which need not exist. */
+/** Collects the machine's properties. `directory` is the data directory, which need not exist. */
 export async function inspectMachine(
   directory: string,
   options: {

@@ -2,7 +2,7 @@
 import { extname, join } from 'node:path'
 import { Worker } from 'node:worker_threads'
 
-/** Duration of a round, covering several 100 ms cgroup quota periods. */
+/** Duration of one measurement, covering several 100 ms cgroup quota periods. */
 const WINDOW_MS = 400
 /** Maximum number of threads. More would cost memory and add little information. */
 const THREADS_MAX = 256

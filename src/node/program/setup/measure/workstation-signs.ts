@@ -8,7 +8,7 @@ import { hasCode } from '../../../../base/errors.ts'
 import { isSessionFile, parseAssignments } from '../../../worker/sensors/sessions.ts'
 
 export interface WorkstationSigns {
-  /** One line for each piece of evidence. */
+  /** Evidence that the machine is a workstation, one line each. */
   readonly signs: readonly string[]
   readonly hasBattery: boolean
 }

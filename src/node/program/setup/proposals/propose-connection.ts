@@ -9,7 +9,7 @@ const HTTP_PORT = 7420
 export function proposeConnection(place: MeshChoice): Proposal[] {
   switch (place.kind) {
     case 'alone':
-      return [] // The defaults: loopback only.
+      return [] // Propose nothing: by default the node listens only on loopback.
     case 'member':
       return proposeConnection({ kind: 'join', parents: [] }) // A member already knows its parents.
     case 'new':

@@ -7,11 +7,11 @@ import { GIB, roundSize, type Proposal } from './proposal.ts'
 const FLOOR_SHARE = 0.05
 const FLOOR_BYTES = 10 * GIB
 const FLOOR_SHARE_MAX = 0.25
-/** A larger floor for workstations, where the user's own files grow too. */
+/** Fraction of the disk to keep free on a workstation, where the user's own files grow too. */
 const OWNER_FLOOR_SHARE = 0.1
 const OWNER_FLOOR_BYTES = 20 * GIB
 
-/** Fraction of the free space above the floor that is proposed as the quota on a shared disk. */
+/** Fraction of the usable free space that is proposed as the store's quota on a shared disk. */
 const SHARED_PART = 0.8
 const OWNER_PART = 0.4
 
@@ -30,7 +30,7 @@ export function proposeStore({ disk, ownerSigns }: Machine): Proposal[] {
         ),
       )
     : usual
-  // With a floor above the current free space, the node would never accept a job.
+  // If the space to keep free exceeded the current free space, the node would never accept a job.
   const floor = Math.min(wanted, disk.freeBytes / 2)
   const above = disk.freeBytes - floor
   const free = `${formatSize(disk.freeBytes)} of ${formatSize(disk.totalBytes)} are free`
