@@ -11,7 +11,6 @@ const EMPTY = Buffer.alloc(8)
 /** Returns the padding needed to reach a multiple of 8 bytes. */
 export const paddingOf = (sizeBytes: number): number => (8 - (sizeBytes % 8)) % 8
 
-/** Encodes a 64-bit little-endian integer. */
 export function narNumber(value: number): Buffer {
   const bytes = Buffer.alloc(8)
   bytes.writeBigUInt64LE(BigInt(value))

@@ -35,7 +35,6 @@ export class WantedHashes {
   }
 }
 
-/** Scans one store object, chunk by chunk. */
 export class ReferenceScanner {
   readonly #wanted: WantedHashes
   readonly #found = new Set<string>()

@@ -79,7 +79,6 @@ import { SlotReports } from './work/slot-reports.ts'
 import { SlotRecalls } from './plan/recalls.ts'
 
 export interface SchedulerOptions {
-  /** Peer id of the node that runs this scheduler. */
   readonly selfId: string
   readonly providersOf: ProvidersOf
   /** Whether this node may have a parent, whose leases it forwards. */

@@ -77,7 +77,6 @@ export interface ApiBackendDeps extends HitDeps {
   readonly backup: (() => AsyncIterable<Uint8Array>) | undefined
   /** The current URL of the HTTP server, empty if there is none. */
   readonly http: () => string
-  /** Problems with the certificate of an endpoint. */
   readonly listenerProblems: () => readonly string[]
   /** Aborted when the node stops. */
   readonly signal: AbortSignal

@@ -32,7 +32,6 @@ export class PublicCertificate {
   readonly #files: CertificateFiles
   #shown: LoadedCertificate
   #readAtMs: number
-  /** Error of the last reload, if it failed. */
   #fault: string | undefined
 
   /** Loads the certificate. Throws MESH0104 if it is unusable. */

@@ -58,7 +58,6 @@ export async function statusOf(
     readonly draining: boolean
     /** An operator's drain of this node, set here or at an ancestor. */
     readonly drain: Status['drain']
-    /** Problems with this node's machine or its settings. */
     readonly machineProblems: readonly string[]
   },
 ): Promise<Status> {

@@ -441,7 +441,6 @@ export class Blobs implements AsyncDisposable {
     return this.#peers.of(peers)
   }
 
-  /** Serves blob requests on a channel that a peer opened. */
   accept(channel: FrameChannel): void {
     this.#peers.accept(channel)
   }

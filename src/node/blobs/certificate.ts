@@ -52,7 +52,6 @@ export function createSelfSignedCertificate(
   return element(TAG.sequence, body, ECDSA_WITH_SHA256, bitString(signature))
 }
 
-/** Encodes a BIT STRING with no unused bits. */
 function bitString(bytes: Uint8Array): Buffer {
   return element(TAG.bitString, Buffer.of(0), bytes)
 }

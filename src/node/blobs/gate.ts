@@ -36,7 +36,6 @@ export class BlobAccessGate {
   readonly #clock: Clock
   readonly #tokens: Pick<AccessTokenSource, 'issuer' | 'first'>
   readonly #isRevoked: (peerId: string) => boolean
-  /** Whether unauthenticated reads are allowed. */
   readonly isOpen: boolean
   /** Promise shared by all requests that wait for the token issuer to be known. */
   #starting: Promise<void> | undefined

@@ -214,7 +214,6 @@ export class PeerSources implements AsyncDisposable {
     return link
   }
 
-  /** Serves blob requests on a channel that a peer opened. */
   accept(channel: FrameChannel): void {
     const link = this.#deps.wrap(channel)
     this.#accepted.add(link)

@@ -60,7 +60,6 @@ export class RootLink {
     this.changed()
   }
 
-  /** Triggers a new report to the root. */
   changed(): void {
     this.#alarm.ring()
   }

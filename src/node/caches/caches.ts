@@ -192,7 +192,6 @@ export class Caches implements AsyncDisposable {
     await replication.untilReplicated()
   }
 
-  /** Serves cache calls on a stream that a peer opened. */
   serve(channel: FrameChannel): Promise<void> {
     this.peers.redial()
     return serveCalls(channel, (call, signal) => this.#answer(call, channel.remotePeer, signal))

@@ -39,7 +39,6 @@ const FIRST_SYNC_MS = 3_000
 /** A catalog, indexed for look-ups. */
 export interface KnownCatalog {
   readonly signed: Uint8Array
-  /** The peer id of the root. */
   readonly root: string
   readonly version: number
   readonly rulesVersion: number
@@ -110,7 +109,6 @@ export class CatalogFollower implements AsyncDisposable {
     this.#onChange = to.onChange
   }
 
-  /** Starts polling the root for catalog changes. */
   follow(): void {
     if (this.#isFollowing) return
     this.#isFollowing = true

@@ -47,7 +47,6 @@ interface ReplicationDeps {
   readonly replica: Replica
   readonly copier: Keeper
   readonly catalog: Pick<CatalogFollower, 'current' | 'self' | 'take'>
-  /** Called when `copiedFrom` has changed. */
   readonly onChange: () => void
   /** Called when the log of a node was read to its end. */
   readonly onCaughtUp: () => Promise<void>

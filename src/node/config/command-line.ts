@@ -7,7 +7,6 @@ import { parseBoolean } from './config-values.ts'
 import { SETTINGS } from './setting-table.ts'
 import { configSchema } from './settings.ts'
 
-/** A parsed command line: positional arguments and setting flags. */
 export interface CommandLine {
   readonly words: readonly string[]
   readonly flags: ReadonlyMap<string, readonly string[]>

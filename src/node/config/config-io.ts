@@ -10,7 +10,6 @@ import { textOf } from '../../base/text.ts'
 
 const FILE_BYTES_MAX = 1024 * 1024
 
-/** The system information and file access needed to resolve the configuration. */
 export interface ConfigIo {
   readonly cwd: string
   readonly hostname: string

@@ -67,7 +67,6 @@ export function parseDialAddress(text: string): TcpAddress | undefined {
   return address !== undefined && address.port !== 0 ? address : undefined
 }
 
-/** Converts an address to a multiaddr, unless `text` already is one. */
 function multiaddrOf(text: string, { host, port }: HostPort): string {
   if (text.startsWith('/')) return text.replace(/\/$/, '')
   const kind = { 0: 'dns', 4: 'ip4', 6: 'ip6' }[isIP(host)] ?? 'dns'

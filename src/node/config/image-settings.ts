@@ -31,5 +31,4 @@ export const DeclaredImages = z
   .default([])
   .describe('images that this node has locally')
 
-/** Valid keys of a `[[worker.image]]` table, for error hints. */
 export const IMAGE_KEYS: readonly string[] = Object.keys(DeclaredImage.shape)

@@ -10,7 +10,6 @@ import { windowAt, type LocalTime, type TimeWindow } from '../../base/week-hours
 export const POLICIES = ['dedicated', 'proportional', 'when-idle', 'disabled'] as const
 export type PolicyName = (typeof POLICIES)[number]
 
-/** A time window with its own policy or CPU limit. */
 export interface PolicyWindow extends TimeWindow {
   /** Maximum number of CPUs for builds. */
   readonly cpus: number | undefined
@@ -67,7 +66,6 @@ export interface PolicyDecision {
   readonly reason: string
 }
 
-/** State carried between policy evaluations. */
 export interface PolicyState {
   /** Smoothed number of CPUs used by other processes; undefined if unknown. */
   readonly foreignCpus: number | undefined

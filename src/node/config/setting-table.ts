@@ -1,7 +1,6 @@
 /** The flag and environment variable of each setting, in the order of `--help`. */
 import type { Settings } from './settings.ts'
 
-/** One setting, and its names on the command line and in the environment. */
 export interface SettingSpec {
   readonly section: keyof Settings
   readonly key: string

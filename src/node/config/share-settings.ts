@@ -61,5 +61,4 @@ export function shareConfigOf({ 'half-life': halfLife, group }: ShareSettings): 
   return { halfLifeMs, groups: group }
 }
 
-/** Valid keys of a `[[shares.group]]` table, for error hints. */
 export const GROUP_KEYS: readonly string[] = Object.keys(ShareGroup.shape)

@@ -557,7 +557,6 @@ class LocalCoordinator implements Coordinator {
     return this.#locator.announce(announcement, from, signal)
   }
 
-  /** Total bytes relayed through store nodes since startup. */
   get relayedBytes(): number {
     return this.#locator.relayedBytes
   }

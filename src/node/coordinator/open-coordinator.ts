@@ -46,7 +46,6 @@ export interface OpenCoordinatorDeps extends Omit<
   readonly onParent: () => void
   readonly version: string
   readonly boot: string
-  /** Aborted when the node stops. */
   readonly signal: AbortSignal
 }
 

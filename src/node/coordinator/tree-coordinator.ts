@@ -251,7 +251,6 @@ class TreeCoordinator implements Coordinator {
     }
   }
 
-  /** Returns the link to the parent, or throws MESH0120. */
   #link(): PeerLink {
     const link = this.#uplink.link()
     if (link === undefined) throw rootUnreachableError(this.#uplink.status())

@@ -29,7 +29,6 @@ export interface JobRoutesDeps {
   readonly host: Host
   readonly signer: Signer
   readonly blobs: Pick<Blobs, 'openChannel' | 'index'>
-  /** Aborts when the node stops. */
   readonly signal: AbortSignal
 }
 

@@ -74,7 +74,6 @@ class FrameStream implements FrameChannel {
   #unsentBytes = 0
   #isSending = false
 
-  /** Length prefix of the frame being received. */
   readonly #head = Buffer.alloc(HEAD_BYTES)
   #headBytes = 0
   #body: Buffer | undefined

@@ -37,7 +37,6 @@ export class InboundPeerLimits {
   readonly #shares: TimeShares
   readonly #arrivals = new HandshakeLimiter<MessageStream>()
   #heldCount = 0
-  /** Open streams by protocol and peer. */
   readonly #streams = new Map<string, number>()
   #muxer: PacedMuxer | undefined
 

@@ -26,7 +26,6 @@ export class ParentDialSchedule {
     return { at: this.#at, delayMs: isNewRound ? backoffMs(random, this.#rounds, BACKOFF) : 0 }
   }
 
-  /** Records that the current parent was unreachable. */
   failed(): void {
     this.#at += 1
     if (this.#at < this.#count) return

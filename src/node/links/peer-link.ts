@@ -167,9 +167,7 @@ class Link implements PeerLink {
   #isStating = false
 
   #nextCall = 1
-  /** Pending outgoing calls, by ID. */
   readonly #asked = new Map<number, Answers>()
-  /** Running incoming calls, by ID. */
   readonly #served = new Map<number, AbortController>()
 
   constructor({ channel, clock, log }: LinkDeps, remote: HelloMessage) {
@@ -405,7 +403,6 @@ type AnswerMessage = Extract<WorkMessage, { type: 'answer' }>
 
 /** Buffers the responses to one call until the caller reads them. */
 class Answers {
-  /** Whether the final response has arrived. */
   isDone = false
   readonly #peerName: string
   #bodies: Uint8Array[] = []

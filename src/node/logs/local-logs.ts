@@ -20,7 +20,6 @@ export interface ReadOptions {
   readonly signal: AbortSignal
 }
 
-/** The reason why this node does not have a log. */
 export interface MissingLog {
   readonly absent: string
 }

@@ -126,5 +126,4 @@ async function isSeen(
   }
 }
 
-/** Returns whether the error is permanent, so that a retry would not help. */
 const isFinal = (error: unknown): boolean => error instanceof MeshError && error.code !== 'MESH0606'

@@ -344,7 +344,6 @@ export class MachineRegistry {
     if (!isDone) this.#drop(machine.name, `${machine.name} is broken`)
   }
 
-  /** Drops the machine's waiting commands. */
   #drop(machine: string, why: string): void {
     for (const command of [...this.#commands.values()])
       if (command.machine === machine && command.state === 'waiting')

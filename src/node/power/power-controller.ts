@@ -30,7 +30,6 @@ const PROVISION_MS = 1_200_000
 const RETRY_MS = 5_000
 const NOTE_CHARS_MAX = 512
 
-/** The `PowerController` methods that the coordinator uses. */
 export type LocalPowerControl = Pick<PowerController, 'look' | 'checkPrograms'>
 
 export interface PowerControllerDeps {
@@ -61,7 +60,6 @@ export class PowerController implements AsyncDisposable {
   readonly #ended = new Map<string, Ended>()
   /** Fatal console lines, by machine name. */
   readonly #consoles = new Map<string, string>()
-  /** Running console watchers, by machine name. */
   readonly #watches = new Map<string, ConsoleWatch>()
   readonly #lifetime = new AbortController()
   #asking: Promise<void> | undefined

@@ -14,7 +14,6 @@ export interface ProgramInvocation {
   readonly args: readonly string[]
   readonly env?: Readonly<Record<string, string>>
   readonly input?: string
-  /** Called with each chunk of stdout and stderr. */
   readonly onOutput?: (text: string) => void
 }
 

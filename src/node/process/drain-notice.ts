@@ -18,7 +18,6 @@ export function reportDrainProgress(
     tell,
   }: {
     readonly clock: Clock
-    /** Returns the number of unfinished builds. */
     readonly running: () => number
     readonly tell: (text: string, draining: DrainProgress) => void
   },

@@ -26,7 +26,6 @@ export interface ServiceManager {
   stopping(msMax: number): Promise<void>
   /** Pings the watchdog, if there is one, for as long as `isAlive` returns true. */
   startWatchdog(isAlive: () => Promise<boolean>): void
-  /** Ends the watchdog's timer. */
   stop(): void
 }
 

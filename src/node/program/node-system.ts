@@ -57,7 +57,6 @@ export interface NodeSystem {
   /** Imports the daemon and libp2p, which are slow to load. */
   readonly loadDaemon: () => Promise<{ readonly startDaemon: StartDaemon }>
   readonly onSignal: (listener: (signal: Signal) => void) => void
-  /** Registers a SIGHUP handler. */
   readonly onReload?: (listener: () => void) => void
   /** Opens the terminal for prompts, or returns undefined if there is none. */
   readonly openTerminal?: () => Terminal | undefined

@@ -75,7 +75,6 @@ async function runLine(line: CommandLine, system: NodeSystem): Promise<number> {
   }
 }
 
-/** Looks up a subcommand. Throws MESH0002 if it is unknown. */
 function commandOf(name: string): NodeCommand {
   const command = COMMANDS.find((each) => each.name === name)
   if (command !== undefined) return command

@@ -25,7 +25,6 @@ export class AuditLog implements AsyncDisposable {
   readonly #deps: AuditLogDeps
   readonly #directory: string
   #file: { readonly handle: FileHandle; bytes: number } | undefined
-  /** Lines queued for the next batched write. */
   #waiting: string[] = []
   #written: Promise<void> = Promise.resolve()
 

@@ -9,7 +9,6 @@ const MEMBER = 'm'
 export interface MemberRegistry {
   /** Join tokens by ID, oldest first. */
   readonly tokens: ReadonlyMap<string, StoredToken>
-  /** Members by peer ID. */
   readonly members: ReadonlyMap<string, StoredMember>
   /** Applies a change in memory immediately, and resolves when it is durable. */
   put(change: {

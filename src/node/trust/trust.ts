@@ -267,7 +267,6 @@ export class Trust implements AsyncDisposable {
     )
   }
 
-  /** Queues a write of all known statements. */
   #save(): Promise<void> {
     this.#saving = this.#facts
       .write(() => encodeObject(StoredFacts, [...(this.#book?.kept ?? [])]))

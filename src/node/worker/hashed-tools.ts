@@ -13,7 +13,6 @@ const WATCHED_DIRECTORIES_MAX = 256
 export interface HashedToolsDeps {
   readonly host: Pick<HostEnvironment, 'probeTool'>
   readonly log: Logger
-  /** Called when `digests` has changed. */
   readonly onChange: () => void
 }
 

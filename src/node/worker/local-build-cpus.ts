@@ -44,7 +44,6 @@ class Taker {
   }
 }
 
-/** Divides the node's CPUs among local builds. */
 export class LocalBuildCpuPool implements LocalBuildCpus {
   readonly #takers = new Set<Taker>()
   #onChange: () => void = () => undefined

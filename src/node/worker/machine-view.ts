@@ -15,7 +15,6 @@ export function describeMachine(options: {
   readonly facts: OfferFacts
   readonly offered: OfferedResources
   readonly custom: CustomFacts
-  /** MAC addresses of the machine's network cards. */
   readonly macs: readonly string[]
   /** Results of the VM test boots; undefined if the operator has not enabled VMs. */
   readonly vms?: readonly VmOffer[] | undefined

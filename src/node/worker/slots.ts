@@ -13,10 +13,8 @@ import type { PolicyController } from './policy-controller.ts'
 export interface SlotsDeps {
   readonly keeper: Pick<PolicyController, 'decision' | 'note'>
   readonly takers: LocalBuildCpuPool
-  /** Returns the whole machine's resources. */
   readonly capacity: () => Resources
   readonly worker: Pick<Worker, 'setSlots' | 'buildCount'>
-  /** Called when `offered` has changed. */
   readonly onChange: () => void
 }
 
@@ -31,7 +29,6 @@ export class Slots {
     this.refresh()
   }
 
-  /** Resources offered to mesh builds. */
   get offered(): Resources {
     const capacity = this.#deps.capacity()
     if (this.#limit === undefined) return capacity
@@ -64,7 +61,6 @@ export class Slots {
     return decision.cause === 'person' ? decision.cpus : this.#deps.capacity().cpus
   }
 
-  /** CPUs for mesh builds. */
   get #left(): number {
     const free = Math.max(0, this.#whole - this.#deps.takers.taken)
     return Math.min(this.#deps.keeper.decision.cpus, free)

@@ -51,7 +51,6 @@ interface Parts {
 export class QueueOrder {
   readonly #ledger: Ledger
   readonly #parts: Parts
-  /** Cached queue positions for each class. */
   readonly #sorted = new WeakMap<JobClass, Sorted>()
   #alike: Alike | undefined
 

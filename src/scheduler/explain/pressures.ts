@@ -32,7 +32,6 @@ export interface QueuePressure {
   readonly count: number
   /** How long the last job has waited. */
   readonly waitedMs: number
-  /** Total CPUs that the waiting jobs need. */
   readonly cpus: number
   /** Nodes that could run the jobs, online or not. */
   readonly possible: readonly NodeEntry[]

@@ -370,7 +370,6 @@ export function whyView(
   return scheduler.explainer.why(step, jobState(step), moment, onlyNode)
 }
 
-/** Counts nodes, CPUs, jobs and active requests. */
 export function schedulerTotals(scheduler: ReadonlyScheduler): {
   nodes: Record<NodeState, number>
   cpus: { total: number; busy: number }

@@ -5,7 +5,6 @@
  * New nodes reuse vacated array positions. Ties go to the lowest position, so results are deterministic.
  */
 
-/** An amount of CPUs, memory and disk space. */
 export interface ResourceAmounts {
   readonly cpus: number
   readonly memoryBytes: number

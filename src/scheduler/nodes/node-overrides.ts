@@ -102,7 +102,6 @@ export class NodeOverrides<T extends NodeOverride> {
     return meant.length > 0
   }
 
-  /** Undoes `endInherited`. */
   restoreInherited(selector: string): void {
     for (const { id } of this.#told.filter((order) => order.selector === selector))
       this.#ended.delete(id)

@@ -61,7 +61,6 @@ export class Occupancy {
     this.#ledger.marks.node(node)
   }
 
-  /** Schedules an expiry check no later than `atMs`. */
   leaseEndsAt(atMs: number): void {
     this.nextLeaseMs = Math.min(this.nextLeaseMs, atMs)
   }

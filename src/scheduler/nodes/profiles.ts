@@ -35,7 +35,6 @@ export class NodeProfiles {
   readonly #ends: EndTimeEstimator
   readonly #profiles = new Map<string, NodeProfile>()
   readonly #seats = new Map<NodeEntry, IndexedNode>()
-  /** Index entries of relays. */
   readonly #bundles = new Set<IndexedNode>()
   /** Index entries of nodes that can queue more leases. */
   readonly #later = new Set<IndexedNode>()

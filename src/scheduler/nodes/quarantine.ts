@@ -31,7 +31,6 @@ interface Streak {
 
 export class Quarantine {
   readonly #ledger: Ledger
-  /** Current failure streaks by peer id. */
   readonly #streaks = new BoundedMap<string, Streak>(STREAKS_MAX)
   /** For each peer id, the jobs whose reported outputs could not be fetched, and when. */
   readonly #hollow = new BoundedMap<string, BoundedMap<Digest, number>>(STREAKS_MAX)

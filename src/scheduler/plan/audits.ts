@@ -60,7 +60,6 @@ interface Parts {
 export class Audits {
   readonly #ledger: Ledger
   readonly #parts: Parts
-  /** Running audits by request id. */
   readonly #running = new Map<string, RunningAudit>()
   #lookAtMs = 0
 

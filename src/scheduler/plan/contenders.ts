@@ -39,7 +39,6 @@ export class CpuContenders {
     this.#parts = parts
   }
 
-  /** Whether any job class is waiting. */
   get exist(): boolean {
     for (const _ of this.#waiting()) return true
     return false

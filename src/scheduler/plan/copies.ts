@@ -195,7 +195,6 @@ export class OutputReplication {
     this.#fleetVersion = marks.fleetVersion
   }
 
-  /** Queues all completed, under-replicated requests for repair. */
   #repairAll(): void {
     for (const request of this.#ledger.state.finished) this.repair(request)
   }

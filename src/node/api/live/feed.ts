@@ -42,7 +42,6 @@ export class QueryFeed {
   readonly #path: string
   /** Response properties to include; empty means all. */
   readonly #parts: ReadonlySet<string>
-  /** Cursor for the next timeline query. */
   #next = ''
   /** Sequence number of the last change that watchers were notified of. */
   #toldSeq = 0

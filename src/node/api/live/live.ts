@@ -37,7 +37,6 @@ interface Watched {
   readonly epoch: string
 }
 
-/** A client's position in one feed. */
 interface Place {
   readonly watched: Watched
   seq: number

@@ -28,7 +28,6 @@ const HEADER_CHARS_MAX = 2 * (PASS_PREFIX.length + Math.ceil((PROOF_BYTES_MAX * 
 
 export const BrowserLoginRequest = z.object({ pass: z.string().max(HEADER_CHARS_MAX) })
 
-/** The part of a request that contains credentials. */
 type Shown = Pick<IncomingMessage, 'headers'>
 
 export interface WebAccessDeps {

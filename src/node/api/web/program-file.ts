@@ -20,7 +20,6 @@ const MAKER = join(ROOT, 'scripts/single-file.ts')
 const ARCHES: Readonly<Record<string, Arch>> = { x86_64: 'x64', aarch64: 'arm64' }
 
 export interface ProgramFileOptions {
-  /** The node's data directory. */
   readonly data: string
   readonly version: string
 }

@@ -81,7 +81,6 @@ export class LocalBlobIndex {
   #announceAtMs = 0
   /** The last pending announcement of each node, used to process a node's announcements in order. */
   readonly #announcing = new Map<string, Promise<unknown>>()
-  /** Total bytes relayed through store nodes since startup. */
   relayedBytes = 0
 
   constructor(deps: LocalBlobIndexDeps) {

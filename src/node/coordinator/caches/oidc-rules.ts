@@ -4,7 +4,6 @@ import type { OidcRule } from '../../config/oidc-settings.ts'
 
 export type Claims = Readonly<Record<string, unknown>>
 
-/** Compares two issuer URLs, ignoring trailing slashes. */
 export const isSameIssuer = (a: string, b: string): boolean =>
   a.replace(/\/+$/, '') === b.replace(/\/+$/, '')
 

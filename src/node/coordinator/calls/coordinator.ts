@@ -96,9 +96,7 @@ export interface Coordinator extends AsyncDisposable {
   parents(): readonly ParentStatus[]
   /** Returns the next hop towards a node that is not directly connected: a child, or else the parent. */
   hopTo(peerId: string): string | undefined
-  /** Returns human-readable descriptions of current problems. */
   problems(): string[]
-  /** Accepts a child's connection. */
   attach(link: PeerLink): LinkHandlers
   /** Starts serving. Called once the rest of the daemon is ready. */
   start(self: PeerRecord): void

@@ -109,7 +109,6 @@ export interface DriverDeps {
   readonly onUplink: () => void
   /** Fetches countersigned results from the ancestors' action caches; empty without a parent. */
   readonly resultsAbove: (keys: readonly Digest[]) => Promise<readonly SignedResult[]>
-  /** Called for each result that this node adds to its action cache. */
   readonly onCommitted: (signed: SignedResult, result: ActionResult) => void
 }
 

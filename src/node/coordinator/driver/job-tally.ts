@@ -28,9 +28,7 @@ export class DurationHistogram {
 export class JobTally {
   /** Job counts by outcome: `built`, `cached` or `failed`. */
   readonly jobs = new Map<string, number>()
-  /** Attempt counts by final state. */
   readonly attempts = new Map<string, number>()
-  /** Counts of lost attempts by cause. */
   readonly lost = new Map<string, number>()
   /** Counts of jobs built on several nodes, by whether the outputs were `equal` or `different`. */
   readonly compared = new Map<string, number>()

@@ -34,7 +34,6 @@ export class Timeline {
     this.#state = state
   }
 
-  /** Updates the bars of a changed step. */
   take({ job }: Pick<Step, 'job'>): void {
     if (this.#askedAtMs === undefined || job === undefined) return
     for (const attempt of job.attempts) this.#note(attempt)
@@ -95,7 +94,6 @@ function barOf(attempt: Attempt): TimelineBar {
   }
 }
 
-/** Returns any step that is or was waiting for the job. */
 function stepOf({ waiters, shownBy }: Job): Step | undefined {
   const [step] = waiters.size > 0 ? waiters : shownBy
   return step

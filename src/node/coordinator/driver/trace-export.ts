@@ -54,7 +54,6 @@ export class TraceExport implements AsyncDisposable {
   /** Last exported end time of each request, to distinguish a duplicate notification from a reopened request. */
   readonly #told = new BoundedMap<string, number>(TOLD_MAX)
   #sending: Promise<void> | undefined
-  /** Span counts since startup. */
   readonly counts = { sent: 0, dropped: 0 }
 
   /** `endpoint` is the OTLP base URL; `/v1/traces` is appended if missing. */

@@ -48,7 +48,6 @@ export interface MachineControllerDeps extends Pick<AutoscaleDeps, 'saveOutputs'
   /** Notifies a node that commands are pending for the machines it controls. */
   readonly tellPower: (node: string) => void
   readonly clock: Clock
-  /** Closes the link to a node. */
   readonly partFrom: (peerId: string, reason: string) => void
   readonly signal: AbortSignal
 }

@@ -29,7 +29,6 @@ const NOBODY = {
   submittedAtWall: 0,
 }
 
-/** The outputs of a derivation. */
 type Made = Readonly<Record<string, Entry>>
 
 async function cachedOutputs(

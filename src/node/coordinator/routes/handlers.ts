@@ -100,7 +100,6 @@ export interface CoordinatorApiDeps extends Pick<
   readonly tickets: LogTickets
   /** Returns whether clients may read each other's logs and outputs. */
   readonly openLogs: () => boolean
-  /** Aborted when the node stops. */
   readonly signal: AbortSignal
 }
 

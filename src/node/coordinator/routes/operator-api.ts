@@ -172,7 +172,6 @@ function leverOf(verb: OperatorVerb, target: OperatorActionTarget, call: UserCal
   }
 }
 
-/** Throws MESH0604 if the request has ended. */
 function checkActive({ wire, state }: Request): void {
   if (state === 'active') return
   throw new MeshError('MESH0604', `request ${wire.id} is ${state}: nothing of it waits any more`)
@@ -194,7 +193,6 @@ function checkStep(step: Step, verb: OperatorVerb): void {
     throw new MeshError('MESH0604', `${name} is ${phase} already`)
 }
 
-/** Throws MESH0604 if the request has nothing to retry. */
 function checkRetryOfAll(request: Request, rebind: boolean): void {
   if (request.state === 'active' || stepsToRetry(request, undefined, rebind).length > 0) return
   throw new MeshError(
@@ -206,7 +204,6 @@ function checkRetryOfAll(request: Request, rebind: boolean): void {
   )
 }
 
-/** Throws MESH0604 if the step has nothing to retry. */
 function checkRetry(step: Step, rebind: boolean): void {
   const { derivation, request, phase } = step
   if (stepsToRetry(request, derivation.name, rebind).length > 0) return

@@ -16,7 +16,6 @@ export interface Outbox extends AsyncDisposable {
   reserve(request: RequestWire): void
   /** Writes the request to disk. Throws like `reserve`. */
   put(request: RequestWire): Promise<void>
-  /** Removes a request that no longer needs forwarding. */
   remove(id: string): Promise<void>
   readonly waiting: ReadonlyMap<string, RequestWire>
 }

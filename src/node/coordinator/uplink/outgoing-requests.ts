@@ -39,7 +39,6 @@ interface OutgoingDeps {
   }
   /** Returns whether this node should coordinate the request itself. */
   readonly answersFor: (request: RequestWire) => boolean
-  /** Whether there is a link to a parent. */
   readonly isReached: () => boolean
   readonly handOver: (request: RequestWire, from: ForwardedCallContext) => Promise<OwnerAnswer>
   /** Sends a POST to the coordinator with this node's identity. */
@@ -152,7 +151,6 @@ export class OutgoingRequests implements AsyncDisposable {
     await this.#deps.outbox[Symbol.asyncDispose]()
   }
 
-  /** Returns whether `work` succeeds within `SOON_MS`. */
   #isDoneSoon(work: Promise<unknown>): Promise<boolean> {
     return new Promise((resolve) => {
       const timer = this.#deps.clock.setTimer(SOON_MS, () => resolve(false))
@@ -233,7 +231,6 @@ export class OutgoingRequests implements AsyncDisposable {
   }
 }
 
-/** Returns whether the error is a permanent rejection by the coordinator. */
 export function isRefusal(error: unknown): error is MeshError {
   return (
     error instanceof MeshError &&

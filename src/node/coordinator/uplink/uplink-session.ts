@@ -100,7 +100,6 @@ export class UplinkSession {
   #way = ''
   /** The last sync message sent; undefined forces the next to be sent. */
   #said: Words | undefined
-  /** When `sync` was called last. */
   #askedAtMs = Number.NEGATIVE_INFINITY
   /** Time of the oldest unreported progress. */
   #progressAtMs: number | undefined

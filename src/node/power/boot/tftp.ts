@@ -22,7 +22,6 @@ export class TftpServer implements Disposable {
   readonly #socket: Socket
   readonly #address: string
   readonly #transfers = new Set<Socket>()
-  /** Number of transfers, including those whose sockets are still being bound. */
   #transferCount = 0
   #isClosed = false
 

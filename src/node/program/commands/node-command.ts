@@ -15,7 +15,6 @@ export interface LoadedConfig {
   readonly line: CommandLine
   readonly resolution: Resolution
   readonly config: Config
-  /** Resolves the configuration again, rereading the file. */
   readonly read: () => Resolution
 }
 

@@ -8,7 +8,6 @@ import type { Config } from '../../config/config.ts'
 
 interface Place {
   readonly executor: Executor | undefined
-  /** The executor's working directory. */
   readonly directory: string
   readonly facts: OfferFacts
   readonly onTrial: (system: string) => void

@@ -15,7 +15,6 @@ export interface JoinArgs {
   /** The join token, or `-` to read it from stdin. */
   readonly token: string
   readonly switches: ReadonlySet<Switch>
-  /** The flags of the daemon. */
   readonly line: CommandLine
 }
 

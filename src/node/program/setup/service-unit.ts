@@ -11,7 +11,6 @@ export interface ServiceUnit {
 }
 
 export interface ServiceOptions {
-  /** Absolute path of `mesh-node`. */
   readonly program: string
   /** Path of the configuration file; undefined if it is the default. */
   readonly config: string | undefined

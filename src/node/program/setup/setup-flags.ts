@@ -25,7 +25,6 @@ const DAEMON_FLAGS: Readonly<Record<SetupCommand, readonly string[] | 'all'>> = 
 
 export interface SetupArgs {
   readonly command: SetupCommand
-  /** The value of `--for`, if given. */
   readonly jobs: JobKindName | undefined
   readonly switches: ReadonlySet<string>
   readonly line: CommandLine

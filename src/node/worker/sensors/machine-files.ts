@@ -3,7 +3,6 @@ import { readdirSync, readFileSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import { hasCode } from '../../../base/errors.ts'
 
-/** Maximum number of directory entries returned. */
 const NAMES_MAX = 1024
 
 /** Uses synchronous reads: the files are tiny and in memory, so the thread pool would cost more. */

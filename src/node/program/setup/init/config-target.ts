@@ -15,7 +15,6 @@ export interface ConfigTarget {
   readonly path: string
   /** Whether the daemon reads this path by default. */
   readonly isUsual: boolean
-  /** Whether the file already exists. */
   readonly isTaken: boolean
 }
 

@@ -207,7 +207,6 @@ function proposed(
   return { proposed: [proposal.value].flat().join(', '), reason: proposal.reason }
 }
 
-/** Expands `~` and resolves a relative path. */
 function absolute(path: string, { cwd, home }: WizardDirectories): string {
   if (path === '~' || path.startsWith('~/')) return join(home, path.slice(1))
   return isAbsolute(path) ? resolve(path) : resolve(cwd, path)

@@ -28,7 +28,6 @@ export interface MeasureOptions {
   readonly home: string
   readonly machineRoot: string
   readonly signal: AbortSignal
-  /** Called with a description of each step as it starts. */
   readonly onStep: (step: string) => void
 }
 
